@@ -1,7 +1,6 @@
-"""A raw client of AMQP 0-9-1: frames out, frames in, nothing hidden.
+"""A raw AMQP 0-9-1 client.
 
-What this deliberately is not: a client library. It does what those would never do: it sends without reading, stops in the middle of
-a message, or opens thousands of connections.
+Tests use it for what client libraries never do: sending without reading, or stopping in the middle of a message.
 """
 
 import socket
@@ -54,7 +53,7 @@ LOGIN = long(b"") + short("PLAIN") + long(b"\0guest\0guest") + short("en_US")
 class Wire:
     """A connection with an open channel, number 1."""
 
-    def __init__(self, port: int, timeout_s: float = 60):
+    def __init__(self, port: int, timeout_s: float = 60) -> None:
         """Logs in as `guest`."""
         self.socket = socket.create_connection(("127.0.0.1", port), timeout_s)
         self.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
@@ -95,15 +94,15 @@ class Wire:
         self.socket.sendall(method(1, name, arguments))
         return self.wait(answer)
 
-    def declare(self, queue: str):
+    def declare(self, queue: str) -> None:
         """A durable queue."""
         self.call(DECLARE, bytes(2) + short(queue) + b"\x02" + long(b""), DECLARE_OK)
 
-    def consume(self, queue: str, prefetch: int = 0):
+    def consume(self, queue: str, prefetch: int = 0) -> None:
         """A consumer that acknowledges."""
         self.call(QOS, bytes(4) + struct.pack(">HB", prefetch, 0), QOS_OK)
         self.call(CONSUME, bytes(2) + short(queue) + short("") + b"\0" + long(b""), CONSUME_OK)
 
-    def close(self):
-        """Closes the socket, without a word."""
+    def close(self) -> None:
+        """Closes the socket without the closing handshake."""
         self.socket.close()

@@ -1,13 +1,10 @@
-"""Certificates for tests, made by the `openssl` command: an authority, and what it signs.
-
-What this deliberately is not: an example to follow. Keys are small and lie in a temporary directory.
-"""
+"""A certificate authority (CA) for tests, built on the `openssl` command."""
 
 import pathlib
 import shutil
 import subprocess
 
-# What `openssl ca` needs to be told to sign whatever it is given.
+# A configuration with which `openssl ca` signs every request.
 RULES = """
 [ca]
 default_ca = here
@@ -29,16 +26,16 @@ VALID = ("20200101000000Z", "20991231000000Z")
 EXPIRED = ("20200101000000Z", "20200102000000Z")
 
 
-def openssl(*words):
-    """Runs the command; what it says is shown only if it fails."""
-    done = subprocess.run(["openssl", *map(str, words)], capture_output=True, text=True, check=False)
-    assert done.returncode == 0, f"openssl {words[0]}: {done.stderr}"
+def openssl(*args: object) -> None:
+    """Runs `openssl`. Its output is shown only if it fails."""
+    done = subprocess.run(["openssl", *map(str, args)], capture_output=True, text=True, check=False)
+    assert done.returncode == 0, f"openssl {args[0]}: {done.stderr}"
 
 
 class Authority:
     """A certificate authority in a directory of its own."""
 
-    def __init__(self, home: pathlib.Path, name: str):
+    def __init__(self, home: pathlib.Path, name: str) -> None:
         self.home, self.name = home, name
         home.mkdir()
         (home / "index").touch()
@@ -50,22 +47,22 @@ class Authority:
             *("-subj", f"/CN={name}", "-keyout", home / f"{name}.key", "-out", self.certificate),
         )
 
-    def sign(self, name: str, valid=VALID):
-        """A key and a certificate for it, good for both ends of a connection to this machine: their two paths."""
-        key, asked, certificate = (self.home / f"{name}.{ending}" for ending in ("key", "csr", "crt"))
+    def sign(self, name: str, valid: tuple[str, str] = VALID) -> tuple[pathlib.Path, pathlib.Path]:
+        """Issues a client and server certificate for localhost. Returns the paths of the certificate and its key."""
+        key, request, certificate = (self.home / f"{name}.{ending}" for ending in ("key", "csr", "crt"))
         openssl(
             *("req", "-new", "-nodes", "-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256", "-subj", f"/CN={name}"),
-            *("-addext", "subjectAltName=IP:127.0.0.1,DNS:localhost", "-keyout", key, "-out", asked),
+            *("-addext", "subjectAltName=IP:127.0.0.1,DNS:localhost", "-keyout", key, "-out", request),
         )
         openssl(
-            *("ca", "-batch", "-notext", "-config", self.home / "rules", "-in", asked, "-out", certificate),
+            *("ca", "-batch", "-notext", "-config", self.home / "rules", "-in", request, "-out", certificate),
             *("-startdate", valid[0], "-enddate", valid[1]),
         )
         return certificate, key
 
 
-def replace(source: pathlib.Path, target: pathlib.Path):
-    """Puts a copy of `source` where `target` is, in one step."""
+def replace(source: pathlib.Path, target: pathlib.Path) -> None:
+    """Atomically replaces `target` with a copy of `source`."""
     beside = target.with_suffix(".new")
     shutil.copyfile(source, beside)
     beside.rename(target)

@@ -1,21 +1,19 @@
-"""A raw RESP client: bytes out, replies in, nothing hidden.
+"""A raw RESP client without pooling or retries, so a test knows which replies arrived before a connection broke.
 
-It speaks RESP2 until a program sends HELLO 3. The types that RESP3 adds are read as `Map`, `Set`, `float`, `bool` and
-`None`.
-
-What this deliberately is not: a client library. It has no pool, no retry and no types beyond the protocol's, because
-the programs that use it must know exactly which replies arrived before a connection broke.
+It speaks RESP2 until the test sends HELLO 3. RESP3 types are read as `Map`, `Set`, `float`, `bool` and `None`.
 """
 
 import socket
+from collections.abc import Sequence
+from typing import Any, Self
 
 READ_BYTES = 1 << 16
 
 
 class Refused(Exception):
-    """An error reply, without its leading `-`."""
+    """An error reply, without its leading `-`. It is returned, not raised."""
 
-    def __eq__(self, other):
+    def __eq__(self, other: object) -> bool:
         return isinstance(other, Refused) and self.args == other.args
 
     __hash__ = Exception.__hash__
@@ -25,19 +23,19 @@ class Closed(ConnectionError):
     """The peer closed the connection, or broke it."""
 
 
-class Map(list):
+class Map(list[Any]):
     """A map of RESP3: names and values in turn, in the order in which they came."""
 
 
-class Set(list):
+class Set(list[Any]):
     """A set of RESP3, in the order in which its members came."""
 
 
-def encode(*words) -> bytes:
-    """One command as a multibulk of bulk strings; `str` and `int` words are written as UTF-8."""
-    out = [b"*%d\r\n" % len(words)]
-    for word in words:
-        body = word if isinstance(word, bytes) else str(word).encode()
+def encode(*args: object) -> bytes:
+    """One command as a multibulk of bulk strings; `str` and `int` args are written as UTF-8."""
+    out = [b"*%d\r\n" % len(args)]
+    for arg in args:
+        body = arg if isinstance(arg, bytes) else str(arg).encode()
         out.append(b"$%d\r\n%b\r\n" % (len(body), body))
     return b"".join(out)
 
@@ -45,19 +43,19 @@ def encode(*words) -> bytes:
 class Connection:
     """One socket and the bytes received on it that no reply has used yet."""
 
-    def __init__(self, port: int, host: str = "127.0.0.1", timeout: float | None = None):
+    def __init__(self, port: int, host: str = "127.0.0.1", timeout: float | None = None) -> None:
         self.socket = socket.create_connection((host, port), timeout)
         self.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         self.pending = bytearray()
 
-    def send(self, data: bytes):
+    def send(self, data: bytes) -> None:
         """Sends all of `data`; `Closed` when the peer is gone."""
         try:
             self.socket.sendall(data)
         except OSError as error:
             raise Closed(str(error)) from error
 
-    def read(self):
+    def read(self) -> Any:
         """The next reply: `bytes` (simple or bulk), `int`, `None`, `list`, `Refused`, or one of RESP3's types."""
         line = self._line()
         kind, rest = line[:1], line[1:]
@@ -92,19 +90,25 @@ class Connection:
             return [self.read() for _ in range(int(rest))]
         raise ValueError(f"not RESP: {kind + rest!r}")
 
-    def call(self, *words):
+    def call(self, *args: object) -> Any:
         """Sends one command and returns its reply."""
-        self.send(encode(*words))
+        self.send(encode(*args))
         return self.read()
 
-    def pipeline(self, commands) -> list:
+    def pipeline(self, commands: Sequence[Sequence[object]]) -> list[Any]:
         """Sends all commands in one write and returns their replies in order."""
-        self.send(b"".join(encode(*words) for words in commands))
+        self.send(b"".join(encode(*args) for args in commands))
         return [self.read() for _ in commands]
 
-    def close(self):
+    def close(self) -> None:
         """Closes the socket."""
         self.socket.close()
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.close()
 
     def _line(self) -> bytes:
         while (end := self.pending.find(b"\r\n")) < 0:
@@ -120,7 +124,7 @@ class Connection:
         del self.pending[: body_bytes + 2]
         return body
 
-    def _fill(self):
+    def _fill(self) -> None:
         try:
             received = self.socket.recv(READ_BYTES)
         except OSError as error:

@@ -1,0 +1,1 @@
+"""End-to-end tests of the server. Run them with `pytest`; see docs/testing.md."""

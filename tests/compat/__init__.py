@@ -1,0 +1,1 @@
+"""Tests of the APIs of hustdb, hustmq, kalavara, minikeyvalue and the JSON store."""

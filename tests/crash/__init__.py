@@ -1,0 +1,1 @@
+"""Seeded programs that kill the server, and the tests that run them."""

@@ -1,0 +1,1 @@
+"""Programs that only print figures. They contain no tests."""

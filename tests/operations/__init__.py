@@ -1,0 +1,1 @@
+"""Tests of installation, backup, import, TLS and monitoring."""

@@ -1,0 +1,1 @@
+"""Tests of users and their permissions in every protocol."""

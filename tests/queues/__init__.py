@@ -1,0 +1,1 @@
+"""Tests of job queues, including gearman."""
