@@ -1,6 +1,9 @@
 """Fixtures for all tests."""
 
 import os
+import signal
+import subprocess
+import sys
 from collections.abc import Iterator
 from typing import Any
 
@@ -8,10 +11,49 @@ import pytest
 
 pytest.register_assert_rewrite("tests.harness")
 
-from tests.harness import Server, StartServer
+from tests.harness import ROOT, Cluster, Server, StartCluster, StartServer
+from tests.harness.network import in_namespace, namespace_prefix
+from tests.harness.server import DENY_WRITES
 
 # An AWS client without credentials must fail instead of asking the instance metadata service.
 os.environ["AWS_EC2_METADATA_DISABLED"] = "true"
+
+
+def pytest_addoption(parser: pytest.Parser) -> None:
+    parser.addoption(
+        "--deny-writes",
+        action="store_true",
+        help="start all servers with writes denied by ACL; every test with the marker `crash` must then fail",
+    )
+
+
+def pytest_configure(config: pytest.Config) -> None:
+    if config.getoption("--deny-writes"):
+        os.environ[DENY_WRITES] = "1"
+
+
+@pytest.hookimpl(tryfirst=True)
+def pytest_pyfunc_call(pyfuncitem: pytest.Function) -> bool | None:
+    """Runs a test with the marker `netns` in a child process that has private namespaces.
+
+    Such a test should start its servers itself, because its fixtures are set up in both processes.
+    """
+    if in_namespace() or pyfuncitem.get_closest_marker("netns") is None:
+        return None
+    if not namespace_prefix():
+        pytest.skip("network namespaces are not available")
+    command = [*namespace_prefix(), sys.executable, "-m", "pytest", "-q", "-p", "no:cacheprovider", pyfuncitem.nodeid]
+    with subprocess.Popen(command, cwd=ROOT, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True) as child:
+        try:
+            output = child.communicate()[0]
+        finally:
+            # After SIGINT, pytest still stops the servers of the test.
+            child.send_signal(signal.SIGINT)
+    if child.returncode != 0:
+        pytest.fail(output, pytrace=False)
+    if skipped := [line for line in output.splitlines() if line.startswith("SKIPPED")]:
+        pytest.skip(skipped[0].partition(": ")[2])
+    return True
 
 
 @pytest.fixture
@@ -42,3 +84,24 @@ def start_server() -> Iterator[StartServer]:
 def server(start_server: StartServer) -> Server:
     """A running server with default settings and an HTTP port."""
     return start_server(http=True)
+
+
+@pytest.fixture
+def start_cluster() -> Iterator[StartCluster]:
+    """A function that takes the arguments of `Cluster` and returns a running cluster, which is removed after the test."""
+    clusters: list[Cluster] = []
+
+    def start_one(*flags: object, **options: Any) -> Cluster:
+        clusters.append(Cluster(*flags, **options))
+        return clusters[-1]
+
+    yield start_one
+    for cluster in clusters:
+        cluster.print_logs()
+        cluster.close()
+
+
+@pytest.fixture
+def cluster(start_cluster: StartCluster) -> Cluster:
+    """A running cluster of three nodes with default settings."""
+    return start_cluster()

@@ -1,6 +1,7 @@
 """What tests share: servers, protocol clients, certificates, and ways to wait and to run threads."""
 
 from tests.harness.certificates import Authority
+from tests.harness.cluster import Cluster, Node, StartCluster
 from tests.harness.http import Http, Reply
 from tests.harness.paths import LARDER, ROOT
 from tests.harness.ports import free_port
@@ -17,13 +18,16 @@ __all__ = [
     "Authority",
     "Background",
     "Closed",
+    "Cluster",
     "Connection",
     "Http",
+    "Node",
     "RedisServer",
     "Refused",
     "Reply",
     "Server",
     "ServerDied",
+    "StartCluster",
     "StartServer",
     "encode",
     "free_port",

@@ -24,6 +24,8 @@ APPENDFSYNC = {"always": "always", "everysec": "everysec", "os": "no"}
 SYNC_MODES = tuple(APPENDFSYNC)
 LOG_LINES_SHOWN = 20
 START_SECONDS_MAX = 240
+# Set by `pytest --deny-writes`. It is an environment variable so that programs started by tests inherit it.
+DENY_WRITES = "LARDER_TEST_DENY_WRITES"
 
 
 class ServerDied(Exception):
@@ -99,6 +101,9 @@ class Server:
         settings |= {"admin-port": 0, "http-port": 0} | {f"{name}-port": port for name, port in self.ports.items()}
         if self.password is not None:
             settings["requirepass"] = self.password
+        if DENY_WRITES in os.environ:
+            login = "nopass" if self.password is None else f">{self.password}"
+            settings["users"] = f"default on {login} ~* &* +@all -@write"
         defaults = [(f"--{name}", str(value)) for name, value in settings.items() if f"--{name}" not in self.flags]
         return [str(self.program), "serve", *(word for pair in defaults for word in pair), *self.flags]
 
