@@ -1,16 +1,72 @@
 //! `larder keys`: access keys of the S3 API, from the command line. It sends ACCESSKEY commands to a running server.
 
-use crate::cli::{KeysRequest, KeysTask};
+use crate::config::flags::{config_flag, setting};
 use crate::config::{Loaded, SettingId};
 use crate::exit::Exit;
 use crate::http::opened::{bytes, elements, number};
 use crate::remote::{Connection, Failure};
+use clap::{Arg, ArgMatches, Command};
 use std::fmt::Write as _;
 use std::io::Write;
 use std::time::Duration;
 use wire::value::Value;
 
 const ANSWER_TIME_MAX: Duration = Duration::from_secs(30);
+
+/// What `larder keys` is asked to do.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct KeysRequest {
+    /// The server's host. The port is in the settings.
+    pub host: String,
+    /// What to do.
+    pub task: KeysTask,
+}
+
+/// See [`KeysRequest`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum KeysTask {
+    /// Create one for this user.
+    Add(String),
+    /// Remove the one with this id.
+    Remove(String),
+    /// Show all.
+    List,
+}
+
+impl KeysRequest {
+    /// Defines the subcommand.
+    pub fn command() -> Command {
+        let asks = |name: &'static str, about: &'static str| {
+            let host = Arg::new("host").long("host").value_name("HOST").default_value("127.0.0.1");
+            let ports = ["port", "s3-port"].map(setting);
+            Command::new(name).about(about).arg(config_flag()).arg(host.help("Host of a running server")).args(ports)
+        };
+        let word = |id: &'static str, name: &'static str| Arg::new(id).value_name(name).required(true);
+        Command::new("keys")
+            .about("Create, list and remove access keys of the S3 API")
+            .after_help("If the server has a password, set it in the environment variable LARDER_REQUIREPASS.")
+            .subcommand_required(true)
+            .arg_required_else_help(true)
+            .subcommand(
+                asks("add", "Create an access key, and print it as environment variables")
+                    .arg(word("user", "USER").help("The user whose rights it has; see ACL SETUSER")),
+            )
+            .subcommand(asks("list", "Print all access keys and their users"))
+            .subcommand(asks("remove", "Remove an access key").arg(word("key", "KEY").help("Its id")))
+    }
+
+    /// Reads the arguments of [`Self::command`].
+    pub fn of(matches: &ArgMatches) -> Option<Self> {
+        let (name, sub) = matches.subcommand()?;
+        let text = |name| sub.get_one::<String>(name).cloned();
+        let task = match name {
+            "add" => KeysTask::Add(text("user")?),
+            "remove" => KeysTask::Remove(text("key")?),
+            _ => KeysTask::List,
+        };
+        Some(KeysRequest { host: text("host")?, task })
+    }
+}
 
 fn text(value: &Value) -> String {
     String::from_utf8_lossy(&bytes(value)).into_owned()

@@ -1,7 +1,7 @@
 //! The command line: flags from the settings table, subcommands and help.
 //!
 //! Deliberately not here: the work itself. `main` passes it in as `Actions`, so this file needs no sockets and no
-//! disks.
+//! disks. Each tool defines its own arguments.
 //!
 //! Invariants: stdout has only what was asked for. Errors go to stderr and end with a status of `Exit`.
 
@@ -14,12 +14,17 @@ use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::{Arg, ArgAction, ArgMatches, Command, value_parser};
 use clap_complete::Shell;
 
-use crate::backup;
+use crate::access_keys::KeysRequest;
+use crate::cluster::ClusterRequest;
+use crate::config::flags::{config_flag, flag, with_data_dir};
 use crate::config::{
-    ConfigError, ConfigFile, FILE_VARIABLE, Group, Inputs, Kind, Loaded, Setting, SettingId, effective_toml, load,
-    sample_toml, values_of, variables_as_text,
+    ConfigError, ConfigFile, FILE_VARIABLE, Group, Inputs, Loaded, SettingId, effective_toml, load, sample_toml,
+    variables_as_text,
 };
+use crate::copy::CopyRequest;
 use crate::exit::Exit;
+use crate::import::ImportRequest;
+use crate::inspect::RepairRequest;
 use crate::installed;
 
 /// The version of this release.
@@ -47,137 +52,14 @@ pub struct Actions {
 /// Runs `larder keys` with these settings and writes the result.
 pub type KeysAction = fn(KeysRequest, Loaded, &mut dyn Write) -> Exit;
 
-/// What `larder keys` is asked to do.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct KeysRequest {
-    /// The server's host. The port is in the settings.
-    pub host: String,
-    /// What to do.
-    pub task: KeysTask,
-}
-
-/// See [`KeysRequest`].
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum KeysTask {
-    /// Create one for this user.
-    Add(String),
-    /// Remove the one with this id.
-    Remove(String),
-    /// Show all.
-    List,
-}
-
 /// Runs `larder backup`, `restore` or `export` with these settings and writes the result.
 pub type CopyAction = fn(CopyRequest, Loaded, &mut dyn Write) -> Exit;
-
-/// What is copied where.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum CopyRequest {
-    /// A running server writes a backup into this directory.
-    Backup {
-        /// The server's host. The port is in the settings.
-        host: String,
-        /// The directory.
-        target: PathBuf,
-    },
-    /// A backup becomes the data directory that the settings name.
-    Restore {
-        /// The backup, or the directory with several.
-        source: PathBuf,
-        /// The end of this second since 1970, instead of the moment of a backup.
-        until: Option<i64>,
-    },
-    /// Everything is written to a file that others read.
-    Export(ExportRequest),
-}
-
-/// What `larder export` is asked to do.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct ExportRequest {
-    /// The new file.
-    pub file: PathBuf,
-    /// A running server. Its port is in the settings.
-    pub host: String,
-    /// Read the data directory that the settings name instead; no server may use it.
-    pub is_offline: bool,
-    /// Write lines of JSON instead of an RDB file.
-    pub is_json: bool,
-    /// Leave out what readers of an older RDB version would refuse.
-    pub version_max: Option<u16>,
-}
 
 /// Runs `larder cluster` with these settings and writes the result.
 pub type ClusterAction = fn(ClusterRequest, Loaded, &mut dyn Write) -> Exit;
 
-/// What `larder cluster` is asked to do.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct ClusterRequest {
-    /// The host of any member. The port is in the settings.
-    pub host: String,
-    /// What to do.
-    pub task: ClusterTask,
-}
-
-/// See [`ClusterRequest`].
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum ClusterTask {
-    /// Show the members.
-    Status,
-    /// Show the command that starts a new member.
-    Add,
-    /// Remove this member.
-    Remove {
-        /// Its number.
-        id: String,
-        /// Also if only this one has some files of blobs.
-        may_lose_blobs: bool,
-    },
-    /// Make this member the leader, or any other than the present one.
-    Transfer(Option<String>),
-    /// Continue with one stopped member after the majority was lost permanently.
-    Rescue,
-}
-
 /// Runs an import with these settings and writes its summary.
 pub type Import = fn(ImportRequest, Loaded, &mut dyn Write) -> Exit;
-
-/// What `larder import` is asked to do.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct ImportRequest {
-    /// An RDB file, an append-only file, its manifest, or the directory with that.
-    pub source: PathBuf,
-    /// What happens to existing keys.
-    pub target: Target,
-}
-
-/// What an import does if the data directory holds keys already.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Target {
-    /// Refuses to import.
-    Empty,
-    /// Keeps them. Imported keys replace existing ones of the same name.
-    Merge,
-    /// Removes them first.
-    Replace,
-}
-
-/// What `larder repair` is asked to do.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct RepairRequest {
-    /// The data directory.
-    pub data_dir: PathBuf,
-    /// What to give up; `None` only reports.
-    pub salvage: Option<Salvage>,
-}
-
-/// What the operator gives up so that the rest can be used.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Salvage {
-    /// Only the damaged records. Keys that they changed return to an older value or disappear.
-    Records,
-    /// Everything from the first damaged record on. What remains is a state that the database once had.
-    Tail,
-}
 
 /// Runs what the command line asks for. `arguments` starts with the program's name.
 pub fn run(
@@ -202,10 +84,8 @@ pub fn run(
         _ => {}
     }
     // The flags of `larder cluster status` are flags of `status`.
-    let group = name;
-    let (name, sub) = sub.subcommand().unwrap_or((name, sub));
-    match settled(&matches, sub, variables) {
-        Ok(loaded) if group == "keys" => keys(name, sub, loaded, actions, out),
+    let innermost = sub.subcommand().map_or(sub, |(_, inner)| inner);
+    match settled(&matches, innermost, variables) {
         Ok(loaded) => dispatch(name, sub, loaded, actions, out),
         Err(error) => {
             eprintln!("larder: {error}");
@@ -214,81 +94,27 @@ pub fn run(
     }
 }
 
+/// Runs the subcommand `name`, whose arguments are `sub`.
 fn dispatch(name: &str, sub: &ArgMatches, loaded: Loaded, actions: Actions, out: &mut dyn Write) -> Exit {
     let data_dir = loaded.settings.data_dir();
-    match (name, actions.check, actions.repair) {
-        ("import", ..) if actions.import.is_some() => import(sub, loaded, actions, out),
-        ("status" | "add" | "remove" | "transfer" | "rescue", ..) => cluster(name, sub, loaded, actions, out),
-        ("backup" | "restore" | "export", ..) => copy(name, sub, loaded, actions, out),
-        ("config", ..) => {
+    let exit = match name {
+        "import" => actions.import.zip(ImportRequest::of(sub)).map(|(import, request)| import(request, loaded, out)),
+        "cluster" => actions.cluster.zip(ClusterRequest::of(sub)).map(|(run, request)| run(request, loaded, out)),
+        "keys" => actions.keys.zip(KeysRequest::of(sub)).map(|(run, request)| run(request, loaded, out)),
+        "backup" | "restore" | "export" => {
+            actions.copy.zip(CopyRequest::of(name, sub)).map(|(copy, request)| copy(request, loaded, out))
+        }
+        "check" => actions.check.map(|check| check(data_dir, out)),
+        "repair" => actions.repair.map(|repair| repair(RepairRequest::of(sub, data_dir), out)),
+        "config" => {
             for warning in &loaded.warnings {
                 eprintln!("larder: {warning}");
             }
-            written(write!(out, "{}", effective_toml(&loaded.settings)))
+            Some(written(write!(out, "{}", effective_toml(&loaded.settings))))
         }
-        ("check", Some(check), _) => check(data_dir, out),
-        ("repair", _, Some(repair)) => repair(RepairRequest { data_dir, salvage: salvage_of(sub) }, out),
-        _ => (actions.serve)(loaded),
-    }
-}
-
-fn import(sub: &ArgMatches, loaded: Loaded, actions: Actions, out: &mut dyn Write) -> Exit {
-    let (Some(import), Some(source)) = (actions.import, sub.get_one::<PathBuf>("source")) else { return Exit::Usage };
-    let target = match (sub.get_flag("merge"), sub.get_flag("replace")) {
-        (true, _) => Target::Merge,
-        (_, true) => Target::Replace,
-        (false, false) => Target::Empty,
+        _ => Some((actions.serve)(loaded)),
     };
-    import(ImportRequest { source: source.clone(), target }, loaded, out)
-}
-
-fn cluster(name: &str, sub: &ArgMatches, loaded: Loaded, actions: Actions, out: &mut dyn Write) -> Exit {
-    let Some(operate) = actions.cluster else { return Exit::Usage };
-    let text = |name| sub.try_get_one::<String>(name).ok().flatten().cloned();
-    let task = match name {
-        "status" => ClusterTask::Status,
-        "add" => ClusterTask::Add,
-        "remove" => {
-            ClusterTask::Remove { id: text("member").unwrap_or_default(), may_lose_blobs: sub.get_flag("lose-blobs") }
-        }
-        "transfer" => ClusterTask::Transfer(text("member")),
-        _ => ClusterTask::Rescue,
-    };
-    operate(ClusterRequest { host: text("host").unwrap_or_default(), task }, loaded, out)
-}
-
-fn keys(name: &str, sub: &ArgMatches, loaded: Loaded, actions: Actions, out: &mut dyn Write) -> Exit {
-    let Some(operate) = actions.keys else { return Exit::Usage };
-    let text = |name| sub.try_get_one::<String>(name).ok().flatten().cloned().unwrap_or_default();
-    let task = match name {
-        "add" => KeysTask::Add(text("user")),
-        "remove" => KeysTask::Remove(text("key")),
-        _ => KeysTask::List,
-    };
-    operate(KeysRequest { host: text("host"), task }, loaded, out)
-}
-
-fn copy(name: &str, sub: &ArgMatches, loaded: Loaded, actions: Actions, out: &mut dyn Write) -> Exit {
-    let (Some(copy), Some(path)) = (actions.copy, sub.get_one::<PathBuf>("path").cloned()) else { return Exit::Usage };
-    let host = || sub.get_one::<String>("host").cloned().unwrap_or_default();
-    let request = match name {
-        "backup" => CopyRequest::Backup { host: host(), target: path },
-        "restore" => CopyRequest::Restore { source: path, until: sub.get_one::<i64>("until").copied() },
-        _ => CopyRequest::Export(ExportRequest {
-            file: path,
-            host: host(),
-            is_offline: sub.contains_id("data-dir"),
-            is_json: sub.get_one::<String>("format").is_some_and(|format| format == "json"),
-            version_max: sub.get_one::<u16>("rdb-version").copied(),
-        }),
-    };
-    copy(request, loaded, out)
-}
-
-/// The version of an RDB file. People write that of the server instead.
-fn rdb_version(text: &str) -> Result<u16, String> {
-    let hint = "write the version of the file: 10 for Redis 7.0, 11 for Redis 7.2 and Valkey 8, 80 for Valkey 9";
-    text.parse().ok().filter(|version| 10 <= *version).ok_or_else(|| hint.to_owned())
+    exit.unwrap_or(Exit::Usage)
 }
 
 /// Help and version go to `out`, usage errors to stderr.
@@ -323,13 +149,6 @@ fn redis_advice(error: &clap::Error) -> Option<&'static str> {
 
 fn written(result: std::io::Result<()>) -> Exit {
     if result.is_ok() { Exit::Success } else { Exit::Failed }
-}
-
-fn salvage_of(matches: &ArgMatches) -> Option<Salvage> {
-    matches.get_one::<String>("salvage").map(|what| match what.as_str() {
-        "records" => Salvage::Records,
-        _ => Salvage::Tail,
-    })
 }
 
 fn settled(root: &ArgMatches, sub: &ArgMatches, variables: Vec<(OsString, OsString)>) -> Result<Loaded, ConfigError> {
@@ -379,19 +198,19 @@ pub fn command(actions: &Actions) -> Command {
         );
     }
     if actions.repair.is_some() {
-        root = root.subcommand(repair_command());
+        root = root.subcommand(RepairRequest::command());
     }
     if actions.import.is_some() {
-        root = root.subcommand(import_command());
+        root = root.subcommand(ImportRequest::command());
     }
     if actions.cluster.is_some() {
-        root = root.subcommand(cluster_command());
+        root = root.subcommand(ClusterRequest::command());
     }
     if actions.copy.is_some() {
-        root = root.subcommands(copy_commands());
+        root = root.subcommands(CopyRequest::commands());
     }
     if actions.keys.is_some() {
-        root = root.subcommand(keys_command());
+        root = root.subcommand(KeysRequest::command());
     }
     let shell = Arg::new("shell").value_name("SHELL").required(true).value_parser(value_parser!(Shell));
     root.subcommand(Command::new("completions").about("Print the completions of a shell").arg(shell))
@@ -399,168 +218,9 @@ pub fn command(actions: &Actions) -> Command {
         .subcommand(Command::new("version").about("Print the version"))
 }
 
-fn repair_command() -> Command {
-    with_data_dir(Command::new("repair"))
-        .about("Say what is damaged in a data directory, or give it up and save the rest")
-        .arg(
-            Arg::new("report")
-                .long("report")
-                .action(ArgAction::SetTrue)
-                .conflicts_with("salvage")
-                .help("Only say what is damaged and what each way of salvaging would lose; the default"),
-        )
-        .arg(Arg::new("salvage").long("salvage").value_name("WHAT").value_parser(["records", "tail"]).help(
-            "Give up `records`: the damaged ones alone, so that keys they changed go back or are gone; \
-                     or `tail`: everything from the first damaged one on, so that what is left once was so",
-        ))
-}
-
-/// An option without a value.
-fn switch(name: &'static str) -> Arg {
-    Arg::new(name).long(name).action(ArgAction::SetTrue)
-}
-
-fn import_command() -> Command {
-    let setting = |name| flag(SettingId::of(name).row()).help_heading(None::<&str>);
-    with_data_dir(Command::new("import"))
-        .about("Move in from Redis or Valkey: read an RDB file or an append-only file into a data directory")
-        .long_about(IMPORT_ABOUT)
-        .after_help(IMPORT_EXAMPLES)
-        .arg(Arg::new("source").value_name("SOURCE").required(true).value_parser(value_parser!(PathBuf)).help(
-            "An RDB file (dump.rdb), the directory of an append-only file (appendonlydir), its manifest, or an \
-             append-only file of before Redis 7",
-        ))
-        .arg(
-            switch("merge").conflicts_with("replace").help(
-                "Add to the keys that the data directory holds; a key of the same name is replaced. RDB files only",
-            ),
-        )
-        .arg(switch("replace").help("Remove the keys that the data directory holds, once the source was found sound"))
-        .args([setting("maxmemory"), setting("maxmemory-policy"), setting("partitions"), setting("segment-bytes")])
-}
-
-fn cluster_command() -> Command {
-    let asks = |name: &'static str, about: &'static str| {
-        let host = Arg::new("host").long("host").value_name("HOST").default_value("127.0.0.1");
-        let port = flag(SettingId::of("port").row()).help_heading(None::<&str>);
-        Command::new(name).about(about).arg(config_flag()).args([host.help("Any member of the cluster"), port])
-    };
-    let member = || Arg::new("member").value_name("MEMBER").help("The number that `status` shows");
-    Command::new("cluster")
-        .about("Show and change the members of a cluster")
-        .after_help("If the cluster has a password, set it in the environment variable LARDER_REQUIREPASS.")
-        .subcommand_required(true)
-        .arg_required_else_help(true)
-        .subcommand(asks("status", "Show the members, their roles, and whether each is ALIVE, SUSPECT or DEAD"))
-        .subcommand(asks("add", "Print the command that starts a new member"))
-        .subcommand(asks("remove", "Remove a member permanently").arg(member().required(true)).arg(
-            switch("lose-blobs").help("Remove it even if only this one has some files of blobs: those are lost"),
-        ))
-        .subcommand(asks("transfer", "Make another member the leader, without losing a write").arg(member()))
-        .subcommand(with_data_dir(Command::new("rescue")).about(
-            "Continue with one stopped member after the majority was lost permanently. Writes that only the others had are lost",
-        ))
-}
-
-fn keys_command() -> Command {
-    let asks = |name: &'static str, about: &'static str| {
-        let host = Arg::new("host").long("host").value_name("HOST").default_value("127.0.0.1");
-        let ports = ["port", "s3-port"].map(|name| flag(SettingId::of(name).row()).help_heading(None::<&str>));
-        Command::new(name).about(about).arg(config_flag()).arg(host.help("Host of a running server")).args(ports)
-    };
-    let word = |id: &'static str, name: &'static str| Arg::new(id).value_name(name).required(true);
-    Command::new("keys")
-        .about("Create, list and remove access keys of the S3 API")
-        .after_help("If the server has a password, set it in the environment variable LARDER_REQUIREPASS.")
-        .subcommand_required(true)
-        .arg_required_else_help(true)
-        .subcommand(
-            asks("add", "Create an access key, and print it as environment variables")
-                .arg(word("user", "USER").help("The user whose rights it has; see ACL SETUSER")),
-        )
-        .subcommand(asks("list", "Print all access keys and their users"))
-        .subcommand(asks("remove", "Remove an access key").arg(word("key", "KEY").help("Its id")))
-}
-
-fn moment(text: &str) -> Result<i64, &'static str> {
-    backup::second_of(text).ok_or("write it like 2026-12-23T16:20:07Z, in UTC")
-}
-
-fn copy_commands() -> [Command; 3] {
-    let path = |name| Arg::new("path").value_name(name).required(true).value_parser(value_parser!(PathBuf));
-    let setting = |name| flag(SettingId::of(name).row()).help_heading(None::<&str>);
-    let running = |name: &'static str| {
-        let host = Arg::new("host").long("host").value_name("HOST").default_value("127.0.0.1");
-        Command::new(name).arg(config_flag()).args([host.help("Host of a running server"), setting("port")])
-    };
-    let backup = running("backup")
-        .about("Have a running server write a backup of this moment")
-        .arg(path("DIR").help("Directory on the server's machine; each backup is a new folder in it"))
-        .after_help(BACKUP_HELP);
-    let restore = with_data_dir(Command::new("restore"))
-        .about("Make a data directory of a backup")
-        .arg(path("BACKUP").help("A backup, or the directory with several: then the last one"))
-        .arg(Arg::new("until").long("until").value_name("TIME").value_parser(moment).help(
-            "Restore the state at this second (UTC), such as 2026-12-23T16:20:07Z. BACKUP must be the directory with several, made \
-             before and after it",
-        ));
-    let format = Arg::new("format").long("format").value_name("FORMAT").value_parser(["rdb", "json"]);
-    let version = Arg::new("rdb-version").long("rdb-version").value_name("N").value_parser(rdb_version);
-    let export = running("export")
-        .about("Write all keys to a file that Redis or Valkey loads, or to lines of JSON")
-        .arg(path("FILE").help("The new file"))
-        .args([
-            format.default_value("rdb").help("`rdb`, or a line of `json` for each key"),
-            version.help("Leave out values that a reader of this RDB version would refuse; Redis 7.0 reads 10"),
-            setting("data-dir").conflicts_with_all(["host", "port"]),
-        ])
-        .after_help(EXPORT_HELP);
-    [backup, restore, export]
-}
-
 fn with_settings(command: Command) -> Command {
     let flags = SettingId::all().map(SettingId::row).filter(|row| row.is_real()).map(flag);
     command.arg(config_flag()).args(flags)
-}
-
-fn with_data_dir(command: Command) -> Command {
-    command.arg(config_flag()).arg(flag(SettingId::of("data-dir").row()).help_heading(None::<&str>))
-}
-
-fn config_flag() -> Arg {
-    Arg::new("config")
-        .long("config")
-        .value_name("FILE")
-        .value_parser(value_parser!(PathBuf))
-        .help(format!("File to read settings from: TOML, or a redis.conf [variable: {FILE_VARIABLE}]"))
-}
-
-/// The flag of a setting. `config::load` checks the values, so the errors are the same wherever a value comes from.
-fn flag(row: &'static Setting) -> Arg {
-    let arg = Arg::new(row.name).long(row.name).help(help_of(row)).help_heading(row.group.title());
-    match &row.kind {
-        Kind::Flag => arg.num_args(0..=1).require_equals(true).default_missing_value("yes").value_name("yes|no"),
-        Kind::Words(_) => arg.action(ArgAction::Append).value_name("WORDS"),
-        Kind::Choice(_) => arg.value_name("WORD"),
-        Kind::PowerOfTwo { .. } => arg.value_name("N"),
-        Kind::Integer { .. } => arg.value_name("N").allow_negative_numbers(true),
-        Kind::Bytes { .. } | Kind::BytesOrPercent => arg.value_name("BYTES"),
-        Kind::Path => arg.value_name("DIR"),
-        Kind::File => arg.value_name("FILE"),
-        Kind::Text => arg.value_name("TEXT"),
-        Kind::Lines(_) => arg.value_name("LINES"),
-    }
-}
-
-fn help_of(row: &Setting) -> String {
-    let mut help = row.summary.to_owned();
-    if matches!(row.kind, Kind::Choice(choices) if 3 < choices.len()) {
-        let _ = write!(help, ": {}", values_of(row).replace('`', "").replace(' ', ", "));
-    }
-    if !row.default.is_empty() {
-        let _ = write!(help, " [default: {}]", row.default);
-    }
-    help
 }
 
 const ABOUT: &str = "\
@@ -571,46 +231,6 @@ Memory may be limited without losing anything: values spill to disk.
 Nothing needs to be configured. Each setting below is a flag (--log-level), an environment variable \
 (LARDER_LOG_LEVEL), a line of the TOML file (log-level = \"info\") and a parameter of CONFIG GET and CONFIG SET; \
 a flag wins over a variable, a variable over the file, the file over the default.";
-
-const BACKUP_HELP: &str = "\
-Each backup is a whole data directory. It shares complete files with the one before, so only what is new takes space and time.
-Remove old ones with `rm -r`; the others stay whole. If the server has a password, set it in LARDER_REQUIREPASS.
-
-Example:
-  larder backup /var/backups/larder
-  larder restore /var/backups/larder --data-dir /srv/larder";
-
-const EXPORT_HELP: &str = "\
-A running server is read key by key while it works, so the file has each key as it was when its turn came. For one moment of
-all keys, export a backup: --data-dir names it, or a data directory that no server uses.
-
-Examples:
-  larder export dump.rdb                                    from the server on this machine
-  larder export dump.rdb --data-dir /var/backups/larder/2026-12-23T16-20-07Z
-  larder export - --format json | grep order";
-
-const IMPORT_ABOUT: &str = "\
-Reads what Redis 2.6 to 8 or Valkey 7 to 9 have saved into a data directory that no server uses. \
-The source is read twice: once to see that it is whole, changing nothing, and once to import it. \
-It is read as it lies on disk, so stop its server first, or give a copy: the file that BGSAVE leaves is one.
-
-Keys keep their type, database, time to live and time of last use, or their counter of uses if --maxmemory-policy is one of LFU. \
-Keys whose time has come are left out. \
-Memory stays within --maxmemory: beyond it values spill to the data directory, as in a server. \
-When it is done everything is on disk and checkpointed, and a summary says what was imported and what was not: \
-values of modules, databases above 15, commands this release does not know, each by its name and key.";
-
-const IMPORT_EXAMPLES: &str = "\
-Examples:
-  larder import dump.rdb --data-dir /srv/larder             an RDB file
-  larder import appendonlydir --data-dir /srv/larder        an append-only file of Redis 7 or Valkey
-  larder import appendonly.aof --data-dir /srv/larder       one of an older Redis
-  larder import more.rdb --data-dir /srv/larder --merge     add a second data set
-  larder serve --data-dir /srv/larder                       serve what was imported
-
-Exit statuses: 0 everything was imported; 10 not everything was, see the summary; 1 the source cannot be read, or is
-damaged: nothing was changed, unless the message says otherwise; 2 the directory holds keys already, or --maxmemory is
-less than keys alone take; 5 to 9 the data directory, as for `larder serve`.";
 
 fn examples() -> String {
     let mut text = String::from(

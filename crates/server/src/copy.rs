@@ -1,10 +1,79 @@
-//! `larder backup`, `restore` and `export`: calls what does the work.
+//! `larder backup`, `restore` and `export`: their arguments, and the calls that do the work.
 
-use crate::cli::CopyRequest;
 use crate::config::Loaded;
+use crate::config::flags::{config_flag, setting, with_data_dir};
 use crate::exit::Exit;
+use crate::export::ExportRequest;
 use crate::{backup, export};
+use clap::{Arg, ArgMatches, Command, value_parser};
 use std::io::Write;
+use std::path::PathBuf;
+
+/// What is copied where.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum CopyRequest {
+    /// A running server writes a backup into this directory.
+    Backup {
+        /// The server's host. The port is in the settings.
+        host: String,
+        /// The directory.
+        target: PathBuf,
+    },
+    /// A backup becomes the data directory that the settings name.
+    Restore {
+        /// The backup, or the directory with several.
+        source: PathBuf,
+        /// The end of this second since 1970, instead of the moment of a backup.
+        until: Option<i64>,
+    },
+    /// Everything is written to a file that others read.
+    Export(ExportRequest),
+}
+
+impl CopyRequest {
+    /// Defines the three subcommands.
+    pub fn commands() -> [Command; 3] {
+        let path = |name| Arg::new("path").value_name(name).required(true).value_parser(value_parser!(PathBuf));
+        let running = |name: &'static str| {
+            let host = Arg::new("host").long("host").value_name("HOST").default_value("127.0.0.1");
+            Command::new(name).arg(config_flag()).args([host.help("Host of a running server"), setting("port")])
+        };
+        let backup = running("backup")
+            .about("Have a running server write a backup of this moment")
+            .arg(path("DIR").help("Directory on the server's machine; each backup is a new folder in it"))
+            .after_help(BACKUP_HELP);
+        let restore = with_data_dir(Command::new("restore"))
+        .about("Make a data directory of a backup")
+        .arg(path("BACKUP").help("A backup, or the directory with several: then the last one"))
+        .arg(Arg::new("until").long("until").value_name("TIME").value_parser(moment).help(
+            "Restore the state at this second (UTC), such as 2026-12-23T16:20:07Z. BACKUP must be the directory with several, made \
+             before and after it",
+        ));
+        [backup, restore, ExportRequest::command()]
+    }
+
+    /// Reads the arguments of the subcommand `name`.
+    pub fn of(name: &str, matches: &ArgMatches) -> Option<Self> {
+        let path = matches.get_one::<PathBuf>("path")?.clone();
+        Some(match name {
+            "backup" => CopyRequest::Backup { host: matches.get_one::<String>("host")?.clone(), target: path },
+            "restore" => CopyRequest::Restore { source: path, until: matches.get_one::<i64>("until").copied() },
+            _ => CopyRequest::Export(ExportRequest::of(matches)?),
+        })
+    }
+}
+
+fn moment(text: &str) -> Result<i64, &'static str> {
+    backup::second_of(text).ok_or("write it like 2026-12-23T16:20:07Z, in UTC")
+}
+
+const BACKUP_HELP: &str = "\
+Each backup is a whole data directory. It shares complete files with the one before, so only what is new takes space and time.
+Remove old ones with `rm -r`; the others stay whole. If the server has a password, set it in LARDER_REQUIREPASS.
+
+Example:
+  larder backup /var/backups/larder
+  larder restore /var/backups/larder --data-dir /srv/larder";
 
 /// Does what was asked for, and says what was done.
 pub fn copy(request: CopyRequest, loaded: Loaded, out: &mut dyn Write) -> Exit {

@@ -2,8 +2,11 @@
 //!
 //! Deliberately not here: finding and removing damage (`node::inspect`).
 
+mod args;
+
+pub use args::{RepairRequest, Salvage};
+
 use crate::backup;
-use crate::cli::{RepairRequest, Salvage};
 use crate::data_dir::{self, shell_word};
 use crate::exit::Exit;
 use crate::serve::exit_of;

@@ -48,7 +48,7 @@ pub use handed::{ClientProtocol, HandOver, Handed, serve_elsewhere};
 pub use handshake::Credentials;
 pub use lines::Lines;
 pub use opening::{Membership, Opened, open};
-pub use operating::operate;
+pub use operating::{ClusterRequest, ClusterTask, operate};
 pub use port::STRANGERS_MAX;
 pub use steward::begin;
 pub use view::{Changed, change, has_cluster_mode, invitation, view};

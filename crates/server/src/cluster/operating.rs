@@ -5,8 +5,11 @@
 //!
 //! Deliberately not here: TLS; see `remote.rs`. CLUSTER HELP lists the commands.
 
+mod args;
+
+pub use args::{ClusterRequest, ClusterTask};
+
 use super::address::host_and_port;
-use crate::cli::{ClusterRequest, ClusterTask};
 use crate::config::Loaded;
 use crate::data_dir::{self, shell_word};
 use crate::exit::Exit;

@@ -17,6 +17,7 @@
 
 mod choices;
 mod compat;
+pub mod flags;
 mod kind;
 mod load;
 mod print;

@@ -11,10 +11,12 @@
 //! Invariants: every key that existed all the time is in the file once, or in the summary. A file that is not complete
 //! has no name that another program would load.
 
+mod args;
 mod lines;
 mod offline;
 
-use crate::cli::ExportRequest;
+pub use args::ExportRequest;
+
 use crate::config::Loaded;
 use crate::exit::Exit;
 use crate::one_line::one_line;

@@ -13,6 +13,7 @@
 //! Invariants: nothing is changed before the whole source was read without errors. Everything that is not imported is
 //! listed.
 
+mod args;
 mod commands_file;
 mod extras;
 mod hustdb_export;
@@ -26,13 +27,13 @@ mod torn;
 mod translate;
 mod walk;
 
-use crate::cli::{ImportRequest, Target};
 use crate::config::Loaded;
 use crate::data_dir;
 use crate::exit::Exit;
 use crate::serve::{exit_of, memory_limit, open_node};
 use crate::signals;
 use crate::size::format_bytes;
+pub use args::{ImportRequest, Target};
 use load::Loader;
 use node::{MemoryLimit, MemoryPolicy, Node, OpenError};
 pub(crate) use parts::saved_in;

@@ -2,13 +2,13 @@
 //!
 //! Deliberately not here: changing anything.
 
+use super::Target;
 use super::commands_file::{CommandsReader, Next};
 use super::parts::Part;
 use super::progress::{Counted, Progress};
 use super::summary::shown;
 use super::translate::is_known;
 use super::{Failure, hustdb_export};
-use crate::cli::Target;
 use rdb::{FileError, FileReader, Item, Key};
 use std::fs::File;
 use std::io::{Read, Seek};
