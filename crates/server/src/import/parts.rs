@@ -4,10 +4,13 @@
 
 use super::{Failure, hustdb_export, manifest};
 use crate::text_file;
+use std::io::Read;
 use std::path::{Path, PathBuf};
 
 /// Longest manifest. It has one line per file.
 const MANIFEST_BYTES_MAX: u64 = 1 << 20;
+/// Bytes that identify a file of Redis.
+const HEAD_BYTES: u64 = 32;
 /// How many importable files an error message suggests.
 const SOURCES_SHOWN: usize = 3;
 
@@ -84,15 +87,44 @@ pub(crate) fn saved_in(dir: &Path) -> Vec<PathBuf> {
     if paths.iter().any(|path| manifest::numbered(path).is_some()) {
         return vec![dir.to_owned()];
     }
-    let is_saved = |path: &PathBuf| is_source(path) && (path.is_dir() || begins_as_saved(path));
-    paths.into_iter().filter(is_saved).collect()
+    paths.into_iter().filter(|path| is_saved(path)).collect()
 }
 
-/// Whether the first bytes of a file are those of a file of Redis or Valkey.
-fn begins_as_saved(path: &Path) -> bool {
-    let mut head = [0; 5];
-    let read = std::fs::File::open(path).and_then(|mut file| std::io::Read::read(&mut file, &mut head));
-    read.is_ok() && (head == *b"REDIS" || head == *b"VALKE" || (head[0] == b'*' && head[1].is_ascii_digit()))
+/// Whether Redis or Valkey saved this file or directory. The contents decide, because `dbfilename`, `appendfilename` and
+/// `appenddirname` allow any name. If they cannot be read, the name decides.
+fn is_saved(path: &Path) -> bool {
+    let found = if path.is_dir() {
+        paths_in(path).map(|paths| has_usual_name(path) || paths.iter().any(|path| belongs_to_aof(path)))
+    } else {
+        head_of(path).map(|head| begins_as_saved(&head))
+    };
+    found.unwrap_or_else(|_| has_usual_name(path))
+}
+
+/// Whether this is a part or the manifest of an append-only file of Redis 7 or later.
+fn belongs_to_aof(path: &Path) -> bool {
+    let is_manifest = path.to_string_lossy().ends_with(manifest::SUFFIX);
+    manifest::numbered(path).is_some() || (is_manifest && head_of(path).is_ok_and(|head| head.starts_with(b"file ")))
+}
+
+/// The first bytes of a regular file. Other files are not opened, because reading a pipe could block.
+fn head_of(path: &Path) -> std::io::Result<Vec<u8>> {
+    let mut head = Vec::new();
+    if path.is_file() {
+        std::fs::File::open(path)?.take(HEAD_BYTES).read_to_end(&mut head)?;
+    }
+    Ok(head)
+}
+
+/// Whether these are the first bytes of an RDB file, or of an append-only file: a command or a timestamp.
+fn begins_as_saved(head: &[u8]) -> bool {
+    let after_number = |prefix: &[u8]| {
+        let rest = head.strip_prefix(prefix)?;
+        let digit_count = rest.iter().take_while(|byte| byte.is_ascii_digit()).count();
+        (0 < digit_count).then(|| &rest[digit_count..])
+    };
+    let is_rdb = after_number(b"REDIS").or_else(|| after_number(b"VALKEY")).is_some();
+    is_rdb || after_number(b"*").or_else(|| after_number(b"#TS:")).is_some_and(|rest| rest.starts_with(b"\r\n"))
 }
 
 fn manifest_in(dir: &Path) -> Result<PathBuf, Failure> {
@@ -106,8 +138,8 @@ fn manifest_in(dir: &Path) -> Result<PathBuf, Failure> {
     }
 }
 
-/// Whether the name is that of an importable file.
-fn is_source(path: &Path) -> bool {
+/// Whether the name is one that Redis uses by default.
+fn has_usual_name(path: &Path) -> bool {
     match path.extension() {
         Some(extension) => path.is_file() && (extension == "rdb" || extension == "aof"),
         None => path.ends_with("appendonlydir"),
@@ -122,7 +154,7 @@ fn without_manifest(dir: &Path, paths: &[PathBuf]) -> String {
     if let Some(what) = manifest::missing(dir, paths) {
         return what;
     }
-    let sources = paths.iter().filter(|path| is_source(path)).take(SOURCES_SHOWN);
+    let sources = paths.iter().filter(|path| has_usual_name(path) || is_saved(path)).take(SOURCES_SHOWN);
     let sources: Vec<String> = sources.map(|path| path.display().to_string()).collect();
     match sources.as_slice() {
         [] => "holds nothing to import: neither the manifest of an append-only file, as an appendonlydir does, nor an \
