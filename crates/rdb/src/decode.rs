@@ -19,7 +19,7 @@ use base::TimeMs;
 pub const VALUE_BYTES_MAX: usize = 4 << 30;
 
 /// Latest field expiry Redis 7.4 can hold.
-const REDIS_EXPIRE_MS_MAX: u64 = (1 << 48) - 1;
+pub(crate) const REDIS_EXPIRE_MS_MAX: u64 = (1 << 48) - 1;
 
 const EMPTY: DumpError = DumpError::BadFormat("collection is empty");
 const UNPAIRED: DumpError = DumpError::BadFormat("last element lacks its partner");

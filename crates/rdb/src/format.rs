@@ -19,7 +19,8 @@ pub(crate) const VERSIONS_REDIS: RangeInclusive<u16> = 1..=17;
 /// Versions of Valkey since it has its own. 9.0 and 9.1 write 80, 9.2 writes 81.
 pub(crate) const VERSIONS_VALKEY: RangeInclusive<u16> = 80..=81;
 const VERSION_VALKEY_9_0: u16 = 80;
-const VERSION_REDIS_7_2: u16 = 11;
+pub(crate) const VERSION_REDIS_7_4: u16 = 12;
+pub(crate) const VERSION_REDIS_7_2: u16 = 11;
 pub(crate) const VERSION_REDIS_7_0: u16 = 10;
 
 const VERSION_BYTES: usize = 2;
@@ -153,6 +154,7 @@ impl Encoding {
     fn version(self) -> u16 {
         match self {
             Encoding::HashExpiring => VERSION_VALKEY_9_0,
+            Encoding::HashMetadata => VERSION_REDIS_7_4,
             Encoding::StreamV3 => VERSION_REDIS_7_2,
             _ => VERSION_REDIS_7_0,
         }

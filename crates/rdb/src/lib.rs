@@ -4,6 +4,7 @@
 //! A payload is `type:u8 body version:u16 crc64:u64`, little-endian unless stated otherwise. `type` is the encoding of
 //! the body. Redis has had three dozen of them. This crate reads all that Redis 2.6 to 8.12 and Valkey 7 to 9.2 write
 //! into payloads, except values of modules. It writes those that Redis 7.0 reads, unless a value needs a later one.
+//! [`downgrade()`] rewrites such a value for an older reader.
 //!
 //! Deliberately not here: the index, commands and clocks. An expired field of a hash is decoded like any other; the
 //! caller drops it.
@@ -28,6 +29,7 @@ mod bitmap;
 mod body;
 mod crc64;
 mod decode;
+mod downgrade;
 mod element;
 mod encode;
 mod error;
@@ -47,6 +49,7 @@ mod ziplist;
 mod zipmap;
 
 pub use decode::{VALUE_BYTES_MAX, decode_dump, decode_dump_unchecked, decode_dump_within};
+pub use downgrade::{Attribute, Downgraded, downgrade};
 pub use encode::{dump_hash, dump_list, dump_set, dump_sorted_set, dump_string, encode_dump};
 pub use error::DumpError;
 pub use file::{Encoded, FileError, FileReader, Item, Key, Value};
