@@ -1,10 +1,10 @@
 //! `larder keys`: access keys of the S3 API, from the command line. It sends ACCESSKEY commands to a running server.
 
-use crate::config::flags::{config_flag, setting};
+use crate::config::flags::setting;
 use crate::config::{Loaded, SettingId};
 use crate::exit::Exit;
 use crate::http::opened::{bytes, elements, number};
-use crate::remote::{Connection, Failure};
+use crate::remote::{ConnectOptions, Connection, Failure};
 use clap::{Arg, ArgMatches, Command};
 use std::fmt::Write as _;
 use std::io::Write;
@@ -16,8 +16,8 @@ const ANSWER_TIME_MAX: Duration = Duration::from_secs(30);
 /// What `larder keys` is asked to do.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct KeysRequest {
-    /// The server's host. The port is in the settings.
-    pub host: String,
+    /// How to reach the server.
+    pub server: ConnectOptions,
     /// What to do.
     pub task: KeysTask,
 }
@@ -37,9 +37,7 @@ impl KeysRequest {
     /// Defines the subcommand.
     pub fn command() -> Command {
         let asks = |name: &'static str, about: &'static str| {
-            let host = Arg::new("host").long("host").value_name("HOST").default_value("127.0.0.1");
-            let ports = ["port", "s3-port"].map(setting);
-            Command::new(name).about(about).arg(config_flag()).arg(host.help("Host of a running server")).args(ports)
+            ConnectOptions::add_to(Command::new(name).about(about).arg(setting("s3-port")))
         };
         let word = |id: &'static str, name: &'static str| Arg::new(id).value_name(name).required(true);
         Command::new("keys")
@@ -64,7 +62,7 @@ impl KeysRequest {
             "remove" => KeysTask::Remove(text("key")?),
             _ => KeysTask::List,
         };
-        Some(KeysRequest { host: text("host")?, task })
+        Some(KeysRequest { server: ConnectOptions::of(sub)?, task })
     }
 }
 
@@ -74,8 +72,9 @@ fn text(value: &Value) -> String {
 
 /// Runs `larder keys …`.
 pub fn operate(request: KeysRequest, loaded: Loaded, out: &mut dyn Write) -> Exit {
-    let (settings, host) = (&loaded.settings, &request.host);
-    let asked = Connection::open(host, settings.port(), settings.password().as_deref(), Some(ANSWER_TIME_MAX))
+    let (settings, server) = (&loaded.settings, &request.server);
+    let asked = server
+        .connect(settings, Some(ANSWER_TIME_MAX))
         .and_then(|mut connection| ask(&mut connection, &request.task, settings.number(SettingId::of("s3-port"))));
     match asked {
         Ok(said) => match out.write_all(said.as_bytes()) {
@@ -83,15 +82,24 @@ pub fn operate(request: KeysRequest, loaded: Loaded, out: &mut dyn Write) -> Exi
             Err(_) => Exit::Failed,
         },
         Err(failure) => {
-            eprintln!("larder: {}", failure.told(&crate::cluster::address::joined(host, settings.port())));
+            eprintln!("larder: {}", failure.told(&server.place(settings)));
             Exit::Failed
         }
     }
 }
 
-/// The port on which it serves S3. 0 if it does not, or does not say.
-fn port_of_server(connection: &mut Connection) -> Result<i64, Failure> {
-    match connection.ask(&[b"CONFIG", b"GET", b"s3-port"]) {
+/// The URL of the S3 API, if the server has one and reports it. `s3_port` is 0 unless the user named it.
+fn endpoint(connection: &mut Connection, s3_port: i64) -> Result<Option<String>, Failure> {
+    let (scheme, port) = match if s3_port == 0 { port_of_server(connection, "s3-port")? } else { s3_port } {
+        0 => ("https", port_of_server(connection, "s3-tls-port")?),
+        port => ("http", port),
+    };
+    Ok((port != 0).then(|| format!("{scheme}://{}:{port}", connection.host())))
+}
+
+/// The server's value of a port setting. 0 if it does not report it.
+fn port_of_server(connection: &mut Connection, name: &str) -> Result<i64, Failure> {
+    match connection.ask(&[b"CONFIG", b"GET", name.as_bytes()]) {
         Ok(setting) => Ok(elements(&setting).get(1).and_then(|port| text(port).parse().ok()).unwrap_or(0)),
         Err(Failure::Refused(_)) => Ok(0),
         Err(failure) => Err(failure),
@@ -103,17 +111,17 @@ fn ask(connection: &mut Connection, task: &KeysTask, s3_port: i64) -> Result<Str
     match task {
         KeysTask::Add(user) => {
             // Before the key exists: its secret is told only once.
-            let s3_port = if s3_port == 0 { port_of_server(connection)? } else { s3_port };
+            let endpoint = endpoint(connection, s3_port)?;
             let key = connection.ask(&[b"ACCESSKEY", b"ADD", user.as_bytes()])?;
             let [id, secret] = elements(&key) else { return Ok(said) };
             // As a shell and a file of credentials take it.
             let (id, secret) = (text(id), text(secret));
             writeln!(said, "export AWS_ACCESS_KEY_ID={id}\nexport AWS_SECRET_ACCESS_KEY={secret}").expect("a string");
-            if s3_port == 0 {
+            if let Some(url) = endpoint {
+                writeln!(said, "export AWS_ENDPOINT_URL={url}").expect("a string");
+            } else {
                 let unknown = "the server names no s3-port, so AWS_ENDPOINT_URL is not set: programs would ask Amazon";
                 eprintln!("larder: {unknown}");
-            } else {
-                writeln!(said, "export AWS_ENDPOINT_URL=http://{}:{s3_port}", connection.host()).expect("a string");
             }
             writeln!(said, "export AWS_DEFAULT_REGION=us-east-1").expect("a string");
         }

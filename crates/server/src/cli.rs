@@ -283,10 +283,14 @@ mod tests {
     }
 
     fn cluster_shown(request: ClusterRequest, loaded: Loaded, out: &mut dyn Write) -> Exit {
-        written(writeln!(out, "{} {} {:?}", request.host, loaded.settings.port(), request.task))
+        let place = request.server.map(|server| server.place(&loaded.settings)).unwrap_or_default();
+        written(writeln!(out, "{place} {:?}", request.task))
     }
 
     fn copy_shown(request: CopyRequest, loaded: Loaded, out: &mut dyn Write) -> Exit {
+        if let CopyRequest::Backup { server, target } = &request {
+            return written(writeln!(out, "{} {}", server.place(&loaded.settings), target.display()));
+        }
         written(writeln!(out, "{} {request:?}", loaded.settings.port()))
     }
 
@@ -380,16 +384,16 @@ mod tests {
 
     #[test]
     fn cluster_commands_have_a_host_and_a_port() {
-        assert_eq!(ask("larder cluster status", &[], ALL).1, "127.0.0.1 6379 Status\n");
+        assert_eq!(ask("larder cluster status", &[], ALL).1, "127.0.0.1:6379 Status\n");
         for (line, may_lose_blobs) in
             [("larder cluster remove 3 --port 7000", false), ("larder cluster remove 3 --lose-blobs --port 7000", true)]
         {
-            let expected = format!("127.0.0.1 7000 Remove {{ id: \"3\", may_lose_blobs: {may_lose_blobs} }}\n");
+            let expected = format!("127.0.0.1:7000 Remove {{ id: \"3\", may_lose_blobs: {may_lose_blobs} }}\n");
             assert_eq!(ask(line, &[], ALL).1, expected);
         }
-        assert_eq!(ask("larder cluster transfer --host b", &[], ALL).1, "b 6379 Transfer(None)\n");
-        assert_eq!(ask("larder cluster transfer 2", &[], ALL).1, "127.0.0.1 6379 Transfer(Some(\"2\"))\n");
-        assert_eq!(ask("larder cluster rescue --data-dir /srv/x", &[], ALL).1, " 6379 Rescue\n");
+        assert_eq!(ask("larder cluster transfer --host b", &[], ALL).1, "b:6379 Transfer(None)\n");
+        assert_eq!(ask("larder cluster transfer 2", &[], ALL).1, "127.0.0.1:6379 Transfer(Some(\"2\"))\n");
+        assert_eq!(ask("larder cluster rescue --data-dir /srv/x", &[], ALL).1, " Rescue\n");
         for line in
             ["larder cluster", "larder cluster remove", "larder cluster leave", "larder cluster rescue --port 1"]
         {
@@ -399,10 +403,7 @@ mod tests {
 
     #[test]
     fn copies_go_where_the_command_line_says() {
-        assert_eq!(
-            ask("larder backup /b --port 7000", &[], ALL).1,
-            "7000 Backup { host: \"127.0.0.1\", target: \"/b\" }\n"
-        );
+        assert_eq!(ask("larder backup /b --port 7000", &[], ALL).1, "127.0.0.1:7000 /b\n");
         assert_eq!(
             ask("larder restore /b --data-dir /d", &[], ALL).1,
             "6379 Restore { source: \"/b\", until: None }\n"

@@ -1,9 +1,10 @@
 //! `larder backup`, `restore` and `export`: their arguments, and the calls that do the work.
 
 use crate::config::Loaded;
-use crate::config::flags::{config_flag, setting, with_data_dir};
+use crate::config::flags::with_data_dir;
 use crate::exit::Exit;
 use crate::export::ExportRequest;
+use crate::remote::ConnectOptions;
 use crate::{backup, export};
 use clap::{Arg, ArgMatches, Command, value_parser};
 use std::io::Write;
@@ -14,8 +15,8 @@ use std::path::PathBuf;
 pub enum CopyRequest {
     /// A running server writes a backup into this directory.
     Backup {
-        /// The server's host. The port is in the settings.
-        host: String,
+        /// How to reach the server.
+        server: ConnectOptions,
         /// The directory.
         target: PathBuf,
     },
@@ -34,11 +35,7 @@ impl CopyRequest {
     /// Defines the three subcommands.
     pub fn commands() -> [Command; 3] {
         let path = |name| Arg::new("path").value_name(name).required(true).value_parser(value_parser!(PathBuf));
-        let running = |name: &'static str| {
-            let host = Arg::new("host").long("host").value_name("HOST").default_value("127.0.0.1");
-            Command::new(name).arg(config_flag()).args([host.help("Host of a running server"), setting("port")])
-        };
-        let backup = running("backup")
+        let backup = ConnectOptions::add_to(Command::new("backup"))
             .about("Have a running server write a backup of this moment")
             .arg(path("DIR").help("Directory on the server's machine; each backup is a new folder in it"))
             .after_help(BACKUP_HELP);
@@ -56,7 +53,7 @@ impl CopyRequest {
     pub fn of(name: &str, matches: &ArgMatches) -> Option<Self> {
         let path = matches.get_one::<PathBuf>("path")?.clone();
         Some(match name {
-            "backup" => CopyRequest::Backup { host: matches.get_one::<String>("host")?.clone(), target: path },
+            "backup" => CopyRequest::Backup { server: ConnectOptions::of(matches)?, target: path },
             "restore" => CopyRequest::Restore { source: path, until: matches.get_one::<i64>("until").copied() },
             _ => CopyRequest::Export(ExportRequest::of(matches)?),
         })
@@ -69,7 +66,7 @@ fn moment(text: &str) -> Result<i64, &'static str> {
 
 const BACKUP_HELP: &str = "\
 Each backup is a whole data directory. It shares complete files with the one before, so only what is new takes space and time.
-Remove old ones with `rm -r`; the others stay whole. If the server has a password, set it in LARDER_REQUIREPASS.
+Remove old ones with `rm -r`; the others stay whole.
 
 Example:
   larder backup /var/backups/larder
@@ -78,7 +75,7 @@ Example:
 /// Does what was asked for, and says what was done.
 pub fn copy(request: CopyRequest, loaded: Loaded, out: &mut dyn Write) -> Exit {
     match request {
-        CopyRequest::Backup { host, target } => backup::ask(&host, &target, &loaded, out),
+        CopyRequest::Backup { server, target } => backup::ask(&server, &target, &loaded, out),
         CopyRequest::Restore { source, until } => backup::restore(&source, until, &loaded.settings.data_dir(), out),
         CopyRequest::Export(request) => export::export(&request, &loaded, out),
     }

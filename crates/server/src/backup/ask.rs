@@ -2,19 +2,18 @@
 
 use crate::config::Loaded;
 use crate::exit::Exit;
-use crate::remote::{Connection, Failure};
+use crate::remote::{ConnectOptions, Failure};
 use crate::size::format_bytes;
 use std::io::{self, Write};
 use std::path::Path;
 use wire::value::Value;
 
-/// Has the server at `host` write a backup into `target`, and says what it wrote.
-pub fn ask(host: &str, target: &Path, loaded: &Loaded, out: &mut dyn Write) -> Exit {
-    let place = crate::cluster::address::joined(host, loaded.settings.port());
+/// Has the server write a backup into `target`, and says what it wrote.
+pub fn ask(server: &ConnectOptions, target: &Path, loaded: &Loaded, out: &mut dyn Write) -> Exit {
+    let place = server.place(&loaded.settings);
     let done = std::path::absolute(target).map_err(Failure::Io).and_then(|target| {
         let target = target.into_os_string().into_encoded_bytes();
-        let (port, password) = (loaded.settings.port(), loaded.settings.password());
-        Connection::open(host, port, password.as_deref(), None)?.ask(&[b"BACKUP", &target])
+        server.connect(&loaded.settings, None)?.ask(&[b"BACKUP", &target])
     });
     match done {
         Ok(reply) => written(out, &reply),

@@ -3,7 +3,7 @@
 //! `rescue` changes the directory of a stopped member. The other subcommands send CLUSTER commands to a running member
 //! over the Redis protocol, as any client can.
 //!
-//! Deliberately not here: TLS; see `remote.rs`. CLUSTER HELP lists the commands.
+//! CLUSTER HELP lists the commands.
 
 mod args;
 
@@ -13,7 +13,7 @@ use super::address::host_and_port;
 use crate::config::Loaded;
 use crate::data_dir::{self, shell_word};
 use crate::exit::Exit;
-use crate::remote::{Connection, Failure};
+use crate::remote::{ConnectOptions, Connection, Failure};
 use crate::serve::exit_of;
 use env::RealEntropy;
 use std::fmt::Write as _;
@@ -32,31 +32,30 @@ const RETRY: Duration = Duration::from_secs(1);
 /// The reply of a single node to CLUSTER.
 const DISABLED: &str = "This instance has cluster support disabled";
 
-fn open(host: &str, loaded: &Loaded) -> Result<Connection, Failure> {
-    let settings = &loaded.settings;
-    Connection::open(host, settings.port(), settings.password().as_deref(), Some(ANSWER_TIME_MAX))
+fn open(server: &ConnectOptions, loaded: &Loaded) -> Result<Connection, Failure> {
+    server.connect(&loaded.settings, Some(ANSWER_TIME_MAX))
 }
 
 /// Runs `larder cluster …`.
 pub fn operate(request: ClusterRequest, loaded: Loaded, out: &mut dyn Write) -> Exit {
-    let ClusterRequest { host, task } = request;
-    if task == ClusterTask::Rescue {
+    let ClusterRequest { server, task } = request;
+    let Some(server) = server.filter(|_| task != ClusterTask::Rescue) else {
         return rescue(&loaded.settings.data_dir(), out);
-    }
+    };
     let done = match &task {
-        ClusterTask::Status => status(&host, &loaded),
-        ClusterTask::Add => open(&host, &loaded)
+        ClusterTask::Status => status(&server, &loaded),
+        ClusterTask::Add => open(&server, &loaded)
             .and_then(|mut connection| connection.ask(&[b"CLUSTER", b"INVITE"]))
             .map(|command| invitation(&command)),
         ClusterTask::Remove { id, may_lose_blobs } => {
             let words: [&[u8]; 4] = [b"CLUSTER", b"FORGET", id.as_bytes(), b"LOSEBLOBS"];
-            change(&host, &loaded, if *may_lose_blobs { &words } else { &words[..3] })
+            change(&server, &loaded, if *may_lose_blobs { &words } else { &words[..3] })
         }
-        ClusterTask::Transfer(None) => change(&host, &loaded, &[b"CLUSTER", b"FAILOVER"]),
-        ClusterTask::Transfer(Some(id)) => change(&host, &loaded, &[b"CLUSTER", b"FAILOVER", b"TO", id.as_bytes()]),
+        ClusterTask::Transfer(None) => change(&server, &loaded, &[b"CLUSTER", b"FAILOVER"]),
+        ClusterTask::Transfer(Some(id)) => change(&server, &loaded, &[b"CLUSTER", b"FAILOVER", b"TO", id.as_bytes()]),
         ClusterTask::Rescue => unreachable!("it asks no node"),
     };
-    let place = super::address::joined(&host, loaded.settings.port());
+    let place = server.place(&loaded.settings);
     let single = format!(
         "{place} is a single node, not a member of a cluster. To form a cluster, restart it with --cluster-port {}; it keeps \
          its data",
@@ -69,7 +68,8 @@ pub fn operate(request: ClusterRequest, loaded: Loaded, out: &mut dyn Write) -> 
         }
         Err(Failure::Refused(why)) if why == DISABLED => failed(&single),
         Err(Failure::Io(error)) if error.kind() == io::ErrorKind::UnexpectedEof => failed(&format!(
-            "{place} closed the connection before it replied; `larder cluster status` shows the result"
+            "{place} closed the connection before it replied; `larder cluster status` shows the result. A TLS port needs \
+             --tls"
         )),
         Err(failure) => failed(&failure.told(&place)),
     }
@@ -103,19 +103,19 @@ fn joins_loopback(command: &str) -> bool {
     host_and_port(place).is_ok_and(|(host, _)| host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback()))
 }
 
-fn change(host: &str, loaded: &Loaded, words: &[&[u8]]) -> Result<String, Failure> {
-    let mut connection = open(host, loaded)?;
+fn change(server: &ConnectOptions, loaded: &Loaded, words: &[&[u8]]) -> Result<String, Failure> {
+    let mut connection = open(server, loaded)?;
     connection.ask(words)?;
     // The leader serves this connection. A new one could reach a member that was just removed.
-    shown(&mut connection).or_else(|_| status(host, loaded))
+    shown(&mut connection).or_else(|_| status(server, loaded))
 }
 
 /// The members as a table. During an election, the node may ask a leader that is gone. Then this tries again.
-fn status(host: &str, loaded: &Loaded) -> Result<String, Failure> {
+fn status(server: &ConnectOptions, loaded: &Loaded) -> Result<String, Failure> {
     let mut attempts = 0;
     loop {
         attempts += 1;
-        match open(host, loaded).and_then(|mut connection| shown(&mut connection)) {
+        match open(server, loaded).and_then(|mut connection| shown(&mut connection)) {
             Err(failure) if is_leaderless(&failure) && attempts < ATTEMPTS_MAX => std::thread::sleep(RETRY),
             shown => return shown,
         }

@@ -1,6 +1,7 @@
 //! The arguments of `larder export`.
 
-use crate::config::flags::{config_flag, setting};
+use crate::config::flags::setting;
+use crate::remote::ConnectOptions;
 use clap::{Arg, ArgMatches, Command, value_parser};
 use std::path::PathBuf;
 
@@ -9,13 +10,13 @@ use std::path::PathBuf;
 pub struct ExportRequest {
     /// The new file.
     pub file: PathBuf,
-    /// A running server. Its port is in the settings.
-    pub host: String,
+    /// How to reach a running server.
+    pub server: ConnectOptions,
     /// Read the data directory that the settings name instead; no server may use it.
     pub is_offline: bool,
     /// Write lines of JSON instead of an RDB file.
     pub is_json: bool,
-    /// Leave out what readers of an older RDB version would refuse.
+    /// The newest RDB version that the reader of the file knows.
     pub version_max: Option<u16>,
 }
 
@@ -23,17 +24,15 @@ impl ExportRequest {
     /// Defines the subcommand.
     pub fn command() -> Command {
         let file = Arg::new("path").value_name("FILE").required(true).value_parser(value_parser!(PathBuf));
-        let host = Arg::new("host").long("host").value_name("HOST").default_value("127.0.0.1");
         let format = Arg::new("format").long("format").value_name("FORMAT").value_parser(["rdb", "json"]);
         let version = Arg::new("rdb-version").long("rdb-version").value_name("N").value_parser(rdb_version);
-        Command::new("export")
+        ConnectOptions::add_to(Command::new("export"))
             .about("Write all keys to a file that Redis or Valkey loads, or to lines of JSON")
-            .args([config_flag(), host.help("Host of a running server"), setting("port")])
             .args([
                 file.help("The new file"),
                 format.default_value("rdb").help("`rdb`, or a line of `json` for each key"),
-                version.help("Leave out values that a reader of this RDB version would refuse; Redis 7.0 reads 10"),
-                setting("data-dir").conflicts_with_all(["host", "port"]),
+                version.help("Write for a reader of this RDB version, without attributes that it cannot hold; Redis 7.0 reads 10"),
+                setting("data-dir").conflicts_with_all(ConnectOptions::args().map(|arg| arg.get_id().clone())),
             ])
             .after_help(EXPORT_HELP)
     }
@@ -42,7 +41,7 @@ impl ExportRequest {
     pub fn of(matches: &ArgMatches) -> Option<Self> {
         Some(ExportRequest {
             file: matches.get_one::<PathBuf>("path")?.clone(),
-            host: matches.get_one::<String>("host")?.clone(),
+            server: ConnectOptions::of(matches)?,
             is_offline: matches.contains_id("data-dir"),
             is_json: matches.get_one::<String>("format").is_some_and(|format| format == "json"),
             version_max: matches.get_one::<u16>("rdb-version").copied(),
@@ -52,7 +51,8 @@ impl ExportRequest {
 
 /// The version of an RDB file. People write that of the server instead.
 fn rdb_version(text: &str) -> Result<u16, String> {
-    let hint = "write the version of the file: 10 for Redis 7.0, 11 for Redis 7.2 and Valkey 8, 80 for Valkey 9";
+    let hint = "write the version of the file: 10 for Redis 7.0, 11 for Redis 7.2 and Valkey 8, 12 for Redis 7.4 \
+                and later, 80 for Valkey 9";
     text.parse().ok().filter(|version| 10 <= *version).ok_or_else(|| hint.to_owned())
 }
 

@@ -3,30 +3,33 @@
 //! ```text
 //! running server ─┐
 //!                 ├─► SCAN, DUMP, PEXPIRETIME ─► RDB file, or a line of JSON for each key ─► summary
-//! data directory ─┘ served meanwhile, for nobody else (`offline.rs`)
+//! data directory ─┘ served by a child process (`offline.rs`)
 //! ```
 //! Deliberately not here: one moment for all keys. Each is written as it was when its turn came. Who needs one moment exports a
 //! backup.
 //!
-//! Invariants: every key that existed all the time is in the file once, or in the summary. A file that is not complete
-//! has no name that another program would load.
+//! Invariants: every key that existed all the time is in the file once, or in the summary. So is every attribute that
+//! `output.rs` leaves out. A file that is not complete has no name that another program would load.
 
 mod args;
 mod lines;
 mod offline;
+mod output;
+mod report;
+mod scratch;
 
 pub use args::ExportRequest;
 
 use crate::config::Loaded;
 use crate::exit::Exit;
-use crate::one_line::one_line;
 use crate::remote::{Connection, Failure};
 use base::TimeMs;
 use base::number::parse_u64;
 use commands::keys::scan;
 use offline::Served;
-use std::collections::{BTreeMap, HashSet, VecDeque};
-use std::fmt::Write as _;
+use output::Output;
+use report::{Loss, Report};
+use std::collections::{HashSet, VecDeque};
 use std::fs::File;
 use std::io::{self, BufWriter, Write};
 use std::path::{Path, PathBuf};
@@ -37,31 +40,11 @@ const NAMES_COUNT: &[u8] = b"1000";
 /// Values asked for at once: more while together they are smaller than this.
 const VALUES_BYTES: usize = 4 << 20;
 const VALUES_COUNT_MAX: usize = 500;
-/// Keys that the summary names for each reason.
-const NAMED_COUNT_MAX: usize = 10;
 const BUFFER_BYTES: usize = 1 << 20;
 /// The reply of PEXPIRETIME for a key that does not expire.
 const NEVER: i64 = -1;
-
-/// What a file is written to.
-enum Output {
-    Rdb { writer: Box<rdb::FileWriter<BufWriter<File>>>, version_max: Option<u16> },
-    Json(Box<dyn Write>),
-}
-
-/// Keys that were not written, by reason.
-#[derive(Default)]
-struct Missing(BTreeMap<String, (u64, Vec<String>)>);
-
-impl Missing {
-    fn add(&mut self, reason: &str, name: &[u8]) {
-        let (count, names) = self.0.entry(reason.to_owned()).or_default();
-        *count += 1;
-        if names.len() < NAMED_COUNT_MAX {
-            names.push(one_line(&String::from_utf8_lossy(name)).into_owned());
-        }
-    }
-}
+/// The first byte of the payload of a string.
+const TYPE_STRING: u8 = 0;
 
 /// Writes the file and a summary.
 pub fn export(request: &ExportRequest, loaded: &Loaded, out: &mut dyn Write) -> Exit {
@@ -97,14 +80,17 @@ fn run(request: &ExportRequest, loaded: &Loaded) -> Result<(String, bool), Strin
     if file.exists() {
         return Err(format!("{} exists already; name a new file", file.display()));
     }
-    let served = request.is_offline.then(|| Served::start(&loaded.settings)).transpose()?;
-    let mut connection = if let Some(served) = &served {
-        served.connect()
-    } else {
-        let (port, password) = (loaded.settings.port(), loaded.settings.password());
-        Connection::open(&request.host, port, password.as_deref(), None)
-    }
-    .map_err(|failure| failure.told(&crate::cluster::address::joined(&request.host, loaded.settings.port())))?;
+    let work_dir = match file.parent() {
+        Some(parent) if !is_standard(file) => Path::new(".").join(parent),
+        _ => std::env::temp_dir(),
+    };
+    let served = request.is_offline.then(|| Served::start(&loaded.settings, &work_dir)).transpose()?;
+    let connected = served.as_ref().map_or_else(|| request.server.connect(&loaded.settings, None), Served::connect);
+    // The first command shows whether the server accepts the client's certificate and credentials.
+    let (info, mut connection) = connected
+        .and_then(|mut connection| Ok((connection.ask(&[b"INFO", b"keyspace"])?, connection)))
+        .map_err(|failure| failure.told(&request.server.place(&loaded.settings)))?;
+    let info = String::from_utf8_lossy(info.as_bytes().unwrap_or_default());
 
     let draft = PathBuf::from(format!("{}.part", file.display()));
     let create = || File::create(&draft).map(|file| BufWriter::with_capacity(BUFFER_BYTES, file)).map_err(told);
@@ -117,8 +103,9 @@ fn run(request: &ExportRequest, loaded: &Loaded) -> Result<(String, bool), Strin
             Output::Rdb { writer, version_max: request.version_max }
         }
     };
-    let mut missing = Missing::default();
-    let done = write_all(&mut connection, &mut output, &mut missing).and_then(|count| Ok((count, finish(output)?)));
+    let mut report = Report::default();
+    let done =
+        write_all(&mut connection, &info, &mut output, &mut report).and_then(|count| Ok((count, output.finish()?)));
     let (count, version) = done.map_err(|failure| {
         // What is left of the draft is no export.
         let _ = std::fs::remove_file(&draft);
@@ -131,29 +118,39 @@ fn run(request: &ExportRequest, loaded: &Loaded) -> Result<(String, bool), Strin
         File::open(&draft).and_then(|draft| draft.sync_all()).map_err(told)?;
         std::fs::rename(&draft, file).map_err(told)?;
     }
-    Ok((summary(file, count, version, &missing), missing.0.is_empty()))
+    Ok((report.summary(file, count, version), report.is_complete()))
 }
 
-/// Writes everything, and returns the number of keys.
-fn write_all(connection: &mut Connection, output: &mut Output, missing: &mut Missing) -> Result<u64, Failure> {
-    if let Output::Rdb { writer, .. } = output {
-        let libraries = connection.ask(&[b"FUNCTION", b"DUMP"])?;
-        writer.libraries(libraries.as_bytes().unwrap_or_default())?;
-    }
-    // Members of a cluster have none, and say so.
-    if let Ok(Value::Array(buckets)) = connection.ask(&[b"BLOB", b"BUCKETS"]) {
-        for bucket in buckets.iter().filter_map(Value::as_bytes) {
-            missing.add("buckets of blobs; read them over HTTP", bucket);
+/// Writes everything, and returns the number of keys. `info` is the reply to INFO KEYSPACE.
+fn write_all(
+    connection: &mut Connection,
+    info: &str,
+    output: &mut Output,
+    report: &mut Report,
+) -> Result<u64, Failure> {
+    match connection.ask(&[b"FUNCTION", b"DUMP"]) {
+        Ok(libraries) => output.libraries(libraries.as_bytes().unwrap_or_default(), report)?,
+        Err(Failure::Refused(why)) => {
+            let loss = if matches!(output, Output::Json(_)) { Loss::Note } else { Loss::Whole };
+            report.add(loss, &why, b"function libraries, if there are any");
         }
+        Err(failure) => return Err(failure),
     }
-    let info = connection.ask(&[b"INFO", b"keyspace"])?;
+    match connection.ask(&[b"BLOB", b"BUCKETS"]) {
+        Ok(Value::Array(buckets)) => {
+            for bucket in buckets.iter().filter_map(Value::as_bytes) {
+                report.add(Loss::Whole, "buckets of blobs; read them over HTTP", bucket);
+            }
+        }
+        Ok(_) => return Err(unexpected()),
+        Err(Failure::Refused(why)) => report.add(Loss::Note, &why, b"buckets of blobs are neither written nor listed"),
+        Err(failure) => return Err(failure),
+    }
     let mut total = 0;
-    for (db, keys, expiring) in databases(&String::from_utf8_lossy(info.as_bytes().unwrap_or_default())) {
+    for (db, keys, expiring) in databases(info) {
         connection.ask(&[b"SELECT", db.to_string().as_bytes()])?;
-        if let Output::Rdb { writer, .. } = output {
-            writer.database(db, keys, expiring)?;
-        }
-        total += write_database(connection, db, output, missing)?;
+        output.database(db, keys, expiring)?;
+        total += write_database(connection, db, output, report)?;
     }
     Ok(total)
 }
@@ -175,7 +172,7 @@ fn write_database(
     connection: &mut Connection,
     db: u64,
     output: &mut Output,
-    missing: &mut Missing,
+    report: &mut Report,
 ) -> Result<u64, Failure> {
     let (mut cursor, mut total) = (0, 0);
     // A name may come twice, and a file with two keys of one name is refused.
@@ -191,7 +188,7 @@ fn write_database(
             names.iter().filter_map(Value::as_bytes).filter(|name| seen.insert(name.to_vec())).collect();
         while !names.is_empty() {
             let some: Vec<&[u8]> = names.drain(..values_count.min(names.len())).collect();
-            let (count, bytes) = write_keys(connection, db, &some, output, missing)?;
+            let (count, bytes) = write_keys(connection, db, &some, output, report)?;
             total += count;
             values_count = match bytes {
                 ..VALUES_BYTES => VALUES_COUNT_MAX.min(values_count * 2),
@@ -217,89 +214,46 @@ fn write_keys(
     db: u64,
     names: &[&[u8]],
     output: &mut Output,
-    missing: &mut Missing,
+    report: &mut Report,
 ) -> Result<(u64, usize), Failure> {
     let commands: Vec<[&[u8]; 2]> =
         names.iter().flat_map(|name| [[&b"DUMP"[..], name], [&b"PEXPIRETIME"[..], name]]).collect();
     let commands: Vec<&[&[u8]]> = commands.iter().map(|words| &words[..]).collect();
     let mut replies = connection.ask_all(&commands)?.into_iter();
-    let (mut count, mut bytes) = (0, 0);
+    let (mut count, mut bytes, mut strings) = (0, 0, Vec::new());
     for name in names {
         let (payload, expires) = match (replies.next(), replies.next()) {
             (Some(Value::Bulk(payload)), Some(Value::Integer(NEVER))) => (payload, None),
             (Some(Value::Bulk(payload)), Some(Value::Integer(at))) if 0 <= at => (payload, Some(TimeMs(at))),
-            (Some(Value::Error(why)), _) => {
-                missing.add(String::from_utf8_lossy(&why).trim_start_matches("ERR "), name);
+            (Some(Value::Error(why)), _) | (_, Some(Value::Error(why))) => {
+                report.add(Loss::Whole, String::from_utf8_lossy(&why).trim_start_matches("ERR "), name);
                 continue;
             }
             // The key has gone meanwhile, perhaps between the two commands.
             _ => continue,
         };
         bytes += payload.len();
-        count += u64::from(write_key(db, name, &payload, expires, output, missing)?);
+        count += u64::from(output.key(db, name, &payload, expires, report)?);
+        if payload.first() == Some(&TYPE_STRING) {
+            strings.push(*name);
+        }
     }
+    note_media_types(connection, &strings, report)?;
     Ok((count, bytes))
 }
 
-fn write_key(
-    db: u64,
-    name: &[u8],
-    payload: &[u8],
-    expires: Option<TimeMs>,
-    output: &mut Output,
-    missing: &mut Missing,
-) -> Result<bool, Failure> {
-    match output {
-        Output::Rdb { writer, version_max } => {
-            let version = rdb::payload_version(payload).map_err(io::Error::other)?;
-            if version_max.is_some_and(|max| max < version) {
-                missing.add(&format!("needs {}", readers_of(version)), name);
-                return Ok(false);
-            }
-            writer.key(name, payload, expires)?;
-        }
-        Output::Json(out) => {
-            let object = rdb::decode_dump(payload).map_err(io::Error::other)?;
-            out.write_all(lines::line(db, name, &object, expires).as_bytes())?;
+/// Reports the strings that have a media type, which DUMP does not return.
+fn note_media_types(connection: &mut Connection, names: &[&[u8]], report: &mut Report) -> Result<(), Failure> {
+    let commands: Vec<[&[u8]; 3]> = names.iter().map(|name| [&b"GETVER"[..], name, &b"MEDIATYPE"[..]]).collect();
+    let commands: Vec<&[&[u8]]> = commands.iter().map(|words| &words[..]).collect();
+    for (name, reply) in names.iter().zip(connection.ask_all(&commands)?) {
+        if let Value::Array(parts) = reply
+            && parts.get(2).and_then(Value::as_bytes).is_some_and(|media_type| !media_type.is_empty())
+        {
+            report.add(Loss::Note, "strings without their media type", name);
         }
     }
-    Ok(true)
-}
-
-/// Ends the file. Returns its version if it is an RDB file.
-fn finish(output: Output) -> Result<Option<u16>, Failure> {
-    match output {
-        Output::Rdb { writer, .. } => Ok(Some(writer.finish()?.0)),
-        Output::Json(mut out) => {
-            out.flush()?;
-            Ok(None)
-        }
-    }
-}
-
-/// Which servers read this version of RDB files.
-fn readers_of(version: u16) -> &'static str {
-    match version {
-        ..=10 => "Redis 7.0 or later, or Valkey",
-        11 => "Redis 7.2 or later, or Valkey",
-        12..=79 => "Redis 7.4 or later",
-        _ => "Valkey 9 or later",
-    }
-}
-
-fn summary(file: &Path, count: u64, version: Option<u16>, missing: &Missing) -> String {
-    let readers = version.map(|version| format!(", for {}", readers_of(version))).unwrap_or_default();
-    let hint = match version {
-        Some(11..) => "; `--rdb-version 10` leaves out what Redis 7.0 does not read",
-        _ => "",
-    };
-    let mut text = format!("{}: {count} keys{readers}{hint}\n", file.display());
-    for (reason, (count, names)) in &missing.0 {
-        let more = if names.len() < *count as usize { ", …" } else { "" };
-        // Writing to a string cannot fail.
-        let _ = writeln!(text, "NOT WRITTEN: {count} ({reason}): {}{more}", names.join(", "));
-    }
-    text
+    Ok(())
 }
 
 #[cfg(test)]
@@ -311,15 +265,5 @@ mod tests {
         let info = "# Keyspace\r\ndb0:keys=12,expires=3,avg_ttl=0\r\ndb15:keys=1,expires=0,avg_ttl=0\r\n";
         assert_eq!(databases(info), [(0, 12, 3), (15, 1, 0)]);
         assert_eq!(databases(""), []);
-    }
-
-    #[test]
-    fn the_summary_counts_and_names_what_is_missing() {
-        let mut missing = Missing::default();
-        (0..12).for_each(|number| missing.add("a queue cannot be dumped", format!("q{number}\n").as_bytes()));
-        let text = summary(Path::new("a.rdb"), 7, Some(80), &missing);
-        assert!(text.starts_with("a.rdb: 7 keys, for Valkey 9 or later; `--rdb-version 10`"), "{text}");
-        assert!(text.contains("NOT WRITTEN: 12 (a queue cannot be dumped): q0\\n, q1\\n"), "{text}");
-        assert!(text.ends_with("q9\\n, …\n"), "{text}");
     }
 }

@@ -1,13 +1,14 @@
 //! The arguments of `larder cluster`.
 
-use crate::config::flags::{config_flag, setting, switch, with_data_dir};
+use crate::config::flags::{switch, with_data_dir};
+use crate::remote::ConnectOptions;
 use clap::{Arg, ArgMatches, Command};
 
 /// What `larder cluster` is asked to do.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ClusterRequest {
-    /// The host of any member. The port is in the settings.
-    pub host: String,
+    /// How to reach any member; `None` for `rescue`, which needs no server.
+    pub server: Option<ConnectOptions>,
     /// What to do.
     pub task: ClusterTask,
 }
@@ -35,11 +36,7 @@ pub enum ClusterTask {
 impl ClusterRequest {
     /// Defines the subcommand.
     pub fn command() -> Command {
-        let asks = |name: &'static str, about: &'static str| {
-            let host = Arg::new("host").long("host").value_name("HOST").default_value("127.0.0.1");
-            let port = setting("port");
-            Command::new(name).about(about).arg(config_flag()).args([host.help("Any member of the cluster"), port])
-        };
+        let asks = |name: &'static str, about: &'static str| ConnectOptions::add_to(Command::new(name).about(about));
         let member = || Arg::new("member").value_name("MEMBER").help("The number that `status` shows");
         Command::new("cluster")
         .about("Show and change the members of a cluster")
@@ -68,6 +65,6 @@ impl ClusterRequest {
             "transfer" => ClusterTask::Transfer(text("member")),
             _ => ClusterTask::Rescue,
         };
-        Some(ClusterRequest { host: text("host").unwrap_or_default(), task })
+        Some(ClusterRequest { server: ConnectOptions::of(sub), task })
     }
 }

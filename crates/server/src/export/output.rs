@@ -1,0 +1,120 @@
+//! Writes keys and function libraries in the chosen format, and reports what that format cannot hold.
+
+use super::lines;
+use super::report::{Loss, Report};
+use base::TimeMs;
+use env::{Clock, RealClock};
+use memchr::memmem;
+use rdb::{Attribute, Object};
+use std::fs::File;
+use std::io::{self, BufWriter, Write};
+
+/// The file that is being written.
+pub(super) enum Output {
+    /// `version_max` is the argument of `--rdb-version`.
+    Rdb {
+        writer: Box<rdb::FileWriter<BufWriter<File>>>,
+        version_max: Option<u16>,
+    },
+    Json(Box<dyn Write>),
+}
+
+impl Output {
+    /// Writes the libraries in a payload of FUNCTION DUMP.
+    pub fn libraries(&mut self, payload: &[u8], report: &mut Report) -> io::Result<()> {
+        let mut codes = rdb::decode_functions(payload, usize::MAX).map_err(io::Error::other)?;
+        let Output::Rdb { writer, version_max } = self else {
+            for code in &codes {
+                report.add(Loss::Note, "function libraries are not part of JSON", library_name(code));
+            }
+            return Ok(());
+        };
+        // Redis runs each library while it loads the file, and refuses the whole file if one fails.
+        let is_for_redis = matches!(version_max, Some(10 | 12..=79));
+        codes.retain(|code| {
+            let needs_valkey = memmem::find(code, b"server.register_function").is_some();
+            if needs_valkey {
+                let loss = if is_for_redis { Loss::Whole } else { Loss::Note };
+                let reason = "libraries that call server.register_function, which only Valkey loads";
+                report.add(loss, reason, library_name(code));
+            }
+            !(needs_valkey && is_for_redis)
+        });
+        let mut kept = Vec::new();
+        rdb::dump_functions(&mut kept, codes.iter().map(Vec::as_slice));
+        writer.libraries(&kept)
+    }
+
+    /// Begins a database. The counts are hints.
+    pub fn database(&mut self, db: u64, key_count: u64, expiring_count: u64) -> io::Result<()> {
+        match self {
+            Output::Rdb { writer, .. } => writer.database(db, key_count, expiring_count),
+            Output::Json(_) => Ok(()),
+        }
+    }
+
+    /// Writes a key whose value is a payload of DUMP. Returns false if all of the value has expired.
+    pub fn key(
+        &mut self,
+        db: u64,
+        name: &[u8],
+        payload: &[u8],
+        expires: Option<TimeMs>,
+        report: &mut Report,
+    ) -> io::Result<bool> {
+        match self {
+            Output::Rdb { writer, version_max } => {
+                let version = rdb::payload_version(payload).map_err(io::Error::other)?;
+                // Version 11 adds only a statistic. Unless it was asked for, that must not exclude Redis 7.0.
+                let target = version_max.unwrap_or(if version == 11 { 10 } else { version });
+                if version <= target {
+                    return writer.key(name, payload, expires).map(|()| true);
+                }
+                let older = rdb::downgrade(payload, target, RealClock::new().wall_ms()).map_err(io::Error::other)?;
+                let Some(older) = older else { return Ok(false) };
+                if let Some((loss, reason)) = older.dropped.map(|attribute| describe(attribute, target)) {
+                    report.add(loss, reason, name);
+                }
+                writer.key(name, &older.payload, expires)?;
+            }
+            Output::Json(out) => {
+                let object = rdb::decode_dump(payload).map_err(io::Error::other)?;
+                if let Object::Stream(stream) = &object
+                    && stream.state.groups.iter().any(|group| !group.consumers.is_empty())
+                {
+                    report.add(Loss::Note, "streams without their consumers, which are not part of JSON", name);
+                }
+                out.write_all(lines::line(db, name, &object, expires).as_bytes())?;
+            }
+        }
+        Ok(true)
+    }
+
+    /// Ends the file. Returns its version if it is an RDB file.
+    pub fn finish(self) -> io::Result<Option<u16>> {
+        match self {
+            Output::Rdb { writer, .. } => Ok(Some(writer.finish()?.0)),
+            Output::Json(mut out) => out.flush().map(|()| None),
+        }
+    }
+}
+
+fn describe(attribute: Attribute, target: u16) -> (Loss, &'static str) {
+    match (attribute, target) {
+        (Attribute::ConsumerActiveTime, _) => {
+            (Loss::Note, "streams without the active time of consumers, which needs --rdb-version 11")
+        }
+        (Attribute::FieldExpiry, ..12) => {
+            (Loss::Attribute, "hashes without the expiry times of fields, which need --rdb-version 12 or 80")
+        }
+        (Attribute::FieldExpiry, _) => {
+            (Loss::Attribute, "hashes without expiry times that are too far in the future for Redis")
+        }
+    }
+}
+
+/// The name in a library's first line, `#!lua name=NAME`.
+fn library_name(code: &[u8]) -> &[u8] {
+    let line = code.split(|byte| *byte == b'\n').next().unwrap_or_default();
+    line.split(u8::is_ascii_whitespace).find_map(|word| word.strip_prefix(b"name=")).unwrap_or(line)
+}

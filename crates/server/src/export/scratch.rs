@@ -1,0 +1,76 @@
+//! A temporary copy of a data directory, which a server can open and change without changing the original.
+//!
+//! A server never writes into a checkpoint or a complete journal segment, so these are symbolic links. The end of the
+//! journal and the small files are copied. Files of blobs are left out, because an export does not read them.
+
+use env::{DirLock, Disk, Entropy, RealEntropy};
+use node::cluster::files::COPIED_DIRS;
+use std::fs;
+use std::io;
+use std::os::unix::fs::{DirBuilderExt, symlink};
+use std::path::{Path, PathBuf};
+
+const LOCK_PATH: &str = "LOCK";
+const SMALL_FILES: [&str; 4] =
+    [node::manifest::MANIFEST_PATH, replication::MEMBERS_PATH, replication::VOTE_PATH, node::inspect::SALVAGED_PATH];
+/// Segments that recovery may write to: the last one and, after a crash while that was created, the one before it.
+const OPEN_SEGMENTS_COUNT: usize = 2;
+
+/// The copy. Dropping this value removes it.
+pub(super) struct Scratch {
+    path: PathBuf,
+    /// Keeps servers out of the original, where they could remove linked files.
+    _lock: Option<DirLock>,
+}
+
+impl Scratch {
+    /// Copies `source` into a new directory in `parent`, which only its owner can read.
+    pub fn copy(source: &dyn Disk, parent: &Path) -> io::Result<Scratch> {
+        // A backup need not have a lock file, and may be read-only.
+        let lock = source.open(LOCK_PATH).is_ok().then(|| source.lock(LOCK_PATH));
+        let lock = lock.transpose().map_err(|error| io::Error::other(error.to_string()))?;
+        let root = std::path::absolute(source.root())?;
+        let path = parent.join(format!(".larder-export-{:016x}", RealEntropy.random_u64()?));
+        fs::DirBuilder::new().mode(0o700).create(&path)?;
+        let scratch = Scratch { path, _lock: lock };
+        for name in SMALL_FILES.into_iter().filter(|name| root.join(name).exists()) {
+            copy_file(&root.join(name), &scratch.path.join(name))?;
+        }
+        for dir in COPIED_DIRS.into_iter().filter(|dir| root.join(dir).exists()) {
+            fs::create_dir(scratch.path.join(dir))?;
+            // The server writes drafts anew under the same names.
+            let mut names = source.list(dir)?;
+            names.retain(|name| Path::new(name).extension().is_some_and(|kind| kind == "seg" || kind == "ckpt"));
+            let copied_count = if dir == journal::JOURNAL_DIR { OPEN_SEGMENTS_COUNT } else { 0 };
+            for (index, name) in names.iter().rev().enumerate() {
+                let (from, to) = (root.join(dir).join(name), scratch.path.join(dir).join(name));
+                if index < copied_count || !can_link(&from) || symlink(&from, &to).is_err() {
+                    copy_file(&from, &to)?;
+                }
+            }
+        }
+        Ok(scratch)
+    }
+
+    /// The directory of the copy.
+    pub fn path(&self) -> &Path {
+        &self.path
+    }
+}
+
+impl Drop for Scratch {
+    fn drop(&mut self) {
+        // A leftover takes little space, and the export has its own result.
+        let _ = fs::remove_dir_all(&self.path);
+    }
+}
+
+/// The server opens every file for writing, so it needs its own copy of a read-only file.
+fn can_link(path: &Path) -> bool {
+    fs::File::options().write(true).open(path).is_ok()
+}
+
+/// Copies the contents of a file, but not its permissions.
+fn copy_file(from: &Path, to: &Path) -> io::Result<()> {
+    io::copy(&mut fs::File::open(from)?, &mut fs::File::create_new(to)?).map(drop)
+}
