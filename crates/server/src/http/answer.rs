@@ -7,6 +7,7 @@
 //! head: `events.rs` sends events, and `outgoing.rs` a body that is in files.
 
 use super::events::Events;
+use super::media_type::Sandbox;
 use super::outgoing::Outgoing;
 use crate::calendar;
 use crate::clients;
@@ -76,6 +77,7 @@ pub struct Answer {
     /// For HEAD: the body is left out, but its length is announced.
     is_head: bool,
     closes: bool,
+    sandbox: Sandbox,
     stream: Option<Events>,
     /// The length of a body that is elsewhere.
     announced_bytes: Option<u64>,
@@ -100,6 +102,7 @@ impl Answer {
             body: Body::Own,
             is_head: false,
             closes: false,
+            sandbox: Sandbox::Strict,
             stream: None,
             announced_bytes: None,
             blob: None,
@@ -116,6 +119,7 @@ impl Answer {
         self.body = Body::Own;
         self.is_head = is_head;
         self.closes = false;
+        self.sandbox = Sandbox::Strict;
         self.stream = None;
         self.announced_bytes = None;
         self.blob = None;
@@ -156,6 +160,12 @@ impl Answer {
     #[inline]
     pub fn lines(&mut self, lines: &'static str) -> &mut Self {
         self.headers.extend_from_slice(lines.as_bytes());
+        self
+    }
+
+    /// Replaces the strict sandbox that every body has by default.
+    pub fn sandbox(&mut self, sandbox: Sandbox) -> &mut Self {
+        self.sandbox = sandbox;
         self
     }
 
@@ -251,7 +261,12 @@ impl Answer {
             out.extend_from_slice(b"connection: keep-alive\r\n");
         }
         out.extend_from_slice(&self.headers);
-        if !matches!(self.status, 204 | 304) && self.stream.is_none() {
+        // The headers of a 304 would replace those that a browser has cached.
+        let has_content = !matches!(self.status, 204 | 304);
+        if has_content && (self.body_bytes() != 0 || self.stream.is_some()) {
+            out.extend_from_slice(self.sandbox.lines().as_bytes());
+        }
+        if has_content && self.stream.is_none() {
             out.extend_from_slice(b"content-length: ");
             out.extend_from_slice(itoa::Buffer::new().format(self.body_bytes()).as_bytes());
             out.extend_from_slice(b"\r\n\r\n");
@@ -340,15 +355,15 @@ mod tests {
 
     #[test]
     fn an_answer_is_written_as_http_has_it() {
-        let mut answer = Answer::new();
+        let (mut answer, sandbox) = (Answer::new(), Sandbox::Strict.lines());
         answer.status(201).header("etag", "\"7\"").body().extend_from_slice(b"ok");
         assert_eq!(
             written(&answer),
-            "HTTP/1.1 201 Created\r\ndate: today\r\netag: \"7\"\r\ncontent-length: 2\r\n\r\nok"
+            format!("HTTP/1.1 201 Created\r\ndate: today\r\netag: \"7\"\r\n{sandbox}content-length: 2\r\n\r\nok")
         );
         answer.begin(true);
         answer.body().extend_from_slice(b"left out");
-        assert_eq!(written(&answer), "HTTP/1.1 200 OK\r\ndate: today\r\ncontent-length: 8\r\n\r\n");
+        assert_eq!(written(&answer), format!("HTTP/1.1 200 OK\r\ndate: today\r\n{sandbox}content-length: 8\r\n\r\n"));
         answer.begin(false);
         answer.status(204).close();
         assert_eq!(written(&answer), "HTTP/1.1 204 No Content\r\ndate: today\r\nconnection: close\r\n\r\n");

@@ -1,17 +1,16 @@
-//! Content types of values, and protection against values that run in a browser.
+//! Content types of stored values, and the sandbox in which browsers show them.
 //!
-//! Clients store arbitrary bytes, and the server sends them from the same origin as the API and its reference page. If
-//! a browser showed such a value as a page, its scripts would have the rights of this origin. So only a short list of
-//! harmless types is sent as it is. All others get a sandbox: an origin of its own, without scripts. Browsers are told
-//! not to guess types.
+//! Clients store arbitrary bytes, and the server sends them from the same origin as the console. If a browser showed
+//! such a value as a page, its scripts would have the permissions of that origin. Therefore every response with a body
+//! forbids type sniffing and is sandboxed, unless its handler chooses another [`Sandbox`].
 //!
 //! Deliberately not here: the syntax of media types (`base::media_type`), and storing them (`SET … MEDIATYPE`).
 //!
-//! Source: CSP Level 3, "sandbox"; Fetch, "X-Content-Type-Options".
+//! Source: CSP Level 3, "sandbox"; Fetch, "X-Content-Type-Options" and "extract a MIME type".
 
 use super::answer::Answer;
 use super::request::Request;
-use base::media_type::essence;
+use base::media_type::{essence, is_media_type};
 
 /// The answer depends on `Accept`: bytes or JSON.
 pub const VARY: &str = "vary: accept\r\n";
@@ -19,18 +18,59 @@ pub const VARY: &str = "vary: accept\r\n";
 const BYTES: &str = "content-type: application/octet-stream\r\nvary: accept\r\n";
 /// curl sends this type with any body, so it says nothing about the value.
 const FORM: &[u8] = b"application/x-www-form-urlencoded";
-/// Types that browsers show, play or save without running anything. Groups exclude types that end in `+xml`, such as
-/// SVG, because browsers run scripts in them (MIME Sniffing, "XML MIME type").
-const INERT: [&[u8]; 7] = [
-    b"application/json",
-    b"application/octet-stream",
-    b"application/pdf",
-    b"text/css",
-    b"text/csv",
-    b"text/markdown",
-    b"text/plain",
-];
-const INERT_GROUPS: [&[u8]; 4] = [b"audio/", b"font/", b"image/", b"video/"];
+
+/// What a browser allows a response that it shows as a document.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Sandbox {
+    /// No scripts, forms or plugins, and an origin of its own.
+    Strict,
+    /// As `Strict`, but the document keeps its origin, because a browser's media player requests the file again.
+    Media,
+    /// No sandbox: for the server's own pages, and for PDF, which some browsers do not show in a sandbox.
+    Off,
+}
+
+impl Sandbox {
+    /// The sandbox for stored bytes with this `Content-Type`, which need not be valid.
+    pub fn of(media_type: &[u8]) -> Sandbox {
+        let essence = essence(media_type);
+        let starts_with = |start: &[u8]| essence.get(..start.len()).is_some_and(|own| own.eq_ignore_ascii_case(start));
+        // Browsers run scripts in every type that ends in `+xml`.
+        let sandbox = if (starts_with(b"audio/") || starts_with(b"video/")) && !essence.contains(&b'+') {
+            Sandbox::Media
+        } else if essence.eq_ignore_ascii_case(b"application/pdf") {
+            Sandbox::Off
+        } else {
+            return Sandbox::Strict;
+        };
+        // Browsers read the header as a list and use its last type. A valid type has commas only in quoted strings,
+        // such as `codecs="avc1, mp4a"`; one with a slash behind it might still be misread as a further type.
+        let hides_type = media_type.iter().skip_while(|byte| **byte != b',').any(|byte| *byte == b'/');
+        if is_media_type(media_type) && !hides_type { sandbox } else { Sandbox::Strict }
+    }
+
+    /// Names and values of the response headers.
+    pub const fn headers(self) -> &'static [(&'static str, &'static str)] {
+        const NOSNIFF: (&str, &str) = ("x-content-type-options", "nosniff");
+        match self {
+            Sandbox::Strict => &[NOSNIFF, ("content-security-policy", "sandbox")],
+            Sandbox::Media => &[NOSNIFF, ("content-security-policy", "sandbox allow-same-origin")],
+            Sandbox::Off => &[NOSNIFF],
+        }
+    }
+
+    /// [`Sandbox::headers`] as header lines.
+    #[inline]
+    pub(super) const fn lines(self) -> &'static str {
+        match self {
+            Sandbox::Strict => "x-content-type-options: nosniff\r\ncontent-security-policy: sandbox\r\n",
+            Sandbox::Media => {
+                "x-content-type-options: nosniff\r\ncontent-security-policy: sandbox allow-same-origin\r\n"
+            }
+            Sandbox::Off => "x-content-type-options: nosniff\r\n",
+        }
+    }
+}
 
 /// The content type of a request's body, if it is worth storing.
 pub fn said<'r>(request: &Request<'r>) -> Option<&'r [u8]> {
@@ -38,7 +78,7 @@ pub fn said<'r>(request: &Request<'r>) -> Option<&'r [u8]> {
     (!said.is_empty() && !essence(said).eq_ignore_ascii_case(FORM)).then_some(said)
 }
 
-/// Sets the content type of an answer whose body is a value. Without a media type this costs no extra header.
+/// Sets the content type of an answer whose body is a value.
 #[inline]
 pub fn put(answer: &mut Answer, media_type: Option<&[u8]>) {
     match media_type {
@@ -59,10 +99,7 @@ fn put_said(answer: &mut Answer, media_type: &[u8]) {
 }
 
 fn put_checked(answer: &mut Answer, media_type: &[u8]) {
-    answer.header("content-type", media_type).header("x-content-type-options", "nosniff");
-    if !is_inert(media_type) {
-        answer.header("content-security-policy", "sandbox");
-    }
+    answer.header("content-type", media_type).sandbox(Sandbox::of(media_type));
 }
 
 /// Whether a value of this type is JSON already.
@@ -70,38 +107,34 @@ pub fn is_json(media_type: Option<&[u8]>) -> bool {
     media_type.is_some_and(|media_type| essence(media_type).eq_ignore_ascii_case(b"application/json"))
 }
 
-fn is_inert(media_type: &[u8]) -> bool {
-    let essence = essence(media_type).to_ascii_lowercase();
-    let is_of_group = INERT_GROUPS.iter().any(|group| essence.starts_with(group));
-    INERT.contains(&&essence[..]) || (is_of_group && !essence.ends_with(b"+xml"))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
-    fn whatever_a_browser_might_run_is_sent_into_a_sandbox() {
-        for inert in ["text/plain; charset=utf-8", "IMAGE/PNG", "application/json", "video/mp4"] {
-            assert!(is_inert(inert.as_bytes()), "{inert}");
-        }
-        for other in [
-            "text/html",
-            "Text/HTML;charset=utf-8",
-            "image/svg+xml",
-            "IMAGE/SVG+XML ;a=b",
-            "image/x+xml",
-            "Video/X+Xml",
-            "application/xhtml+xml",
-            "text/xml",
-            "application/xml",
-            "application/rss+xml",
-            "text/javascript",
-            "text/html/",
-            "multipart/related",
-            "x/unknown",
+    fn only_valid_media_and_pdf_types_relax_the_sandbox() {
+        for (media_type, expected) in [
+            ("Application/PDF", Sandbox::Off),
+            ("video/mp4; codecs=\"avc1, mp4a\"", Sandbox::Media),
+            ("AUDIO/ogg", Sandbox::Media),
+            ("", Sandbox::Strict),
+            ("image/png", Sandbox::Strict),
+            ("text/html", Sandbox::Strict),
+            ("Video/X+Xml", Sandbox::Strict),
+            ("video/mp4,text/html", Sandbox::Strict),
+            ("application/pdf;,text/html", Sandbox::Strict),
+            ("application/pdf ,text/html", Sandbox::Strict),
+            ("application/pdf; a=\",text/html\"", Sandbox::Strict),
         ] {
-            assert!(!is_inert(other.as_bytes()), "{other}");
+            assert_eq!(Sandbox::of(media_type.as_bytes()), expected, "{media_type}");
+        }
+    }
+
+    #[test]
+    fn lines_and_headers_agree() {
+        for sandbox in [Sandbox::Strict, Sandbox::Media, Sandbox::Off] {
+            let lines = sandbox.headers().iter().flat_map(|(name, value)| [name, ": ", value, "\r\n"]);
+            assert_eq!(lines.collect::<String>(), sandbox.lines());
         }
     }
 }

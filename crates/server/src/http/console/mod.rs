@@ -17,6 +17,7 @@
 //! License (`fonts.txt`).
 
 use super::apis::Visit;
+use super::media_type::Sandbox;
 use super::request::Method;
 use super::v1::conditions;
 use crate::connection::Stream;
@@ -59,7 +60,6 @@ const HEADERS: &str = concat!(
     "content-security-policy: default-src 'none'; script-src 'self'; style-src 'self'; font-src 'self'; ",
     "img-src 'self' blob:; media-src blob:; connect-src 'self'; base-uri 'none'; form-action 'none'; ",
     "frame-ancestors 'none'; require-trusted-types-for 'script'; trusted-types 'none'\r\n",
-    "x-content-type-options: nosniff\r\n",
     "referrer-policy: no-referrer\r\n",
     "cross-origin-opener-policy: same-origin\r\n",
     "vary: accept\r\n",
@@ -78,7 +78,12 @@ pub fn answers<S: Stream>(visit: &mut Visit<'_, S>) -> bool {
     let Some(file) = file else { return false };
     let etag = format!("\"{:08x}-{}\"", crc32c(file.bytes), file.bytes.len());
     if conditions::hold(request, visit.answer, &etag, HEADERS) {
-        visit.answer.header("content-type", file.content_type).header("etag", etag).lines(HEADERS);
+        visit
+            .answer
+            .header("content-type", file.content_type)
+            .header("etag", etag)
+            .lines(HEADERS)
+            .sandbox(Sandbox::Off);
         visit.answer.body().extend_from_slice(file.bytes);
     }
     true

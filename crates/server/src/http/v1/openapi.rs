@@ -19,6 +19,7 @@ use super::page;
 use super::routes::{Action, EVERYWHERE, Parameter, Place, ROUTES, Route, STATUSES_EVERYWHERE, Shape, Word};
 use crate::connection::Stream;
 use crate::http::apis::Visit;
+use crate::http::media_type::Sandbox;
 use crate::http::request::Method;
 use base::checksum::crc32c;
 use commands::Spec;
@@ -43,7 +44,7 @@ impl StaticPage {
         if !conditions::hold(visit.request, visit.answer, &etag, NO_CACHE) {
             return;
         }
-        visit.answer.header("content-type", self.content_type).header("etag", &etag);
+        visit.answer.header("content-type", self.content_type).header("etag", &etag).sandbox(Sandbox::Off);
         *visit.answer.lines(NO_CACHE).body() = body.into_bytes();
     }
 }
