@@ -10,7 +10,7 @@
 //! Invariant: before a reply is passed on, the gate is waited for, up to [`Outcome::revealed`].
 
 use crate::serve::Server;
-use commands::acl::{Account, Users, may_run};
+use commands::acl::{Account, ReadableKeys, Users, may_run};
 use commands::engine::run::{self, Engine, Ran, Scratch};
 use commands::engine::waiting::{Outcome, Waiter};
 use commands::groups::table;
@@ -46,6 +46,13 @@ pub fn may(session: &Session, words: &[&[u8]]) -> bool {
     let ranges = ranges_of(words);
     let args = ranges.args(&[]);
     may_run(session, run::resolve(table(), &args).expect("the server writes its own commands right"), &args)
+}
+
+/// The keys that this listing command may show to the session's user.
+pub fn readable_keys(session: &Session, words: &[&[u8]]) -> ReadableKeys {
+    let ranges = ranges_of(words);
+    let args = ranges.args(&[]);
+    ReadableKeys::of(session, run::resolve(table(), &args).expect("the server writes its own commands right"), &args)
 }
 
 fn ranges_of(words: &[&[u8]]) -> Ranges {

@@ -5,6 +5,7 @@
 use crate::clients::{self, ClientRegistry};
 use crate::cluster;
 use crate::config::{SettingId, Settings, replace_file};
+use crate::deleted_users::UserRecord;
 use crate::distribution::cumulative_us;
 use crate::history::History;
 use crate::info;
@@ -16,7 +17,7 @@ use base::{DbId, TimeMs};
 use commands::acl::Users;
 use commands::engine::cluster::ClusterView;
 use commands::engine::host::{
-    Clients, CommandLog, Host, JobEvent, Latency, LatencyEvent, LatencyHistogram, LogKind, Memory, Upload,
+    Clients, CommandLog, Host, JobEvent, Latency, LatencyEvent, LatencyHistogram, LogKind, Memory, Upload, UsersChange,
     UsersFileKept,
 };
 use commands::engine::hot_keys::HotKeys;
@@ -57,6 +58,7 @@ pub struct ServerHost {
     pub(crate) statistics: Arc<Statistics>,
     pub(crate) scripts: Arc<Scripts>,
     pub(crate) users: Arc<Users>,
+    pub(crate) user_record: UserRecord,
     hot_keys: HotKeys,
     pub(crate) run_id: String,
     pub(crate) rates: info::Rates,
@@ -94,6 +96,7 @@ impl ServerHost {
             statistics,
             scripts,
             users,
+            user_record: UserRecord::default(),
             hot_keys: HotKeys::default(),
             run_id,
             rates: info::Rates::default(),
@@ -175,7 +178,13 @@ impl Host for ServerHost {
         replace_file(path.as_ref(), text).map_err(|error| {
             tracing::warn!(%error, path, "the users could not be saved");
             UsersFileKept
-        })
+        })?;
+        self.user_record.update(&self.users, true);
+        Ok(())
+    }
+
+    fn users_changed(&self, change: UsersChange) {
+        self.user_record.update(&self.users, change == UsersChange::Loaded);
     }
 
     fn fill_secret(&self, out: &mut [u8]) {
@@ -224,12 +233,13 @@ impl Host for ServerHost {
     }
 
     fn rewrite_settings(&self) -> Result<(), String> {
-        if self.settings.text(SettingId::of("aclfile")).is_empty()
-            && let Some(changed) = users::changed_setting(&self.users, &self.settings)
-        {
+        let stores_users = self.settings.text(SettingId::of("aclfile")).is_empty();
+        if stores_users && let Some(changed) = users::changed_setting(&self.users, &self.settings) {
             self.settings.note(SettingId::of("users"), changed);
         }
-        self.settings.rewrite().map_err(|refusal| refusal.to_string())
+        self.settings.rewrite().map_err(|refusal| refusal.to_string())?;
+        self.user_record.update(&self.users, stores_users);
+        Ok(())
     }
 
     fn reset_statistics(&self, figures: &Figures) {

@@ -9,7 +9,7 @@
 //! | AMQP | [`amqp`] |
 //! | settings | [`config`] |
 //! | what a package installs beside the program; systemd | [`installed`], [`supervisor`] |
-//! | users and TLS | [`users`], [`tls`] |
+//! | users and TLS | [`users`], [`deleted_users`], [`tls`] |
 //! | the port between nodes, and clients of followers | [`cluster`] |
 //! | `larder import`, `check` and `repair` | [`import`], [`inspect`] |
 //! | `larder backup`, `restore` and `export` | [`backup`], [`export`] |
@@ -31,6 +31,7 @@ pub mod config;
 pub mod connection;
 pub mod copy;
 pub mod data_dir;
+pub mod deleted_users;
 pub mod descriptors;
 pub mod distribution;
 pub mod errand;

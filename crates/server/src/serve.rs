@@ -31,6 +31,7 @@ use crate::clients::ClientRegistry;
 use crate::cluster::{self, Membership};
 use crate::config::{Loaded, LogLevel, SettingId, Settings};
 use crate::data_dir;
+use crate::deleted_users;
 use crate::descriptors;
 use crate::exit::Exit;
 use crate::history;
@@ -199,6 +200,10 @@ async fn serve_node(
     }
     follow_settings(&server);
     serve_removed_keys(&server);
+    if let Err(problem) = deleted_users::begin(&server).await {
+        tracing::error!("{problem}");
+        return failed(Exit::DataCorrupt, false);
+    }
     let begun = membership.map(|membership| cluster::begin(&server, membership)).transpose();
     if let Err(problem) = hustdb::ha::begin(&server) {
         tracing::error!("{problem}");

@@ -51,10 +51,12 @@ impl Categories {
     /// The categories of a command.
     pub fn of(spec: &Spec) -> Categories {
         let has = |flag: Flags| spec.flags.has(flag);
+        // Some administrative commands read or write the journal. Permission to use data must not include them.
+        let is_about_data = !(has(Flags::ADMIN) && spec.group == Group::Server);
         let names = [
             (of_group(spec.group), true),
-            ("write", has(Flags::WRITE)),
-            ("read", has(Flags::READONLY) && spec.group != Group::Scripting),
+            ("write", has(Flags::WRITE) && is_about_data),
+            ("read", has(Flags::READONLY) && is_about_data && spec.group != Group::Scripting),
             ("pubsub", has(Flags::PUBSUB)),
             ("admin", has(Flags::ADMIN)),
             ("dangerous", has(Flags::DANGEROUS) || has(Flags::ADMIN)),

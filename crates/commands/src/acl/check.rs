@@ -76,7 +76,8 @@ pub(crate) fn check_reading_all(user: &User, resolved: Resolved, args: &Args<'_>
     user.selectors().any(may)
 }
 
-fn check_selector(selector: &Selector, resolved: Resolved, args: &Args<'_>, db: DbId) -> Result<(), Denied> {
+/// As [`check`], for one selector.
+pub(super) fn check_selector(selector: &Selector, resolved: Resolved, args: &Args<'_>, db: DbId) -> Result<(), Denied> {
     let spec = resolved.spec;
     if !selector.allows_all_dbs() {
         check_dbs(selector, spec, args, db)?;
@@ -108,9 +109,9 @@ fn name_of<'a>(spec: &Spec, args: &Args<'a>, at: usize) -> Cow<'a, [u8]> {
     let blob = args.nth(at + 1).unwrap_or_default();
     let (blob, end) = match spec.name {
         "list" | "uploads" => (blob, ANY_NAME),
-        // Its argument is a place in the bucket, not a name.
-        "files" => (&b""[..], ANY_NAME),
-        "create" | "set" => (&b""[..], &b""[..]),
+        // These concern the whole bucket, and their next argument is not a name.
+        "files" | "set" => (&b""[..], ANY_NAME),
+        "create" => (&b""[..], &b""[..]),
         _ => (blob, &b""[..]),
     };
     Cow::Owned([name, b"/", blob, end].concat())

@@ -8,6 +8,7 @@
 use super::categories::Categories;
 use super::foreign::{is_foreign_category, is_foreign_command};
 use super::user::RuleError;
+use crate::engine::spec::{Flags, Spec};
 use crate::engine::table::Table;
 
 /// See the module's text.
@@ -108,7 +109,8 @@ impl CommandRules {
         };
         for number in 0..self.table.number_count() as u16 {
             if self.table.categories(number).overlap(wanted) {
-                self.change(number, allowed);
+                // An administrative subcommand is allowed only by its own categories, not by those of its command.
+                self.change_where(number, allowed, |subcommand| !(allowed && subcommand.flags.has(Flags::ADMIN)));
             }
         }
         self.add_rule(&[b"@", &name.to_ascii_lowercase()[..]].concat(), allowed);
@@ -117,8 +119,14 @@ impl CommandRules {
 
     /// A command and all of its subcommands.
     fn change(&mut self, number: u16, allowed: bool) {
-        let subcommand_count = self.table.by_number(number).subcommands.len() as u16;
-        for number in number..=number + subcommand_count {
+        self.change_where(number, allowed, |_| true);
+    }
+
+    /// A command and the selected ones of its subcommands.
+    fn change_where(&mut self, number: u16, allowed: bool, is_selected: impl Fn(&Spec) -> bool) {
+        let subcommands = self.table.by_number(number).subcommands.iter().zip(number + 1..);
+        let selected = subcommands.filter(|(subcommand, _)| is_selected(subcommand)).map(|(_, number)| number);
+        for number in std::iter::once(number).chain(selected) {
             let (word, bit) = (&mut self.bits[usize::from(number) / 64], 1 << (number % 64));
             if allowed {
                 *word |= bit;

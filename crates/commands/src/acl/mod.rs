@@ -20,9 +20,11 @@
 mod categories;
 mod check;
 mod command_rules;
+mod deletions;
 mod foreign;
 mod gate;
 mod log;
+mod readable;
 mod rows;
 mod selector;
 mod text;
@@ -31,10 +33,12 @@ mod users;
 
 pub use categories::Categories;
 pub use check::{Denied, Reason};
+pub use deletions::Deletions;
 pub use foreign::foreign_rules;
 pub use gate::may_run;
-pub(crate) use gate::{Context, is_permitted, may_read_any_key, note_login, permit, permit_again};
+pub(crate) use gate::{Context, is_permitted, may_read_any_key, note_login, permit, permit_again, permit_inner};
 pub use log::{Entry, Log};
+pub use readable::ReadableKeys;
 pub(crate) use rows::ACL;
 pub use text::{NamedUser, parse_users, print_users};
 pub use user::{Defaults, RuleError, User};

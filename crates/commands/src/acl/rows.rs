@@ -13,12 +13,13 @@ use crate::connection::client::kill_all;
 use crate::engine::call::{Call, Flow};
 use crate::engine::error::Error;
 use crate::engine::help::{HELP, help};
-use crate::engine::host::ClientView;
+use crate::engine::host::{ClientView, UsersChange};
 use crate::engine::run;
 use crate::engine::spec::{ADMIN, Arity, Flags, ROW, Spec};
 use crate::engine::touches::{Secrets, Touches};
 use crate::messages::channels::ChannelKind;
 use crate::refuse;
+use base::TimeMs;
 use std::collections::BTreeSet;
 
 /// Default and largest number of bits of GENPASS.
@@ -56,7 +57,7 @@ pub const ACL: Spec = Spec {
             name: "deluser",
             arity: Arity::AtLeast(3),
             complexity: "O(N) where N is the number of connections",
-            summary: "Removes users, and closes their connections.",
+            summary: "Removes users, closes their connections, and revokes their access keys.",
             syntax: "username [username ...]",
             handler: deluser,
             ..USERS
@@ -233,9 +234,20 @@ fn deluser(call: &mut Call<'_>) -> Result<Flow, Error> {
     let removed: BTreeSet<Vec<u8>> =
         names.into_iter().filter(|name| call.host.users().remove(name)).map(<[u8]>::to_vec).collect();
     let count = removed.len();
+    revoke_access_keys(call, &removed, UsersChange::Deleted);
     let flow = close_affected(call, &Affected { removed, ..Affected::default() });
     call.reply.count(count);
     Ok(flow)
+}
+
+/// Revokes the access keys that these users have now.
+fn revoke_access_keys(call: &Call<'_>, removed: &BTreeSet<Vec<u8>>, change: UsersChange) {
+    // A key may have been created since this batch took its time.
+    let now = call.now().max(TimeMs(call.host.wall_us() / 1_000));
+    for name in removed {
+        call.host.users().deletions().record(name, now);
+    }
+    call.host.users_changed(change);
 }
 
 /// Closes connections of removed users, and subscribers that are no longer allowed to use their channels.
@@ -409,6 +421,7 @@ fn load(call: &mut Call<'_>) -> Result<Flow, Error> {
     })?;
     let password = call.host.setting("requirepass").unwrap_or_default();
     let affected = call.host.users().replace(users, password.as_bytes());
+    revoke_access_keys(call, &affected.removed, UsersChange::Loaded);
     let flow = close_affected(call, &affected);
     call.reply.ok();
     Ok(flow)

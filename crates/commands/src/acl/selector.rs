@@ -133,6 +133,11 @@ impl Selector {
         self.keys.is_all() || self.keys.list().iter().any(|pattern| pattern.reads && pattern.glob == b"*")
     }
 
+    /// The patterns of the keys that may be read, unless all keys are allowed.
+    pub fn readable_patterns(&self) -> impl Iterator<Item = &[u8]> {
+        self.keys.list().iter().filter(|pattern| pattern.reads).map(|pattern| &pattern.glob[..])
+    }
+
     /// Whether every key may be used in any way.
     pub fn allows_all_keys(&self) -> bool {
         self.keys.is_all()

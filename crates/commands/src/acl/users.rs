@@ -8,6 +8,7 @@
 //! when the ACL file is loaded, its connections keep it. It allows nothing from then on, unless the file has the user.
 
 use super::check::Reason;
+use super::deletions::Deletions;
 use super::log::Log;
 use super::text::NamedUser;
 use super::user::{ChangeError, Defaults, User};
@@ -103,6 +104,7 @@ pub struct Users {
     table: &'static Table,
     accounts: RwLock<BTreeMap<Vec<u8>, Arc<Account>>>,
     default: Arc<Account>,
+    deletions: Deletions,
     log: Mutex<Log>,
     denied: [AtomicU64; Reason::COUNT],
 }
@@ -112,7 +114,14 @@ impl Users {
     pub fn new(table: &'static Table, password: &[u8]) -> Self {
         let default = Account::new(DEFAULT, User::unlimited(table, password));
         let accounts = BTreeMap::from([(DEFAULT.to_vec(), Arc::clone(&default))]);
-        Users { table, accounts: RwLock::new(accounts), default, log: Mutex::default(), denied: Default::default() }
+        Users {
+            table,
+            accounts: RwLock::new(accounts),
+            default,
+            deletions: Deletions::default(),
+            log: Mutex::default(),
+            denied: Default::default(),
+        }
     }
 
     /// The commands that rules can name.
@@ -219,6 +228,11 @@ impl Users {
     /// As `replace`, before any client is connected.
     pub fn begin_with(&self, users: Vec<NamedUser>, default_password: &[u8]) {
         self.replace(users, default_password);
+    }
+
+    /// When users were deleted.
+    pub fn deletions(&self) -> &Deletions {
+        &self.deletions
     }
 
     /// The log of refusals.

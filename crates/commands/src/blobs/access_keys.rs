@@ -6,7 +6,10 @@
 //!
 //! A signature of S3 is computed from the secret itself. So the secret is stored as it is, unlike a password.
 //!
-//! Deliberately not here: what the user may do. An access key of a user that does not exist is of no use.
+//! Invariant: a key whose user was deleted is revoked ([`Deletions`](crate::acl::Deletions)). Until PURGE removes it,
+//! every command treats it as absent.
+//!
+//! Deliberately not here: what the user may do.
 
 use crate::engine::call::{Call, Flow};
 use crate::engine::error::Error;
@@ -64,7 +67,7 @@ pub(super) static COMMANDS: &[Spec] = &[Spec {
         Spec {
             name: "get",
             arity: Arity::Exactly(3),
-            flags: ADMIN.and(Flags::READONLY).and(Flags::FAST),
+            flags: ADMIN.and(Flags::READONLY),
             keys: Keys::Range { first: 2, last: 2, step: 1 },
             scope: Scope::Keys,
             summary: "Returns the user and the secret of an access key.",
@@ -79,6 +82,14 @@ pub(super) static COMMANDS: &[Spec] = &[Spec {
             complexity: "O(N) for N access keys",
             summary: "Returns the ids of all access keys, each with its user and the time when it was created.",
             handler: list,
+            ..ROW
+        },
+        Spec {
+            name: "purge",
+            flags: ADMIN.and(Flags::WRITE),
+            complexity: "O(N) for N access keys",
+            summary: "Removes the revoked access keys of deleted users; returns how many there were. The server does this by itself.",
+            handler: purge,
             ..ROW
         },
     ],
@@ -100,7 +111,16 @@ impl AccessKey {
         out
     }
 
+    fn is_revoked(&self, call: &Call<'_>) -> bool {
+        call.host.users().deletions().revokes(&self.user, self.created)
+    }
+
+    /// The key with this id, unless it is revoked.
     fn find(call: &mut Call<'_>, id: &[u8]) -> Result<Option<AccessKey>, Error> {
+        Ok(AccessKey::read(call, id)?.filter(|key| !key.is_revoked(call)))
+    }
+
+    fn read(call: &mut Call<'_>, id: &[u8]) -> Result<Option<AccessKey>, Error> {
         let stored = if is_access_key(id) { call.tx.access_key(id)? } else { None };
         let read = |reader: &mut Reader<'_>| -> Result<AccessKey, Truncated> {
             let (user, secret) = (reader.bytes()?.to_vec(), reader.bytes()?.to_vec());
@@ -136,7 +156,8 @@ fn add(call: &mut Call<'_>) -> Result<Flow, Error> {
     if AccessKey::find(call, &id)?.is_some() {
         return Err(Error::text("ERR there is an access key with this id"));
     }
-    call.tx.put_access_key(&id, &AccessKey { user, secret: secret.clone(), created: call.now() }.encode());
+    let created = call.host.users().deletions().creation_time(&user, call.now());
+    call.tx.put_access_key(&id, &AccessKey { user, secret: secret.clone(), created }.encode());
     call.reply.array(2);
     call.reply.bulk(&id);
     call.reply.bulk(&secret);
@@ -165,11 +186,24 @@ fn get(call: &mut Call<'_>) -> Result<Flow, Error> {
     Ok(Flow::Done)
 }
 
+fn purge(call: &mut Call<'_>) -> Result<Flow, Error> {
+    let mut revoked = Vec::new();
+    for id in call.tx.access_key_names() {
+        if AccessKey::find(call, &id)?.is_none() {
+            revoked.push(id);
+        }
+    }
+    for id in &revoked {
+        call.tx.put_access_key(id, b"");
+    }
+    call.reply.count(revoked.len());
+    Ok(Flow::Done)
+}
+
 fn list(call: &mut Call<'_>) -> Result<Flow, Error> {
     let mut keys = Vec::new();
     for id in call.tx.access_key_names() {
-        let key = AccessKey::find(call, &id)?.expect("its name was just found");
-        keys.push((id, key));
+        keys.extend(AccessKey::find(call, &id)?.map(|key| (id, key)));
     }
     call.reply.array(keys.len());
     for (id, key) in &keys {

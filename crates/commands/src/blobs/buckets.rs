@@ -2,12 +2,14 @@
 
 use super::bucket::Bucket;
 use super::{bucket_of, settings, uploads};
+use crate::acl::ReadableKeys;
 use crate::engine::call::{Call, Flow};
 use crate::engine::error::Error;
 use keyspace::names::is_bucket_name;
 
 pub(super) fn buckets(call: &mut Call<'_>) -> Result<Flow, Error> {
-    let names = call.tx.bucket_names();
+    let (readable, mut names) = (ReadableKeys::of_call(call), call.tx.bucket_names());
+    names.retain(|name| readable.contains_any_with_prefix(&[name, &b"/"[..]].concat()));
     call.reply.array(names.len());
     for name in &names {
         call.reply.bulk(name);

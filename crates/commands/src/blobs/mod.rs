@@ -44,6 +44,7 @@ use base::{PieceId, Reader};
 use bucket::Bucket;
 use keyspace::names::{List, NAME_BYTES_MAX, is_bucket_name};
 use record::{Body, Fields, Record, read_pieces};
+use wire::args::Args;
 
 pub use write::INLINE_BYTES_MAX;
 
@@ -107,7 +108,7 @@ static COMMANDS: &[Spec] = &[Spec {
             keys: Keys::None,
             scope: Scope::Each,
             complexity: "O(N) for N buckets",
-            summary: "Returns the names of all buckets.",
+            summary: "Returns the names of the buckets in which the user may read blobs.",
             handler: buckets::buckets,
             touches: Touches::BY_FLAGS,
             ..READ
@@ -163,6 +164,7 @@ static COMMANDS: &[Spec] = &[Spec {
             summary: "Sets a field of a blob. An empty value removes it.",
             syntax: "bucket name field value",
             handler: write::field,
+            touches: Touches::varying(use_of_field),
             ..WRITE
         },
         Spec {
@@ -237,6 +239,7 @@ static COMMANDS: &[Spec] = &[Spec {
             summary: "Changes settings of a bucket. An empty value removes one.",
             syntax: "bucket name value [name value ...]",
             handler: settings::set,
+            touches: Touches::varying(use_of_settings),
             ..WRITE
         },
         Spec {
@@ -268,6 +271,18 @@ static COMMANDS: &[Spec] = &[Spec {
     ],
     ..READ
 }];
+
+/// A user who makes an existing blob public can read it afterwards. So that needs permission to read it.
+fn use_of_field(args: &Args<'_>) -> KeyUse {
+    let grants_access = args.nth(4).is_some_and(|name| name.eq_ignore_ascii_case(b":acl"));
+    if grants_access { KeyUse::RW_ACCESS_UPDATE } else { KeyUse::OW_UPDATE }
+}
+
+/// As [`use_of_field`], for a user who makes a bucket public or changes its owner.
+fn use_of_settings(args: &Args<'_>) -> KeyUse {
+    let grants_access = |name: &[u8]| name.eq_ignore_ascii_case(b"acl") || name.eq_ignore_ascii_case(b"owner");
+    if args.iter().skip(3).step_by(2).any(grants_access) { KeyUse::RW_ACCESS_UPDATE } else { KeyUse::OW_UPDATE }
+}
 
 const NO_BUCKET: Error = Error::text("NOBUCKET there is no such bucket");
 const NO_BLOB: Error = Error::text("NOBLOB there is no such blob");

@@ -28,6 +28,15 @@ pub enum JobEvent {
     Failed,
 }
 
+/// How a command has changed the set of users.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum UsersChange {
+    /// ACL DELUSER.
+    Deleted,
+    /// ACL LOAD.
+    Loaded,
+}
+
 /// What a command may ask of the node beyond keys.
 pub trait Host: Send + Sync {
     /// All users.
@@ -38,6 +47,9 @@ pub trait Host: Send + Sync {
 
     /// Replaces that file atomically and durably. The error has already been logged.
     fn write_users_file(&self, text: &[u8]) -> Result<(), UsersFileKept>;
+
+    /// Users may have been deleted. The node stores [`Users::deletions`], and removes the revoked access keys.
+    fn users_changed(&self, _change: UsersChange) {}
 
     /// Counts what a command did with jobs. Not called for changes that only time brings.
     fn count_jobs(&self, _db: DbId, _queue: &[u8], _event: JobEvent, _count: u64) {}

@@ -9,10 +9,12 @@
 //! A log is a hash in database 2. The server's HTTP API gives records their meaning, and does what RESYNC asks for.
 
 use super::{COMMANDS, DONE, WRITE};
+use crate::acl;
 use crate::engine::call::{Call, Flow};
 use crate::engine::error::Error;
-use crate::engine::spec::{ADMIN, Arity, Flags, Keys, Scope, Spec};
+use crate::engine::spec::{ADMIN, Arity, Flags, Group, Keys, Scope, Spec};
 use base::DbId;
+use wire::args::Ranges;
 
 /// The database of the logs. hustdb's listings do not include it.
 pub const LOG_DB: DbId = DbId(2);
@@ -49,6 +51,7 @@ pub(crate) const RESYNC: Spec = Spec {
     arity: Arity::Exactly(3),
     flags: Flags::WRITE.and(ADMIN).without(Flags::LOADING).without(Flags::STALE),
     keys: Keys::None,
+    group: Group::Server,
     // The key of these facts is no argument.
     scope: Scope::Whole,
     complexity: "O(N) for N items, in the background",
@@ -65,6 +68,14 @@ fn logged(call: &mut Call<'_>) -> Result<Flow, Error> {
     let spec = COMMANDS[0].subcommand(args.at(1)).filter(writes).ok_or(Error::Syntax)?;
     if !spec.arity.allows(args.count()) {
         return Err(Error::Syntax);
+    }
+    if call.session.user.is_limited() {
+        // The first of these arguments is the stamp, where the check expects the name of the command.
+        let mut ranges = Ranges::new();
+        ranges.begin_own();
+        ranges.add(call.arg(0));
+        args.iter().skip(1).for_each(|arg| ranges.add(arg));
+        acl::permit_inner(call, &ranges.args(&[]))?;
     }
     if spec.flags.has(Flags::DENYOOM)
         && let Some(why) = call.refuse_growth

@@ -8,11 +8,14 @@
 //! its results in the session (`StoppedWalk`), and continues from there when the command runs again. So it never
 //! needs more memory at a time than the next table, and finishes even if memory is short.
 //!
+//! A walk over everything skips the keys that the user may not read.
+//!
 //! Deliberately not here: JSON and snapshots (the HTTP API).
 //!
 //! Invariant: a walk has the stored order of partitions, databases, keys and elements. The order does not change while
 //! nothing is written. Sorted sets are in the order of scores.
 
+use crate::acl::ReadableKeys;
 use crate::engine::call::{Call, Flow};
 use crate::engine::error::Error;
 use crate::engine::spec::{Arity, Flags, Keys, Scope, Spec};
@@ -272,14 +275,14 @@ fn walk(call: &mut Call<'_>, found: Findings) -> Result<Findings, Error> {
         let command = call.args.iter().map(<[u8]>::to_vec).collect();
         Box::new(StoppedWalk { command, at: WalkPosition::start_of(PartitionId(0)), found })
     });
-    let (horizon, mut wanted) = (call.horizon(), Vec::new());
+    let (horizon, readable, mut wanted) = (call.horizon(), ReadableKeys::of_call(call), Vec::new());
     let StoppedWalk { at, found, .. } = &mut *walk;
     let walked = call.tx.each_partition(at.partition, |partition, _| {
         if at.partition != partition.id() {
             *at = WalkPosition::start_of(partition.id());
         }
         if found.looks_into(partition.id()) {
-            walk_partition(partition, horizon, at, found, &mut wanted);
+            walk_partition(partition, horizon, &readable, at, found, &mut wanted);
         }
         if wanted.is_empty() && !found.is_full() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
     });
@@ -296,6 +299,7 @@ fn walk(call: &mut Call<'_>, found: Findings) -> Result<Findings, Error> {
 fn walk_partition(
     partition: &Partition,
     horizon: TimeMs,
+    readable: &ReadableKeys,
     at: &mut WalkPosition,
     found: &mut Findings,
     wanted: &mut Vec<Spilled>,
@@ -306,7 +310,7 @@ fn walk_partition(
             if found.is_full() {
                 return;
             }
-            let next = walk_bucket(&look, at, found, wanted);
+            let next = walk_bucket(&look, readable, at, found, wanted);
             if !wanted.is_empty() {
                 return;
             }
@@ -322,10 +326,18 @@ fn walk_partition(
 
 /// Reads the entries of a bucket up to the first one that needs a spilled value. Requests the values of some later
 /// entries, too. Returns the cursor of the next bucket.
-fn walk_bucket(look: &Look<'_>, at: &mut WalkPosition, found: &mut Findings, wanted: &mut Vec<Spilled>) -> u64 {
+fn walk_bucket(
+    look: &Look<'_>,
+    readable: &ReadableKeys,
+    at: &mut WalkPosition,
+    found: &mut Findings,
+    wanted: &mut Vec<Spilled>,
+) -> u64 {
     let index = look.partition.index(look.db);
     let is_next = |done: &[Vec<u8>], entry: &EntryRef<'_>| {
-        !has_expired(entry.expires(), look.horizon) && !done.iter().any(|key| key == entry.key())
+        !has_expired(entry.expires(), look.horizon)
+            && readable.contains(entry.key())
+            && !done.iter().any(|key| key == entry.key())
     };
     let (mut taken, mut bytes) = (0, 0);
     let next = index.scan(at.cursor, |entry| {

@@ -90,6 +90,7 @@ pub static COMMANDS: &[Spec] = &[Spec {
             summary: "Gives a worker the next message. With 1, it needs no acknowledgement.",
             syntax: "queue worker <0 | 1>",
             handler: |call| answer(call, get),
+            touches: Touches::keys(&[KeyUse::RW_ACCESS_UPDATE]),
             ..WRITE
         },
         HELP,

@@ -2,6 +2,7 @@
 
 use super::manage::pause_name;
 use super::{BAD_ID, ROW};
+use crate::acl::ReadableKeys;
 use crate::engine::call::{Call, Flow};
 use crate::engine::error::Error;
 use crate::engine::spec::{Arity, Flags, Keys, Scope, Share, Spec};
@@ -66,7 +67,7 @@ pub static COMMANDS: &[Spec] = &[
         keys: Keys::None,
         scope: Scope::Each,
         complexity: "O(COUNT) for each call, O(N) for a walk over N queues",
-        summary: "Walks over the names of the queues in the database, some at each call.",
+        summary: "Walks over the names of the queues that the user may read, some at each call.",
         syntax: "[cursor] [COUNT count] [BUSYLOOP] [MINLEN length] [MAXLEN length]",
         handler: scan_queues,
         ..READ
@@ -306,8 +307,9 @@ fn scan_queues(call: &mut Call<'_>) -> Result<Flow, Error> {
         }
         at += 2;
     }
+    let readable = ReadableKeys::of_call(call);
     scan_keys(call, cursor, Among::Queues, count, |entry| match entry.stored() {
-        Stored::Boxed(Value::Queue(queue)) => lengths.contains(&(queue.len() as u64)),
+        Stored::Boxed(Value::Queue(queue)) => lengths.contains(&(queue.len() as u64)) && readable.contains(entry.key()),
         _ => false,
     });
     Ok(Flow::Done)

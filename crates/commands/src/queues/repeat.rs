@@ -30,7 +30,8 @@ const REPEAT_BYTES_MAX: usize = 4 << 10;
 /// The rows, sorted by name.
 pub static COMMANDS: &[Spec] = &[Spec {
     name: "qrepeat",
-    touches: Touches::keys(&[KeyUse::RW_INSERT]),
+    // The listing shows the bodies of the jobs.
+    touches: Touches::varying(|args| if args.count() == 2 { KeyUse::RO_ACCESS } else { KeyUse::RW_INSERT }),
     arity: Arity::AtLeast(2),
     flags: Flags::WRITE.and(Flags::DENYOOM).and(Flags::MOVABLEKEYS),
     keys: Keys::OneAndBehind { words: &["DEADTO"], from: 4, options: OPTIONS },

@@ -3,6 +3,7 @@
 //! Figures are of keys, values and their tables, as the engine counts them exactly; the rest of the process is seen
 //! only in its resident size.
 
+use crate::acl::ReadableKeys;
 use crate::engine::call::{Call, Flow};
 use crate::engine::error::Error;
 use crate::engine::help::{HELP, help};
@@ -143,10 +144,12 @@ fn largest(call: &mut Call<'_>) -> Result<Flow, Error> {
     let cursor = cursor(call, 2)?;
     let options = ScanOptions::parse(call.args.skip(3), Walked::Keys)?;
     let mut largest: BTreeSet<(Reverse<usize>, Vec<u8>)> = BTreeSet::new();
+    let readable = ReadableKeys::of_call(call);
     let next = walk_keys(call, cursor, Among::Keys, options.count, |entry| {
         let bytes = Reverse(bytes_of(entry));
         let is_full = LARGEST_SHOWN <= largest.len();
-        if (is_full && largest.last().is_some_and(|(least, _)| *least <= bytes)) || !options.selects(entry) {
+        let is_too_small = is_full && largest.last().is_some_and(|(least, _)| *least <= bytes);
+        if is_too_small || !options.selects(entry) || !readable.contains(entry.key()) {
             return;
         }
         largest.insert((bytes, entry.key().to_vec()));
@@ -196,12 +199,15 @@ fn prefixes(call: &mut Call<'_>) -> Result<Flow, Error> {
         }
     }
     let (now, key_count) = (call.horizon(), key_counts(call).iter().sum::<usize>());
-    let is_sample = samples < key_count;
+    let (is_sample, readable) = (samples < key_count, ReadableKeys::of_call(call));
     let (mut sums, mut seen_count): (HashMap<Vec<u8>, Sum>, usize) = Default::default();
     let _ = call.tx.each_partition(PartitionId(0), |partition, db| {
         // The same share of each partition: keys with a hash tag in common are in one.
         let count = if is_sample { (partition.index(db).len() * samples).div_ceil(key_count) } else { usize::MAX };
         let mut walk = KeyScan::new(0, Among::Keys, count, now, |entry| {
+            if !readable.contains(entry.key()) {
+                return;
+            }
             let mut prefix = prefix_of(entry.key(), separator, depth);
             if PREFIXES_MAX <= sums.len() && !sums.contains_key(prefix) {
                 prefix = b"";

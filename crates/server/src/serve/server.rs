@@ -4,6 +4,7 @@ use crate::amqp::hub::Hub as AmqpHub;
 use crate::clients::ClientRegistry;
 use crate::cluster::Credentials;
 use crate::config::{ClientClass, Settings};
+use crate::deleted_users::UserRecord;
 use crate::gearman::hub::Hub;
 use crate::host::ServerHost;
 use crate::http::hustcache::Seeds;
@@ -91,6 +92,11 @@ impl Server {
     #[inline]
     pub fn scripts(&self) -> &Scripts {
         &self.host.scripts
+    }
+
+    /// The record of stored and deleted users.
+    pub fn user_record(&self) -> &UserRecord {
+        &self.host.user_record
     }
 
     /// Takes a sample for INFO HISTORY.
