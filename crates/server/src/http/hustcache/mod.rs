@@ -1,20 +1,22 @@
 //! hustcache's HTTP API, `/hustcache/*`, over a store of its own in memory ([`store`]).
 //!
 //! `hustcache-maxmemory 0` switches it off: then every answer is 500, as with hustdb. Deliberately without versions and
-//! without the journal: a restart loses all values.
+//! without the journal: a restart loses all values. A user needs the same permissions as for a hustdb key of that name.
 
 pub mod store;
 
 use super::apis::{Admitted, Api, Visit};
 use super::endpoints::{self, GET, GET_POST};
 use super::hustdb::parameters::Parameters;
-use super::hustdb::{BODY_BYTES_MAX, NOT_FOUND, ensure_address, is_logged_in};
+use super::hustdb::{BODY_BYTES_MAX, NOT_FOUND, ensure_address, is_logged_in, unauthorized};
 use super::request::Method;
 use crate::clients;
 use crate::config::SettingId;
 use crate::connection::{End, Stream};
+use crate::errand::may;
 use base::TimeMs;
 use base::number::parse_i64;
+use commands::Session;
 use parking_lot::Mutex;
 use store::{Refusal, Store};
 
@@ -101,7 +103,11 @@ pub fn bytes_max<S: Stream>(visit: &Visit<'_, S>) -> usize {
 pub fn answer<S: Stream>(endpoint: Endpoint, visit: &mut Visit<'_, S>) {
     let now = TimeMs(clients::wall_us() / 1000);
     let bytes_max = bytes_max(visit);
+    let limited = Some(visit.caller.session()).filter(|session| session.user.is_limited()).cloned();
     let answered = match asked(endpoint, visit) {
+        Ok(asked) if limited.as_ref().is_some_and(|session| !is_permitted(endpoint, &asked, session)) => {
+            return unauthorized(visit.answer);
+        }
         Ok(asked) => {
             let mut store = visit.caller.server().seeds.cache.lock();
             let answered = run(endpoint, &asked, &mut store, now);
@@ -119,6 +125,20 @@ pub fn answer<S: Stream>(endpoint: Endpoint, visit: &mut Visit<'_, S>) {
         Ok(Some(body)) => *visit.answer.header("Content-Type", "text/plain").body() = body,
         Err(status) => _ = visit.answer.status(status),
     }
+}
+
+/// Whether the user may do the same with hustdb's pair or table of this name.
+fn is_permitted(endpoint: Endpoint, asked: &CacheRequest<'_>, session: &Session) -> bool {
+    let CacheRequest { key, table, .. } = asked;
+    let command: &[&[u8]] = match endpoint.name {
+        "exist" | "get" | "ttl" => &[b"HUSTDB", b"GET", key],
+        "del" => &[b"HUSTDB", b"DEL", key, b"0"],
+        "hexist" | "hget" => &[b"HUSTDB", b"HGET", table, key],
+        "hdel" => &[b"HUSTDB", b"HDEL", table, key, b"0"],
+        _ if endpoint.has_table => &[b"HUSTDB", b"HSET", table, key, b"", b"0", b"0"],
+        _ => &[b"HUSTDB", b"PUT", key, b"", b"0", b"0"],
+    };
+    may(session, command)
 }
 
 /// The arguments of a request.

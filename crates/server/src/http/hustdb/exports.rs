@@ -6,6 +6,7 @@
 //!
 //! Deliberately not here: surviving a restart.
 
+use commands::acl::ReadableKeys;
 use parking_lot::Mutex;
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -31,8 +32,8 @@ pub struct Subject {
 pub enum ExportSource {
     /// A table.
     Table(Vec<u8>),
-    /// A file.
-    File(i64),
+    /// The readable keys of a file. Users share its snapshot only if they may read the same keys.
+    File(i64, ReadableKeys),
 }
 
 /// Items, each as JSON.
@@ -113,7 +114,8 @@ mod tests {
     #[test]
     fn one_runs_at_a_time_and_the_last_few_are_kept() {
         let exports = Exports::default();
-        let subject = |file| Subject { source: ExportSource::File(file), start: 0, end: 1024, noval: true };
+        let subject =
+            |file| Subject { source: ExportSource::File(file, ReadableKeys::All), start: 0, end: 1024, noval: true };
         let first = exports.begin().expect("none is running");
         assert!(exports.begin().is_none());
         drop(first);

@@ -10,6 +10,7 @@ use super::exports::{ExportSource, Items, Subject};
 use super::parameters::Parameters;
 use super::{BAD_REQUEST, NOT_FOUND, refuse_error};
 use crate::connection::{End, Stream};
+use crate::errand::readable_keys;
 use crate::http::apis::Visit;
 use crate::http::auth::base64_encode;
 use crate::http::json::put_string;
@@ -163,16 +164,24 @@ async fn call<S: Stream>(visit: &mut Visit<'_, S>) -> Result<Vec<Value>, Failed>
 }
 
 /// Reads the parameters that define the content, without offset and size.
-fn subject(listing: Listing, parameters: Parameters<'_>) -> Result<Subject, u16> {
+fn subject<S: Stream>(listing: Listing, visit: &mut Visit<'_, S>) -> Result<Subject, u16> {
+    let parameters = Parameters(visit.request.query);
     let required = if listing.letter().is_some() { "tb" } else { "file" };
     if [required, "offset", "size"].iter().any(|name| parameters.raw(name).is_none()) {
         return Err(NOT_FOUND);
     }
     let source = match listing.letter() {
         Some(_) => ExportSource::Table(parameters.name("tb")?.unwrap_or_default().to_vec()),
-        None => ExportSource::File(parameters.bounded("file", 0, i64::from(FILE_COUNT) - 1)?),
+        None => file(visit)?,
     };
     subject_of(source, parameters)
+}
+
+/// The file that a request names, as far as its user may read it.
+fn file<S: Stream>(visit: &mut Visit<'_, S>) -> Result<ExportSource, u16> {
+    let file = Parameters(visit.request.query).bounded("file", 0, i64::from(FILE_COUNT) - 1)?;
+    let listing: [&[u8]; 8] = [b"HUSTDB", b"ITEMS", b"0", b"0", b"0", b"0", b"0", b"NAMES"];
+    Ok(ExportSource::File(file, readable_keys(visit.caller.session(), &listing)))
 }
 
 fn subject_of(source: ExportSource, parameters: Parameters<'_>) -> Result<Subject, u16> {
@@ -186,7 +195,7 @@ fn subject_of(source: ExportSource, parameters: Parameters<'_>) -> Result<Subjec
 
 async fn page<S: Stream>(listing: Listing, visit: &mut Visit<'_, S>) -> Result<(), Failed> {
     let parameters = Parameters(visit.request.query);
-    let subject = subject(listing, parameters)?;
+    let subject = subject(listing, visit)?;
     let is_async = listing != Listing::ByScore && parameters.flag("async", false);
     let offset = parameters.bounded("offset", 0, if is_async { SNAPSHOT_OFFSET_MAX } else { OFFSET_MAX })?;
     let size = parameters.bounded("size", 0, SIZE_MAX)?;
@@ -237,7 +246,7 @@ async fn list<S: Stream>(
     visit.arguments.begin(b"HUSTDB");
     match &subject.source {
         ExportSource::Table(name) => visit.arguments.add(b"ELEMENTS").add(name).add(letter.as_bytes()),
-        ExportSource::File(file) => visit.arguments.add(b"ITEMS").add_number(file),
+        ExportSource::File(file, _) => visit.arguments.add(b"ITEMS").add_number(file),
     };
     visit.arguments.add_number(offset).add_number(size).add_number(subject.start).add_number(subject.end);
     visit.arguments.add(if subject.noval { b"NAMES" } else { b"VALUES" });
@@ -352,7 +361,7 @@ async fn export<S: Stream>(visit: &mut Visit<'_, S>) -> Result<(), Failed> {
     let parameters = Parameters(visit.request.query);
     let source = match (parameters.name("tb")?, parameters.raw("file")) {
         (Some(tb), _) => ExportSource::Table(tb.to_vec()),
-        (None, Some(_)) => ExportSource::File(parameters.bounded("file", 0, i64::from(FILE_COUNT) - 1)?),
+        (None, Some(_)) => file(visit)?,
         (None, None) => return Err(Failed::Status(NOT_FOUND)),
     };
     let subject = subject_of(source, parameters)?;
@@ -368,7 +377,7 @@ async fn export<S: Stream>(visit: &mut Visit<'_, S>) -> Result<(), Failed> {
     let running = server.seeds.exports.begin().ok_or(NO_TABLE)?;
     let letter = match &subject.source {
         ExportSource::Table(name) => letter_of(visit, name).await?,
-        ExportSource::File(_) => String::new(),
+        ExportSource::File(..) => String::new(),
     };
     let count = if size == 0 { PAGE_ITEMS_MAX as i64 } else { size };
     let (items, bytes) = list(visit, &subject, &letter, (offset, count), None).await?;

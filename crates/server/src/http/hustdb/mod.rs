@@ -162,7 +162,8 @@ pub async fn is_logged_in<S: Stream>(visit: &mut Visit<'_, S>) -> Result<bool, E
     Ok(logged_in)
 }
 
-fn unauthorized(answer: &mut Answer) {
+/// Answers that the login is missing, or that the user may not do this.
+pub fn unauthorized(answer: &mut Answer) {
     answer.status(401).header("WWW-Authenticate", "Basic realm=\"libevhtp\"");
 }
 

@@ -354,6 +354,10 @@ async fn serve<S: Stream>(visit: &mut Visit<'_, S>) -> Result<(), End> {
         return Ok(());
     }
     let name = parameters.raw("queue").map(<[u8]>::to_vec);
+    if name.as_deref().is_some_and(|name| !may_take(name)) {
+        refuse(visit);
+        return Ok(());
+    }
     let wants = move |queue: &[u8]| name.as_ref().is_none_or(|name| name == queue) && may_take(queue);
     let Some(claim) = tasks.claim(wants) else {
         refuse(visit);

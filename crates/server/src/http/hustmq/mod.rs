@@ -21,6 +21,7 @@ use super::request::Method;
 use super::v1::reply::{error_of, value_of};
 use crate::clients;
 use crate::connection::{End, Stream};
+use crate::errand::may;
 use base::DbId;
 use std::io::Write;
 use wire::reply::Protocol;
@@ -190,7 +191,9 @@ fn put_args<S: Stream>(name: &str, visit: &mut Visit<'_, S>) -> Result<(), u16> 
             }
             let needs_no_ack = parameters.flag("ack", true);
             arguments.add(b"GET").add(queue).add(worker).add(if needs_no_ack { b"1" } else { b"0" });
-            visit.caller.server().seeds.workers.note(queue, worker, clients::wall_us() / 1_000_000);
+            if may(visit.caller.session(), &[b"HUSTMQ", b"GET", queue, worker, b"1"]) {
+                visit.caller.server().seeds.workers.note(queue, worker, clients::wall_us() / 1_000_000);
+            }
         }
         "ack" => _ = arguments.add(b"ACK").add(queue).add(required("token")?),
         "timeout" => {
@@ -314,8 +317,12 @@ async fn tell_workers<S: Stream>(visit: &mut Visit<'_, S>) -> Result<(), End> {
     let Some(queue) = queue(visit) else { return Ok(()) };
     visit.arguments.begin(b"HUSTMQ").add(b"STAT").add(&queue);
     let reply = visit.caller.call(visit.arguments.args()).await?;
-    let is_there = visit.caller.replies()[reply].starts_with(b"*2\r\n:200\r\n");
-    if !is_there {
+    let reply = &visit.caller.replies()[reply];
+    if error_of(reply).is_some() {
+        refuse_error(visit.answer, reply);
+        return Ok(());
+    }
+    if !reply.starts_with(b"*2\r\n:200\r\n") {
         visit.answer.status(412);
         return Ok(());
     }

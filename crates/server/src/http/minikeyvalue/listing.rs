@@ -1,7 +1,7 @@
 //! Pages of keys: GET `/prefix?list` as JSON, GET `/bucket?list-type=2` as the XML that some clients of S3 read.
 
 use super::xml::put_text;
-use super::{BUCKET, UNLINKED_BUCKET};
+use super::{BUCKET, UNLINKED_BUCKET, is_permitted};
 use crate::connection::{End, Stream};
 use crate::http::apis::Visit;
 use crate::http::json::put_string;
@@ -26,6 +26,10 @@ pub(super) async fn answer<S: Stream>(path: &[u8], visit: &mut Visit<'_, S>) -> 
         }
     };
     let limit = parameter("limit");
+    let start = parameter("start");
+    if !is_permitted(visit, b"LIST", bucket, path) {
+        return Ok(());
+    }
     let limit = if limit.is_empty() { Some(0) } else { base::number::parse_i64(&limit) };
     let Some(limit) = limit else {
         visit.answer.status(400);
@@ -33,7 +37,7 @@ pub(super) async fn answer<S: Stream>(path: &[u8], visit: &mut Visit<'_, S>) -> 
     };
     let limit = usize::try_from(limit).ok().filter(|limit| *limit > 0);
     let wanted = limit.unwrap_or(KEYS_MAX).min(KEYS_MAX) + 1;
-    let mut keys = keys(visit, bucket, path, &parameter("start"), wanted).await?;
+    let mut keys = keys(visit, bucket, path, &start, wanted).await?;
     let next = if keys.len() == wanted { keys.pop() } else { None };
     if next.is_some() && limit.is_none_or(|limit| KEYS_MAX < limit) {
         visit.answer.status(413);
@@ -54,6 +58,9 @@ pub(super) async fn answer<S: Stream>(path: &[u8], visit: &mut Visit<'_, S>) -> 
 }
 
 async fn answer_xml<S: Stream>(prefix: &[u8], visit: &mut Visit<'_, S>) -> Result<(), End> {
+    if !is_permitted(visit, b"LIST", BUCKET, prefix) {
+        return Ok(());
+    }
     let keys = keys(visit, BUCKET, prefix, b"", KEYS_MAX).await?;
     let body = visit.answer.header("Content-Type", "text/xml; charset=utf-8").body();
     body.extend_from_slice(b"<ListBucketResult>");

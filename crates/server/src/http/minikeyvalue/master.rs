@@ -2,7 +2,7 @@
 
 use super::parts;
 use super::placement::{path_of, volumes_of};
-use super::{BUCKET, UNLINKED_BUCKET, listing, xml};
+use super::{BUCKET, UNLINKED_BUCKET, is_permitted, listing, xml};
 use crate::connection::{End, Stream};
 use crate::http::apis::Visit;
 use crate::http::incoming::Incoming;
@@ -15,8 +15,11 @@ use wire::value::Value;
 const S3_HEADERS: [&str; 3] = ["x-amz-date", "x-amz-content-sha256", "amz-sdk-invocation-id"];
 
 pub(super) async fn answer<S: Stream>(key: &[u8], visit: &mut Visit<'_, S>) -> Result<(), End> {
-    match visit.request.method {
+    let method = visit.request.method;
+    match method {
         Method::Get if !visit.request.query.is_empty() => return Box::pin(listing::answer(key, visit)).await,
+        Method::Get | Method::Head | Method::Rebalance if !is_permitted(visit, b"HEAD", BUCKET, key) => {}
+        Method::Unlink if !is_permitted(visit, b"DEL", BUCKET, key) => {}
         Method::Get | Method::Head => return find(key, visit).await,
         Method::Post => Box::pin(post(key, visit)).await?,
         Method::Delete => _ = remove(key, visit).await?,
@@ -88,7 +91,8 @@ pub(super) async fn put<S: Stream>(key: &[u8], visit: &mut Visit<'_, S>, incomin
         return Ok(());
     }
     if visit.request.parameter("partNumber").is_some() {
-        return Box::pin(parts::put(visit, incoming)).await;
+        let is_permitted = is_permitted(visit, b"CHECK", BUCKET, key);
+        return if is_permitted { Box::pin(parts::put(key, visit, incoming)).await } else { Ok(()) };
     }
     incoming.add_up_md5();
     let place = BlobPlace::named(BUCKET, key).new_only();
@@ -119,6 +123,9 @@ async fn delete<S: Stream>(bucket: &[u8], key: &[u8], visit: &mut Visit<'_, S>) 
 
 /// DELETE. Returns the status.
 async fn remove<S: Stream>(key: &[u8], visit: &mut Visit<'_, S>) -> Result<u16, End> {
+    if !is_permitted(visit, b"DEL", BUCKET, key) {
+        return Ok(403);
+    }
     let is_there = delete(BUCKET, key, visit).await? | delete(UNLINKED_BUCKET, key, visit).await?;
     let status = if is_there { 204 } else { 404 };
     visit.answer.status(status);
@@ -147,8 +154,11 @@ async fn post<S: Stream>(key: &[u8], visit: &mut Visit<'_, S>) -> Result<(), End
         visit.answer.status(403);
         return Ok(());
     }
+    if visit.request.query != "delete" && !is_permitted(visit, b"CHECK", BUCKET, key) {
+        return Ok(());
+    }
     if visit.request.query == "uploads" {
-        parts::begin(visit);
+        parts::begin(key, visit);
         return Ok(());
     }
     let document = String::from_utf8_lossy(visit.arguments.body()).into_owned();
@@ -168,7 +178,7 @@ async fn post<S: Stream>(key: &[u8], visit: &mut Visit<'_, S>) -> Result<(), End
     let Some(Ok(upload)) = visit.request.parameter("uploadId") else { return Ok(()) };
     let place = BlobPlace::named(BUCKET, key).new_only();
     ensure_bucket(visit, BUCKET).await?;
-    if parts::complete(place, visit, &upload, &document).await? {
+    if parts::complete(key, place, visit, &upload, &document).await? {
         stored(key, visit).await?;
         visit.answer.body().extend_from_slice(b"<CompleteMultipartUploadResult></CompleteMultipartUploadResult>");
     }

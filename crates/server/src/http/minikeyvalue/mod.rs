@@ -33,6 +33,7 @@ use super::auth::LoggedIn;
 use super::incoming::Incoming;
 use super::request::Method;
 use crate::connection::{End, Stream};
+use crate::errand::may;
 use crate::listener::Port;
 use base::DbId;
 use wire::http::percent_decode;
@@ -89,6 +90,15 @@ pub async fn receive<S: Stream>(visit: &mut Visit<'_, S>, incoming: &mut Incomin
         Some(key) if visit.port == Port::MinikeyvalueVolume => volume::put(&key, visit, incoming).await,
         Some(key) => master::put(&key, visit, incoming).await,
     }
+}
+
+/// Whether the user may run this subcommand of BLOB on a key. If not, answers with 403.
+fn is_permitted<S: Stream>(visit: &mut Visit<'_, S>, subcommand: &[u8], bucket: &[u8], key: &[u8]) -> bool {
+    let is_permitted = may(visit.caller.session(), &[b"BLOB", subcommand, bucket, key]);
+    if !is_permitted {
+        visit.answer.status(403);
+    }
+    is_permitted
 }
 
 /// The key in the path. `None` if that names none; the answer says so.

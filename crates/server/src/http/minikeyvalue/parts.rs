@@ -29,12 +29,21 @@ const IDLE_MAX: Duration = Duration::from_hours(24);
 pub struct Parts(Mutex<BTreeMap<Vec<u8>, Upload>>);
 
 struct Upload {
+    /// Permissions are checked for the key of a request, so the upload is found only under its own.
+    key: Vec<u8>,
     parts: BTreeMap<u32, Vec<Unnamed>>,
     touched: Instant,
 }
 
+impl Parts {
+    /// Whether there is an upload with this id for this key.
+    fn has(&self, id: &[u8], key: &[u8]) -> bool {
+        self.0.lock().get(id).is_some_and(|upload| upload.key == key)
+    }
+}
+
 /// POST `?uploads`.
-pub(super) fn begin<S: Stream>(visit: &mut Visit<'_, S>) {
+pub(super) fn begin<S: Stream>(key: &[u8], visit: &mut Visit<'_, S>) {
     let server = visit.caller.server();
     let id = random_id(server).to_string();
     let mut uploads = server.seeds.minikeyvalue.0.lock();
@@ -43,7 +52,8 @@ pub(super) fn begin<S: Stream>(visit: &mut Visit<'_, S>) {
         visit.answer.status(503);
         return;
     }
-    uploads.insert(id.clone().into_bytes(), Upload { parts: BTreeMap::new(), touched: Instant::now() });
+    uploads
+        .insert(id.clone().into_bytes(), Upload { key: key.to_vec(), parts: BTreeMap::new(), touched: Instant::now() });
     drop(uploads);
     let body = visit.answer.status(200).body();
     body.extend_from_slice(
@@ -52,13 +62,13 @@ pub(super) fn begin<S: Stream>(visit: &mut Visit<'_, S>) {
 }
 
 /// PUT `?partNumber=n&uploadId=u`.
-pub(super) async fn put<S: Stream>(visit: &mut Visit<'_, S>, incoming: &mut Incoming) -> Result<(), End> {
+pub(super) async fn put<S: Stream>(key: &[u8], visit: &mut Visit<'_, S>, incoming: &mut Incoming) -> Result<(), End> {
     let parameter = |name| visit.request.parameter(name).and_then(Result::ok).unwrap_or_default();
     let (upload, number) = (parameter("uploadId"), parameter("partNumber"));
     let number = str::from_utf8(&number).ok().and_then(|number| number.parse().ok());
     let server = Arc::clone(visit.caller.server());
     let uploads = &server.seeds.minikeyvalue.0;
-    let (Some(number), true) = (number, uploads.lock().contains_key(&upload)) else {
+    let (Some(number), true) = (number, server.seeds.minikeyvalue.has(&upload, key)) else {
         visit.answer.status(403);
         return Ok(());
     };
@@ -81,13 +91,15 @@ pub(super) async fn put<S: Stream>(visit: &mut Visit<'_, S>, incoming: &mut Inco
 
 /// POST `?uploadId=u`. Returns whether the value was received whole. If not, the answer says so.
 pub(super) async fn complete<S: Stream>(
+    key: &[u8],
     place: BlobPlace<'_>,
     visit: &mut Visit<'_, S>,
     upload: &[u8],
     document: &str,
 ) -> Result<bool, End> {
     let server = Arc::clone(visit.caller.server());
-    let upload = server.seeds.minikeyvalue.0.lock().remove(upload);
+    let uploads = &server.seeds.minikeyvalue;
+    let upload = if uploads.has(upload, key) { uploads.0.lock().remove(upload) } else { None };
     let numbers = texts_of(document, "PartNumber");
     let (Some(upload), Some(numbers)) = (upload, &numbers) else {
         visit.answer.status(if numbers.is_some() { 403 } else { 500 });

@@ -468,7 +468,7 @@ pub static ROUTES: &[Route] = &[
     Route {
         path: "/v1/blobs",
         action: Action::Run(&[Is("BLOB"), Is("BUCKETS")], Shape::Json),
-        summary: "Returns the names of all buckets.",
+        summary: "Returns the names of the buckets in which the user may read blobs.",
         parameters: &[],
         statuses: OK_JSON,
         ..ROW

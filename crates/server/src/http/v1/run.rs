@@ -7,6 +7,7 @@ use super::reply::{Bytes, bulk_of, put_json, put_reply_json, value_of};
 use super::routes::{Shape, Word};
 use super::routing::RouteMatch;
 use crate::connection::{End, Stream};
+use crate::errand::readable_keys;
 use crate::http::apis::Visit;
 use crate::http::media_type;
 use crate::http::problem::refuse;
@@ -223,7 +224,11 @@ pub async fn keys<S: Stream>(visit: &mut Visit<'_, S>) -> Result<(), End> {
     if is_refused(visit, reply.clone()) {
         return Ok(());
     }
-    let Value::Array(found) = value_of(&visit.caller.replies()[reply]) else { return Ok(()) };
+    let Value::Array(mut found) = value_of(&visit.caller.replies()[reply]) else { return Ok(()) };
+    if let Some(Value::Array(keys)) = found.get_mut(1) {
+        let readable = readable_keys(visit.caller.session(), &[b"SCAN", b"0"]);
+        keys.retain(|key| key.as_bytes().is_some_and(|key| readable.contains(key)));
+    }
     let body = visit.answer.header("content-type", "application/json").body();
     for (name, value) in ["{\"cursor\":", ",\"keys\":"].iter().zip(&found) {
         body.extend_from_slice(name.as_bytes());

@@ -9,6 +9,7 @@ use super::routing::RouteMatch;
 use super::run::{parameter, pattern_of};
 use crate::config::SettingId;
 use crate::connection::{End, Stream};
+use crate::errand::may;
 use crate::http::apis::Visit;
 use crate::http::events::Events;
 use crate::http::problem::refuse;
@@ -86,21 +87,20 @@ pub async fn changes<S: Stream>(visit: &mut Visit<'_, S>) -> Result<(), End> {
     open(visit, &names, Events::Changes).await
 }
 
-/// Subscribes and turns the answer into a stream. HEAD only checks that the stream exists, and subscribes to nothing.
+/// Subscribes and turns the answer into a stream. HEAD only checks the permissions, and subscribes to nothing.
 async fn open<S: Stream>(visit: &mut Visit<'_, S>, names: &Names, events: Events) -> Result<(), End> {
-    if visit.request.method != Method::Head {
-        let commands: [(&[u8], &[Vec<u8>]); 2] = [(b"SUBSCRIBE", &names.channels), (b"PSUBSCRIBE", &names.patterns)];
-        for (command, names) in commands {
-            if names.is_empty() {
-                continue;
-            }
-            let words: Vec<&[u8]> = std::iter::once(command).chain(names.iter().map(Vec::as_slice)).collect();
-            let reply = visit.caller.call_own(&words).await?;
-            if is_refused(visit, reply) {
-                // The first of two commands may have succeeded. Closing the connection ends its subscriptions.
-                visit.answer.close();
-                return Ok(());
-            }
+    let commands: [(&[u8], &[Vec<u8>]); 2] = [(b"SUBSCRIBE", &names.channels), (b"PSUBSCRIBE", &names.patterns)];
+    for (command, names) in commands {
+        let words: Vec<&[u8]> = std::iter::once(command).chain(names.iter().map(Vec::as_slice)).collect();
+        // For HEAD, the command runs only to be refused.
+        if names.is_empty() || (visit.request.method == Method::Head && may(visit.caller.session(), &words)) {
+            continue;
+        }
+        let reply = visit.caller.call_own(&words).await?;
+        if is_refused(visit, reply) {
+            // The first of two commands may have succeeded. Closing the connection ends its subscriptions.
+            visit.answer.close();
+            return Ok(());
         }
     }
     visit.answer.header("content-type", "text/event-stream").header("cache-control", "no-store").stream(events);
