@@ -222,7 +222,7 @@ class Server:
         if self.process is not None:
             self.process.kill()
             self.wait()
-        if self.keep:
+        if self.keep and DENY_WRITES not in os.environ:
             print(f"data directory and log kept in {self.home}", file=sys.stderr)
         else:
             shutil.rmtree(self.home, ignore_errors=True)

@@ -27,7 +27,8 @@ async function write() {
     try {
       await client.rpush(key, number);
       acknowledged.push(number);
-    } catch {
+    } catch (error) {
+      if (error.message.startsWith('NOPERM')) throw error; // A retry would not help.
       refused += 1;
       await sleep(20);
     }

@@ -1,5 +1,5 @@
 //! The only member of a cluster, with its threads, on a simulated disk. Deliberately not here: several members
-//! (`replication/tests`, `tests/cluster.py`).
+//! (`replication/tests`, `tests/crash/cluster_rounds.py`).
 
 use super::*;
 use crate::{MemoryLimit, MemoryPolicy, Options};

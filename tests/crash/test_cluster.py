@@ -1,0 +1,20 @@
+"""Short runs of the programs that inject faults into a cluster."""
+
+import pytest
+
+from tests.harness.modules import run_module
+
+pytestmark = pytest.mark.crash
+
+
+@pytest.mark.timeout(600)
+def test_histories_are_linearizable_under_faults():
+    assert "10 rounds" in run_module("tests.crash.cluster_rounds", "--rounds", 10)
+
+
+def test_a_planted_stale_read_and_lost_write_are_reported():
+    assert run_module("tests.crash.cluster_rounds", "--plant").count("reported: ") == 2
+
+
+def test_no_acknowledged_job_is_lost_when_leaders_are_killed():
+    assert "5 rounds" in run_module("tests.crash.queue_rounds", "--cluster", "--rounds", 5, "--seed", 1)

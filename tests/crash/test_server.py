@@ -1,0 +1,19 @@
+"""Short runs of the programs that kill one server."""
+
+import pytest
+
+from tests.harness.modules import run_module
+
+pytestmark = pytest.mark.crash
+
+
+def test_no_acknowledged_write_is_lost():
+    assert "12 rounds" in run_module("tests.crash.kill_rounds", "--rounds", 12)
+
+
+def test_planted_losses_are_reported():
+    assert "reported: " in run_module("tests.crash.kill_rounds", "--plant-loss")
+
+
+def test_no_acknowledged_job_is_lost():
+    assert "10 rounds" in run_module("tests.crash.queue_rounds", "--rounds", 10, "--seed", 1)

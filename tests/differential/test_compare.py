@@ -1,0 +1,31 @@
+"""Runs the programs that compare Larder with Redis and RabbitMQ."""
+
+import pytest
+
+from tests.harness.modules import run_module
+
+
+# Both servers must expire a key at nearly the same time.
+@pytest.mark.serial
+@pytest.mark.timeout(900)
+def test_random_commands_get_the_same_replies_as_from_redis():
+    # A fixed number of episodes, so that a faster machine does not try more than a slower one.
+    assert "0 of 60 episodes differed" in run_module("tests.differential.compare_redis", "--seed", 1, "--episodes", 60)
+
+
+@pytest.mark.serial
+def test_a_planted_difference_is_found():
+    output = run_module("tests.differential.compare_redis", "--seed", 1, "--seconds", 0, "--plant-difference")
+    assert "1 of 1 episodes differed" in output
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(7200)
+def test_the_redis_py_suite_passes_as_with_redis():
+    assert "RESP3: " in run_module("tests.differential.redis_py_suite")
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(7200)
+def test_the_suites_of_amqp_libraries_pass_as_with_rabbitmq():
+    assert "aio-pika on Larder" in run_module("tests.differential.compare_rabbitmq")

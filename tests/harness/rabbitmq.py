@@ -1,0 +1,96 @@
+"""Debian's RabbitMQ, for programs that compare Larder with it."""
+
+import contextlib
+import os
+import pathlib
+import resource
+import shutil
+import signal
+import subprocess
+import tempfile
+from typing import Any
+
+from tests.harness.amqp import Wire
+from tests.harness.ports import free_port
+from tests.harness.waiting import wait_until
+
+RABBITMQ = "/usr/lib/rabbitmq/bin/rabbitmq-server"
+TICKS_PER_S = os.sysconf("SC_CLK_TCK")
+
+
+class Processes:
+    """All processes in the process session of a server."""
+
+    def __init__(self, session: int) -> None:
+        """`session` is the PID of the first process."""
+        self.session = session
+
+    def stats(self) -> list[list[str]]:
+        """Returns the fields of /proc/PID/stat for each process, starting with the state."""
+        found = []
+        for path in pathlib.Path("/proc").glob("[0-9]*/stat"):
+            with contextlib.suppress(OSError):
+                fields = path.read_text().rpartition(")")[2].split()
+                if int(fields[3]) == self.session:
+                    found.append(fields)
+        return found
+
+    def cpu_s(self) -> float:
+        """User and system time."""
+        return sum(int(fields[11]) + int(fields[12]) for fields in self.stats()) / TICKS_PER_S
+
+    def memory_mib(self) -> float:
+        """Resident memory."""
+        return sum(int(fields[21]) for fields in self.stats()) * resource.getpagesize() / (1 << 20)
+
+
+class RabbitMq:
+    """Debian's RabbitMQ without its wrapper, which would change the user."""
+
+    def __init__(self, port: int = 0) -> None:
+        """Starts it in a session of its own, with all files in one directory. Without a port, it takes a free one."""
+        self.port, names_port = port or free_port(), free_port()
+        self.home = pathlib.Path(tempfile.mkdtemp(prefix="larder-test-rabbitmq-"))
+        (self.home / "empty").touch()
+        (self.home / "plugins").write_text("[].\n")
+        (self.home / "rabbitmq.conf").write_text(
+            f"listeners.tcp.default = 127.0.0.1:{self.port}\nlog.console.level = error\n"
+        )
+        places = {
+            "HOME": "",
+            "RABBITMQ_MNESIA_BASE": "mnesia",
+            "RABBITMQ_LOG_BASE": "log",
+            "RABBITMQ_CONF_ENV_FILE": "empty",
+            "RABBITMQ_CONFIG_FILE": "rabbitmq.conf",
+            "RABBITMQ_ENABLED_PLUGINS_FILE": "plugins",
+            "RABBITMQ_PID_FILE": "pid",
+        }
+        environment = os.environ | {name: str(self.home / file) for name, file in places.items()}
+        environment |= {
+            "RABBITMQ_NODENAME": f"load{self.port}@localhost",
+            "RABBITMQ_DIST_PORT": str(free_port()),
+            "ERL_EPMD_PORT": str(names_port),
+            "ERL_EPMD_ADDRESS": "127.0.0.1",
+        }
+        with open(self.home / "output", "wb") as log:
+            quiet: dict[str, Any] = {"stdin": subprocess.DEVNULL, "stdout": log, "stderr": log}
+            self.names = subprocess.Popen(["epmd", "-address", "127.0.0.1", "-port", str(names_port)], **quiet)
+            self.process = subprocess.Popen([RABBITMQ], env=environment, start_new_session=True, **quiet)
+        self.processes = Processes(self.process.pid)
+        try:
+            self.wait()
+        except BaseException:
+            self.stop()
+            raise
+
+    def wait(self) -> None:
+        """Waits until it accepts connections."""
+        wait_until(lambda: Wire(self.port), "RabbitMQ starts", timeout=300, ignore=OSError).close()
+
+    def stop(self) -> None:
+        """Ends its session and removes its files."""
+        os.killpg(self.process.pid, signal.SIGKILL)
+        self.process.wait()
+        self.names.kill()
+        self.names.wait()
+        shutil.rmtree(self.home, ignore_errors=True)
