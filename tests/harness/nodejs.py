@@ -7,6 +7,7 @@ from collections.abc import Callable
 
 import pytest
 
+from tests.harness.locks import locked
 from tests.harness.paths import ROOT
 from tests.harness.programs import run_program
 
@@ -18,8 +19,9 @@ def node_program(name: str) -> tuple[str, str]:
     if shutil.which("npm") is None:
         pytest.skip("npm is not installed")
     installed, lock = NODE / "node_modules" / ".package-lock.json", NODE / "package-lock.json"
-    if not installed.exists() or installed.stat().st_mtime < lock.stat().st_mtime:
-        run_program("npm", "ci", "--prefix", NODE, "--no-audit", "--no-fund", "--ignore-scripts")
+    with locked("npm"):
+        if not installed.exists() or installed.stat().st_mtime < lock.stat().st_mtime:
+            run_program("npm", "ci", "--prefix", NODE, "--no-audit", "--no-fund", "--ignore-scripts")
     return "node", str(NODE / name)
 
 

@@ -3,6 +3,7 @@
 import subprocess
 import venv
 
+from tests.harness.locks import locked
 from tests.harness.paths import ROOT
 
 
@@ -10,9 +11,10 @@ def python_with(*packages: str) -> str:
     """Returns the path of a Python interpreter that has these packages. The environment is kept under target/."""
     home = ROOT / "target" / f"venv-{packages[0].partition('=')[0]}"
     installed = home / "installed"
-    if not installed.exists() or installed.read_text() != " ".join(packages):
-        venv.create(home, with_pip=True, clear=True)
-        pip = [str(home / "bin/python"), "-m", "pip", "install", "--quiet", "--disable-pip-version-check"]
-        subprocess.run([*pip, *packages], check=True)
-        installed.write_text(" ".join(packages))
+    with locked(home.name):
+        if not installed.exists() or installed.read_text() != " ".join(packages):
+            venv.create(home, with_pip=True, clear=True)
+            pip = [str(home / "bin/python"), "-m", "pip", "install", "--quiet", "--disable-pip-version-check"]
+            subprocess.run([*pip, *packages], check=True)
+            installed.write_text(" ".join(packages))
     return str(home / "bin/python")

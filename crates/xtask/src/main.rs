@@ -1,7 +1,7 @@
 //! `cargo xtask`: the chores of this repository, in Rust so that they need nothing but cargo.
 //!
-//! Deliberately not here: anything a user of Larder needs. The programs these chores start from outside (`tests/`)
-//! also run by hand; each says how.
+//! Deliberately not here: anything a user of Larder needs. The tests under `tests/` also run directly with pytest;
+//! see `docs/testing.md`.
 
 mod dist;
 mod edges;
@@ -19,8 +19,8 @@ const HELP: &str = "\
 usage: cargo xtask <chore>
 
   test    the tests of all crates, then real clients against the server; says what it skipped
-  ci      what CI runs after `test`: format, lints, tidiness, documentation, licences, and short runs of the
-          other programs under tests/ (crash rounds, random commands, hostile input, the Debian package index)
+  ci      what CI runs after `test`: format, lints, tidiness, documentation, licences, a check of fuzz/, and
+          all other tests under tests/ that are not marked `slow`
   dist    builds a release and writes what people install to target/dist: an archive, a Debian package and their
           checksums; `dist PROGRAM` packs that program instead
   tidy    crate edges, layers of commands, headers, sizes, unfinished code, dead files, links of documents
@@ -81,7 +81,7 @@ fn test() -> Result<(), Failure> {
         return Ok(());
     }
     python::prepare()?;
-    python::run("clients.py", &[])
+    python::client_tests()
 }
 
 /// What only CI adds to `test`, which ran before and built everything.
@@ -91,6 +91,7 @@ fn ci() -> Result<(), Failure> {
     step("lints", &mut cargo(&clippy))?;
     // What is shipped is built alone: with no features but those that it asks for itself.
     step("server alone", &mut cargo(&["check", "--package", "server"]))?;
+    check_fuzz_targets()?;
     tidy_step()?;
     let mut doc = cargo(&["doc", ALL, WITHOUT, "--no-deps", "--document-private-items"]);
     step("documentation", doc.env("RUSTDOCFLAGS", "-D warnings"))?;
@@ -98,10 +99,14 @@ fn ci() -> Result<(), Failure> {
     step("dependencies", &mut cargo(&["deny", "check", "bans", "licenses", "sources"]))?;
     python::prepare()?;
     python::lint()?;
-    for (program, arguments) in python::CI_RUNS {
-        python::run(program, arguments)?;
-    }
-    Ok(())
+    python::ci_tests()
+}
+
+/// Type-checks `fuzz/`, which is a workspace of its own, with the stable compiler.
+fn check_fuzz_targets() -> Result<(), Failure> {
+    let mut check = cargo(&["check", "--manifest-path", "fuzz/Cargo.toml"]);
+    // A check links nothing. Naming a prebuilt libFuzzer saves compiling it, which would need a C++ compiler.
+    step("fuzz targets", check.env("CUSTOM_LIBFUZZER_PATH", "unused/libfuzzer.a"))
 }
 
 fn tidy_step() -> Result<(), Failure> {

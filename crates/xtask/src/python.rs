@@ -1,7 +1,7 @@
-//! The programs under `tests/`: what they need, and how CI runs them.
+//! Runs the Python tests and their linters. `docs/testing.md` describes the tests.
 //!
-//! Deliberately not here: what they check; each program's own head says that. Their Python packages live in a virtual
-//! environment in cargo's target folder, pinned by `tests/requirements.txt`, so nothing is installed on the machine.
+//! The Python packages are pinned in `tests/requirements.txt` and installed in a virtual environment in Cargo's target
+//! directory, not on the machine.
 
 use crate::step::{Failure, at, root, step, target};
 use std::fs;
@@ -11,54 +11,11 @@ use std::process::{Command, Stdio};
 /// Programs without which the client tests cannot run.
 pub const CLIENT_PROGRAMS: &[&str] = &["python3", "redis-cli", "redis-benchmark"];
 
-/// What only CI runs, shortest first: each fits in well under a minute or two of two cores.
-pub const CI_RUNS: &[(&str, &[&str])] = &[
-    ("stumbles.py", &[]),
-    ("tour.py", &[]),
-    ("operating.py", &[]),
-    ("promises/check.py", &[]),
-    ("promises/program.py", &[]),
-    ("http_doors.py", &[]),
-    ("queues.py", &[]),
-    ("queues_gearman.py", &[]),
-    ("amqp.py", &[]),
-    ("amqp_messages.py", &[]),
-    ("copies.py", &[]),
-    ("install.py", &[]),
-    ("queues_cluster.py", &[]),
-    ("blobs.py", &[]),
-    ("s3.py", &[]),
-    ("hosted.py", &[]),
-    ("large_values.py", &[]),
-    ("slices.py", &[]),
-    ("http_slow.py", &[]),
-    ("hostile.py", &[]),
-    ("tls.py", &[]),
-    ("openapi.py", &[]),
-    ("console.py", &[]),
-    ("debugger.py", &[]),
-    ("import_redis.py", &[]),
-    ("import_versions.py", &[]),
-    ("seed_doors.py", &[]),
-    ("seed_hustmq.py", &[]),
-    ("seed_volumes.py", &[]),
-    ("seed_hustdb_ha.py", &[]),
-    ("cluster_doors.py", &[]),
-    ("cluster_blobs.py", &[]),
-    ("applications.py", &[]),
-    ("apt_index.py", &["--packages", "5000"]),
-    // About a minute. The number is fixed, so that a faster machine finds nothing that a slower one has not looked at.
-    ("compare_redis.py", &["--seed", "1", "--episodes", "60"]),
-    ("compare_redis.py", &["--seed", "1", "--seconds", "0", "--plant-difference"]),
-    ("crash_rounds.py", &["--rounds", "12"]),
-    ("crash_rounds.py", &["--plant-loss"]),
-    ("cluster.py", &["--rounds", "10"]),
-    ("cluster.py", &["--plant"]),
-    ("pair.py", &["--rounds", "10"]),
-    ("pair.py", &["--plant"]),
-    ("pair_late.py", &[]),
-    ("cluster_changes.py", &["--only", "restart"]),
-];
+/// The files in `tests/resp` that use real clients. `cargo xtask test` runs them, and `cargo xtask ci` all others.
+const CLIENT_TESTS: &str = "test_clients*.py";
+
+/// How many test files CI runs at a time. More would overload two cores, and cause timeouts.
+const WORKERS: &str = "2";
 
 /// Those of `programs` that cannot be started here.
 pub fn missing<'a>(programs: &[&'a str]) -> Vec<&'a str> {
@@ -92,30 +49,51 @@ pub fn prepare() -> Result<(), Failure> {
     fs::write(&installed_path, pins).map_err(io(&installed_path))
 }
 
-/// Checks the Python under `tests/`; `ruff.toml` says for what.
-pub fn lint() -> Result<(), Failure> {
-    step("lints of Python", Command::new(python()).args(["-m", "ruff", "check"]).arg(at("tests")).current_dir(root()))
+/// Returns the command that runs a Python module in the virtual environment.
+fn module(name: &str) -> Command {
+    let mut command = Command::new(python());
+    command.args(["-m", name]).current_dir(root());
+    command
 }
 
-/// Runs one program under `tests/` in the virtual environment, against the debug build of the server, or against the
-/// program that `LARDER_BIN` names.
-pub fn run(program: &str, arguments: &[&str]) -> Result<(), Failure> {
+/// Lints all Python files, and checks the types of the harness.
+pub fn lint() -> Result<(), Failure> {
+    step("Python lints", module("ruff").arg("check"))?;
+    let mut mypy = module("mypy");
+    mypy.args(["--strict", "--exclude", "/test_", "tests/harness", "--cache-dir"]).arg(target().join("mypy"));
+    step("Python types", &mut mypy)
+}
+
+/// Returns the command that runs the tests that match a marker expression. They use the program that `LARDER_BIN`
+/// names, or else the debug build.
+fn pytest(markers: &str) -> Command {
     let larder = std::env::var_os("LARDER_BIN").map_or_else(|| target().join("debug/larder"), PathBuf::from);
-    let mut command = Command::new(python());
-    command.arg(at("tests").join(program)).args(arguments).env("LARDER_BIN", larder).current_dir(root());
-    step(&format!("{program} {}", arguments.join(" ")), &mut command)
+    let mut command = module("pytest");
+    command.args(["-m", markers]).env("LARDER_BIN", larder);
+    command
+}
+
+/// Runs the tests with real clients.
+pub fn client_tests() -> Result<(), Failure> {
+    let files = format!("python_files={CLIENT_TESTS}");
+    step("real clients", pytest("not slow").args(["tests/resp", "--override-ini", &files]))
+}
+
+/// Runs all tests except those of [`client_tests`] and the slow ones, which it lists. pytest lists skipped tests.
+pub fn ci_tests() -> Result<(), Failure> {
+    step("slow tests, NOT run", pytest("slow").args(["--collect-only", "--quiet"]))?;
+    let ignore = format!("--ignore-glob=tests/resp/{CLIENT_TESTS}");
+    let options = [ignore.as_str(), "--durations=15"];
+    let workers = ["--numprocesses", WORKERS, "--dist", "loadfile"];
+    // A failure in the first run does not prevent the second, so that one CI run shows all failures.
+    let parallel = step("parallel tests", pytest("not slow and not serial").args(options).args(workers));
+    let serial = step("serial tests", pytest("not slow and serial").args(options));
+    parallel.and(serial)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn every_program_ci_runs_exists() {
-        for (program, _) in CI_RUNS {
-            assert!(at("tests").join(program).is_file(), "{program} must be under tests/");
-        }
-    }
 
     #[test]
     fn only_programs_that_do_not_start_are_missing() {
