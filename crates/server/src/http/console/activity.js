@@ -46,7 +46,7 @@ export async function activity(element, _, signal) {
     if (!said) return;
     notice("The backup has begun.");
     const reply = await run("BACKUP", said.directory).catch((error) => error);
-    notice(reply instanceof Refused ? reply.message : `The backup is complete: ${show(Array.isArray(reply) ? reply[0] : reply)}`, reply instanceof Refused ? "wrong" : "");
+    notice(reply instanceof Refused ? reply.message : `The backup is complete: ${show(reply.folder)}`, reply instanceof Refused ? "wrong" : "");
   }
 
   function slowRow(entry) {

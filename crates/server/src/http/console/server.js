@@ -92,6 +92,24 @@ export async function run(...words) {
   return reply;
 }
 
+/** A string or an integer in JSON text. */
+const STRING_OR_INTEGER = /"[^"\\]*(?:\\.[^"\\]*)*"|-?\d+/g;
+
+/**
+ * Runs one command whose reply holds user data of any form. Throws what the server refuses.
+ *
+ * `run` returns maps as objects, so a hash with the field `base64` looks like bytes, fields with numeric names change
+ * their order, and large numbers are rounded. This returns the RESP2 reply instead: a map is a flat array, a score is a
+ * string, and an integer is `{integer: digits}`. The only other objects are `{base64}` and, in an array, `{error}`.
+ */
+export async function runExact(...words) {
+  const response = await request(`/v1/pipeline?db=${selected.db}`, { method: "POST", body: JSON.stringify([words]) });
+  const text = (await response.text()).replace(STRING_OR_INTEGER, (token) => (token[0] === '"' ? token : `{"integer":"${token}"}`));
+  const [reply] = JSON.parse(text);
+  if ("error" in reply) throw new Refused(reply.error);
+  return reply.result;
+}
+
 /** Whether the user may run each of these commands. Runs none. */
 export const may = (commands) => post("/v1/allowed", commands);
 

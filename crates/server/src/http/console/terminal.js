@@ -2,7 +2,7 @@
 
 import { ask, fill, h, say } from "./dom.js";
 import { bytesOf, duration, show, wordOf } from "./format.js";
-import { Refused, request, run, selected } from "./server.js";
+import { Refused, request, runExact, selected } from "./server.js";
 
 /** Lines that were entered, in this tab. Lines with passwords are left out. */
 const history = [];
@@ -50,22 +50,19 @@ export function wordsOf(line) {
   return words;
 }
 
-/** A reply as redis-cli writes it. */
+/** A reply of `runExact` as redis-cli writes it. */
 function written(reply, indent = "") {
   if (reply === null) return "(nil)";
-  if (typeof reply === "number" || typeof reply === "boolean") return `(${typeof reply === "number" ? "integer" : "boolean"}) ${reply}`;
-  if (typeof reply === "string") return /[\r\n]/.test(reply) && indent === "" ? reply.trimEnd() : `"${show(reply).replaceAll('"', '\\"')}"`;
-  if (reply.error) return `(error) ${reply.error}`;
-  if (typeof reply.base64 === "string") return `"${show(reply)}"`;
-  const items = Array.isArray(reply) ? reply : Object.entries(reply);
-  if (items.length === 0) return "(empty)";
-  const width = String(items.length).length;
-  const inner = `${indent}${" ".repeat(width + 2)}`;
-  return items.map((item, index) => {
-    const mark = Array.isArray(reply) ? `${String(index + 1).padStart(width)}) ` : `${" ".repeat(width + 2)}`;
-    const text = Array.isArray(reply) ? written(item, inner) : `${show(item[0])}: ${written(item[1], `${inner}  `)}`;
-    return `${index === 0 ? "" : indent}${mark}${text}`;
-  }).join("\n");
+  if (Array.isArray(reply)) {
+    if (reply.length === 0) return "(empty)";
+    const width = String(reply.length).length;
+    const inner = `${indent}${" ".repeat(width + 2)}`;
+    return reply.map((item, index) => `${index === 0 ? "" : indent}${String(index + 1).padStart(width)}) ${written(item, inner)}`).join("\n");
+  }
+  if (typeof reply === "string" && /[\r\n]/.test(reply) && indent === "") return reply.trimEnd();
+  if (reply.integer !== undefined) return `(integer) ${reply.integer}`;
+  if (reply.error !== undefined) return `(error) ${reply.error}`;
+  return `"${show(reply).replaceAll('"', '\\"')}"`;
 }
 
 export async function terminal(element, _, signal) {
@@ -140,7 +137,7 @@ export async function terminal(element, _, signal) {
     const begun = performance.now();
     try {
       if (words === null) throw new Refused("A quote is not closed.");
-      const text = written(await run(...words));
+      const text = written(await runExact(...words));
       say(reply, text.length > 200000 ? `${text.slice(0, 200000)}\n… and ${text.length - 200000} characters more` : text);
       reply.title = `Answered in ${duration((performance.now() - begun) * 1000)}`;
     } catch (error) {

@@ -1,10 +1,12 @@
 // One key: its value in the form that suits it, and what may be done with it.
 //
 // Large values come in pages. Each change names the version that was shown, so nobody's change is overwritten unseen.
+// An editor holds the stored text, not its formatted view, and writes nothing if the user changed nothing.
 
 import { ask, button, empty, every, fill, h, notice, say } from "./dom.js";
 import { bytesOf, count, hex, pathOf, show, size, some, time, wordOf } from "./format.js";
-import { all, change, may, Refused, run } from "./server.js";
+import { all, change, may, Refused, run, runExact } from "./server.js";
+import { indentJson, restoreLineEndings } from "./text.js";
 
 /** Bytes of a string, and elements of a collection, that one page shows. */
 const PAGE = { bytes: 64 * 1024, elements: 100 };
@@ -20,9 +22,9 @@ const TYPES = {
     page: (key, at) => ["HSCAN", key, at ?? "0", "COUNT", PAGE.elements],
     rows: (key, [next, flat]) => ({
       next: next === "0" ? null : next,
-      rows: pairs(flat).map(([field, value]) => ({ cells: [field, value], edit: (text) => [["HSET", key, field, text]], remove: [["HDEL", key, field]] })),
+      rows: pairs(flat).map(([field, value]) => ({ cells: [field, value], edit: (text) => [setField(key, field, text)], remove: [["HDEL", key, field]] })),
     }),
-    add: { fields: [["field", "Field"], ["value", "Value"]], command: (key, { field, value }) => ["HSET", key, field, value] },
+    add: { fields: [["field", "Field"], ["value", "Value"]], command: (key, { field, value }) => setField(key, field, value) },
   },
   list: {
     names: ["Place", "Element"], one: "element", size: "LLEN",
@@ -47,9 +49,9 @@ const TYPES = {
   zset: {
     names: ["Member", "Score"], one: "member", size: "ZCARD",
     page: (key, at) => ["ZRANGE", key, at ?? 0, (at ?? 0) + PAGE.elements - 1, "REV", "WITHSCORES"],
-    rows: (key, members, at = 0) => ({
-      next: members.length < PAGE.elements ? null : at + PAGE.elements,
-      rows: members.map(([member, score]) => ({ cells: [member, score], edit: (text) => [["ZADD", key, text, member]], remove: [["ZREM", key, member]] })),
+    rows: (key, flat, at = 0) => ({
+      next: flat.length < 2 * PAGE.elements ? null : at + PAGE.elements,
+      rows: pairs(flat).map(([member, score]) => ({ cells: [member, score], edit: (text) => [["ZADD", key, text, member]], remove: [["ZREM", key, member]] })),
     }),
     add: { fields: [["value", "Member"], ["score", "Score"]], command: (key, { value, score }) => ["ZADD", key, score, value] },
   },
@@ -66,6 +68,9 @@ const TYPES = {
 /** Characters that no text has. */
 const UNSEEN = /[\0-\x08\x0e-\x1f\x7f]/;
 const GONE = "larder console: this element is removed";
+
+/** Unlike HSET, this keeps the expiry time of the field. */
+const setField = (key, field, value) => ["HSETEX", key, "KEEPTTL", "FIELDS", 1, field, value];
 
 const pairs = (flat) => Array.from({ length: flat.length / 2 }, (_, index) => [flat[2 * index], flat[2 * index + 1]]);
 
@@ -124,11 +129,12 @@ async function remove(key, back, changed) {
 }
 
 async function expire(key, ttl, again) {
+  const shown = ttl > 0 ? String(Math.ceil(ttl / 1000)) : "";
   const said = await ask({
     title: "When does this key expire?", action: "Set",
-    fields: [{ name: "seconds", label: "Seconds from now", type: "number", min: 1, step: 1, value: ttl > 0 ? Math.ceil(ttl / 1000) : "", note: "Leave it empty to keep the key for ever." }],
+    fields: [{ name: "seconds", label: "Seconds from now", type: "number", min: 1, step: 1, value: shown, note: "Leave it empty to keep the key for ever." }],
   });
-  if (!said) return;
+  if (!said || said.seconds === shown) return;
   await run(...(said.seconds ? ["EXPIRE", key, said.seconds] : ["PERSIST", key])).catch(explain);
   again();
 }
@@ -139,9 +145,9 @@ async function text(element, { key, version, again }) {
   const isWhole = bytesCount <= PAGE.bytes;
   let raw = page;
   let at = PAGE.bytes;
-  const json = isWhole && typeof page === "string" && /^\s*[[{]/.test(page) ? parsed(page) : undefined;
+  const json = isWhole && typeof page === "string" ? indentJson(page) : undefined;
   const forms = [
-    json !== undefined && ["JSON", () => JSON.stringify(json, null, 2)],
+    json !== undefined && ["JSON", () => json],
     (typeof page === "string" || !isWhole) && ["Text", () => (typeof raw === "string" ? raw : new TextDecoder().decode(bytesOf(raw)))],
     ["Bytes", () => hex(bytesOf(raw))],
   ].filter(Boolean);
@@ -165,14 +171,18 @@ async function text(element, { key, version, again }) {
   const [mayEdit] = await may([["SET", key, ""]]);
   const canEdit = mayEdit && isWhole && typeof page === "string";
   const edit = canEdit && button("Edit", () => {
-    const input = h("textarea", { rows: Math.min(24, Math.max(4, shown.textContent.split("\n").length + 1)), spellcheck: "false", "aria-label": "New value", value: form[0] === "Bytes" ? page : shown.textContent });
+    const input = h("textarea", { rows: Math.min(24, Math.max(4, shown.textContent.split("\n").length + 1)), spellcheck: "false", "aria-label": "New value", value: page });
     fill(element, input, h("div", { class: "buttons" }, button("Save", save, "main"), button("Cancel", again, "quiet")));
     input.focus();
     async function save() {
       try {
-        const [, , media] = await run("GETVER", key, "MEDIATYPE");
-        const kept = typeof media === "string" && media ? ["MEDIATYPE", media] : [];
-        const reply = await run("SET", key, input.value, "IFVER", version, "KEEPTTL", ...kept);
+        const edited = restoreLineEndings(page, input.value);
+        if (edited === page) {
+          again();
+          return;
+        }
+        const media = (await run("GETVER", key, "MEDIATYPE"))?.[2];
+        const reply = await run("SET", key, edited, "IFVER", version, "KEEPTTL", ...(media ? ["MEDIATYPE", media] : []));
         if (reply === null) throw Object.assign(new Refused("changed"), { code: "CHANGED" });
         notice("Saved.");
         again();
@@ -182,16 +192,6 @@ async function text(element, { key, version, again }) {
     }
   });
   fill(element, h("div", { class: "row" }, tabs, edit), shown, more);
-}
-
-function parsed(text) {
-  try {
-    const json = JSON.parse(text);
-    // Numbers that JavaScript cannot hold would be shown wrong.
-    return /\d{16}/.test(text) ? undefined : json;
-  } catch {
-    return undefined;
-  }
 }
 
 /** A hash, list, set, sorted set or stream, a page at a time. */
@@ -215,7 +215,8 @@ async function collection(element, type, { key, version, again }) {
   async function edit(row) {
     const at = type.names.length - 1;
     const said = await ask({ title: `Change “${show(row.cells[0])}”`, action: "Save", fields: [{ name: "value", label: type.names[at], large: at > 0 && type !== TYPES.zset, value: row.cells[at] }] });
-    if (said) apply(...row.edit(said.value));
+    const edited = said ? restoreLineEndings(row.cells[at], said.value) : row.cells[at];
+    if (edited !== row.cells[at]) apply(...row.edit(edited));
   }
 
   async function add() {
@@ -224,7 +225,7 @@ async function collection(element, type, { key, version, again }) {
   }
 
   async function next(at) {
-    const { rows, next: after } = type.rows(key, await run(...type.page(key, at)), at ?? undefined);
+    const { rows, next: after } = type.rows(key, await runExact(...type.page(key, at)), at ?? undefined);
     body.append(...rows.map((row) => h("tr", {},
       row.cells.map((cell, index) => h(index === 0 ? "th" : "td", { class: "data word", scope: index === 0 && "row" }, pretty(cell))),
       canChange && h("td", { class: "tools" },
@@ -240,9 +241,7 @@ async function collection(element, type, { key, version, again }) {
 
 /** JSON inside an element gets lines of its own, if it is short enough to read. */
 function pretty(cell) {
-  if (typeof cell === "string" && /^\s*[[{]/.test(cell) && cell.length < 4000) {
-    const json = parsed(cell);
-    if (json !== undefined) return JSON.stringify(json, null, 2);
-  }
+  const json = typeof cell === "string" && cell.length < 4000 ? indentJson(cell) : undefined;
+  if (json !== undefined) return json;
   return typeof cell === "string" && cell.includes("\n") ? cell : show(cell);
 }
