@@ -12,9 +12,10 @@ use journal::{
     HEAD_BYTES, HEADER_BYTES, Journal, Options, Position, Record, SEGMENT_BYTES_MIN, SegmentId, SyncMode, record_bytes,
     repair, segment_path,
 };
+use keyspace::batch::{Batch, batches, home_in};
+use keyspace::fetch::ReadError;
 use keyspace::partition::Stamp;
-use keyspace::spilled::{self, ReadError};
-use keyspace::{Home, Partition};
+use keyspace::{Home, Partition, Spilled};
 use libfuzzer_sys::fuzz_target;
 use sim::{SimClock, SimDisk};
 use std::collections::BTreeMap;
@@ -90,14 +91,14 @@ fn open(disk: &SimDisk) -> Option<(Vec<Seen>, Partition)> {
 
 /// Applies the batch as opening a node does, but to one partition and in any order. Bodies that are no batches are refused.
 fn apply(partition: &mut Partition, at: Position, record: &Record<'_>) {
-    let _refused = spilled::each_section(&record.head, record.body, |_, _, effects| {
+    for Batch { effects, .. } in batches(&record.head, record.body).unwrap_or_default() {
         let version = Version(partition.version().0 + 1);
-        let home = spilled::home_in(Home(at.pack()), record.body.len(), 2);
+        let home = home_in(Home(at.pack()), record.body.len(), 2);
         let stamp = Stamp { version, time: record.head.time, home, access: ACCESS };
-        let gone = |wanted: &spilled::Spilled| Err(ReadError::NotThere { position: wanted.position });
+        let gone = |wanted: &Spilled| Err(ReadError::NotThere { position: wanted.position });
         let _refused = partition.replay(effects, &stamp, &mut { gone });
         drop(partition.take_garbage());
-    });
+    }
 }
 
 fuzz_target!(|input: &[u8]| {
