@@ -129,6 +129,8 @@ def test_a_damaged_file_is_fetched_from_another_member(cluster):
     leader, body = cluster.leader(), os.urandom(BODY_BYTES)
     put(leader, "box/hurt", body)
     eventually(lambda: all(has_only(node, body) for node in cluster.nodes), "each member has it")
+    # Only a file that has left blobs/new is replaced.
+    eventually(lambda: [file.parent.name != "new" for file in files(leader)] == [True], "the file is in its place")
     (path,) = files(leader)
     with path.open("r+b") as file:
         file.seek(BODY_BYTES // 2)
@@ -254,8 +256,9 @@ def test_a_backup_of_a_follower_has_all_blobs(cluster, tmp_path):
 def test_a_lost_member_with_the_only_copy_of_a_file_can_be_removed(cluster):
     """The other members wait for the file until the operator passes --lose-blobs."""
     cluster.term()
-    put(cluster.leader(), "box/only", os.urandom(BODY_BYTES))
-    eventually(lambda: all(len(files(node)) == 1 for node in cluster.nodes), "each member has the file")
+    body = os.urandom(BODY_BYTES)
+    put(cluster.leader(), "box/only", body)
+    eventually(lambda: all(has_only(node, body) for node in cluster.nodes), "each member has the file")
     lost, *others = cluster.nodes
     number = str(cluster.member_id(lost))
     for node in cluster.nodes:

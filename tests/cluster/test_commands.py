@@ -428,6 +428,7 @@ def test_the_last_survivor_is_rescued(start_cluster):
     assert cluster.leader().call("LEVEL", "ALL", "SET", "after", "x") == b"OK"
     cluster.term()
     lost, survivor = cluster.leader(), cluster.follower()
+    eventually(lambda: survivor.call("LEVEL", "ONE", "GET", "after") == b"x", "the follower has applied the write")
     lost.kill()
     with concurrent.futures.ThreadPoolExecutor(2) as pool:
         # It does not know yet that nobody leads.
