@@ -1,31 +1,24 @@
-"""The console in a browser: what people do on each of its pages, and what it must never do.
-
-Needs `chromium` and `npm`. Every check runs on an empty database. With `--keys`, it measures the pages instead
-(`console_speed.py`).
-
-What this deliberately is not: a test of `/v1`, which `http_doors.py` is.
-"""
+"""Every page of the console in a browser. These tests need `chromium` and `npm`."""
 
 import contextlib
 import http.server
 import json
 import pathlib
 import re
-import shutil
-import sys
 import threading
 
+import pytest
 import redis
-from playwright.sync_api import expect, sync_playwright
+from playwright.sync_api import expect
 
-from clients_tools import node_program
-from cluster_nodes import Cluster, wait_until
-from console_speed import each_page_shows_its_data_at_once
-from support import Server, attempt, demand, parser, verdict
+from tests.harness import Cluster, wait_until
+from tests.harness.console import Console
+from tests.harness.nodejs import node_program
+from tests.measure.console_speed import PLACES, measure_pages
 
 PAGES = ("", "keys", "queues", "blobs", "commands", "activity", "nodes")
 # Names and values that would run if they ever became HTML.
-HOSTILE = (
+XSS_PAYLOADS = (
     "<img src=x onerror=hacked=1>",
     '"><script>hacked=1</script>',
     "javascript:hacked=1",
@@ -38,42 +31,7 @@ PIXEL = bytes.fromhex(
 )
 
 
-class Console:
-    """A server, and a browser that looks at its console."""
-
-    def __init__(self, server: Server, browser):
-        self.server, self.browser = server, browser
-        self.redis = redis.Redis(port=server.port, decode_responses=True)
-        self.url = f"http://localhost:{server.http_port}"
-        self.kept, self.visits = None, 0
-
-    @contextlib.contextmanager
-    def page(self, path: str = "", **context):
-        """A page of the console, loaded anew. Fails if a script fails, or if the browser refuses one."""
-        page = self.kept if self.kept and not context else self.browser.new_context(**context).new_page()
-        page.set_default_timeout(30_000)
-        self.kept = page if not context else self.kept
-        wrong, self.visits = [], self.visits + 1
-        listeners = {
-            "pageerror": lambda error: wrong.append(str(error)),
-            "console": lambda line: "Content Security Policy" in line.text and wrong.append(line.text),
-            "dialog": lambda dialog: wrong.append(dialog.message),
-        }
-        for event, listener in listeners.items():
-            page.on(event, listener)
-        page.goto(f"{self.url}/?{self.visits}#/{path}")
-        yield page
-        demand(not wrong, wrong)
-        for event, listener in listeners.items():
-            page.remove_listener(event, listener)
-
-    def show(self, page, path: str):
-        """Goes to another place, and waits until the page for it is there."""
-        page.evaluate("path => { main.ariaBusy = 'true'; location.hash = path }", f"#/{path}")
-        page.wait_for_selector("#main[aria-busy=false]")
-
-
-def answer(page, **fields):
+def submit_dialog(page, **fields):
     """Fills in the dialog that is open, and accepts it."""
     dialog = page.get_by_role("dialog")
     for label, text in fields.items():
@@ -81,7 +39,7 @@ def answer(page, **fields):
     dialog.locator("button[type=submit]").click()
 
 
-def overview_says_how_it_is_and_what_needs_attention(console):
+def test_overview_shows_status_and_warnings(console):
     console.redis.set("greeting", "hello")
     with console.page() as page:
         expect(page.get_by_role("heading", level=1)).to_have_text("All is well.")
@@ -102,7 +60,7 @@ def fail_jobs(console, queue: str, count: int):
         console.redis.execute_command("NACK", job, "ERROR", "mailbox unavailable")
 
 
-def keys_are_found_read_changed_and_deleted(console):
+def test_keys_are_found_read_changed_and_deleted(console):
     for number in range(30):
         console.redis.hset(f"customer:{number}", mapping={"name": f"Ada {number}", "city": "Lyon"})
         console.redis.set(f"session:{number}", json.dumps({"user": number}), ex=900)
@@ -111,20 +69,20 @@ def keys_are_found_read_changed_and_deleted(console):
         page.get_by_role("link", name="customer:7", exact=True).click()
         detail = page.locator(".detail")
         detail.get_by_role("row", name="city").get_by_role("button", name="Edit").click()
-        answer(page, Value="Malmö")
+        submit_dialog(page, Value="Malmö")
         expect(detail).to_contain_text("Malmö")
-        demand(console.redis.hget("customer:7", "city") == "Malmö")
+        assert console.redis.hget("customer:7", "city") == "Malmö"
         page.get_by_label("Find keys").fill("ssion:12")
         page.keyboard.press("Enter")
         page.get_by_role("link", name="session:12").click()
         expect(detail.locator("pre")).to_have_text(re.compile(r'"user": 12'))
         detail.get_by_role("button", name="Delete").click()
-        answer(page)
+        submit_dialog(page)
         expect(page.get_by_text("No key has such a name.")).to_be_visible()
-        demand(console.redis.exists("session:12") == 0)
+        assert console.redis.exists("session:12") == 0
 
 
-def nobody_overwrites_a_change_that_he_has_not_seen(console):
+def test_edit_does_not_overwrite_a_concurrent_change(console):
     console.redis.set("note", "mine", ex=900)
     console.redis.rpush("line", "a", "b")
     with console.page("keys//note") as page:
@@ -139,17 +97,17 @@ def nobody_overwrites_a_change_that_he_has_not_seen(console):
         page.get_by_label("New value").fill("ours")
         page.get_by_role("button", name="Save").click()
         expect(page.locator(".detail pre")).to_have_text("ours")
-        demand(console.redis.ttl("note") > 0, "the expiry time stays")
+        assert console.redis.ttl("note") > 0, "the expiry time stays"
         console.show(page, "keys//line")
         row = page.locator(".detail tbody tr").last
         expect(row).to_contain_text("b")
         console.redis.lpush("line", "first")
         row.get_by_role("button", name="Remove").click()
         expect(page.get_by_text("Nothing was changed").last).to_be_visible()
-        demand(console.redis.lrange("line", 0, -1) == ["first", "a", "b"])
+        assert console.redis.lrange("line", 0, -1) == ["first", "a", "b"]
 
 
-def every_type_of_value_is_shown(console):
+def test_every_type_of_value_is_shown(console):
     raw = redis.Redis(port=console.server.port)
     raw.set(b"bytes:\xff", b"\x00\x01larder")
     console.redis.rpush("list", *[f"element {number}" for number in range(250)])
@@ -172,7 +130,7 @@ def every_type_of_value_is_shown(console):
         expect(page.locator(".detail")).to_contain_text("element 199")
 
 
-def commands_are_completed_explained_and_run(console):
+def test_commands_are_completed_explained_and_run(console):
     with console.page("commands") as page:
         line = page.get_by_role("combobox", name="Command")
         line.press_sequentially("hge")
@@ -183,16 +141,16 @@ def commands_are_completed_explained_and_run(console):
             line.fill(text)
             page.keyboard.press("Enter")
         expect(page.get_by_role("log")).to_contain_text("WRONGTYPE")
-        demand(console.redis.get("two words") == "a\nb")
+        assert console.redis.get("two words") == "a\nb"
         line.press("ArrowUp")
         expect(line).to_have_value("LPUSH 'two words' x")
         line.fill("flushall")
         page.keyboard.press("Enter")
         page.get_by_role("dialog").get_by_role("button", name="Cancel").click()
-        demand(console.redis.dbsize() == 1, "it asks first")
+        assert console.redis.dbsize() == 1, "it asks first"
 
 
-def failed_jobs_are_retried_and_queues_paused(console):
+def test_failed_jobs_are_retried_and_queues_paused(console):
     for number in range(3):
         console.redis.execute_command("ADDJOB", "mail", f"welcome:{number}", 0, "ATTEMPTS", 1)
     fail_jobs(console, "mail", 2)
@@ -203,38 +161,38 @@ def failed_jobs_are_retried_and_queues_paused(console):
         page.get_by_role("row", name="welcome:0").get_by_role("button", name="Retry").click()
         expect(page.get_by_role("button", name="Waiting: 2")).to_be_visible()
         page.get_by_role("row", name="welcome:1").get_by_role("button", name="Drop").click()
-        answer(page)
+        submit_dialog(page)
         expect(page.get_by_role("button", name="Failed for good: 0")).to_be_visible()
         page.get_by_role("button", name="Pause").click()
         expect(page.get_by_role("button", name="Resume")).to_be_visible()
-    demand(console.redis.execute_command("GETJOB", "NOHANG", "FROM", "mail") in (None, []))
+    assert console.redis.execute_command("GETJOB", "NOHANG", "FROM", "mail") in (None, [])
 
 
-def files_are_uploaded_and_seen(console):
+def test_files_are_uploaded_and_previewed(console):
     with console.page("blobs") as page:
         page.get_by_role("button", name="New bucket").click()
-        answer(page, Name="photos")
+        submit_dialog(page, Name="photos")
         files = [("pixel.png", "image/png", PIXEL), ("note.txt", "text/plain", b"<b>plain</b>")]
         chosen = [{"name": name, "mimeType": kind, "buffer": body} for name, kind, body in files]
         page.locator("input[type=file]").set_input_files(chosen)
         page.get_by_role("link", name="pixel.png").click()
         picture = page.get_by_role("img", name="Preview of pixel.png")
         expect(picture).to_be_visible()
-        demand(picture.evaluate("picture => picture.naturalWidth") == 1)
+        assert picture.evaluate("picture => picture.naturalWidth") == 1
         page.get_by_role("link", name="note.txt").click()
         expect(page.locator(".detail pre")).to_have_text("<b>plain</b>")
         for name, _, _ in files:
             page.get_by_role("link", name=name).click()
             expect(page.locator(".detail h2")).to_have_text(name)
             page.locator(".detail").get_by_role("button", name="Delete").click()
-            answer(page)
+            submit_dialog(page)
         expect(page.get_by_text("This bucket is empty.")).to_be_visible()
         page.get_by_role("button", name="Delete bucket").click()
-        answer(page)
+        submit_dialog(page)
         expect(page.get_by_text("There are no buckets.")).to_be_visible()
 
 
-def log(console, *command: str):
+def run_as_slow_command(console, *command: str):
     """Runs a command so that the slow log has it, and only it."""
     with console.redis.pipeline(transaction=False) as pipeline:
         pipeline.config_set("slowlog-log-slower-than", 0)
@@ -243,9 +201,9 @@ def log(console, *command: str):
         pipeline.execute()
 
 
-def slow_commands_and_clients_are_listed(console):
+def test_slow_commands_and_clients_are_listed(console):
     console.redis.client_setname("shop")
-    log(console, "EVAL", "for n = 1, 1000 do redis.sha1hex('slow') end", 0)
+    run_as_slow_command(console, "EVAL", "for n = 1, 1000 do redis.sha1hex('slow') end", 0)
     with console.page("activity") as page:
         expect(page.locator(".slow").get_by_role("row", name="EVAL")).to_contain_text("had much to do")
         expect(page.get_by_role("row", name="shop 127.0.0.1")).to_be_visible()
@@ -253,7 +211,7 @@ def slow_commands_and_clients_are_listed(console):
         expect(page.locator(".slow")).not_to_contain_text("EVAL")
 
 
-def hot_keys_and_large_prefixes_are_named(console):
+def test_hot_keys_and_large_prefixes_are_listed(console):
     for number in range(30):
         console.redis.set(f"customer:{number}", "Ada")
     with console.page("activity") as page:
@@ -267,54 +225,53 @@ def hot_keys_and_large_prefixes_are_named(console):
         expect(page.get_by_role("button", name="Measure")).to_be_enabled()
 
 
-def nodes_show_who_leads_and_hand_over(console):
-    with Cluster(3) as cluster:
-        seen_from, target, other = cluster.nodes
-        with Console(seen_from, console.browser).page("nodes") as page:
+@pytest.mark.crash
+def test_nodes_page_transfers_leadership_and_shows_a_failed_node(cluster: Cluster, browser):
+    seen_from, target, other = cluster.nodes
+    with contextlib.closing(Console(seen_from, browser)) as console, console.page("nodes") as page:
 
-            def row(node):
-                return page.get_by_role("row", name=f"{node.host}:{node.port}")
+        def row(node):
+            return page.get_by_role("row", name=f"{node.host}:{node.port}")
 
-            for node in cluster.nodes:
-                expect(row(node)).to_contain_text("up to date")
-            expect(page.get_by_text("one more node may fail")).to_be_visible()
+        for node in cluster.nodes:
+            expect(row(node)).to_contain_text("up to date")
+        expect(page.get_by_text("one more node may fail")).to_be_visible()
 
-            def leads() -> bool:
-                # A busy leader may refuse, and an election may undo it. The button is there only for followers.
-                hand_over = row(target).get_by_role("button", name="Make it the leader")
-                hand_over.evaluate_all("buttons => buttons.forEach((button) => button.click())")
-                page.wait_for_timeout(1000)
-                return row(target).get_by_role("cell", name="leader", exact=True).is_visible()
+        def leads() -> bool:
+            # A busy leader may refuse, and an election may undo it. The button is there only for followers.
+            hand_over = row(target).get_by_role("button", name="Make it the leader")
+            hand_over.evaluate_all("buttons => buttons.forEach((button) => button.click())")
+            page.wait_for_timeout(1000)
+            return row(target).get_by_role("cell", name="leader", exact=True).is_visible()
 
-            wait_until(leads, "the node leads", 60)
-            wait_until(lambda: seen_from.ask("SET", "note", "text") == b"OK", "writes go on", 60)
-            other.kill9()
-            expect(row(other)).to_contain_text(re.compile("Silent|Does not answer"))
-            expect(page.get_by_text("If one more node fails, the others stop.")).to_be_visible()
-            page.context.close()
+        wait_until(leads, "the node is the leader")
+        wait_until(lambda: seen_from.try_call("SET", "note", "text") == b"OK", "writes succeed")
+        other.kill()
+        expect(row(other)).to_contain_text(re.compile("Silent|Does not answer"))
+        expect(page.get_by_text("If one more node fails, the others stop.")).to_be_visible()
 
 
-def nothing_that_a_client_stores_runs_as_a_script(console):
-    for number, text in enumerate(HOSTILE):
+def test_stored_data_cannot_inject_scripts(console):
+    for number, text in enumerate(XSS_PAYLOADS):
         console.redis.set(f"{text}:{number}", text)
         console.redis.hset("hash", text, text)
         console.redis.execute_command("ADDJOB", text, text, 0)
     console.redis.client_setname("<img/src=x/onerror=hacked=1>")
-    log(console, "EXISTS", HOSTILE[0])
+    run_as_slow_command(console, "EXISTS", XSS_PAYLOADS[0])
     with console.page() as page:
         paths = [
             *PAGES[1:],
             "keys//hash",
-            *(f"keys//{console_path(f'{text}:{at}')}" for at, text in enumerate(HOSTILE)),
+            *(f"keys//{console_path(f'{text}:{at}')}" for at, text in enumerate(XSS_PAYLOADS)),
         ]
-        paths += [f"queues/{console_path(text)}" for text in HOSTILE] + ["keys/%3Cscript%3E/%3Cscript%3E"]
+        paths += [f"queues/{console_path(text)}" for text in XSS_PAYLOADS] + ["keys/%3Cscript%3E/%3Cscript%3E"]
         for path in paths:
             console.show(page, path)
-            demand(page.evaluate("typeof hacked") == "undefined", path)
-        console.show(page, f"keys//{console_path(f'{HOSTILE[0]}:0')}")
-        expect(page.locator(".detail pre")).to_have_text(HOSTILE[0])
+            assert page.evaluate("typeof hacked") == "undefined", path
+        console.show(page, f"keys//{console_path(f'{XSS_PAYLOADS[0]}:0')}")
+        expect(page.locator(".detail pre")).to_have_text(XSS_PAYLOADS[0])
         refused = "() => { try { document.body.innerHTML = '<p>'; return false } catch { return true } }"
-        demand(page.evaluate(refused), "the browser refuses HTML that is made from text")
+        assert page.evaluate(refused), "the browser refuses HTML that is made from text"
 
 
 def console_path(text: str) -> str:
@@ -322,7 +279,7 @@ def console_path(text: str) -> str:
     return "".join(f"%{byte:02x}" for byte in text.encode())
 
 
-def a_user_who_may_only_read_sees_no_control_that_writes(console):
+def test_read_only_user_sees_no_write_controls(console):
     console.redis.set("note", "text")
     console.redis.hset("hash", "field", "value")
     console.redis.execute_command("ADDJOB", "mail", "welcome", 0)
@@ -331,32 +288,27 @@ def a_user_who_may_only_read_sees_no_control_that_writes(console):
     console.redis.acl_setuser(
         "default", enabled=True, reset_passwords=True, passwords=["+open sesame"], keys=["*"], categories=["+@all"]
     )
-    try:
-        with console.page(locale="en") as page:
-            page.get_by_label("User").fill("reader")
-            page.get_by_label("Password").fill("wrong")
-            page.get_by_role("button", name="Log in").click()
-            expect(page.get_by_text("User or password is wrong.")).to_be_visible()
-            page.get_by_label("Password").fill("read")
-            page.get_by_role("button", name="Log in").click()
-            expect(page.get_by_text("You are reader")).to_be_visible()
-            for path in (*PAGES[1:], "keys//note", "keys//hash", "queues/mail", ""):
-                console.show(page, path)
-                writes = re.compile(
-                    "Edit|Delete|Remove|Add|New|Save|Pause|Retry|Drop|Upload|Set expiry|Back up|Clear|Disconnect"
-                )
-                expect(page.get_by_role("button", name=writes)).to_have_count(0)
-            demand(page.context.cookies() == [], "there is no cookie that another page could use")
-            page.reload()
-            page.get_by_role("button", name="Log out").click()
-            expect(page.get_by_label("Password")).to_be_visible()
-    finally:
-        opener = redis.Redis(port=console.server.port, password="open sesame")
-        opener.acl_setuser("default", enabled=True, nopass=True, keys=["*"], categories=["+@all"])
-        opener.acl_deluser("reader")
+    with console.page(locale="en") as page:
+        page.get_by_label("User").fill("reader")
+        page.get_by_label("Password").fill("wrong")
+        page.get_by_role("button", name="Log in").click()
+        expect(page.get_by_text("User or password is wrong.")).to_be_visible()
+        page.get_by_label("Password").fill("read")
+        page.get_by_role("button", name="Log in").click()
+        expect(page.get_by_text("You are reader")).to_be_visible()
+        for path in (*PAGES[1:], "keys//note", "keys//hash", "queues/mail", ""):
+            console.show(page, path)
+            writes = re.compile(
+                "Edit|Delete|Remove|Add|New|Save|Pause|Retry|Drop|Upload|Set expiry|Back up|Clear|Disconnect"
+            )
+            expect(page.get_by_role("button", name=writes)).to_have_count(0)
+        assert page.context.cookies() == [], "there is no cookie that another page could use"
+        page.reload()
+        page.get_by_role("button", name="Log out").click()
+        expect(page.get_by_label("Password")).to_be_visible()
 
 
-def pages_of_other_origins_cannot_use_it(console):
+def test_other_origins_cannot_use_the_console(console):
     class Foreign(http.server.BaseHTTPRequestHandler):
         """An empty page."""
 
@@ -383,11 +335,11 @@ def pages_of_other_origins_cannot_use_it(console):
         text = page.evaluate(
             f"fetch('{console.url}/v1/{path}', {request}).then((answer) => answer.text()).catch(String)"
         )
-        demand("plum" not in text, text)
-    demand(console.redis.get("secret") == "plum jam", "it was not deleted")
+        assert "plum" not in text, text
+    assert console.redis.get("secret") == "plum jam", "it was not deleted"
     page.evaluate(f"document.body.append(Object.assign(document.createElement('iframe'), {{src: '{console.url}/'}}))")
     page.wait_for_load_state("networkidle")
-    demand(all("Larder" not in frame.title() for frame in page.frames), "the console is in no frame")
+    assert all("Larder" not in frame.title() for frame in page.frames), "the console is in no frame"
     page.evaluate(
         f"document.body.append(Object.assign(document.createElement('a'), {{href: '{console.url}/', textContent: 'go'}}))"
     )
@@ -397,14 +349,14 @@ def pages_of_other_origins_cannot_use_it(console):
     foreign.shutdown()
 
 
-def programs_get_no_html(console):
+def test_non_browser_clients_get_no_html(console):
     with console.page() as page:
         found = page.request.get(f"{console.url}/", headers={"accept": "*/*"}, max_redirects=0)
-        demand("text/html" not in found.headers["content-type"], found.headers)
+        assert "text/html" not in found.headers["content-type"], found.headers
 
 
-def every_page_passes_axe(console):
-    """Without serious findings, light and dark, with a key, a job and a slow command to show."""
+def test_every_page_passes_axe(console):
+    """No serious accessibility violations, in the light and the dark theme."""
     fill(console)
     script = pathlib.Path(node_program("node_modules/axe-core/axe.min.js")[1]).read_text()
     found = []
@@ -420,7 +372,7 @@ def every_page_passes_axe(console):
                         found.append(
                             (path, scheme, violation["id"], [node["html"][:200] for node in violation["nodes"][:3]])
                         )
-    demand(not found, "\n".join(map(str, found)))
+    assert not found, "\n".join(map(str, found))
 
 
 def fill(console):
@@ -432,50 +384,7 @@ def fill(console):
     fail_jobs(console, "mail", 1)
 
 
-CHECKS = (
-    overview_says_how_it_is_and_what_needs_attention,
-    keys_are_found_read_changed_and_deleted,
-    nobody_overwrites_a_change_that_he_has_not_seen,
-    every_type_of_value_is_shown,
-    commands_are_completed_explained_and_run,
-    failed_jobs_are_retried_and_queues_paused,
-    files_are_uploaded_and_seen,
-    slow_commands_and_clients_are_listed,
-    hot_keys_and_large_prefixes_are_named,
-    nodes_show_who_leads_and_hand_over,
-    each_page_shows_its_data_at_once,
-    nothing_that_a_client_stores_runs_as_a_script,
-    a_user_who_may_only_read_sees_no_control_that_writes,
-    pages_of_other_origins_cannot_use_it,
-    programs_get_no_html,
-    every_page_passes_axe,
-)
-
-
-def main() -> int:
-    options = parser(__doc__, only=True)
-    options.add_argument("--keys", type=int, help="measure how fast the pages are with so many keys")
-    options.add_argument("--queues", type=int, default=1000, help="and with so many queues; default: 1000")
-    options = options.parse_args()
-    program = shutil.which("chromium")
-    if program is None:
-        print("chromium is missing", file=sys.stderr)
-        return 1
-    expect.set_options(timeout=30_000)  # A busy machine is slow, not wrong.
-    with Server(options.server_command, http=True) as server, sync_playwright() as playwright:
-        server.start()
-        console = Console(server, playwright.chromium.launch(executable_path=program))
-        # On a busy machine, commands are slow, and the overview would say so.
-        console.redis.config_set("slowlog-log-slower-than", 10_000_000)
-        if options.keys:
-            return verdict([attempt(each_page_shows_its_data_at_once, console, options.keys, options.queues, 20)])
-        passed = []
-        for check in CHECKS:
-            if options.only in check.__name__:
-                console.redis.flushall()
-                passed.append(attempt(check, console))
-        return verdict(passed)
-
-
-if __name__ == "__main__":
-    sys.exit(main())
+def test_every_page_shows_its_data_under_load(console):
+    """Runs the measurement with few keys. It fails if a page never shows its data."""
+    figures = measure_pages(console, keys=2000, queues=20, seconds=0.2)
+    assert len(figures) == len(PLACES) + 2

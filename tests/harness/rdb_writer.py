@@ -1,9 +1,9 @@
-"""Writes RDB files and DUMP payloads of every published version since Redis 2.6, from the format's description.
+"""Writes RDB files and DUMP payloads of every published version since Redis 2.6.
 
-What this deliberately is not: a copy of what a server wrote. It is a second reading of the format, independent of the one
-in `crates/rdb`, so that the two check each other.
+It is written from the description of the format and is independent of `crates/rdb`, so the two check each other.
 
-Sources: `rdb.h` and `rdb.c` of Redis and Valkey, `parser.c` of librdb, `rdb.cpp` of KeyDB, the Roaring format specification.
+Sources: `rdb.h` and `rdb.c` of Redis and Valkey, `parser.c` of librdb, `rdb.cpp` of KeyDB, the Roaring format
+specification.
 """
 
 import struct
@@ -189,7 +189,9 @@ def _values() -> Iterator[Value]:
     yield Value("set", 2, counted(map(string, words)), ever, members, words)
     yield Value("set-intset", 11, intset([3, -7]), ever, members, [b"-7", b"3"])
     yield Value("set-listpack", 20, listpack(words), range(11, 82), members, words)
-    yield Value("zset-text", 3, counted([string(b"a") + b"\x011", string(b"b") + b"\x032.5"]), range(6, 8), scores, scored)
+    yield Value(
+        "zset-text", 3, counted([string(b"a") + b"\x011", string(b"b") + b"\x032.5"]), range(6, 8), scores, scored
+    )
     binary = [string(b"a") + struct.pack("<d", 1), string(b"b") + struct.pack("<d", 2.5)]
     yield Value("zset", 5, counted(binary), range(8, 82), scores, scored)
     yield Value("zset-ziplist", 12, ziplist(scored), range(6, 10), scores, scored)
@@ -202,7 +204,9 @@ def _values() -> Iterator[Value]:
     ends = ("HPEXPIRETIME", "FIELDS", "2", "age", "name")
     expiring = [string(b"age") + string(b"42") + MIN_MS, string(b"name") + string(b"ada") + struct.pack("<q", -1)]
     yield Value("hash-2", 22, counted(expiring), range(80, 82), ends, [FAR_FUTURE_MS, -1])
-    metadata = MIN_MS + counted([length(1) + string(b"age") + string(b"42"), length(0) + string(b"name") + string(b"ada")])
+    metadata = MIN_MS + counted(
+        [length(1) + string(b"age") + string(b"42"), length(0) + string(b"name") + string(b"ada")]
+    )
     yield Value("hash-metadata", 24, metadata, range(12, 18), ends, [FAR_FUTURE_MS, -1])
     triples = MIN_MS + listpack([b"age", 42, FAR_FUTURE_MS, b"name", b"ada", 0])
     yield Value("hash-listpack-ex", 25, triples, range(12, 18), ends, [FAR_FUTURE_MS, -1])
@@ -230,7 +234,9 @@ def _values() -> Iterator[Value]:
     last = range(17, 18)
     yield Value("bitmap", 33, bitmap(), last, ("GET",), BITMAP)
     yield Value("set-listpack-ex", 34, MIN_MS + listpack([b"apple", 0, b"pear", 0]), last, members, words)
-    yield Value("set-metadata", 35, MIN_MS + counted([length(0) + string(word) for word in words]), last, members, words)
+    yield Value(
+        "set-metadata", 35, MIN_MS + counted([length(0) + string(word) for word in words]), last, members, words
+    )
 
 
 VALUES = list(_values())
@@ -320,5 +326,7 @@ def before_key(version: int) -> bytes:
     if 13 <= version < 80:
         # Class "meta", which may be ignored: letters of six bits each, five bits of version, three of flags.
         spec = (38 << 18 | 30 << 12 | 45 << 6 | 26) << 8 | 1 << 3 | 1
-        said += b"\xf3" + length(1) + struct.pack("<I", spec) + length(2) + length(7) + length(5) + string(b"x") + length(0)
+        said += (
+            b"\xf3" + length(1) + struct.pack("<I", spec) + length(2) + length(7) + length(5) + string(b"x") + length(0)
+        )
     return said + (b"\xf1" if version == 17 else b"")

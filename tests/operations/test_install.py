@@ -1,34 +1,26 @@
-"""What people install, installed: the archive, the Debian package, and `cargo install`.
-
-    dist         `cargo xtask dist` writes the files, here of the program that is tested
-    archive      unpacked anywhere, it serves an ordinary user, and tells a supervisor when it is ready
-    package      installed in a copy of this system that is thrown away; data outlives a purge
-    cargo        `cargo install` of the package `larder`
-    container    the Containerfile is sound; building it would need a registry of images
-
-Checks that need root are left out for other users, and it says so. `--only NAME` tries some of them.
-
-Prints a line per check; exit status 1 if one fails.
-"""
+"""Installation from the archive, from the Debian package and with `cargo install`."""
 
 import os
 import pathlib
 import shlex
 import socket
 import subprocess
-import sys
 import tempfile
-from collections.abc import Sequence
 
-from clients_tools import node_program
-from resp import Connection
-from support import LARDER, ROOT, attempt, demand, expect, free_port, parser, verdict
+import pytest
+
+from tests.harness import LARDER, ROOT, Connection, free_port
+from tests.harness.nodejs import node_program
+from tests.harness.programs import run_program
+
+# These tests may have to compile.
+pytestmark = pytest.mark.timeout(1800)
 
 TARGET = pathlib.Path(os.environ.get("CARGO_TARGET_DIR", ROOT / "target"))
 DIST = TARGET / "dist"
 NOBODY = 65534
 READY_S_MAX = 60
-# A root of its own: this system, with what is written to it kept in memory.
+# Runs a script in an overlay of this system whose changes stay in memory.
 SCRATCH = """
 set -e
 mount -t tmpfs none {home}
@@ -58,86 +50,69 @@ test -d /var/lib/larder/journal
 """
 
 
-def run(*words: object, **options: object) -> subprocess.CompletedProcess:
-    """Runs a program; its output is shown if it fails."""
-    ran = subprocess.run([str(word) for word in words], capture_output=True, text=True, check=False, **options)
-    demand(ran.returncode == 0, f"{words}: status {ran.returncode}\n{ran.stdout}{ran.stderr}")
-    return ran
+@pytest.fixture(scope="module")
+def dist() -> pathlib.Path:
+    """The directory into which `cargo xtask dist` has packaged the program under test."""
+    run_program("cargo", "xtask", "dist", LARDER.resolve(), cwd=ROOT)
+    return DIST
 
 
-def the_files_are_written():
-    """`cargo xtask dist`."""
-    run("cargo", "xtask", "dist", LARDER.resolve(), cwd=ROOT)
-    run("sha256sum", "--check", "SHA256SUMS", cwd=DIST)
-    expect(len(list(DIST.iterdir())), 3)
+def test_dist_writes_packages_and_checksums(dist: pathlib.Path):
+    run_program("sha256sum", "--check", "SHA256SUMS", cwd=dist)
+    assert len(list(dist.iterdir())) == 3
 
 
-def the_archive_serves_an_ordinary_user():
-    """From any folder, with the settings that come along; and it speaks `sd_notify`."""
+def test_archive_runs_as_an_ordinary_user(dist: pathlib.Path):
+    """It works in any directory with the bundled configuration, and supports `sd_notify`."""
     with (
         tempfile.TemporaryDirectory(prefix="larder test ") as home,
         socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as supervisor,
     ):
-        (archive,) = DIST.glob("*.tar.gz")
-        run("tar", "-xzf", archive, "-C", home)
+        (archive,) = dist.glob("*.tar.gz")
+        run_program("tar", "-xzf", archive, "-C", home)
         (folder,) = pathlib.Path(home).iterdir()
         supervisor.bind(f"{home}/notify")
         supervisor.settimeout(READY_S_MAX)
         if os.getuid() == 0:
-            run("chown", "-R", NOBODY, home)
+            run_program("chown", "-R", NOBODY, home)
         port = free_port()
-        words = ["bin/larder", "--config", "larder.toml", "--port", port, "--http-port", 0, "--admin-port", 0]
+        command = ["bin/larder", "--config", "larder.toml", "--port", port, "--http-port", 0, "--admin-port", 0]
         process = subprocess.Popen(
-            [str(word) for word in words],
+            [str(arg) for arg in command],
             cwd=folder,
             env={"NOTIFY_SOCKET": f"{home}/notify"},
             user=NOBODY if os.getuid() == 0 else None,
             stderr=subprocess.DEVNULL,
         )
         try:
-            expect(supervisor.recv(64), b"READY=1")
-            expect(Connection(port).call("SET", "key", "value"), b"OK")
+            assert supervisor.recv(64) == b"READY=1"
+            assert Connection(port).call("SET", "key", "value") == b"OK"
             process.terminate()
-            expect(supervisor.recv(64), b"STOPPING=1")
-            expect(process.wait(READY_S_MAX), 0)
+            assert supervisor.recv(64) == b"STOPPING=1"
+            assert process.wait(READY_S_MAX) == 0
         finally:
             process.kill()
             process.wait()
-        demand((folder / "larder-data/journal").is_dir(), "data lies beside the settings")
+        assert (folder / "larder-data/journal").is_dir(), "the data directory is next to the configuration file"
 
 
-def the_package_is_installed_and_purged():
-    """With the service's user, in a root that is thrown away."""
-    (package,) = DIST.glob("*.deb")
+@pytest.mark.skipif(os.getuid() != 0, reason="installing the Debian package needs root")
+def test_debian_package_installs_and_purge_keeps_the_data(dist: pathlib.Path):
+    (package,) = dist.glob("*.deb")
     with tempfile.TemporaryDirectory(prefix="larder-test-") as home:
         script = INSTALL.format(port=free_port())
         whole = SCRATCH.format(home=home, package=shlex.quote(str(package)), script=script)
-        run("unshare", "--mount", "--pid", "--fork", "--kill-child", "sh", "-c", whole, timeout=600)
+        run_program("unshare", "--mount", "--pid", "--fork", "--kill-child", "sh", "-c", whole, timeout=600)
 
 
-def cargo_installs_it():
-    """From this folder. With `--git`, cargo could take what it built here earlier for what that commit needs."""
+def test_cargo_install():
+    """Uses `--path`, because with `--git` cargo could reuse stale build results."""
     with tempfile.TemporaryDirectory(prefix="larder-test-") as home:
-        words = ["cargo", "install", "--debug", "--locked", "--root", home, "--path", ROOT / "crates/larder"]
-        run(*words, env=os.environ | {"CARGO_TARGET_DIR": str(TARGET)})
-        demand(run(f"{home}/bin/larder", "version").stdout.startswith("larder "))
+        command = ["cargo", "install", "--debug", "--locked", "--root", home, "--path", ROOT / "crates/larder"]
+        run_program(*command, env=os.environ | {"CARGO_TARGET_DIR": str(TARGET)})
+        assert run_program(f"{home}/bin/larder", "version").stdout.startswith("larder ")
 
 
-def the_containerfile_is_sound():
-    """As the validator of Docker's language server reads it."""
-    run(*node_program("containerfile.js"), ROOT / "packaging/Containerfile")
-
-
-def main(arguments: Sequence[str] | None = None) -> int:
-    """Tries every check."""
-    options = parser(__doc__, only=True).parse_args(arguments)
-    checks = [the_files_are_written, the_archive_serves_an_ordinary_user, the_containerfile_is_sound, cargo_installs_it]
-    if os.getuid() == 0:
-        checks.append(the_package_is_installed_and_purged)
-    else:
-        print("SKIPPED: installing the Debian package needs root")
-    return verdict([attempt(check) for check in checks if options.only in check.__name__])
-
-
-if __name__ == "__main__":
-    sys.exit(main())
+def test_containerfile_is_valid():
+    """Uses the validator of Docker's language server. Building the image would need a registry."""
+    run_program(*node_program("containerfile.js"), ROOT / "packaging/Containerfile")

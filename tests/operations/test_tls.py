@@ -1,10 +1,4 @@
-"""TLS against a real server: redis-py and redis-cli, clients with and without certificates, certificates that are
-replaced while connections go on, files that are no good, HTTP and the admin port.
-
-What this deliberately is not: a test of the cryptography, which is rustls's. Certificates are made here by `openssl`.
-
-Exit status 1 if a use failed.
-"""
+"""TLS on the RESP, HTTP and admin ports: client certificates, certificate reloading and invalid files."""
 
 import contextlib
 import http.client
@@ -14,53 +8,46 @@ import shlex
 import socket
 import ssl
 import subprocess
-import sys
 import tempfile
 import time
 import urllib.request
 
+import pytest
 import redis
+from redis.backoff import NoBackoff
+from redis.retry import Retry
 
-from support import ROOT, Http, Server, attempt, expect, free_port, parser, verdict
-from tls_files import EXPIRED, Authority, replace
+from tests.harness import ROOT, Authority, Http, Server, StartServer, free_port, wait_until
+from tests.harness.certificates import EXPIRED, replace
 
-# The server looks at its files every 2 seconds, ends a handshake after 10, and logs at most one failure a second.
-LOOKED_AT_SECONDS = 10
+# The server aborts a handshake after 10 seconds, and logs at most one failure a second.
 HANDSHAKE_SECONDS = 10
 LOG_EVERY_SECONDS = 1.1
 BIG = 3_000_000
 
 
-def until(is_so):
-    """Waits until it is so."""
-    ends = time.monotonic() + LOOKED_AT_SECONDS
-    while not is_so():
-        assert time.monotonic() < ends, "it never came to be"
-        time.sleep(0.01)
+class TlsSetup:
+    """Certificates, and a server whose TLS ports require client certificates."""
 
-
-class Rig:
-    """Files, and a server whose TLS port asks for certificates."""
-
-    def __init__(self, home: pathlib.Path, template: str):
+    def __init__(self, home: pathlib.Path, start_server: StartServer):
         ours, others = Authority(home / "ours", "ours"), Authority(home / "others", "others")
         self.authority = ours.certificate
         self.first, self.second = ours.sign("first"), ours.sign("second")
-        self.good, self.late, self.foreign = ours.sign("good"), ours.sign("late", EXPIRED), others.sign("foreign")
-        # In force is what lies here.
+        self.good, self.expired, self.foreign = ours.sign("good"), ours.sign("late", EXPIRED), others.sign("foreign")
+        # The files that the server reads.
         self.served = home / "served.crt", home / "served.key"
         self.put(self.first)
-        self.template, self.port, self.admin_port, self.https_port = template, free_port(), free_port(), free_port()
-        ports = f"--tls-port {self.port} --http-tls-port {self.https_port}"
-        self.server = Server(template, flags=f"{self.flags()} {ports}")
+        self.server = start_server(self.flags(), ports=["tls", "http-tls"])
+        self.port, self.https_port = self.server.ports["tls"], self.server.ports["http-tls"]
+        self.log_offset = 0
 
     def put(self, pair):
-        """Replaces the certificate and key that the server was told of."""
+        """Replaces the server's certificate and key files."""
         for source, target in zip(pair, self.served):
             replace(source, target)
 
     def flags(self, **changed):
-        """Flags that name the files, but for what is changed."""
+        """Returns the flags that name the files. Keywords override single files."""
         files = {"cert_file": self.served[0], "key_file": self.served[1], "ca_cert_file": self.authority} | changed
         return " ".join(f"--tls-{name.replace('_', '-')} {path}" for name, path in files.items())
 
@@ -69,7 +56,7 @@ class Rig:
         certificate, key = pair or (None, None)
         options = {"port": self.port, "ssl": True, "ssl_ca_certs": str(self.authority), "socket_timeout": 20} | options
         named = {"ssl_certfile": certificate and str(certificate), "ssl_keyfile": key and str(key)}
-        return redis.Redis(host="127.0.0.1", decode_responses=True, **named, **options)
+        return redis.Redis(host="127.0.0.1", decode_responses=True, retry=Retry(NoBackoff(), 0), **named, **options)
 
     def plain(self):
         """redis-py without TLS."""
@@ -92,382 +79,328 @@ class Rig:
             context.load_cert_chain(*map(str, pair))
         return Http(port or self.https_port, context, timeout=20)
 
-    def shown(self, port=None):
-        """The certificate that the server shows now."""
+    def served_certificate(self, port=None):
+        """Returns the certificate that the server presents now."""
         with self.connect(self.good, port=port) as stream:
             return ssl.DER_cert_to_PEM_cert(stream.getpeercert(binary_form=True)).split()
 
-    def logged(self, words: str):
-        """Waits until the log has these words, and empties it."""
-        try:
-            until(lambda: words in self.server.log_path.read_text(errors="replace"))
-        except AssertionError as error:
-            raise AssertionError(f"the log does not say {words!r}:\n{self.server.log_tail()}") from error
-        with open(self.server.log_path, "r+b") as file:
-            file.truncate(0)
+    def logged(self, text: str):
+        """Waits until the log contains this text. The next call searches only later lines."""
+        wait_until(lambda: text in self.server.log()[self.log_offset :], f"the log contains {text!r}")
+        self.log_offset = len(self.server.log())
+
+
+@pytest.fixture
+def tls(tmp_path: pathlib.Path, start_server: StartServer) -> TlsSetup:
+    return TlsSetup(tmp_path, start_server)
 
 
 def pem(path: pathlib.Path):
-    """What `Rig.shown` gives for this certificate."""
+    """Returns a certificate in the form of `TlsSetup.served_certificate`."""
     return path.read_text().split()
 
 
-def refused(rig: Rig, pair, words: str):
-    """A connection with this certificate comes to nothing, and the log says why."""
+def assert_refused(tls: TlsSetup, pair, text: str):
+    """Asserts that the server refuses this client certificate and logs `text`."""
     time.sleep(LOG_EVERY_SECONDS)
-    try:
-        rig.client(pair).ping()
-    except redis.ConnectionError:
-        rig.logged(words)
-        return
-    raise AssertionError("the server let it in")
+    with pytest.raises(redis.ConnectionError):
+        tls.client(pair).ping()
+    tls.logged(text)
 
 
-def redis_py_speaks_both_protocols(rig: Rig):
+def test_redis_py_with_resp2_and_resp3(tls: TlsSetup):
     for protocol in 2, 3:
-        client = rig.client(rig.good, protocol=protocol)
+        client = tls.client(tls.good, protocol=protocol)
         client.flushall()
-        expect(client.set("key", "v" * BIG), True)
-        expect(client.get("key"), "v" * BIG)
+        assert client.set("key", "v" * BIG) is True
+        assert client.get("key") == "v" * BIG
         pipeline = client.pipeline(transaction=False)
         for number in range(5000):
             pipeline.rpush("list", number)
-        expect(pipeline.execute(), list(range(1, 5001)))
-        expect(client.lrange("list", 0, -1), [str(number) for number in range(5000)])
+        assert pipeline.execute() == list(range(1, 5001))
+        assert client.lrange("list", 0, -1) == [str(number) for number in range(5000)]
         with client.pubsub() as subscriber:
             subscriber.subscribe("news")
-            expect(subscriber.get_message(timeout=5)["type"], "subscribe")
-            expect(rig.plain().publish("news", "said"), 1)
-            expect(subscriber.get_message(timeout=5)["data"], "said")
+            assert subscriber.get_message(timeout=20)["type"] == "subscribe"
+            assert tls.plain().publish("news", "hello") == 1
+            assert subscriber.get_message(timeout=20)["data"] == "hello"
 
 
-def a_blocked_client_is_served(rig: Rig):
-    waiting = rig.connect(rig.good)
+def test_blocked_client_is_served(tls: TlsSetup):
+    waiting = tls.connect(tls.good)
     waiting.sendall(b"BLPOP queue 0\r\n")
-    until(lambda: any("b" in client["flags"] for client in rig.plain().client_list()))
-    rig.plain().rpush("queue", "job")
-    expect(waiting.recv(100), b"*2\r\n$5\r\nqueue\r\n$3\r\njob\r\n")
+    wait_until(lambda: any("b" in client["flags"] for client in tls.plain().client_list()))
+    tls.plain().rpush("queue", "job")
+    assert waiting.recv(100) == b"*2\r\n$5\r\nqueue\r\n$3\r\njob\r\n"
 
 
-def a_slow_reader_gets_all_of_a_large_reply(rig: Rig):
-    rig.plain().set("large", "x" * BIG)
-    with rig.connect(rig.good) as stream:
+def test_slow_reader_gets_all_of_a_large_reply(tls: TlsSetup):
+    tls.plain().set("large", "x" * BIG)
+    with tls.connect(tls.good) as stream:
         stream.sendall(b"GET large\r\n" * 8 + b"PING\r\n")
         time.sleep(0.5)
         left = 8 * len(f"${BIG}\r\n{'x' * BIG}\r\n")
         while left:
             left -= len(stream.recv(min(left, 1 << 20)))
-        expect(stream.recv(7), b"+PONG\r\n")
+        assert stream.recv(7) == b"+PONG\r\n"
 
 
-def quit_ends_as_tls_should(rig: Rig):
-    with rig.connect(rig.good) as stream:
+def test_quit_sends_close_notify(tls: TlsSetup):
+    with tls.connect(tls.good) as stream:
         stream.sendall(b"QUIT\r\n")
-        expect(stream.recv(5), b"+OK\r\n")
-        # Anything but a notice of the end is an exception.
-        expect(stream.recv(1), b"")
+        assert stream.recv(5) == b"+OK\r\n"
+        # Without close_notify, this raises an exception.
+        assert stream.recv(1) == b""
 
 
-def redis_cli_speaks_tls(rig: Rig):
-    words = ["redis-cli", "--tls", "-p", str(rig.port), "--cacert", rig.authority]
-    words += ["--cert", rig.good[0], "--key", rig.good[1], "SET", "cli", "yes"]
-    expect(subprocess.run(words, capture_output=True, text=True, check=False).stdout, "OK\n")
-    expect(rig.plain().get("cli"), "yes")
+def test_redis_cli(tls: TlsSetup):
+    command = ["redis-cli", "--tls", "-p", str(tls.port), "--cacert", tls.authority]
+    command += ["--cert", tls.good[0], "--key", tls.good[1], "SET", "cli", "yes"]
+    assert subprocess.run(command, capture_output=True, text=True, check=False).stdout == "OK\n"
+    assert tls.plain().get("cli") == "yes"
 
 
-def who_shows_no_good_certificate_is_refused_and_logged(rig: Rig):
-    refused(rig, None, "the client showed no certificate, which tls-auth-clients asks for")
-    refused(rig, rig.late, "the client's certificate is refused: certificate expired")
-    refused(rig, rig.foreign, "the client's certificate is refused: ")
-    expect(rig.client(rig.good).ping(), True)
+def test_bad_client_certificates_are_refused_and_logged(tls: TlsSetup):
+    assert_refused(tls, None, "the client showed no certificate, which tls-auth-clients asks for")
+    assert_refused(tls, tls.expired, "the client's certificate is refused: certificate expired")
+    assert_refused(tls, tls.foreign, "the client's certificate is refused: ")
+    assert tls.client(tls.good).ping() is True
 
 
-def authorities_joined_without_a_line_end_all_count(rig: Rig):
-    home, settings = rig.authority.parent.parent, rig.plain()
-    texts = [path.read_text().strip() for path in (home / "others" / "others.crt", rig.authority)]
+def test_ca_bundle_without_line_breaks_between_certificates(tls: TlsSetup):
+    home, settings = tls.authority.parent.parent, tls.plain()
+    texts = [path.read_text().strip() for path in (home / "others" / "others.crt", tls.authority)]
     joined = home / "joined.crt"
     for separator, encoding in ("", "utf-8"), ("", "utf-16"), ("\ufeff", "utf-8-sig"), ("\r", "utf-8"):
         joined.write_bytes(separator.join(texts).encode(encoding))
         settings.config_set("tls-ca-cert-file", str(joined))
-        expect([rig.client(pair).ping() for pair in (rig.good, rig.foreign)], [True, True])
-    settings.config_set("tls-ca-cert-file", str(rig.authority))
-    refused(rig, rig.foreign, "the client's certificate is refused: ")
+        assert [tls.client(pair).ping() for pair in (tls.good, tls.foreign)] == [True, True]
+    settings.config_set("tls-ca-cert-file", str(tls.authority))
+    assert_refused(tls, tls.foreign, "the client's certificate is refused: ")
 
 
-def certificates_are_optional_when_told_so(rig: Rig):
-    settings = rig.plain()
+def test_tls_auth_clients_setting(tls: TlsSetup):
+    settings = tls.plain()
     settings.config_set("tls-auth-clients", "optional")
-    expect(rig.client().ping(), True)
-    refused(rig, rig.late, "the client's certificate is refused: certificate expired")
+    assert tls.client().ping() is True
+    assert_refused(tls, tls.expired, "the client's certificate is refused: certificate expired")
     settings.config_set("tls-auth-clients", "no")
-    expect(rig.client(rig.late).ping(), True)
+    assert tls.client(tls.expired).ping() is True
     settings.config_set("tls-auth-clients", "yes")
-    refused(rig, None, "the client showed no certificate")
+    assert_refused(tls, None, "the client showed no certificate")
 
 
-def who_does_not_trust_the_server_or_speaks_no_tls_is_logged(rig: Rig):
+def test_failed_handshakes_are_logged(tls: TlsSetup):
     time.sleep(LOG_EVERY_SECONDS)
-    with contextlib.suppress(ssl.SSLError):
-        rig.connect(rig.good, trusting=rig.foreign[0].with_name("others.crt"))
-        raise AssertionError("the client trusts a stranger")
-    rig.logged("the client refused this server: UnknownCA")
+    with pytest.raises(ssl.SSLError):
+        tls.connect(tls.good, trusting=tls.foreign[0].with_name("others.crt"))
+    tls.logged("the client refused this server: UnknownCA")
     time.sleep(LOG_EVERY_SECONDS)
-    with socket.create_connection(("127.0.0.1", rig.port), timeout=5) as plain:
+    with socket.create_connection(("127.0.0.1", tls.port), timeout=20) as plain:
         plain.sendall(b"PING\r\n")
         with contextlib.suppress(ConnectionResetError):
-            expect(plain.recv(100), b"")
-    rig.logged("the client does not speak TLS")
+            assert plain.recv(100) == b""
+    tls.logged("the client does not speak TLS")
 
 
-def a_replaced_certificate_is_taken_up_and_connections_go_on(rig: Rig):
-    old = rig.client(rig.good, single_connection_client=True)
+def test_certificate_reload_keeps_connections(tls: TlsSetup):
+    old = tls.client(tls.good, single_connection_client=True)
     old.ping()
     number = old.client_id()
-    expect(rig.shown(), pem(rig.first[0]))
-    rig.put(rig.second)
-    rig.logged("new connections get the new certificate")
-    expect(rig.shown(), pem(rig.second[0]))
-    rig.put(rig.first)
-    rig.plain().config_set("tls-cert-file", str(rig.served[0]))
-    expect(rig.shown(), pem(rig.first[0]))
-    expect(old.client_id(), number)
+    assert tls.served_certificate() == pem(tls.first[0])
+    tls.put(tls.second)
+    tls.logged("new connections get the new certificate")
+    assert tls.served_certificate() == pem(tls.second[0])
+    tls.put(tls.first)
+    tls.plain().config_set("tls-cert-file", str(tls.served[0]))
+    assert tls.served_certificate() == pem(tls.first[0])
+    assert old.client_id() == number
 
 
-def files_that_are_no_good_change_nothing(rig: Rig):
-    settings = rig.plain()
-    for name, path in [("tls-cert-file", rig.second[0]), ("tls-key-file", "/nowhere"), ("tls-ca-cert-file", "")]:
+def test_invalid_files_leave_the_configuration_unchanged(tls: TlsSetup):
+    settings = tls.plain()
+    for name, path in [("tls-cert-file", tls.second[0]), ("tls-key-file", "/nowhere"), ("tls-ca-cert-file", "")]:
         before = settings.config_get("tls-*")
-        try:
+        with pytest.raises(redis.ResponseError, match=r"Unable to update TLS configuration\. Check server logs\.$"):
             settings.config_set(name, str(path))
-            raise AssertionError(f"{name} {path} was taken")
-        except redis.ResponseError as error:
-            assert str(error).endswith("Unable to update TLS configuration. Check server logs."), error
-        expect(settings.config_get("tls-*"), before)
-    rig.logged("is not the key of the certificate in")
-    settings.config_set("tls-cert-file", str(rig.second[0]), "tls-key-file", str(rig.second[1]))
-    expect(rig.shown(), pem(rig.second[0]))
-    settings.config_set("tls-cert-file", str(rig.served[0]), "tls-key-file", str(rig.served[1]))
-    rig.served[1].write_text("nonsense")
-    rig.logged(f"the old ones stay: `tls-key-file`: {rig.served[1]} holds no private key")
-    expect(rig.shown(), pem(rig.first[0]))
-    rig.put(rig.second)
-    rig.logged("new connections get the new certificate")
-    expect(rig.shown(), pem(rig.second[0]))
-    rig.put(rig.first)
-    rig.logged("new connections get the new certificate")
+        assert settings.config_get("tls-*") == before
+    tls.logged("is not the key of the certificate in")
+    settings.config_set("tls-cert-file", str(tls.second[0]), "tls-key-file", str(tls.second[1]))
+    assert tls.served_certificate() == pem(tls.second[0])
+    settings.config_set("tls-cert-file", str(tls.served[0]), "tls-key-file", str(tls.served[1]))
+    tls.served[1].write_text("nonsense")
+    tls.logged(f"the old ones stay: `tls-key-file`: {tls.served[1]} holds no private key")
+    assert tls.served_certificate() == pem(tls.first[0])
+    tls.put(tls.second)
+    tls.logged("new connections get the new certificate")
+    assert tls.served_certificate() == pem(tls.second[0])
+    tls.put(tls.first)
+    tls.logged("new connections get the new certificate")
 
 
-def versions_can_be_chosen(rig: Rig):
-    rig.plain().config_set("tls-protocols", "TLSv1.3")
-    with contextlib.suppress(ssl.SSLError):
-        rig.connect(rig.good, version=ssl.TLSVersion.TLSv1_2)
-        raise AssertionError("TLS 1.2 is spoken")
-    expect(rig.connect(rig.good, version=ssl.TLSVersion.TLSv1_3).version(), "TLSv1.3")
-    rig.plain().config_set("tls-protocols", "")
-    expect(rig.connect(rig.good, version=ssl.TLSVersion.TLSv1_2).version(), "TLSv1.2")
+def test_tls_protocols_setting(tls: TlsSetup):
+    tls.plain().config_set("tls-protocols", "TLSv1.3")
+    with pytest.raises(ssl.SSLError):
+        tls.connect(tls.good, version=ssl.TLSVersion.TLSv1_2)
+    assert tls.connect(tls.good, version=ssl.TLSVersion.TLSv1_3).version() == "TLSv1.3"
+    tls.plain().config_set("tls-protocols", "")
+    assert tls.connect(tls.good, version=ssl.TLSVersion.TLSv1_2).version() == "TLSv1.2"
 
 
-def a_port_changes_between_plain_and_tls(rig: Rig):
-    moved, settings = free_port(), rig.client(rig.good)
+def test_port_switches_between_plain_and_tls(tls: TlsSetup):
+    moved, settings = free_port(), tls.client(tls.good)
     settings.config_set("tls-port", moved)
-    expect(rig.client(rig.good, port=moved).ping(), True)
-    rig.plain().config_set("tls-port", 0)
-    rig.plain().config_set("port", moved)
+    assert tls.client(tls.good, port=moved).ping() is True
+    tls.plain().config_set("tls-port", 0)
+    tls.plain().config_set("port", moved)
     there = redis.Redis(port=moved)
-    expect(there.ping(), True)
-    there.config_set("port", rig.server.port, "tls-port", rig.port)
-    expect([rig.client(rig.good).ping(), rig.plain().ping()], [True, True])
+    assert there.ping() is True
+    there.config_set("port", tls.server.port, "tls-port", tls.port)
+    assert [tls.client(tls.good).ping(), tls.plain().ping()] == [True, True]
 
 
-def a_handshake_ends_when_it_is_killed_or_too_slow(rig: Rig):
+def test_handshake_can_be_killed_and_times_out(tls: TlsSetup):
     with (
-        socket.create_connection(("127.0.0.1", rig.port)) as killed,
-        socket.create_connection(("127.0.0.1", rig.port)) as slow,
+        socket.create_connection(("127.0.0.1", tls.port)) as killed,
+        socket.create_connection(("127.0.0.1", tls.port)) as slow,
     ):
         begun = time.monotonic()
         address = "{}:{}".format(*killed.getsockname())
-        until(lambda: any(client["addr"] == address for client in rig.plain().client_list()))
-        expect(rig.plain().client_kill(address), True)
-        killed.settimeout(5)
-        expect(killed.recv(1), b"")
+        wait_until(lambda: any(client["addr"] == address for client in tls.plain().client_list()))
+        assert tls.plain().client_kill(address) is True
+        killed.settimeout(HANDSHAKE_SECONDS / 2)
+        assert killed.recv(1) == b""
         slow.settimeout(2 * HANDSHAKE_SECONDS)
-        expect(slow.recv(1), b"")
+        assert slow.recv(1) == b""
         assert HANDSHAKE_SECONDS - 1 < time.monotonic() - begun, "too early"
-        rig.logged("it took too long")
+        tls.logged("it took too long")
 
 
-def the_admin_port_speaks_tls(rig: Rig):
-    flags = f"{rig.flags()} --tls-auth-clients no --admin-tls=yes"
-    template = rig.template.replace("--admin-port 0", f"--admin-port {rig.admin_port}")
-    with Server(template, flags=flags) as server:
-        server.start()
-        context = ssl.create_default_context(cafile=str(rig.authority))
-        with urllib.request.urlopen(f"https://127.0.0.1:{rig.admin_port}/health/ready", context=context) as page:
-            expect(page.read(), b"ready\n")
-        with contextlib.suppress(OSError, http.client.HTTPException):
-            urllib.request.urlopen(f"http://127.0.0.1:{rig.admin_port}/health/ready")
-            raise AssertionError("the admin port answers without TLS")
+def test_admin_port(tls: TlsSetup, start_server: StartServer):
+    flags = f"{tls.flags()} --tls-auth-clients no --admin-tls=yes"
+    server = start_server(flags, admin=True)
+    context = ssl.create_default_context(cafile=str(tls.authority))
+    with urllib.request.urlopen(f"https://127.0.0.1:{server.admin_port}/health/ready", context=context) as page:
+        assert page.read() == b"ready\n"
+    with pytest.raises((OSError, http.client.HTTPException)):
+        urllib.request.urlopen(f"http://127.0.0.1:{server.admin_port}/health/ready")
 
 
-def a_server_without_a_plain_port_serves_tls(rig: Rig):
-    port = free_port()
-    with Server(rig.template, flags=f"{rig.flags()} --tls-port {port}") as server:
-        server.template = server.template.replace("--port {port}", "--port 0")
-        server.spawn()
-        rig.server, main = server, rig.server
-        rig.logged("listening for RESP over TLS")
-        rig.server = main
-        client = rig.client(rig.good, port=port)
-        expect(client.info("server")["tcp_port"], port)
+def test_server_with_only_a_tls_port(tls: TlsSetup, start_server: StartServer):
+    server = start_server(tls.flags(), "--port 0", ports=["tls"], start=False)
+    server.spawn()
+    wait_until(lambda: "listening for RESP over TLS" in server.log(), "the server listens")
+    client = tls.client(tls.good, port=server.ports["tls"])
+    assert client.info("server")["tcp_port"] == server.ports["tls"]
 
 
-def the_commands_of_the_docs_make_certificates(rig: Rig):
-    """Those of `docs/operations.md`, as they are written there."""
+def test_documented_commands_create_working_certificates(tls: TlsSetup):
+    """Runs the commands in `docs/operations.md` as written."""
     section = (ROOT / "docs/operations.md").read_text().partition("\n## TLS\n")[2].partition("\n## ")[0]
-    making, using = re.findall(r"```sh\n(.*?)```", section, re.DOTALL)
+    script, usage = re.findall(r"```sh\n(.*?)```", section, re.DOTALL)
     with tempfile.TemporaryDirectory() as home:
-        made = subprocess.run(["bash", "-ec", making], cwd=home, capture_output=True, text=True, check=False)
+        made = subprocess.run(["bash", "-ec", script], cwd=home, capture_output=True, text=True, check=False)
         assert made.returncode == 0, made.stderr
-        serving, asking = using.strip().splitlines()
-        port, flags = free_port(), serving.removeprefix("larder ")
+        server_command, client_command = usage.strip().splitlines()
+        port, flags = free_port(), server_command.removeprefix("larder ")
         for name in ("server.crt", "server.key", "ca.crt"):
             flags = flags.replace(f" {name}", f" {home}/{name}")
-        with Server(rig.template, flags=flags.replace("6380", str(port))) as server:
+        with Server(flags.replace("6380", str(port))) as server:
             server.start()
-            words = shlex.split(asking.replace("6380", str(port)))
-            asked = subprocess.run(words, cwd=home, capture_output=True, text=True, check=False)
-            expect((asked.stdout, asked.stderr), ("PONG\n", ""))
+            command = shlex.split(client_command.replace("6380", str(port)))
+            done = subprocess.run(command, cwd=home, capture_output=True, text=True, check=False)
+            assert (done.stdout, done.stderr) == ("PONG\n", "")
 
 
-def a_server_that_cannot_serve_tls_says_why_and_ends(rig: Rig):
+def test_invalid_configuration_stops_startup(tls: TlsSetup):
+    port = free_port()
     cases = [
-        (f"{rig.flags(cert_file='/nowhere')} --tls-port 1", "`tls-cert-file`: cannot read /nowhere: No such file"),
-        (f"{rig.flags(key_file=rig.second[1])} --tls-port 1", f"{rig.second[1]} is not the key of the certificate in"),
-        ("--tls-port 1", "`tls-cert-file` names no file"),
-        ("--http-tls-port 1", "`tls-cert-file` names no file"),
-        (f"{rig.flags()} --tls-port 1", "refusing to serve 0.0.0.0 without a password"),
+        (f"{tls.flags(cert_file='/nowhere')} --tls-port {port}", "`tls-cert-file`: cannot read /nowhere: No such file"),
+        (
+            f"{tls.flags(key_file=tls.second[1])} --tls-port {port}",
+            f"{tls.second[1]} is not the key of the certificate in",
+        ),
+        (f"--tls-port {port}", "`tls-cert-file` names no file"),
+        (f"--http-tls-port {port}", "`tls-cert-file` names no file"),
+        (f"{tls.flags()} --tls-port {port}", "refusing to serve 0.0.0.0 without a password"),
     ]
-    everywhere = rig.template.replace("--bind 127.0.0.1", "--bind '*'").replace("--port {port}", "--port 0")
-    for flags, words in cases:
-        with Server(everywhere if "0.0.0.0" in words else rig.template, flags=flags) as server:
+    for flags, text in cases:
+        with Server(flags, "--bind '*' --port 0" if "0.0.0.0" in text else "") as server:
             server.spawn()
-            status, server.process = server.process.wait(20), None
-            assert status == 2 and words in server.log_tail(), f"{status}, {server.log_tail()} and not {words!r}"
+            assert server.wait() == 2
+            assert text in server.log()
 
 
-def ask(client: Http, *request: object, **options: object) -> tuple:
-    """Status and body of an answer, on a connection that is kept."""
-    reply = client.ask(*request, **options)
+def status_and_body(client: Http, *request: object, **options: object) -> tuple:
+    """Sends a request and keeps the connection open."""
+    reply = client.request(*request, **options)
     return reply.status, reply.body
 
 
-def http_is_the_same_over_tls(rig: Rig):
-    client, big = rig.https(rig.good), b"b" * BIG
-    expect(ask(client, "PUT", "/v1/kv/https", big, {"content-type": "text/plain"}), (204, b""))
-    expect(ask(client, "GET", "/v1/kv/https"), (200, big))
-    expect(rig.plain().get("https"), "b" * BIG)
-    expect(ask(client, "GET", "/hustdb/exist?key=https")[0], 200)
-    expect(f"https://127.0.0.1:{rig.https_port}/v1/kv/greeting".encode() in ask(client, "GET", "/v1/docs")[1], True)
-    name = f"127.0.0.1:{rig.https_port}"
+def test_https(tls: TlsSetup):
+    client, big = tls.https(tls.good), b"b" * BIG
+    assert status_and_body(client, "PUT", "/v1/kv/https", big, {"content-type": "text/plain"}) == (204, b"")
+    assert status_and_body(client, "GET", "/v1/kv/https") == (200, big)
+    assert tls.plain().get("https") == "b" * BIG
+    assert status_and_body(client, "GET", "/hustdb/exist?key=https")[0] == 200
+    assert (
+        f"https://127.0.0.1:{tls.https_port}/v1/kv/greeting".encode() in status_and_body(client, "GET", "/v1/docs")[1]
+    )
+    name = f"127.0.0.1:{tls.https_port}"
     own = {"origin": f"https://{name}", "host": name, "sec-fetch-site": "same-origin"}
-    expect(ask(client, "DELETE", "/v1/kv/https", headers=own), (204, b""))
+    assert status_and_body(client, "DELETE", "/v1/kv/https", headers=own) == (204, b"")
 
 
-def answers_without_an_end_come_over_tls_as_they_are_said(rig: Rig):
-    client = rig.https(rig.good)
+def test_https_event_stream_is_flushed(tls: TlsSetup):
+    client = tls.https(tls.good)
     client.connection.request("GET", "/v1/subscribe/over-tls")
     events = client.connection.getresponse()
-    expect(events.status, 200)
-    until(lambda: rig.plain().publish("over-tls", "said") == 1)
-    expect([events.readline(), events.readline()], [b"id: 1\n", b'data: {"channel":"over-tls","message":"said"}\n'])
+    assert events.status == 200
+    wait_until(lambda: tls.plain().publish("over-tls", "hello") == 1)
+    assert [events.readline(), events.readline()] == [b"id: 1\n", b'data: {"channel":"over-tls","message":"hello"}\n']
 
 
-def http_over_tls_ends_as_tls_should(rig: Rig):
-    with rig.connect(rig.good, port=rig.https_port) as stream:
+def test_https_sends_close_notify(tls: TlsSetup):
+    with tls.connect(tls.good, port=tls.https_port) as stream:
         stream.sendall(b"GET /v1/kv/none HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n")
-        said = b""
-        # Anything but a notice of the end is an exception.
+        response = b""
+        # Without close_notify, this raises an exception.
         while received := stream.recv(1 << 16):
-            said += received
-    expect(said[:13], b"HTTP/1.1 404 ")
+            response += received
+    assert response[:13] == b"HTTP/1.1 404 "
 
 
-def http_over_tls_asks_for_certificates_as_resp_does(rig: Rig):
-    for pair, words in (None, "the client showed no certificate"), (rig.late, "certificate expired"):
+def test_https_requires_client_certificates(tls: TlsSetup):
+    for pair, text in (None, "the client showed no certificate"), (tls.expired, "certificate expired"):
         time.sleep(LOG_EVERY_SECONDS)
-        with contextlib.suppress(ssl.SSLError, ConnectionResetError, http.client.RemoteDisconnected):
-            ask(rig.https(pair), "GET", "/v1/kv/k")
-            raise AssertionError("the server let it in")
-        rig.logged(words)
+        with pytest.raises((ssl.SSLError, ConnectionResetError, http.client.RemoteDisconnected)):
+            status_and_body(tls.https(pair), "GET", "/v1/kv/k")
+        tls.logged(text)
     time.sleep(LOG_EVERY_SECONDS)
-    with contextlib.suppress(ConnectionResetError, http.client.RemoteDisconnected):
-        ask(Http(rig.https_port, timeout=20), "GET", "/v1/kv/k")
-        raise AssertionError("it speaks without TLS")
-    rig.logged("the client does not speak TLS")
+    with pytest.raises((ConnectionResetError, http.client.RemoteDisconnected)):
+        status_and_body(Http(tls.https_port, timeout=20), "GET", "/v1/kv/k")
+    tls.logged("the client does not speak TLS")
 
 
-def a_replaced_certificate_is_shown_over_http_too(rig: Rig):
-    old = rig.https(rig.good)
-    expect(ask(old, "GET", "/v1/kv/none")[0], 404)
+def test_https_certificate_reload(tls: TlsSetup):
+    old = tls.https(tls.good)
+    assert status_and_body(old, "GET", "/v1/kv/none")[0] == 404
     socket_before = old.connection.sock
-    rig.put(rig.second)
-    rig.logged("new connections get the new certificate")
-    expect(rig.shown(rig.https_port), pem(rig.second[0]))
-    rig.put(rig.first)
-    rig.logged("new connections get the new certificate")
-    expect(rig.shown(rig.https_port), pem(rig.first[0]))
-    expect((ask(old, "GET", "/v1/kv/none")[0], old.connection.sock is socket_before), (404, True))
+    tls.put(tls.second)
+    tls.logged("new connections get the new certificate")
+    assert tls.served_certificate(tls.https_port) == pem(tls.second[0])
+    tls.put(tls.first)
+    tls.logged("new connections get the new certificate")
+    assert tls.served_certificate(tls.https_port) == pem(tls.first[0])
+    assert (status_and_body(old, "GET", "/v1/kv/none")[0], old.connection.sock is socket_before) == (404, True)
 
 
-def the_port_of_http_over_tls_can_be_moved_and_closed(rig: Rig):
-    moved, settings = free_port(), rig.plain()
+def test_https_port_can_be_moved_and_closed(tls: TlsSetup):
+    moved, settings = free_port(), tls.plain()
     settings.config_set("http-tls-port", moved)
-    expect(ask(rig.https(rig.good, moved), "GET", "/v1/kv/none")[0], 404)
+    assert status_and_body(tls.https(tls.good, moved), "GET", "/v1/kv/none")[0] == 404
     settings.config_set("http-tls-port", 0)
-    with contextlib.suppress(ConnectionRefusedError):
-        ask(rig.https(rig.good, moved), "GET", "/v1/kv/none")
-        raise AssertionError("it is still served")
-    settings.config_set("http-tls-port", rig.https_port)
-    expect(ask(rig.https(rig.good), "GET", "/v1/kv/none")[0], 404)
-
-
-USES = [
-    redis_py_speaks_both_protocols,
-    a_blocked_client_is_served,
-    a_slow_reader_gets_all_of_a_large_reply,
-    quit_ends_as_tls_should,
-    redis_cli_speaks_tls,
-    who_shows_no_good_certificate_is_refused_and_logged,
-    authorities_joined_without_a_line_end_all_count,
-    certificates_are_optional_when_told_so,
-    who_does_not_trust_the_server_or_speaks_no_tls_is_logged,
-    a_replaced_certificate_is_taken_up_and_connections_go_on,
-    files_that_are_no_good_change_nothing,
-    versions_can_be_chosen,
-    a_port_changes_between_plain_and_tls,
-    a_handshake_ends_when_it_is_killed_or_too_slow,
-    the_admin_port_speaks_tls,
-    http_is_the_same_over_tls,
-    answers_without_an_end_come_over_tls_as_they_are_said,
-    http_over_tls_ends_as_tls_should,
-    http_over_tls_asks_for_certificates_as_resp_does,
-    a_replaced_certificate_is_shown_over_http_too,
-    the_port_of_http_over_tls_can_be_moved_and_closed,
-    the_commands_of_the_docs_make_certificates,
-    a_server_without_a_plain_port_serves_tls,
-    a_server_that_cannot_serve_tls_says_why_and_ends,
-]
-
-
-def main() -> int:
-    chosen = parser(__doc__, only=True).parse_args()
-    uses = [use for use in USES if chosen.only in use.__name__]
-    with tempfile.TemporaryDirectory(prefix="larder-tls-") as home:
-        rig = Rig(pathlib.Path(home), chosen.server_command)
-        with rig.server:
-            rig.server.start()
-            return verdict([attempt(use, rig) for use in uses])
-
-
-if __name__ == "__main__":
-    sys.exit(main())
+    with pytest.raises(ConnectionRefusedError):
+        status_and_body(tls.https(tls.good, moved), "GET", "/v1/kv/none")
+    settings.config_set("http-tls-port", tls.https_port)
+    assert status_and_body(tls.https(tls.good), "GET", "/v1/kv/none")[0] == 404

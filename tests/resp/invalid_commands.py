@@ -1,15 +1,12 @@
-"""The table of well-formed commands that ask for the impossible: wrong types, wrong counts, overflow, garbage payloads;
-each with the answer of Redis 7.0.15, byte for byte.
+"""Well-formed commands with invalid arguments, with the exact replies of Redis 7.0.15. `test_invalid_input.py` sends them.
 
-What this deliberately is not: malformed bytes (`hostile_bytes.py`) or load (`hostile_load.py`).
-
-Each row runs on an empty database. A line is a command and its answer; where Valkey 9.1 answers differently, its
-answer follows, and either is right for Larder.
+Each script runs on an empty database. A line is a command and its reply. Where Valkey 9.1 differs, its reply follows,
+and either is correct for Larder.
 """
 
 import dataclasses
 
-from resp import encode
+from tests.harness import encode
 
 I64_MAX, I64_MIN = 2**63 - 1, -(2**63)
 

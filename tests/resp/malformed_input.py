@@ -1,14 +1,13 @@
-"""The table of hostile bytes: what is sent, and what Redis 7.0.15 answers, byte for byte.
+"""Malformed RESP input, with the exact replies of Redis 7.0.15. `test_invalid_input.py` sends it.
 
-What this deliberately is not: commands that are well formed and ask for the impossible; `hostile_commands.py` has
-those. `hostile.py` sends both.
-
-A row's answer is written as the bytes alone if the connection goes on, as `Closed(bytes)` if the server closes it.
-`valkey` is Valkey 9.1's answer where the two differ; either is right for Larder. `larder` is for an answer that is
-deliberately neither, and then the only right one; a comment says why.
+A reply is plain bytes if the connection stays open, and `Closed(bytes)` if the server closes it. `valkey` is the reply
+of Valkey 9.1 where it differs; either is correct for Larder. `larder` is a deliberate difference from both, and is then
+the only correct reply.
 """
 
 import dataclasses
+
+from tests.harness import Closed
 
 
 class Ended(bytes):

@@ -1,24 +1,16 @@
-"""Applications from the package registries, each used through its own public API while `kill -9` hits the server in the
-middle: job queues (npm's BullMQ, Python's RQ), a rate limiter built on Lua scripts (`limits`), and the sessions of a web
-application (express-session). The server starts again on the same directory, and nothing it acknowledged may be missing.
+"""Libraries built on Redis keep their guarantees while the server is killed: BullMQ, RQ, limits and express-session.
 
-What this deliberately is not: a test of those libraries, whose promises are taken as they are (both queues run a job
-at least once), and a measurement: nothing here depends on how long something takes. A command whose reply was lost
-may have happened or not, and both are right; everything else is counted exactly.
-
-Exit status 1 if an application failed.
+A command whose reply was lost may or may not have run. Everything else is counted exactly.
 """
 
 import contextlib
-import shutil
 import subprocess
 import sys
 import threading
 import time
-from collections.abc import Callable
-from concurrent.futures import ThreadPoolExecutor
 
 import limits
+import pytest
 import redis
 import rq
 from limits.storage import RedisStorage
@@ -27,8 +19,10 @@ from redis.backoff import NoBackoff
 from redis.retry import Retry
 from rq.registry import FinishedJobRegistry, StartedJobRegistry
 
-from clients_tools import node_with_kills
-from support import Server, attempt, demand, expect, parser, verdict
+from tests.harness import Background, run_threads
+from tests.harness.nodejs import node_with_kills
+
+pytestmark = pytest.mark.crash
 
 KILLS = 3
 PAUSE_SECONDS = 0.01  # Between two tries to reach a server that is away.
@@ -39,23 +33,17 @@ def without_retry(port: int) -> dict:
     return {"host": "127.0.0.1", "port": port, "retry": Retry(NoBackoff(), 0)}
 
 
-def bounce(server):
-    """A power switch, off and on."""
-    server.kill9()
-    server.start()
-
-
-def node_with_bounces(server, name: str):
+def run_node_program(server, name: str):
     """Runs a node program, and kills and starts the server whenever it says `kill`."""
-    expect(node_with_kills(name, server.port, lambda: bounce(server)), KILLS)
+    assert node_with_kills(name, server.port, lambda: server.restart(kill=True)) == KILLS
 
 
-def bullmq_completes_every_job_it_acknowledged(server):
-    node_with_bounces(server, "jobs.js")
+def test_bullmq_completes_every_acknowledged_job(server):
+    run_node_program(server, "jobs.js")
 
 
-def express_sessions_outlive_the_server(server):
-    node_with_bounces(server, "sessions.js")
+def test_express_sessions_survive_kills(server):
+    run_node_program(server, "sessions.js")
 
 
 RQ_JOBS = 80
@@ -84,9 +72,9 @@ class RqWorkers:
         self.running = [self.spawn() if worker.poll() is not None else worker for worker in self.running]
 
     def drain(self):
-        """Works off what is queued and returns."""
+        """Runs a worker until the queue is empty."""
         status = self.spawn("--burst").wait()
-        demand(status == 0, f"a worker ended with {status}\n{self.log_path.read_text()[-4000:]}")
+        assert status == 0, f"a worker ended with {status}\n{self.log_path.read_text()[-4000:]}"
 
     def stop(self):
         """Lets each finish the job it has."""
@@ -98,7 +86,7 @@ class RqWorkers:
 
 
 def rq_sweep(queue):
-    """What RQ's maintenance does, without its minutes of patience: jobs whose worker was lost are queued again."""
+    """Requeues jobs whose worker was lost, as RQ's maintenance does after some minutes."""
     StartedJobRegistry(queue=queue).cleanup(timestamp=time.time() + 1e6)
     for job_id in queue.intermediate_queue.get_job_ids():
         job = queue.fetch_job(job_id)
@@ -107,22 +95,21 @@ def rq_sweep(queue):
         queue.intermediate_queue.remove(job_id)
 
 
-def rq_finishes_every_job_it_acknowledged(server):
-    """Jobs, of which every fifth depends on the one before it."""
+def test_rq_finishes_every_acknowledged_job(server):
+    """Every fifth job depends on the previous one."""
     connection = redis.Redis(**without_retry(server.port))
     queue = rq.Queue("work", connection=connection)
-    jobs, lost_replies, bounces = {}, 0, 0
+    jobs, lost_replies, kills = {}, 0, 0
     workers = RqWorkers(server)
     killer = None
     try:
         before = None
         for number in range(RQ_JOBS):
-            if number % (RQ_JOBS // (KILLS + 1)) == 0 and 0 < number and bounces < KILLS:
+            if number % (RQ_JOBS // (KILLS + 1)) == 0 and 0 < number and kills < KILLS:
                 if killer is not None:
-                    killer.join()
-                killer = threading.Thread(target=bounce, args=(server,))
-                killer.start()
-                bounces += 1
+                    killer.result()
+                killer = Background(lambda: server.restart(kill=True))
+                kills += 1
             try:
                 before = queue.enqueue(
                     "operator.mul", number, number, retry=rq.Retry(max=20),
@@ -133,26 +120,28 @@ def rq_finishes_every_job_it_acknowledged(server):
                 lost_replies += 1
                 before = None
                 if killer is not None:
-                    killer.join()
+                    killer.result()
             workers.supervise()
     finally:
-        if killer is not None:
-            killer.join()
-        workers.stop()
+        try:
+            if killer is not None:
+                killer.result()
+        finally:
+            workers.stop()
     for _ in range(RQ_SWEEPS_MAX):
         rq_sweep(queue)
         workers.drain()
         unfinished = {job_id for job_id in jobs if not rq.job.Job.fetch(job_id, connection).is_finished}
         if not unfinished:
             break
-    demand(bounces == KILLS, f"{bounces} kills")
-    demand(not unfinished, "acknowledged jobs that did not finish", unfinished)
+    assert len(jobs) >= RQ_JOBS // 2, f"only {len(jobs)} jobs were acknowledged, {lost_replies} replies were lost"
+    assert kills == KILLS, f"{kills} kills"
+    assert not unfinished, ("acknowledged jobs that did not finish", unfinished)
     finished = set(FinishedJobRegistry(queue=queue).get_job_ids())
-    demand(jobs.keys() <= finished, "not in the registry", jobs.keys() - finished)
+    assert jobs.keys() <= finished, ("not in the registry", jobs.keys() - finished)
     for job_id, number in jobs.items():
         result = rq.job.Job.fetch(job_id, connection).return_value()
-        demand(result == number * number, job_id, number, result)
-    print(f"         {len(jobs)} jobs acknowledged, {lost_replies} unknown, {bounces} kills")
+        assert result == number * number, (job_id, number, result)
 
 
 LIMIT = 900
@@ -167,31 +156,25 @@ def limiter_of(port: int, strategy):
 
 
 class Hits:
-    """Clients that hit one limit at once, and what they were told."""
+    """Clients that hit one limit concurrently, and their results."""
 
     def __init__(self, server, strategy):
         self.server, self.strategy = server, strategy
         self.item = limits.RateLimitItemPerHour(LIMIT)
         self.lock = threading.Lock()
-        self.allowed = self.unknown = self.bounces = 0
-        self.failed = threading.Event()
+        self.allowed = self.unknown = self.kills = 0
+        self.stopped = threading.Event()
 
     def run(self):
         """Hits with every client until all were refused."""
-        with ThreadPoolExecutor(LIMIT_CLIENTS) as pool:
-            for client in [pool.submit(self.one_client) for _ in range(LIMIT_CLIENTS)]:
-                client.result()
-
-    def one_client(self):
         try:
-            self.hit_until_refused(limiter_of(self.server.port, self.strategy))
-        except BaseException:
-            self.failed.set()
-            raise
+            run_threads(*[lambda: self.hit_until_refused(limiter_of(self.server.port, self.strategy))] * LIMIT_CLIENTS)
+        finally:
+            self.stopped.set()
 
     def hit_until_refused(self, limiter):
         answered = True
-        while not self.failed.is_set():
+        while not self.stopped.is_set():
             try:
                 allowed = limiter.hit(self.item, "user")
             except redis.ConnectionError:
@@ -204,82 +187,35 @@ class Hits:
             if not allowed:
                 return
             if self.count_and_choose_to_kill():
-                bounce(self.server)
+                self.server.restart(kill=True)
 
     def count_and_choose_to_kill(self) -> bool:
         """Notes a hit that was allowed; some of them make their client kill the server, while the others go on."""
         with self.lock:
             self.allowed += 1
-            kill = self.bounces < KILLS and (self.bounces + 1) * LIMIT // (KILLS + 1) <= self.allowed
-            self.bounces += kill
+            kill = self.kills < KILLS and (self.kills + 1) * LIMIT // (KILLS + 1) <= self.allowed
+            self.kills += kill
         return kill
 
 
-def limit_is_kept(server, strategy):
-    """Exactly as many hits as the limit allows, however often the server went away in between."""
+@pytest.mark.parametrize("strategy", [FixedWindowRateLimiter, MovingWindowRateLimiter, SlidingWindowCounterRateLimiter])
+def test_rate_limit_is_exact_across_kills(server, strategy):
     begun = time.time()
     hits = Hits(server, strategy)
     hits.run()
-    told = f"{strategy.__name__}: {hits.allowed} allowed, {hits.unknown} unknown, {hits.bounces} kills"
-    demand(hits.bounces == KILLS, told)
-    demand(0 < hits.unknown <= KILLS * LIMIT_CLIENTS, told)
-    demand(hits.allowed <= LIMIT <= hits.allowed + hits.unknown, told)
+    summary = f"{strategy.__name__}: {hits.allowed} allowed, {hits.unknown} unknown, {hits.kills} kills"
+    assert hits.kills == KILLS, summary
+    assert 0 < hits.unknown <= KILLS * LIMIT_CLIENTS, summary
+    assert hits.allowed <= LIMIT <= hits.allowed + hits.unknown, summary
     limiter = limiter_of(server.port, strategy)
-    bounce(server)
+    server.restart(kill=True)
     with contextlib.suppress(redis.ConnectionError):
         limiter.storage.check()  # The first use after the kill finds its connection closed.
     window = limiter.get_window_stats(hits.item, "user")
-    demand(window.remaining == 0, told, window)
-    demand(begun + HOUR_SECONDS / 2 < window.reset_time <= time.time() + HOUR_SECONDS, told, begun, window)
-    demand(not limiter.hit(hits.item, "user"), told)
+    assert window.remaining == 0, (summary, window)
+    assert begun + HOUR_SECONDS / 2 < window.reset_time <= time.time() + HOUR_SECONDS, (summary, begun, window)
+    assert not limiter.hit(hits.item, "user"), summary
     limiter.clear(hits.item, "user")
-    demand(limiter.hit(hits.item, "user"), told)
-    demand(limiter.get_window_stats(hits.item, "user").remaining == LIMIT - 1, told)
-    demand(limiter.storage.reset() > 0, told)
-    print(f"         {told}")
-
-
-def fixed_window_is_kept(server):
-    limit_is_kept(server, FixedWindowRateLimiter)
-
-
-def moving_window_is_kept(server):
-    limit_is_kept(server, MovingWindowRateLimiter)
-
-
-def sliding_window_is_kept(server):
-    limit_is_kept(server, SlidingWindowCounterRateLimiter)
-
-
-APPLICATIONS = (
-    bullmq_completes_every_job_it_acknowledged,
-    rq_finishes_every_job_it_acknowledged,
-    fixed_window_is_kept,
-    moving_window_is_kept,
-    sliding_window_is_kept,
-    express_sessions_outlive_the_server,
-)
-OF_NODE = (bullmq_completes_every_job_it_acknowledged, express_sessions_outlive_the_server)
-
-
-def run(template: str, application: Callable):
-    """Runs one application on a server of its own."""
-    with Server(template) as server:
-        server.start()
-        application(server)
-
-
-def main() -> int:
-    chosen, passed = parser(__doc__, only=True).parse_args(), []
-    for application in APPLICATIONS:
-        if chosen.only not in application.__name__:
-            continue
-        if application in OF_NODE and shutil.which("npm") is None:
-            print(f"skipped  {application.__name__}: no npm here")
-            continue
-        passed.append(attempt(run, chosen.server_command, application, name=application.__name__))
-    return verdict(passed)
-
-
-if __name__ == "__main__":
-    sys.exit(main())
+    assert limiter.hit(hits.item, "user"), summary
+    assert limiter.get_window_stats(hits.item, "user").remaining == LIMIT - 1, summary
+    assert limiter.storage.reset() > 0, summary

@@ -1,51 +1,42 @@
-"""Loads the Debian package index through redis-py, kills the server during a second load, and compares every
-acknowledged field with the source.
+"""Loads the Debian package index twice, kills the server during the second load, and compares every acknowledged field.
 
-    pkg:<name>:<version>:<architecture>   a hash, one field per line of the package's entry, and `Load` (1 or 2)
+    pkg:<name>:<version>:<architecture>   a hash with the fields of the package, and `Load` (1 or 2)
     sha256:<hash>                         a string: the package's key
     description:<md5>                     a string: the description
 
-A fifth of the packages and a seventh of the strings expire, years from now, at a time computed from their key, one
-second later on the second load: so EXPIRETIME can be compared as well. The second load rewrites every package, so
-that losing any acknowledged part of it shows: the times and `Load` would be those of the first.
-
-What this deliberately is not: a benchmark, though it prints how long each load took. The source is the output of
-`apt-cache dumpavail` (some 60,000 packages), kept under target/ so that repeated runs see the same input.
-
-Prints counts, missing and different; exit status 1 on any, 2 if the server died on its own.
+Some keys expire years from now, one second later in the second load. A lost write of the second load therefore shows in
+`Load` or in the expiry time.
 """
 
-import pathlib
 import random
-import subprocess
-import sys
-import threading
+import shutil
 import time
 import zlib
 
+import pytest
 import redis
 from redis.backoff import NoBackoff
 from redis.retry import Retry
 
-from support import ROOT, SYNC_MODES, Server, ServerDied, parser
+from tests.harness import SYNC_MODES, Background, Server, StartServer, wait_until
+from tests.harness.programs import run_program
 
-CACHE = ROOT / "target" / "apt-dumpavail.txt"
 FAR_FUTURE_S = 4_000_000_000
 PIPELINE_PACKAGES = 100
 DIFFERENCES_SHOWN = 10
-PLANTS = ("hdel", "hset", "persist", "del")
+DAMAGES = ("hdel", "hset", "persist", "del")
+PACKAGES_MIN = 1000
 
 
-def source_text(cache: pathlib.Path) -> str:
-    """The package index: from the cache, else from apt."""
-    if not cache.exists():
-        said = subprocess.run(["apt-cache", "dumpavail"], check=True, capture_output=True).stdout
-        cache.parent.mkdir(parents=True, exist_ok=True)
-        cache.write_bytes(said)
-    return cache.read_text(errors="surrogateescape")
+@pytest.fixture(scope="module")
+def index() -> str:
+    """The output of `apt-cache dumpavail`, some 60,000 packages."""
+    if shutil.which("apt-cache") is None:
+        pytest.skip("apt-cache is not installed")
+    return run_program("apt-cache", "dumpavail", errors="surrogateescape").stdout
 
 
-def parse(text: str, packages_max: int) -> list:
+def parse(text: str, packages_max: int | None) -> list:
     """Entries as dicts of field to value, continuation lines kept; at most one of each name, version, architecture."""
     entries = {}
     for block in text.split("\n\n"):
@@ -73,7 +64,7 @@ def expire_at_s(key: str, share: int, load: int):
 
 
 def package_writes(entry: dict, load: int) -> list:
-    """The commands that store one package: (key, expected content, expiry, words)."""
+    """Returns the writes that store one package, as (key, content, expiry time)."""
     key = package_key(entry)
     fields = entry | {"Load": str(load)}
     writes = [(key, fields, expire_at_s(key, 5, load))]
@@ -100,7 +91,7 @@ class Loader:
     def __init__(self, client):
         self.client = client
         self.acked = {}  # key -> (content, expiry_s)
-        self.flying = {}  # The same, sent and not acknowledged.
+        self.in_flight = {}  # The same, sent and not acknowledged.
         self.packages_acked = 0
 
     def load(self, entries: list, load: int):
@@ -111,30 +102,28 @@ class Loader:
             pipeline = self.client.pipeline(transaction=False)
             for write in writes:
                 queue(pipeline, *write)
-            self.flying = {key: (content, expiry_s) for key, content, expiry_s in writes}
+            self.in_flight = {key: (content, expiry_s) for key, content, expiry_s in writes}
             pipeline.execute()
-            self.acked.update(self.flying)
-            self.flying = {}
+            self.acked.update(self.in_flight)
+            self.in_flight = {}
             self.packages_acked += len(part)
 
 
 def load_and_kill(server, loader, entries, rng):
-    """The second load, killed somewhere between a third and two thirds of the way, most likely inside a pipeline."""
+    """Runs the second load, and kills the server between one third and two thirds of the way."""
     target = loader.packages_acked + rng.randrange(len(entries) // 3, 2 * len(entries) // 3)
 
-    def kill():
-        while loader.packages_acked < target:
-            time.sleep(0.0005)
-        time.sleep(rng.uniform(0, 0.01))
-        server.kill9()
+    def load():
+        with pytest.raises((redis.ConnectionError, ConnectionError)):
+            while True:
+                loader.load(entries, 2)
 
-    killer = threading.Thread(target=kill)
-    killer.start()
-    try:
-        loader.load(entries, 2)
-    except (redis.ConnectionError, ConnectionError):
-        pass
-    killer.join()
+    loading = Background(load)
+    wait_until(lambda: loading.done() or loader.packages_acked >= target, "the second load makes progress", timeout=240)
+    assert loader.packages_acked >= target
+    time.sleep(rng.uniform(0, 0.01))  # Varies the point of the kill.
+    server.kill()
+    loading.result()
 
 
 def found(client, expected: dict):
@@ -157,7 +146,7 @@ def compare(client, loader) -> tuple:
     shown = []
     for key, content, expiry_s in found(client, loader.acked):
         want, want_expiry_s = loader.acked[key]
-        later, later_expiry_s = loader.flying.get(key, (want, want_expiry_s))
+        later, later_expiry_s = loader.in_flight.get(key, (want, want_expiry_s))
         want_fields = want if isinstance(want, dict) else {"": want}
         later_fields = later if isinstance(later, dict) else {"": later}
         have = content if isinstance(content, dict) else {} if content is None else {"": content}
@@ -172,8 +161,8 @@ def compare(client, loader) -> tuple:
     return (keys, fields, missing, different), shown[:DIFFERENCES_SHOWN]
 
 
-def plant(client, loader, kind: str):
-    """Damages one acknowledged key behind the comparison's back."""
+def damage(client, loader, kind: str):
+    """Damages one acknowledged key."""
     key = next(key for key, (content, expiry_s) in loader.acked.items() if isinstance(content, dict) and expiry_s)
     act = {
         "hdel": lambda: client.hdel(key, "Maintainer"),
@@ -184,45 +173,36 @@ def plant(client, loader, kind: str):
     act[kind]()
 
 
-def run(options) -> int:
-    entries = parse(source_text(options.cache), options.packages)
-    rng = random.Random(options.seed)
-    with Server(options.server_command, options.sync) as server:
-        server.start()
-        client = redis.Redis(port=server.port, decode_responses=True, encoding_errors="surrogateescape",
-                             retry=Retry(NoBackoff(), 0))  # fmt: skip
-        loader = Loader(client)
-        begun = time.monotonic()
-        loader.load(entries, 1)
-        print(f"first load: {len(entries)} packages, {len(loader.acked)} keys in {time.monotonic() - begun:.1f} s")
-        first = loader.packages_acked
-        load_and_kill(server, loader, entries, rng)
-        print(
-            f"kill -9 in the second load: {loader.packages_acked - first} packages acknowledged, "
-            f"{len(loader.flying)} keys in flight"
-        )
-        print(f"reopened in {server.start():.2f} s, {server.rss_bytes() >> 20} MiB resident")
-        if options.plant:
-            plant(client, loader, options.plant)
-        (keys, fields, missing, different), shown = compare(client, loader)
-        print(f"compared {keys} keys, {fields} fields: {missing} missing, {different} different")
-        print(*shown, sep="\n", end="\n" if shown else "")
-    return 1 if missing or different else 0
+def loader_for(server: Server) -> Loader:
+    options = {"decode_responses": True, "encoding_errors": "surrogateescape", "retry": Retry(NoBackoff(), 0)}
+    return Loader(redis.Redis(port=server.port, **options))
 
 
-def main() -> int:
-    options = parser(__doc__)
-    options.add_argument("--packages", type=int, default=0, help="stop after this many (default: all)")
-    options.add_argument("--cache", type=pathlib.Path, default=CACHE)
-    options.add_argument("--sync", choices=SYNC_MODES, default="everysec")
-    options.add_argument("--seed", type=int, default=random.SystemRandom().randrange(1 << 32))
-    options.add_argument("--plant", choices=PLANTS, help="negative control: damage one key; exit status must be 1")
-    try:
-        return run(options.parse_args())
-    except ServerDied as death:
-        print(f"the server died on its own: {death}")
-        return 2
+@pytest.mark.crash
+@pytest.mark.parametrize(
+    ("packages", "sync"),
+    [
+        (5000, "everysec"),
+        *(pytest.param(None, sync, marks=[pytest.mark.slow, pytest.mark.timeout(1200)]) for sync in SYNC_MODES),
+    ],
+)
+def test_acknowledged_fields_survive_a_kill(start_server: StartServer, index: str, packages: int | None, sync: str):
+    entries = parse(index, packages)
+    assert len(entries) >= PACKAGES_MIN, "the package index is incomplete; run `apt-get update`"
+    server = start_server(sync=sync)
+    loader = loader_for(server)
+    loader.load(entries, 1)
+    load_and_kill(server, loader, entries, random.Random())
+    server.start()
+    (keys, _, missing, different), shown = compare(loader.client, loader)
+    assert keys >= len(entries)
+    assert (missing, different) == (0, 0), shown
 
 
-if __name__ == "__main__":
-    sys.exit(main())
+@pytest.mark.parametrize("kind", DAMAGES)
+def test_comparison_detects_damage(server: Server, index: str, kind: str):
+    loader = loader_for(server)
+    loader.load(parse(index, 100), 1)
+    assert compare(loader.client, loader)[1] == []
+    damage(loader.client, loader, kind)
+    assert len(compare(loader.client, loader)[1]) == 1

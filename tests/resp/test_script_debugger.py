@@ -1,31 +1,17 @@
-"""Scripts under the debugger, as `redis-cli --ldb` and `--ldb-sync-mode` step through them, beside a real Redis.
+"""The Lua debugger (SCRIPT DEBUG, `redis-cli --ldb`): the same output as Redis, isolation, and limits."""
 
-    transcripts    one session after the other in redis-cli, against Larder and against Redis: to the byte the same
-    the protocol   the same sessions without redis-cli: array for array the same
-    apart          SCRIPT DEBUG YES: what a session changes is seen by it alone, others go on, keys are as they were
-    in sync        SCRIPT DEBUG SYNC: changes stay, others wait for the end, also where the client goes away
-    bounds         large values and commands, scripts and code that do not end
-    gone           a client that goes away leaves nothing behind; a server with sessions stops
-    refusals       in MULTI, from a script, in a pipeline, by EVALSHA, words that are none
-
-What this deliberately is not: a test of Lua. Prints how many sessions were compared; exit status 1 if one differed.
-"""
-
-import difflib
 import pathlib
 import re
 import subprocess
-import sys
-import tempfile
-import time
 
-from resp import Closed, Connection, Refused, encode
-from support import REDIS_COMMAND, Server, attempt, expect, parser, verdict
+import pytest
+
+from tests.harness import Closed, Connection, RedisServer, Refused, Server, StartServer, encode, wait_until
 
 CLIENT_SECONDS_MAX = 60
 # Long enough for a command that is not held back, on a busy machine.
 HELD_SECONDS = 0.5
-PATIENCE_SECONDS = 20
+REPLY_SECONDS_MAX = 60
 POINTER = re.compile(rb"@0x[0-9a-f]+")
 
 STEPS = """local x = 1
@@ -113,19 +99,43 @@ local two = c()
 local loaded = loadstring('local q = 1 return q')()
 return {one, two, loaded}
 """
-HEADED = "#!lua flags=no-writes\nlocal seen = redis.call('get', KEYS[1])\nreturn redis.pcall('set', KEYS[1], 'x')\n\n\r\n"
-KEY_COUNT = ("k1", "k2")
+HEADED = (
+    "#!lua flags=no-writes\nlocal seen = redis.call('get', KEYS[1])\nreturn redis.pcall('set', KEYS[1], 'x')\n\n\r\n"
+)
+SCRIPT_KEYS = ("k1", "k2")
 
-# Name, script, what the client says, one command a line.
+# Name, script, and the debugger commands, one on each line.
 SESSIONS = [
-    ("steps", STEPS, "s\np\np x\ns\ns\np t\nl\nw\nb 5\nb\nb -5\nb 4\nc\ns\ns\ns\nt\np inner\np n\np KEYS\np ARGV\np nothing\ns\ns\ns\ns\ns"),
-    ("evaluates", STEPS, ("s\ns\ne x\ne 1 + 1\ne return 7\ne KEYS[1]\ne local a = 5 return a * 2\ne error('boom')\n"
-     "e syntax error here(\ne nil\ne {1,{2}}\neval redis.call('set', 'k2', 'seen')\neval redis.call('get', 'k2')\nc\ne got\nc")),
-    ("asks redis", STEPS, "r\nr get k1\nr nosuch\nr incr k3\nredis set k3 abc\nr incr k3\nr get\nr lrange k1 0 -1\nr eval x 0\nc\nc"),
+    (
+        "steps",
+        STEPS,
+        "s\np\np x\ns\ns\np t\nl\nw\nb 5\nb\nb -5\nb 4\nc\ns\ns\ns\nt\np inner\np n\np KEYS\np ARGV\np nothing\ns\ns\ns\ns\ns",
+    ),
+    (
+        "evaluates",
+        STEPS,
+        (
+            "s\ns\ne x\ne 1 + 1\ne return 7\ne KEYS[1]\ne local a = 5 return a * 2\ne error('boom')\n"
+            "e syntax error here(\ne nil\ne {1,{2}}\neval redis.call('set', 'k2', 'seen')\neval redis.call('get', 'k2')\nc\ne got\nc"
+        ),
+    ),
+    (
+        "asks redis",
+        STEPS,
+        "r\nr get k1\nr nosuch\nr incr k3\nredis set k3 abc\nr incr k3\nr get\nr lrange k1 0 -1\nr eval x 0\nc\nc",
+    ),
     ("breaks", STEPS, "b\nb 8 9 99\nb 0\nb -3\nb x\nb 11\nb -11\nbreak 14 13\nb\nc\nl\nc\nc"),
     ("lists", STEPS, "l\nl 8\nl 8 1\nl 0\nlist 0 2\nl x\nl 99\nw\nwhole\nhelp\nh\nb 7\nl 7 0\nabort"),
-    ("words", STEPS, "nosuch\np x y\nP x\nSTEP\nNEXT\nN\nm 10 20\nmaxlen\nM 61\nm 5\nm 0\nm -1\nm x\nt\nTRACE\nCONTINUE\nC"),
-    ("values", VALUES, "b 12\nc\np\np none\np yes\np whole\np half\np large\np tiny\np inf\np text\np long\np long\nm 0\np long\np gap\np deep\np f\nm 100\np long\nc"),
+    (
+        "words",
+        STEPS,
+        "nosuch\np x y\nP x\nSTEP\nNEXT\nN\nm 10 20\nmaxlen\nM 61\nm 5\nm 0\nm -1\nm x\nt\nTRACE\nCONTINUE\nC",
+    ),
+    (
+        "values",
+        VALUES,
+        "b 12\nc\np\np none\np yes\np whole\np half\np large\np tiny\np inf\np text\np long\np long\nm 0\np long\np gap\np deep\np f\nm 100\np long\nc",
+    ),
     ("nested", NESTED, "b 2\nc\nt\np n\np z\ns\np\np z\np m\np result\nt\ns\ns\nt\nc"),
     ("replies", REPLIES, "s\n" * 20),
     ("replies whole", REPLIES, "m 0\n" + "s\n" * 20),
@@ -135,7 +145,11 @@ SESSIONS = [
     ("others", OTHERS, "s\np\ns\ns\np\nt\ns\ns\ns\ns\ns\ns\ns\ns"),
     ("headed", HEADED, "l\ns\ns\nc"),
     ("aborts", STEPS, "s\ns\ns\na"),
-    ("aborts in a call", "local ok, err = pcall(function()\n  local z = 1\n  return z\nend)\nreturn {tostring(ok)}", "s\na\ns\ns\ns"),
+    (
+        "aborts in a call",
+        "local ok, err = pcall(function()\n  local z = 1\n  return z\nend)\nreturn {tostring(ok)}",
+        "s\na\ns\ns\ns",
+    ),
     ("does not compile", "local = 1", ""),
     ("ends by an error", "local x = 1\nerror('an end')\nreturn 1", "s\ns\ns"),
     ("ends by a table", "local x = 1\nreturn redis.error_reply('MY end')", "s\ns"),
@@ -147,11 +161,11 @@ SESSIONS = [
 SEEDED = [("set", "k1", "old"), ("set", "k3", "3"), ("rpush", "l", "a", "b")]
 
 
-def command(port, *words):
+def command(port, *args):
     """One command on a connection of its own."""
-    connection = Connection(port)
+    connection = Connection(port, timeout=REPLY_SECONDS_MAX)
     try:
-        connection.send(encode(*words))
+        connection.send(encode(*args))
         return connection.read()
     finally:
         connection.socket.close()
@@ -160,27 +174,29 @@ def command(port, *words):
 def seed(port):
     """The same few keys on either server."""
     command(port, "flushall")
-    for words in SEEDED:
-        command(port, *words)
+    for args in SEEDED:
+        command(port, *args)
 
 
-def transcript(port, mode, path, said):
+def transcript(port, mode, path, commands):
     """What redis-cli shows of a session."""
-    words = ["redis-cli", "-p", str(port), mode, "--eval", str(path), *KEY_COUNT, ",", "v1", "v2"]
-    run = subprocess.run(words, input=said.encode() + b"\n", capture_output=True, timeout=CLIENT_SECONDS_MAX, check=False)
-    # After the session's end it goes on as a client without a debugger, which is none of this.
+    args = ["redis-cli", "-p", str(port), mode, "--eval", str(path), *SCRIPT_KEYS, ",", "v1", "v2"]
+    run = subprocess.run(
+        args, input=commands.encode() + b"\n", capture_output=True, timeout=CLIENT_SECONDS_MAX, check=False
+    )
+    # After the session, redis-cli continues as an ordinary client.
     shown = run.stdout.split(b"(Lua debugging session ended")[0]
     return POINTER.sub(b"@0x", shown + run.stderr)
 
 
-def arrays(port, mode, script, said):
+def arrays(port, mode, script, commands):
     """Everything the server sends in a session."""
     connection = Connection(port)
-    connection.socket.settimeout(PATIENCE_SECONDS)
+    connection.socket.settimeout(REPLY_SECONDS_MAX)
     connection.send(encode("script", "debug", mode))
     replies = [connection.read()]
-    connection.send(encode("eval", script, 2, *KEY_COUNT, "v1", "v2"))
-    lines = iter(said.split("\n"))
+    connection.send(encode("eval", script, 2, *SCRIPT_KEYS, "v1", "v2"))
+    lines = iter(commands.split("\n"))
     try:
         while True:
             reply = connection.read()
@@ -189,52 +205,61 @@ def arrays(port, mode, script, said):
             if is_over:
                 replies.append(connection.read())
                 replies.append(connection.read())
-            word = next((line for line in lines if line), "c")
-            connection.send(encode(*word.split(" ")))
+            line_sent = next((line for line in lines if line), "c")
+            connection.send(encode(*line_sent.split(" ")))
     except Closed:
         pass
     connection.socket.close()
     return replies
 
 
-def differ(name, larder, redis):
-    """Says where two sessions part, if they do."""
-    if larder == redis:
-        return False
-    shown = [text if isinstance(text, list) else text.decode(errors="replace").splitlines() for text in (redis, larder)]
-    lines = difflib.unified_diff(*[[str(line) for line in text] for text in shown], "redis", "larder", lineterm="", n=2)
-    print(f"{name} differs\n" + "\n".join(lines), flush=True)
-    return True
+@pytest.fixture
+def port(server: Server) -> int:
+    return server.port
 
 
-def compare(larder, redis):
-    """Every session, in either mode, in redis-cli and without it."""
-    count, differing = 0, 0
-    with tempfile.TemporaryDirectory() as home:
-        path = pathlib.Path(home) / "script.lua"
-        for name, script, said in SESSIONS:
-            path.write_bytes(script.encode("latin-1"))
-            for mode in ("--ldb", "--ldb-sync-mode"):
-                seen = []
-                for port in (larder, redis):
-                    seed(port)
-                    seen.append((transcript(port, mode, path, said), kept(port)))
-                differing += differ(f"{name} {mode}", seen[0][0], seen[1][0])
-                differing += differ(f"{name} {mode}, keys", seen[0][1], seen[1][1])
-                count += 1
-            for mode in ("yes", "sync"):
-                seen = []
-                for port in (larder, redis):
-                    seed(port)
-                    seen.append(arrays(port, mode, script, said))
-                differing += differ(f"{name} by {mode}", *seen)
-                count += 1
-    print(f"{count} sessions compared", flush=True)
-    assert differing == 0, f"{differing} differ"
+@pytest.fixture(scope="module")
+def both_ports():
+    """The ports of Larder and of Redis. Every session resets their keys, so the sessions share the servers."""
+    with Server() as larder, RedisServer() as redis:
+        larder.start()
+        redis.start()
+        yield larder.port, redis.port
 
 
-def kept(port):
-    """What there is after a session."""
+each_session = pytest.mark.parametrize(
+    ("script", "commands"), [pytest.param(*rest, id=name) for name, *rest in SESSIONS]
+)
+
+
+@each_session
+@pytest.mark.parametrize("mode", ["--ldb", "--ldb-sync-mode"])
+def test_redis_cli_shows_the_same_as_with_redis(
+    both_ports, tmp_path: pathlib.Path, mode: str, script: str, commands: str
+):
+    path = tmp_path / "script.lua"
+    path.write_bytes(script.encode("latin-1"))
+    transcripts, keys = [], []
+    for port in both_ports:
+        seed(port)
+        transcripts.append(transcript(port, mode, path, commands).split(b"\n"))
+        keys.append(read_keys(port))
+    assert transcripts[0] == transcripts[1]
+    assert keys[0] == keys[1]
+
+
+@each_session
+@pytest.mark.parametrize("mode", ["yes", "sync"])
+def test_replies_are_the_same_as_those_of_redis(both_ports, mode: str, script: str, commands: str):
+    replies = []
+    for port in both_ports:
+        seed(port)
+        replies.append(arrays(port, mode, script, commands))
+    assert replies[0] == replies[1]
+
+
+def read_keys(port):
+    """Returns all keys with their types and contents."""
     keys = sorted(command(port, "keys", "*"))
     return [(key, command(port, "type", key), command(port, "sort", key, "by", "none")) for key in keys] + [
         command(port, "mget", *keys)
@@ -242,25 +267,25 @@ def kept(port):
 
 
 class Session:
-    """A session that is led by hand."""
+    """A debugging session that a test drives command by command."""
 
     def __init__(self, port, mode, script, *keys):
         self.connection = Connection(port)
-        self.connection.socket.settimeout(PATIENCE_SECONDS)
+        self.connection.socket.settimeout(REPLY_SECONDS_MAX)
         self.connection.send(encode("script", "debug", mode))
         assert self.connection.read() == b"OK"
         self.connection.send(encode("eval", script, len(keys), *keys))
         self.stopped = self.connection.read()
 
-    def say(self, *words):
-        """One command, and what it is answered."""
-        self.connection.send(encode(*words))
+    def call(self, *args):
+        """Sends a debugger command and returns its reply."""
+        self.connection.send(encode(*args))
         return self.connection.read()
 
     def end(self):
-        """Goes on to the end: the script's reply."""
-        said = self.say("c")
-        assert said[-1] == b"<endsession>", said
+        """Continues to the end and returns the reply of the script."""
+        lines = self.call("c")
+        assert lines[-1] == b"<endsession>", lines
         return self.connection.read()
 
 
@@ -279,28 +304,27 @@ return {all, size, list, redis.call('dbsize'), redis.call('get', 'other')}
 """
 
 
-def stays_apart(port):
-    """Nothing of a session with YES is seen by anybody else, nor does anybody wait for it."""
+def test_debug_yes_is_isolated(port):
+    """Other clients do not see the session's changes and do not wait for it."""
     seed(port)
-    for words in (("set", "other", "theirs"), ("set", "gone", "here"), ("set", "ends", "x")):
-        command(port, *words)
+    for args in (("set", "other", "theirs"), ("set", "gone", "here"), ("set", "ends", "x")):
+        command(port, *args)
     session = Session(port, "yes", CHANGES, "k1", "ends", "l", "gone")
-    begun = time.monotonic()
+    # These would time out if the session blocked other clients.
     for number in range(100):
-        expect(command(port, "set", f"n{number}", number), b"OK")
-    assert time.monotonic() - begun < PATIENCE_SECONDS
+        assert command(port, "set", f"n{number}", number) == b"OK"
     for _ in range(4):
-        session.say("s")
-    expect(session.say("r", "get", "k1"), [b"<redis> get k1", b'<reply> "changed"'])
-    expect(command(port, "get", "k1"), b"old")
-    expect(command(port, "get", "gone"), b"here")
+        session.call("s")
+    assert session.call("r", "get", "k1") == [b"<redis> get k1", b'<reply> "changed"']
+    assert command(port, "get", "k1") == b"old"
+    assert command(port, "get", "gone") == b"here"
     all_keys, size, members, left, other = session.end()
-    expect(size, len(all_keys))
+    assert size == len(all_keys)
     assert {b"k1", b"l", b"n99", b"other"} <= set(all_keys) and b"gone" not in all_keys, all_keys
-    expect((members, left, other), ([b"c", b"b", b"a"], 0, None))
-    expect((command(port, "get", "k1"), command(port, "ttl", "ends")), (b"old", -1))
-    expect((command(port, "lrange", "l", 0, -1), command(port, "get", "other")), ([b"a", b"b"], b"theirs"))
-    expect(command(port, "dbsize"), 106)
+    assert (members, left, other) == ([b"c", b"b", b"a"], 0, None)
+    assert (command(port, "get", "k1"), command(port, "ttl", "ends")) == (b"old", -1)
+    assert (command(port, "lrange", "l", 0, -1), command(port, "get", "other")) == ([b"a", b"b"], b"theirs")
+    assert command(port, "dbsize") == 106
 
 
 KINDS = """local out = {}
@@ -349,36 +373,45 @@ note('dbsize')
 return out
 """
 FILLED = [
-    ("set", "string", "s" * 300), ("hset", "hash", "old", "1", "kept", "2"), ("rpush", "list", "a", "b", "c", "d"),
-    ("sadd", "set", "p", "q"), ("sadd", "one", "z"), ("zadd", "zset", "2", "m1"), ("xadd", "stream", "0-5", "f", "v"),
-    ("set", "number", "41"), ("pfadd", "hll", "a", "b"), ("set", "ends", "x", "ex", "5000"), ("set", "bits", "b"),
+    ("set", "string", "s" * 300),
+    ("hset", "hash", "old", "1", "kept", "2"),
+    ("rpush", "list", "a", "b", "c", "d"),
+    ("sadd", "set", "p", "q"),
+    ("sadd", "one", "z"),
+    ("zadd", "zset", "2", "m1"),
+    ("xadd", "stream", "0-5", "f", "v"),
+    ("set", "number", "41"),
+    ("pfadd", "hll", "a", "b"),
+    ("set", "ends", "x", "ex", "5000"),
+    ("set", "bits", "b"),
 ]
 
 
-def every_kind_stays_apart(port):
-    """What a script does to keys of every kind is the same under the debugger and without it, where it is no matter for keys."""
+def test_debug_yes_is_isolated_for_every_type(port):
+    """The script returns the same result with and without the debugger."""
+
     def fill():
         command(port, "flushall")
-        for words in FILLED:
-            command(port, *words)
+        for args in FILLED:
+            command(port, *args)
 
     def dumps():
-        return [command(port, "dump", words[1]) for words in FILLED]
+        return [command(port, "dump", args[1]) for args in FILLED]
 
     fill()
     before = dumps()
     session = Session(port, "yes", KINDS)
-    apart = session.end()
-    expect(dumps(), before)
-    expect(command(port, "dbsize"), len(FILLED))
-    expect(command(port, "eval", KINDS, 0), apart)
+    isolated = session.end()
+    assert dumps() == before
+    assert command(port, "dbsize") == len(FILLED)
+    assert command(port, "eval", KINDS, 0) == isolated
     fill()
     session = Session(port, "sync", KINDS)
-    expect(session.end(), apart)
+    assert session.end() == isolated
     assert dumps() != before
 
 
-def is_held(connection):
+def is_blocked(connection):
     """Whether no reply comes for a while."""
     connection.socket.settimeout(HELD_SECONDS)
     try:
@@ -386,79 +419,72 @@ def is_held(connection):
     except (TimeoutError, Closed):
         return True
     finally:
-        connection.socket.settimeout(PATIENCE_SECONDS)
+        connection.socket.settimeout(REPLY_SECONDS_MAX)
     return False
 
 
-def stays_in_sync(port):
-    """With SYNC others wait, and then see what was changed; who waits for a key is served at the end."""
+def test_debug_sync_blocks_others_and_keeps_changes(port):
     seed(port)
     waiter, other, reader = Connection(port), Connection(port), Connection(port)
     waiter.send(encode("blpop", "queue", 0))
     for connection in (other, reader):
         connection.send(encode("ping"))
-        expect(connection.read(), b"PONG")
-    session = Session(port, "sync", "redis.call('set', KEYS[1], 'changed')\nredis.call('lpush', 'queue', 'job')\nreturn 1", "k1")
+        assert connection.read() == b"PONG"
+    session = Session(
+        port, "sync", "redis.call('set', KEYS[1], 'changed')\nredis.call('lpush', 'queue', 'job')\nreturn 1", "k1"
+    )
     other.send(encode("incr", "k3"))
     reader.send(encode("get", "k1"))
-    session.say("s")
-    session.say("s")
-    assert is_held(other), "a write did not wait"
-    expect(session.say("r", "get", "k3"), [b"<redis> get k3", b'<reply> "3"'])
-    expect(session.end(), 1)
-    expect((other.read(), reader.read(), waiter.read()), (4, b"changed", [b"queue", b"job"]))
+    session.call("s")
+    session.call("s")
+    assert is_blocked(other), "a write did not wait"
+    assert session.call("r", "get", "k3") == [b"<redis> get k3", b'<reply> "3"']
+    assert session.end() == 1
+    assert (other.read(), reader.read(), waiter.read()) == (4, b"changed", [b"queue", b"job"])
     # An abort leaves what was done.
     session = Session(port, "sync", "redis.call('set', KEYS[1], 'again')\nreturn 1", "k1")
-    session.say("s")
-    expect(session.say("a"), [b"<endsession>"])
+    session.call("s")
+    assert session.call("a") == [b"<endsession>"]
     assert "script aborted" in str(session.connection.read())
-    expect(command(port, "get", "k1"), b"again")
+    assert command(port, "get", "k1") == b"again"
 
 
-def until(is_so, what):
-    """Waits until it is so."""
-    ends = time.monotonic() + PATIENCE_SECONDS
-    while not is_so():
-        assert time.monotonic() < ends, what
-        time.sleep(0.02)
-
-
-def goes_away(server):
-    """A client that goes away: its script runs to its end, others go on, and the server stops with sessions open."""
+def test_client_disconnects_during_a_session(server):
+    """Its script runs to the end and others continue. The server can stop while sessions are open."""
     port = server.port
     seed(port)
     session = Session(port, "sync", "local x = 1\nredis.call('set', KEYS[1], 'to the end')\nreturn 1", "k1")
     session.connection.socket.close()
-    expect(command(port, "get", "k1"), b"to the end")
+    assert command(port, "get", "k1") == b"to the end"
     session = Session(port, "yes", "local x = 1\nredis.call('set', KEYS[1], 'not seen')\nreturn 1", "k1")
     session.connection.socket.close()
     # One that would never end by itself is ended once it takes too long.
     command(port, "config", "set", "busy-reply-threshold", 200)
     session = Session(port, "sync", "while true do pcall(function() redis.call('incr', KEYS[1]) end) end", "turns")
     session.connection.socket.close()
-    expect(command(port, "ping"), b"PONG")
+    assert command(port, "ping") == b"PONG"
     turns = int(command(port, "get", "turns"))
-    expect(int(command(port, "get", "turns")), turns)
+    assert int(command(port, "get", "turns")) == turns
     # One that takes long while its client is there stops and says so.
     session = Session(port, "yes", "local n = 0\nwhile true do n = n + 1 end", "k1")
-    assert b"timeout reached" in session.say("c")[0]
-    session.say("p", "n")
+    assert b"timeout reached" in session.call("c")[0]
+    session.call("p", "n")
     session.connection.socket.close()
-    threads = pathlib.Path(f"/proc/{server.process.pid}/task")
+    threads = pathlib.Path(f"/proc/{server.pid}/task")
     names = lambda: [name.read_text().strip() for name in threads.glob("*/comm")]
-    until(lambda: "debugged" not in names(), "threads of sessions are left")
-    expect(command(port, "get", "k1"), b"to the end")
-    # Once there is one with SYNC, nobody else begins anything.
+    wait_until(lambda: "debugged" not in names(), "the threads of the sessions exit")
+    assert command(port, "get", "k1") == b"to the end"
+    # The SYNC session starts last, because it blocks all other clients.
     others = [Session(port, "yes", "return 1") for _ in range(3)]
     killed = Session(port, "sync", "return 1")
-    expect(server.terminate(), 0)
+    assert server.stop() == 0
     for session in [killed, *others]:
         try:
-            session.say("s")
+            session.call("s")
         except Closed:
             pass
     server.start()
-    expect(command(port, "get", "k1"), b"to the end")
+    assert command(port, "get", "k1") == b"to the end"
 
 
 ENDLESS = [
@@ -481,8 +507,8 @@ SLOW = [
 DEEP = "local function f(n) if n == 0 then return {last} end return ('x'):gsub('x', function() return f(n - 1) end) end {do_it}"
 
 
-def endless_scripts_end(port):
-    """Whatever a script does when its client has gone, it is ended; so is code of the client's that does not end."""
+def test_endless_scripts_are_stopped(port):
+    """This applies after the client disconnects, and to code that the client evaluates."""
     seed(port)
     command(port, "config", "set", "busy-reply-threshold", 200)
     for source in ENDLESS:
@@ -490,104 +516,85 @@ def endless_scripts_end(port):
             session = Session(port, "sync", f"local x = 1\n{source}", "k1")
             session.connection.socket.sendall(parting)
             session.connection.socket.close()
-            expect(command(port, "ping"), b"PONG")
+            assert command(port, "ping") == b"PONG"
     session = Session(port, "yes", "local x = 1\nreturn x", "k1")
     for code in SLOW:
-        assert b"takes too long" in session.say("e", *code.split())[0], code
-    expect(session.say("e", "1", "+", "1"), [b"<retval> 2"])
-    expect(session.end(), 1)
+        assert b"takes too long" in session.call("e", *code.split())[0], code
+    assert session.call("e", "1", "+", "1") == [b"<retval> 2"]
+    assert session.end() == 1
     # An abort is met in a function whose errors are handled by what does not end.
-    session = Session(port, "yes", "xpcall(function()\nreturn 1\nend, function() while true do end end)\nreturn 2", "k1")
-    session.say("b", "2")
-    assert b"Stopped at 2" in session.say("c")[0]
-    expect(session.say("a"), [b"<endsession>"])
-    expect(session.connection.read(), 2)
+    session = Session(
+        port, "yes", "xpcall(function()\nreturn 1\nend, function() while true do end end)\nreturn 2", "k1"
+    )
+    session.call("b", "2")
+    assert b"Stopped at 2" in session.call("c")[0]
+    assert session.call("a") == [b"<endsession>"]
+    assert session.connection.read() == 2
     script = "local function g()\nreturn ''\nend\n" + DEEP.format(last="g()", do_it="return f(150)")
     session = Session(port, "yes", script, "k1")
-    session.say("b", "2")
-    assert b"break point" in session.say("c")[0]
+    session.call("b", "2")
+    assert b"break point" in session.call("c")[0]
     code = DEEP.format(last="''", do_it="return f(150)")
-    assert b"<retval>" in session.say("e", *code.split())[0]
+    assert b"<retval>" in session.call("e", *code.split())[0]
     session.connection.socket.close()
 
 
-def much_is_bounded(port):
-    """Large commands of the client's, and large values of the script's, cost what they are allowed to."""
-    session = Session(port, "yes", "local s = string.rep('x', 3e7); local t = {}; for i = 1, 1e5 do t[i] = s end\n"
-                      "redis.debug(t, t, t)\nredis.breakpoint()\nreturn redis.call('ECHO', s):len()")
-    for words in (("m", "0"), ("c",), ("p", "t"), ("p",), ("e", "string.rep('x',", "1e8)"), ("r", "echo", "x" * 1000)):
-        lines = session.say(*words)
-        assert 0 < sum(map(len, lines)) < 20 << 20, words
+def test_large_values_produce_bounded_output(port):
+    session = Session(
+        port,
+        "yes",
+        "local s = string.rep('x', 3e7); local t = {}; for i = 1, 1e5 do t[i] = s end\n"
+        "redis.debug(t, t, t)\nredis.breakpoint()\nreturn redis.call('ECHO', s):len()",
+    )
+    for args in (("m", "0"), ("c",), ("p", "t"), ("p",), ("e", "string.rep('x',", "1e8)"), ("r", "echo", "x" * 1000)):
+        lines = session.call(*args)
+        assert 0 < sum(map(len, lines)) < 20 << 20, args
     session.connection.send(encode("r", "ping", *["x" * 1000] * 1000) + encode("p", "KEYS"))
     session.connection.read()
-    expect(session.connection.read(), [b"<value> {}"])
-    expect(session.end(), 30_000_000)
+    assert session.connection.read() == [b"<value> {}"]
+    assert session.end() == 30_000_000
 
 
-def refuses(port, is_larder=True):
-    """What cannot be debugged, in Redis's words."""
-    connection = Connection(port)
+@pytest.mark.parametrize("kind", [Server, RedisServer])
+def test_invalid_uses_fail_as_in_redis(start_server: StartServer, kind: type[Server]):
+    connection = start_server(kind=kind).connect()
 
-    def say(*words):
-        connection.send(encode(*words))
+    def call(*args):
+        connection.send(encode(*args))
         return connection.read()
 
-    expect(say("script", "debug", "maybe"), Refused("ERR Use SCRIPT DEBUG YES/SYNC/NO"))
-    expect(say("script", "debug"), Refused("ERR wrong number of arguments for 'script|debug' command"))
+    assert call("script", "debug", "maybe") == Refused("ERR Use SCRIPT DEBUG YES/SYNC/NO")
+    assert call("script", "debug") == Refused("ERR wrong number of arguments for 'script|debug' command")
     connection.send(encode("ping") + encode("script", "debug", "yes"))
-    expect((connection.read(), connection.read()), (b"PONG", Refused("ERR SCRIPT DEBUG must be called outside a pipeline")))
-    expect((say("multi"), say("script", "debug", "yes")), (b"OK", b"QUEUED"))
-    expect(say("exec"), [Refused("ERR SCRIPT DEBUG must be called outside a pipeline")])
-    assert "not allowed from script" in str(say("eval", "return redis.call('script', 'debug', 'yes')", 0))
-    sha = say("script", "load", "return 1").decode()
-    expect(say("script", "debug", "yes"), b"OK")
-    expect(say("evalsha", sha, 0), Refused("ERR Please use EVAL instead of EVALSHA for debugging"))
-    assert str(say("evalsha", "short", 0)).startswith("NOSCRIPT")
-    expect(say("script", "debug", "no"), b"OK")
-    expect(say("evalsha", sha, 0), 1)
-    expect(say("eval", "return {redis.breakpoint(), redis.debug('x')}", 0), [None])
-    if is_larder:
-        say("script", "debug", "yes")
-        say("multi")
-        say("eval", "return 1", 0)
-        expect(say("exec"), [Refused("ERR a script is not debugged within MULTI")])
-        expect(say("reset"), b"RESET")
-        expect(say("eval", "return 1", 0), 1)
+    assert (connection.read(), connection.read()) == (
+        b"PONG",
+        Refused("ERR SCRIPT DEBUG must be called outside a pipeline"),
+    )
+    assert (call("multi"), call("script", "debug", "yes")) == (b"OK", b"QUEUED")
+    assert call("exec") == [Refused("ERR SCRIPT DEBUG must be called outside a pipeline")]
+    assert "not allowed from script" in str(call("eval", "return redis.call('script', 'debug', 'yes')", 0))
+    sha = call("script", "load", "return 1").decode()
+    assert call("script", "debug", "yes") == b"OK"
+    assert call("evalsha", sha, 0) == Refused("ERR Please use EVAL instead of EVALSHA for debugging")
+    assert str(call("evalsha", "short", 0)).startswith("NOSCRIPT")
+    assert call("script", "debug", "no") == b"OK"
+    assert call("evalsha", sha, 0) == 1
+    assert call("eval", "return {redis.breakpoint(), redis.debug('x')}", 0) == [None]
+    if kind is Server:
+        call("script", "debug", "yes")
+        call("multi")
+        call("eval", "return 1", 0)
+        assert call("exec") == [Refused("ERR a script is not debugged within MULTI")]
+        assert call("reset") == b"RESET"
+        assert call("eval", "return 1", 0) == 1
 
 
-def looks_at_too_much(port):
-    """A session that would copy more keys than it may says so."""
+def test_session_that_copies_too_many_keys_fails(port):
     command(port, "flushall")
     command(port, "eval", "for n = 1, 100001 do redis.call('set', n, n) end", 0)
     session = Session(port, "yes", "return redis.pcall('dbsize')")
     reply = session.end()
     assert "SCRIPT DEBUG SYNC" in str(reply), reply
     session = Session(port, "yes", "return {redis.call('get', '7'), redis.call('del', '7'), redis.call('exists', '7')}")
-    expect(session.end(), [b"7", 1, 0])
-    expect((command(port, "get", "7"), command(port, "dbsize")), (b"7", 100001))
-
-
-def main():
-    """Runs everything."""
-    options = parser(__doc__).parse_args()
-    with Server(options.server_command) as larder, Server(REDIS_COMMAND) as redis:
-        larder.start()
-        redis.start()
-        passed = [
-            attempt(compare, larder.port, redis.port),
-            attempt(refuses, larder.port),
-            attempt(refuses, redis.port, False),
-            attempt(stays_apart, larder.port),
-            attempt(every_kind_stays_apart, larder.port),
-            attempt(stays_in_sync, larder.port),
-            attempt(looks_at_too_much, larder.port),
-            attempt(much_is_bounded, larder.port),
-            attempt(endless_scripts_end, larder.port),
-            attempt(goes_away, larder),
-        ]
-        larder.keep |= not all(passed)
-    sys.exit(verdict(passed))
-
-
-if __name__ == "__main__":
-    main()
+    assert session.end() == [b"7", 1, 0]
+    assert (command(port, "get", "7"), command(port, "dbsize")) == (b"7", 100001)

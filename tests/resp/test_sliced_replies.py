@@ -1,25 +1,28 @@
-"""Large collections are shown in slices, and nobody can tell: neither who reads them, nor who looks at statistics and logs.
+"""The server writes replies for large collections in slices. Clients, statistics and logs must not see a difference.
 
-Writers move elements in pairs, each by MULTI and now and then, while others read the whole set, hash, list and sorted set:
-every reply must have both elements of each pair or none, all the others once, and as many as its header says. Then what a
-connection can be told, limited to or ended by half-way through such a reply.
-
-What this deliberately is not: a measurement (`larder-bench pauses`), and a test of each way in which a key can change between
-two slices, which `crates/commands/tests/slices.rs` is.
-
-Prints a line per check that fails; exit status 1 if any fails.
+`crates/commands/tests/slices.rs` tests each way in which a key can change between two slices.
 """
 
 import contextlib
-import os
 import random
 import select
-import sys
 import threading
 import time
 
-from resp import Closed, Connection, Refused, encode
-from support import Http, Server, attempt, expect, parser, verdict
+import pytest
+
+from tests.harness import (
+    Background,
+    Closed,
+    Connection,
+    Http,
+    Refused,
+    Server,
+    StartServer,
+    encode,
+    run_threads,
+    wait_until,
+)
 
 COUNT = 30_000
 PAIRS = 64
@@ -33,16 +36,18 @@ def name(number: int) -> str:
     return f"member:{number:024}"
 
 
-def filled(connection, count=COUNT):
+def fill(connection, count=COUNT):
     """Makes one collection of each type, with the same elements."""
     for start in range(0, count, 1_000):
         names = [name(number) for number in range(start, start + 1_000)]
-        connection.pipeline([
-            ("SADD", "set", *names),
-            ("HSET", "hash", *(word for one in names for word in (one, "v"))),
-            ("RPUSH", "list", *names),
-            ("ZADD", "zset", *(word for one in names for word in (0, one))),
-        ])
+        connection.pipeline(
+            [
+                ("SADD", "set", *names),
+                ("HSET", "hash", *(arg for one in names for arg in (one, "v"))),
+                ("RPUSH", "list", *names),
+                ("ZADD", "zset", *(arg for one in names for arg in (0, one))),
+            ]
+        )
 
 
 def in_pairs(number: int) -> list[list[tuple[str, ...]]]:
@@ -62,22 +67,23 @@ def in_pairs(number: int) -> list[list[tuple[str, ...]]]:
 
 def write_pairs(port: int, stopped: threading.Event, seed: int):
     """Puts pairs in and takes them out until told to stop."""
-    chance, connection, number = random.Random(seed), Connection(port), seed
+    rng, connection, number = random.Random(seed), Connection(port), seed
     while not stopped.is_set():
         number += 2
         for put, take in zip(*[iter(in_pairs(number % PAIRS))] * 2):
             for commands in (put, take):
-                connection.pipeline([("MULTI",), *commands, ("EXEC",)])
-                time.sleep(chance.uniform(*WRITER_PAUSES) * chance.random())
+                replies = connection.pipeline([("MULTI",), *commands, ("EXEC",)])
+                assert all(isinstance(reply, int) for reply in replies[-1])
+                time.sleep(rng.uniform(*WRITER_PAUSES) * rng.random())
 
 
-def ensure_one_moment(what, elements: list[bytes]):
+def assert_consistent(what, elements: list[bytes]):
     """Fails unless there is each element once, and of each pair both or none."""
     pairs = [element for element in elements if element.startswith(b"pair:")]
-    expect((what, len(elements) - len(pairs), len(set(elements)) - len(elements)), (what, COUNT, 0))
+    assert (what, len(elements) - len(pairs), len(set(elements)) - len(elements)) == (what, COUNT, 0)
     lefts = {pair.removesuffix(b":left") for pair in pairs if pair.endswith(b":left")}
     rights = {pair.removesuffix(b":right") for pair in pairs if pair.endswith(b":right")}
-    expect((what, lefts ^ rights), (what, set()))
+    assert (what, lefts ^ rights) == (what, set())
 
 
 READS = [
@@ -92,34 +98,29 @@ READS = [
 
 def read_over_http(port: int, path: str) -> list[bytes]:
     """The elements of a collection as the native API shows it."""
-    return [element.encode() for element in Http(port).ask("GET", path).json()]
+    return [element.encode() for element in Http(port).request("GET", path).json()]
 
 
-def every_reply_shows_one_moment(server, http_port):
-    filled(Connection(server.port))
-    stopped, failures = threading.Event(), []
+def test_every_reply_is_a_consistent_snapshot(server: Server):
+    """Writers add and remove pairs of elements in transactions. A reply has both elements of a pair or neither."""
+    fill(server.connect())
+    stopped = threading.Event()
 
-    def read(seed):
-        connection = Connection(server.port)
-        try:
-            for _ in range(READS_PER_KIND):
-                for words, step in READS:
-                    ensure_one_moment(words, connection.call(*words)[::step])
-                ensure_one_moment("HTTP", read_over_http(http_port, "/v1/sets/set"))
-                ensure_one_moment("HTTP", read_over_http(http_port, "/v1/hashes/hash"))
-        except Exception as error:
-            failures.append((seed, error))
+    def read():
+        connection = server.connect()
+        for _ in range(READS_PER_KIND):
+            for args, step in READS:
+                assert_consistent(args, connection.call(*args)[::step])
+            assert_consistent("HTTP", read_over_http(server.http_port, "/v1/sets/set"))
+            assert_consistent("HTTP", read_over_http(server.http_port, "/v1/hashes/hash"))
 
-    writers = [threading.Thread(target=write_pairs, args=(server.port, stopped, seed)) for seed in range(2)]
-    readers = [threading.Thread(target=read, args=(seed,)) for seed in range(READERS)]
-    for thread in (*writers, *readers):
-        thread.start()
-    for thread in readers:
-        thread.join()
-    stopped.set()
-    for thread in writers:
-        thread.join()
-    expect(failures, [])
+    writers = [Background(write_pairs, server.port, stopped, seed) for seed in range(2)]
+    try:
+        run_threads(*[read] * READERS)
+    finally:
+        stopped.set()
+    for writer in writers:
+        writer.result()
 
 
 def info(connection, section: str) -> dict[str, str]:
@@ -127,89 +128,96 @@ def info(connection, section: str) -> dict[str, str]:
     return dict(line.split(":", 1) for line in lines if ":" in line)
 
 
-def it_counts_and_is_shown_once(server, _http_port):
-    connection, watcher = Connection(server.port), Connection(server.port)
-    filled(connection)
-    for words in (("CONFIG", "RESETSTAT"), ("CONFIG", "SET", "slowlog-log-slower-than", 0), ("SLOWLOG", "RESET")):
-        connection.call(*words)
-    expect(watcher.call("MONITOR"), b"OK")
+def test_command_appears_once_in_monitor_slowlog_and_statistics(server: Server):
+    connection, watcher = server.connect(), server.connect()
+    fill(connection)
+    for args in (("CONFIG", "RESETSTAT"), ("CONFIG", "SET", "slowlog-log-slower-than", 0), ("SLOWLOG", "RESET")):
+        connection.call(*args)
+    assert watcher.call("MONITOR") == b"OK"
     begun = time.monotonic()
-    expect(len(connection.call("SMEMBERS", "set")), COUNT)
+    assert len(connection.call("SMEMBERS", "set")) == COUNT
     micros = (time.monotonic() - begun) * 1e6
     connection.call("ECHO", "end")
     shown = []
     while not shown or b'"ECHO"' not in shown[-1]:
         shown.append(watcher.read())
-    expect([b'"SMEMBERS"' in line for line in shown].count(True), 1)
+    assert [b'"SMEMBERS"' in line for line in shown].count(True) == 1
     entries = [entry for entry in connection.call("SLOWLOG", "GET", 10) if entry[3][0] == b"SMEMBERS"]
-    expect(len(entries), 1)
+    assert len(entries) == 1
     # All its slices, but not what ran between them: reading a thousand members takes ten microseconds at the least.
     assert COUNT / 1_000 * 10 <= entries[0][2] <= micros, f"{entries[0][2]} of {micros} microseconds"
     stats = info(connection, "commandstats")["cmdstat_smembers"]
     assert stats.startswith("calls=1,") and stats.endswith("rejected_calls=0,failed_calls=0"), stats
-    expect(info(connection, "stats")["keyspace_hits"], "1")
+    assert info(connection, "stats")["keyspace_hits"] == "1"
 
 
-def what_comes_before_and_after_it_keeps_its_place(server, _http_port):
-    connection = Connection(server.port)
-    filled(connection)
-    replies = connection.pipeline([("PING",), ("SMEMBERS", "set"), ("ECHO", "a"), ("HGETALL", "hash"), ("LLEN", "list")])
-    expect([reply if isinstance(reply, (bytes, int)) else len(reply) for reply in replies],
-           [b"PONG", COUNT, b"a", 2 * COUNT, COUNT])
+def test_replies_stay_in_order(server: Server):
+    connection = server.connect()
+    fill(connection)
+    replies = connection.pipeline(
+        [("PING",), ("SMEMBERS", "set"), ("ECHO", "a"), ("HGETALL", "hash"), ("LLEN", "list")]
+    )
+    assert [reply if isinstance(reply, (bytes, int)) else len(reply) for reply in replies] == [
+        b"PONG",
+        COUNT,
+        b"a",
+        2 * COUNT,
+        COUNT,
+    ]
     connection.pipeline([("MULTI",), ("SMEMBERS", "set"), ("SREM", "set", name(1)), ("SMEMBERS", "set")])
-    expect([one if isinstance(one, int) else len(one) for one in connection.call("EXEC")], [COUNT, 1, COUNT - 1])
-    expect(len(connection.call("EVAL", "return redis.call('SMEMBERS', KEYS[1])", 1, "set")), COUNT - 1)
-    # Nothing of a reply that nobody wants goes out.
-    for words in (("CLIENT", "REPLY", "OFF"), ("SMEMBERS", "set"), ("CLIENT", "REPLY", "ON")):
-        connection.send(encode(*words))
-    expect(connection.read(), b"OK")
+    assert [one if isinstance(one, int) else len(one) for one in connection.call("EXEC")] == [COUNT, 1, COUNT - 1]
+    assert len(connection.call("EVAL", "return redis.call('SMEMBERS', KEYS[1])", 1, "set")) == COUNT - 1
+    # CLIENT REPLY suppresses the whole reply.
+    for args in (("CLIENT", "REPLY", "OFF"), ("SMEMBERS", "set"), ("CLIENT", "REPLY", "ON")):
+        connection.send(encode(*args))
+    assert connection.read() == b"OK"
     connection.send(encode("CLIENT", "REPLY", "SKIP") + encode("HGETALL", "hash") + encode("ECHO", "b"))
-    expect(connection.read(), b"b")
+    assert connection.read() == b"b"
 
 
-def types_of_resp3_are_said_first(server, _http_port):
-    filled(Connection(server.port))
-    for words, header in (
+def test_resp3_header_has_the_type_and_length(server: Server):
+    fill(server.connect())
+    for args, header in (
         (("SMEMBERS", "set"), b"~%d" % COUNT),
         (("HGETALL", "hash"), b"%%%d" % COUNT),
         (("HVALS", "hash"), b"*%d" % COUNT),
         (("ZRANGE", "zset", 0, -1, "WITHSCORES"), b"*%d" % COUNT),
     ):
-        connection = Connection(server.port)
-        connection.send(encode("HELLO", 3) + encode("ECHO", "begin") + encode(*words) + encode("ECHO", "end"))
+        connection = server.connect()
+        connection.send(encode("HELLO", 3) + encode("ECHO", "begin") + encode(*args) + encode("ECHO", "end"))
         while not connection.pending.endswith(b"$3\r\nend\r\n"):
             connection._fill()
         whole = bytes(connection.pending)
-        expect(whole[whole.index(b"$5\r\nbegin\r\n") + 11:].split(b"\r\n", 1)[0], header)
+        assert whole[whole.index(b"$5\r\nbegin\r\n") + 11 :].split(b"\r\n", 1)[0] == header
 
 
-def who_caches_it_is_told_when_it_changes(server, _http_port):
-    connection, told, writer = (Connection(server.port) for _ in range(3))
-    filled(writer)
-    told_id = told.call("CLIENT", "ID")
-    told.call("SUBSCRIBE", "__redis__:invalidate")
-    expect(connection.call("CLIENT", "TRACKING", "ON", "REDIRECT", told_id), b"OK")
+def test_client_tracking_sends_invalidations(server: Server):
+    connection, subscriber, writer = (server.connect() for _ in range(3))
+    fill(writer)
+    subscriber_id = subscriber.call("CLIENT", "ID")
+    subscriber.call("SUBSCRIBE", "__redis__:invalidate")
+    assert connection.call("CLIENT", "TRACKING", "ON", "REDIRECT", subscriber_id) == b"OK"
     for number in range(5):
-        expect(len(connection.call("SMEMBERS", "set")), COUNT + number)
+        assert len(connection.call("SMEMBERS", "set")) == COUNT + number
         writer.call("SADD", "set", f"more:{number}")
-        expect(told.read(), [b"message", b"__redis__:invalidate", [b"set"]])
+        assert subscriber.read() == [b"message", b"__redis__:invalidate", [b"set"]]
 
 
-def a_client_beyond_its_limit_is_ended(server, _http_port):
-    connection, other = Connection(server.port), Connection(server.port)
-    filled(other)
+def test_output_buffer_limit_closes_the_client(server: Server):
+    connection, other = server.connect(), server.connect()
+    fill(other)
     other.call("CONFIG", "SET", "client-output-buffer-limit", "normal 500000 0 0")
     connection.send(encode("SMEMBERS", "set"))
-    with contextlib.suppress(Closed):
-        raise AssertionError(f"it was answered: {len(connection.read())}")
-    expect(info(other, "stats")["client_output_buffer_limit_disconnections"], "1")
+    with pytest.raises(Closed):
+        connection.read()
+    assert info(other, "stats")["client_output_buffer_limit_disconnections"] == "1"
 
 
-def a_client_that_goes_or_is_ended_half_way_leaves_nothing_behind(server, _http_port):
-    other = Connection(server.port)
-    filled(other)
+def test_disconnect_during_a_reply_releases_the_key(server: Server):
+    other = server.connect()
+    fill(other)
     for number in range(60):
-        connection = Connection(server.port)
+        connection = server.connect()
         client_id = connection.call("CLIENT", "ID")
         connection.send(encode("SMEMBERS", "set") + encode("HGETALL", "hash"))
         time.sleep(number % 10 / 1_000)
@@ -220,38 +228,37 @@ def a_client_that_goes_or_is_ended_half_way_leaves_nothing_behind(server, _http_
             with contextlib.suppress(Closed):
                 while True:
                     connection._fill()
-    deadline = time.monotonic() + 30
-    while info(other, "clients")["connected_clients"] != "1" and time.monotonic() < deadline:
-        time.sleep(0.05)
-    expect(info(other, "clients")["connected_clients"], "1")
-    expect((len(other.call("SMEMBERS", "set")), other.call("SADD", "set", "x")), (COUNT, 1))
+    wait_until(lambda: info(other, "clients")["connected_clients"] == "1", "all other clients are gone")
+    assert (len(other.call("SMEMBERS", "set")), other.call("SADD", "set", "x")) == (COUNT, 1)
 
 
-def others_are_answered_before_it_is(server, _http_port):
-    connection, other = Connection(server.port), Connection(server.port)
-    filled(other, 4 * COUNT)
+def test_other_clients_are_served_between_slices(start_server: StartServer):
+    """With one worker thread, another client can be served only between two slices."""
+    server = start_server(env={"TOKIO_WORKER_THREADS": "1"})
+    connection, other = server.connect(), server.connect()
+    fill(other, 4 * COUNT)
     for _ in range(50):
         connection.send(encode("SMEMBERS", "set"))
         time.sleep(0.003)
         other.send(encode("PING"))
         readable, _, _ = select.select([connection.socket, other.socket], [], [])
-        expect((len(connection.read()), other.read()), (4 * COUNT, b"PONG"))
+        assert (len(connection.read()), other.read()) == (4 * COUNT, b"PONG")
         if readable == [other.socket]:
             return
-    raise AssertionError("nobody was answered before a reply that takes many slices")
+    raise AssertionError("no other client was served between two slices")
 
 
-def what_does_not_fit_into_memory_is_answered(server, _http_port):
-    connection, other = Connection(server.port), Connection(server.port)
-    filled(connection, 4 * COUNT)
-    expect(other.call("CONFIG", "SET", "maxmemory", "1mb"), b"OK")
-    for words, step in READS:
-        expect((words, len(connection.call(*words)) // step), (words, 4 * COUNT))
+def test_collection_larger_than_maxmemory_is_readable(server: Server):
+    connection, other = server.connect(), server.connect()
+    fill(connection, 4 * COUNT)
+    assert other.call("CONFIG", "SET", "maxmemory", "1mb") == b"OK"
+    for args, step in READS:
+        assert (args, len(connection.call(*args)) // step) == (args, 4 * COUNT)
 
 
-def a_slow_script_is_said_to_be_in_the_way(server, _http_port):
-    connection, slow, other = (Connection(server.port) for _ in range(3))
-    filled(connection)
+def test_slow_script_causes_busy(server: Server):
+    connection, slow, other = (server.connect() for _ in range(3))
+    fill(connection)
     connection.call("CONFIG", "SET", "busy-reply-threshold", 20)
     slow.send(encode("EVAL", "while true do redis.call('SCARD', KEYS[1]) end", 1, "set"))
     answers = []
@@ -260,42 +267,7 @@ def a_slow_script_is_said_to_be_in_the_way(server, _http_port):
         answers.append("BUSY" if isinstance(reply, Refused) and reply.args[0].startswith("BUSY") else len(reply))
         if answers[-1] == "BUSY":
             break
-    expect(answers[-1], "BUSY")
-    expect(set(answers[:-1]) - {COUNT}, set())
-    expect(other.call("SCRIPT", "KILL"), b"OK")
-    expect((type(slow.read()), len(connection.call("SMEMBERS", "set"))), (Refused, COUNT))
-
-
-CHECKS = [
-    every_reply_shows_one_moment,
-    it_counts_and_is_shown_once,
-    what_comes_before_and_after_it_keeps_its_place,
-    types_of_resp3_are_said_first,
-    who_caches_it_is_told_when_it_changes,
-    a_client_beyond_its_limit_is_ended,
-    a_client_that_goes_or_is_ended_half_way_leaves_nothing_behind,
-    others_are_answered_before_it_is,
-    what_does_not_fit_into_memory_is_answered,
-    a_slow_script_is_said_to_be_in_the_way,
-]
-
-
-# With one, whoever is answered meanwhile is answered between two slices.
-OF_ONE_WORKER = {others_are_answered_before_it_is}
-
-
-def main() -> int:
-    options, passed = parser(__doc__).parse_args(), []
-    for check in CHECKS:
-        if check in OF_ONE_WORKER:
-            os.environ["TOKIO_WORKER_THREADS"] = "1"
-        else:
-            os.environ.pop("TOKIO_WORKER_THREADS", None)
-        with Server(options.server_command, http=True) as server:
-            server.start()
-            passed.append(attempt(check, server, server.http_port))
-    return verdict(passed)
-
-
-if __name__ == "__main__":
-    sys.exit(main())
+    assert answers[-1] == "BUSY"
+    assert set(answers[:-1]) - {COUNT} == set()
+    assert other.call("SCRIPT", "KILL") == b"OK"
+    assert (type(slow.read()), len(connection.call("SMEMBERS", "set"))) == (Refused, COUNT)

@@ -1,0 +1,37 @@
+"""A server with an S3 port and an access key, and boto3 clients for it."""
+
+from typing import Any
+
+import boto3
+from botocore.config import Config
+
+from tests.harness.server import Server
+
+KEY, SECRET = "LARDERTESTKEY123", "a-secret-that-only-this-test-has"
+
+
+class S3Server(Server):
+    """Use `start_server(kind=S3Server)`. The first start gives the default user the access key `KEY`."""
+
+    def __init__(self, *flags: object, **options: Any) -> None:
+        super().__init__(*flags, s3=True, http=True, **options)
+        self._has_key = False
+
+    def start(self) -> float:
+        seconds = super().start()
+        if not self._has_key:
+            assert len(self.call("ACCESSKEY", "ADD", "default", KEY, SECRET)) == 2
+            self._has_key = True
+        return seconds
+
+    def client(self, key: str = KEY, secret: str = SECRET, config: dict[str, Any] | None = None, **options: Any) -> Any:
+        """Returns a boto3 client that does not retry."""
+        options.setdefault("endpoint_url", f"http://{self.host}:{self.s3_port}")
+        return boto3.client(
+            "s3",
+            aws_access_key_id=key,
+            aws_secret_access_key=secret,
+            region_name="us-east-1",
+            config=Config(retries={"total_max_attempts": 1}, s3={"addressing_style": "path"}, **(config or {})),
+            **options,
+        )
