@@ -43,6 +43,7 @@ def repeat_shell(block: str, ports: dict[str, str]) -> None:
     """Runs the commands of a shell one by one, and compares what each prints."""
     for step in re.split(r"(?m)^\$ ", block)[1:]:
         command, _, wanted = step.partition("\n")
+        assert any(printed in command for printed in ports), f"{command} does not use the server under test"
         for printed, used in ports.items():
             command = command.replace(printed, used)
         assert (command, plain(output(["bash", "-c", command]))) == (command, plain(wanted))
@@ -52,10 +53,11 @@ def repeat_shell(block: str, ports: dict[str, str]) -> None:
 @pytest.mark.parametrize("page", PAGES)
 def test_documented_sessions(start_server: StartServer, page: str):
     blocks = BLOCK.findall((ROOT / page).read_text())
-    server = start_server(http=True, ports=["json"], start=False)
+    server = start_server(http=True, ports=["json", "hustmq-ha"], start=False)
     ports = {
         "redis-cli": f"redis-cli --no-raw -p {server.port}",
         "localhost:8080": f"localhost:{server.http_port}",
+        "localhost:8081": f"localhost:{server.ports['hustmq-ha']}",
         "localhost:8000": f"localhost:{server.ports['json']}",
     }
     for block in blocks:

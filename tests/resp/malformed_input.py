@@ -7,8 +7,6 @@ the only correct reply.
 
 import dataclasses
 
-from tests.harness import Closed
-
 
 class Ended(bytes):
     """Bytes after which the client ends its side of the stream."""

@@ -1,5 +1,5 @@
 //! Debugged scripts whose node stops leading its cluster. Deliberately not here: the debugger itself, which
-//! `tests/debugger.py` steps through.
+//! `tests/resp/test_script_debugger.py` steps through.
 
 mod harness;
 

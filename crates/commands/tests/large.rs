@@ -1,7 +1,7 @@
 //! Strings so large that they are shared rather than copied are strings like others: whatever is done with them, with
 //! arguments lent or not, replies are the same and say what was put, and a replay gives the same state.
 //!
-//! Deliberately not here: how much memory that takes, which `tests/large_values.py` measures.
+//! Deliberately not here: how much memory that takes, which `tests/resp/test_large_values.py` measures.
 
 mod harness;
 

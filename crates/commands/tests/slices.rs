@@ -1,7 +1,7 @@
 //! Replies that are written in slices show what a reply written at once would have shown at one moment between the
 //! command's begin and its end, whatever happens between the slices.
 //!
-//! Deliberately not here: that others run meanwhile, which `tests/slices.py` looks at from outside.
+//! Deliberately not here: that others run meanwhile, which `tests/resp/test_sliced_replies.py` looks at from outside.
 
 mod harness;
 

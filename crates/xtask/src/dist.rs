@@ -7,7 +7,7 @@
 //! | `SHA256SUMS` | the checksums of both |
 //!
 //! The files that are written by hand are in `packaging/`. Manual, completions and settings are what the program itself
-//! prints. `tests/install.py` installs the result.
+//! prints. `tests/operations/test_install.py` installs the result.
 
 use crate::step::{Failure, at, cargo, step, target};
 use std::fmt::Write;

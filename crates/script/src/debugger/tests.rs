@@ -1,5 +1,5 @@
 //! Debugging sessions as a client sees them, with a simulated stack. Deliberately not here: Lua itself, which
-//! `tests/debugger.py` steps through.
+//! `tests/resp/test_script_debugger.py` steps through.
 
 use super::*;
 use std::collections::VecDeque;

@@ -12,8 +12,8 @@ use std::fmt::Write;
 use std::sync::LazyLock;
 
 const STYLE: &str = include_str!("page.css");
-/// What the server answered to the examples, one after the other: `tests/openapi.py --write` writes it, and compares it
-/// otherwise.
+/// The server's responses to the examples. `tests/http/test_openapi.py` checks them, and rewrites them if
+/// `LARDER_UPDATE_ANSWERS` is set.
 const ANSWERS: &str = include_str!("answers.json");
 
 /// The answers by the names of their operations.
