@@ -48,10 +48,13 @@ impl Context {
 
 /// Whether the session's user may run this command, which the client has just sent.
 ///
+/// # Errors
+/// NOPERM. The refusal is recorded in ACL LOG.
+///
 /// # Cost
 /// Reads one flag if the user may do everything.
 #[inline]
-pub(crate) fn permit(host: &dyn Host, session: &Session, resolved: Resolved, args: &Args<'_>) -> Result<(), Error> {
+pub fn permit(host: &dyn Host, session: &Session, resolved: Resolved, args: &Args<'_>) -> Result<(), Error> {
     if session.user.is_limited() { permit_limited(host, session, resolved, args) } else { Ok(()) }
 }
 

@@ -4,6 +4,7 @@
 use super::command_rules::CommandRules;
 use super::user::{Defaults, RuleError};
 use crate::engine::touches::KeyUse;
+use crate::queues::TOPOLOGY_KEY;
 use base::glob::{Case, glob_matches};
 
 /// Largest database number in a rule.
@@ -124,7 +125,13 @@ impl Selector {
     /// Whether a key may be used in this way.
     pub fn allows_key(&self, key: &[u8], key_use: KeyUse) -> bool {
         let may = |pattern: &KeyPattern| (pattern.reads || !key_use.reads()) && (pattern.writes || !key_use.writes());
-        let is_matched = |pattern: &KeyPattern| may(pattern) && glob_matches(&pattern.glob, key, Case::Sensitive);
+        let is_matched = |pattern: &KeyPattern| {
+            if key == TOPOLOGY_KEY {
+                // Writing to it binds any exchange to any queue, so a pattern such as `amq*` must not match it.
+                return may(pattern) && (pattern.glob == key || (pattern.glob == b"*" && pattern.reads));
+            }
+            may(pattern) && glob_matches(&pattern.glob, key, Case::Sensitive)
+        };
         self.keys.is_all() || self.keys.list().iter().any(is_matched)
     }
 

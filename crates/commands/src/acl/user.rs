@@ -117,6 +117,11 @@ impl User {
         self.selectors().any(Selector::is_unlimited)
     }
 
+    /// Whether any selector allows this database.
+    pub fn allows_db(&self, db: base::DbId) -> bool {
+        self.selectors().any(|selector| selector.allows_db(u32::from(db.0)))
+    }
+
     /// Whether the user is enabled.
     pub fn is_enabled(&self) -> bool {
         self.is_enabled

@@ -166,6 +166,10 @@ struct Addition<'a> {
 impl Addition<'_> {
     /// Checks whether the queue takes it. `before` is what the same command adds there before it: messages and bytes.
     fn ensure_accepted(&self, call: &mut Call<'_>, before: (u64, u64)) -> Result<(), Error> {
+        // The headers hold the exchange, the routing key and the user id. Only the AMQP listener validates those.
+        if !self.headers.is_empty() && call.session.user.is_limited() {
+            return Err(Error::text("NOPERM a restricted user can set message headers only over AMQP"));
+        }
         let state = call.tx.queue(self.queue)?;
         let state = state.map(|queue| (queue.settings().refuses_jobs(), queue.len() as u64, queue.line_bytes()));
         let (is_paused, length, bytes) = state.unwrap_or((false, 0, 0));

@@ -2,16 +2,17 @@
 //!
 //! Invariant: each message that a client has and has not settled is in `held`, and its job is leased for it.
 
+use super::access::Resource;
 use super::publish::Addressed;
 use super::topology::Name;
 use crate::errand::Waits;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// Messages that one consumer without a limit gets at a time.
 const PART_MESSAGES_MAX: u32 = 1000;
 
 /// A message whose frames are arriving.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub struct Incoming {
     /// The exchange that it is for.
     pub exchange: Vec<u8>,
@@ -97,6 +98,12 @@ pub struct Transaction {
     pub message_count: usize,
     /// Their queues, each with the index of the message.
     pub addressed: Vec<(usize, Addressed)>,
+    /// The exchanges and queues to which the user must still be allowed to write when it commits.
+    pub destinations: BTreeSet<(Resource, Name)>,
+    /// Replies over direct reply-to.
+    pub replies: Vec<Incoming>,
+    /// The memory that these replies take.
+    pub reply_bytes: usize,
     /// How many queues had been deleted when the first of them was chosen.
     pub deletions: u64,
     /// What the client has said about messages that it has, by their tags.

@@ -15,6 +15,7 @@
 //! Invariants: answers leave in the order of their frames, and none before the gate. When the connection ends, however it
 //! does, its messages return to their queues.
 
+use super::access::Access;
 use super::changes;
 use super::channel::{Channel, Incoming};
 use super::hub::{Mailbox, Note, Vhost};
@@ -23,13 +24,14 @@ use crate::clients::Client;
 use crate::cluster::{ClientProtocol, HandOver, Handed};
 use crate::connection::duplex::Unsent;
 use crate::connection::{Caller, Connection, End, Stream, serves_waiting};
-use crate::errand::Errand;
+use crate::errand::{Errand, root};
 use crate::http::v1::reply::value_of;
 use crate::serve::Server;
 use commands::engine::waiting::Outcome;
 use node::cluster::Reign;
 use std::collections::BTreeMap;
 use std::future::{pending, poll_fn};
+use std::ops::Range;
 use std::pin::pin;
 use std::sync::Arc;
 use std::task::Poll;
@@ -88,6 +90,7 @@ pub struct AmqpConnection<S> {
     /// What the client said about itself, as the bytes of a table.
     pub(super) properties: Vec<u8>,
     pub(super) vhost: Option<Arc<Vhost>>,
+    pub(super) access: Option<Access>,
     pub(super) errand: Option<Errand>,
     /// When the virtual host was opened. If this node stops leading and leads again, the messages of this connection have
     /// returned to their queues, and others may have them.
@@ -138,6 +141,7 @@ impl<S: Stream> AmqpConnection<S> {
             hears_cancel: false,
             properties: Vec::new(),
             vhost: None,
+            access: None,
             errand: None,
             reign: Reign::default(),
             channel_max: 0,
@@ -320,6 +324,24 @@ impl<S: Stream> AmqpConnection<S> {
     /// The virtual host that was opened.
     pub(super) fn vhost(&self) -> Arc<Vhost> {
         Arc::clone(self.vhost.as_ref().expect("methods of channels come after connection.open"))
+    }
+
+    /// The user's permissions in the virtual host.
+    pub(super) fn access(&self) -> &Access {
+        self.access.as_ref().expect("methods of channels come after connection.open")
+    }
+
+    /// Runs AMQP PUBLISH or AMQP COMMIT for messages that [`Access`] has allowed. The user needs no permission for the
+    /// queues that are bound to an exchange, so the command runs without key checks. Returns the position of its reply.
+    pub(super) async fn store_messages(&mut self, words: &[&[u8]]) -> Result<Range<usize>, End> {
+        let session = self.caller.session();
+        let user = session.user.is_limited().then(|| std::mem::replace(&mut session.user, Arc::clone(root())));
+        self.caller.begin();
+        let reply = self.caller.call_own(words).await;
+        if let Some(user) = user {
+            self.caller.session().user = user;
+        }
+        reply
     }
 
     /// Adds a method to the answers.

@@ -10,6 +10,7 @@
 //!
 //! Invariant: a message that was taken for a channel is in `held`, done, or back in line.
 
+use super::access::{Permission, Resource};
 use super::channel::{Held, OwnConsumer, Settled};
 use super::connection::AmqpConnection;
 use super::dead_letters::{Reason, Undertaker};
@@ -20,7 +21,7 @@ use super::refusal::{Refusal, Stop};
 use super::topology::{Consumer, Name};
 use super::{changes, names};
 use crate::connection::{End, Stream};
-use crate::errand::{Begun, may};
+use crate::errand::Begun;
 use commands::engine::waiting::Outcome;
 use keyspace::queue::parse_id;
 use std::collections::BTreeMap;
@@ -71,13 +72,7 @@ impl<S: Stream> AmqpConnection<S> {
             return Ok(tag);
         }
         let prefetch = channel.prefetch;
-        if !may(self.caller.session(), &[b"AMQP", b"TAKE", b"", b"0", b"0", queue, b"1"]) {
-            let (queue, vhost, user) = (String::from_utf8_lossy(queue), self.vhost().name.clone(), &self.user);
-            return Err(Refusal::access_refused(format_args!(
-                "access to queue '{queue}' in vhost '{vhost}' refused for user '{user}'"
-            ))
-            .into());
-        }
+        self.access().check(Permission::Consume, Resource::Queue, queue)?;
         self.stop_waiting(number).await?;
         let name: Name = queue.into();
         {
@@ -290,6 +285,7 @@ impl<S: Stream> AmqpConnection<S> {
 
     /// basic.get.
     pub(super) async fn get(&mut self, number: u16, queue: &[u8], no_ack: bool) -> Result<(), Stop> {
+        self.access().check(Permission::Consume, Resource::Queue, queue)?;
         {
             let vhost = self.vhost();
             let mut topology = vhost.topology.lock();

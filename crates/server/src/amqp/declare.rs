@@ -2,16 +2,17 @@
 //!
 //! Deliberately not here: what is refused (`declared.rs`), and how it is kept (`changes.rs`).
 
-use super::changes::{self, Changes};
+use super::access::{Permission, Resource};
+use super::changes;
 use super::connection::AmqpConnection;
 use super::declared::{
-    Declared, add_queue, compare_exchange, compare_queue, may_use, no_exchange, no_queue, refuse_access,
-    refuse_reserved, text,
+    Declared, add_exchange, add_queue, check_declare, compare_exchange, compare_queue, no_exchange, no_queue,
+    refuse_reserved, text, validate_binding,
 };
 use super::hub::Vhost;
 use super::names::generated;
 use super::refusal::{Refusal, Stop};
-use super::topology::{Binding, Exchange, ExchangeKind, Name, Queue, Target, Topology};
+use super::topology::{Binding, ExchangeKind, Name, Queue, Target, Topology};
 use crate::connection::Stream;
 use std::sync::Arc;
 use std::time::Instant;
@@ -60,6 +61,7 @@ impl<S: Stream> AmqpConnection<S> {
             Method::QueueDeclare { .. } => self.declare_queue(number, method).await?,
             Method::ExchangeDelete { exchange, if_unused, no_wait, .. } => {
                 refuse_reserved("exchange", exchange)?;
+                self.access().check(Permission::Delete, Resource::Exchange, exchange)?;
                 let mut changes = changes::begin(&server, &vhost).await;
                 let is_used = vhost.topology.lock().exchanges.get(exchange).is_some_and(|one| !one.bindings.is_empty());
                 if if_unused && is_used {
@@ -101,6 +103,7 @@ impl<S: Stream> AmqpConnection<S> {
             }
             Method::QueuePurge { queue, no_wait, .. } => {
                 let name = self.named(number, queue)?;
+                self.access().check(Permission::Delete, Resource::Queue, &name)?;
                 self.declared(&mut vhost.topology.lock(), &vhost, &name)?;
                 let message_count = match self.ask(&[b"QPURGE", &name]).await? {
                     wire::value::Value::Integer(count) => u32::try_from(count).unwrap_or(u32::MAX),
@@ -131,11 +134,8 @@ impl<S: Stream> AmqpConnection<S> {
         if source.is_empty() || binding.target == Target::Exchange([][..].into()) {
             return Err(Refusal::access_refused("operation not permitted on the default exchange").into());
         }
-        if let Target::Queue(name) = &binding.target {
-            self.check_permission(vhost, name)?;
-        }
-        // What is not there cannot be bound either, so that there is nothing to undo.
         if is_there {
+            self.access().check_bind(source, &binding)?;
             let mut topology = vhost.topology.lock();
             match &binding.target {
                 Target::Queue(name) => _ = self.declared(&mut topology, vhost, name)?,
@@ -144,8 +144,12 @@ impl<S: Stream> AmqpConnection<S> {
                 }
                 Target::Exchange(_) => {}
             }
-            if !topology.exchanges.contains_key(source) {
-                return Err(no_exchange(source, vhost).into());
+            validate_binding(topology.exchanges.get(source).ok_or_else(|| no_exchange(source, vhost))?, &binding)?;
+        } else {
+            self.access().check_unbind(source, &binding.target)?;
+            // A missing queue has no binding to remove, but an exclusive one belongs to its connection.
+            if let Target::Queue(name) = &binding.target {
+                self.check_owner(vhost, name)?;
             }
         }
         let source = source.into();
@@ -159,6 +163,7 @@ impl<S: Stream> AmqpConnection<S> {
     }
 
     async fn delete_queue(&mut self, vhost: &Vhost, name: &Name, if_unused: bool, if_empty: bool) -> Result<u32, Stop> {
+        self.access().check(Permission::Delete, Resource::Queue, name)?;
         let server = Arc::clone(self.caller.server());
         let mut changes = changes::begin(&server, vhost).await;
         let is_used = match self.declared(&mut vhost.topology.lock(), vhost, name) {
@@ -177,14 +182,18 @@ impl<S: Stream> AmqpConnection<S> {
         if if_empty && changes.length(name).await?.is_some_and(|length| length != 0) {
             return Err(refuse("not empty"));
         }
-        self.check_permission(vhost, name)?;
         let message_count = changes.delete_queue(name).await?;
         self.reveal(changes.revealed);
         Ok(message_count)
     }
 
-    fn check_permission(&mut self, vhost: &Vhost, queue: &[u8]) -> Result<(), Refusal> {
-        if may_use(self.caller.session(), queue) { Ok(()) } else { Err(refuse_access(vhost, queue, &self.user)) }
+    /// Refuses a queue that is exclusive to another connection.
+    fn check_owner(&self, vhost: &Vhost, name: &[u8]) -> Result<(), Refusal> {
+        let mut topology = vhost.topology.lock();
+        if topology.queues.contains_key(name) {
+            self.declared(&mut topology, vhost, name)?;
+        }
+        Ok(())
     }
 
     async fn declare_queue(&mut self, number: u16, method: &Method<'_>) -> Result<(), Stop> {
@@ -199,13 +208,18 @@ impl<S: Stream> AmqpConnection<S> {
             queue => queue.into(),
         };
         let mut changes = changes::begin(&server, &vhost).await;
+        check_declare(self.access(), Resource::Queue, &name, passive)?;
         let wish = Declared { is_durable: durable, is_exclusive: exclusive, is_auto_delete: auto_delete, arguments };
         let mut consumer_count = self.find_queue(&vhost, &name, (!passive).then_some(&wish))?;
         if consumer_count.is_none() {
             if passive {
                 return Err(no_queue(&name, &vhost).into());
             }
-            self.create_queue(&vhost, &mut changes, &name, queue.is_empty(), &wish).await?;
+            if !queue.is_empty() {
+                refuse_reserved("queue", &name)?;
+            }
+            let (access, owner) = (self.access(), exclusive.then(|| self.caller.client().id()));
+            add_queue(access, &mut changes, &name, &wish, owner).await?;
             consumer_count = Some(0);
         }
         let length = changes.length(&name).await?;
@@ -233,25 +247,6 @@ impl<S: Stream> AmqpConnection<S> {
         Ok(Some(queue.consumers.len() as u32))
     }
 
-    async fn create_queue(
-        &mut self,
-        vhost: &Vhost,
-        changes: &mut Changes<'_>,
-        name: &Name,
-        is_generated: bool,
-        wish: &Declared<'_>,
-    ) -> Result<(), Stop> {
-        if !is_generated {
-            refuse_reserved("queue", name)?;
-        }
-        let owner = wish.is_exclusive.then(|| self.caller.client().id());
-        let (session, user) = (self.caller.session(), &self.user);
-        let check = |queue: &[u8]| {
-            if may_use(session, queue) { Ok(()) } else { Err(refuse_access(vhost, queue, user)) }
-        };
-        add_queue(vhost, changes, name, wish, owner, check).await
-    }
-
     async fn declare_exchange(&mut self, number: u16, method: &Method<'_>) -> Result<(), Stop> {
         let Method::ExchangeDeclare {
             exchange: name,
@@ -276,12 +271,12 @@ impl<S: Stream> AmqpConnection<S> {
         if name.is_empty() {
             return Err(Refusal::access_refused("operation not permitted on the default exchange").into());
         }
+        check_declare(self.access(), Resource::Exchange, name, passive)?;
+        let wish = Declared { is_durable: durable, is_exclusive: false, is_auto_delete: auto_delete, arguments };
         let is_there = {
             let topology = vhost.topology.lock();
             let current = topology.exchanges.get(name);
             if let Some(current) = current.filter(|_| !passive) {
-                let wish =
-                    Declared { is_durable: durable, is_exclusive: false, is_auto_delete: auto_delete, arguments };
                 compare_exchange(&vhost, name, (kind, internal), &wish, current)?;
             }
             current.is_some()
@@ -289,14 +284,8 @@ impl<S: Stream> AmqpConnection<S> {
         match known {
             _ if is_there => {}
             Some(kind) if !passive => {
-                refuse_reserved("exchange", name)?;
-                let exchange = Exchange {
-                    is_durable: durable,
-                    is_auto_delete: auto_delete,
-                    is_internal: internal,
-                    ..Exchange::new(kind, arguments.as_bytes())
-                };
-                changes.add_exchange(&name.into(), exchange).await?;
+                let access = self.access();
+                add_exchange(access, &mut changes, &name.into(), (kind, internal), &wish).await?;
                 self.reveal(changes.revealed);
             }
             _ => return Err(no_exchange(name, &vhost).into()),

@@ -1,14 +1,13 @@
 //! What may be declared: the same rules for clients of AMQP and of the management API.
 
+use super::access::{Access, Permission, Resource};
 use super::changes::Changes;
 use super::hub::Vhost;
 use super::names::is_reserved;
 use super::policy::Policy;
 use super::refusal::{Refusal, Stop};
-use super::rows::KeptQueue;
-use super::topology::{Exchange, Name, Queue};
-use crate::errand::may;
-use commands::Session;
+use super::rows::{self, KeptQueue};
+use super::topology::{Binding, Exchange, ExchangeKind, Name, Queue};
 use wire::amqp::{FieldValue, Table};
 
 /// Longest name of a queue or an exchange.
@@ -150,33 +149,91 @@ pub fn compare_exchange(
     comparison.arguments(&["alternate-exchange"], &wish.arguments, &current)
 }
 
-/// Whether a user may put messages into a queue.
-pub fn may_use(session: &Session, queue: &[u8]) -> bool {
-    may(session, &[b"AMQP", b"PUBLISH", b"", b"", queue, b"ADD", b"0"])
+/// Checks the permission to declare something. Declaring what exists changes nothing, so any permission is enough.
+pub fn check_declare(access: &Access, resource: Resource, name: &[u8], is_passive: bool) -> Result<(), Refusal> {
+    let exists = {
+        let topology = access.vhost().topology.lock();
+        match resource {
+            Resource::Exchange => topology.exchanges.contains_key(name),
+            Resource::Queue => topology.queues.contains_key(name),
+        }
+    };
+    access.check(if exists || is_passive { Permission::Inspect } else { Permission::Write }, resource, name)
 }
 
-/// The user may not use a queue.
-pub fn refuse_access(vhost: &Vhost, queue: &[u8], user: &str) -> Refusal {
-    let (queue, vhost) = (text(queue), &vhost.name);
-    Refusal::access_refused(format_args!("access to queue '{queue}' in vhost '{vhost}' refused for user '{user}'"))
+/// Adds an exchange that does not exist, after [`check_declare`].
+pub async fn add_exchange(
+    access: &Access,
+    changes: &mut Changes<'_>,
+    name: &Name,
+    (kind, is_internal): (ExchangeKind, bool),
+    wish: &Declared<'_>,
+) -> Result<(), Stop> {
+    refuse_reserved("exchange", name)?;
+    if let Some(alternate) = wish.arguments.find(b"alternate-exchange").filter(|value| *value != FieldValue::Void) {
+        let alternate = alternate.as_text().filter(|name| !name.is_empty()).ok_or_else(|| {
+            Refusal::precondition_failed(format_args!(
+                "invalid arg 'alternate-exchange' for exchange '{}' in vhost '{}': it must name an exchange other than \
+                 the default exchange",
+                text(name),
+                access.vhost().name
+            ))
+        })?;
+        access.check(Permission::Read, Resource::Exchange, name)?;
+        access.check(Permission::Write, Resource::Exchange, alternate)?;
+    }
+    let exchange = Exchange {
+        is_durable: wish.is_durable,
+        is_auto_delete: wish.is_auto_delete,
+        is_internal,
+        ..Exchange::new(kind, wish.arguments.as_bytes())
+    };
+    changes.add_exchange(name, exchange).await?;
+    Ok(())
 }
 
-/// Adds a queue that is not there. `check` refuses queues that the user may not use.
+/// Refuses a binding to a headers exchange whose `x-match` is unknown.
+pub fn validate_binding(source: &Exchange, binding: &Binding) -> Result<(), Refusal> {
+    let mode = Table::of(&binding.arguments).unwrap_or_default().find(b"x-match");
+    let is_known =
+        |mode: FieldValue<'_>| matches!(mode.as_text(), Some(b"all" | b"any" | b"all-with-x" | b"any-with-x"));
+    if source.kind == ExchangeKind::Headers && !mode.is_none_or(is_known) {
+        return Err(Refusal::precondition_failed(
+            "Invalid x-match field value; expected all, any, all-with-x, or any-with-x",
+        ));
+    }
+    Ok(())
+}
+
+/// Refuses arguments of a new queue that would have no effect. [`Policy::read`] accepts them, because stored queues may
+/// have them.
+fn validate_queue_arguments(vhost: &Vhost, queue: &[u8], arguments: &Table<'_>) -> Result<(), Refusal> {
+    for (name, value) in arguments.iter() {
+        let problem = match name {
+            b"x-single-active-consumer" if !matches!(value, FieldValue::Bool(_)) => "a Boolean is needed",
+            b"x-max-age" => "only streams have it",
+            _ => continue,
+        };
+        let (name, queue, vhost) = (text(name), text(queue), &vhost.name);
+        return Err(Refusal::precondition_failed(format_args!(
+            "invalid arg '{name}' for queue '{queue}' in vhost '{vhost}': {problem}"
+        )));
+    }
+    Ok(())
+}
+
+/// Adds a queue that does not exist, after [`check_declare`].
 pub async fn add_queue(
-    vhost: &Vhost,
+    access: &Access,
     changes: &mut Changes<'_>,
     name: &Name,
     wish: &Declared<'_>,
     owner: Option<u64>,
-    check: impl Fn(&[u8]) -> Result<(), Refusal>,
 ) -> Result<(), Stop> {
-    check(name)?;
+    let vhost = access.vhost();
+    validate_queue_arguments(vhost, name, &wish.arguments)?;
     let policy = Policy::read(&wish.arguments, &text(name), &vhost.name)?;
-    // The server itself moves dead letters. Those for a named exchange get where others have bound it. The default exchange
-    // leads to any queue: to the one that is named here, or else to that of a message's key.
-    if policy.dead_letters_to.as_ref().is_some_and(|exchange| exchange.is_empty()) {
-        check(policy.dead_letter_key.as_deref().unwrap_or(ANY_QUEUE))?;
-    }
+    access.check_dead_letter_exchange(name, &policy)?;
     let forbidden =
         [("durable", !wish.is_durable), ("exclusive", wish.is_exclusive), ("auto-delete", wish.is_auto_delete)];
     if policy.is_quorum
@@ -186,7 +243,7 @@ pub async fn add_queue(
         let text = format!("invalid property '{argument}' for queue '{name}' in vhost '{vhost}'");
         return Err(Refusal::precondition_failed(text).into());
     }
-    if changes.length(name).await?.is_none() {
+    if **name == *rows::KEY || changes.length(name).await?.is_none() {
         let text = format!("the key '{}' has another type than a queue", text(name));
         return Err(Refusal::precondition_failed(text).into());
     }
@@ -199,9 +256,6 @@ pub async fn add_queue(
     changes.add_queue(name, Queue::new(kept, owner, policy)).await?;
     Ok(())
 }
-
-/// Only a user that may use all queues may use one with this name.
-pub const ANY_QUEUE: &[u8] = b"\0any";
 
 /// Refuses names that are the server's own, or too long.
 pub fn refuse_reserved(what: &str, name: &[u8]) -> Result<(), Refusal> {

@@ -22,7 +22,7 @@ use crate::serve::Server;
 use base::DbId;
 use base::number::parse_u64;
 use commands::Session;
-use commands::acl::Users;
+use commands::acl::{Account, Users};
 use commands::groups::table;
 use node::cluster::Reign;
 use parking_lot::Mutex;
@@ -127,6 +127,8 @@ pub struct Shown {
     pub address: String,
     /// Who it is.
     pub user: String,
+    /// The account that the name stands for.
+    pub account: Arc<Account>,
     /// Its virtual host.
     pub vhost: String,
     /// What it says about itself, as the bytes of a table.

@@ -1,15 +1,15 @@
 //! The methods of messages, each of which leads to `publish.rs` or `consume.rs`; and transactions.
 
+use super::access::Permission;
 use super::changes;
 use super::channel::{Confirms, Settled, Transaction};
 use super::connection::AmqpConnection;
 use super::consume::Wish;
 use super::refusal::{Refusal, Stop};
-use crate::connection::{End, Stream};
+use crate::connection::Stream;
 use keyspace::queue::parse_id;
 use std::sync::Arc;
 use wire::amqp::{Method, Table};
-use wire::value::Value;
 
 /// The argument `x-priority` of basic.consume.
 fn priority_of(arguments: &Table<'_>) -> Result<i32, Refusal> {
@@ -60,6 +60,10 @@ impl<S: Stream> AmqpConnection<S> {
             }
             Method::Consume { queue, tag, no_ack, exclusive, no_wait, arguments, .. } => {
                 let queue = self.named(number, queue)?;
+                if arguments.find(b"x-stream-offset").is_some() {
+                    let text = "invalid arg 'x-stream-offset' for consumer: only streams have offsets";
+                    return Err(Refusal::precondition_failed(text).into());
+                }
                 let priority = priority_of(&arguments)?;
                 let tag =
                     self.consume(number, &queue, &Wish { tag, no_ack, is_exclusive: exclusive, priority }).await?;
@@ -117,15 +121,13 @@ impl<S: Stream> AmqpConnection<S> {
     async fn commit(&mut self, number: u16) -> Result<(), Stop> {
         let transaction = self.channel(number).transaction.take();
         let transaction = transaction.ok_or_else(|| Refusal::precondition_failed("channel is not transactional"))?;
-        let stop = match self.run_transaction(&transaction).await {
-            Ok(None) => None,
-            Ok(Some(error)) => Some(Refusal::of_reply(&error).into()),
-            Err(end) => Some(end.into()),
-        };
-        if let Some(stop) = stop {
+        if let Err(stop) = self.run_transaction(&transaction).await {
             // The channel ends, and returns the messages that the client has settled.
             self.channel(number).transaction = Some(transaction);
             return Err(stop);
+        }
+        for reply in &transaction.replies {
+            self.send_reply(number, reply);
         }
         let channel = self.channel(number);
         channel.transaction = Some(Transaction::default());
@@ -150,8 +152,15 @@ impl<S: Stream> AmqpConnection<S> {
         Ok(())
     }
 
-    /// Runs the command for what must happen together. Returns its error, if it has one.
-    async fn run_transaction(&mut self, transaction: &Transaction) -> Result<Option<Vec<u8>>, End> {
+    /// Runs the command for what must happen together.
+    async fn run_transaction(&mut self, transaction: &Transaction) -> Result<(), Stop> {
+        // The user's permissions may have changed since it published.
+        for (resource, name) in &transaction.destinations {
+            self.access().check(Permission::Write, *resource, name)?;
+        }
+        if !transaction.replies.is_empty() {
+            self.access().check_direct_reply()?;
+        }
         let Transaction { messages, addressed, settled, .. } = transaction;
         let terms: Vec<String> = addressed.iter().map(|(index, one)| format!("{index} {}", one.terms())).collect();
         let mut words: Vec<&[u8]> = vec![b"AMQP", b"COMMIT", messages];
@@ -163,9 +172,12 @@ impl<S: Stream> AmqpConnection<S> {
             words.extend([queue, b"DONE", &held.id]);
         }
         if words.len() == 3 {
-            return Ok(None);
+            return Ok(());
         }
-        let reply = self.ask(&words).await?;
-        Ok(if let Value::Error(error) = reply { Some(error) } else { None })
+        let reply = self.store_messages(&words).await?;
+        match self.caller.replies()[reply].strip_prefix(b"-") {
+            Some(error) => Err(Refusal::of_reply(error.trim_ascii_end()).into()),
+            None => Ok(()),
+        }
     }
 }

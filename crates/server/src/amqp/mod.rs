@@ -16,6 +16,7 @@
 //! | `frames.rs` | the frames of channels |
 //! | `methods.rs` | what clients ask for on a channel |
 //! | `login.rs` | who a client is |
+//! | `access.rs` | what its user may do |
 //! | `channel.rs` | what a connection remembers of a channel |
 //! | `declare.rs`, `declared.rs` | exchanges, queues and bindings, as clients change them; what is refused |
 //! | `publish.rs` | messages that come, and confirms |
@@ -33,6 +34,7 @@
 //!
 //! Source: the AMQP 0-9-1 specification, and answers of RabbitMQ 3.10.8 where that says something else.
 
+pub mod access;
 pub mod changes;
 mod channel;
 pub mod connection;

@@ -1,5 +1,6 @@
 //! The way to an open connection, and its end: the methods of channel 0.
 
+use super::access::Access;
 use super::connection::{AmqpConnection, Stage};
 use super::hub::Shown;
 use super::login;
@@ -126,6 +127,11 @@ impl<S: Stream> AmqpConnection<S> {
         let name = String::from_utf8_lossy(name);
         let vhost = server.amqp.vhost(name.as_bytes());
         let vhost = Arc::clone(vhost.ok_or_else(|| Refusal::not_allowed(format_args!("vhost {name} not found")))?);
+        let access = Access::new(&server, self.caller.session(), &vhost);
+        if !access.allows_vhost() {
+            let user = &self.user;
+            return Err(Refusal::not_allowed(format_args!("access to vhost '{name}' refused for user '{user}'")).into());
+        }
         self.reign = server.node.reign();
         if !server.amqp.load(&server).await {
             return Err(End::Killed.into());
@@ -136,6 +142,7 @@ impl<S: Stream> AmqpConnection<S> {
         let shown = Shown {
             address: self.caller.client().address().to_owned(),
             user: self.user.clone(),
+            account: Arc::clone(&self.caller.session().user),
             vhost: vhost.name.clone(),
             properties: std::mem::take(&mut self.properties),
             mailbox: Arc::clone(&self.mailbox),
@@ -143,7 +150,7 @@ impl<S: Stream> AmqpConnection<S> {
         };
         server.amqp.connections.lock().insert(self.caller.client().id(), shown);
         self.errand = Some(Errand::new(&server, self.caller.session()).may_lose_leases());
-        self.vhost = Some(vhost);
+        (self.vhost, self.access) = (Some(vhost), Some(access));
         self.enter(Stage::Ready);
         self.say(0, &Method::OpenOk { reserved: b"" });
         Ok(())

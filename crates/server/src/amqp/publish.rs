@@ -7,6 +7,7 @@
 //!
 //! Invariant: a message of a queue that refuses it is in no other queue either.
 
+use super::access::{Permission, Resource};
 use super::changes;
 use super::channel::Incoming;
 use super::connection::AmqpConnection;
@@ -24,7 +25,7 @@ use keyspace::queue::BATCH_JOBS_MAX;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
-use wire::amqp::{self, Method, Properties};
+use wire::amqp::{self, FieldValue, Method, Properties};
 use wire::value::Value;
 
 /// What an answer to a request over `amq.rabbitmq.reply-to` begins with.
@@ -93,6 +94,23 @@ impl Addressed {
     }
 }
 
+/// The routing keys in the headers `CC` and `BCC`.
+fn further_keys<'p>(properties: &Properties<'p>) -> Result<Vec<&'p [u8]>, Refusal> {
+    let mut keys = Vec::new();
+    for name in ["CC", "BCC"] {
+        match properties.headers.and_then(|headers| headers.find(name.as_bytes())) {
+            None | Some(FieldValue::Void) => {}
+            Some(array @ FieldValue::Array(_)) => keys.extend(array.elements().filter_map(|key| key.as_text())),
+            Some(_) => {
+                return Err(Refusal::precondition_failed(format_args!(
+                    "invalid message: {{unacceptable_type_in_header,\"{name}\"}}: an array is needed"
+                )));
+            }
+        }
+    }
+    Ok(keys)
+}
+
 /// What became of a message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Fate {
@@ -141,10 +159,7 @@ impl<S: Stream> AmqpConnection<S> {
         let properties = Properties::decode(bytes).unwrap_or_default();
         let expiration_ms = self.check(&properties)?;
         if exchange.is_empty() && key.starts_with(REPLY_TO) {
-            let is_there = self.answer_directly(key, bytes, body);
-            if !is_there && message.is_mandatory {
-                self.return_message(number, message);
-            }
+            self.reply_directly(number, message)?;
             return Ok(Fate::Taken);
         }
         let (route, deletions) = self.route(message, &properties)?;
@@ -171,15 +186,14 @@ impl<S: Stream> AmqpConnection<S> {
             if is_full(self) {
                 return Ok(Fate::Waits);
             }
-            self.add_to_transaction(number, (&kept, body), addressed, deletions)?;
+            self.add_to_transaction(number, exchange, (&kept, body), addressed, deletions)?;
             return Ok(Fate::Taken);
         }
         let mut words: Vec<&[u8]> = vec![b"AMQP", b"PUBLISH", &kept, body];
         for one in &addressed {
             one.add_words(&mut words);
         }
-        self.caller.begin();
-        let reply = self.caller.call_own(&words).await?;
+        let reply = self.store_messages(&words).await?;
         let reply = &self.caller.replies()[reply];
         if let Some(error) = reply.strip_prefix(b"-") {
             return match error.split(|byte| *byte == b' ').next() {
@@ -200,21 +214,51 @@ impl<S: Stream> AmqpConnection<S> {
         Ok(Fate::Taken)
     }
 
-    /// Keeps a message for tx.commit.
-    fn add_to_transaction(
-        &mut self,
-        number: u16,
-        (kept, body): (&[u8], &[u8]),
-        addressed: Vec<Addressed>,
-        deletions: u64,
-    ) -> Result<(), Refusal> {
+    /// Sends a reply over direct reply-to, or keeps it for tx.commit.
+    fn reply_directly(&mut self, number: u16, message: &Incoming) -> Result<(), Refusal> {
+        self.access().check_direct_reply()?;
+        let Incoming { key, properties, body, .. } = message;
+        if self.channel(number).transaction.is_some() {
+            let bytes = size_of::<Incoming>() + key.len() + properties.len() + body.len();
+            self.ensure_transactions_fit(bytes)?;
+            let transaction = self.channel(number).transaction.get_or_insert_default();
+            transaction.replies.push(message.clone());
+            transaction.reply_bytes += bytes;
+        } else {
+            self.send_reply(number, message);
+        }
+        Ok(())
+    }
+
+    /// Sends a reply over direct reply-to now.
+    pub(super) fn send_reply(&mut self, number: u16, message: &Incoming) {
+        if !self.answer_directly(&message.key, &message.properties, &message.body) && message.is_mandatory {
+            self.return_message(number, message);
+        }
+    }
+
+    /// Refuses to add `bytes` to the open transactions if they would become too large.
+    fn ensure_transactions_fit(&self, bytes: usize) -> Result<(), Refusal> {
         let bytes_max = self.caller.server().settings.bulk_bytes_max();
-        let others = self.channels.values().filter_map(|channel| Some(channel.transaction.as_ref()?.messages.len()));
-        if bytes_max < others.sum::<usize>() + kept.len() + body.len() {
+        let open = self.channels.values().filter_map(|channel| channel.transaction.as_ref());
+        if bytes_max < open.map(|one| one.messages.len() + one.reply_bytes).sum::<usize>() + bytes {
             return Err(Refusal::precondition_failed(format_args!(
                 "open transactions are larger than {bytes_max} bytes"
             )));
         }
+        Ok(())
+    }
+
+    /// Keeps a message for tx.commit.
+    fn add_to_transaction(
+        &mut self,
+        number: u16,
+        exchange: &[u8],
+        (kept, body): (&[u8], &[u8]),
+        addressed: Vec<Addressed>,
+        deletions: u64,
+    ) -> Result<(), Refusal> {
+        self.ensure_transactions_fit(kept.len() + body.len())?;
         let transaction = self.channel(number).transaction.get_or_insert_default();
         if BATCH_JOBS_MAX < (transaction.addressed.len() + addressed.len()) as u64 {
             return Err(Refusal::precondition_failed(format_args!(
@@ -223,6 +267,11 @@ impl<S: Stream> AmqpConnection<S> {
         }
         if transaction.message_count == 0 {
             transaction.deletions = deletions;
+        }
+        if exchange.is_empty() {
+            transaction.destinations.extend(addressed.iter().map(|one| (Resource::Queue, Arc::clone(one.queue()))));
+        } else {
+            transaction.destinations.insert((Resource::Exchange, exchange.into()));
         }
         put_bytes(&mut transaction.messages, kept);
         put_bytes(&mut transaction.messages, body);
@@ -267,12 +316,21 @@ impl<S: Stream> AmqpConnection<S> {
     }
 
     /// The queues that get a message: by its routing key, and by those in its headers `CC` and `BCC`.
-    /// Also returns how many queues had been deleted by then.
+    /// Also returns how many queues had been deleted by then. Refuses a message that the user may not send.
     fn route(&self, message: &Incoming, properties: &Properties<'_>) -> Result<(Route, u64), Refusal> {
-        let vhost = self.vhost();
+        let (access, exchange, headers) = (self.access(), &message.exchange, properties.headers.as_ref());
+        let further = further_keys(properties)?;
+        if exchange.is_empty() {
+            // The default exchange has no bindings that anyone has authorized: each routing key names a queue.
+            for queue in std::iter::once(&message.key[..]).chain(further.iter().copied()) {
+                access.check(Permission::Write, Resource::Queue, queue)?;
+            }
+        } else {
+            access.check(Permission::Write, Resource::Exchange, exchange)?;
+        }
+        let vhost = access.vhost();
         let mut topology = vhost.topology.lock();
         let deletions = vhost.deletions.load(Ordering::SeqCst);
-        let exchange = &message.exchange;
         let name = || String::from_utf8_lossy(exchange).into_owned();
         if topology.exchanges.get(&exchange[..]).is_some_and(|exchange| exchange.is_internal) {
             return Err(Refusal::access_refused(format_args!(
@@ -281,26 +339,22 @@ impl<S: Stream> AmqpConnection<S> {
                 vhost.name
             )));
         }
-        let headers = properties.headers.as_ref();
         let route = topology.route(exchange, &message.key, headers);
-        let route = route
+        let mut route = route
             .ok_or_else(|| Refusal::not_found(format_args!("no exchange '{}' in vhost '{}'", name(), vhost.name)))?;
-        let further = [&b"CC"[..], b"BCC"].into_iter().filter_map(|name| headers?.find(name));
-        let further: Vec<&[u8]> =
-            further.flat_map(|keys| keys.elements().collect::<Vec<_>>()).filter_map(|key| key.as_text()).collect();
-        if further.is_empty() {
-            return Ok((route, deletions));
-        }
-        let mut all = route.to_vec();
-        for key in further {
-            let route = topology.route(exchange, key, headers);
-            for routed in route.iter().flat_map(|route| route.iter()) {
-                if all.iter().all(|one| one.queue != routed.queue) {
-                    all.push(routed.clone());
+        if !further.is_empty() {
+            let mut all = route.to_vec();
+            for key in further {
+                for routed in topology.route(exchange, key, headers).unwrap_or_default().iter() {
+                    if all.iter().all(|one| one.queue != routed.queue) {
+                        all.push(routed.clone());
+                    }
                 }
             }
+            route = all.into();
         }
-        Ok((all.into(), deletions))
+        access.check_dead_letter_route(&mut topology, &route, &message.key, headers)?;
+        Ok((route, deletions))
     }
 
     /// Gives a message back that no queue wants.

@@ -20,7 +20,7 @@ use base::codec::{put_bytes, put_varint_signed};
 use wire::amqp::Table;
 
 /// The hash.
-pub const KEY: &[u8] = b"amqp:topology";
+pub const KEY: &[u8] = commands::queues::TOPOLOGY_KEY;
 
 const VERSION: u8 = 1;
 const DURABLE: u8 = 1;

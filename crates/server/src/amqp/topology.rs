@@ -363,6 +363,22 @@ impl Topology {
         (queues, depends)
     }
 
+    /// Whether a message in these queues can be dead-lettered to the default exchange with `key` as its routing key.
+    pub fn dead_letters_to_default(&mut self, route: &[Routed], key: &[u8], headers: Option<&Table<'_>>) -> bool {
+        let keeping_key =
+            |one: &Routed| one.policy.dead_letters_to.clone().filter(|_| one.policy.dead_letter_key.is_none());
+        let (mut open, mut visited) = (route.iter().filter_map(keeping_key).collect::<Vec<Name>>(), HashSet::new());
+        while let Some(exchange) = open.pop() {
+            if exchange.is_empty() {
+                return true;
+            }
+            if visited.insert(Arc::clone(&exchange)) {
+                open.extend(self.route(&exchange, key, headers).unwrap_or_default().iter().filter_map(keeping_key));
+            }
+        }
+        false
+    }
+
     /// Adds a queue.
     pub fn add_queue(&mut self, name: &Name, mut queue: Queue) {
         if self.rules.of_queue(name).is_some() {

@@ -6,6 +6,7 @@ use super::hub::Listener;
 use super::text::{field, integer};
 use crate::connection::{End, Stream};
 use base::number::parse_u64;
+use keyspace::queue::JobNumber;
 use std::sync::Arc;
 use wire::gearman::{Kind, arguments};
 use wire::value::Value;
@@ -71,6 +72,11 @@ impl<S: Stream> GearmanConnection<S> {
     }
 
     async fn submit(&mut self, job: &Submitted<'_>) -> Result<(), End> {
+        // Checked first: the client would be told that its job failed while the job still runs.
+        if job.is_awaited && !self.may(&[b"AWAITJOB", &JobNumber(0).id(job.function)]) {
+            self.refuse("SERVER_ERROR", "NOPERM No permissions to read results of this function");
+            return Ok(());
+        }
         // `-` stands for the data itself.
         let key = match job.unique {
             b"-" if job.data.is_empty() => Vec::new(),
@@ -141,13 +147,15 @@ impl<S: Stream> GearmanConnection<S> {
     async fn tell_status(&mut self, handle: &[u8]) -> Result<(), End> {
         let id = self.id_of(handle).await?.unwrap_or_default();
         let (is_known, is_running) = if id.is_empty() { (false, false) } else { self.state_of(&id).await? };
-        let (done, whole) = self.caller.server().gearman.progress(&id);
+        // A job that the user may not read is unknown, and so is its progress.
+        let (done, whole) = self.caller.server().gearman.progress(if is_known { &id } else { b"" });
         self.say(Kind::StatusRes, &[handle, digit(is_known), digit(is_running), &done, &whole]);
         Ok(())
     }
 
     async fn tell_status_of_unique(&mut self, unique: &[u8]) -> Result<(), End> {
-        let queues = self.queues().await?;
+        let mut queues = self.queues().await?;
+        queues.retain(|queue| self.may(&[b"GEARMAN", b"FIND", unique, queue]));
         let mut id = Vec::new();
         if !queues.is_empty() {
             let mut words: Vec<&[u8]> = vec![b"GEARMAN", b"FIND", unique];
@@ -157,6 +165,9 @@ impl<S: Stream> GearmanConnection<S> {
             }
         }
         let (is_known, is_running) = if id.is_empty() { (false, false) } else { self.state_of(&id).await? };
+        if !is_known {
+            id.clear();
+        }
         let hub = &self.caller.server().gearman;
         let ((done, whole), listeners) = (hub.progress(&id), hub.listener_count(&id).to_string());
         let answer = [unique, digit(is_known), digit(is_running), &done, &whole, listeners.as_bytes()];

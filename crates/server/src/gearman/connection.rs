@@ -14,7 +14,7 @@ use crate::clients::Client;
 use crate::cluster::{ClientProtocol, HandOver, Handed};
 use crate::connection::caller::{Pace, Received};
 use crate::connection::{Caller, Connection, End, Stream, serves_waiting};
-use crate::errand::Errand;
+use crate::errand::{Errand, may, root};
 use crate::http::v1::reply::value_of;
 use crate::serve::Server;
 use commands::engine::waiting::Outcome;
@@ -182,6 +182,18 @@ impl<S: Stream> GearmanConnection<S> {
     pub(super) fn errand(&mut self) -> Errand {
         let server = Arc::clone(self.caller.server());
         Errand::new(&server, self.caller.session())
+    }
+
+    /// Runs commands that return this connection's jobs to their queues. The user may have lost its permission for them.
+    pub(super) fn system_errand(&mut self) -> Errand {
+        let mut session = self.caller.session().clone();
+        session.user = Arc::clone(root());
+        Errand::new(self.caller.server(), &session)
+    }
+
+    /// Whether the user may run a command.
+    pub(super) fn may(&mut self, words: &[&[u8]]) -> bool {
+        may(self.caller.session(), words)
     }
 
     /// The next answers reveal what an errand or another connection saw.

@@ -78,6 +78,7 @@ impl<S: Stream> GearmanConnection<S> {
         let workers = self.caller.server().gearman.workers();
         let mut functions: BTreeSet<Vec<u8>> = self.queues().await?.into_iter().collect();
         functions.extend(workers.values().flat_map(|worker| worker.functions.iter().cloned()));
+        functions.retain(|function| self.may(&[b"QSTAT", function]));
         for function in functions {
             let worker_count = workers.values().filter(|worker| worker.functions.contains(&function)).count();
             self.out.extend_from_slice(&function);
@@ -107,7 +108,8 @@ impl<S: Stream> GearmanConnection<S> {
     }
 
     fn tell_workers(&mut self) {
-        for (number, worker) in self.caller.server().gearman.workers() {
+        for (number, mut worker) in self.caller.server().gearman.workers() {
+            worker.functions.retain(|function| self.may(&[b"QSTAT", function]));
             let address = worker.address.rsplit_once(':').map_or(&*worker.address, |(address, _)| address);
             let name = if worker.name.is_empty() { b"-" } else { &worker.name[..] };
             // Writing to memory cannot fail.
@@ -154,25 +156,34 @@ impl<S: Stream> GearmanConnection<S> {
     }
 
     async fn set_length_max(&mut self, function: &[u8], length: &[u8]) -> Result<(), End> {
+        let Some(length) = parse_i64(length) else {
+            self.tell(format_args!("ERR INVALID_ARGUMENTS The+length+must+be+an+integer\r\n"));
+            return Ok(());
+        };
         // A length below 1 is no limit.
-        let length = parse_i64(length).unwrap_or(0).max(0).to_string();
+        let length = length.max(0).to_string();
         match self.ask(&[b"QSET", function, b"MAXLEN", length.as_bytes()]).await? {
-            Value::Error(text) => {
-                let text = String::from_utf8_lossy(&text).replace(' ', "+");
-                self.tell(format_args!("ERR SERVER_ERROR {text}\r\n"));
-            }
+            Value::Error(text) => self.tell_error(&text),
             _ => self.tell(format_args!("OK\n")),
         }
         Ok(())
     }
 
+    fn tell_error(&mut self, error: &[u8]) {
+        let text = String::from_utf8_lossy(error).replace(' ', "+");
+        self.tell(format_args!("ERR SERVER_ERROR {text}\r\n"));
+    }
+
     async fn cancel(&mut self, handle: &[u8]) -> Result<(), End> {
-        let id = self.id_of(handle).await?;
-        let removed = match &id {
-            Some(id) => count(&self.ask(&[b"DELJOB", id]).await?),
-            None => 0,
+        let reply = match self.id_of(handle).await? {
+            Some(id) => Some(self.ask(&[b"DELJOB", &id]).await?),
+            None => None,
         };
-        self.tell(format_args!("{}\r\n", if removed == 1 { "OK" } else { "ERR UNKNOWN_JOB" }));
+        match reply {
+            Some(Value::Error(text)) if text.starts_with(b"NOPERM") => self.tell_error(&text),
+            Some(reply) if count(&reply) == 1 => self.tell(format_args!("OK\r\n")),
+            _ => self.tell(format_args!("ERR UNKNOWN_JOB\r\n")),
+        }
         Ok(())
     }
 }

@@ -137,6 +137,11 @@ impl<S: Stream> GearmanConnection<S> {
     }
 
     fn add_function(&mut self, function: &[u8], limit: Option<Duration>) {
+        // Otherwise this function would make GEARMAN GRAB fail for the worker's other functions, too.
+        if !self.may(&[b"GEARMAN", b"GRAB", b"", b"0", function]) {
+            self.refuse("SERVER_ERROR", "NOPERM No permissions to take jobs of this function");
+            return;
+        }
         let functions = &mut self.duties.functions;
         if FUNCTION_BYTES_MAX < function.len() {
             self.refuse("INVALID_ARGUMENTS", "The function's name is too long");
@@ -254,7 +259,7 @@ impl<S: Stream> GearmanConnection<S> {
 
     /// A job that was offered and not taken: it gets its old place in line.
     async fn put_back(&mut self, id: &[u8]) {
-        self.errand().run(&[b"ENQUEUE", id]).await;
+        self.system_errand().run(&[b"ENQUEUE", id]).await;
     }
 
     /// The id of a job that the worker has. If another one has it by now, what this one says would mix with that.
@@ -340,7 +345,7 @@ impl<S: Stream> GearmanConnection<S> {
         if ids.is_empty() {
             return;
         }
-        let mut errand = self.errand();
+        let mut errand = self.system_errand();
         let mut words: Vec<&[u8]> = vec![b"NACK"];
         words.extend(ids.iter().map(Vec::as_slice));
         words.extend([b"ERROR", why]);

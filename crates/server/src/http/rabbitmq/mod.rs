@@ -8,10 +8,13 @@
 //! | `connections`, `consumers[/vhost]` | clients |
 //! | `health/checks/*`, `aliveness-test/vhost` | that it answers |
 //!
+//! Listings and totals include only what the user may see (`amqp/access.rs`). `listing.rs` filters and paginates them.
+//!
 //! Deliberately not here: what changes something (`write.rs`), users, and rates. `message_stats` has totals.
 //!
 //! Source: RabbitMQ's description of its HTTP API, and answers of 3.10.8.
 
+mod listing;
 mod write;
 
 use self::write::Changed;
@@ -19,11 +22,13 @@ use super::apis::{Admitted, Api, Visit};
 use super::auth::{LoggedIn, credentials};
 use super::request::Method;
 use super::v1::reply::value_of;
+use crate::amqp::access::{Access, Permission, resource_of};
 use crate::amqp::hub::{Shown, Vhost};
 use crate::amqp::login::enter;
 use crate::amqp::refusal::{Refusal, Stop};
-use crate::amqp::topology::{Binding, Consumer, Exchange, ExchangeKind, Name, Queue, Target, Topology};
+use crate::amqp::topology::{Binding, Consumer, Exchange, ExchangeKind, Name, Queue, Target};
 use crate::connection::{End, Stream};
+use crate::errand::may;
 use serde_json::{Map, Value as Json, json};
 use std::sync::Arc;
 use wire::amqp::{FieldValue, Table};
@@ -74,79 +79,75 @@ pub async fn answer<S: Stream>(visit: &mut Visit<'_, S>) -> Result<(), End> {
     if !matches!(visit.request.method, Method::Get | Method::Head) {
         return change(visit, &words).await;
     }
-    let vhosts: Vec<Arc<Vhost>> = match words.get(1) {
-        Some(name) if !matches!(words[0], "health" | "aliveness-test") => match server.amqp.vhost(name.as_bytes()) {
-            Some(vhost) => vec![Arc::clone(vhost)],
-            None => Vec::new(),
-        },
-        // Virtual hosts are there without being used.
-        _ => server
-            .amqp
-            .vhosts()
-            .iter()
-            .filter(|vhost| vhost.db.0 == 0 || vhost.topology.lock().is_used())
-            .cloned()
-            .collect(),
-    };
+    let vhosts = visible_vhosts(visit, &words);
     let found = match words[..] {
         ["overview"] => Some(overview(visit, &vhosts).await?),
         ["whoami"] => {
-            let name = String::from_utf8_lossy(visit.caller.session().user.name()).into_owned();
-            Some(json!({"name": name, "tags": ["administrator"]}))
+            let session = visit.caller.session();
+            let tag = if may(session, &[b"ACL", b"SETUSER", b""]) { "administrator" } else { "management" };
+            Some(json!({"name": text(session.user.name()), "tags": [tag]}))
         }
         ["nodes"] => {
             Some(json!([{"name": NODE, "type": "disc", "running": true, "mem_alarm": false, "disk_free_alarm": false}]))
         }
         ["cluster-name"] => Some(json!({"name": "larder"})),
-        ["vhosts"] => Some(vhosts.iter().map(|vhost| json!({"name": vhost.name, "tracing": false})).collect()),
+        ["vhosts"] => {
+            Some(vhosts.iter().map(|access| json!({"name": access.vhost().name, "tracing": false})).collect())
+        }
         ["health", "checks", ..] => Some(json!({"status": "ok"})),
-        ["aliveness-test", _] => Some(json!({"status": "ok"})),
-        ["connections"] => Some(connections(visit)),
+        ["aliveness-test", _] => vhosts.first().map(|_| json!({"status": "ok"})),
+        ["connections"] => Some(Json::Array(connections(visit))),
         ["queues" | "exchanges" | "bindings" | "consumers" | "policies", ..] if vhosts.is_empty() => None,
         ["queues"] | ["queues", _] => {
             let mut all = Vec::new();
-            for vhost in &vhosts {
-                all.extend(queues(visit, vhost, None).await?);
+            for access in &vhosts {
+                all.extend(queues(visit, access, None).await?);
             }
             Some(Json::Array(all))
         }
         ["queues", _, name] => queues(visit, &vhosts[0], Some(name)).await?.pop(),
-        ["exchanges"] | ["exchanges", _] => {
-            Some(vhosts.iter().flat_map(|vhost| exchanges(vhost, &vhost.topology.lock())).collect())
-        }
-        ["exchanges", _, name] => {
-            exchanges(&vhosts[0], &vhosts[0].topology.lock()).into_iter().find(|one| one["name"] == *name)
-        }
-        ["bindings"] | ["bindings", _] => {
-            Some(vhosts.iter().flat_map(|vhost| bindings(vhost, &vhost.topology.lock())).collect())
-        }
+        ["exchanges"] | ["exchanges", _] => Some(vhosts.iter().flat_map(exchanges).collect()),
+        ["exchanges", _, name] => exchanges(&vhosts[0]).into_iter().find(|one| one["name"] == *name),
+        ["bindings"] | ["bindings", _] => Some(vhosts.iter().flat_map(bindings).collect()),
         ["queues", _, name, "bindings"] => {
             let is_its = |one: &Json| one["destination"] == *name && one["destination_type"] == "queue";
-            Some(bindings(&vhosts[0], &vhosts[0].topology.lock()).into_iter().filter(is_its).collect())
+            Some(bindings(&vhosts[0]).into_iter().filter(is_its).collect())
         }
         ["bindings", _, "e", source, kind @ ("q" | "e"), target] => {
             let kind = if kind == "q" { "queue" } else { "exchange" };
             let is_it = |one: &Json| {
                 one["source"] == *source && one["destination_type"] == kind && one["destination"] == *target
             };
-            Some(bindings(&vhosts[0], &vhosts[0].topology.lock()).into_iter().filter(is_it).collect())
+            Some(bindings(&vhosts[0]).into_iter().filter(is_it).collect())
         }
-        ["policies"] | ["policies", _] => {
-            Some(vhosts.iter().flat_map(|vhost| policies(vhost, &vhost.topology.lock())).collect())
-        }
-        ["policies", _, name] => {
-            policies(&vhosts[0], &vhosts[0].topology.lock()).into_iter().find(|one| one["name"] == *name)
-        }
-        ["consumers"] | ["consumers", _] => {
-            Some(vhosts.iter().flat_map(|vhost| consumers(vhost, &vhost.topology.lock())).collect())
-        }
+        ["policies"] | ["policies", _] => Some(vhosts.iter().flat_map(policies).collect()),
+        ["policies", _, name] => policies(&vhosts[0]).into_iter().find(|one| one["name"] == *name),
+        ["consumers"] | ["consumers", _] => Some(vhosts.iter().flat_map(consumers).collect()),
         _ => None,
     };
     match found {
+        Some(Json::Array(items)) => match listing::arrange(&visit.request, items) {
+            Ok(listing) => say(visit, 200, &listing),
+            Err(refusal) => say(visit, 400, &json!({"error": "bad_request", "reason": refusal.text})),
+        },
         Some(found) => say(visit, 200, &found),
         None => say(visit, 404, &json!({"error": "Object Not Found", "reason": "Not Found"})),
     }
     Ok(())
+}
+
+/// The user's permissions in each virtual host that a request is about and that the user may use.
+fn visible_vhosts<S: Stream>(visit: &mut Visit<'_, S>, words: &[&str]) -> Vec<Access> {
+    let server = Arc::clone(visit.caller.server());
+    let vhosts: Vec<&Arc<Vhost>> = match words.get(1) {
+        Some(name) => server.amqp.vhost(name.as_bytes()).into_iter().collect(),
+        // Virtual hosts exist without being used.
+        None => {
+            server.amqp.vhosts().iter().filter(|vhost| vhost.db.0 == 0 || vhost.topology.lock().is_used()).collect()
+        }
+    };
+    let session = visit.caller.session();
+    vhosts.into_iter().map(|vhost| Access::new(&server, session, vhost)).filter(Access::allows_vhost).collect()
 }
 
 /// Answers a request that changes something.
@@ -234,16 +235,16 @@ fn json_of(value: &FieldValue<'_>) -> Json {
     }
 }
 
-async fn overview<S: Stream>(visit: &mut Visit<'_, S>, vhosts: &[Arc<Vhost>]) -> Result<Json, End> {
-    let (mut ready, mut unacknowledged) = (0, 0);
-    for vhost in vhosts {
-        for queue in queues(visit, vhost, None).await? {
-            ready += queue["messages_ready"].as_i64().unwrap_or(0);
-            unacknowledged += queue["messages_unacknowledged"].as_i64().unwrap_or(0);
-        }
+async fn overview<S: Stream>(visit: &mut Visit<'_, S>, vhosts: &[Access]) -> Result<Json, End> {
+    let mut all = Vec::new();
+    for access in vhosts {
+        all.extend(queues(visit, access, None).await?);
     }
-    let count = |of: fn(&Topology) -> usize| vhosts.iter().map(|vhost| of(&vhost.topology.lock())).sum::<usize>();
-    let connection_count = visit.caller.server().amqp.connections.lock().len();
+    let sum = |field: &str| all.iter().filter_map(|queue| queue[field].as_i64()).sum::<i64>();
+    let (ready, unacknowledged) = (sum("messages_ready"), sum("messages_unacknowledged"));
+    // The default exchange is not counted.
+    let exchange_count: usize = vhosts.iter().map(|access| exchanges(access).len() - 1).sum();
+    let connection_count = connections(visit).len();
     Ok(json!({
         "management_version": "3.10.8",
         "rabbitmq_version": "3.10.8",
@@ -258,18 +259,20 @@ async fn overview<S: Stream>(visit: &mut Visit<'_, S>, vhosts: &[Arc<Vhost>]) ->
         },
         "object_totals": {
             "connections": connection_count,
-            "exchanges": count(|topology| topology.exchanges.len()),
-            "queues": count(|topology| topology.queues.len()),
-            "consumers": count(|topology| topology.queues.values().map(|queue| queue.consumers.len()).sum()),
+            "exchanges": exchange_count,
+            "queues": all.len(),
+            "consumers": sum("consumers"),
         },
     }))
 }
 
 /// The queues of a virtual host, or one of them, that the user may see.
-async fn queues<S: Stream>(visit: &mut Visit<'_, S>, vhost: &Vhost, only: Option<&str>) -> Result<Vec<Json>, End> {
+async fn queues<S: Stream>(visit: &mut Visit<'_, S>, access: &Access, only: Option<&str>) -> Result<Vec<Json>, End> {
+    let vhost = access.vhost();
     let mut declared: Vec<(Name, Queue, Option<String>)> = {
         let topology = vhost.topology.lock();
         let wanted = topology.queues.iter().filter(|(name, _)| only.is_none_or(|only| only.as_bytes() == &name[..]));
+        let wanted = wanted.filter(|(name, _)| access.allows_command(&[b"QSTAT", name]));
         let rule = |queue: &Name| topology.rules.of_queue(queue).map(|(rule, _)| text(rule));
         wanted.map(|(name, queue)| (Arc::clone(name), queue.clone(), rule(name))).collect()
     };
@@ -314,7 +317,8 @@ async fn queues<S: Stream>(visit: &mut Visit<'_, S>, vhost: &Vhost, only: Option
     Ok(all)
 }
 
-fn exchanges(vhost: &Vhost, topology: &Topology) -> Vec<Json> {
+fn exchanges(access: &Access) -> Vec<Json> {
+    let (vhost, topology) = (access.vhost(), access.vhost().topology.lock());
     let row = |name: &[u8], exchange: &Exchange| {
         json!({
             "name": text(name),
@@ -327,12 +331,14 @@ fn exchanges(vhost: &Vhost, topology: &Topology) -> Vec<Json> {
         })
     };
     let default = row(b"", &Exchange::new(ExchangeKind::Direct, b""));
-    std::iter::once(default).chain(topology.exchanges.iter().map(|(name, exchange)| row(name, exchange))).collect()
+    let visible = topology.exchanges.iter().filter(|(name, _)| access.allows(Permission::Inspect, name));
+    std::iter::once(default).chain(visible.map(|(name, exchange)| row(name, exchange))).collect()
 }
 
-fn bindings(vhost: &Vhost, topology: &Topology) -> Vec<Json> {
+fn bindings(access: &Access) -> Vec<Json> {
+    let (vhost, topology) = (access.vhost(), access.vhost().topology.lock());
     let mut all = Vec::new();
-    for queue in topology.queues.keys() {
+    for queue in topology.queues.keys().filter(|name| access.allows(Permission::Inspect, name)) {
         let queue = text(queue);
         all.push(json!({
             "source": "", "vhost": vhost.name, "destination": queue, "destination_type": "queue",
@@ -342,6 +348,11 @@ fn bindings(vhost: &Vhost, topology: &Topology) -> Vec<Json> {
     for (source, binding) in
         topology.exchanges.iter().flat_map(|(name, exchange)| exchange.bindings.iter().map(move |one| (name, one)))
     {
+        if !access.allows(Permission::Inspect, source)
+            || !access.allows(Permission::Inspect, resource_of(&binding.target).1)
+        {
+            continue;
+        }
         let (kind, target) = match &binding.target {
             Target::Queue(name) => ("queue", name),
             Target::Exchange(name) => ("exchange", name),
@@ -356,8 +367,15 @@ fn bindings(vhost: &Vhost, topology: &Topology) -> Vec<Json> {
     all
 }
 
-fn policies(vhost: &Vhost, topology: &Topology) -> Vec<Json> {
-    let rules = topology.rules.0.iter().map(|(name, rule)| {
+fn policies(access: &Access) -> Vec<Json> {
+    let (vhost, topology) = (access.vhost(), access.vhost().topology.lock());
+    let governs_visible_queue = |rule: &Name| {
+        let mut visible = topology.queues.keys().filter(|queue| access.allows(Permission::Inspect, queue));
+        visible.any(|queue| topology.rules.of_queue(queue).is_some_and(|(name, _)| name == rule))
+    };
+    let rules =
+        topology.rules.0.iter().filter(|(name, _)| access.allows_inspecting_all() || governs_visible_queue(name));
+    let rules = rules.map(|(name, rule)| {
         json!({
             "name": text(name),
             "vhost": vhost.name,
@@ -370,8 +388,10 @@ fn policies(vhost: &Vhost, topology: &Topology) -> Vec<Json> {
     rules.collect()
 }
 
-fn consumers(vhost: &Vhost, topology: &Topology) -> Vec<Json> {
-    let rows = topology.queues.iter().flat_map(|(name, queue)| queue.consumers.iter().map(move |one| (name, one)));
+fn consumers(access: &Access) -> Vec<Json> {
+    let (vhost, topology) = (access.vhost(), access.vhost().topology.lock());
+    let visible = topology.queues.iter().filter(|(name, _)| access.allows(Permission::Inspect, name));
+    let rows = visible.flat_map(|(name, queue)| queue.consumers.iter().map(move |one| (name, one)));
     let row = |(queue, consumer): (&Name, &Consumer)| {
         json!({
             "queue": {"name": text(queue), "vhost": vhost.name},
@@ -387,8 +407,13 @@ fn consumers(vhost: &Vhost, topology: &Topology) -> Vec<Json> {
     rows.map(row).collect()
 }
 
-fn connections<S: Stream>(visit: &mut Visit<'_, S>) -> Json {
-    let connections = visit.caller.server().amqp.connections.lock().clone();
+/// The user's own connections, or all of them if it may run CLIENT LIST.
+fn connections<S: Stream>(visit: &mut Visit<'_, S>) -> Vec<Json> {
+    let mut connections = visit.caller.server().amqp.connections.lock().clone();
+    let session = visit.caller.session();
+    if !may(session, &[b"CLIENT", b"LIST"]) {
+        connections.retain(|_, shown| Arc::ptr_eq(&shown.account, &session.user));
+    }
     let row = |(id, shown): (u64, Shown)| {
         json!({
             "name": shown.address,

@@ -7,20 +7,23 @@
 //! | POST `bindings/vhost/e/source/<q\|e>/target`, DELETE the same with `/properties_key` | binds, unbinds |
 //! | DELETE `connections/name` | closes a connection |
 //!
-//! The rules are those for clients of AMQP (`amqp/declared.rs`).
+//! The rules are those for clients of AMQP (`amqp/declared.rs`, `amqp/access.rs`).
 
+use super::listing::flag;
 use super::{properties_key, text};
+use crate::amqp::access::{Access, Permission, Resource};
 use crate::amqp::changes::{self, Changes};
 use crate::amqp::declared::{
-    ANY_QUEUE, Declared, add_queue, compare_exchange, compare_queue, may_use, refuse_access, refuse_reserved,
+    Declared, add_exchange, add_queue, check_declare, compare_exchange, compare_queue, refuse_reserved,
+    validate_binding,
 };
 use crate::amqp::hub::Vhost;
 use crate::amqp::refusal::{Refusal, Stop};
 use crate::amqp::rules::{AppliesTo, Rule};
-use crate::amqp::topology::{Binding, Exchange, ExchangeKind, Name, Queue, Target};
+use crate::amqp::topology::{Binding, ExchangeKind, Name, Queue, Target};
 use crate::connection::Stream;
 use crate::http::apis::Visit;
-use crate::http::request::Method;
+use crate::http::request::{Method, Request};
 use commands::engine::host::Clients;
 use serde_json::Value as Json;
 use std::sync::Arc;
@@ -47,29 +50,33 @@ pub async fn change<S: Stream>(
     words: &[&str],
 ) -> Result<Option<Changed>, Stop> {
     let (server, method) = (Arc::clone(visit.caller.server()), visit.request.method);
-    visit.caller.session().db = vhost.db;
+    let access = Access::new(&server, visit.caller.session(), vhost);
     let body = Body::read(visit.arguments.body())?;
     let mut changes = changes::begin(&server, vhost).await;
     let changed = match (method, words) {
-        (Method::Put, ["queues", _, name]) => put_queue(visit, vhost, &mut changes, &name_of(name), &body).await?,
-        (Method::Delete, ["queues", _, name]) => delete_queue(visit, vhost, &mut changes, &name_of(name)).await?,
+        (Method::Put, ["queues", _, name]) => put_queue(&access, &mut changes, &name_of(name), &body).await?,
+        (Method::Delete, ["queues", _, name]) => {
+            let conditions = Conditions::read(&visit.request)?;
+            delete_queue(&access, &mut changes, &name_of(name), conditions).await?
+        }
         (Method::Delete, ["queues", _, name, "contents"]) => {
-            check(visit, vhost, name.as_bytes())?;
-            let is_there = vhost.topology.lock().queues.contains_key(name.as_bytes());
-            if !is_there {
+            access.check(Permission::Delete, Resource::Queue, name.as_bytes())?;
+            if consumer_count(vhost, name.as_bytes())?.is_none() {
                 return Ok(Some(Changed::Missing));
             }
             changes.purge(name.as_bytes()).await?;
             Changed::Done
         }
-        (Method::Put, ["exchanges", _, name]) => put_exchange(vhost, &mut changes, name, &body).await?,
+        (Method::Put, ["exchanges", _, name]) => put_exchange(&access, &mut changes, name, &body).await?,
         (Method::Delete, ["exchanges", _, name]) => {
             refuse_reserved("exchange", name.as_bytes())?;
+            access.check(Permission::Delete, Resource::Exchange, name.as_bytes())?;
+            let conditions = Conditions::read(&visit.request)?;
             let is_used = match vhost.topology.lock().exchanges.get(name.as_bytes()) {
                 Some(exchange) => !exchange.bindings.is_empty(),
                 None => return Ok(Some(Changed::Missing)),
             };
-            if is_used && has_flag(visit, "if-unused") {
+            if is_used && conditions.if_unused {
                 return Err(Refusal::precondition_failed(format_args!("exchange '{name}' in use")).into());
             }
             changes.delete_exchange(&name_of(name)).await?;
@@ -77,33 +84,34 @@ pub async fn change<S: Stream>(
         }
         (Method::Post, ["bindings", _, "e", source, kind @ ("q" | "e"), target]) => {
             let target = target_of(kind, target);
-            let key = body.text("routing_key").unwrap_or_default();
+            let key = body.text("routing_key")?.unwrap_or_default();
             let binding = Binding { key: key.as_bytes().into(), target, arguments: body.arguments.clone().into() };
             let key = properties_key(&binding);
-            if !change_binding(visit, vhost, &mut changes, source, binding, true).await? {
+            if !bind(&access, &mut changes, source, binding).await? {
                 return Ok(Some(Changed::Missing));
             }
             Changed::Bound(key)
         }
         (Method::Delete, ["bindings", _, "e", source, kind @ ("q" | "e"), target, key]) => {
             let target = target_of(kind, target);
+            access.check_unbind(source.as_bytes(), &target)?;
             let binding = {
                 let topology = vhost.topology.lock();
                 let bindings = topology.exchanges.get(source.as_bytes()).into_iter().flat_map(|one| &one.bindings);
                 bindings.into_iter().find(|one| one.target == target && properties_key(one) == *key).cloned()
             };
             let Some(binding) = binding else { return Ok(Some(Changed::Missing)) };
-            change_binding(visit, vhost, &mut changes, source, binding, false).await?;
+            changes.unbind(&name_of(source), binding).await?;
             Changed::Done
         }
         (Method::Put, ["policies", _, name]) => {
             // It may concern every queue.
-            check(visit, vhost, ANY_QUEUE)?;
+            access.check_all_keys("policies")?;
             let was_there = changes.set_rule(&name_of(name), Some(rule_of(&body)?)).await?;
             if was_there { Changed::Done } else { Changed::Created }
         }
         (Method::Delete, ["policies", _, name]) => {
-            check(visit, vhost, ANY_QUEUE)?;
+            access.check_all_keys("policies")?;
             if changes.set_rule(&name_of(name), None).await? { Changed::Done } else { Changed::Missing }
         }
         _ => return Ok(None),
@@ -135,23 +143,35 @@ fn target_of(kind: &str, name: &str) -> Target {
     if kind == "q" { Target::Queue(name_of(name)) } else { Target::Exchange(name_of(name)) }
 }
 
-fn has_flag<S>(visit: &Visit<'_, S>, name: &str) -> bool {
-    matches!(visit.request.parameter(name), Some(Ok(value)) if value == b"true")
+/// The query parameters that make a deletion conditional.
+#[derive(Clone, Copy)]
+struct Conditions {
+    if_unused: bool,
+    if_empty: bool,
 }
 
-fn check<S: Stream>(visit: &mut Visit<'_, S>, vhost: &Vhost, queue: &[u8]) -> Result<(), Refusal> {
-    let session = visit.caller.session();
-    if may_use(session, queue) { Ok(()) } else { Err(refuse_access(vhost, queue, &text(session.user.name()))) }
+impl Conditions {
+    fn read(request: &Request<'_>) -> Result<Conditions, Refusal> {
+        Ok(Conditions { if_unused: flag(request, "if-unused")?, if_empty: flag(request, "if-empty")? })
+    }
 }
 
-async fn put_queue<S: Stream>(
-    visit: &mut Visit<'_, S>,
-    vhost: &Vhost,
-    changes: &mut Changes<'_>,
-    name: &Name,
-    body: &Body,
-) -> Result<Changed, Stop> {
-    let wish = body.declared();
+/// The number of a queue's consumers; `None` if it does not exist. Refuses an exclusive queue.
+fn consumer_count(vhost: &Vhost, name: &[u8]) -> Result<Option<usize>, Refusal> {
+    match vhost.topology.lock().queues.get(name) {
+        Some(Queue { owner: Some(_), .. }) => {
+            Err(Refusal::resource_locked(format_args!("queue '{}' belongs to a connection", text(name))))
+        }
+        queue => Ok(queue.map(|queue| queue.consumers.len())),
+    }
+}
+
+async fn put_queue(access: &Access, changes: &mut Changes<'_>, name: &Name, body: &Body) -> Result<Changed, Stop> {
+    check_declare(access, Resource::Queue, name, false)?;
+    let (vhost, wish) = (access.vhost(), body.declared()?);
+    if body.flag("exclusive", false)? {
+        return Err(Refusal::precondition_failed("only an AMQP connection can declare an exclusive queue").into());
+    }
     {
         let topology = vhost.topology.lock();
         if let Some(queue) = topology.queues.get(name) {
@@ -160,42 +180,32 @@ async fn put_queue<S: Stream>(
         }
     }
     refuse_reserved("queue", name)?;
-    let session = visit.caller.session();
-    let user = text(session.user.name());
-    let check = |queue: &[u8]| {
-        if may_use(session, queue) { Ok(()) } else { Err(refuse_access(vhost, queue, &user)) }
-    };
-    add_queue(vhost, changes, name, &wish, None, check).await?;
+    add_queue(access, changes, name, &wish, None).await?;
     Ok(Changed::Created)
 }
 
-async fn delete_queue<S: Stream>(
-    visit: &mut Visit<'_, S>,
-    vhost: &Vhost,
+async fn delete_queue(
+    access: &Access,
     changes: &mut Changes<'_>,
     name: &Name,
+    conditions: Conditions,
 ) -> Result<Changed, Stop> {
-    check(visit, vhost, name)?;
-    let is_used = match vhost.topology.lock().queues.get(name) {
-        Some(Queue { owner: Some(_), .. }) => {
-            return Err(Refusal::resource_locked(format_args!("queue '{}' belongs to a connection", text(name))).into());
-        }
-        Some(queue) => !queue.consumers.is_empty(),
-        None => return Ok(Changed::Missing),
-    };
-    if is_used && has_flag(visit, "if-unused") {
+    access.check(Permission::Delete, Resource::Queue, name)?;
+    let Some(consumers) = consumer_count(access.vhost(), name)? else { return Ok(Changed::Missing) };
+    if consumers != 0 && conditions.if_unused {
         return Err(Refusal::precondition_failed(format_args!("queue '{}' in use", text(name))).into());
     }
-    if has_flag(visit, "if-empty") && changes.length(name).await?.is_some_and(|length| length != 0) {
+    if conditions.if_empty && changes.length(name).await?.is_some_and(|length| length != 0) {
         return Err(Refusal::precondition_failed(format_args!("queue '{}' not empty", text(name))).into());
     }
     changes.delete_queue(name).await?;
     Ok(Changed::Done)
 }
 
-async fn put_exchange(vhost: &Vhost, changes: &mut Changes<'_>, name: &str, body: &Body) -> Result<Changed, Stop> {
-    let kind = body.text("type").unwrap_or("direct");
-    let (wish, is_internal) = (body.declared(), body.flag("internal", false));
+async fn put_exchange(access: &Access, changes: &mut Changes<'_>, name: &str, body: &Body) -> Result<Changed, Stop> {
+    check_declare(access, Resource::Exchange, name.as_bytes(), false)?;
+    let (vhost, kind) = (access.vhost(), body.text("type")?.unwrap_or("direct"));
+    let (wish, is_internal) = (body.declared()?, body.flag("internal", false)?);
     {
         let topology = vhost.topology.lock();
         if let Some(exchange) = topology.exchanges.get(name.as_bytes()) {
@@ -203,57 +213,44 @@ async fn put_exchange(vhost: &Vhost, changes: &mut Changes<'_>, name: &str, body
             return Ok(Changed::Done);
         }
     }
-    refuse_reserved("exchange", name.as_bytes())?;
     let unknown = || Refusal::precondition_failed(format_args!("unknown exchange type '{kind}'"));
-    let exchange = Exchange {
-        is_durable: wish.is_durable,
-        is_auto_delete: wish.is_auto_delete,
-        is_internal,
-        ..Exchange::new(ExchangeKind::of(kind.as_bytes()).ok_or_else(unknown)?, &body.arguments)
-    };
-    changes.add_exchange(&name_of(name), exchange).await?;
+    let kind = ExchangeKind::of(kind.as_bytes()).ok_or_else(unknown)?;
+    add_exchange(access, changes, &name_of(name), (kind, is_internal), &wish).await?;
     Ok(Changed::Created)
 }
 
-/// Returns false if one of both sides is not there.
-async fn change_binding<S: Stream>(
-    visit: &mut Visit<'_, S>,
-    vhost: &Vhost,
-    changes: &mut Changes<'_>,
-    source: &str,
-    binding: Binding,
-    is_there: bool,
-) -> Result<bool, Stop> {
-    if let Target::Queue(queue) = &binding.target {
-        check(visit, vhost, queue)?;
-    }
-    let is_known = {
-        let topology = vhost.topology.lock();
+/// Adds a binding. Returns false if its source or its destination does not exist.
+async fn bind(access: &Access, changes: &mut Changes<'_>, source: &str, binding: Binding) -> Result<bool, Stop> {
+    access.check_bind(source.as_bytes(), &binding)?;
+    {
+        let topology = access.vhost().topology.lock();
         let has_target = match &binding.target {
             Target::Queue(name) => topology.queues.contains_key(name),
             Target::Exchange(name) => topology.exchanges.contains_key(name),
         };
-        has_target && topology.exchanges.contains_key(source.as_bytes())
-    };
-    if is_known && is_there {
-        changes.bind(&name_of(source), binding).await?;
-    } else if is_known {
-        changes.unbind(&name_of(source), binding).await?;
+        let Some(exchange) = topology.exchanges.get(source.as_bytes()).filter(|_| has_target) else { return Ok(false) };
+        validate_binding(exchange, &binding)?;
     }
-    Ok(is_known)
+    changes.bind(&name_of(source), binding).await?;
+    Ok(true)
 }
 
 fn rule_of(body: &Body) -> Result<Rule, Refusal> {
-    let applies_to = match body.text("apply-to") {
+    let applies_to = match body.text("apply-to")? {
         None => AppliesTo::All,
         Some(name) => AppliesTo::ALL
             .into_iter()
             .find(|one| one.name() == name)
             .ok_or_else(|| Refusal::precondition_failed(format_args!("apply-to: '{name}' is unknown")))?,
     };
-    let pattern = body.text("pattern").ok_or_else(|| Refusal::precondition_failed("a pattern is needed"))?;
-    let priority = body.json["priority"].as_i64().unwrap_or(0);
-    let definition = table_of(&body.json["definition"])?;
+    let pattern = body.text("pattern")?.ok_or_else(|| Refusal::precondition_failed("a pattern is needed"))?;
+    let priority = match &body.json["priority"] {
+        Json::Null => Some(0),
+        Json::String(digits) => digits.parse().ok(),
+        number => number.as_i64(),
+    };
+    let priority = priority.ok_or_else(|| wrong_type("priority", "an integer"))?;
+    let definition = table_field(&body.json, "definition")?;
     Rule::new(pattern, applies_to, priority, &Table::of(&definition).unwrap_or_default())
 }
 
@@ -269,27 +266,52 @@ impl Body {
         let bytes = if bytes.is_empty() { b"{}" } else { bytes };
         let json: Json =
             serde_json::from_slice(bytes).map_err(|_| Refusal::precondition_failed("the body is not JSON"))?;
-        let arguments = table_of(&json["arguments"])?;
+        if !json.is_object() && !json.is_null() {
+            return Err(wrong_type("the body", "an object"));
+        }
+        let arguments = table_field(&json, "arguments")?;
         Ok(Body { json, arguments })
     }
 
-    fn text(&self, name: &str) -> Option<&str> {
-        self.json[name].as_str()
-    }
-
-    fn flag(&self, name: &str, default: bool) -> bool {
-        let value = &self.json[name];
-        // rabbitmqadmin sends texts.
-        value.as_bool().or_else(|| Some(value.as_str()? == "true")).unwrap_or(default)
-    }
-
-    fn declared(&self) -> Declared<'_> {
-        Declared {
-            is_durable: self.flag("durable", true),
-            is_exclusive: false,
-            is_auto_delete: self.flag("auto_delete", false),
-            arguments: Table::of(&self.arguments).unwrap_or_default(),
+    fn text(&self, name: &str) -> Result<Option<&str>, Refusal> {
+        match &self.json[name] {
+            Json::Null => Ok(None),
+            Json::String(text) => Ok(Some(text)),
+            _ => Err(wrong_type(name, "a string")),
         }
+    }
+
+    fn flag(&self, name: &str, default: bool) -> Result<bool, Refusal> {
+        let value = match &self.json[name] {
+            Json::Null => Some(default),
+            // rabbitmqadmin sends strings.
+            Json::String(text) => text.parse().ok(),
+            value => value.as_bool(),
+        };
+        value.ok_or_else(|| wrong_type(name, "true or false"))
+    }
+
+    fn declared(&self) -> Result<Declared<'_>, Refusal> {
+        Ok(Declared {
+            is_durable: self.flag("durable", true)?,
+            is_exclusive: false,
+            is_auto_delete: self.flag("auto_delete", false)?,
+            arguments: Table::of(&self.arguments).unwrap_or_default(),
+        })
+    }
+}
+
+fn wrong_type(name: &str, expected: &str) -> Refusal {
+    Refusal::precondition_failed(format_args!("{name} must be {expected}"))
+}
+
+/// A field of the body as a table of the protocol.
+fn table_field(body: &Json, name: &str) -> Result<Vec<u8>, Refusal> {
+    match &body[name] {
+        // PHP encodes an empty map as an array.
+        Json::Array(values) if values.is_empty() => Ok(Vec::new()),
+        value @ (Json::Null | Json::Object(_)) => table_of(value),
+        _ => Err(wrong_type(name, "an object")),
     }
 }
 
