@@ -52,6 +52,8 @@ pub enum Permission {
     Read,
     /// Take its messages.
     Consume,
+    /// See it in listings.
+    List,
     /// Learn that it exists and how it was declared. Every other permission implies this one.
     Inspect,
 }
@@ -97,8 +99,8 @@ impl Access {
     }
 
     /// Whether the user may see every exchange and queue.
-    pub fn allows_inspecting_all(&self) -> bool {
-        self.allows(Permission::Inspect, rows::KEY)
+    pub fn allows_listing_all(&self) -> bool {
+        self.allows(Permission::List, rows::KEY)
     }
 
     /// Refuses a name for which the user lacks a permission, and records that in ACL LOG.
@@ -186,9 +188,11 @@ impl Access {
             Permission::Read => {
                 self.allows(Permission::Consume, name) || self.test(&[b"AMQP", b"READ", name, b""], logs)
             }
+            Permission::List => self.allows(Permission::Read, name) || self.test(&[b"QSTAT", name], logs),
             Permission::Inspect => {
-                [Permission::Write, Permission::Read, Permission::Delete].iter().any(|one| self.allows(*one, name))
-                    || self.test(&[b"QSTAT", name], logs)
+                self.allows(Permission::Write, name)
+                    || self.allows(Permission::Delete, name)
+                    || self.test_permission(Permission::List, name, logs)
             }
         }
     }

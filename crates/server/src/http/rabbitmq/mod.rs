@@ -331,14 +331,14 @@ fn exchanges(access: &Access) -> Vec<Json> {
         })
     };
     let default = row(b"", &Exchange::new(ExchangeKind::Direct, b""));
-    let visible = topology.exchanges.iter().filter(|(name, _)| access.allows(Permission::Inspect, name));
+    let visible = topology.exchanges.iter().filter(|(name, _)| access.allows(Permission::List, name));
     std::iter::once(default).chain(visible.map(|(name, exchange)| row(name, exchange))).collect()
 }
 
 fn bindings(access: &Access) -> Vec<Json> {
     let (vhost, topology) = (access.vhost(), access.vhost().topology.lock());
     let mut all = Vec::new();
-    for queue in topology.queues.keys().filter(|name| access.allows(Permission::Inspect, name)) {
+    for queue in topology.queues.keys().filter(|name| access.allows(Permission::List, name)) {
         let queue = text(queue);
         all.push(json!({
             "source": "", "vhost": vhost.name, "destination": queue, "destination_type": "queue",
@@ -348,8 +348,7 @@ fn bindings(access: &Access) -> Vec<Json> {
     for (source, binding) in
         topology.exchanges.iter().flat_map(|(name, exchange)| exchange.bindings.iter().map(move |one| (name, one)))
     {
-        if !access.allows(Permission::Inspect, source)
-            || !access.allows(Permission::Inspect, resource_of(&binding.target).1)
+        if !access.allows(Permission::List, source) || !access.allows(Permission::List, resource_of(&binding.target).1)
         {
             continue;
         }
@@ -370,11 +369,10 @@ fn bindings(access: &Access) -> Vec<Json> {
 fn policies(access: &Access) -> Vec<Json> {
     let (vhost, topology) = (access.vhost(), access.vhost().topology.lock());
     let governs_visible_queue = |rule: &Name| {
-        let mut visible = topology.queues.keys().filter(|queue| access.allows(Permission::Inspect, queue));
+        let mut visible = topology.queues.keys().filter(|queue| access.allows(Permission::List, queue));
         visible.any(|queue| topology.rules.of_queue(queue).is_some_and(|(name, _)| name == rule))
     };
-    let rules =
-        topology.rules.0.iter().filter(|(name, _)| access.allows_inspecting_all() || governs_visible_queue(name));
+    let rules = topology.rules.0.iter().filter(|(name, _)| access.allows_listing_all() || governs_visible_queue(name));
     let rules = rules.map(|(name, rule)| {
         json!({
             "name": text(name),
@@ -390,7 +388,7 @@ fn policies(access: &Access) -> Vec<Json> {
 
 fn consumers(access: &Access) -> Vec<Json> {
     let (vhost, topology) = (access.vhost(), access.vhost().topology.lock());
-    let visible = topology.queues.iter().filter(|(name, _)| access.allows(Permission::Inspect, name));
+    let visible = topology.queues.iter().filter(|(name, _)| access.allows(Permission::List, name));
     let rows = visible.flat_map(|(name, queue)| queue.consumers.iter().map(move |one| (name, one)));
     let row = |(queue, consumer): (&Name, &Consumer)| {
         json!({
