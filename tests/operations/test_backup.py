@@ -280,7 +280,7 @@ def test_redis_loads_an_export(server: Server, tmp_path: pathlib.Path):
     output.append(larder("export", files[1], "--data-dir", server.dir, "--rdb-version", 10, status=10).stdout)
     assert "a queue cannot be dumped): jobs" in output[0] and "photos" in output[0] and "queue" not in output[1], output
     for name in NOT_FOR_7_0:
-        del wanted[0, name]
+        # The stream is written. The summary names it because it lacks the active time of its consumers.
         assert name.decode() in output[0] and name.decode() in output[1], output
     if shutil.which("redis-server") is None:
         pytest.skip("redis-server is not installed")
