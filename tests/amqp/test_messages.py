@@ -197,7 +197,7 @@ def test_direct_reply_to_address_cannot_be_forged(broker: Broker):
 
 def test_user_cannot_reach_forbidden_queues(broker: Broker):
     """Bindings and dead-lettering do not bypass key permissions."""
-    broker.call("ACL", "SETUSER", "ann", "on", ">secret", "+@all", "~own*")
+    broker.call("ACL", "SETUSER", "ann", "on", ">secret", "+@all", "~own*", "%R~amq.fanout")
     with broker.channel() as channel:
         channel.queue_declare("theirs", durable=True)
     to_default = {"x-dead-letter-exchange": ""}
