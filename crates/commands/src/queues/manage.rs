@@ -9,6 +9,7 @@ use crate::engine::touches::{KeyUse, Touches};
 use crate::refuse;
 use keyspace::effect::queue::{Moved, Why};
 use keyspace::queue::{Failure, JobNumber, JobState, Settings};
+use wire::args::Args;
 
 /// What QSET sets, each with an operand.
 const SETTINGS: &[(&str, u8)] =
@@ -47,7 +48,7 @@ pub static COMMANDS: &[Spec] = &[
     },
     Spec {
         name: "qset",
-        touches: Touches::keys(&[KeyUse::RW_UPDATE]),
+        touches: Touches::varying(use_of_set),
         arity: Arity::AtLeast(4),
         flags: Flags::WRITE.and(Flags::DENYOOM).and(Flags::FAST).and(Flags::MOVABLEKEYS),
         keys: Keys::OneAndBehind { words: &["DEADTO"], from: 2, options: SETTINGS },
@@ -58,6 +59,12 @@ pub static COMMANDS: &[Spec] = &[
         ..ROW
     },
 ];
+
+/// A user who chooses the dead-letter queue can read the jobs there. So that needs permission to read them.
+fn use_of_set(args: &Args<'_>) -> KeyUse {
+    let moves_jobs = args.iter().skip(2).step_by(2).any(|name| name.eq_ignore_ascii_case(b"DEADTO"));
+    if moves_jobs { KeyUse::RW_ACCESS_UPDATE } else { KeyUse::RW_UPDATE }
+}
 
 fn set(call: &mut Call<'_>) -> Result<Flow, Error> {
     let key = call.arg(1);
