@@ -55,6 +55,13 @@ pub fn readable_keys(session: &Session, words: &[&[u8]]) -> ReadableKeys {
     ReadableKeys::of(session, run::resolve(table(), &args).expect("the server writes its own commands right"), &args)
 }
 
+/// Whether the session's user could run a command if its key patterns matched.
+pub fn may_with_other_keys(session: &Session, words: &[&[u8]]) -> bool {
+    let ranges = ranges_of(words);
+    let args = ranges.args(&[]);
+    run::resolve(table(), &args).is_ok_and(|resolved| commands::acl::may_run_with_other_keys(session, resolved, &args))
+}
+
 fn ranges_of(words: &[&[u8]]) -> Ranges {
     let mut ranges = Ranges::new();
     ranges.begin_own();

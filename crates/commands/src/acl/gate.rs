@@ -174,6 +174,11 @@ pub(crate) fn is_permitted(call: &Call<'_>) -> bool {
         || run::resolve(call.table, &call.args).is_ok_and(|resolved| may_run(call.session, resolved, &call.args))
 }
 
+/// Whether the session's user could run this command if its key patterns matched. Logs nothing.
+pub fn may_run_with_other_keys(session: &Session, resolved: Resolved, args: &Args<'_>) -> bool {
+    check(&session.user.user(), resolved, args, session.db).err().is_none_or(|denied| denied.reason == Reason::Key)
+}
+
 /// Whether the session's user may run this command. Logs nothing.
 pub fn may_run(session: &Session, resolved: Resolved, args: &Args<'_>) -> bool {
     !session.user.is_limited() || check(&session.user.user(), resolved, args, session.db).is_ok()

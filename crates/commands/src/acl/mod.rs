@@ -36,7 +36,7 @@ pub use check::{Denied, Reason};
 pub use deletions::Deletions;
 pub use foreign::foreign_rules;
 pub(crate) use gate::{Context, is_permitted, may_read_any_key, note_login, permit_again, permit_inner};
-pub use gate::{may_run, permit};
+pub use gate::{may_run, may_run_with_other_keys, permit};
 pub use log::{Entry, Log};
 pub use readable::ReadableKeys;
 pub(crate) use rows::ACL;

@@ -168,6 +168,11 @@ impl User {
         std::iter::once(&self.root).chain(&self.more)
     }
 
+    /// Whether any of its selectors has a key pattern.
+    pub fn has_key_patterns(&self) -> bool {
+        self.selectors().any(|selector| !selector.describe_keys().is_empty())
+    }
+
     /// This user with these rules applied.
     pub(crate) fn changed<R: AsRef<[u8]>>(&self, rules: &[R], defaults: Defaults) -> Result<User, ChangeError> {
         let mut user = self.clone();

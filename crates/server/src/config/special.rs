@@ -140,6 +140,18 @@ pub fn origins(text: &str, _current: &str) -> Result<String, String> {
     }
 }
 
+/// Host names without a scheme or port, separated by commas or spaces.
+pub fn domains(text: &str, _current: &str) -> Result<String, String> {
+    let words: Vec<&str> = address_words(text).into_iter().map(|word| word.strip_suffix('.').unwrap_or(word)).collect();
+    let is_label = |label: &str| {
+        !label.is_empty() && label.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte))
+    };
+    match words.iter().find(|word| !word.split('.').all(is_label) || word.parse::<IpAddr>().is_ok()) {
+        Some(word) => Err(format!("'{word}' is not a host name such as s3.example.com")),
+        None => Ok(words.join(" ").to_ascii_lowercase()),
+    }
+}
+
 /// Every address in the normalised text of `bind`.
 pub fn bind_addresses(normal: &str) -> Vec<IpAddr> {
     address_words(normal).into_iter().flat_map(addresses_of).collect()

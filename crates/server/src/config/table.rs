@@ -77,6 +77,16 @@ pub static SETTINGS: &[Setting] = &[
         summary: "Web origins whose pages may send requests over HTTP; `*` allows all, empty allows none",
     },
     Setting {
+        name: "s3-domain",
+        also: &[],
+        kind: Kind::Words(special::domains),
+        default: "",
+        reload: Live,
+        effect: Real,
+        group: Network,
+        summary: "Host names of the S3 API, whose subdomains are buckets (virtual-hosted addressing); `localhost` always is one",
+    },
+    Setting {
         name: "s3-port",
         also: &[],
         kind: Kind::Integer { min: 0, max: PORT_MAX },

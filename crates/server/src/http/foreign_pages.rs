@@ -64,30 +64,51 @@ fn may_be_an_image<S>(visit: &Visit<'_, S>) -> bool {
 fn refuses_page<S: Stream>(visit: &mut Visit<'_, S>, host: &str, origin: Option<&str>, site: Option<&[u8]>) -> bool {
     let allowed = visit.caller.server().settings.text(const { SettingId::of("http-cors-origins") });
     let allowed: Vec<&str> = allowed.split_whitespace().collect();
-    let is_listed = |found: &dyn Fn(&str) -> bool| allowed.iter().any(|origin| *origin == "*" || found(origin));
-    let why = match origin {
-        Some(origin) if host_of(origin) != host && !is_listed(&|listed| listed == origin) => {
-            format!("pages of {origin} may not ask this server; http-cors-origins says which may")
-        }
-        None if (matches!(site, Some(b"cross-site" | b"same-site")) || may_be_an_image(visit))
-            && !PAGES.contains(&visit.request.path)
-            && !is_listed(&|_| false) =>
-        {
-            "pages of other sites may not ask this server; http-cors-origins says which may".to_owned()
-        }
-        _ if is_public(host)
-            && visit.request.header("authorization").is_none()
-            && visit.caller.peer().is_some_and(|peer| peer.is_loopback())
-            && !is_listed(&|listed| host_of(listed) == host) =>
-        {
-            format!(
-                "this server does not go by the name {host} on its own machine; http-cors-origins may list http://{host}"
-            )
-        }
-        _ => return false,
+    let sender = Sender {
+        host,
+        origin,
+        is_other_site: (matches!(site, Some(b"cross-site" | b"same-site")) || may_be_an_image(visit))
+            && !PAGES.contains(&visit.request.path),
+        must_use_own_host: visit.request.header("authorization").is_none()
+            && visit.caller.peer().is_some_and(|peer| peer.is_loopback()),
     };
+    let Some(why) = sender.refusal(&allowed) else { return false };
     refuse(visit.answer, 403, &why);
     true
+}
+
+/// What a request says about the page that sent it. The S3 API applies the same rules.
+pub struct Sender<'r> {
+    /// The header `Host`.
+    pub host: &'r str,
+    /// The header `Origin`.
+    pub origin: Option<&'r str>,
+    /// Whether a page of another site may have sent it, if it has no origin.
+    pub is_other_site: bool,
+    /// Whether it is refused if it addresses a public name.
+    pub must_use_own_host: bool,
+}
+
+impl Sender<'_> {
+    /// Why the request is refused, if it is. `allowed` has the origins that may send requests.
+    pub fn refusal(&self, allowed: &[&str]) -> Option<String> {
+        let host = self.host;
+        let is_listed = |found: &dyn Fn(&str) -> bool| allowed.iter().any(|origin| *origin == "*" || found(origin));
+        match self.origin {
+            Some(origin) if host_of(origin) != host && !is_listed(&|listed| listed == origin) => {
+                Some(format!("pages of {origin} may not ask this server; http-cors-origins says which may"))
+            }
+            None if self.is_other_site && !is_listed(&|_| false) => {
+                Some("pages of other sites may not ask this server; http-cors-origins says which may".to_owned())
+            }
+            _ if self.must_use_own_host && is_public(host) && !is_listed(&|listed| host_of(listed) == host) => {
+                Some(format!(
+                    "this server does not go by the name {host} on its own machine; http-cors-origins may list http://{host}"
+                ))
+            }
+            _ => None,
+        }
+    }
 }
 
 /// The host name of an origin, with its port.

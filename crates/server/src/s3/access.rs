@@ -1,25 +1,23 @@
-//! Who may do what over S3.
+//! Permissions over S3.
 //!
-//! ```text
-//! signature ─► access key ─► user of the server ─► may its rules run the command on `bucket/key`?   else:
-//!                                                  it owns the bucket, or the bucket or object is public
-//! ```
+//! An access key stands for a user. Each operation runs BLOB commands, and the user's ACL rules must allow those commands.
+//! They must also allow the key `bucket/name`, except in two cases:
 //!
-//! The user that creates a bucket owns it. So a user with `+@blob` and no key pattern has its own buckets, as an account of
-//! S3 has.
+//! - A canned ACL makes the bucket or object public.
+//! - The user has no key pattern at all and owns the bucket. Such a user has its own buckets, like an S3 account.
 //!
-//! Deliberately not: grants for single users, and policies. ACL SETUSER has rules for that.
+//! Deliberately not here: grants for single users, and policies. ACL SETUSER has rules for that.
 //!
-//! Invariant: without a signature, a request has the rights of the user `default` if that needs no password, and else only
-//! what is public.
+//! Invariant: an unsigned request can do what is public. It has the permissions of the user `default` only if that user needs
+//! no password.
 
+use super::address::Address;
 use super::api::Api;
 use crate::errand::{self, root};
 use crate::http::opened::{Opened, bytes, elements};
 use crate::http::receiving::random_id;
 use commands::Session;
 use commands::acl::Account;
-use s3s::access::{S3Access, S3AccessContext};
 use s3s::auth::{S3Auth, SecretKey};
 use s3s::{S3Error, S3ErrorCode, S3Result, s3_error};
 use std::collections::HashMap;
@@ -31,9 +29,22 @@ use wire::value::Value;
 pub struct Visitor {
     /// `None` without a signature, unless the default user needs no password.
     account: Option<Arc<Account>>,
+    is_signed: bool,
+    /// Why it does not get the permissions of the default user.
+    restriction: Option<String>,
 }
 
 impl Visitor {
+    /// Whether it has the permissions of a user.
+    pub fn has_user(&self) -> bool {
+        self.account.is_some()
+    }
+
+    /// Takes the permissions of its user away. Refusals then give this reason.
+    pub fn restrict_to_public(&mut self, reason: String) {
+        (self.account, self.restriction) = (None, Some(reason));
+    }
+
     /// The name of its user.
     pub fn name(&self) -> String {
         let name = self.account.as_ref().map_or(&b"anonymous"[..], |account| account.name());
@@ -41,7 +52,7 @@ impl Visitor {
     }
 }
 
-/// What a bucket's own rules must allow if those of the user do not allow a command.
+/// What a bucket must grant if the user's key patterns do not match.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Need<'b> {
     /// Only its owner may.
@@ -69,10 +80,25 @@ impl Api {
         self.visitor.lock().clone()
     }
 
-    fn may(&self, account: &Arc<Account>, words: &[&[u8]]) -> bool {
+    fn session_of(&self, account: &Arc<Account>) -> Session {
         let mut session = Session::new(0, self.server.host().users());
         (session.user, session.is_authenticated) = (Arc::clone(account), true);
-        errand::may(&session, words)
+        session
+    }
+
+    fn may(&self, account: &Arc<Account>, words: &[&[u8]]) -> bool {
+        errand::may(&self.session_of(account), words)
+    }
+
+    /// Whether a user may run a command on its own buckets without a key pattern.
+    fn may_as_owner(&self, account: &Arc<Account>, words: &[&[u8]]) -> bool {
+        !account.user().has_key_patterns() && errand::may_with_other_keys(&self.session_of(account), words)
+    }
+
+    /// Whether the visitor may run a command on what is public.
+    fn may_if_public(&self, visitor: &Visitor, words: &[&[u8]]) -> bool {
+        let signer = visitor.account.as_ref().filter(|_| visitor.is_signed);
+        signer.is_none_or(|account| errand::may_with_other_keys(&self.session_of(account), words))
     }
 
     /// The settings of a bucket, without a check of rights.
@@ -89,33 +115,48 @@ impl Api {
     pub(super) fn owns(&self, settings: &Settings) -> bool {
         let Some(account) = self.visitor().account else { return false };
         settings.get("owner").is_some_and(|owner| owner.as_bytes() == account.name())
-            && self.may(&account, &[b"BLOB", b"BUCKETS"])
     }
 
-    /// Runs a command if the visitor may.
-    pub(super) async fn run(&self, need: Need<'_>, words: &[&[u8]]) -> S3Result<Value> {
+    /// Whether owning a bucket with these settings lets the visitor run a command.
+    fn owner_may(&self, settings: &Settings, words: &[&[u8]]) -> bool {
+        self.owns(settings) && self.visitor().account.is_some_and(|account| self.may_as_owner(&account, words))
+    }
+
+    /// Checks that the visitor may run a command, and returns the user to run it as.
+    pub(super) async fn authorize(&self, need: Need<'_>, words: &[&[u8]]) -> S3Result<Arc<Account>> {
         let visitor = self.visitor();
         if let Some(account) = visitor.account.as_ref().filter(|account| self.may(account, words)) {
-            return self.call_as(account, words).await;
+            return Ok(Arc::clone(account));
+        }
+        if !self.may_if_public(&visitor, words) {
+            return Err(self.denial(words).await);
         }
         let (Need::Owner(bucket) | Need::List(bucket) | Need::Write(bucket)) = need;
         let settings = self.settings(bucket).await?;
         let acl = settings.get("acl").map(String::as_str);
-        let is_allowed = self.owns(&settings)
+        let is_allowed = self.owner_may(&settings, words)
             || match need {
                 Need::Owner(_) => false,
-                Need::List(_) => is_public(acl, visitor.account.is_none()),
+                Need::List(_) => is_public(acl, !visitor.is_signed),
                 Need::Write(_) => acl == Some("public-read-write"),
             };
-        if is_allowed { self.call_as(root(), words).await } else { self.deny(words).await }
+        if is_allowed { Ok(Arc::clone(root())) } else { Err(self.denial(words).await) }
     }
 
-    /// Refuses a command, and notes it in the log of the user's refusals.
-    async fn deny(&self, words: &[&[u8]]) -> S3Result<Value> {
-        if let Some(account) = self.visitor().account {
-            self.call_as(&account, words).await?;
+    /// Runs a command if the visitor may.
+    pub(super) async fn run(&self, need: Need<'_>, words: &[&[u8]]) -> S3Result<Value> {
+        self.call_as(&self.authorize(need, words).await?, words).await
+    }
+
+    /// The error for a command that the visitor may not run. Adds the refusal to the ACL log.
+    async fn denial(&self, words: &[&[u8]]) -> S3Error {
+        let visitor = self.visitor();
+        if let Some(account) = visitor.account.filter(|account| !self.may(account, words))
+            && let Err(error) = self.call_as(&account, words).await
+        {
+            return error;
         }
-        Err(s3_error!(AccessDenied, "the user may not do this"))
+        s3_error!(AccessDenied, "{}", visitor.restriction.as_deref().unwrap_or("the user may not do this"))
     }
 
     /// Refuses a request that expects another owner of the bucket.
@@ -133,9 +174,7 @@ impl Api {
         let Some(account) = self.visitor().account else { return Err(s3_error!(AccessDenied)) };
         let words: [&[u8]; 7] =
             [b"BLOB", b"CREATE", bucket.as_bytes(), b"owner", account.name(), b"acl", acl.as_bytes()];
-        // Without a pattern for keys, a user may have buckets of its own.
-        let is_allowed = self.may(&account, &words) || self.may(&account, &[b"BLOB", b"BUCKETS"]);
-        let account = if is_allowed { root() } else { &account };
+        let account = if self.may_as_owner(&account, &words) { root() } else { &account };
         self.call_as(account, &words).await.map(drop)
     }
 
@@ -156,7 +195,8 @@ impl Api {
         let mut own = Vec::new();
         for name in elements(&self.call_as(root(), &[b"BLOB", b"BUCKETS"]).await?) {
             let name = String::from_utf8_lossy(&bytes(name)).into_owned();
-            if self.may(&account, &[b"BLOB", b"LIST", name.as_bytes(), b""]) || self.owns_still(&name).await? {
+            let list: [&[u8]; 4] = [b"BLOB", b"LIST", name.as_bytes(), b""];
+            if self.may(&account, &list) || (self.may_as_owner(&account, &list) && self.owns_still(&name).await?) {
                 own.push(name);
             }
         }
@@ -177,19 +217,17 @@ impl Api {
         if let Some(account) = visitor.account.as_ref().filter(|account| self.may(account, &words)) {
             return Ok(Opened::of(&self.call_as(account, &words).await?));
         }
+        if !self.may_if_public(&visitor, &words) {
+            return Err(self.denial(&words).await);
+        }
         let settings = self.settings(bucket).await?;
-        let may_list =
-            self.owns(&settings) || is_public(settings.get("acl").map(String::as_str), visitor.account.is_none());
-        let found = self.call_as(root(), &words).await.map(|reply| Opened::of(&reply));
-        match found {
-            Ok(found)
-                if self.owns(&settings) || is_public(found.property("acl").as_deref(), visitor.account.is_none()) =>
-            {
-                Ok(found)
-            }
-            // Only who may list the bucket learns that there is no such object.
+        let is_owner = self.owner_may(&settings, &words);
+        let may_list = is_owner || is_public(settings.get("acl").map(String::as_str), !visitor.is_signed);
+        match self.call_as(root(), &words).await.map(|reply| Opened::of(&reply)) {
+            Ok(found) if is_owner || is_public(found.property("acl").as_deref(), !visitor.is_signed) => Ok(found),
+            // Only a client that may list the bucket learns that there is no such object.
             Err(error) if may_list || *error.code() != S3ErrorCode::NoSuchKey => Err(error),
-            _ => self.deny(&words).await.map(|_| unreachable!("the user may not do this")),
+            _ => Err(self.denial(&words).await),
         }
     }
 }
@@ -206,18 +244,9 @@ impl S3Auth for Keys {
         let [user, secret] = elements(&found) else { return Err(unknown()) };
         let account = self.0.server.host().users().find(&bytes(user)).filter(|account| account.user().is_enabled());
         let gone = || s3_error!(InvalidAccessKeyId, "the user of this access key is off or missing; see ACL SETUSER");
-        self.0.visitor.lock().account = Some(account.ok_or_else(gone)?);
+        *self.0.visitor.lock() =
+            Visitor { account: Some(account.ok_or_else(gone)?), is_signed: true, restriction: None };
         Ok(SecretKey::from(String::from_utf8_lossy(&bytes(secret)).into_owned()))
-    }
-}
-
-/// Lets requests without a signature in. What they may do is decided for each command.
-pub struct Anybody;
-
-#[async_trait::async_trait]
-impl S3Access for Anybody {
-    async fn check(&self, _: &mut S3AccessContext<'_>) -> S3Result<()> {
-        Ok(())
     }
 }
 
@@ -226,6 +255,8 @@ impl Api {
     pub(super) fn welcome(&self) {
         *self.request_id.lock() = random_id(&self.server).to_string();
         let users = self.server.host().users();
-        self.visitor.lock().account = users.default_is_open().then(|| Arc::clone(users.default()));
+        let account = users.default_is_open().then(|| Arc::clone(users.default()));
+        *self.visitor.lock() = Visitor { account, ..Visitor::default() };
+        *self.address.lock() = Address::default();
     }
 }

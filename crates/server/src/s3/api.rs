@@ -3,6 +3,7 @@
 //! Deliberately not here: who may do what (`access.rs`).
 
 use super::access::Visitor;
+use super::address::Address;
 use crate::clients::Client;
 use crate::connection::{Caller, Connection};
 use crate::http::problem::split_error;
@@ -48,6 +49,10 @@ pub struct Api {
     caller: tokio::sync::Mutex<Caller<Silent>>,
     /// Who has sent the present request.
     pub(super) visitor: Mutex<Visitor>,
+    /// The target of the present request.
+    pub(super) address: Mutex<Address>,
+    /// Whether the client is on this machine.
+    pub(super) is_loopback: bool,
     /// The id of the present request, which is in the answer.
     pub(super) request_id: Mutex<String>,
 }
@@ -55,7 +60,26 @@ pub struct Api {
 impl Api {
     pub(super) fn new(server: Arc<Server>, client: Arc<Client>) -> Api {
         let caller = Connection::of_door(Arc::clone(&server), client, Silent, "s3");
-        Api { server, caller: tokio::sync::Mutex::new(caller), visitor: Mutex::default(), request_id: Mutex::default() }
+        let is_loopback = caller.peer().is_some_and(|peer| peer.is_loopback());
+        Api {
+            server,
+            caller: tokio::sync::Mutex::new(caller),
+            visitor: Mutex::default(),
+            address: Mutex::default(),
+            is_loopback,
+            request_id: Mutex::default(),
+        }
+    }
+
+    /// Adds what the client needs to know about the present request to its error.
+    pub(super) fn explained(&self, mut error: S3Error) -> S3Error {
+        if *error.code() == S3ErrorCode::NoSuchBucket && self.address.lock().is_virtual {
+            error.set_message(
+                "there is no such bucket; the host name was read as a bucket's, so add it to s3-domain if it is the server's",
+            );
+        }
+        error.set_request_id(self.request_id.lock().clone());
+        error
     }
 
     /// Runs a command as this user. When it returns, what the reply reveals is as safe as promised.

@@ -13,13 +13,15 @@ use s3s::dto::{
     DeleteObjectTaggingOutput, GetBucketAclInput, GetBucketAclOutput, GetBucketLocationInput, GetBucketLocationOutput,
     GetBucketTaggingInput, GetBucketTaggingOutput, GetBucketVersioningInput, GetBucketVersioningOutput,
     GetObjectAclInput, GetObjectAclOutput, GetObjectTaggingInput, GetObjectTaggingOutput, Grant, Grantee,
-    HeadBucketInput, HeadBucketOutput, ListBucketsInput, ListBucketsOutput, Owner, Permission, PutBucketAclInput,
-    PutBucketAclOutput, PutBucketTaggingInput, PutBucketTaggingOutput, PutObjectAclInput, PutObjectAclOutput,
-    PutObjectTaggingInput, PutObjectTaggingOutput, Type,
+    HeadBucketInput, HeadBucketOutput, ListBucketsInput, ListBucketsOutput, ObjectCannedACL, Owner, Permission,
+    PutBucketAclInput, PutBucketAclOutput, PutBucketTaggingInput, PutBucketTaggingOutput, PutObjectAclInput,
+    PutObjectAclOutput, PutObjectTaggingInput, PutObjectTaggingOutput, Type,
 };
 use s3s::{S3ErrorCode, S3Request, S3Response, S3Result, s3_error};
 use wire::value::Value;
 
+/// The region that the server reports for every bucket.
+const REGION: &str = "us-east-1";
 const EVERYBODY: &str = "http://acs.amazonaws.com/groups/global/AllUsers";
 const SIGNED: &str = "http://acs.amazonaws.com/groups/global/AuthenticatedUsers";
 
@@ -34,6 +36,9 @@ fn canned(name: &str) -> S3Result<&str> {
 
 /// The canned ACL that these grants amount to.
 fn canned_of(policy: &AccessControlPolicy, owner: &str) -> S3Result<&'static str> {
+    if policy.owner.as_ref().and_then(|said| said.id.as_deref()).is_some_and(|id| !id.is_empty() && id != owner) {
+        return Err(s3_error!(AccessDenied, "an ACL cannot change the owner"));
+    }
     let (mut reads, mut writes, mut signed_read) = (false, false, false);
     for grant in policy.grants.iter().flatten() {
         let Some(grantee) = &grant.grantee else { return Err(s3_error!(MalformedACLError)) };
@@ -52,6 +57,16 @@ fn canned_of(policy: &AccessControlPolicy, owner: &str) -> S3Result<&'static str
         (true, true, _) => Ok("public-read-write"),
         (false, false, true) => Ok("authenticated-read"),
         (false, true, _) => Err(s3_error!(NotImplemented, "who may write may read")),
+    }
+}
+
+/// The canned ACL that a request sets, by its header or by its body.
+fn requested<'r>(header: Option<&'r str>, body: Option<&AccessControlPolicy>, owner: &str) -> S3Result<&'r str> {
+    match (header, body) {
+        (Some(name), None) => canned(name),
+        (None, Some(policy)) => canned_of(policy, owner),
+        (Some(_), Some(_)) => Err(s3_error!(UnexpectedContent, "a request has a canned ACL or grants, not both")),
+        (None, None) => Err(s3_error!(MissingSecurityHeader, "the request has no access rules")),
     }
 }
 
@@ -89,21 +104,8 @@ fn of_owner(owner: Option<&String>) -> Owner {
     owner_named(owner.map_or("default", String::as_str))
 }
 
-/// Refuses grants in headers: only canned ACLs are kept.
-macro_rules! ensure_canned {
-    ($input:expr) => {
-        if $input.grant_full_control.is_some() || $input.grant_read.is_some() || $input.grant_read_acp.is_some() {
-            return Err(s3_error!(NotImplemented, "grants for single users are rules of ACL SETUSER"));
-        }
-    };
-}
-
 pub async fn create(api: &Api, request: S3Request<CreateBucketInput>) -> S3Result<S3Response<CreateBucketOutput>> {
     let input = request.input;
-    ensure_canned!(input);
-    if input.object_lock_enabled_for_bucket == Some(true) {
-        return Err(s3_error!(NotImplemented, "objects are not locked"));
-    }
     let acl = canned(input.acl.as_ref().map_or("private", BucketCannedACL::as_str))?;
     // Such a name is no name of a host. One that was created over another API goes on working.
     let is_odd = input.bucket.contains(".-") || input.bucket.contains("-.");
@@ -136,7 +138,7 @@ pub async fn delete(api: &Api, request: S3Request<DeleteBucketInput>) -> S3Resul
 pub async fn head(api: &Api, request: S3Request<HeadBucketInput>) -> S3Result<S3Response<HeadBucketOutput>> {
     let bucket = request.input.bucket;
     api.run(Need::List(&bucket), &[b"BLOB", b"STAT", bucket.as_bytes()]).await?;
-    Ok(S3Response::new(HeadBucketOutput { bucket_region: Some("us-east-1".to_owned()), ..Default::default() }))
+    Ok(S3Response::new(HeadBucketOutput { bucket_region: Some(REGION.to_owned()), ..Default::default() }))
 }
 
 pub async fn location(
@@ -162,7 +164,8 @@ pub async fn list(api: &Api, request: S3Request<ListBucketsInput>) -> S3Result<S
     let (prefix, after) = (input.prefix.unwrap_or_default(), input.continuation_token.unwrap_or_default());
     let count_max = input.max_buckets.and_then(|count| usize::try_from(count).ok()).unwrap_or(usize::MAX);
     let mut names = api.own_buckets().await?;
-    names.retain(|name| name.starts_with(&prefix) && after < *name);
+    let is_here = input.bucket_region.is_none_or(|region| region == REGION);
+    names.retain(|name| is_here && name.starts_with(&prefix) && after < *name);
     let next = names.get(count_max.saturating_sub(1)).filter(|_| count_max < names.len()).cloned();
     names.truncate(count_max);
     let mut buckets = Vec::new();
@@ -209,13 +212,8 @@ pub async fn acl(api: &Api, request: S3Request<GetBucketAclInput>) -> S3Result<S
 
 pub async fn put_acl(api: &Api, request: S3Request<PutBucketAclInput>) -> S3Result<S3Response<PutBucketAclOutput>> {
     let input = request.input;
-    ensure_canned!(input);
     let owner = api.owner_of(&input.bucket).await?.id.unwrap_or_default();
-    let acl = match (&input.acl, &input.access_control_policy) {
-        (Some(acl), _) => canned(acl.as_str())?,
-        (None, Some(policy)) => canned_of(policy, &owner)?,
-        (None, None) => return Err(s3_error!(MissingSecurityHeader, "the request has no access rules")),
-    };
+    let acl = requested(input.acl.as_ref().map(BucketCannedACL::as_str), input.access_control_policy.as_ref(), &owner)?;
     api.set(&input.bucket, "acl", acl).await?;
     Ok(S3Response::new(PutBucketAclOutput::default()))
 }
@@ -233,13 +231,8 @@ pub async fn put_object_acl(
     request: S3Request<PutObjectAclInput>,
 ) -> S3Result<S3Response<PutObjectAclOutput>> {
     let input = request.input;
-    ensure_canned!(input);
     let owner = api.owner_of(&input.bucket).await?.id.unwrap_or_default();
-    let acl = match (&input.acl, &input.access_control_policy) {
-        (Some(acl), _) => canned(acl.as_str())?,
-        (None, Some(policy)) => canned_of(policy, &owner)?,
-        (None, None) => return Err(s3_error!(MissingSecurityHeader, "the request has no access rules")),
-    };
+    let acl = requested(input.acl.as_ref().map(ObjectCannedACL::as_str), input.access_control_policy.as_ref(), &owner)?;
     api.set_field(&input.bucket, &input.key, ":acl", acl).await?;
     Ok(S3Response::new(PutObjectAclOutput::default()))
 }

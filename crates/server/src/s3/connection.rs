@@ -8,12 +8,16 @@
 //! Limits: a head has at most [`HEAD_BYTES_MAX`] and must arrive within [`HEAD_SECONDS_MAX`]; XML has at most
 //! [`XML_BYTES_MAX`]. Bodies must arrive, and answers be read, as over other HTTP (`http/connection.rs`).
 
-use super::access::{Anybody, Keys};
+use super::access::Keys;
+use super::address::{Address, Hosts};
+use super::admission::Admission;
 use super::api::{Api, wrong};
 use super::cors::Wish;
-use super::guard::{self, AnyHost, Chunked};
+use super::guard::{self, Chunked};
+use super::query::Query;
+use super::signature::{self, Signing};
 use super::table::Table;
-use super::{forms, mend};
+use super::{browsers, forms, mend, xml_body};
 use crate::clients::Client;
 use crate::cluster::{ClientProtocol, HandOver, Handed, serve_elsewhere};
 use crate::connection::Stream;
@@ -29,7 +33,7 @@ use hyper::{Method, Request, Response, StatusCode};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use s3s::config::{S3Config, StaticConfigProvider};
 use s3s::service::{S3Service, S3ServiceBuilder};
-use s3s::{Body, HttpError, S3Error, s3_error};
+use s3s::{Body, HttpError, S3Error, S3Result, s3_error};
 use std::io;
 use std::pin::{Pin, pin};
 use std::sync::{Arc, LazyLock};
@@ -163,8 +167,8 @@ fn service_of(api: &Arc<Api>, config: &Arc<StaticConfigProvider>) -> S3Service {
     let mut builder = S3ServiceBuilder::new(Table(Arc::clone(api)));
     builder.set_config(config.clone());
     builder.set_auth(Keys(Arc::clone(api)));
-    builder.set_access(Anybody);
-    builder.set_host(AnyHost);
+    builder.set_access(Admission(Arc::clone(api)));
+    builder.set_host(Hosts(Arc::clone(api)));
     builder.build()
 }
 
@@ -175,19 +179,26 @@ fn refused(error: S3Error) -> Result<Response<Body>, HttpError> {
 async fn answer(api: Arc<Api>, service: S3Service, request: Request<Incoming>) -> Result<Response<Body>, HttpError> {
     let (parts, body) = request.into_parts();
     api.welcome();
-    let bucket = parts.uri.path().trim_start_matches('/').split('/').next().unwrap_or_default().to_owned();
     let wish = Wish::of(&parts.method, &parts.headers);
     let mut response = if api.server.node.is_away() {
         let mut response = refused(s3_error!(ServiceUnavailable, "another node leads now; connect again"))?;
         response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
         response
-    } else if let Err(error) = guard::check(&parts) {
-        refused(error)?
-    } else if parts.method == Method::OPTIONS {
-        preflight(&api, &bucket, wish.as_ref()).await?
     } else {
-        call(&api, service, parts, body, &bucket).await?
+        match api.address_of(&parts).await {
+            Err(error) => refused(error)?,
+            Ok(address) => {
+                api.address.lock().clone_from(&address);
+                if parts.method == Method::OPTIONS {
+                    preflight(&api, &address.bucket, wish.as_ref()).await?
+                } else {
+                    call(&api, service, parts, body, &address).await?
+                }
+            }
+        }
     };
+    browsers::sandbox(&mut response);
+    let bucket = api.address.lock().bucket.clone();
     if let Some(wish) = &wish
         && let Some(headers) = wish.granted(&api, &bucket).await
     {
@@ -198,31 +209,43 @@ async fn answer(api: Arc<Api>, service: S3Service, request: Request<Incoming>) -
     Ok(response)
 }
 
+/// Checks the head of a request, and completes it for `s3s`.
+fn prepare(parts: &mut Parts, is_form: bool) -> S3Result<Query> {
+    let query = Query::of(&parts.uri)?;
+    let signing = Signing::of(&parts.headers, &query, is_form);
+    signature::prepare(parts, &query, signing)?;
+    guard::check(&parts.headers, signing)?;
+    mend::request(parts);
+    Ok(query)
+}
+
 /// Lets `s3s` answer a request.
 async fn call(
     api: &Arc<Api>,
     mut service: S3Service,
     mut parts: Parts,
     body: Incoming,
-    bucket: &str,
+    address: &Address,
 ) -> Result<Response<Body>, HttpError> {
-    mend::request(&mut parts);
-    let is_chunked =
-        parts.headers.get("x-amz-content-sha256").is_some_and(|sum| sum.as_bytes().starts_with(b"STREAMING-"));
+    let boundary = forms::boundary_of(&parts);
+    let query = match prepare(&mut parts, boundary.is_some()) {
+        Ok(query) => query,
+        Err(error) => return refused(api.explained(error)),
+    };
     let mut _turn = None;
-    let body = if is_chunked {
+    let body = if guard::is_chunked(&parts.headers) {
         Body::http_body(Chunked::new(body))
-    } else if let Some(boundary) = forms::boundary_of(&parts) {
+    } else if let Some(boundary) = boundary {
         _turn = Some(forms::turn().await);
         service = service_of(api, &FORM_CONFIG);
-        match forms::receive(&mut parts, body, &boundary, bucket).await {
+        match forms::receive(&mut parts, body, &boundary, &address.bucket).await {
             Ok(body) => body,
             Err(error) => return refused(error),
         }
     } else {
-        Body::from(body)
+        xml_body::record(&mut parts, body, address, &query)
     };
-    let asks_for_attributes = mend::asks_for_attributes(&parts);
+    let asks_for_attributes = parts.method == Method::GET && query.has("attributes");
     let mut response = service.call(Request::from_parts(parts, body)).await?;
     if asks_for_attributes {
         mend::attributes(&mut response);

@@ -5,15 +5,16 @@
 
 use super::access::Need;
 use super::api::{Api, Words};
-use super::objects::{TRIES_MAX, ensure_version, parts_count, put_sum, strong, timestamp};
-use super::properties::{Properties, ensure_plain, properties, sum_of};
-use super::receive::unwritable;
-use super::sums::{BodySums, Kept, Wanted};
+use super::objects::{TRIES_MAX, ensure_version, parts_count, put_conditions, put_sum, strong, timestamp};
+use super::properties::{Properties, properties, sum_of};
+use super::receive::{requested_algorithm, unwritable};
+use super::sums::{Algorithm, BodySums, Kept, Wanted};
 use super::uploads::{Part, put_part};
 use crate::http::opened::{Opened, bytes};
 use crate::http::outgoing::Outgoing;
-use crate::http::receiving::{self, Receiving, aside, random_id};
+use crate::http::receiving::{self, Receiving, Sums, aside, random_id};
 use blobs::{ReadError, Unnamed};
+use hyper::HeaderMap;
 use s3s::dto::{
     CopyObjectInput, CopyObjectOutput, CopyObjectResult, CopyPartResult, CopySource, ETagCondition, Timestamp,
     UploadPartCopyInput, UploadPartCopyOutput,
@@ -86,31 +87,93 @@ fn unreadable(error: &ReadError) -> s3s::S3Error {
     s3_error!(InternalError, "the object cannot be copied; see the server's log")
 }
 
+/// A condition on the target of a copy. `s3s` does not parse these.
+fn condition(headers: &HeaderMap, name: &str) -> S3Result<Option<ETagCondition>> {
+    let mut values = headers.get_all(name).iter().filter(|value| !value.is_empty());
+    let Some(value) = values.next() else { return Ok(None) };
+    match ETagCondition::parse_http_header(value.as_bytes()) {
+        Ok(condition) if values.next().is_none() => Ok(Some(condition)),
+        _ => Err(s3_error!(InvalidArgument, "the header {name} must have one ETag, or *")),
+    }
+}
+
+/// Whether an object has a checksum of all its bytes with this algorithm.
+fn has_sum(blob: &Opened, algorithm: Algorithm) -> bool {
+    sum_of(blob).is_some_and(|sum| sum.algorithm == algorithm && !sum.is_composite)
+}
+
+/// Opens a range of an object that is in files. `None` if it was replaced at this moment.
+async fn reader(api: &Api, blob: &Opened, range: Range<u64>) -> S3Result<Option<Outgoing>> {
+    let store = &api.server.node.blobs.store;
+    let pins = store.pin(blob.pieces.iter().map(|(id, _)| *id).collect());
+    match Outgoing::open(store, pins, blob.pieces.clone(), range.start, range.end).await {
+        Ok(source) => Ok(Some(source)),
+        Err(ReadError::Absent(_)) => Ok(None),
+        Err(error) => Err(unreadable(&error)),
+    }
+}
+
+/// Reads an object to compute its checksum. `None` if it was replaced at this moment.
+async fn computed_sum(api: &Api, blob: &Opened, algorithm: Algorithm) -> S3Result<Option<Kept>> {
+    let wanted = Wanted { algorithm: Some(algorithm), ..Wanted::default() };
+    let mut sums = BodySums::new(&wanted);
+    if let Some(body) = &blob.body {
+        sums.update(body);
+    } else {
+        let Some(mut source) = reader(api, blob, 0..blob.bytes).await? else { return Ok(None) };
+        while let Some(block) = source.next().await.map_err(|error| unreadable(&error))? {
+            sums = aside(move || {
+                sums.update(&block);
+                sums
+            })
+            .await;
+        }
+    }
+    Ok(sums.check(&wanted, None)?.1)
+}
+
 pub async fn object(api: &Api, request: S3Request<CopyObjectInput>) -> S3Result<S3Response<CopyObjectOutput>> {
     let input = request.input;
-    ensure_plain!(input);
     let (bucket, key) = source_of(&input.copy_source)?;
     let replaces = input.metadata_directive.as_ref().is_some_and(|directive| directive.as_str() == "REPLACE");
     let replaces_tags = input.tagging_directive.as_ref().is_some_and(|directive| directive.as_str() == "REPLACE");
-    if (bucket, key) == (&*input.bucket, &*input.key) && !replaces && !replaces_tags && input.storage_class.is_none() {
+    let (if_match, if_none_match) =
+        (condition(&request.headers, "if-match")?, condition(&request.headers, "if-none-match")?);
+    let algorithm = requested_algorithm(&request.headers);
+    let changes = replaces
+        || replaces_tags
+        || algorithm.is_some()
+        || input.storage_class.is_some()
+        || input.website_redirect_location.is_some();
+    if (bucket, key) == (&*input.bucket, &*input.key) && !changes {
         return Err(s3_error!(InvalidRequest, "an object is copied to itself only to change what is kept with it"));
     }
+    api.ensure_owner(bucket, input.expected_source_bucket_owner.as_deref()).await?;
     for _ in 0..TRIES_MAX {
         let blob = api.open(bucket, key).await?;
         conditions!(input).ensure_fit(&blob)?;
         let (said, mut kept) = (properties!(input), Properties::of(&blob));
         let tagging = if replaces_tags { said.tagging.clone() } else { kept.tagging.take() };
-        let properties = if replaces { said } else { Properties { acl: said.acl, ..kept } };
-        let (mut options, sum) = (Words::default(), sum_of(&blob));
+        let properties = if replaces { said } else { kept.for_copy(said) };
+        let mut options = Words::default();
+        put_conditions(&mut options, if_match.as_ref(), if_none_match.as_ref());
         Properties { tagging, ..properties }.put(&mut options)?;
+        let mut check = Words::blob("CHECK", &input.bucket, &input.key);
+        match api.run(Need::Write(&input.bucket), &check.append(&options).slices()).await {
+            Err(error) if if_match.is_some() => return Err(api.unfit(&input.bucket, &input.key, error).await),
+            checked => checked?,
+        };
+        let mut sum = sum_of(&blob);
+        if let Some(algorithm) = algorithm.filter(|algorithm| !has_sum(&blob, *algorithm)) {
+            let Some(computed) = computed_sum(api, &blob, algorithm).await? else { continue };
+            sum = Some(computed);
+        }
         options.meta(":checksum", sum.as_ref().map(Kept::text)).add("ETAG").add(blob.etag.trim_matches('"'));
         let etag = if let Some(body) = &blob.body {
             let mut words = Words::blob("PUT", &input.bucket, &input.key);
             words.add(body).append(&options);
             bytes(&api.run(Need::Write(&input.bucket), &words.slices()).await?)
         } else {
-            let mut check = Words::blob("CHECK", &input.bucket, &input.key);
-            api.run(Need::Write(&input.bucket), &check.append(&options).slices()).await?;
             let Some(files) = linked(api, &blob).await? else { continue };
             let mut words = Words::blob("COMMIT", &input.bucket, &input.key);
             api.name(&input.bucket, files, words.append(&options), 4).await?
@@ -144,34 +207,31 @@ fn range_of(text: &str, length: u64) -> S3Result<Range<u64>> {
 }
 
 /// Copies bytes into a new file.
-async fn copied(api: &Api, blob: &Opened, range: Range<u64>) -> S3Result<Option<Part>> {
+async fn copied(api: &Api, blob: &Opened, range: Range<u64>, algorithm: Option<Algorithm>) -> S3Result<Option<Part>> {
+    let wanted = Wanted { algorithm, ..Wanted::default() };
     let _place = receiving::let_in().await;
     let unwritable = |error| unwritable(&error);
-    let mut receiving = Receiving::new(&api.server, BodySums::new(&Wanted::default()));
+    let mut receiving = Receiving::new(&api.server, BodySums::new(&wanted));
     receiving.begin(Some(range.end - range.start)).await.map_err(unwritable)?;
     if let Some(body) = &blob.body {
         receiving.take(&body[range.start as usize..range.end as usize]).await.map_err(unwritable)?;
     } else {
-        let store = &api.server.node.blobs.store;
-        let pins = store.pin(blob.pieces.iter().map(|(id, _)| *id).collect());
-        let mut source = match Outgoing::open(store, pins, blob.pieces.clone(), range.start, range.end).await {
-            Ok(source) => source,
-            Err(ReadError::Absent(_)) => return Ok(None),
-            Err(error) => return Err(unreadable(&error)),
-        };
+        let Some(mut source) = reader(api, blob, range).await? else { return Ok(None) };
         while let Some(block) = source.next().await.map_err(|error| unreadable(&error))? {
             receiving.take(&block).await.map_err(unwritable)?;
         }
     }
     receiving.finish().await.map_err(unwritable)?;
     let (files, sums) = receiving.into_parts();
-    let (md5, sum) = sums.check(&Wanted::default(), None)?;
+    let (md5, sum) = sums.check(&wanted, None)?;
     Ok(Some(Part { files, md5, sum }))
 }
 
 pub async fn part(api: &Api, request: S3Request<UploadPartCopyInput>) -> S3Result<S3Response<UploadPartCopyOutput>> {
     let input = request.input;
     let (bucket, key) = source_of(&input.copy_source)?;
+    let algorithm = api.check_part(&input.bucket, &input.key, &input.upload_id, input.part_number).await?;
+    api.ensure_owner(bucket, input.expected_source_bucket_owner.as_deref()).await?;
     for _ in 0..TRIES_MAX {
         let blob = api.open(bucket, key).await?;
         conditions!(input).ensure_fit(&blob)?;
@@ -181,11 +241,11 @@ pub async fn part(api: &Api, request: S3Request<UploadPartCopyInput>) -> S3Resul
         };
         // MD5 of the bytes is known only for an object that was sent at once.
         let is_whole = range == (0..blob.bytes) && blob.pieces.len() == 1 && parts_count(&blob).is_none();
-        let part = if is_whole && blob.etag.len() == 34 {
+        let part = if is_whole && blob.etag.len() == 34 && algorithm.is_none_or(|algorithm| has_sum(&blob, algorithm)) {
             let md5 = blob.etag.trim_matches('"').to_owned();
             linked(api, &blob).await?.map(|files| Part { files, md5, sum: sum_of(&blob) })
         } else {
-            copied(api, &blob, range).await?
+            copied(api, &blob, range, algorithm).await?
         };
         let Some(part) = part else { continue };
         let mut result = CopyPartResult {

@@ -16,8 +16,8 @@
 //! Invariant: `s3s` sees exactly the fields that are used here. So the policy covers them.
 
 use super::api::Api;
-use super::objects;
 use super::properties::tags_text;
+use super::{objects, options};
 use crate::http::connection::PACE;
 use http_body_util::BodyExt;
 use hyper::body::{Bytes, Frame, Incoming};
@@ -52,7 +52,7 @@ pub async fn turn() -> SemaphorePermit<'static> {
 
 /// The fields before the file. Their names are in small letters.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-struct Form(BTreeMap<String, String>);
+pub struct Form(BTreeMap<String, String>);
 
 /// What separates the parts of a form. `None` if the request is no form.
 pub fn boundary_of(parts: &Parts) -> Option<String> {
@@ -116,7 +116,16 @@ impl Form {
         (fields + &part("file", &String::new())).into_bytes()
     }
 
-    fn field(&self, name: &str) -> &str {
+    /// Refuses fields that stand for unsupported headers. The others belong to the web page.
+    pub fn check_options(&self) -> S3Result<()> {
+        let mut fields = self.0.iter().filter(|(name, _)| name.starts_with("x-amz-"));
+        fields.try_for_each(|(name, value)| options::check_header("PostObject", name, value))?;
+        options::check_one_checksum(self.0.keys().map(String::as_str))?;
+        options::check_header("PostObject", "x-amz-acl", self.field("acl"))
+    }
+
+    /// The value of a field. Empty if there is none.
+    pub fn field(&self, name: &str) -> &str {
         self.0.get(name).map_or("", String::as_str)
     }
 
@@ -197,6 +206,9 @@ pub async fn receive(parts: &mut Parts, mut body: Incoming, boundary: &str, buck
     };
     form.ensure_allowed(bucket)?;
     let start = [&form.text(boundary), &text[file_at..]].concat();
+    // `s3s` must split the form at the same boundary.
+    let content_type = HeaderValue::try_from(format!("multipart/form-data; boundary=\"{boundary}\""));
+    parts.headers.insert(CONTENT_TYPE, content_type.map_err(|_| s3_error!(MalformedPOSTRequest))?);
     parts.extensions.insert(form);
     let patience = Box::pin(sleep_until(PACE.deadline(begun, 0)));
     Ok(Body::http_body(Begun { start: Some(start.into()), rest: body, since: begun, bytes: 0, patience }))
@@ -207,6 +219,9 @@ pub async fn put(api: &Api, mut request: S3Request<PutObjectInput>) -> S3Result<
     let Some(form) = request.extensions.remove::<Form>() else { return objects::put(api, request).await };
     if let Some(acl) = form.0.get("acl") {
         request.input.acl = Some(ObjectCannedACL::from(acl.clone()));
+    }
+    if let Some(algorithm) = form.0.get("x-amz-checksum-algorithm") {
+        request.input.checksum_algorithm = Some(algorithm.clone().into());
     }
     if let Some(xml) = form.0.get("tagging") {
         let tagging = Tagging::deserialize(&mut Deserializer::new(xml.as_bytes()));

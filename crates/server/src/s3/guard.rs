@@ -1,72 +1,35 @@
-//! Refuses requests that `s3s` 0.14 would accept, and knows hosts that it would not.
+//! Refuses request bodies that `s3s` 0.14 would misread.
 //!
-//! - Version 2 of the signature is accepted only in links and forms, which boto3 still makes by default. A link that changes
-//!   something can store or remove an object, or send a part of one, and nothing else.
-//! - A link is valid for at most 7 days.
 //! - An empty Content-MD5 is no checksum.
-//! - A body that came in chunks must be signed as one. Else `s3s` would take their sizes and signatures for data.
-//! - A name of the server that is not known is no name of a bucket: paths begin with the bucket.
-//! - A chunk of a signed body has at most 16 MiB, because `s3s` keeps a chunk in memory until it has checked it.
+//! - A chunked body must be signed as one, in the Authorization header. Otherwise `s3s` would store the chunk sizes as data.
+//! - A chunk has at most 16 MiB, because `s3s` keeps a chunk in memory until it has checked it.
 
-use hyper::Method;
+use super::signature::Signing;
+use hyper::HeaderMap;
 use hyper::body::{Body, Bytes, Frame, SizeHint};
-use hyper::header::{AUTHORIZATION, HeaderValue};
-use hyper::http::request::Parts;
-use s3s::host::{S3Host, VirtualHost};
+use hyper::header::HeaderValue;
 use s3s::{S3Result, StdError, s3_error};
 use std::pin::Pin;
 use std::task::{Context, Poll};
 
-/// Longest time for which a link is valid, as in S3.
-const LINK_SECONDS_MAX: u64 = 7 * 24 * 3600;
-/// What a link with version 2 of the signature may have if it changes something.
-const OLD_LINK: [&str; 5] = ["AWSAccessKeyId", "Signature", "Expires", "partNumber", "uploadId"];
 /// Largest chunk of a signed body.
 const CHUNK_BYTES_MAX: u64 = 16 << 20;
 
-fn parameter<'q>(parts: &'q Parts, name: &str) -> Option<&'q str> {
-    let pairs = parts.uri.query()?.split('&').map(|pair| pair.split_once('=').unwrap_or((pair, "")));
-    pairs.into_iter().find(|(found, _)| found.eq_ignore_ascii_case(name)).map(|(_, value)| value)
+/// Whether the body has the encoding `aws-chunked`.
+pub fn is_chunked(headers: &HeaderMap) -> bool {
+    headers.get("x-amz-content-sha256").is_some_and(|sum| sum.as_bytes().starts_with(b"STREAMING-"))
 }
 
-/// See the module's text.
-pub fn check(parts: &Parts) -> S3Result<()> {
-    let is_old = parts.headers.get(AUTHORIZATION).is_some_and(|value| value.as_bytes().starts_with(b"AWS "));
-    let is_fit = match parts.method {
-        Method::GET | Method::HEAD => true,
-        Method::PUT | Method::DELETE => {
-            let pairs = parts.uri.query().unwrap_or_default().split('&');
-            pairs.map(|pair| pair.split('=').next()).all(|name| name.is_some_and(|name| OLD_LINK.contains(&name)))
-        }
-        _ => false,
-    };
-    if is_old || (parameter(parts, "Signature").is_some() && !is_fit) {
-        return Err(s3_error!(InvalidRequest, "sign requests with AWS4-HMAC-SHA256"));
-    }
-    let says = |name, word: &str| {
-        let value = parts.headers.get(name).and_then(|value: &HeaderValue| value.to_str().ok());
-        value.is_some_and(|value| value.contains(word))
-    };
-    if parts.headers.contains_key("x-amz-decoded-content-length") && !says("x-amz-content-sha256", "STREAMING-") {
+/// Checks the headers that describe the body.
+pub fn check(headers: &HeaderMap, signing: Signing) -> S3Result<()> {
+    let has_chunks = is_chunked(headers) || headers.contains_key("x-amz-decoded-content-length");
+    if has_chunks && !(is_chunked(headers) && signing == Signing::Header) {
         return Err(s3_error!(InvalidRequest, "a body in chunks needs a signature for chunks"));
     }
-    if parts.headers.get("content-md5").is_some_and(HeaderValue::is_empty) {
+    if headers.get("content-md5").is_some_and(HeaderValue::is_empty) {
         return Err(s3_error!(InvalidDigest, "Content-MD5 is empty"));
     }
-    let seconds = parameter(parts, "X-Amz-Expires").map(str::parse::<u64>);
-    if seconds.is_some_and(|seconds| !seconds.is_ok_and(|seconds| (1..=LINK_SECONDS_MAX).contains(&seconds))) {
-        return Err(s3_error!(AccessDenied, "a link is valid for 1 second to 7 days"));
-    }
     Ok(())
-}
-
-/// Takes every host for the server itself.
-pub struct AnyHost;
-
-impl S3Host for AnyHost {
-    fn parse_host_header<'a>(&'a self, host: &'a str) -> S3Result<VirtualHost<'a>> {
-        Ok(VirtualHost::new(host))
-    }
 }
 
 /// A body in signed chunks, `size;chunk-signature=…\r\n data \r\n …`, whose sizes are looked at as they pass.
@@ -150,29 +113,18 @@ mod tests {
     use super::*;
     use hyper::Request;
 
-    fn refused(request: hyper::http::request::Builder) -> bool {
-        check(&request.body(()).expect("a request").into_parts().0).is_err()
+    fn refused(request: hyper::http::request::Builder, signing: Signing) -> bool {
+        check(request.headers_ref().expect("a request"), signing).is_err()
     }
 
     #[test]
-    fn old_signatures_are_only_for_simple_links() {
-        for (method, uri, expected) in [
-            ("GET", "/b/k?Signature=x&Expires=9", false),
-            ("PUT", "/b/k?Signature=x&Expires=9", false),
-            ("PUT", "/b/k?tagging&Signature=x&Expires=9", true),
-            ("POST", "/b/k?uploads&Signature=x&Expires=9", true),
-            ("PUT", "/b/k?X-Amz-Expires=604800", false),
-            ("GET", "/b/k?X-Amz-Expires=604801", true),
-            ("GET", "/b/k?X-Amz-Expires=", true),
-        ] {
-            assert_eq!(refused(Request::builder().method(method).uri(uri)), expected, "{method} {uri}");
-        }
+    fn chunks_need_a_signature_for_chunks() {
         let chunked = || Request::put("/b/k").header("x-amz-decoded-content-length", "5");
-        assert!(refused(chunked()) && refused(chunked().header("x-amz-content-sha256", "UNSIGNED-PAYLOAD")));
-        assert!(!refused(chunked().header("x-amz-content-sha256", "STREAMING-UNSIGNED-PAYLOAD-TRAILER")));
-        assert!(refused(Request::get("/b/k").header("authorization", "AWS key:signature")));
-        assert!(refused(Request::put("/b/k").header("content-md5", "")));
-        assert!(!refused(Request::get("/b/k").header("authorization", "AWS4-HMAC-SHA256 …".replace('…', "x"))));
+        let streaming = || chunked().header("x-amz-content-sha256", "STREAMING-UNSIGNED-PAYLOAD-TRAILER");
+        assert!(refused(chunked(), Signing::Header));
+        assert!(refused(chunked().header("x-amz-content-sha256", "UNSIGNED-PAYLOAD"), Signing::Header));
+        assert!(!refused(streaming(), Signing::Header) && refused(streaming(), Signing::Unsigned));
+        assert!(refused(Request::put("/b/k").header("content-md5", ""), Signing::Header));
     }
 
     #[test]

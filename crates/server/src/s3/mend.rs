@@ -44,12 +44,6 @@ pub fn request(parts: &mut Parts) {
     }
 }
 
-/// Whether a request asks for the attributes of an object.
-pub fn asks_for_attributes(parts: &Parts) -> bool {
-    let query = parts.uri.query().unwrap_or_default();
-    parts.method == hyper::Method::GET && query.split('&').any(|pair| pair.split('=').next() == Some("attributes"))
-}
-
 /// Removes the quotes around the ETag in an answer to GetObjectAttributes.
 pub fn attributes(response: &mut Response<Body>) {
     if let Some(xml) = response.body().bytes() {

@@ -2,13 +2,17 @@
 //! about buckets and objects is here, on top of the BLOB commands.
 //!
 //! ```text
-//! socket ─► hyper ─► guard ─► s3s: route, signature ─► this folder ─► BLOB commands, files ─► s3s: XML ─► hyper
+//! hyper ─► address, signature, guard ─► s3s: signature, route ─► admission ─► operation ─► BLOB commands, files
 //! ```
 //!
 //! | file | what it does |
 //! |---|---|
 //! | `connection.rs` | serves a connection |
-//! | `guard.rs` | refuses what `s3s` would accept |
+//! | `address.rs`, `query.rs` | the bucket and the query parameters of a request |
+//! | `signature.rs` | what a signature must cover |
+//! | `guard.rs`, `xml_body.rs` | checks of request bodies that `s3s` omits |
+//! | `admission.rs`, `options.rs` | checks before each operation; the options that it accepts |
+//! | `browsers.rs` | refuses foreign web pages, and sandboxes stored content |
 //! | `mend.rs` | mends small differences between `s3s` and S3 |
 //! | `api.rs` | runs commands, as the user whose access key has signed |
 //! | `access.rs` | users, access keys, and who may do what |
@@ -29,7 +33,10 @@
 //! Invariant: no answer leaves before the journal holds what it reveals as safely as `--sync` promises.
 
 mod access;
+mod address;
+mod admission;
 mod api;
+mod browsers;
 mod buckets;
 mod connection;
 mod copy;
@@ -39,12 +46,16 @@ mod guard;
 mod listing;
 mod mend;
 mod objects;
+mod options;
 mod properties;
+mod query;
 mod receive;
 mod remove;
 mod send;
+mod signature;
 mod sums;
 mod table;
 mod uploads;
+mod xml_body;
 
 pub use connection::serve;

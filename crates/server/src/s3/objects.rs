@@ -9,8 +9,8 @@
 
 use super::access::Need;
 use super::api::{Api, Words};
-use super::properties::{self, Properties, ensure_plain, part_sum_of, properties, sum_of};
-use super::receive::{Arriving, Received, Stored, wanted};
+use super::properties::{self, Properties, part_sum_of, properties, sum_of};
+use super::receive::{Arriving, Received, Stored, algorithm_of_trailer, wanted};
 use super::send;
 use super::sums::Kept;
 use crate::http::opened::{Opened, bytes};
@@ -18,7 +18,7 @@ use crate::http::outgoing::Outgoing;
 use crate::http::receiving::{aside, offer};
 use blobs::{ReadError, Unnamed};
 use hyper::HeaderMap;
-use hyper::header::{ETAG, HeaderValue, LAST_MODIFIED};
+use hyper::header::{ETAG, HeaderValue, IF_RANGE, LAST_MODIFIED};
 use s3s::dto::{
     Checksum, ETag, ETagCondition, GetObjectAttributesInput, GetObjectAttributesOutput, GetObjectAttributesParts,
     GetObjectInput, GetObjectOutput, HeadObjectInput, HeadObjectOutput, Metadata, ObjectAttributes, ObjectPart,
@@ -123,7 +123,6 @@ impl Api {
 
 pub async fn put(api: &Api, request: S3Request<PutObjectInput>) -> S3Result<S3Response<PutObjectOutput>> {
     let S3Request { input, headers, trailing_headers, .. } = request;
-    ensure_plain!(input);
     let mut options = Words::default();
     put_conditions(&mut options, input.if_match.as_ref(), input.if_none_match.as_ref());
     properties!(input).put(&mut options)?;
@@ -139,6 +138,7 @@ pub async fn put(api: &Api, request: S3Request<PutObjectInput>) -> S3Result<S3Re
         bytes: input.content_length,
         body: input.body,
         trailers: trailing_headers,
+        announced: algorithm_of_trailer(&headers),
     };
     let received = arriving.receive(api, true).await?;
     let sum = received.sum.clone();
@@ -158,10 +158,11 @@ struct Question {
     if_unmodified_since: Option<Timestamp>,
     part_number: Option<i32>,
     range: Option<Range>,
+    if_range: Option<HeaderValue>,
 }
 
 macro_rules! question {
-    ($input:expr) => {
+    ($input:expr, $headers:expr) => {
         Question {
             if_match: $input.if_match.clone(),
             if_none_match: $input.if_none_match.clone(),
@@ -169,6 +170,7 @@ macro_rules! question {
             if_unmodified_since: $input.if_unmodified_since.clone(),
             part_number: $input.part_number,
             range: $input.range,
+            if_range: $headers.get(IF_RANGE).cloned(),
         }
     };
 }
@@ -209,6 +211,9 @@ impl Question {
     /// The bytes that are asked for, and whether that is only a part.
     fn part_of(&self, blob: &Opened) -> S3Result<(std::ops::Range<u64>, bool)> {
         if let Some(number) = self.part_number {
+            if self.range.is_some() {
+                return Err(s3_error!(InvalidRequest, "a request has a range or a part number, not both"));
+            }
             let count = parts_count(blob).unwrap_or(1);
             if number < 1 || count < number {
                 return Err(s3_error!(InvalidPart, "the object has {count} parts"));
@@ -220,7 +225,10 @@ impl Question {
             let start: u64 = sizes().take(number as usize - 1).sum();
             return Ok((start..start + sizes().nth(number as usize - 1).copied().unwrap_or_default(), true));
         }
-        match &self.range {
+        let is_current = |known: &HeaderValue| {
+            *known == *blob.etag || *known == *properties::http_date(&timestamp(blob.modified_ms))
+        };
+        match self.range.as_ref().filter(|_| self.if_range.as_ref().is_none_or(is_current)) {
             None => Ok((0..blob.bytes, false)),
             Some(_) if blob.bytes == 0 => Err(s3_error!(InvalidRange)),
             Some(range) => Ok((range.check(blob.bytes)?, true)),
@@ -272,14 +280,29 @@ fn metadata_of(blob: &Opened) -> Metadata {
     Properties::of(blob).metadata.unwrap_or_default()
 }
 
+fn ensure_may_override(overrides: bool, is_signed: bool) -> S3Result<()> {
+    if overrides && !is_signed {
+        return Err(s3_error!(InvalidRequest, "only signed requests may change the headers of an answer"));
+    }
+    Ok(())
+}
+
 pub async fn head(api: &Api, request: S3Request<HeadObjectInput>) -> S3Result<S3Response<HeadObjectOutput>> {
     let input = request.input;
-    ensure_version(input.version_id.as_deref())?;
-    let (blob, question) = (api.open(&input.bucket, &input.key).await?, question!(input));
+    let overrides = input.response_content_type.is_some() || input.response_content_disposition.is_some();
+    ensure_may_override(overrides, request.credentials.is_some())?;
+    let (blob, question) = (api.open(&input.bucket, &input.key).await?, question!(input, request.headers));
     question.ensure_fit(&blob)?;
     let (part, is_part) = question.part_of(&blob)?;
     let (mut output, wants_sum) = (HeadObjectOutput::default(), input.checksum_mode.is_some());
     describe!(output, blob, part, is_part, question, wants_sum);
+    // `s3s` applies these overrides only to GET.
+    output.cache_control = input.response_cache_control.or(output.cache_control);
+    output.content_disposition = input.response_content_disposition.or(output.content_disposition);
+    output.content_encoding = input.response_content_encoding.or(output.content_encoding);
+    output.content_language = input.response_content_language.or(output.content_language);
+    output.content_type = input.response_content_type.or(output.content_type);
+    output.expires = input.response_expires.or(output.expires);
     let mut response = S3Response::new(output);
     if is_part {
         response.status = Some(hyper::StatusCode::PARTIAL_CONTENT);
@@ -293,12 +316,9 @@ pub async fn head(api: &Api, request: S3Request<HeadObjectInput>) -> S3Result<S3
 
 pub async fn get(api: &Api, request: S3Request<GetObjectInput>) -> S3Result<S3Response<GetObjectOutput>> {
     let input = request.input;
-    ensure_version(input.version_id.as_deref())?;
-    let has_overrides = input.response_content_type.is_some() || input.response_content_disposition.is_some();
-    if has_overrides && request.credentials.is_none() {
-        return Err(s3_error!(InvalidRequest, "only signed requests may change the headers of an answer"));
-    }
-    let question = question!(input);
+    let overrides = input.response_content_type.is_some() || input.response_content_disposition.is_some();
+    ensure_may_override(overrides, request.credentials.is_some())?;
+    let question = question!(input, request.headers);
     for _ in 0..TRIES_MAX {
         let blob = api.open(&input.bucket, &input.key).await?;
         question.ensure_fit(&blob)?;
@@ -347,7 +367,6 @@ pub async fn attributes(
     request: S3Request<GetObjectAttributesInput>,
 ) -> S3Result<S3Response<GetObjectAttributesOutput>> {
     let input = request.input;
-    ensure_version(input.version_id.as_deref())?;
     let blob = api.open(&input.bucket, &input.key).await?;
     let wants = |name: &str| {
         input.object_attributes.iter().any(|wanted| wanted.as_str().split(',').any(|wanted| wanted.trim() == name))

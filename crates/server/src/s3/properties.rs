@@ -51,19 +51,6 @@ macro_rules! properties {
 }
 pub(super) use properties;
 
-/// Refuses what an object would have to be encrypted or locked for.
-macro_rules! ensure_plain {
-    ($input:expr) => {
-        if $input.server_side_encryption.is_some() || $input.sse_customer_algorithm.is_some() {
-            return Err(s3s::s3_error!(NotImplemented, "objects are not encrypted"));
-        }
-        if $input.object_lock_mode.is_some() || $input.object_lock_legal_hold_status.is_some() {
-            return Err(s3s::s3_error!(NotImplemented, "objects are not locked"));
-        }
-    };
-}
-pub(super) use ensure_plain;
-
 /// `aws-chunked` says how the request was sent, not how the object is encoded.
 pub fn encoding(value: Option<&str>) -> Option<String> {
     let kept = value?.split(',').map(str::trim).filter(|word| !word.is_empty() && *word != "aws-chunked");
@@ -102,6 +89,17 @@ impl Properties {
         }
         words.meta(":acl", self.acl.as_ref().filter(|acl| *acl != "private"));
         Ok(())
+    }
+
+    /// Takes over what a copy request sets even if it keeps the source's metadata.
+    pub fn for_copy(mut self, said: Properties) -> Properties {
+        for (name, value) in said.headers {
+            if matches!(name, "redirect" | "storage-class") && value.is_some() {
+                self.headers.retain(|(kept, _)| *kept != name);
+                self.headers.push((name, value));
+            }
+        }
+        Properties { acl: said.acl, ..self }
     }
 
     /// Those of an existing object, for a copy.

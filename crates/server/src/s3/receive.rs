@@ -43,6 +43,8 @@ pub struct Arriving {
     pub bytes: Option<i64>,
     pub wanted: Wanted,
     pub trailers: Option<TrailingHeaders>,
+    /// The algorithm of the checksum that must follow the body.
+    pub announced: Option<Algorithm>,
 }
 
 /// What the headers say about the checksum. `$input` is the input of any request with a body.
@@ -58,12 +60,19 @@ macro_rules! wanted {
         ];
         let said = said.into_iter().find_map(|(algorithm, value)| Some((algorithm, value.clone()?)));
         let named = $input.checksum_algorithm.as_ref().and_then(|name| Algorithm::named(name.as_str()));
+        let named = named.or_else(|| $crate::s3::receive::requested_algorithm($headers));
         let algorithm = said.as_ref().map(|(algorithm, _)| *algorithm);
         let algorithm = algorithm.or_else(|| $crate::s3::receive::algorithm_of_trailer($headers)).or(named);
         Wanted { md5: $input.content_md5.clone(), algorithm, value: said.map(|(_, value)| value) }
     }};
 }
 pub(super) use wanted;
+
+/// The algorithm with which the client wants a checksum to be computed.
+pub fn requested_algorithm(headers: &HeaderMap) -> Option<Algorithm> {
+    let names = ["x-amz-checksum-algorithm", "x-amz-sdk-checksum-algorithm"];
+    names.into_iter().find_map(|name| Algorithm::named(headers.get(name)?.to_str().ok()?))
+}
 
 /// The algorithm of the checksum that follows the body.
 pub fn algorithm_of_trailer(headers: &HeaderMap) -> Option<Algorithm> {
@@ -169,6 +178,10 @@ impl Arriving {
             self.trailers.as_ref().and_then(|trailers| trailers.read(|all| self.wanted.trailer(all)).flatten());
         let checked = match length {
             Some(length) if length != reader.bytes => Err(s3_error!(IncompleteBody, "the body did not arrive whole")),
+            _ if self.announced.is_some() && (trailer.is_none() || self.wanted.value.is_some()) => Err(wrong(
+                "MalformedTrailerError",
+                "the checksum that x-amz-trailer names must follow the body, and only there",
+            )),
             _ => sums.check(&self.wanted, trailer),
         };
         match checked {

@@ -26,6 +26,7 @@ async fn remove(api: &Api, bucket: &str, key: &str, known: &Known) -> S3Result<(
     ensure_version(known.version.as_deref())?;
     let mut words = Words::blob("DEL", bucket, key);
     if known.bytes.is_some() || known.modified.is_some() {
+        api.authorize(Need::Write(bucket), &words.slices()).await?;
         let found = match api.open(bucket, key).await {
             Err(error) if *error.code() == S3ErrorCode::NoSuchKey => return Ok(()),
             found => found?,

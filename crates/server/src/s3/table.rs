@@ -1,7 +1,8 @@
-//! Which function answers which request of S3. `s3s` answers all others with 501.
+//! Which function answers which request of S3. Each also needs a row in `options.rs`. All others are answered with 501.
 
 use super::api::Api;
-use super::{buckets, copy, cors, forms, listing, objects, remove, uploads};
+use super::query::Query;
+use super::{buckets, copy, cors, forms, listing, objects, remove, uploads, xml_body};
 use s3s::dto::{
     AbortMultipartUploadInput, AbortMultipartUploadOutput, CompleteMultipartUploadInput, CompleteMultipartUploadOutput,
     CopyObjectInput, CopyObjectOutput, CreateBucketInput, CreateBucketOutput, CreateMultipartUploadInput,
@@ -30,17 +31,11 @@ macro_rules! table {
         #[async_trait::async_trait]
         impl S3 for Table {
             $(async fn $name(&self, request: S3Request<$input>) -> S3Result<S3Response<$output>> {
-                // Only requests about a bucket have this header.
-                let expected = request.headers.get("x-amz-expected-bucket-owner").and_then(|owner| owner.to_str().ok());
-                let bucket = request.uri.path().split('/').nth(1).unwrap_or_default();
-                let answered = match self.0.ensure_owner(bucket, expected).await {
-                    Ok(()) => $answer(&self.0, request).await,
-                    Err(error) => Err(error),
+                let answered = async {
+                    xml_body::check(&request, &Query::of(&request.uri)?)?;
+                    $answer(&self.0, request).await
                 };
-                answered.map_err(|mut error| {
-                    error.set_request_id(self.0.request_id.lock().clone());
-                    error
-                })
+                answered.await.map_err(|error| self.0.explained(error))
             })*
         }
     };

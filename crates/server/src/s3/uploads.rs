@@ -12,9 +12,10 @@ use super::access::Need;
 use super::api::{Api, Words};
 use super::listing::{Encoding, count_of, delimiter, owner_named, text};
 use super::objects::{checksum_type, put_conditions, put_sum, strong, timestamp};
-use super::properties::{ensure_plain, properties, sum_of};
-use super::receive::{Arriving, Stored, wanted};
+use super::properties::{properties, sum_of};
+use super::receive::{Arriving, Stored, algorithm_of_trailer, requested_algorithm, wanted};
 use super::sums::{Algorithm, Kept, joined, joined_etag, sums_text};
+use crate::errand::root;
 use crate::http::opened::{elements, number, pairs};
 use crate::http::receiving::{aside, offer};
 use blobs::Unnamed;
@@ -39,11 +40,13 @@ pub async fn create(
     request: S3Request<CreateMultipartUploadInput>,
 ) -> S3Result<S3Response<CreateMultipartUploadOutput>> {
     let input = request.input;
-    ensure_plain!(input);
     let mut words = Words::blob("BEGIN", &input.bucket, &input.key);
     properties!(input).put(&mut words)?;
-    let algorithm = input.checksum_algorithm.as_ref().and_then(|name| Algorithm::named(name.as_str()));
+    let algorithm = requested_algorithm(&request.headers);
     let kind = input.checksum_type.as_ref().map(ChecksumType::as_str);
+    if kind.is_some() && algorithm.is_none() {
+        return Err(s3_error!(InvalidRequest, "x-amz-checksum-type needs x-amz-checksum-algorithm"));
+    }
     let is_composite = algorithm.is_some_and(|algorithm| match kind {
         Some(kind) => kind == ChecksumType::COMPOSITE,
         None => algorithm != Algorithm::Crc64Nvme,
@@ -83,7 +86,6 @@ fn ensure_number(number: i32) -> S3Result<()> {
 
 /// Adds a part to an upload. Returns its ETag.
 pub async fn put_part(api: &Api, bucket: &str, key: &str, upload: &str, number: i32, part: Part) -> S3Result<String> {
-    ensure_number(number)?;
     let Some(file) = offer(&api.server, part.files).await else {
         return Err(s3_error!(SlowDown, "there are too many uploads"));
     };
@@ -99,12 +101,17 @@ pub async fn put_part(api: &Api, bucket: &str, key: &str, upload: &str, number: 
 
 pub async fn part(api: &Api, request: S3Request<UploadPartInput>) -> S3Result<S3Response<UploadPartOutput>> {
     let S3Request { input, headers, trailing_headers, .. } = request;
-    ensure_number(input.part_number)?;
     // A client that may not add it need not send it.
-    let upload = api.parts(&input.bucket, &input.key, &input.upload_id, Some((0, 0))).await?;
-    let mut wanted = wanted!(input, &headers);
-    wanted.algorithm = wanted.algorithm.or(upload.sum.map(|(algorithm, _)| algorithm));
-    let arriving = Arriving { wanted, bytes: input.content_length, body: input.body, trailers: trailing_headers };
+    let algorithm = api.check_part(&input.bucket, &input.key, &input.upload_id, input.part_number).await?;
+    let (mut wanted, announced) = (wanted!(input, &headers), algorithm_of_trailer(&headers));
+    if wanted.value.is_none() && announced.is_none() {
+        wanted.algorithm = algorithm.or(wanted.algorithm);
+    }
+    if algorithm.is_some() && algorithm != wanted.algorithm {
+        return Err(s3_error!(InvalidRequest, "the upload was created with another checksum algorithm"));
+    }
+    let (bytes, body) = (input.content_length, input.body);
+    let arriving = Arriving { wanted, bytes, body, trailers: trailing_headers, announced };
     let received = arriving.receive(api, false).await?;
     let Stored::Files(files) = received.stored else { unreachable!("a part is a file") };
     let (sum, part) = (received.sum.clone(), Part { files, md5: received.md5, sum: received.sum });
@@ -151,14 +158,30 @@ fn listed(part: &Value) -> Listed {
 }
 
 impl Api {
-    /// Looks at an upload: all parts, or so many behind a number.
+    /// Checks that the visitor may add this part. Returns the checksum algorithm of the upload.
+    pub(super) async fn check_part(
+        &self,
+        bucket: &str,
+        key: &str,
+        upload: &str,
+        number: i32,
+    ) -> S3Result<Option<Algorithm>> {
+        ensure_number(number)?;
+        let mut words = Words::blob("PART", bucket, key);
+        // The file has no name yet.
+        words.add(upload).add(number.to_string()).add("");
+        self.authorize(Need::Write(bucket), &words.slices()).await?;
+        Ok(self.parts(bucket, key, upload, Some((0, 0))).await?.sum.map(|(algorithm, _)| algorithm))
+    }
+
+    /// Looks at an upload without a permission check: all parts, or so many after a number.
     async fn parts(&self, bucket: &str, key: &str, upload: &str, page: Option<(i32, i32)>) -> S3Result<Upload> {
         let mut words = Words::blob("PARTS", bucket, key);
         words.add(upload);
         if let Some((after, count)) = page {
             words.add(after.to_string()).add(count.to_string());
         }
-        let reply = self.run(Need::Write(bucket), &words.slices()).await?;
+        let reply = self.call_as(root(), &words.slices()).await?;
         let reply = elements(&reply);
         let fields = pairs(&reply[1]);
         let sum = property(&fields, "::sum");
@@ -194,8 +217,8 @@ fn chosen<'p>(parts: &'p [Listed], wanted: &[CompletedPart]) -> S3Result<Vec<&'p
         let found = parts.iter().find(|found| found.number == number && etag.is_none_or(|etag| etag == found.etag));
         let found = found.ok_or_else(|| s3_error!(InvalidPart, "there is no part {number} with this ETag"))?;
         let said = [&part.checksum_crc32, &part.checksum_crc32c, &part.checksum_crc64nvme, &part.checksum_sha1];
-        let said = said.into_iter().chain([&part.checksum_sha256]).flatten().next();
-        if said.is_some_and(|said| found.sum.as_ref().is_some_and(|sum| sum.value != *said)) {
+        let mut said = said.into_iter().chain([&part.checksum_sha256]).flatten().filter(|said| !said.is_empty());
+        if said.any(|said| found.sum.as_ref().is_none_or(|sum| sum.value != *said)) {
             return Err(s3_error!(InvalidPart, "part {number} has another checksum"));
         }
         chosen.push(found);
@@ -206,12 +229,47 @@ fn chosen<'p>(parts: &'p [Listed], wanted: &[CompletedPart]) -> S3Result<Vec<&'p
     Ok(chosen)
 }
 
+/// The checksum of the completed object, verified against the one that the client states.
+fn object_sum(input: &CompleteMultipartUploadInput, upload: &Upload, parts: &[&Listed]) -> S3Result<Option<Kept>> {
+    let said = [
+        (Algorithm::Crc32, &input.checksum_crc32),
+        (Algorithm::Crc32c, &input.checksum_crc32c),
+        (Algorithm::Crc64Nvme, &input.checksum_crc64nvme),
+        (Algorithm::Sha1, &input.checksum_sha1),
+        (Algorithm::Sha256, &input.checksum_sha256),
+    ];
+    let said = said.into_iter().find_map(|(algorithm, value)| Some((algorithm, value.as_deref()?)));
+    let said_composite = input.checksum_type.as_ref().map(|kind| kind.as_str() == ChecksumType::COMPOSITE);
+    if upload.sum.zip(said_composite).is_some_and(|((_, is_composite), said)| is_composite != said) {
+        return Err(s3_error!(InvalidRequest, "the upload was created with another checksum type"));
+    }
+    // If the upload was created without an algorithm, its parts may still have the stated one.
+    let implied = said.map(|(algorithm, value)| (algorithm, said_composite.unwrap_or(value.contains('-'))));
+    let kind = upload.sum.or(implied).filter(|(algorithm, is_composite)| *is_composite || algorithm.is_joined());
+    let sums = parts.iter().map(|part| (part.sum.as_ref(), part.bytes));
+    let sum = kind.and_then(|(algorithm, is_composite)| joined(algorithm, is_composite, sums));
+    let Some((algorithm, value)) = said else { return Ok(sum) };
+    match sum.filter(|sum| sum.algorithm == algorithm) {
+        // Clients state a composite checksum with or without the number of parts.
+        Some(sum) if sum.value == value || sum.value.split('-').next() == Some(value) => Ok(Some(sum)),
+        Some(_) => Err(s3_error!(BadDigest, "the object has another checksum")),
+        None => Err(s3_error!(InvalidRequest, "this checksum cannot be computed from those of the parts")),
+    }
+}
+
+/// The path of an object, relative to the host that the request addresses.
+fn location(api: &Api, bucket: &str, key: &str) -> String {
+    if api.address.lock().is_virtual { format!("/{key}") } else { format!("/{bucket}/{key}") }
+}
+
 pub async fn complete(
     api: &Api,
     request: S3Request<CompleteMultipartUploadInput>,
 ) -> S3Result<S3Response<CompleteMultipartUploadOutput>> {
     let input = request.input;
     let (bucket, key) = (&input.bucket, &input.key);
+    let mut words = Words::blob("COMMIT", bucket, key);
+    api.authorize(Need::Write(bucket), &words.add(&input.upload_id).slices()).await?;
     let upload = match api.parts(bucket, key, &input.upload_id, None).await {
         Ok(upload) => upload,
         Err(error) => return completed_before(api, &input).await.ok_or(error),
@@ -220,20 +278,15 @@ pub async fn complete(
     let parts = chosen(&upload.parts, wanted)?;
     let etag = joined_etag(parts.iter().map(|part| &*part.etag));
     let etag = etag.ok_or_else(|| s3_error!(InvalidPart, "a part was uploaded over another API"))?;
-    let sums = || parts.iter().map(|part| (part.sum.as_ref(), part.bytes));
-    let sum = upload.sum.and_then(|(algorithm, is_composite)| joined(algorithm, is_composite, sums()));
-    let said = [&input.checksum_crc32, &input.checksum_crc32c, &input.checksum_crc64nvme, &input.checksum_sha1];
-    let said = said.into_iter().chain([&input.checksum_sha256]).flatten().next();
-    if let (Some(said), Some(sum)) = (said, &sum)
-        && *said != sum.value
-    {
-        return Err(s3_error!(BadDigest, "the object has another checksum"));
+    let bytes: u64 = parts.iter().map(|part| part.bytes).sum();
+    if input.mpu_object_size.is_some_and(|said| u64::try_from(said) != Ok(bytes)) {
+        return Err(s3_error!(InvalidRequest, "the parts have {bytes} bytes, not those of x-amz-mp-object-size"));
     }
-    let mut words = Words::blob("COMMIT", bucket, key);
-    words.add(&input.upload_id).add("ETAG").add(&etag);
+    let sum = object_sum(&input, &upload, &parts)?;
+    words.add("ETAG").add(&etag);
     put_conditions(&mut words, input.if_match.as_ref(), input.if_none_match.as_ref());
     words.meta(":checksum", sum.as_ref().map(Kept::text));
-    let part_sums = sum.as_ref().and_then(|_| sums_text(sums().map(|(sum, _)| sum)));
+    let part_sums = sum.as_ref().and_then(|_| sums_text(parts.iter().map(|part| part.sum.as_ref())));
     // Long tags are more important.
     let has_room = upload.property_bytes <= PROPERTY_BYTES_MAX;
     words.meta(":part-checksums", part_sums.filter(|_| has_room));
@@ -245,7 +298,7 @@ pub async fn complete(
         stored => _ = stored?,
     }
     let mut output = CompleteMultipartUploadOutput {
-        location: Some(format!("/{bucket}/{key}")),
+        location: Some(location(api, bucket, key)),
         e_tag: Some(strong(&etag)),
         checksum_type: sum.as_ref().map(checksum_type),
         ..CompleteMultipartUploadOutput::default()
@@ -271,7 +324,7 @@ async fn completed_before(
     let mut output = CompleteMultipartUploadOutput {
         bucket: Some(input.bucket.clone()),
         key: Some(input.key.clone()),
-        location: Some(format!("/{}/{}", input.bucket, input.key)),
+        location: Some(location(api, &input.bucket, &input.key)),
         e_tag: Some(strong(&etag)),
         checksum_type: sum.as_ref().map(checksum_type),
         ..CompleteMultipartUploadOutput::default()
@@ -296,6 +349,8 @@ pub async fn abort(
 pub async fn list_parts(api: &Api, request: S3Request<ListPartsInput>) -> S3Result<S3Response<ListPartsOutput>> {
     let input = request.input;
     let (after, count) = (input.part_number_marker.unwrap_or_default(), count_of(input.max_parts)?);
+    let mut words = Words::blob("PARTS", &input.bucket, &input.key);
+    api.authorize(Need::Write(&input.bucket), &words.add(&input.upload_id).slices()).await?;
     let upload = api.parts(&input.bucket, &input.key, &input.upload_id, Some((after, count))).await?;
     let parts = upload.parts.iter().map(|part| {
         let mut listed = s3s::dto::Part {

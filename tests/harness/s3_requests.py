@@ -1,0 +1,77 @@
+"""Raw S3 requests, for what boto3 does not send. They always connect to the test server, whatever host they name."""
+
+import contextlib
+from collections.abc import Callable, Mapping
+from typing import Any
+from urllib.parse import urlsplit
+
+from botocore.auth import S3SigV4Auth, S3SigV4QueryAuth
+from botocore.awsrequest import AWSRequest
+from botocore.credentials import Credentials
+from botocore.exceptions import ClientError
+
+from tests.harness.http import Http, Reply
+from tests.harness.s3_server import KEY, SECRET, S3Server
+
+Headers = Mapping[str, str]
+
+
+def url_of(server: S3Server, path: str, host: str | None = None) -> str:
+    """Returns the URL of a path on the S3 port."""
+    return f"http://{host or server.host}:{server.s3_port}{path}"
+
+
+def send(server: S3Server, method: str, url: str, body: bytes = b"", headers: Headers | None = None) -> Reply:
+    """Sends a request as it is. `url` may be a path."""
+    parts = urlsplit(url)
+    target = url.removeprefix(f"{parts.scheme}://{parts.netloc}")
+    host = {"Host": parts.netloc} if parts.netloc else {}
+    with contextlib.closing(Http(server.s3_port, host=server.host)) as client:
+        return client.request(method, target, body, {**host, **(headers or {})})
+
+
+def send_signed(
+    server: S3Server,
+    method: str,
+    url: str,
+    body: bytes = b"",
+    headers: Headers | None = None,
+    unsigned: Headers | None = None,
+) -> Reply:
+    """Signs a request in its Authorization header, adds the `unsigned` headers, and sends it."""
+    url = url_of(server, url) if url.startswith("/") else url
+    request = AWSRequest(method, url, headers, data=body)
+    S3SigV4Auth(Credentials(KEY, SECRET), "s3", "us-east-1").add_auth(request)
+    return send(server, method, url, body, {**request.headers, **(unsigned or {})})
+
+
+def presign(server: S3Server, method: str, path: str, headers: Headers | None = None) -> str:
+    """Returns a version 4 presigned URL that covers the query in `path` and the headers."""
+    request = AWSRequest(method, url_of(server, path), headers)
+    S3SigV4QueryAuth(Credentials(KEY, SECRET), "s3", "us-east-1").add_auth(request)
+    return request.url
+
+
+def send_form(server: S3Server, url: str, fields: Headers, headers: Headers | None = None) -> Reply:
+    """Posts a form whose file contains `form`."""
+    parts = [
+        f'--x\r\nContent-Disposition: form-data; name="{name}"\r\n\r\n{value}\r\n'
+        for name, value in {**fields, "file": "form"}.items()
+    ]
+    headers = {"Content-Type": "multipart/form-data; boundary=x", **(headers or {})}
+    return send(server, "POST", url, "".join([*parts, "--x--\r\n"]).encode(), headers)
+
+
+def error_of(call: Callable[..., Any], **arguments: Any) -> str | None:
+    """Calls a boto3 operation. Returns its error code, or None if it succeeds."""
+    try:
+        call(**arguments)
+    except ClientError as error:
+        return error.response["Error"]["Code"]
+    return None
+
+
+def contents(client: Any, bucket: str) -> dict[str, bytes]:
+    """Returns all objects of a bucket."""
+    keys = [entry["Key"] for entry in client.list_objects_v2(Bucket=bucket).get("Contents", [])]
+    return {key: client.get_object(Bucket=bucket, Key=key)["Body"].read() for key in keys}

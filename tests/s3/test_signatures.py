@@ -1,0 +1,107 @@
+"""A signature covers every x-amz-* option, and every signed option takes effect."""
+
+import base64
+import zlib
+from urllib.parse import quote
+
+import pytest
+
+from tests.harness.s3_requests import contents, presign, send, send_form, send_signed
+from tests.harness.s3_server import S3Server
+
+ADDED = [{"x-amz-copy-source": "box/secret"}, {"x-amz-acl": "public-read"}, {"X-Amz-Meta-A": "b"}]
+UNCHANGED = {"secret": b"private"}
+WEEK_SECONDS = 7 * 24 * 3600
+
+
+@pytest.fixture
+def server(start_server):
+    server = start_server(kind=S3Server, password="password")
+    server.client().create_bucket(Bucket="box")
+    server.client().put_object(Bucket="box", Key="secret", Body=b"private")
+    return server
+
+
+def url_for(server, version, operation="put_object", seconds=60, **parameters):
+    client = server.client(config={"signature_version": version})
+    return client.generate_presigned_url(operation, {"Bucket": "box", "Key": "new", **parameters}, ExpiresIn=seconds)
+
+
+@pytest.mark.parametrize("version", ["s3", "s3v4"])
+def test_options_cannot_be_added_to_a_presigned_url(server, version):
+    url = url_for(server, version)
+    for added in ADDED:
+        assert send(server, "PUT", url, headers=added).status == 403
+        [(name, value)] = added.items()
+        assert send(server, "PUT", f"{url}&{name}={quote(value, safe='')}").status == 403
+    assert contents(server.client(), "box") == UNCHANGED
+    assert send(server, "PUT", url, b"x").status == 200
+
+
+def test_headers_cannot_be_added_to_a_signed_request(server):
+    for added in ADDED:
+        reply = send_signed(server, "PUT", "/box/new", unsigned=added)
+        assert (reply.status, b"not signed" in reply.body) == (403, True)
+    assert contents(server.client(), "box") == UNCHANGED
+
+
+@pytest.mark.parametrize("version", ["s3", "s3v4"])
+def test_options_cannot_be_added_to_a_form(server, version):
+    form = server.client(config={"signature_version": version}).generate_presigned_post("box", "new")
+    for added in ADDED:
+        assert send_form(server, form["url"], form["fields"], added).status == 403
+        assert send_form(server, form["url"], form["fields"] | added).status == 403
+    assert send_form(server, form["url"] + "?x-amz-acl=public-read", form["fields"]).status == 403
+    assert contents(server.client(), "box") == UNCHANGED
+    assert send_form(server, form["url"], form["fields"]).status == 204
+
+
+def test_a_version_2_url_cannot_become_another_operation(server):
+    url = url_for(server, "s3", "get_object", Key="secret")
+    assert send(server, "GET", f"{url}&acl&acl").status == 400
+    url = url_for(server, "s3", Key="secret")
+    for changed in (url, url.replace("Signature=", "Sign%61ture=")):
+        assert send(server, "PUT", f"{changed}&renameObject").status == 400
+    assert contents(server.client(), "box") == UNCHANGED
+
+
+def test_signed_query_parameters_take_effect(server):
+    query = "x-amz-meta-owner=ann%20b&x-amz-tagging=a%3Db&x-amz-acl=public-read&x-amz-storage-class=GLACIER"
+    url = presign(server, "PUT", f"/box/new?{query}&x-id=PutObject")
+    assert send(server, "PUT", url, b"x").status == 200
+    reply = send(server, "GET", "/box/new")
+    assert (reply.body, reply.headers["x-amz-meta-owner"]) == (b"x", "ann b")
+    assert reply.headers["x-amz-storage-class"] == "GLACIER"
+    assert server.client().get_object_tagging(Bucket="box", Key="new")["TagSet"] == [{"Key": "a", "Value": "b"}]
+    assert send(server, "PUT", presign(server, "PUT", "/box/new?x-amz-copy-source=box%2Fsecret")).status == 200
+    assert contents(server.client(), "box")["new"] == b"private"
+    assert send(server, "PUT", presign(server, "PUT", "/box/new?x-amz-server-side-encryption=AES256")).status == 501
+
+
+def test_a_header_cannot_contradict_a_query_parameter(server):
+    headers = {"x-amz-acl": "public-read"}
+    assert (
+        send(server, "PUT", presign(server, "PUT", "/box/new?x-amz-acl=private", headers), b"", headers).status == 400
+    )
+
+
+def test_version_2_query_parameters_take_effect(server):
+    url = url_for(server, "s3", ACL="public-read", Metadata={"owner": "ann"}, ContentType="text/csv")
+    assert send(server, "PUT", url.replace("owner=ann", "owner=bob"), b"x").status == 403
+    assert send(server, "PUT", url, b"x").status == 200
+    headers = send(server, "GET", "/box/new").headers
+    assert (headers["x-amz-meta-owner"], headers["content-type"]) == ("ann", "text/csv")
+
+
+def test_a_checksum_in_a_url_is_verified_unless_the_sdk_had_no_body(server):
+    def url(body):
+        checksum = quote(base64.b64encode(zlib.crc32(body).to_bytes(4)), safe="")
+        return presign(server, "PUT", f"/box/new?x-amz-checksum-crc32={checksum}&x-amz-sdk-checksum-algorithm=CRC32")
+
+    assert [send(server, "PUT", url(signed), b"x").status for signed in (b"other", b"x", b"")] == [400, 200, 200]
+
+
+@pytest.mark.parametrize("version", ["s3", "s3v4"])
+def test_a_url_is_valid_for_at_most_a_week(server, version):
+    urls = [url_for(server, version, "get_object", weeks * WEEK_SECONDS, Key="secret") for weeks in (1, 2, 52)]
+    assert [send(server, "GET", url).status for url in urls] == [200, 403, 403]
