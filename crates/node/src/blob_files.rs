@@ -32,6 +32,8 @@ pub struct Report {
     pub facts: Vec<String>,
     /// Names without their bytes, and files without a name, one line each. A server starts in spite of them.
     pub problems: Vec<String>,
+    /// How many of the problems are files without a name. They come last.
+    pub orphan_count: usize,
 }
 
 /// Reads the record of a blob: its files, each with its length. `None` if it is no such record. Where the record only has the
@@ -197,6 +199,7 @@ impl Check {
 
     fn look_for_nameless(&mut self) -> Result<(), OpenError> {
         self.named.sort_unstable();
+        let lost_count = self.report.problems.len();
         let (named, dropped, problems) = (&self.named, &self.tail.dropped, &mut self.report.problems);
         let lacks_any = self.store.lacks_any().map_err(|error| io_error("open", blobs::LACKS_ANY_PATH, error))?;
         let listed = self.store.each_at_home(|id, path| {
@@ -206,6 +209,7 @@ impl Check {
             }
         });
         listed.map_err(|error| io_error("list", "blobs", error))?;
+        self.report.orphan_count = self.report.problems.len() - lost_count;
         let read_count = self.named.len() as u64 - self.missing_count;
         self.report.facts.push(format!("blobs: {read_count} files, {} bytes read back", self.bytes));
         if 0 < self.missing_count {

@@ -37,6 +37,8 @@ pub struct Report {
     pub checkpoints: Vec<(PartitionId, bool)>,
     /// Where the journal ends, if checkpoints show batches after that. Those batches are lost.
     pub ends_early: Option<Position>,
+    /// Where the journal's torn end begins, if it has one. That is normal after a crash.
+    pub torn: Option<Position>,
 }
 
 /// What the operator wants to give up.
@@ -120,6 +122,7 @@ fn look(disk: &Arc<dyn Disk>, is_known: &dyn Fn(SegmentId) -> bool) -> Result<Re
         format!("{}: {} records, {} bytes, {end}", journal::segment_path(segment.id), segment.records, segment.bytes)
     }));
     if let Some(torn) = found.torn {
+        report.torn = Some(torn.at);
         report.facts.push(format!("torn end at {}: {} bytes, cut off when opened", torn.at, torn.bytes));
     }
     for loss in &found.losses {

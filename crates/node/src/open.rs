@@ -60,6 +60,11 @@ pub enum OpenError {
         /// What is wrong there.
         what: String,
     },
+    /// The directory is a backup that does not match its file list.
+    DamagedBackup {
+        /// The file, and what is wrong with it.
+        what: String,
+    },
     /// A later release wrote it.
     Format {
         /// The file.
@@ -101,6 +106,7 @@ impl fmt::Display for OpenError {
         match self {
             OpenError::Lock(error) => error.fmt(f),
             OpenError::Corrupt { file, offset, what } => write!(f, "{file} is damaged at byte {offset}: {what}"),
+            OpenError::DamagedBackup { what } => write!(f, "the backup is damaged: {what}"),
             OpenError::Format { file, format } => {
                 write!(f, "{file} has format {format}, which a later release of Larder wrote")
             }
@@ -126,7 +132,7 @@ impl std::error::Error for OpenError {
             OpenError::Journal(error) => Some(error),
             OpenError::Io { source, .. } => Some(source),
             OpenError::Corrupt { .. } | OpenError::NoData { .. } | OpenError::HasPeers { .. } => None,
-            OpenError::Format { .. } | OpenError::Features { .. } => None,
+            OpenError::DamagedBackup { .. } | OpenError::Format { .. } | OpenError::Features { .. } => None,
         }
     }
 }

@@ -409,7 +409,7 @@ mod tests {
             "6379 Restore { source: \"/b\", until: None }\n"
         );
         let until = ask("larder restore /b --until 1970-01-01T00:01:00Z", &[], ALL).1;
-        assert!(until.ends_with("until: Some(60) }\n"), "{until}");
+        assert!(until.ends_with("until: Some(Millisecond(60999)) }\n"), "{until}");
         for (line, part) in [
             ("larder export a.rdb", "is_offline: false, is_json: false, version_max: None"),
             (

@@ -24,8 +24,8 @@ pub enum CopyRequest {
     Restore {
         /// The backup, or the directory with several.
         source: PathBuf,
-        /// The end of this second since 1970, instead of the moment of a backup.
-        until: Option<i64>,
+        /// The target of a point-in-time recovery.
+        until: Option<backup::Until>,
     },
     /// Everything is written to a file that others read.
     Export(ExportRequest),
@@ -39,13 +39,11 @@ impl CopyRequest {
             .about("Have a running server write a backup of this moment")
             .arg(path("DIR").help("Directory on the server's machine; each backup is a new folder in it"))
             .after_help(BACKUP_HELP);
+        let until = Arg::new("until").long("until").value_name("TIME").value_parser(backup::Until::parse);
         let restore = with_data_dir(Command::new("restore"))
-        .about("Make a data directory of a backup")
-        .arg(path("BACKUP").help("A backup, or the directory with several: then the last one"))
-        .arg(Arg::new("until").long("until").value_name("TIME").value_parser(moment).help(
-            "Restore the state at this second (UTC), such as 2026-12-23T16:20:07Z. BACKUP must be the directory with several, made \
-             before and after it",
-        ));
+            .about("Make a data directory of a backup")
+            .arg(path("BACKUP").help("A backup, or the directory with several: then the last one"))
+            .arg(until.help(UNTIL_HELP));
         [backup, restore, ExportRequest::command()]
     }
 
@@ -54,18 +52,18 @@ impl CopyRequest {
         let path = matches.get_one::<PathBuf>("path")?.clone();
         Some(match name {
             "backup" => CopyRequest::Backup { server: ConnectOptions::of(matches)?, target: path },
-            "restore" => CopyRequest::Restore { source: path, until: matches.get_one::<i64>("until").copied() },
+            "restore" => CopyRequest::Restore { source: path, until: matches.get_one("until").copied() },
             _ => CopyRequest::Export(ExportRequest::of(matches)?),
         })
     }
 }
 
-fn moment(text: &str) -> Result<i64, &'static str> {
-    backup::second_of(text).ok_or("write it like 2026-12-23T16:20:07Z, in UTC")
-}
+const UNTIL_HELP: &str = "\
+Point-in-time recovery to `latest`, the end of the archive, or to an RFC 3339 time such as 2026-12-23T16:20:07Z. BACKUP must \
+be the directory with the backups";
 
 const BACKUP_HELP: &str = "\
-Each backup is a whole data directory. It shares complete files with the one before, so only what is new takes space and time.
+Each backup is a whole data directory. It shares complete files with the one before, so only what is new takes space.
 Remove old ones with `rm -r`; the others stay whole.
 
 Example:

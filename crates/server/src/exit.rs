@@ -31,7 +31,7 @@ pub enum Exit {
     DataDirUnusable = 8,
     /// The data directory was written by a release this one cannot read.
     DataDirVersion = 9,
-    /// The import finished, but parts of its source could not be imported. The summary lists them.
+    /// An import, export or restore finished without parts of its source. The summary lists them.
     Incomplete = 10,
 }
 

@@ -1,12 +1,12 @@
-//! `larder check` and `larder repair`: report to the operator what the node found in a data directory.
+//! `larder check` and `larder repair`: report the damage in a data directory, a backup or an archive.
 //!
-//! Deliberately not here: finding and removing damage (`node::inspect`).
+//! Deliberately not here: finding and removing damage (`node::inspect`, `backup::verify`).
 
 mod args;
 
 pub use args::{RepairRequest, Salvage};
 
-use crate::backup;
+use crate::backup::{self, verify};
 use crate::data_dir::{self, shell_word};
 use crate::exit::Exit;
 use crate::serve::exit_of;
@@ -27,9 +27,37 @@ fn refused(error: &OpenError, data_dir: &Path) -> Exit {
     exit_of(error)
 }
 
-/// Checks a data directory from end to end and reports what is wrong. Changes nothing.
-pub fn check(data_dir: PathBuf, out: &mut dyn Write) -> Exit {
-    let found = data_dir::existing(&data_dir).and_then(|disk| {
+fn backup_refused(error: &backup::Error, dir: &Path) -> Exit {
+    if let backup::Error::Open(error) = error {
+        return refused(error, dir);
+    }
+    eprintln!("larder: {error}");
+    error.exit()
+}
+
+/// Checks a data directory, a backup, an archive or a directory with backups, and reports what is wrong. Changes nothing.
+pub fn check(dir: PathBuf, out: &mut dyn Write) -> Exit {
+    match verify::check(&dir) {
+        Ok(Some(report)) => report_backups(report, &dir, out),
+        Ok(None) => check_data_dir(&dir, out),
+        Err(error) => backup_refused(&error, &dir),
+    }
+}
+
+fn report_backups(report: verify::Report, dir: &Path, out: &mut dyn Write) -> Exit {
+    let (end, exit) = match report.problems.len() {
+        0 => ("no problem found".to_owned(), Exit::Success),
+        1 => ("1 problem; a restore that needs this file fails".to_owned(), Exit::DataCorrupt),
+        count => (format!("{count} problems; a restore that needs these files fails"), Exit::DataCorrupt),
+    };
+    let notices = report.notices.iter().map(|notice| format!("NOTICE {notice}"));
+    let problems = report.problems.iter().map(|problem| format!("PROBLEM {problem}"));
+    let lines = report.facts.into_iter().chain(notices).chain(problems).chain([format!("{}: {end}", dir.display())]);
+    tell(out, lines).err().unwrap_or(exit)
+}
+
+fn check_data_dir(data_dir: &Path, out: &mut dyn Write) -> Exit {
+    let found = data_dir::existing(data_dir).and_then(|disk| {
         let report = inspect::check(&disk)?;
         // Names are in the journal, so that must be sound first.
         let blobs = if report.problems.is_empty() {
@@ -43,9 +71,9 @@ pub fn check(data_dir: PathBuf, out: &mut dyn Write) -> Exit {
         Ok((report, blobs)) => {
             let is_sound = report.problems.is_empty() && blobs.problems.is_empty();
             let exit = if is_sound { Exit::Success } else { Exit::DataCorrupt };
-            report_to(&report, &blobs, &data_dir, out).err().unwrap_or(exit)
+            report_to(&report, &blobs, data_dir, out).err().unwrap_or(exit)
         }
-        Err(error) => refused(&error, &data_dir),
+        Err(error) => refused(&error, data_dir),
     }
 }
 
@@ -72,14 +100,30 @@ fn report_to(report: &Report, blobs: &blob_files::Report, data_dir: &Path, out: 
 /// Reports what can be given up, or gives it up.
 pub fn repair(request: RepairRequest, out: &mut dyn Write) -> Exit {
     let RepairRequest { data_dir, salvage } = request;
+    let mismatches = match verify::mismatches(&data_dir) {
+        Ok(mismatches) => mismatches,
+        Err(error) => return backup_refused(&error, &data_dir),
+    };
+    let mut lines: Vec<String> = mismatches.iter().map(|problem| format!("PROBLEM {problem}")).collect();
     let done = data_dir::existing(&data_dir).and_then(|disk| match salvage {
-        None => inspect::check(&disk).map(|report| proposal(&report)),
+        None => {
+            lines.extend(proposal(&inspect::check(&disk)?));
+            if !mismatches.is_empty() {
+                lines.push("--salvage would make a data directory of what is left of this backup".to_owned());
+            }
+            Ok(lines)
+        }
         Some(salvage) => {
             backup::unshare(&data_dir).map_err(|source| {
                 let file = data_dir.display().to_string();
                 OpenError::Io { op: "copy files that backups share with", file, source }
             })?;
-            inspect::repair(&disk, words_of(salvage), RealEntropy.random_u64().unwrap_or(1))
+            lines.extend(inspect::repair(&disk, words_of(salvage), RealEntropy.random_u64().unwrap_or(1))?);
+            if !mismatches.is_empty() {
+                backup::adopt_unverified(&data_dir)?;
+                lines.push("what is left of this backup is now a data directory; it may lack data".to_owned());
+            }
+            Ok(lines)
         }
     });
     match done {

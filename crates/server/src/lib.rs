@@ -23,7 +23,6 @@ pub mod admin;
 pub mod allocator;
 pub mod amqp;
 pub mod backup;
-pub mod calendar;
 pub mod cli;
 pub mod clients;
 pub mod cluster;

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! bind ports, serve metrics ─► open data directory ─► threads ─► accept clients ─► … ─► SIGTERM or SHUTDOWN
-//!     ─► close connections ─► write checkpoint ─► close journal
+//!     ─► close connections ─► finish archive ─► write checkpoint ─► close journal
 //! ```
 //!
 //! | file | what it does |
@@ -27,6 +27,7 @@ pub use self::server::Server;
 
 use self::follow::follow_settings;
 use crate::admin;
+use crate::backup::Archiver;
 use crate::clients::ClientRegistry;
 use crate::cluster::{self, Membership};
 use crate::config::{Loaded, LogLevel, SettingId, Settings};
@@ -121,11 +122,17 @@ pub fn serve(loaded: Loaded) -> Exit {
         Ok(cluster::Opened { node, membership }) => (Arc::new(node), membership),
         Err(exit) => return exit,
     };
+    let archiver = Archiver::start(&node, &settings);
     let running = Arc::clone(&node).start();
     let Stopped { exit, checkpoint, scripts, restarts } =
         runtime.block_on(serve_node(Arc::clone(&node), settings, users, tls, &opening, reserved, membership));
     runtime.shutdown_timeout(DRAIN);
-    if !wait_for_scripts(&scripts) {
+    let have_scripts_ended = wait_for_scripts(&scripts);
+    if let Some(archiver) = archiver {
+        // A script that still runs holds locks, which a backup would wait for.
+        archiver.finish(if have_scripts_ended { Duration::MAX } else { SCRIPTS_GRACE });
+    }
+    if !have_scripts_ended {
         tracing::warn!(
             "a script that has written does not end: it is given up with all it did; there is no last checkpoint"
         );
@@ -219,7 +226,6 @@ async fn serve_node(
     };
     tokio::spawn(listener::sweep(Arc::clone(&server)));
     tokio::spawn(history::record(Arc::clone(&server)));
-    tokio::spawn(crate::backup::archive::run(Arc::clone(&server)));
     tokio::spawn(binlog::replay(Arc::clone(&server)));
     tokio::spawn(kalavara::volume::register(Arc::clone(&server)));
     if server.node.cluster.is_none() {

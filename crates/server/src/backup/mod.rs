@@ -1,90 +1,125 @@
-//! Backups: BACKUP and `larder backup` write one while the server works, `larder restore` makes a data directory of one.
+//! Backups, the journal archive, restore and point-in-time recovery.
 //!
 //! ```text
-//! TARGET/2026-12-23T16-20-07Z/     a whole data directory, as it was at that moment
-//! TARGET/2026-12-24T02-00-00Z/     the next one; it shares the journal's old segments with the first
+//! TARGET/2026-12-23T16-20-07Z/     a consistent snapshot of the data directory, and its file list
+//! TARGET/2026-12-24T02-00-00Z/     the next one; it shares old segments and blob files with the first
+//! TARGET/archive/NODE/             with `--archive`: the journal since the oldest backup
 //! ```
-//! A backup is what a crash at that moment would leave, so opening one needs no code of its own. Segments that are complete
-//! never change: they are linked where the file system allows it, from the last backup or else from the data directory,
-//! and copied otherwise.
+//! A backup is what a crash would leave, so opening one needs no code of its own. But after a crash a short journal is
+//! normal, while in a backup it is data loss. The file list tells the two apart.
 //!
 //! | file | what it does |
 //! |---|---|
 //! | `write.rs` | writes a backup |
-//! | `pieces.rs` | the files of blobs in it |
+//! | `pieces.rs` | adds the blob files to it |
+//! | `archive.rs` | `--archive`: copies the journal while the server runs |
+//! | `file_list.rs`, `checksum.rs` | the lengths and checksums of the files |
+//! | `catalog.rs` | finds backups and archives, and the times that they can recover |
 //! | `restore.rs` | `larder restore` |
-//! | `archive.rs` | `--archive`: copies the journal while the server works |
-//! | `moments.rs` | which moments can be restored |
+//! | `destination.rs` | the data directory that a restore fills, or removes if it fails |
+//! | `verify.rs` | the checks that `larder restore` and `larder check` share |
+//! | `adopt.rs` | turns a backup into a data directory in place |
+//! | `time.rs` | names of backups, and `--until` |
+//! | `error.rs` | errors and their exit statuses |
 //! | `ask.rs` | `larder backup`: asks a running server for one |
 //!
-//! Invariants: a folder with such a name is complete, was synced, and has been read back. Files that it shares with an
-//! earlier one were read back for that, and are not read again. Removing one harms no
-//! other.
+//! Invariants: a directory gets the name of a backup only when it is complete, synced and verified. Removing one backup
+//! harms no other.
 
-pub mod archive;
+mod adopt;
+mod archive;
 mod ask;
-mod moments;
+mod catalog;
+mod checksum;
+mod destination;
+mod error;
+mod file_list;
 mod pieces;
 mod restore;
+mod time;
+pub mod verify;
 mod write;
 
+pub use adopt::{adopt, adopt_unverified};
+pub use archive::Archiver;
 pub use ask::ask;
+pub use error::Error;
 pub use restore::restore;
+pub use time::Until;
 pub use write::{Written, write};
 
-use crate::calendar::Date;
+use self::error::At;
+use self::file_list::FileList;
+use self::time::second_of;
+use env::{Entropy, RealDisk, RealEntropy};
+use node::OpenError;
+use node::manifest::{MANIFEST_PATH, Manifest, Refusal};
 use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
-/// Ends the name of a folder that is still being written.
+/// Ends the name of a directory that is still being written.
 const DRAFT: &str = ".part";
+/// The lock file of a data directory, and of a directory with backups.
+const LOCK_PATH: &str = "LOCK";
 
-/// The name of a backup of this second.
-fn name_of(second: i64) -> String {
-    let Date { year, month, day, hour, minute, second, .. } = Date::of(second);
-    format!("{year:04}-{month:02}-{day:02}T{hour:02}-{minute:02}-{second:02}Z")
+/// Whether `dir` is a backup or an archive. Backups of earlier releases are recognized only by their name.
+fn is_backup(dir: &Path) -> bool {
+    let has_name = |dir: PathBuf| second_in_name(&dir).is_some();
+    FileList::exists(dir) || catalog::is_archive(dir) || dir.canonicalize().is_ok_and(has_name)
 }
 
-/// The second that a name states, of a backup or as people write it: `2026-12-23T16:20:07Z`. Everything is UTC.
-pub fn second_of(name: &str) -> Option<i64> {
-    let name = name.strip_suffix('Z').unwrap_or(name);
-    let shape: String = name.chars().map(|char| if char.is_ascii_digit() { '0' } else { char }).collect();
-    if !["0000-00-00T00-00-00", "0000-00-00T00:00:00", "0000-00-00 00:00:00"].contains(&&*shape) {
-        return None;
-    }
-    let part = |from: usize, to: usize| name[from..to].parse::<i64>().ok();
-    let date = Date {
-        year: part(0, 4)?,
-        month: part(5, 7)?,
-        day: part(8, 10)?,
-        hour: part(11, 13)?,
-        minute: part(14, 16)?,
-        second: part(17, 19)?,
-        weekday: 0,
-    };
-    date.second_since_1970()
+fn second_in_name(dir: &Path) -> Option<i64> {
+    second_of(dir.file_name()?.to_str()?)
 }
 
 /// The backups in `target` with their seconds, oldest first.
-fn all(target: &Path) -> io::Result<Vec<(i64, PathBuf)>> {
+fn all(target: &Path) -> Result<Vec<(i64, PathBuf)>, Error> {
     let mut found = Vec::new();
-    for entry in std::fs::read_dir(target)? {
-        let path = entry?.path();
-        let second = path.file_name().and_then(|name| name.to_str()).and_then(second_of);
-        found.extend(second.map(|second| (second, path)));
+    for entry in std::fs::read_dir(target).at(target)? {
+        let path = entry.at(target)?.path();
+        found.extend(second_in_name(&path).map(|second| (second, path)));
     }
     found.sort();
     Ok(found)
 }
 
-/// Whether two directories are of the same node. A restored one is a node of its own.
-fn is_same_node(one: &Path, other: &Path) -> bool {
-    let id = |dir: &Path| {
-        let bytes = std::fs::read(dir.join(node::manifest::MANIFEST_PATH)).ok()?;
-        Some(node::manifest::Manifest::decode(&bytes).ok()?.node_id)
-    };
-    id(one).is_some_and(|found| Some(found) == id(other))
+/// The last backup in `target`.
+fn newest(target: &Path) -> Result<Option<PathBuf>, Error> {
+    Ok(all(target)?.pop().map(|(_, path)| path))
+}
+
+fn read_manifest(dir: &Path) -> Result<Manifest, Error> {
+    let path = dir.join(MANIFEST_PATH);
+    Manifest::decode(&std::fs::read(&path).required_at(&path)?).map_err(|refusal| match refusal {
+        Refusal::Damaged => Error::damaged(&path, "checksum mismatch"),
+        Refusal::Format(format) => OpenError::Format { file: path.display().to_string(), format }.into(),
+        Refusal::Features(features) => OpenError::Features { features }.into(),
+    })
+}
+
+/// The ID of the node that wrote `dir`, if its manifest is readable.
+fn node_of(dir: &Path) -> Option<u128> {
+    read_manifest(dir).ok().map(|manifest| u128::from_be_bytes(manifest.node_id))
+}
+
+/// Writes `manifest` into `dir` with a new node ID. The journals of the original and the copy diverge from here, and
+/// point-in-time recovery must never mix them.
+fn write_manifest_of_new_node(mut manifest: Manifest, dir: &Path) -> Result<(), Error> {
+    RealEntropy.fill(&mut manifest.node_id).at(dir)?;
+    write_atomically(dir, MANIFEST_PATH, &manifest.encode())
+}
+
+/// Replaces the file `name` in `dir`, atomically and durably.
+fn write_atomically(dir: &Path, name: &str, bytes: &[u8]) -> Result<(), Error> {
+    RealDisk::open(dir).and_then(|disk| env::write_whole(&disk, name, bytes)).at(&dir.join(name))
+}
+
+fn remove_if_exists(path: &Path) -> Result<(), Error> {
+    match std::fs::remove_file(path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        removed => removed.at(path),
+    }
 }
 
 /// Gives a data directory its own copy of each journal file that it shares with a backup, because a repair writes into them.
@@ -103,13 +138,9 @@ pub fn unshare(data_dir: &Path) -> io::Result<()> {
     env::sync_dir(&journal).map(drop)
 }
 
-/// The last backup in `target`.
-fn newest(target: &Path) -> io::Result<Option<PathBuf>> {
-    Ok(all(target)?.pop().map(|(_, path)| path))
-}
-
 #[cfg(test)]
 mod tests {
+    use super::time::name_of;
     use super::*;
 
     #[test]
@@ -123,16 +154,6 @@ mod tests {
         std::fs::write(journal.join("1.seg"), "other").unwrap();
         assert_eq!(std::fs::read(&backup).unwrap(), b"bytes");
         assert_eq!(std::fs::read_dir(&journal).unwrap().count(), 1);
-    }
-
-    #[test]
-    fn moments_are_read_as_people_and_folders_write_them() {
-        for text in ["2026-12-23T16:20:07Z", "2026-12-23 16:20:07", "2026-12-23T16-20-07Z"] {
-            assert_eq!(second_of(text).map(name_of).as_deref(), Some("2026-12-23T16-20-07Z"), "{text}");
-        }
-        for text in ["2026-12-23", "2026-13-23T16:20:07Z", "2026-02-30T00:00:00", "2026-12-23T24:00:00", "today"] {
-            assert_eq!(second_of(text), None, "{text}");
-        }
     }
 
     #[test]

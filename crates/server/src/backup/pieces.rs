@@ -1,12 +1,12 @@
-//! The files of blobs in a backup. They never change, so they are linked where the file system allows it: from the last
-//! backup, or from the data directory.
+//! Adds the blob files to a backup.
 //!
 //! Deliberately not here: which files a backup needs (`blobs::Held`).
 
-use super::Written;
+use super::error::{At, Error};
+use super::write::Draft;
 use base::PieceId;
-use blobs::{Held, places};
-use env::{Disk, Pace, RealDisk};
+use blobs::{Held, HeldPiece, Store, places};
+use env::RealDisk;
 use node::blob_files;
 use std::collections::BTreeSet;
 use std::fs;
@@ -15,48 +15,42 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 /// Links or copies every file of `held` into `draft`.
-pub(super) fn copy(
-    held: &Held,
-    data_dir: &Path,
-    earlier: Option<&Path>,
-    draft: &Path,
-    written: &mut Written,
-) -> io::Result<()> {
-    let copy: Arc<dyn Disk> = Arc::new(RealDisk::open(draft)?.unhurried());
-    let copy = blobs::Store::new(copy);
-    let sources: Vec<&Path> = earlier.into_iter().chain([data_dir]).collect();
-    let (mut dirs, pace) = (BTreeSet::new(), Pace::default());
-    held.each(|piece| {
-        let to = draft.join(&piece.path);
+pub(super) fn copy(held: &Held, draft: &mut Draft<'_>) -> Result<(), Error> {
+    let store = Store::new(Arc::new(RealDisk::open(draft.dir).at(draft.dir)?.unhurried()));
+    let mut dirs = BTreeSet::new();
+    let added = held.each(|piece| {
+        let to = draft.dir.join(&piece.path);
         let dir = to.parent().expect("a file is in a directory");
         if dirs.insert(dir.to_owned()) {
             fs::create_dir_all(dir)?;
         }
-        if to.exists() {
-            return Ok(()); // It was moved meanwhile, and is listed twice.
-        }
-        if let Some(bytes) = link(&sources, piece.id, &to) {
-            written.linked_bytes += bytes;
-            return Ok(());
-        }
-        written.copied_bytes += pace.read(|| copy_file(data_dir, piece.id, &to))?;
-        if let Err(error) = blob_files::read(&copy, piece.id, None) {
-            // All other data can still be saved.
-            tracing::error!(%error, "a file of a blob is damaged, in the data directory and in the backup");
-        }
-        Ok(())
-    })?;
-    dirs.insert(draft.join("blobs"));
-    dirs.iter().filter(|dir| dir.exists()).try_for_each(|dir| env::sync_dir(dir).map(drop))
+        // A file that was moved meanwhile is listed twice.
+        if to.exists() { Ok(()) } else { add(&piece, &store, draft) }
+    });
+    added.at(draft.dir)?;
+    dirs.insert(draft.dir.join("blobs"));
+    dirs.iter().filter(|dir| dir.exists()).try_for_each(|dir| env::sync_dir(dir).map(drop).at(dir))
 }
 
-/// Links the file from the first place that has it, and returns its length. `None` if that is impossible.
-fn link(sources: &[&Path], id: PieceId, to: &Path) -> Option<u64> {
-    let mut from = sources.iter().flat_map(|dir| places(id).map(|place| dir.join(place)));
-    from.any(|from| fs::hard_link(from, to).is_ok()).then(|| fs::metadata(to).map_or(0, |found| found.len()))
+/// `store` reads the blob files of `draft`.
+fn add(piece: &HeldPiece, store: &Store, draft: &mut Draft<'_>) -> io::Result<()> {
+    let (places, to) = (places(piece.id), draft.dir.join(&piece.path));
+    let distinct: BTreeSet<&String> = places.iter().collect();
+    if distinct.into_iter().any(|from| draft.link_previous(from, &piece.path, None)) {
+        return Ok(());
+    }
+    let is_linked = places.iter().any(|from| fs::hard_link(draft.data_dir.join(from), &to).is_ok());
+    if !is_linked {
+        draft.pace.read(|| copy_file(draft.data_dir, piece.id, &to))?;
+    }
+    if let Err(error) = blob_files::read(store, piece.id, None) {
+        // All other data can still be saved.
+        tracing::error!(%error, "a blob file is damaged, in the data directory and in the backup");
+    }
+    draft.add(&piece.path, is_linked).map_err(io::Error::other)
 }
 
-fn copy_file(data_dir: &Path, id: PieceId, to: &Path) -> io::Result<u64> {
+fn copy_file(data_dir: &Path, id: PieceId, to: &Path) -> io::Result<()> {
     let mut copied = Err(io::ErrorKind::NotFound.into());
     for from in places(id).map(|place| -> PathBuf { data_dir.join(place) }) {
         copied = fs::copy(from, to);
@@ -64,7 +58,6 @@ fn copy_file(data_dir: &Path, id: PieceId, to: &Path) -> io::Result<u64> {
             break;
         }
     }
-    let bytes = copied?;
-    fs::File::open(to)?.sync_all()?;
-    Ok(bytes)
+    copied?;
+    fs::File::open(to)?.sync_all()
 }

@@ -1,18 +1,26 @@
-//! Writes a backup of a node that works.
+//! Writes a backup of a running node.
+//!
+//! Complete segments and blob files never change. They are linked where the file system allows it, from the previous
+//! backup or else from the data directory, and copied otherwise. A file of the previous backup is linked only if it still
+//! matches its checksum, so damage does not spread to new backups.
 
-use super::{DRAFT, is_same_node, name_of, newest, pieces, second_of};
+use super::catalog::segment_number;
+use super::checksum::{Checksum, Extent};
+use super::error::{At, Error};
+use super::file_list::{FileList, Kind};
+use super::time::{name_of, second_of};
+use super::{DRAFT, LOCK_PATH, all, node_of, pieces};
 use crate::serve::Server;
 use env::{Disk, File, LockError, Pace, ReadMode, RealDisk};
-use node::inspect;
+use node::{Node, inspect};
 use std::collections::BTreeSet;
 use std::fs;
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::Duration;
 use wire::reply::Reply;
 
-/// Locks the folder against a second backup at the same time.
-const LOCK: &str = "LOCK";
 const COPIED_BYTES: usize = 64 << 10;
 /// Files that are each node's own, which [`node::Node::copy_with_blobs`] leaves out.
 const OWN_FILES: [&str; 3] = [node::manifest::MANIFEST_PATH, replication::VOTE_PATH, inspect::SALVAGED_PATH];
@@ -20,8 +28,10 @@ const OWN_FILES: [&str; 3] = [node::manifest::MANIFEST_PATH, replication::VOTE_P
 /// A backup that was written.
 #[derive(Debug)]
 pub struct Written {
-    /// Its folder.
+    /// Its directory.
     pub dir: PathBuf,
+    /// The second in its name.
+    pub second: i64,
     /// Bytes that were copied.
     pub copied_bytes: u64,
     /// Bytes that it shares with an earlier backup or with the data directory.
@@ -41,48 +51,77 @@ impl Written {
     }
 }
 
-/// Writes a backup into a new folder of `target`, which is created if it does not exist.
+/// Writes a backup into a new directory in `target`, which is created if it does not exist.
 ///
 /// # Durability
 /// The backup is on disk on return, and has been read back.
 ///
 /// # Cost
-/// Reads once more what no earlier backup has. Blocks this thread; others go on.
+/// Reads every file of the backup, and new files twice. Blocks this thread; others go on.
 ///
 /// # Errors
-/// The text says what is wrong. No folder with the name of a backup is left then.
+/// The text says what is wrong. No directory with the name of a backup is left then.
 pub fn write(server: &Server, target: &Path) -> Result<Written, String> {
     let data_dir = std::path::absolute(server.settings.data_dir()).map_err(|error| error.to_string())?;
     if !target.is_absolute() {
         return Err("the directory must be a path from the root, since the server resolves it".to_owned());
     }
-    if target.starts_with(&data_dir) {
-        return Err("the directory must not be in the data directory".to_owned());
-    }
-    let disk = RealDisk::open(target).map_err(|error| format!("{}: {error}", target.display()))?;
-    let _lock = disk.lock(LOCK).map_err(|error| match error {
-        LockError::Held { .. } => format!("another backup is being written to {}", target.display()),
-        LockError::Io { .. } => error.to_string(),
-    })?;
-    write_locked(server, &data_dir, target).map_err(|error| format!("{}: {error}", target.display()))
+    write_node(&server.node, &data_dir, target).map_err(|error| error.to_string())
 }
 
-fn write_locked(server: &Server, data_dir: &Path, target: &Path) -> io::Result<Written> {
-    remove_drafts(target)?;
-    let earlier = newest(target)?;
-    let name = name_of(server.node.moment().now.0.div_euclid(1000));
-    let (dir, draft) = (target.join(&name), target.join(name + DRAFT));
-    if dir.exists() {
-        return Err(io::Error::other("there is a backup of this second already"));
-    }
-    let mut written = Written { dir, copied_bytes: 0, linked_bytes: 0 };
-    fill(server, data_dir, earlier.as_deref(), &draft, &mut written).inspect_err(|_| {
-        // What is left is removed before the next backup.
-        let _ = fs::remove_dir_all(&draft);
+/// As [`write()`]. Both paths are absolute.
+pub(super) fn write_node(node: &Node, data_dir: &Path, target: &Path) -> Result<Written, Error> {
+    ensure_outside(data_dir, target)?;
+    let _lock = RealDisk::open(target).at(target)?.lock(LOCK_PATH).map_err(|error| match error {
+        LockError::Held { .. } => Error::Refused(format!("another backup is being written to {}", target.display())),
+        LockError::Io { .. } => Error::Refused(error.to_string()),
     })?;
-    fs::rename(&draft, &written.dir)?;
-    env::sync_dir(target)?;
-    Ok(written)
+    remove_drafts(target).at(target)?;
+    let second = unused_second(node, target)?;
+    let name = name_of(second);
+    let (dir, draft_dir) = (target.join(&name), target.join(name + DRAFT));
+    let node_id = u128::from_be_bytes(node.manifest.node_id);
+    let mut draft = Draft {
+        dir: &draft_dir,
+        data_dir,
+        previous: previous(target, node_id)?,
+        list: FileList::new(Kind::Backup, node_id),
+        pace: Pace::default(),
+        written: Written { dir, second, copied_bytes: 0, linked_bytes: 0 },
+    };
+    draft.fill(node).inspect_err(|_| {
+        // What is left is removed before the next backup.
+        let _ = fs::remove_dir_all(&draft_dir);
+    })?;
+    fs::rename(&draft_dir, &draft.written.dir).at(&draft_dir)?;
+    env::sync_dir(target).at(target)?;
+    Ok(draft.written)
+}
+
+/// Refuses a directory for backups that is inside the data directory.
+pub(super) fn ensure_outside(data_dir: &Path, target: &Path) -> Result<(), Error> {
+    if target.starts_with(data_dir) {
+        return Err(Error::Refused("the directory must not be in the data directory".to_owned()));
+    }
+    Ok(())
+}
+
+/// The current second. If a backup has its name already, waits for the next one.
+fn unused_second(node: &Node, target: &Path) -> Result<i64, Error> {
+    for _ in 0..3 {
+        let now_ms = node.moment().now.0;
+        if !target.join(name_of(now_ms.div_euclid(1000))).exists() {
+            return Ok(now_ms.div_euclid(1000));
+        }
+        std::thread::sleep(Duration::from_millis(1000 - now_ms.rem_euclid(1000) as u64));
+    }
+    Err(Error::Refused(format!("{} has a backup of this second already", target.display())))
+}
+
+/// The node's newest backup in `target`, if it has a valid file list.
+fn previous(target: &Path, node_id: u128) -> Result<Option<(PathBuf, FileList)>, Error> {
+    let newest = all(target)?.into_iter().rfind(|(_, dir)| node_of(dir) == Some(node_id));
+    Ok(newest.and_then(|(_, dir)| FileList::read(&dir).ok().flatten().map(|list| (dir, list))))
 }
 
 fn remove_drafts(target: &Path) -> io::Result<()> {
@@ -100,53 +139,81 @@ fn remove_drafts(target: &Path) -> io::Result<()> {
     Ok(())
 }
 
-fn fill(
-    server: &Server,
-    data_dir: &Path,
-    earlier: Option<&Path>,
-    draft: &Path,
-    written: &mut Written,
-) -> io::Result<()> {
-    let dirs = node::cluster::files::COPIED_DIRS.map(|dir| draft.join(dir));
-    dirs.iter().try_for_each(fs::create_dir_all)?;
-    for path in OWN_FILES {
-        match fs::read(data_dir.join(path)) {
-            Ok(bytes) => write_file(&draft.join(path), |file| file.write_all(&bytes))?,
-            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-            Err(error) => return Err(error),
-        }
-    }
-    let (files, blobs) = server.node.copy_with_blobs()?;
-    let active = files.iter().map(|file| &file.path).filter(|path| is_segment(path)).max().cloned();
-    let earlier = earlier.filter(|earlier| is_same_node(earlier, draft));
-    let mut known = BTreeSet::new();
-    for file in files {
-        let to = draft.join(&file.path);
-        let never_changes = is_segment(&file.path) && Some(&file.path) != active.as_ref();
-        let link = |dir: &Path| {
-            let from = dir.join(&file.path);
-            never_changes && has_bytes(&from, file.bytes) && fs::hard_link(from, &to).is_ok()
-        };
-        if earlier.is_some_and(link) {
-            written.linked_bytes += file.bytes;
-            known.insert(file.path);
-        } else if link(data_dir) {
-            written.linked_bytes += file.bytes;
-        } else {
-            write_file(&to, |out| copy(&*file.file, file.bytes, out))?;
-            written.copied_bytes += file.bytes;
-        }
-    }
-    pieces::copy(&blobs, data_dir, earlier, draft, written)?;
-    drop(blobs);
-    for dir in dirs.iter().map(PathBuf::as_path).chain([draft]) {
-        env::sync_dir(dir)?;
-    }
-    env::in_background(|| read_back(draft, &known))?
+/// A backup that is being written.
+pub(super) struct Draft<'d> {
+    /// Its temporary directory.
+    pub dir: &'d Path,
+    /// The node's data directory.
+    pub data_dir: &'d Path,
+    /// Leaves the disk to clients between reads.
+    pub pace: Pace,
+    previous: Option<(PathBuf, FileList)>,
+    list: FileList,
+    written: Written,
 }
 
-fn is_segment(path: &str) -> bool {
-    path.starts_with(journal::JOURNAL_DIR)
+impl Draft<'_> {
+    fn fill(&mut self, node: &Node) -> Result<(), Error> {
+        let dirs = node::cluster::files::COPIED_DIRS.map(|dir| self.dir.join(dir));
+        dirs.iter().try_for_each(|dir| fs::create_dir_all(dir).at(dir))?;
+        for path in OWN_FILES {
+            let (from, to) = (self.data_dir.join(path), self.dir.join(path));
+            let bytes = match fs::read(&from) {
+                Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
+                read => read.at(&from)?,
+            };
+            write_file(&to, |file| file.write_all(&bytes)).at(&to)?;
+            self.list.files.insert(path.to_owned(), Checksum::of(&bytes));
+        }
+        let (files, blobs) = node.copy_with_blobs().at(self.data_dir)?;
+        let active = files.iter().filter_map(|file| segment_number(&file.path)).max();
+        let mut verified = BTreeSet::new();
+        for file in files {
+            let (from, to) = (self.data_dir.join(&file.path), self.dir.join(&file.path));
+            let sealed = segment_number(&file.path).filter(|number| Some(*number) != active);
+            if sealed.is_some() && self.link_previous(&file.path, &file.path, Some(file.bytes)) {
+                verified.extend(sealed);
+                continue;
+            }
+            let is_linked = sealed.is_some() && has_bytes(&from, file.bytes) && fs::hard_link(&from, &to).is_ok();
+            if !is_linked {
+                write_file(&to, |out| copy(&*file.file, file.bytes, out)).at(&to)?;
+            }
+            self.add(&file.path, is_linked)?;
+        }
+        pieces::copy(&blobs, self)?;
+        drop(blobs);
+        dirs.iter().try_for_each(|dir| env::sync_dir(dir).map(drop).at(dir))?;
+        env::in_background(|| read_back(self.dir, &verified)).at(self.dir)??;
+        self.list.write(self.dir)
+    }
+
+    /// Links the file `from` of the previous backup to `to`, if it is intact and has the expected length. Returns whether
+    /// it did.
+    pub fn link_previous(&mut self, from: &str, to: &str, expected_bytes: Option<u64>) -> bool {
+        let Some((dir, list)) = &self.previous else { return false };
+        let has_length = |checksum: &Checksum| expected_bytes.is_none_or(|bytes| bytes == checksum.bytes);
+        let Some(checksum) = list.files.get(from).copied().filter(has_length) else { return false };
+        let from = dir.join(from);
+        if let Err(error) = checksum.verify(&from, Extent::Whole, Some(&self.pace)) {
+            tracing::warn!(%error, "the previous backup is damaged; the new one takes this file from the data directory");
+            return false;
+        }
+        if fs::hard_link(from, self.dir.join(to)).is_err() {
+            return false;
+        }
+        self.list.files.insert(to.to_owned(), checksum);
+        self.written.linked_bytes += checksum.bytes;
+        true
+    }
+
+    /// Adds a file that was linked or copied from the data directory to the file list.
+    pub fn add(&mut self, path: &str, is_linked: bool) -> Result<(), Error> {
+        let checksum = Checksum::of_file(&self.dir.join(path), Some(&self.pace))?;
+        self.list.files.insert(path.to_owned(), checksum);
+        *(if is_linked { &mut self.written.linked_bytes } else { &mut self.written.copied_bytes }) += checksum.bytes;
+        Ok(())
+    }
 }
 
 fn has_bytes(path: &Path, bytes: u64) -> bool {
@@ -176,14 +243,13 @@ fn copy(from: &dyn File, bytes: u64, to: &mut fs::File) -> io::Result<()> {
     Ok(())
 }
 
-/// Reads every record, and every value that a key points to, except in the segments that are `known`: the earlier backup
-/// has the same files, and was read back itself.
-fn read_back(draft: &Path, known: &BTreeSet<String>) -> io::Result<()> {
-    let disk: Arc<dyn Disk> = Arc::new(RealDisk::open(draft)?.unhurried());
-    let report =
-        inspect::check_new(&disk, &|id| known.contains(&journal::segment_path(id))).map_err(io::Error::other)?;
+/// Reads every record, and every value that a key points to, except in the `verified` segments: they match the checksums
+/// of the previous backup, which was read back itself.
+fn read_back(draft: &Path, verified: &BTreeSet<u32>) -> Result<(), Error> {
+    let disk: Arc<dyn Disk> = Arc::new(RealDisk::open(draft).at(draft)?.unhurried());
+    let report = inspect::check_new(&disk, &|id| verified.contains(&id.0))?;
     match report.problems.first() {
-        Some(problem) => Err(io::Error::other(format!("the backup is not sound: {problem}"))),
+        Some(problem) => Err(Error::Damaged(format!("the backup would be damaged: {problem}"))),
         None => Ok(()),
     }
 }

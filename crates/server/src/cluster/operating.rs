@@ -182,7 +182,9 @@ fn rescue(data_dir: &Path, out: &mut dyn Write) -> Exit {
     if super::removal::is_noted(data_dir) {
         return failed(&format!("{dir}: {}", super::removal::ADVICE));
     }
-    let rescued = data_dir::existing(data_dir).and_then(|disk| node::cluster::files::rescue(&disk, &RealEntropy));
+    let rescued = crate::backup::adopt(data_dir)
+        .and_then(|_| data_dir::existing(data_dir))
+        .and_then(|disk| node::cluster::files::rescue(&disk, &RealEntropy));
     match rescued {
         Ok(None) => failed(&format!("{dir} belongs to a single node, not to a member of a cluster")),
         Ok(Some((me, members))) => {

@@ -444,7 +444,7 @@ pub static SETTINGS: &[Setting] = &[
         reload: Start,
         effect: Real,
         group: Storage,
-        summary: "Directory for backups where the journal is copied, too, so that `larder restore --until` gives back any second; empty copies nothing",
+        summary: "Backup directory in which the journal is archived, for point-in-time recovery with `larder restore --until`; empty archives nothing",
     },
     Setting {
         name: "sync",

@@ -4,6 +4,7 @@
 //! a cluster of its own, which contacts no other node.
 
 use super::scratch::Scratch;
+use crate::backup::verify;
 use crate::config::{SettingId, Settings};
 use crate::data_dir::{self, shell_word};
 use crate::remote::{Connection, Failure};
@@ -36,6 +37,9 @@ impl Served {
         let dir = shell_word(&data_dir);
         if !inspect::holds_data(&*disk).map_err(|error| error.to_string())? {
             return Err(format!("{dir} holds no data of Larder"));
+        }
+        if let Some(problem) = verify::mismatches(&data_dir).map_err(|error| error.to_string())?.first() {
+            return Err(format!("the backup is damaged: {problem}"));
         }
         let scratch = Scratch::copy(&*disk, work_dir)
             .map_err(|error| format!("cannot make a working copy of {dir} in {}: {error}", work_dir.display()))?;

@@ -9,9 +9,10 @@
 use super::events::Events;
 use super::media_type::Sandbox;
 use super::outgoing::Outgoing;
-use crate::calendar;
 use crate::clients;
 use base::SharedBytes;
+use jiff::Timestamp;
+use jiff::fmt::rfc2822::DateTimePrinter;
 use std::io::Write;
 use std::ops::Range;
 
@@ -334,12 +335,9 @@ impl Date {
 
 /// Writes a date as HTTP does, such as `Sun, 06 Nov 1994 08:49:37 GMT`.
 pub(in crate::http) fn put_date(second: i64, out: &mut Vec<u8>) {
-    const DAYS: [&str; 7] = ["Sun", "Mon", "Tue", "Wed", "Thu", "Fri", "Sat"];
-    const MONTHS: [&str; 12] = ["Jan", "Feb", "Mar", "Apr", "May", "Jun", "Jul", "Aug", "Sep", "Oct", "Nov", "Dec"];
-    let calendar::Date { year, month, day, hour, minute, second, weekday } = calendar::Date::of(second);
-    let (weekday, month) = (DAYS[weekday as usize], MONTHS[month as usize - 1]);
-    // Writing to memory cannot fail.
-    let _ = write!(out, "{weekday}, {day:02} {month} {year:04} {hour:02}:{minute:02}:{second:02} GMT");
+    let time = Timestamp::from_second(second).unwrap_or(Timestamp::MAX);
+    // This fails only for a year before 0, which no clock reports.
+    let _ = DateTimePrinter::new().print_timestamp_rfc9110(&time, out);
 }
 
 #[cfg(test)]

@@ -1,5 +1,6 @@
 //! Opening the data directory: options from settings, progress in the log, and the exit status if it fails.
 
+use crate::backup;
 use crate::config::{SettingId, Settings, Source};
 use crate::data_dir;
 use crate::exit::{self, Exit};
@@ -18,6 +19,12 @@ pub(crate) fn open_node(settings: &Settings, memory: MemoryLimit) -> Result<Node
     let data_dir = settings.data_dir();
     data_dir::ensure_segments_fit(&data_dir, settings.segment_bytes())?;
     let disk = data_dir::create(&data_dir)?;
+    if backup::adopt(&data_dir)? {
+        tracing::warn!(
+            dir = %data_dir.display(),
+            "this backup was verified and is now a data directory, no longer a backup; `larder restore` would have kept it"
+        );
+    }
     if let Ok(false) = env::sync_dir(&data_dir) {
         tracing::warn!(
             dir = %data_dir.display(),
@@ -83,7 +90,7 @@ pub fn exit_of(error: &OpenError) -> Exit {
         OpenError::Lock(env::LockError::Io { .. }) | OpenError::Io { .. } | OpenError::NoData { .. } => {
             Exit::DataDirUnusable
         }
-        OpenError::Corrupt { .. } | OpenError::HasPeers { .. } => Exit::DataCorrupt,
+        OpenError::Corrupt { .. } | OpenError::DamagedBackup { .. } | OpenError::HasPeers { .. } => Exit::DataCorrupt,
         OpenError::Format { .. } | OpenError::Features { .. } => Exit::DataDirVersion,
         OpenError::Journal(error) => exit_of_journal(error),
     }

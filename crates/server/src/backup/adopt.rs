@@ -1,0 +1,57 @@
+//! Turns a backup into a data directory in place, for a server that is started on it or on a copy of it.
+//!
+//! The server will change the files, so this is the last chance to compare them with the file list. Afterwards the list is
+//! removed, and the directory gets a node ID of its own, as after a restore.
+
+use super::error::Error;
+use super::file_list::{FileList, Kind};
+use super::{LOCK_PATH, read_manifest, write_manifest_of_new_node};
+use crate::data_dir;
+use node::OpenError;
+use std::path::Path;
+
+/// If `dir` is a backup with a file list, verifies it and makes it a data directory. Returns whether it was one.
+///
+/// # Errors
+/// The backup is damaged or in use, or `dir` is an archive. Nothing was changed then.
+pub fn adopt(dir: &Path) -> Result<bool, OpenError> {
+    if !FileList::exists(dir) {
+        return Ok(false);
+    }
+    let _lock = data_dir::existing(dir)?.lock(LOCK_PATH).map_err(OpenError::Lock)?;
+    let adopted = FileList::read(dir).and_then(|list| match list {
+        None => FileList::remove(dir).map(|()| false),
+        Some(list) if list.kind == Kind::Backup => match list.mismatches(dir).next() {
+            Some(mismatch) => Err(mismatch),
+            None => convert(dir).map(|()| true),
+        },
+        Some(_) => Err(Error::Refused("it is an archive; recover from it with `larder restore --until`".to_owned())),
+    });
+    adopted.map_err(|error| open_error(error, dir))
+}
+
+/// Makes a damaged backup a data directory, after the operator has accepted the loss.
+///
+/// # Errors
+/// The directory is in use or cannot be changed, or its manifest is damaged.
+pub fn adopt_unverified(dir: &Path) -> Result<(), OpenError> {
+    let _lock = data_dir::existing(dir)?.lock(LOCK_PATH).map_err(OpenError::Lock)?;
+    convert(dir).map_err(|error| open_error(error, dir))
+}
+
+/// The new node ID invalidates the list, so a crash between the two steps does no harm.
+fn convert(dir: &Path) -> Result<(), Error> {
+    write_manifest_of_new_node(read_manifest(dir)?, dir)?;
+    FileList::remove(dir)
+}
+
+fn open_error(error: Error, dir: &Path) -> OpenError {
+    match error {
+        Error::Open(error) => error,
+        Error::Damaged(what) => OpenError::DamagedBackup { what },
+        Error::Io { path, source } => OpenError::Io { op: "use", file: path.display().to_string(), source },
+        Error::Refused(why) => {
+            OpenError::Io { op: "open", file: dir.display().to_string(), source: std::io::Error::other(why) }
+        }
+    }
+}

@@ -1,0 +1,229 @@
+"""A restore is complete, or it fails, names the damaged file and leaves nothing behind. `larder check` agrees with it."""
+
+import shutil
+
+import pytest
+
+from tests.harness import ServerDied, run_larder, wait_until
+from tests.operations.backups import (
+    DAMAGES,
+    DATA_CORRUPT,
+    LABEL,
+    LIST,
+    SMALL,
+    files_in,
+    flip_bit,
+    restore,
+    restored_keys,
+    take_backup,
+    truncate,
+    unpack_earlier_release,
+    wait_for_archive,
+    write_keys,
+)
+
+BLOB = bytes(range(256)) * 1000
+
+
+def put_blob(server):
+    http = server.http()
+    assert http.request("PUT", "/v1/blobs/box").status == 204
+    assert http.request("PUT", "/v1/blobs/box/a", BLOB).status == 204
+
+
+def data_of(directory):
+    """Returns the files of a restored directory, except those with its random identity."""
+    return {name: data for name, data in files_in(directory).items() if name not in ("MANIFEST", "MEMBERS", "VOTE")}
+
+
+def damage_each_file(source, directory, damage, data_dir, *flags):
+    """Damages each file of `directory` in turn and restores `source`. Returns the files for which that failed."""
+    assert restore(source, data_dir, *flags).returncode == 0
+    complete, failed = data_of(data_dir), set()
+    for path in sorted(path for path in directory.rglob("*") if path.is_file()):
+        original = path.read_bytes()
+        damage(path)
+        restored, checked = restore(source, data_dir, *flags), run_larder("check", "--data-dir", source)
+        assert checked.returncode == restored.returncode, (path, restored, checked)
+        if restored.returncode == 0:
+            assert data_of(data_dir) == complete, path
+        else:
+            assert restored.returncode == DATA_CORRUPT, (path, restored)
+            assert str(path) in restored.stderr
+            assert str(path) in checked.stdout
+            failed.add(str(path.relative_to(directory)))
+        path.write_bytes(original)
+    return failed
+
+
+@pytest.mark.parametrize("damage", DAMAGES)
+def test_each_file_of_a_backup(start_server, tmp_path, damage):
+    server = start_server(SMALL, http=True)
+    put_blob(server)
+    write_keys(server, "before", 120)
+    assert server.call("SAVE") == b"OK"
+    write_keys(server, "after", 20)
+    backup = take_backup(server, tmp_path / "backups")
+    failed = damage_each_file(backup, backup, damage, tmp_path / "restored")
+    assert failed == set(files_in(backup)) - {LABEL}
+    assert {name.split("/")[0] for name in failed} == {LIST, "MANIFEST", "blobs", "checkpoints", "journal"}
+    assert restored_keys(backup) == 140
+
+
+@pytest.mark.parametrize("damage", DAMAGES)
+def test_each_file_of_an_archive(start_server, tmp_path, damage):
+    target = tmp_path / "backups"
+    server = start_server(SMALL, "--archive", target)
+    archive = wait_for_archive(target)
+    write_keys(server, "key", 250)
+    assert server.stop() == 0
+    failed = damage_each_file(target, archive, damage, tmp_path / "restored", "--until", "latest")
+    assert failed == set(files_in(archive)) - {LABEL, "UNTIL"}
+    assert "journal/00000003.seg" in failed
+    assert restored_keys(target, "--until", "latest") == 250
+
+
+def test_each_file_of_a_followers_backup(start_cluster, tmp_path):
+    cluster = start_cluster(SMALL, size=2)
+    write_keys(cluster.leader(), "key", 20)
+    backup = take_backup(cluster.follower(), tmp_path / "backups")
+    for damage in DAMAGES:
+        failed = damage_each_file(backup, backup, damage, tmp_path / "restored")
+        assert {"MEMBERS", "VOTE"} < failed == set(files_in(backup)) - {LABEL}
+
+
+@pytest.fixture
+def backup(start_server, tmp_path):
+    """A backup with 50 keys in one segment."""
+    server = start_server(SMALL)
+    write_keys(server, "key", 50)
+    return take_backup(server, tmp_path / "backups")
+
+
+def segment_of(backup):
+    return max((backup / "journal").iterdir())
+
+
+def test_a_backup_without_list_and_segment_is_not_taken_for_an_old_one(backup, tmp_path):
+    (backup / LIST).unlink()
+    segment_of(backup).unlink()
+    result = restore(backup.parent, tmp_path / "restored")
+    assert result.returncode == DATA_CORRUPT
+    assert LIST in result.stderr
+
+
+def test_a_failed_restore_removes_only_what_it_created(backup, tmp_path):
+    flip_bit(segment_of(backup))
+    assert restore(backup, tmp_path / "new" / "deep" / "data").returncode == DATA_CORRUPT
+    assert not (tmp_path / "new").exists()
+    mount = tmp_path / "mount"
+    mount.mkdir()
+    (mount / "notes").write_text("mine")
+    assert run_larder("restore", backup, "--data-dir", mount).returncode == DATA_CORRUPT
+    assert [path.name for path in mount.iterdir()] == ["notes"]
+
+
+def test_a_server_started_on_a_backup_makes_it_a_data_directory(backup, start_server):
+    server = start_server(SMALL, "--data-dir", backup)
+    assert "no longer a backup" in server.log()
+    write_keys(server, "more", 1)
+    server.restart()
+    assert server.call("DBSIZE") == 51
+    assert server.stop() == 0
+    assert run_larder("check", "--data-dir", backup).returncode == 0
+
+
+def test_a_damaged_backup_is_not_served_or_exported_until_it_is_salvaged(backup, start_server):
+    segment = segment_of(backup)
+    truncate(segment)
+    before = files_in(backup)
+    server = start_server(SMALL, "--data-dir", backup, start=False)
+    with pytest.raises(ServerDied, match=f"exit status {DATA_CORRUPT}"):
+        server.start()
+    assert str(segment) in server.log()
+    exported = run_larder("export", "-", "--format", "json", "--data-dir", backup)
+    assert (exported.returncode, exported.stdout) == (1, "")
+    assert str(segment) in exported.stderr
+    assert str(segment) in run_larder("repair", "--data-dir", backup).stdout
+    assert files_in(backup) == before
+    assert run_larder("repair", "--salvage", "tail", "--data-dir", backup).returncode == 0
+    server.start()
+    assert 0 < server.call("DBSIZE") < 50
+
+
+def test_check_export_and_restore_leave_a_backup_unchanged(backup):
+    before = files_in(backup)
+    assert run_larder("check", "--data-dir", backup).returncode == 0
+    assert len(run_larder("export", "-", "--format", "json", "--data-dir", backup).stdout.splitlines()) == 50
+    assert restored_keys(backup) == 50
+    assert files_in(backup) == before
+    assert LIST in before
+
+
+def test_a_new_backup_does_not_inherit_damage(start_server, tmp_path):
+    server = start_server(SMALL, http=True)
+    put_blob(server)
+    write_keys(server, "key", 250)
+    first = take_backup(server, tmp_path / "backups")
+    flip_bit(first / "journal" / "00000001.seg")
+    (blob_file,) = (path for path in (first / "blobs").rglob("*") if path.is_file())
+    flip_bit(blob_file)
+    second = take_backup(server, tmp_path / "backups")
+    assert (second / "journal" / "00000002.seg").samefile(first / "journal" / "00000002.seg")
+    assert run_larder("check", "--data-dir", first).returncode == DATA_CORRUPT
+    assert run_larder("check", "--data-dir", second).returncode == 0
+    assert restored_keys(second) == 250
+
+
+def test_a_blob_that_was_damaged_before_the_backup_makes_the_restore_incomplete(start_server, tmp_path):
+    server = start_server(SMALL, http=True)
+    put_blob(server)
+    server.restart()
+    flip_bit(wait_until(server.blob_files)[0])
+    result = restore(take_backup(server, tmp_path / "backups"), tmp_path / "restored")
+    assert result.returncode == 10
+    assert "PROBLEM the blob box/a" in result.stdout
+
+
+@pytest.mark.parametrize(("name", "flags"), [("backup", ()), ("archive", ("--until", "latest"))])
+def test_backups_of_an_earlier_release_restore_with_a_notice(tmp_path, name, flags):
+    source = unpack_earlier_release(name, tmp_path)
+    restored, checked = restore(source, tmp_path / "restored", *flags), run_larder("check", "--data-dir", source)
+    assert (restored.returncode, checked.returncode) == (0, 0), (restored, checked)
+    assert "has no file list" in restored.stderr
+    assert "has no file list" in checked.stdout
+
+
+@pytest.mark.parametrize("damage", DAMAGES)
+def test_a_backup_without_a_list_is_still_read_back(backup, tmp_path, damage):
+    for name in (LIST, LABEL):
+        (backup / name).unlink()
+    segment = segment_of(backup)
+    damage(segment)
+    restored, checked = restore(backup, tmp_path / "restored"), run_larder("check", "--data-dir", backup)
+    assert (restored.returncode, checked.returncode) == (DATA_CORRUPT, DATA_CORRUPT)
+    assert segment.name in restored.stderr
+    assert segment.name in checked.stdout
+
+
+@pytest.mark.parametrize("damage", DAMAGES)
+@pytest.mark.parametrize("name", ["journal/00000002.seg", "journal/00000004.seg", "MANIFEST"])
+def test_an_archive_of_an_earlier_release_is_still_read_back(tmp_path, damage, name):
+    source = unpack_earlier_release("archive", tmp_path)
+    (archive,) = source.glob("archive/*")
+    damage(archive / name)
+    restored = restore(source, tmp_path / "restored", "--until", "latest")
+    checked = run_larder("check", "--data-dir", source)
+    assert (restored.returncode, checked.returncode) == (DATA_CORRUPT, DATA_CORRUPT), (restored, checked)
+    assert name in restored.stderr
+    assert name in checked.stdout
+
+
+def test_a_list_that_an_earlier_release_restored_with_the_data_is_ignored(backup, start_server):
+    server = start_server(SMALL, start=False)
+    assert restore(backup, server.dir).returncode == 0
+    for name in (LIST, LABEL):
+        shutil.copy(backup / name, server.dir)
+    server.start()
+    assert server.call("DBSIZE") == 50
+    assert not (server.dir / LIST).exists()
