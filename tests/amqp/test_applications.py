@@ -11,7 +11,7 @@ import pika
 import pika.exceptions
 import pytest
 
-from tests.harness import Http, StartCluster, StartServer, wait_until
+from tests.harness import Cluster, Http, StartServer, free_port, wait_until
 from tests.harness.broker import Broker
 
 TASKS = 60
@@ -40,7 +40,7 @@ def note(number):
 
 @pytest.fixture
 def broker(start_server: StartServer) -> Broker:
-    return start_server(kind=Broker, ports=["amqp-http"])
+    return start_server(kind=Broker)
 
 
 def test_message_keeps_its_properties(broker: Broker):
@@ -162,12 +162,14 @@ def test_celery_loses_no_task_when_the_server_is_killed(broker: Broker, tmp_path
 
 def test_management_api_reports_queue_counts(broker: Broker):
     """These are the requests that Flower sends."""
+    api_port = free_port()
+    assert broker.call("CONFIG", "SET", "amqp-http-port", api_port) == b"OK"
     with broker.channel() as channel:
         channel.queue_declare("seen", durable=True)
         for _ in range(3):
             channel.basic_publish("", "seen", b"x")
         channel.basic_get("seen")
-        http, login = Http(broker.ports["amqp-http"]), {"Authorization": "Basic Z3Vlc3Q6Z3Vlc3Q="}
+        http, login = Http(api_port), {"Authorization": "Basic Z3Vlc3Q6Z3Vlc3Q="}
         queue = http.request("GET", "/api/queues/%2F/seen", headers=login).json()
         counts = ("messages", "messages_ready", "messages_unacknowledged", "consumers")
         assert [queue[name] for name in counts] == [3, 2, 1, 0]
@@ -179,10 +181,12 @@ def test_management_api_reports_queue_counts(broker: Broker):
 
 
 @pytest.mark.crash
-def test_celery_loses_no_task_when_the_leader_is_killed(start_cluster: StartCluster, tmp_path: pathlib.Path):
+def test_celery_loses_no_task_when_the_leader_is_killed(cluster: Cluster, tmp_path: pathlib.Path):
     """Three nodes and a quorum queue. Followers forward their clients to the leader."""
-    cluster = start_cluster(amqp=True)
-    with Celery([node.amqp_port for node in cluster.nodes], tmp_path, "led", QUORUM="1") as celery:
+    ports = [free_port() for _ in cluster.nodes]
+    for node, port in zip(cluster.nodes, ports, strict=True):
+        assert node.call("CONFIG", "SET", "amqp-port", port) == b"OK"
+    with Celery(ports, tmp_path, "led", QUORUM="1") as celery:
         celery.python(f"for number in range({TASKS}): note.delay(number)")
         wait_until(lambda: 5 < len(celery.done()), "some tasks have run")
         cluster.leader().kill()

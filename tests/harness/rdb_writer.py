@@ -125,7 +125,7 @@ def stream(form: int, stored_length: int = 2) -> bytes:
 
     In the fifth form the first was released by its consumer, before that it is with `ada` as well.
     """
-    entries = [2, 1, 1, b"f", 0, 2, 0, 0, b"a", 4, 3, 0, 1, b"gone", 4, 0, 0, 2, 1, b"g", b"b", 6]
+    entries: list[bytes | int] = [2, 1, 1, b"f", 0, 2, 0, 0, b"a", 4, 3, 0, 1, b"gone", 4, 0, 0, 2, 1, b"g", b"b", 6]
     released = [raw_id(5, 1)] if 5 <= form else []
     owned = [raw_id(5, 3)] if released else [raw_id(5, 1), raw_id(5, 3)]
     seen = struct.pack("<q", 1_700_000_000_000)
@@ -319,7 +319,7 @@ def templates() -> range:
 
 
 def before_key(version: int) -> bytes:
-    """What may be said of the key that follows."""
+    """Returns the optional metadata that precedes a key."""
     said = b"\xfc" + struct.pack("<q", FAR_FUTURE_MS)
     if 9 <= version:
         said += b"\xf8" + length(30)

@@ -13,7 +13,7 @@ class Ended(bytes):
 
 
 class Endless(bytes):
-    """Bytes after which the client sends nothing and waits: the server must be the one who closes."""
+    """Bytes after which the client sends nothing and waits: the server must close the connection."""
 
 
 class Closed(bytes):
@@ -22,7 +22,7 @@ class Closed(bytes):
 
 @dataclasses.dataclass(frozen=True)
 class Row:
-    """One hostile input and its answers."""
+    """One malformed input and its replies."""
 
     name: str
     sent: bytes
@@ -77,7 +77,7 @@ BYTES = (
         valkey=Closed(b"-ERR Protocol error: invalid CRLF in request\r\n"),
     ),
     Row("a word of no bytes", b"*1\r\n$0\r\n\r\n", b"-ERR unknown command '', with args beginning with: \r\n"),
-    # Words of the wrong kind.
+    # Arguments of the wrong type.
     Row("a simple string for a bulk", b"*1\r\n+PING\r\n", Closed(b"-ERR Protocol error: expected '$', got '+'\r\n")),
     Row("a bare word for a bulk", b"*1\r\nPING\r\n", Closed(b"-ERR Protocol error: expected '$', got 'P'\r\n")),
     Row(

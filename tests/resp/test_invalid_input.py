@@ -20,7 +20,7 @@ def reply_to(port: int, sent: bytes) -> bytes:
             if not isinstance(sent, Endless):
                 peer.shutdown(socket.SHUT_WR)
         except OSError:
-            pass  # It may close while we still send; what it said before can be read.
+            pass  # The server may close the connection early. Its reply can still be read.
         output = b""
         try:
             while received := peer.recv(1 << 16):
