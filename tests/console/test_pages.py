@@ -228,6 +228,7 @@ def test_hot_keys_and_large_prefixes_are_listed(console):
 @pytest.mark.crash
 def test_nodes_page_transfers_leadership_and_shows_a_failed_node(cluster: Cluster, browser):
     seen_from, target, other = cluster.nodes
+    assert seen_from.call("SET", "note", "first") == b"OK"
     with contextlib.closing(Console(seen_from, browser)) as console, console.page("nodes") as page:
 
         def row(node):

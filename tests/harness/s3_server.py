@@ -20,7 +20,8 @@ class S3Server(Server):
     def start(self) -> float:
         seconds = super().start()
         if not self._has_key:
-            assert len(self.call("ACCESSKEY", "ADD", "default", KEY, SECRET)) == 2
+            added = self.call("ACCESSKEY", "ADD", "default", KEY, SECRET)
+            assert isinstance(added, list) and len(added) == 2, added
             self._has_key = True
         return seconds
 

@@ -9,7 +9,7 @@ import http from 'node:http';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { RedisStore } from 'connect-redis';
 import session from 'express-session';
-import { createClient } from 'redis';
+import { createClient, ErrorReply } from 'redis';
 
 const BROWSERS = 20;
 const VISITS = 40; // Acknowledged, for each browser.
@@ -33,6 +33,13 @@ function respond(response, status, body) {
   response.end(JSON.stringify(body ?? null));
 }
 
+/** The status for a result of the store. A lost connection is retried (503); an error reply fails the test (500). */
+function statusOf(error) {
+  if (!(error instanceof ErrorReply)) return error ? 503 : 200;
+  console.error(error.message);
+  return error.message.startsWith('LOADING') ? 503 : 500;
+}
+
 /** The application: /login?NAME, /visit, /look and /logout, each answered 200 when the store did what it had to. */
 function application(request, response) {
   const [path, name] = request.url.split('?');
@@ -43,13 +50,13 @@ function application(request, response) {
   if (!request.session.user) return respond(response, 401);
   const { user, visits } = request.session;
   if (path === '/look') return respond(response, 200, { user, visits });
-  if (path === '/logout') return request.session.destroy((error) => respond(response, error ? 503 : 200));
+  if (path === '/logout') return request.session.destroy((error) => respond(response, statusOf(error)));
   if (path === '/visit') request.session.visits += 1;
-  return request.session.save((error) => respond(response, error ? 503 : 200, request.session.visits));
+  return request.session.save((error) => respond(response, statusOf(error), request.session.visits));
 }
 
 const server = http.createServer((request, response) => {
-  middleware(request, response, (error) => (error ? respond(response, 503) : application(request, response)));
+  middleware(request, response, (error) => (error ? respond(response, statusOf(error)) : application(request, response)));
 });
 await new Promise((ready) => { server.listen(0, '127.0.0.1', ready); });
 const address = `http://127.0.0.1:${server.address().port}`;
