@@ -35,5 +35,5 @@ def test_every_crash_test_fails_if_the_server_refuses_all_writes(tmp_path):
             problems[name] = messages
         elif messages:
             failed.add(name)
-    assert problems == {}
+    assert not problems, "\n".join(f"{name}: {problem}" for name, problem in problems.items())
     assert "tests.crash.test_server.test_no_acknowledged_write_is_lost" in failed

@@ -14,6 +14,8 @@ import pytest
 
 from tests.harness import Background, Connection, Http, Server, StartServer
 
+pytestmark = pytest.mark.serial
+
 # The server's timeouts.
 HEAD_SECONDS_MAX = 10
 GRACE_SECONDS = 30

@@ -69,6 +69,7 @@ def test_low_file_size_limit_is_reported_at_startup(start_server: StartServer):
     assert "`ulimit -f` lets files have" in log and "--segment-bytes" in log, log
 
 
+@pytest.mark.serial
 def test_acl_load_of_many_users_does_not_block_writers(start_server: StartServer):
     server = start_server(start=False)
     path = server.home / "users.acl"

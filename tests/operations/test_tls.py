@@ -259,6 +259,7 @@ def test_port_switches_between_plain_and_tls(tls: TlsSetup):
     assert [tls.client(tls.good).ping(), tls.plain().ping()] == [True, True]
 
 
+@pytest.mark.serial
 def test_handshake_can_be_killed_and_times_out(tls: TlsSetup):
     with (
         socket.create_connection(("127.0.0.1", tls.port)) as killed,

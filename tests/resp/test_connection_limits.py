@@ -10,6 +10,8 @@ import pytest
 
 from tests.harness import Closed, Connection, Refused, Server, StartServer, encode, wait_until
 
+pytestmark = pytest.mark.serial
+
 IDLE_CONNECTIONS = 10_000
 FILES_SPARE = 300
 IDLE_CONNECTION_BYTES_MAX = 32 << 10

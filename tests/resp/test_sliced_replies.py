@@ -24,6 +24,8 @@ from tests.harness import (
     wait_until,
 )
 
+pytestmark = pytest.mark.serial
+
 COUNT = 30_000
 PAIRS = 64
 READS_PER_KIND = 8
