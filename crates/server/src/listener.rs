@@ -396,7 +396,7 @@ fn welcome(server: &Arc<Server>, mut stream: TcpStream, peer: SocketAddr, port: 
             Port::Tls | Port::HttpTls | Port::S3Tls | Port::AmqpTls => {
                 serve_tls(server, client, stream, peer, port).await;
             }
-            Port::S3 => s3::serve(server, client, stream, 0).await,
+            Port::S3 => s3::serve(server, client, stream, None).await,
             Port::Gearman => drop(GearmanConnection::new(server, client, stream).serve().await),
             Port::Amqp => drop(AmqpConnection::new(server, client, Prompt::new(stream)).serve().await),
             _ => drop(HttpConnection::new(server, port, client, stream).serve().await),
@@ -414,7 +414,7 @@ async fn serve_tls(server: Arc<Server>, client: Arc<Client>, stream: TcpStream, 
     if let Some(stream) = shaken {
         let served = match port {
             Port::HttpTls => HttpConnection::new(server, port, client, stream).serve().await,
-            Port::S3Tls => return s3::serve(server, client, stream, 0).await,
+            Port::S3Tls => return s3::serve(server, client, stream, None).await,
             Port::AmqpTls => AmqpConnection::new(server, client, stream).serve().await,
             _ => Connection::new(server, client, stream).serve().await,
         };

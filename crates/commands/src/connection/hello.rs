@@ -235,7 +235,9 @@ fn auth(call: &mut Call<'_>) -> Result<Flow, Error> {
 
 /// If the login fails, the connection keeps its present user.
 fn log_in(call: &mut Call<'_>, user: &[u8], password: &[u8]) -> Result<(), Error> {
-    let Some(account) = call.host.users().log_in(user, password) else {
+    let users = call.host.users();
+    let is_barred = call.session.needs_password && user == users.default().name() && users.default_is_open();
+    let Some(account) = users.log_in(user, password).filter(|_| !is_barred) else {
         acl::note_login(call, user);
         return Err(WRONG_PASSWORD);
     };

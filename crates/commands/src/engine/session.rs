@@ -120,6 +120,9 @@ pub struct Session {
     pub user: Arc<Account>,
     /// Whether AUTH succeeded or is not required.
     pub is_authenticated: bool,
+    /// The connection must not become the default user without a password, even if this node would allow that. Set if
+    /// it was forwarded by a node that would not.
+    pub needs_password: bool,
     /// CLIENT NO-EVICT.
     pub no_evict: bool,
     /// CLIENT NO-TOUCH.
@@ -177,6 +180,7 @@ impl Session {
             lib_version: Vec::new(),
             user: Arc::clone(users.default()),
             is_authenticated: users.default_is_open(),
+            needs_password: false,
             no_evict: false,
             no_touch: false,
             imports: false,
@@ -201,10 +205,17 @@ impl Session {
         }
     }
 
+    /// Whether this connection may act as the default user without logging in.
+    pub fn may_skip_login(&self, users: &Users) -> bool {
+        !self.needs_password && users.default_is_open()
+    }
+
     /// Restores the state of a new connection (RESET).
     pub fn reset(&mut self, users: &Users) {
         *self = Session {
             hops: self.hops,
+            needs_password: self.needs_password,
+            is_authenticated: self.may_skip_login(users),
             written: self.written,
             revealed: self.revealed,
             takes_slices: self.takes_slices,

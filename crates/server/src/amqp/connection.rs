@@ -160,7 +160,7 @@ impl<S: Stream> AmqpConnection<S> {
     /// Continues with a client that another node accepted. `input` is what the client has sent so far.
     #[must_use]
     pub fn resume(mut self, handed: &Handed, input: &[u8]) -> Self {
-        self.caller.session().hops = handed.hops();
+        handed.resume_amqp(self.caller.session());
         self.caller.give_back(input);
         self
     }
@@ -171,9 +171,8 @@ impl<S: Stream> AmqpConnection<S> {
         let end = loop {
             match self.turn(&mut input).await {
                 Ok(()) => {}
-                Err(End::HandedOver) if self.stage == Stage::Header => {
-                    let speaks = ClientProtocol::Amqp;
-                    if Box::pin(self.caller.hand_over_request(speaks, &mut input)).await != HandOver::Stays {
+                Err(End::HandedOver) if self.stage == Stage::Start => {
+                    if Box::pin(self.hand_over(&mut input)).await != HandOver::Stays {
                         break End::HandedOver;
                     }
                 }
@@ -183,6 +182,20 @@ impl<S: Stream> AmqpConnection<S> {
         tracing::debug!(?end, "AMQP connection closed");
         Box::pin(self.clean_up()).await;
         self.caller.into_stream()
+    }
+
+    /// Forwards a client that has logged in here. The leader receives the opening from its beginning, and checks the
+    /// login, too.
+    async fn hand_over(&mut self, input: &mut Vec<u8>) -> HandOver {
+        if self.flush().await.is_err() {
+            return HandOver::Served;
+        }
+        if !input.starts_with(amqp::PROTOCOL_HEADER) {
+            input.splice(..0, amqp::PROTOCOL_HEADER.iter().copied());
+        }
+        let outcome = self.caller.hand_over_request(ClientProtocol::Amqp, input).await;
+        input.drain(..amqp::PROTOCOL_HEADER.len());
+        outcome
     }
 
     /// Returns all messages, and deletes what belongs to this connection alone.
@@ -460,7 +473,7 @@ impl<S: Stream> AmqpConnection<S> {
         };
         let (client, node) = (Arc::clone(self.caller.client()), Arc::clone(&self.caller.server().node));
         // Another node may serve it yet.
-        let is_new = self.stage == Stage::Header;
+        let is_new = matches!(self.stage, Stage::Header | Stage::Start);
         let reign = (self.stage == Stage::Ready).then_some(self.reign);
         let mailbox = Arc::clone(&self.mailbox);
         let (caller, channels, unsent) = (&mut self.caller, &self.channels, &mut self.unsent);

@@ -5,6 +5,7 @@
 
 use super::refusal::{Refusal, Stop};
 use crate::connection::{Caller, End, Stream};
+use std::sync::Arc;
 use wire::amqp::Table;
 
 /// Logs a client in. Returns the name that it gave.
@@ -28,8 +29,9 @@ pub async fn log_in<S: Stream>(caller: &mut Caller<S>, mechanism: &[u8], respons
 /// The connection must end.
 pub async fn enter<S: Stream>(caller: &mut Caller<S>, name: &[u8], password: &[u8]) -> Result<bool, End> {
     let (is_known, is_open) = {
-        let users = caller.server().host().users();
-        (users.find(name).is_some(), users.default_is_open())
+        let server = Arc::clone(caller.server());
+        let users = server.host().users();
+        (users.find(name).is_some(), caller.session().may_skip_login(users))
     };
     if !is_known && is_open {
         caller.log_out();

@@ -39,9 +39,6 @@ impl<S: Stream> AmqpConnection<S> {
         if input.len() < PROTOCOL_HEADER.len() {
             return Ok(None);
         }
-        if self.caller.server().node.is_away() {
-            return Err(End::HandedOver);
-        }
         if !input.starts_with(PROTOCOL_HEADER) {
             self.out.extend_from_slice(PROTOCOL_HEADER);
             return Err(self.say_farewell(End::Protocol).await);
@@ -98,6 +95,9 @@ impl<S: Stream> AmqpConnection<S> {
                 self.hears_blocked = understands(b"connection.blocked");
                 self.hears_cancel = understands(b"consumer_cancel_notify");
                 self.user = login::log_in(&mut self.caller, mechanism, response.0).await?;
+                if self.caller.server().node.is_away() {
+                    return Err(End::HandedOver.into());
+                }
                 let (channel_max, frame_max, heartbeat) = (CHANNEL_MAX, FRAME_BYTES_MAX, HEARTBEAT_SECONDS);
                 self.say(0, &Method::Tune { channel_max, frame_max, heartbeat });
                 self.enter(Stage::Tune);

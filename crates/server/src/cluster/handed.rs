@@ -7,7 +7,14 @@
 //! ```text
 //! hops:u8 speaks:u8 flags:u8 db:u8 protocol:u8 replies:u8 (bytes:u32 content)*6: address, user, name, library, its version, input
 //! ```
-//! Numbers are big-endian. Invariant: a client is passed on at most [`HOPS_MAX`] times.
+//! Numbers are big-endian.
+//!
+//! Users belong to each node. A forwarded client has the permissions that the leader gives to its user.
+//!
+//! Invariants:
+//! - A client is passed on at most [`HOPS_MAX`] times.
+//! - Forwarding never turns one user into another.
+//! - A client that has not logged in is served only if both nodes allow that.
 
 use super::address::Address;
 use super::handshake::{self, Purpose};
@@ -46,6 +53,11 @@ const PATIENCE: Duration = Duration::from_secs(10);
 const RETRY: Duration = Duration::from_millis(50);
 /// How long a former leader may be silent before its clients are disconnected, so that they reach the new one.
 const SILENCE_MAX: Duration = Duration::from_secs(1);
+
+/// Sent as the user of a client that needed no password. No user has this name, so the receiving node, in any release,
+/// treats the client like a new connection of its own.
+const ANONYMOUS: &[u8] = b" ";
+const DEFAULT_USER: &[u8] = b"default";
 
 const AUTHENTICATED: u8 = 1;
 const NO_EVICT: u8 = 1 << 1;
@@ -167,6 +179,7 @@ impl Handed {
             (READONLY, session.readonly),
             (IMPORTS, session.imports),
         ];
+        let is_anonymous = session.user.name() == DEFAULT_USER && session.user.user().is_open();
         Handed {
             hops: session.hops,
             flags: flags.into_iter().filter(|(_, is_set)| *is_set).map(|(flag, _)| flag).sum::<u8>()
@@ -176,7 +189,7 @@ impl Handed {
             replies: session.reply_mode,
             parts: [
                 address.as_bytes().to_vec(),
-                session.user.name().to_vec(),
+                if is_anonymous { ANONYMOUS } else { session.user.name() }.to_vec(),
                 session.name.clone(),
                 session.lib_name.clone(),
                 session.lib_version.clone(),
@@ -185,9 +198,12 @@ impl Handed {
         }
     }
 
-    /// How many times the client was passed on.
-    pub fn hops(&self) -> u8 {
-        self.hops
+    /// As [`Handed::new`], for protocols whose credentials come with each request, or which have none. The client counts
+    /// as authenticated if this node would serve it without credentials.
+    pub fn before_login(server: &Server, session: &Session, address: &str, input: &[u8]) -> Handed {
+        let mut session = session.clone();
+        session.reset(server.host().users());
+        Handed::new(&session, address, input)
     }
 
     fn encode(&self, speaks: ClientProtocol) -> Vec<u8> {
@@ -225,14 +241,37 @@ impl Handed {
         Ok((Handed { hops, flags, db, is_resp3: protocol == 3, replies, parts }, speaks))
     }
 
-    /// Restores the session on this node. If this node does not have the user, the client must log in again.
+    /// Prepares the session of a client whose credentials, if it has any, are in the forwarded bytes.
+    pub fn resume_before_login(&self, session: &mut Session) {
+        session.hops = self.hops;
+        if self.flags & AUTHENTICATED == 0 {
+            require_password(session);
+        }
+    }
+
+    /// As [`Handed::resume_before_login`]. AMQP maps unknown names to a default user without a password, which must not
+    /// happen to a user of the other node.
+    pub fn resume_amqp(&self, session: &mut Session) {
+        self.resume_before_login(session);
+        if ![ANONYMOUS, DEFAULT_USER].contains(&&self.parts[1][..]) {
+            require_password(session);
+        }
+    }
+
+    /// Restores the session of a RESP client. If its user is missing or disabled on this node, it must log in again.
     pub fn resume(&self, server: &Server, session: &mut Session) {
         let [_, user, name, lib_name, lib_version, _] = &self.parts;
         let has = |flag| self.flags & flag != 0;
-        if let Some(account) = server.host().users().find(user) {
-            (session.user, session.is_authenticated) = (account, has(AUTHENTICATED));
+        self.resume_before_login(session);
+        if has(AUTHENTICATED) && user != ANONYMOUS {
+            if let Some(account) = server.host().users().find(user).filter(|account| account.user().is_enabled()) {
+                (session.user, session.is_authenticated) = (account, true);
+            } else {
+                let user = String::from_utf8_lossy(user);
+                tracing::warn!(%user, "a forwarded client's user is missing or disabled here; give all nodes the same users");
+                require_password(session);
+            }
         }
-        session.hops = self.hops;
         // Earlier writes of this client are committed before this position.
         session.written = server.node.cluster.as_ref().map_or(session.written, node::cluster::Cluster::committed_end);
         session.level = Level::EVERY[usize::from(self.flags >> LEVEL_SHIFT) % Level::EVERY.len()];
@@ -244,6 +283,19 @@ impl Handed {
         (session.name, session.lib_name) = (name.clone(), lib_name.clone());
         session.lib_version.clone_from(lib_version);
     }
+}
+
+fn require_password(session: &mut Session) {
+    (session.needs_password, session.is_authenticated) = (true, false);
+}
+
+/// Reads and drops the leader's connection.start: the client has received that of this node.
+async fn skip_amqp_start(upstream: &mut NodeStream) -> io::Result<()> {
+    let mut type_and_channel = [0; 3];
+    upstream.read_exact(&mut type_and_channel).await?;
+    // The payload is followed by one byte that ends the frame.
+    let rest_bytes = u64::from(upstream.read_u32().await?) + 1;
+    tokio::io::copy(&mut upstream.take(rest_bytes), &mut tokio::io::sink()).await.map(drop)
 }
 
 /// How passing a client on ended.
@@ -284,6 +336,9 @@ pub async fn serve_elsewhere<S: Stream>(
                 let mut upstream = handshake::dial(&host, port, credentials, Purpose::Client).await.ok()?;
                 upstream.write_all(&handed.encode(speaks)).await.ok()?;
                 upstream.flush().await.ok()?;
+                if speaks == ClientProtocol::Amqp {
+                    skip_amqp_start(&mut upstream).await.ok()?;
+                }
                 Some(upstream)
             };
             tokio::select! {
@@ -372,7 +427,7 @@ pub(super) async fn serve(steward: &Steward, mut stream: NodeStream) -> io::Resu
             drop(GearmanConnection::new(server, client, stream).resume(&handed, input).serve().await);
         }
         listener::Port::Amqp => drop(AmqpConnection::new(server, client, stream).resume(&handed, input).serve().await),
-        listener::Port::S3 => s3::serve(server, client, stream, handed.hops).await,
+        listener::Port::S3 => s3::serve(server, client, stream, Some(&handed)).await,
         _ => drop(HttpConnection::new(server, speaks, client, stream).resume(&handed, input).serve().await),
     }
     clients.unregister(id);

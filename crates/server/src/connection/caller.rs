@@ -338,7 +338,8 @@ impl<S: Stream> Connection<S, true> {
     pub fn log_out(&mut self) {
         let users = self.server.host().users();
         let changed = self.session.user.name() != users.default().name();
-        (self.session.user, self.session.is_authenticated) = (Arc::clone(users.default()), users.default_is_open());
+        self.session.is_authenticated = self.session.may_skip_login(users);
+        self.session.user = Arc::clone(users.default());
         if changed {
             self.tell_registry();
         }

@@ -12,7 +12,10 @@ impl<S: Stream> Connection<S, true> {
     pub async fn hand_over_request(&mut self, speaks: ClientProtocol, input: &mut Vec<u8>) -> HandOver {
         // Bytes that were read ahead follow.
         input.append(&mut self.input);
-        let handed = Handed::new(&self.session, self.client.address(), input);
+        let handed = match speaks {
+            ClientProtocol::Amqp => Handed::new(&self.session, self.client.address(), input),
+            _ => Handed::before_login(&self.server, &self.session, self.client.address(), input),
+        };
         serve_elsewhere(&self.server, &self.client, &mut self.stream, speaks, &handed).await
     }
 }

@@ -113,7 +113,7 @@ impl<S: Stream> HttpConnection<S> {
     /// Continues with a client that another node accepted. `input` is what the client has sent so far.
     #[must_use]
     pub fn resume(mut self, handed: &Handed, input: &[u8]) -> Self {
-        self.caller.session().hops = handed.hops();
+        handed.resume_before_login(self.caller.session());
         self.caller.give_back(input);
         self
     }

@@ -255,7 +255,7 @@ impl Api {
     pub(super) fn welcome(&self) {
         *self.request_id.lock() = random_id(&self.server).to_string();
         let users = self.server.host().users();
-        let account = users.default_is_open().then(|| Arc::clone(users.default()));
+        let account = (!self.needs_password && users.default_is_open()).then(|| Arc::clone(users.default()));
         *self.visitor.lock() = Visitor { account, ..Visitor::default() };
         *self.address.lock() = Address::default();
     }

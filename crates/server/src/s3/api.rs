@@ -46,7 +46,7 @@ impl AsyncWrite for Silent {
 /// What the requests of a connection share. One is answered at a time.
 pub struct Api {
     pub(super) server: Arc<Server>,
-    caller: tokio::sync::Mutex<Caller<Silent>>,
+    pub(super) caller: tokio::sync::Mutex<Caller<Silent>>,
     /// Who has sent the present request.
     pub(super) visitor: Mutex<Visitor>,
     /// The target of the present request.
@@ -55,6 +55,8 @@ pub struct Api {
     pub(super) is_loopback: bool,
     /// The id of the present request, which is in the answer.
     pub(super) request_id: Mutex<String>,
+    /// As [`commands::Session::needs_password`].
+    pub(super) needs_password: bool,
 }
 
 impl Api {
@@ -68,6 +70,7 @@ impl Api {
             address: Mutex::default(),
             is_loopback,
             request_id: Mutex::default(),
+            needs_password: false,
         }
     }
 

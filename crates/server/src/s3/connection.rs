@@ -118,19 +118,26 @@ impl<S: Stream> AsyncWrite for Watched<S> {
 }
 
 /// Lets the leader of the cluster serve a client, if this node does not lead.
-async fn hand_over<S: Stream>(server: &Arc<Server>, client: &Client, stream: &mut S, hops: u8) -> HandOver {
+async fn hand_over<S: Stream>(server: &Arc<Server>, client: &Client, stream: &mut S, session: &Session) -> HandOver {
     if !server.node.is_away() {
         return HandOver::Stays;
     }
-    let mut session = Session::new(client.id(), server.host().users());
-    session.hops = hops;
-    let handed = Handed::new(&session, client.address(), &[]);
+    let handed = Handed::before_login(server, session, client.address(), &[]);
     serve_elsewhere(server, client, stream, ClientProtocol::S3, &handed).await
 }
 
-/// Serves a client until its connection ends. `hops` is how many times other nodes have passed it on.
-pub async fn serve<S: Stream + 'static>(server: Arc<Server>, client: Arc<Client>, mut stream: S, hops: u8) {
-    if hand_over(&server, &client, &mut stream, hops).await != HandOver::Stays {
+/// Serves a client until its connection ends. `handed` is set if another node has forwarded it.
+pub async fn serve<S: Stream + 'static>(
+    server: Arc<Server>,
+    client: Arc<Client>,
+    mut stream: S,
+    handed: Option<&Handed>,
+) {
+    let mut session = Session::new(client.id(), server.host().users());
+    if let Some(handed) = handed {
+        handed.resume_before_login(&mut session);
+    }
+    if hand_over(&server, &client, &mut stream, &session).await != HandOver::Stays {
         return;
     }
     let node = Arc::clone(&server.node);
@@ -140,7 +147,7 @@ pub async fn serve<S: Stream + 'static>(server: Arc<Server>, client: Arc<Client>
             None => std::future::pending().await,
         }
     };
-    let api = Arc::new(Api::new(server, Arc::clone(&client)));
+    let api = Arc::new(Api { needs_password: session.needs_password, ..Api::new(server, Arc::clone(&client)) });
     let service = service_of(&api, &CONFIG);
     let answer = service_fn(move |request| {
         let answer = tokio::spawn(answer(Arc::clone(&api), service.clone(), request));
