@@ -9,7 +9,7 @@ use super::incoming::Incoming;
 use super::problem::refuse;
 use super::request::Request;
 use super::v1;
-use super::{foreign_pages, hustcache, hustdb, hustmq, json_store, kalavara, minikeyvalue, rabbitmq};
+use super::{foreign_pages, hustcache, hustdb, hustmq, json_store, kalavara, minikeyvalue, options, rabbitmq};
 use crate::connection::{Caller, End, Stream};
 use crate::listener;
 use std::pin::pin;
@@ -102,6 +102,9 @@ pub async fn admit<S: Stream>(visit: &mut Visit<'_, S>) -> Result<Admitted, End>
     let path = visit.request.path;
     if (path.starts_with("/v1/") || path == "/v1") && has_v1(visit.port) {
         return v1::admit(visit).await;
+    }
+    if options::refuses_for_compatibility_api(visit) {
+        return Ok(Admitted::No);
     }
     if visit.port == listener::Port::Json {
         return json_store::admit(visit).await;

@@ -11,6 +11,7 @@
 //! | `turns.rs`           | keeps the bytes of many transfers from holding up commands              |
 //! | `request_buffers.rs` | memory for these, which connections borrow in turn                      |
 //! | `media_type.rs`      | content types of values, and protection against scripts in them         |
+//! | `options.rs`         | headers that change the meaning of a request                            |
 //! | `auth.rs`            | the user of a request                                                   |
 //! | `events.rs`          | server-sent events                                                      |
 //! | `problem.rs`         | error answers, and the status of each error                             |
@@ -66,6 +67,7 @@ pub mod kalavara;
 pub mod media_type;
 pub mod minikeyvalue;
 pub mod opened;
+pub mod options;
 pub mod outgoing;
 pub mod problem;
 pub mod rabbitmq;

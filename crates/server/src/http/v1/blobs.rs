@@ -44,7 +44,7 @@ use std::sync::Arc;
 use wire::http::percent_decode;
 
 /// What an owner says about a blob, in headers.
-const FIELD_PREFIX: &str = "larder-meta-";
+pub(super) const FIELD_PREFIX: &str = "larder-meta-";
 /// The field with the MD5 of a blob, where an API needs it.
 pub const MD5_FIELD: &[u8] = b"md5";
 /// How often a GET begins again because the blob was replaced at that moment.
@@ -224,7 +224,8 @@ fn unwritable<S>(visit: &mut Visit<'_, S>, error: &io::Error) -> Failed {
 }
 
 const TOO_MANY: &str = "there are too many uploads, or another node leads now; send it again";
-const WRONG_MD5: &str = "the body is not the one that Content-MD5 describes";
+pub(super) const MD5_MALFORMED: &str = "Content-MD5 is 16 bytes in base64";
+pub(super) const WRONG_MD5: &str = "the body is not the one that Content-MD5 describes";
 
 impl Sums for Md5 {
     fn update(&mut self, bytes: &[u8]) {
@@ -237,7 +238,7 @@ fn md5_wanted<S>(visit: &mut Visit<'_, S>) -> Result<Option<[u8; 16]>, Failed> {
     let Some(value) = visit.request.header("content-md5") else { return Ok(None) };
     match base64_decode(value.trim_ascii()).map(<[u8; 16]>::try_from) {
         Some(Ok(sum)) => Ok(Some(sum)),
-        _ => Err(fail(visit, 400, "Content-MD5 is 16 bytes in base64")),
+        _ => Err(fail(visit, 400, MD5_MALFORMED)),
     }
 }
 

@@ -5,6 +5,7 @@
 //! | `routes.rs`  | the table of all routes                                   |
 //! | `route.rs`   | what a row of it consists of                              |
 //! | `routing.rs` | finds the route of a request                              |
+//! | `validation.rs` | refuses options that a route would ignore              |
 //! | `run.rs`     | routes that run one command                               |
 //! | `kv.rs`      | strings as raw bytes                                      |
 //! | `jobs.rs`    | adding and taking jobs                                    |
@@ -41,6 +42,7 @@ pub mod routes;
 pub mod routing;
 mod run;
 mod subscribe;
+mod validation;
 
 use super::apis::{Admitted, Api, Uploading, Visit};
 use super::auth::LoggedIn;
@@ -52,7 +54,7 @@ use crate::connection::{End, Stream};
 use base::{DB_COUNT, DbId};
 use blobs::BlobPlace;
 use commands::engine::level::Level;
-use routes::{Action, Place};
+use routes::Action;
 use routing::Match;
 pub use routing::{RouteMatch, changes_by_get, only_reads};
 use std::pin::pin;
@@ -71,7 +73,7 @@ pub async fn admit<S: Stream>(visit: &mut Visit<'_, S>) -> Result<Admitted, End>
     let is_let_in =
         visit.login.is_known(visit.caller, visit.request.header("authorization")) || Box::pin(log_in(visit)).await?;
     if is_let_in
-        && knows_parameters(found, visit)
+        && passes(validation::check_head(found.route(), visit.request), visit)
         && select(visit)
         && understands_sync(found, visit)
         && set_level(visit)
@@ -127,23 +129,10 @@ async fn log_in<S: Stream>(visit: &mut Visit<'_, S>) -> Result<bool, End> {
     Ok(false)
 }
 
-/// Whether the route knows every parameter. A misspelled one would otherwise be silently ignored.
-fn knows_parameters<S>(found: RouteMatch, visit: &mut Visit<'_, S>) -> bool {
-    if visit.request.query.is_empty() || matches!(found.route().action, Action::PathCommand) {
-        return true;
-    }
-    let known =
-        || routes::EVERYWHERE.iter().chain(found.route().parameters).filter(|known| known.place == Place::Query);
-    let is_known = |name: &[u8]| known().any(|known| known.name.as_bytes() == name);
-    match visit.request.parameters().find(|(name, _)| !is_known(name)) {
-        None => true,
-        Some((name, _)) => {
-            let names: Vec<&str> = known().map(|known| known.name).collect();
-            let name = String::from_utf8_lossy(name);
-            refuse(visit.answer, 400, &format!("no such parameter: {name} (there is {})", names.join(", ")));
-            false
-        }
-    }
+/// Whether a check has passed. If not, the answer says why.
+#[inline]
+fn passes<S>(checked: Result<(), body::Wrong>, visit: &mut Visit<'_, S>) -> bool {
+    checked.map_err(|wrong| _ = refuse(visit.answer, 400, &wrong)).is_ok()
 }
 
 /// The value of `Larder-Sync`.
@@ -171,15 +160,10 @@ fn set_level<S: Stream>(visit: &mut Visit<'_, S>) -> bool {
     Level::named(name).is_some()
 }
 
-/// Whether the body is a complete, unencoded value. A part would replace the whole value, and an encoding would be
-/// forgotten.
+/// Whether the body is unencoded. An encoding would be forgotten.
 fn takes_body<S>(found: RouteMatch, visit: &mut Visit<'_, S>) -> bool {
     if found.route().body.is_none() {
         return true;
-    }
-    if visit.request.header("content-range").is_some() {
-        refuse(visit.answer, 400, "a value is sent whole: this is a part of one, as Content-Range says");
-        return false;
     }
     let encoding =
         visit.request.header("content-encoding").filter(|encoding| !encoding.eq_ignore_ascii_case(b"identity"));
@@ -211,6 +195,10 @@ fn select<S: Stream>(visit: &mut Visit<'_, S>) -> bool {
 /// The connection must end.
 #[inline]
 pub async fn answer<S: Stream>(found: RouteMatch, visit: &mut Visit<'_, S>) -> Result<(), End> {
+    if !passes(validation::check_body(found.route(), visit.request, visit.arguments.body()), visit) {
+        cors::allow(visit);
+        return Ok(());
+    }
     let written = visit.caller.session().written;
     match found.route().action {
         // Pinned in place, because `await` alone would move each future twice.

@@ -590,6 +590,7 @@ pub static ROUTES: &[Route] = &[
             BUCKET,
             BLOB,
             parameter("If-Match", Place::Header, "string", "Only if the blob has this ETag."),
+            parameter("If-None-Match", Place::Header, "string", "Only if the blob does not have this ETag."),
             UPLOAD,
             SYNC,
         ],
