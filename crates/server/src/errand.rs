@@ -9,6 +9,7 @@
 //!
 //! Invariant: before a reply is passed on, the gate is waited for, up to [`Outcome::revealed`].
 
+use crate::renamed_commands;
 use crate::serve::Server;
 use commands::acl::{Account, ReadableKeys, Users, may_run};
 use commands::engine::run::{self, Engine, Ran, Scratch};
@@ -41,11 +42,11 @@ pub fn root() -> &'static Arc<Account> {
     ROOT.get_or_init(|| Users::new(table(), b"")).default()
 }
 
-/// Whether the session's user may run a command.
+/// Whether the session's user may run a command. Nobody may if it is renamed or disabled.
 pub fn may(session: &Session, words: &[&[u8]]) -> bool {
     let ranges = ranges_of(words);
     let args = ranges.args(&[]);
-    may_run(session, run::resolve(table(), &args).expect("the server writes its own commands right"), &args)
+    run::resolve(table(), &args).is_ok_and(|resolved| may_run(session, resolved, &args))
 }
 
 /// The keys that this listing command may show to the session's user.
@@ -90,7 +91,14 @@ impl Errand {
     pub async fn begin(&mut self, words: &[&[u8]]) -> Option<Begun> {
         let ranges = ranges_of(words);
         let args = ranges.args(&[]);
-        let resolved = run::resolve(table(), &args).expect("the server writes its own commands right");
+        let resolved = match renamed_commands::resolve_composed(&self.session, &args) {
+            Ok(resolved) => resolved,
+            Err(error) => {
+                let reply = format!("-{}\r\n", error.reply()).into_bytes();
+                let (revealed, written) = (journal::Position::ZERO, self.session.written);
+                return Some(Begun::Answered(Outcome { reply, revealed, written, refused_by: None }));
+            }
+        };
         let server = Arc::clone(&self.server);
         let (node, mut scratch) = (&server.node, Scratch::default());
         loop {

@@ -57,6 +57,7 @@ pub mod pause;
 pub mod pem_file;
 pub mod process;
 pub mod remote;
+pub mod renamed_commands;
 pub mod s3;
 pub mod serve;
 pub mod signals;

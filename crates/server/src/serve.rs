@@ -82,6 +82,7 @@ pub fn serve(loaded: Loaded) -> Exit {
         tracing::warn!("{warning}");
     }
     descriptors::follow(&settings);
+    crate::renamed_commands::apply(&settings);
     if let Err(error) = signals::ignore(&[signals::HANGUP, signals::FILE_TOO_LONG]) {
         tracing::warn!(%error, "SIGHUP and files past `ulimit -f` will end the server");
     }

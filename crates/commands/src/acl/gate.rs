@@ -164,14 +164,15 @@ fn refusal(account: &Account, denied: Denied, resolved: Resolved) -> String {
 /// Whether the user may run this command and let it read any key, as BY and GET of SORT need.
 pub(crate) fn may_read_any_key(call: &Call<'_>) -> bool {
     let account = &call.session.user;
-    let resolved = || run::resolve(call.table, &call.args).expect("the command runs");
+    let resolved = || run::resolve_internal(call.table, &call.args).expect("the command runs");
     !account.is_limited() || check_reading_all(&account.user(), resolved(), &call.args, call.session.db)
 }
 
 /// Whether the user may still run the current command. Logs nothing.
 pub(crate) fn is_permitted(call: &Call<'_>) -> bool {
     !call.session.user.is_limited()
-        || run::resolve(call.table, &call.args).is_ok_and(|resolved| may_run(call.session, resolved, &call.args))
+        || run::resolve_internal(call.table, &call.args)
+            .is_ok_and(|resolved| may_run(call.session, resolved, &call.args))
 }
 
 /// Whether the session's user could run this command if its key patterns matched. Logs nothing.

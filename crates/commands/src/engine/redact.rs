@@ -8,7 +8,8 @@ use wire::args::Args;
 pub const REPLACEMENT: &[u8] = b"(redacted)";
 
 /// Settings whose values are secrets, under all of their names.
-const SECRET_SETTINGS: [&[u8]; 8] = [
+const SECRET_SETTINGS: [&[u8]; 9] = [
+    b"rename-command",
     b"requirepass",
     b"users",
     b"masterauth",

@@ -174,13 +174,26 @@ impl Resolved {
     }
 }
 
-/// Finds the row of a command and checks that the number of arguments fits it.
+/// Finds the row of a client's command and checks that the number of arguments fits it.
 ///
 /// # Errors
 /// Redis's texts for unknown commands and subcommands and for wrong numbers of arguments.
 #[inline]
 pub fn resolve(table: &'static Table, args: &Args<'_>) -> Result<Resolved, Error> {
-    let Some(row) = table.find(args.at(0)) else { return Err(unknown_command(args)) };
+    resolve_row(table.find_for_client(args.at(0)), args)
+}
+
+/// As [`resolve`], regardless of `rename-command`: for the server's own commands, and for one that is running already.
+///
+/// # Errors
+/// As [`resolve`].
+pub fn resolve_internal(table: &'static Table, args: &Args<'_>) -> Result<Resolved, Error> {
+    resolve_row(table.find(args.at(0)), args)
+}
+
+#[inline]
+fn resolve_row(row: Option<Row>, args: &Args<'_>) -> Result<Resolved, Error> {
+    let Some(row) = row else { return Err(unknown_command(args)) };
     let mut spec = row.spec;
     if !spec.subcommands.is_empty() && args.count() > 1 {
         spec = spec.subcommand(args.at(1)).ok_or_else(|| unknown_subcommand(args))?;

@@ -6,6 +6,8 @@
 use crate::acl::Categories;
 use crate::engine::spec::Spec;
 use base::name::short_word;
+use std::sync::OnceLock;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 /// Longest command name; longer ones are unknown without a look-up.
 const NAME_BYTES_MAX: usize = 24;
@@ -28,7 +30,17 @@ pub struct Table {
     /// The categories of each row by its number: ACL rules about categories look them up for every row.
     categories: Box<[Categories]>,
     /// An open-addressed hash table with [`BY_NAME_ROWS`] slots; no name is added later.
-    by_name: Box<[Option<(Words, Row)>]>,
+    by_name: Box<[Option<Slot>]>,
+    /// The names that `rename-command` has given to commands.
+    aliases: OnceLock<Vec<(String, Row)>>,
+}
+
+/// An entry of the hash table.
+struct Slot {
+    words: Words,
+    row: Row,
+    /// Clients cannot use the row's own name. Set once, before clients are served.
+    is_renamed: AtomicBool,
 }
 
 impl std::fmt::Debug for Table {
@@ -94,7 +106,7 @@ impl Table {
         let numbered: Vec<_> = all.iter().flat_map(with_subcommands).collect();
         let by_name = by_name(&numbered);
         let categories = numbered.iter().map(|(_, spec)| Categories::of(spec)).collect();
-        Table { all, numbered, categories, by_name }
+        Table { all, numbered, categories, by_name, aliases: OnceLock::new() }
     }
 
     /// All rows that are not subcommands, sorted by name.
@@ -102,21 +114,60 @@ impl Table {
         &self.all
     }
 
-    /// The row of the command with this name, in any case.
+    /// Gives commands new names for clients. An empty new name disables the command.
+    ///
+    /// # Panics
+    /// If it is called twice, or if an old name is not a command.
+    pub fn rename<'n>(&self, renames: impl Iterator<Item = (&'n str, &'n str)>) {
+        let mut aliases = Vec::new();
+        for (old, new) in renames {
+            let slot = self.slot(old.as_bytes()).expect("the setting was checked");
+            slot.is_renamed.store(true, Ordering::Relaxed);
+            if !new.is_empty() {
+                aliases.push((new.to_owned(), slot.row));
+            }
+        }
+        assert!(self.aliases.set(aliases).is_ok(), "commands are renamed once");
+    }
+
+    /// Whether `name` is the built-in name of a command that was renamed or disabled.
+    pub fn is_renamed(&self, name: &[u8]) -> bool {
+        self.slot(name).is_some_and(|slot| slot.is_renamed.load(Ordering::Relaxed))
+    }
+
+    /// The row of the command with this built-in or new name, in any case.
+    pub fn find(&self, name: &[u8]) -> Option<Row> {
+        self.slot(name).map(|slot| slot.row).or_else(|| self.find_alias(name))
+    }
+
+    /// As [`Table::find`], without the built-in names of commands that were renamed or disabled.
     ///
     /// # Cost
     /// Two multiplications and one comparison of the name, for nearly every name.
     #[inline]
-    pub fn find(&self, name: &[u8]) -> Option<Row> {
+    pub fn find_for_client(&self, name: &[u8]) -> Option<Row> {
+        match self.slot(name) {
+            Some(slot) if !slot.is_renamed.load(Ordering::Relaxed) => Some(slot.row),
+            _ => self.find_alias(name),
+        }
+    }
+
+    #[cold]
+    fn find_alias(&self, name: &[u8]) -> Option<Row> {
+        self.aliases.get()?.iter().find(|(alias, _)| alias.as_bytes().eq_ignore_ascii_case(name)).map(|(_, row)| *row)
+    }
+
+    #[inline]
+    fn slot(&self, name: &[u8]) -> Option<&Slot> {
         if name.len() > NAME_BYTES_MAX {
             return None;
         }
         let words = Words::of(name);
         let mut at = words.start();
         loop {
-            let (its, row) = self.by_name[at].as_ref()?;
-            if *its == words && row.spec.name.len() == name.len() && is_between(row.spec.name, name) {
-                return Some(*row);
+            let slot = self.by_name[at].as_ref()?;
+            if slot.words == words && slot.row.spec.name.len() == name.len() && is_between(slot.row.spec.name, name) {
+                return Some(slot);
             }
             at = (at + 1) % BY_NAME_ROWS;
         }
@@ -152,27 +203,41 @@ impl Table {
         full_name(top, spec)
     }
 
-    /// The number of the row with this full name, in any case: `get`, `client|list`.
+    /// The number of the row with this built-in full name, in any case: `get`, `client|list`.
     pub fn number_of_name(&self, full_name: &[u8]) -> Option<u16> {
-        let mut parts = full_name.splitn(2, |byte| *byte == b'|');
-        let row = self.find(parts.next()?)?;
-        match parts.next() {
-            None => Some(row.index),
-            Some(name) => row.spec.subcommand(name).map(|spec| row.number_of(spec)),
-        }
+        number_by(full_name, |name| self.slot(name).map(|slot| slot.row))
+    }
+
+    /// As [`Table::number_of_name`], for the names that clients can use.
+    pub fn number_for_client(&self, full_name: &[u8]) -> Option<u16> {
+        number_by(full_name, |name| self.find_for_client(name))
+    }
+
+    /// Whether COMMAND lists the row with this number. Renamed commands are left out, because new names are secrets.
+    pub fn is_listed(&self, number: u16) -> bool {
+        !self.is_renamed(self.numbered[usize::from(number)].0.name.as_bytes())
     }
 }
 
-fn by_name(numbered: &[(&'static Spec, &'static Spec)]) -> Box<[Option<(Words, Row)>]> {
+fn number_by(full_name: &[u8], find: impl Fn(&[u8]) -> Option<Row>) -> Option<u16> {
+    let mut parts = full_name.splitn(2, |byte| *byte == b'|');
+    let row = find(parts.next()?)?;
+    match parts.next() {
+        None => Some(row.index),
+        Some(name) => row.spec.subcommand(name).map(|spec| row.number_of(spec)),
+    }
+}
+
+fn by_name(numbered: &[(&'static Spec, &'static Spec)]) -> Box<[Option<Slot>]> {
     let tops = numbered.iter().enumerate().filter(|(_, (top, spec))| std::ptr::eq(*top, *spec));
-    let mut rows = vec![None; BY_NAME_ROWS].into_boxed_slice();
+    let mut rows: Box<[Option<Slot>]> = (0..BY_NAME_ROWS).map(|_| None).collect();
     for (index, (spec, _)) in tops {
         let words = Words::of(spec.name.as_bytes());
         let mut at = words.start();
         while rows[at].is_some() {
             at = (at + 1) % BY_NAME_ROWS;
         }
-        rows[at] = Some((words, Row { spec, index: index as u16 }));
+        rows[at] = Some(Slot { words, row: Row { spec, index: index as u16 }, is_renamed: AtomicBool::new(false) });
     }
     rows
 }

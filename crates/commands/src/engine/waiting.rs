@@ -22,7 +22,7 @@
 
 use crate::engine::call::{Await, Call, Flow};
 use crate::engine::error::Error;
-use crate::engine::run::{Engine, Moment, Ran, Scratch, resolve, run};
+use crate::engine::run::{Engine, Moment, Ran, Scratch, resolve_internal, run};
 use crate::engine::session::Session;
 use base::number::{parse_f64, parse_i64};
 use base::{DbId, TimeMs};
@@ -379,7 +379,7 @@ fn rerun(engine: Engine<'_>, waiter: &Arc<Waiter>, moment: &Moment, scratch: &mu
     let limits = Limits { bulk_bytes_max: usize::MAX, ..Limits::standard(Login::Done) };
     RequestParser::new().parse(&waiter.request, &limits, &mut ranges).expect("it was written here");
     let args = ranges.args(&waiter.request);
-    let resolved = resolve(engine.table, &args).expect("it was resolved before");
+    let resolved = resolve_internal(engine.table, &args).expect("it was resolved before");
     let mut session = Session { waiter: Some(Arc::clone(waiter)), ..waiter.session.clone() };
     let mut reply = Vec::new();
     // The reply goes to another connection, so it is written whole.

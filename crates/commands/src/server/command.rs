@@ -113,7 +113,7 @@ fn command(call: &mut Call<'_>) -> Result<Flow, Error> {
 }
 
 fn count(call: &mut Call<'_>) -> Result<Flow, Error> {
-    call.reply.count(call.table.all().len());
+    call.reply.count(top_numbers(call.table).len());
     Ok(Flow::Done)
 }
 
@@ -125,9 +125,9 @@ fn write_all_infos(table: &Table, reply: &mut Reply<'_>) {
     }
 }
 
-/// Numbers of the rows that are no subcommands.
+/// Numbers of the listed rows that are not subcommands.
 pub(crate) fn top_numbers(table: &Table) -> Vec<u16> {
-    table.all().iter().filter_map(|spec| table.find(spec.name.as_bytes())).map(|row| row.index).collect()
+    table.all().iter().filter_map(|spec| table.find_for_client(spec.name.as_bytes())).map(|row| row.index).collect()
 }
 
 /// Numbers of the subcommands of the row with this number.
@@ -141,7 +141,7 @@ fn info(call: &mut Call<'_>) -> Result<Flow, Error> {
     }
     call.reply.array(call.arg_count() - 2);
     for name in call.args.skip(2).iter() {
-        match call.table.number_of_name(name) {
+        match call.table.number_for_client(name) {
             Some(number) => write_info(call.table, number, &mut call.reply),
             None => call.reply.null(),
         }
@@ -275,7 +275,8 @@ fn write_search(kind: &str, fields: &[(&str, i64)], reply: &mut Reply<'_>) {
 
 /// The keys of the command that the arguments are, and what is done with them.
 fn keys_of<'a>(table: &Table, args: &Args<'a>) -> Result<Vec<(&'a [u8], KeyUse)>, Error> {
-    let row = args.nth(0).and_then(|name| table.find(name)).ok_or(Error::text("ERR Invalid command specified"))?;
+    let row =
+        args.nth(0).and_then(|name| table.find_for_client(name)).ok_or(Error::text("ERR Invalid command specified"))?;
     let spec = match args.nth(1) {
         Some(name) if !row.spec.subcommands.is_empty() => {
             row.spec.subcommand(name).ok_or(Error::text("ERR Invalid command specified"))?
@@ -326,7 +327,7 @@ fn getkeysandflags(call: &mut Call<'_>) -> Result<Flow, Error> {
 
 fn list(call: &mut Call<'_>) -> Result<Flow, Error> {
     let table = call.table;
-    let numbers = 0..table.number_count() as u16;
+    let numbers = (0..table.number_count() as u16).filter(|number| table.is_listed(*number));
     let names: Vec<String> = match call.arg_count() {
         2 => numbers.map(|number| table.full_name(number)).collect(),
         5 if call.is_word(2, "FILTERBY") => {

@@ -56,7 +56,7 @@ const INTEGERS: &[&str] = &[
 pub fn docs(call: &mut Call<'_>) -> Result<Flow, Error> {
     let numbers: Vec<u16> = match call.arg_count() {
         2 => top_numbers(call.table),
-        _ => call.args.skip(2).iter().filter_map(|name| call.table.number_of_name(name)).collect(),
+        _ => call.args.skip(2).iter().filter_map(|name| call.table.number_for_client(name)).collect(),
     };
     call.reply.map(numbers.len());
     for number in numbers {

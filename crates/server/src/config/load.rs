@@ -19,8 +19,9 @@ use toml::de::{DeArray, DeTable, DeValue};
 use super::kind::{Kind, Spelling};
 use super::print::MASK;
 use super::redis_conf::{self, OldHome};
+use super::redis_security::Deferred;
 use super::rewrite::toml_line;
-use super::settings::{Entry, Settings, Source, exposed_address, port_given_twice};
+use super::settings::{Entry, HTTP_PORT, Settings, Source, exposed_address, is_tls_only, no_port, port_given_twice};
 use super::{SettingId, nearest_name};
 use crate::text_file;
 
@@ -190,7 +191,8 @@ pub fn variables_as_text(variables: Vec<(OsString, OsString)>) -> Result<Vec<(St
 /// # Errors
 /// The first error, in the order file, environment, flags.
 pub fn load(inputs: Inputs) -> Result<Loaded, ConfigError> {
-    let mut draft = Draft { entries: default_entries(), warnings: Vec::new(), old_home: None };
+    let mut draft =
+        Draft { entries: default_entries(), warnings: Vec::new(), old_home: None, deferred: Deferred::default() };
     match &inputs.file {
         Some(file) if redis_conf::is_one(file) => draft.take_redis_conf(file)?,
         Some(file) => draft.take_file(file)?,
@@ -219,10 +221,12 @@ pub(super) fn default_entries() -> Vec<Entry> {
 
 /// The settings while they are being loaded.
 pub(super) struct Draft {
-    entries: Vec<Entry>,
+    pub(super) entries: Vec<Entry>,
     pub(super) warnings: Vec<String>,
     /// The data directory that a given `redis.conf` names.
     pub(super) old_home: Option<OldHome>,
+    /// Directives of a `redis.conf` that are applied when all settings are known.
+    pub(super) deferred: Deferred,
 }
 
 impl Draft {
@@ -284,7 +288,29 @@ impl Draft {
         }
     }
 
+    /// Closes the default HTTP port of a TLS-only server, and warns if its nodes exchange data without TLS.
+    fn apply_tls_only(&mut self) {
+        if !is_tls_only(|id| self.entries[id.index()].value.number) {
+            return;
+        }
+        let http_port = &mut self.entries[HTTP_PORT.index()];
+        if http_port.source == Source::Default {
+            http_port.value = no_port();
+        }
+        if self.has_plaintext_cluster() {
+            self.warnings.push("clients need TLS, but nodes exchange data without it; set `cluster-tls`".to_owned());
+        }
+    }
+
+    /// Whether the settings make this node a member of a cluster without TLS.
+    pub(super) fn has_plaintext_cluster(&self) -> bool {
+        let value = |name| &self.entries[SettingId::of(name).index()].value;
+        (value("cluster-port").number != 0 || !value("join").text.is_empty()) && value("cluster-tls").number == 0
+    }
+
     fn finish(mut self, file: Option<PathBuf>) -> Result<Loaded, ConfigError> {
+        self.apply_tls_only();
+        self.apply_deferred()?;
         let data_dir = &self.entries[const { SettingId::of("data-dir") }.index()].value.text;
         if let Some(old_home) = self.old_home.take() {
             self.warnings.insert(0, old_home.told(data_dir));

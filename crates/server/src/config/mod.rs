@@ -25,6 +25,7 @@ mod readers;
 mod redis_advice;
 mod redis_conf;
 mod redis_rewrite;
+mod redis_security;
 mod rewrite;
 mod settings;
 mod special;

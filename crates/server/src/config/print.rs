@@ -164,12 +164,29 @@ file, and the parameter `log-level` of CONFIG GET and CONFIG SET.
 | `user` | adds a user, as `users` does |
 | `protected-mode no` | means `allow-unprotected` |
 | `requirepass` or `protected-mode no`, without `bind` | means `bind *`, as in Redis |
+| `rename-command` | adds a line to `rename-command` (see below) |
+| `enable-debug-command no` or `local` | disables DEBUG for all clients |
+| `tls-ciphers`, `tls-ciphersuites`, `tls-auth-clients-user`, `tls-session-caching no`, `hide-user-data-from-log yes`, `bind-source-addr`, `socket-mark-id` | an error, because the restriction cannot be applied |
+| `tls-cluster yes`, `tls-replication yes` | an error in a cluster without `cluster-tls` |
+| `unixsocket` with `port 0` | an error if only the default HTTP port would be open |
+| a misspelled security setting | an error |
 | `dir` | does not apply; the log names the `larder import` command for the data in it |
 | one that asks for what Larder does anyway (`daemonize no`, `databases 16`) | none |
 | `cluster-enabled yes`, `cluster-port` | none; a Larder [cluster](cluster.md) begins with `--cluster-port` |
 | any other | none; the log says so at each start, with what to do instead |
 
 `larder --config redis.conf config` prints the result as TOML, without secrets.
+
+## Renaming and disabling commands
+
+`rename-command = [\"flushall\", \"config 7f3a9c\"]` disables FLUSHALL and renames CONFIG. Over RESP, in transactions and
+in scripts, the old names are then unknown commands. A request of another protocol that needs such a command is refused
+as if its user lacked the permission; `/v1/command` accepts the new names. Logins and the server's own work are not
+affected.
+
+As with ACL rules, each command counts separately: disabling DEL leaves UNLINK and DELIFVER, and `GET /v1/kv` runs
+GETVER. ACL rules use the old names. COMMAND does not list renamed commands, and CONFIG GET does not show this setting.
+The console and the `larder` subcommands use the old names. In a cluster, give all nodes the same setting.
 ";
 
 const TABLE_HEAD: &str = "| setting | values | default | live | what it does |\n|---|---|---|---|---|\n";

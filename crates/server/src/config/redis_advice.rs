@@ -17,10 +17,6 @@ const ADVICE: &[(&str, &[&str])] = &[
         &["databases", "cluster-databases"],
     ),
     (
-        "no command is renamed or taken away for everybody; forbid it in the rules of a user, such as `user default on … -config`",
-        &["rename-command"],
-    ),
-    (
         "there are no modules: do without, or leave the data that needs one where it is (`larder import` names it)",
         &["loadmodule*", "enable-module-command", "*.*", "search-*", "ts-*", "bf-*", "cf-*", "vset-*"],
     ),

@@ -5,8 +5,9 @@
 //! include common.conf      read at this place
 //! dir /var/lib/redis       not applied: a warning names the `larder import` that copies the data there
 //! save 900 1               no effect: a warning says what to do instead (`redis_advice.rs`)
+//! tls-ciphers HIGH         a restriction that cannot be applied: an error (`redis_security.rs`)
 //! ```
-//! Invariant: every directive is either applied or mentioned in a warning. An invalid value is an error, as in the TOML
+//! Invariant: every directive is applied, refused, or mentioned in a warning. An invalid value is an error, as in the TOML
 //! file.
 //!
 //! Deliberately not here: writing such a file (`redis_rewrite.rs`).
@@ -28,15 +29,15 @@ use crate::data_dir::shell_word;
 const INCLUDES_DEEP_MAX: usize = 16;
 
 /// One directive.
-struct Directive {
+pub(super) struct Directive {
     /// In lower case.
-    name: String,
-    values: Vec<String>,
-    source: Source,
+    pub name: String,
+    pub values: Vec<String>,
+    pub source: Source,
 }
 
 impl Directive {
-    fn text(&self) -> String {
+    pub fn text(&self) -> String {
         self.values.join(" ")
     }
 }
@@ -93,6 +94,7 @@ impl Draft {
             }
         }
         self.take_users(&directives)?;
+        self.take_restrictions(&directives)?;
         self.take_bind(&directives)?;
         let name = file.path.display().to_string();
         self.old_home = dir.map(|dir| OldHome { file: name.clone(), saved: saved(&directives, &dir), dir });
@@ -105,7 +107,7 @@ impl Draft {
         let (name, source) = (directive.name.as_str(), &directive.source);
         let text = directive.text();
         match (name, text.as_str()) {
-            ("dir" | "user", _) => return Ok(true),
+            ("dir" | "user" | "rename-command" | "enable-debug-command", _) => return Ok(true),
             ("protected-mode", "yes" | "no") => {
                 let value = if text == "no" { "yes" } else { "no" };
                 self.take(const { SettingId::of("allow-unprotected") }, value, source.clone())?;
@@ -169,7 +171,7 @@ fn id_default(name: &str) -> &'static str {
     SettingId::find(name).map_or("", |(id, _)| id.row().default)
 }
 
-fn last<'d>(directives: &'d [Directive], name: &str) -> Option<&'d Directive> {
+pub(super) fn last<'d>(directives: &'d [Directive], name: &str) -> Option<&'d Directive> {
     directives.iter().rev().find(|directive| directive.name == name)
 }
 

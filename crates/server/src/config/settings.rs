@@ -24,6 +24,7 @@ use parking_lot::{Mutex, RwLock};
 
 use super::kind::{Kind, Spelling, Value};
 use super::{Effect, NAMES, Reload, SettingId, special};
+use crate::listener::Port;
 
 /// Where a value comes from.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -178,7 +179,8 @@ impl Settings {
         let mut found: Vec<(String, String)> = Vec::new();
         let entries = self.entries.read();
         for (name, id, spelling) in patterns.iter().flat_map(|pattern| names_matching(pattern.as_ref())) {
-            if found.iter().all(|(other, _)| *other != name) {
+            // The new names of commands are secret even from users who may run CONFIG.
+            if id != crate::renamed_commands::SETTING && found.iter().all(|(other, _)| *other != name) {
                 found.push((name, id.row().kind.spelled(&entries[id.index()].value, spelling)));
             }
         }
@@ -191,8 +193,9 @@ impl Settings {
     /// The first change that is not possible. Nothing was changed.
     pub fn set<N: AsRef<[u8]>, V: AsRef<[u8]>>(&self, pairs: &[(N, V)]) -> Result<Vec<ChangedSetting>, SetError> {
         let _one_at_a_time = self.change.lock();
-        let requested = self.requested_changes(pairs)?;
+        let mut requested = self.requested_changes(pairs)?;
         self.check_exposure(&requested)?;
+        requested.extend(self.closing_default_http_port(&requested));
         self.grant(requested, &Source::Runtime)
     }
 
@@ -276,6 +279,16 @@ impl Settings {
             None => Ok(()),
             Some(address) => Err(refused(&change.name, &format!("without a password nothing may listen on {address}"))),
         }
+    }
+
+    /// The change that closes the default HTTP port, if the requested changes make the server TLS-only.
+    fn closing_default_http_port(&self, requested: &[RequestedChange]) -> Option<RequestedChange> {
+        let requested_number = |id| requested.iter().find(|change| change.id == id).map(|change| change.value.number);
+        let is_named = requested_number(HTTP_PORT).is_some() || self.entry(HTTP_PORT).source != Source::Default;
+        let closes = !is_named
+            && self.number(HTTP_PORT) != 0
+            && is_tls_only(|id| requested_number(id).unwrap_or_else(|| self.number(id)));
+        closes.then(|| RequestedChange { id: HTTP_PORT, name: HTTP_PORT.row().name.to_owned(), value: no_port() })
     }
 
     fn grant(&self, requested: Vec<RequestedChange>, source: &Source) -> Result<Vec<ChangedSetting>, SetError> {
@@ -362,6 +375,19 @@ pub(super) fn exposed_address(bind: &str, password: &str, allowed: bool) -> Opti
         return None;
     }
     special::bind_addresses(bind).into_iter().find(|address| !address.is_loopback())
+}
+
+/// The only plaintext data port, other than `port`, that is open by default.
+pub(super) const HTTP_PORT: SettingId = SettingId::of("http-port");
+
+/// Whether `port` is off and a TLS port is on. Such a server opens only the plaintext data ports that its settings name.
+pub(super) fn is_tls_only(number: impl Fn(SettingId) -> i64) -> bool {
+    number(Port::Resp.setting()) == 0 && Port::ALL.iter().any(|port| port.is_tls() && number(port.setting()) != 0)
+}
+
+/// The value of a port that is off.
+pub(super) fn no_port() -> Value {
+    Value { text: "0".to_owned(), number: 0 }
 }
 
 /// The settings of all ports, each with the setting of its addresses.

@@ -54,7 +54,7 @@ pub static SETTINGS: &[Setting] = &[
         reload: Live,
         effect: Real,
         group: Network,
-        summary: "TCP port for clients of HTTP; 0 serves none",
+        summary: "TCP port for clients of HTTP; 0 serves none, and is the default if `port` is 0 and a TLS port is set",
     },
     Setting {
         name: "http-tls-port",
@@ -615,6 +615,16 @@ pub static SETTINGS: &[Setting] = &[
         effect: Secret,
         group: Security,
         summary: "Users, as a list of `name rule …`; only without `aclfile`",
+    },
+    Setting {
+        name: "rename-command",
+        also: &[],
+        kind: Kind::Lines(crate::renamed_commands::check),
+        default: "",
+        reload: Start,
+        effect: Secret,
+        group: Security,
+        summary: "Commands to rename, as a list of `command new-name`; a command without a new name is disabled",
     },
     Setting {
         name: "acl-pubsub-default",

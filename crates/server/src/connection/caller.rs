@@ -18,12 +18,12 @@ use super::input::poll_read_into;
 use super::output::TURN_BYTES_MAX;
 use super::{Connection, End, IDLE_BUFFER_BYTES_MAX, Stream};
 use crate::clients::Client;
+use crate::renamed_commands;
 use crate::serve::Server;
 use crate::statistics::Timer;
 use base::SharedBytes;
 use commands::engine::level::Level;
-use commands::engine::run::{self, Resolved};
-use commands::groups::table;
+use commands::engine::run::Resolved;
 use commands::{Flags, Session};
 use node::gate::GateError;
 use std::future::poll_fn;
@@ -145,7 +145,7 @@ impl<S: Stream> Connection<S, true> {
     /// # Errors
     /// The connection must end: it was killed, or the client disconnected.
     pub async fn call(&mut self, args: Args<'_>) -> Result<Range<usize>, End> {
-        let resolved = run::resolve(table(), &args);
+        let resolved = renamed_commands::resolve_request(&args);
         if let Ok(resolved) = &resolved
             && resolved.spec.flags.has(Flags::OF_CONNECTION)
         {
@@ -172,7 +172,8 @@ impl<S: Stream> Connection<S, true> {
             ranges.add(word);
         }
         let args = ranges.args(&[]);
-        self.run_any(args, run::resolve(table(), &args)).await
+        let resolved = renamed_commands::resolve_composed(&self.session, &args);
+        self.run_any(args, resolved).await
     }
 
     async fn run_any(

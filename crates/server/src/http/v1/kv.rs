@@ -20,8 +20,9 @@ use super::run::{put_path, time, wants_json};
 use crate::connection::{End, Stream};
 use crate::http::apis::Visit;
 use crate::http::media_type;
-use crate::http::problem::refuse;
+use crate::http::problem::{refuse, refuse_error};
 use crate::http::request::Method;
+use crate::renamed_commands;
 use base::SharedBytes;
 use base::number::parse_u64;
 use commands::engine::run::Resolved;
@@ -71,16 +72,22 @@ fn begin<S: Stream>(found: RouteMatch, visit: &mut Visit<'_, S>, name: &[u8]) ->
     put_path(found, visit, 0).map_err(|wrong| _ = refuse(visit.answer, 400, &wrong)).is_ok()
 }
 
-static GETVER: LazyLock<Resolved> = LazyLock::new(|| Resolved::of(table(), "GETVER"));
+/// `None` if the command is renamed or disabled.
+static GETVER: LazyLock<Option<Resolved>> =
+    LazyLock::new(|| (!table().is_renamed(b"GETVER")).then(|| Resolved::of(table(), "GETVER")));
 
 /// GET and HEAD.
 pub async fn get<S: Stream>(found: RouteMatch, visit: &mut Visit<'_, S>) -> Result<(), End> {
     if !begin(found, visit, b"GETVER") {
         return Ok(());
     }
+    let Some(getver) = *GETVER else {
+        refuse_error(visit.answer, renamed_commands::refusal(b"GETVER").reply().as_bytes());
+        return Ok(());
+    };
     visit.arguments.add(b"MEDIATYPE");
     visit.caller.keep_apart(true);
-    let reply = pin!(visit.caller.call_resolved(visit.arguments.args(), *GETVER)).await?;
+    let reply = pin!(visit.caller.call_resolved(visit.arguments.args(), getver)).await?;
     let apart = visit.caller.take_apart();
     match versioned(visit.caller.replies(), reply.clone(), apart) {
         Some(found) => answer(visit, found),

@@ -14,8 +14,6 @@ use crate::config::{SettingId, Settings};
 use crate::connection::{Caller, End};
 use crate::serve::Server;
 use base::DbId;
-use commands::acl::Users;
-use commands::groups::table;
 use http_body_util::{BodyExt, Full, Limited};
 use hyper::body::Bytes;
 use hyper::client::conn::http1::SendRequest;
@@ -99,7 +97,7 @@ struct Replay {
 impl Replay {
     async fn run(&mut self) -> Result<Replayed, End> {
         let session = self.caller.session();
-        (session.user, session.is_authenticated) = (Arc::clone(Users::new(table(), b"").default()), true);
+        (session.user, session.is_authenticated) = (Arc::clone(crate::errand::root()), true);
         self.caller.tell_registry();
         let (mut cursor, mut passed) = (b"0".to_vec(), Replayed::All);
         loop {
