@@ -101,6 +101,18 @@ def test_stored_page_cannot_run_commands_through_an_image(server, page):
     assert server.http().request("GET", "/v1/blobs/files/f").status == 200
 
 
+def test_preview_opened_in_a_tab_cannot_load_a_stored_script(server, page):
+    origin = f"http://127.0.0.1:{server.http_port}"
+    server.http().request("PUT", "/v1/kv/script", b"document.title = 'ran'", content_type="text/javascript")
+    drawing = f"<svg xmlns='http://www.w3.org/2000/svg'><title>safe</title><script href='{origin}/v1/kv/script'/></svg>"
+    url = store(server, drawing, "image/svg+xml")
+    page.goto(origin)
+    with page.expect_popup() as popup:
+        page.evaluate("async (url) => { open(URL.createObjectURL(await (await fetch(url)).blob())); }", url)
+    popup.value.wait_for_load_state()
+    assert popup.value.title() == "safe"
+
+
 def test_image_is_shown(server, page):
     page.goto(store(server, PIXEL, "image/png"))
     assert page.evaluate("document.images[0].naturalWidth") == 1

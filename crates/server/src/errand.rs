@@ -53,7 +53,11 @@ pub fn may(session: &Session, words: &[&[u8]]) -> bool {
 pub fn readable_keys(session: &Session, words: &[&[u8]]) -> ReadableKeys {
     let ranges = ranges_of(words);
     let args = ranges.args(&[]);
-    ReadableKeys::of(session, run::resolve(table(), &args).expect("the server writes its own commands right"), &args)
+    ReadableKeys::of(
+        session,
+        run::resolve_internal(table(), &args).expect("the server writes its own commands right"),
+        &args,
+    )
 }
 
 /// Whether the session's user could run a command if its key patterns matched.

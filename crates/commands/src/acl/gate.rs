@@ -97,7 +97,7 @@ pub(crate) fn permit_again(
 
 /// Checks the command in `args`, which the running command is about to run as a part of itself.
 pub(crate) fn permit_inner(call: &Call<'_>, args: &Args<'_>) -> Result<(), Error> {
-    permit(call.host, call.session, run::resolve(call.table, args)?, args)
+    permit(call.host, call.session, run::resolve_internal(call.table, args)?, args)
 }
 
 /// Checks a command, and logs a refusal.

@@ -36,7 +36,7 @@ impl ReadableKeys {
 
     /// As [`ReadableKeys::of`], for the running command.
     pub(crate) fn of_call(call: &Call<'_>) -> ReadableKeys {
-        match run::resolve(call.table, &call.args) {
+        match run::resolve_internal(call.table, &call.args) {
             Ok(resolved) => ReadableKeys::of(call.session, resolved, &call.args),
             Err(_) => ReadableKeys::Matching(Vec::new()),
         }

@@ -23,6 +23,10 @@ pub fn check_head(route: &Route, request: &Request<'_>) -> Result<(), Wrong> {
     options::of(request).try_for_each(|(option, name, value)| check_header(route, request, option, name, value))
 }
 
+fn is_read(route: &Route) -> bool {
+    route.method == Method::Get && !matches!(route.action, Action::PathCommand | Action::JobStream)
+}
+
 fn check_query(route: &Route, request: &Request<'_>) -> Result<(), Wrong> {
     let known = || EVERYWHERE.iter().chain(route.parameters).filter(|known| known.place == Place::Query);
     for (index, (name, _)) in request.parameters().enumerate() {
@@ -61,7 +65,7 @@ fn check_header(
     value: &[u8],
 ) -> Result<(), Wrong> {
     let is = |known: &str| name.eq_ignore_ascii_case(known.as_bytes());
-    let is_read = route.method == Method::Get && !matches!(route.action, Action::PathCommand | Action::JobStream);
+    let is_read = is_read(route);
     let is_declared = route.parameters.iter().any(|known| known.place == Place::Header && is(known.name));
     let upload = request.parameter("upload").and_then(Result::ok);
     // A request about an unfinished upload does not touch the blob. POST with the upload's ID completes it.
@@ -105,10 +109,13 @@ fn check_header(
     if is_supported {
         return Ok(());
     }
+    if option == HeaderOption::ContentRange {
+        return Err("a value is sent whole, but Content-Range says that this is a part of one".to_owned());
+    }
     let hint = match option {
         HeaderOption::IfUnmodifiedSince => "; use If-Match",
         HeaderOption::Digest => "; use Content-MD5",
-        HeaderOption::Range | HeaderOption::ContentRange => "; a value is sent whole",
+        HeaderOption::Range => "; a value is sent whole",
         _ => "",
     };
     Err(format!("this request does not support {}{hint}", String::from_utf8_lossy(name)))
@@ -117,12 +124,16 @@ fn check_header(
 /// Checks a body that has been received whole.
 ///
 /// # Errors
-/// The route takes no body, or the body does not match `Content-MD5`.
+/// The route writes and takes no body, or the body does not match `Content-MD5`.
 #[inline]
 pub fn check_body(route: &Route, request: &Request<'_>, body: &[u8]) -> Result<(), Wrong> {
     // Many clients send an empty JSON value with every POST.
     let is_empty = || matches!(body.trim_ascii(), b"" | b"{}" | b"[]" | b"null");
-    if route.body.is_none() && !is_empty() && !matches!(route.action, Action::BlobPost | Action::SubscribeHosted) {
+    if route.body.is_none()
+        && !is_empty()
+        && !is_read(route)
+        && !matches!(route.action, Action::BlobPost | Action::SubscribeHosted)
+    {
         return Err("this request takes no body; its options are query parameters".to_owned());
     }
     request.header("content-md5").map_or(Ok(()), |wanted| check_md5(wanted, body))
