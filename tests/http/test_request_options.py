@@ -105,10 +105,3 @@ def test_compatibility_apis_refuse_conditional_and_partial_writes(server, port, 
     name, value = header.split(": ")
     assert Http(server.ports[port]).request(*write.split(), {"value": "v"}, {name: value}).status == 400
     assert Http(server.ports[port]).request("GET", read).status == 404
-
-
-def test_minikeyvalue_refuses_the_chunked_encoding_of_s3(server):
-    client = Http(server.ports["minikeyvalue"])
-    headers = {"Content-Encoding": "aws-chunked", "X-Amz-Decoded-Content-Length": "1"}
-    assert client.request("PUT", "/new", b"1\r\nv\r\n0\r\n\r\n", headers).status == 400
-    assert client.request("GET", "/new").status == 404

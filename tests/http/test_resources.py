@@ -43,8 +43,7 @@ def test_content_type_is_stored(api):
             got = api.request(method, f"/v1/kv/{key}", **headers)
             assert (got.status, got.headers["content-type"]) == (status, content_type)
             assert got.headers["x-content-type-options"] == "nosniff"
-            runs = key in ("page", "drawing")
-            assert got.headers["content-security-policy"] == ("sandbox" if runs else None)
+            assert got.headers["content-security-policy"] == "sandbox"
     # The default type and curl's default type are not stored.
     for content_type in ("application/octet-stream", "application/x-www-form-urlencoded", ""):
         assert api.request("PUT", "/v1/kv/page", b"x", content_type=content_type).status == 204

@@ -83,14 +83,7 @@ pub fn refuses_for_compatibility_api<S>(visit: &mut Visit<'_, S>) -> bool {
         HeaderOption::IfNoneMatch => is_write(),
         _ => false,
     };
-    // minikeyvalue also serves S3 clients. The framing of their chunked encoding would be stored as part of the value.
-    let is_aws_chunked =
-        || visit.port == Port::Minikeyvalue && request.header("x-amz-decoded-content-length").is_some();
-    let name = match of(request).find(is_unsupported) {
-        Some((_, name, _)) => name,
-        None if is_aws_chunked() => b"Content-Encoding: aws-chunked",
-        None => return false,
-    };
+    let Some((_, name, _)) = of(request).find(is_unsupported) else { return false };
     refuse(visit.answer, 400, &format!("this API does not support {}", String::from_utf8_lossy(name)));
     true
 }
