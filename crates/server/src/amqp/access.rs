@@ -204,7 +204,8 @@ impl Access {
             ranges.add(argument);
         }
         let args = ranges.args(&[]);
-        let resolved = resolve(table(), &args).expect("the server writes valid commands");
+        // A command that is renamed or disabled is allowed to nobody.
+        let Ok(resolved) = resolve(table(), &args) else { return false };
         let is_allowed = may_run(&self.session, resolved, &args);
         if !is_allowed && logs {
             // Called only for the entry in ACL LOG. The client gets RabbitMQ's text.
