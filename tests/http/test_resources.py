@@ -49,7 +49,7 @@ def test_content_type_is_stored(api):
         assert api.request("PUT", "/v1/kv/page", b"x", content_type=content_type).status == 204
         got = api.request("GET", "/v1/kv/page")
         assert got.headers["content-type"] == "application/octet-stream"
-        assert (got.headers["x-content-type-options"], api.resp("GETVER", "page", "MEDIATYPE")[2]) == (None, None)
+        assert (got.headers["x-content-type-options"], api.resp("GETVER", "page", "MEDIATYPE")[2]) == ("nosniff", None)
     for wrong in ("text", "text/", "text/html, text/plain", "a/b; c", "x" * 300 + "/y", "multipart/x-mixed-replace"):
         assert_problem(
             api.request("PUT", "/v1/kv/png", b"x", content_type=wrong),
