@@ -6,6 +6,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.harness import Server
 from tests.permissions import driver
 from tests.permissions.driver import Protocol, Row, World
 
@@ -44,3 +45,11 @@ def test_every_operation_has_a_row(world_of, protocol: Protocol):
 def test_operation(world_of, protocol: Protocol, row: Row):
     problems = driver.check(world_of(protocol), protocol, row)
     assert not problems, "\n".join([str(row.request), *problems])
+
+
+def test_every_port_has_a_table(server: Server):
+    settings = server.call("CONFIG", "GET", "*-port", "*-ports")[::2]
+    ports = {name.decode().rpartition("-")[0] for name in settings if b"tls" not in name and b"announce" not in name}
+    tested = {port for protocol in PROTOCOLS for port in (protocol.name, *protocol.ports)}
+    # Nodes log in to each other with the cluster's secret, not as users.
+    assert ports - tested == {"cluster"}
