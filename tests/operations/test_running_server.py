@@ -9,6 +9,8 @@ import subprocess
 import threading
 import time
 
+import pytest
+
 from tests.harness import ROOT, Background, Closed, Http, Server, StartServer, encode, wait_until
 from tests.harness.programs import run_program
 
