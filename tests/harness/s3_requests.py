@@ -5,10 +5,10 @@ from collections.abc import Callable, Mapping
 from typing import Any
 from urllib.parse import urlsplit
 
-from botocore.auth import S3SigV4Auth, S3SigV4QueryAuth
-from botocore.awsrequest import AWSRequest
-from botocore.credentials import Credentials
-from botocore.exceptions import ClientError
+from botocore.auth import S3SigV4Auth, S3SigV4QueryAuth  # type: ignore[import-untyped]
+from botocore.awsrequest import AWSRequest  # type: ignore[import-untyped]
+from botocore.credentials import Credentials  # type: ignore[import-untyped]
+from botocore.exceptions import ClientError  # type: ignore[import-untyped]
 
 from tests.harness.http import Http, Reply
 from tests.harness.s3_server import KEY, SECRET, S3Server
@@ -49,7 +49,7 @@ def presign(server: S3Server, method: str, path: str, headers: Headers | None = 
     """Returns a version 4 presigned URL that covers the query in `path` and the headers."""
     request = AWSRequest(method, url_of(server, path), headers)
     S3SigV4QueryAuth(Credentials(KEY, SECRET), "s3", "us-east-1").add_auth(request)
-    return request.url
+    return str(request.url)
 
 
 def send_form(server: S3Server, url: str, fields: Headers, headers: Headers | None = None) -> Reply:
@@ -67,7 +67,7 @@ def error_of(call: Callable[..., Any], **arguments: Any) -> str | None:
     try:
         call(**arguments)
     except ClientError as error:
-        return error.response["Error"]["Code"]
+        return str(error.response["Error"]["Code"])
     return None
 
 
