@@ -6,7 +6,7 @@
 //! Before a connection waits, it yields once, so that every other ready connection runs its commands first. Then one of
 //! them writes the journal's buffer for all (`docs/adr/0003-one-write-for-all-ready-connections.md`).
 
-use crate::cluster::{Reign, Unsettled};
+use crate::cluster::{LeaderEpoch, Unsettled};
 use crate::node::Node;
 use journal::{Error, Position, SyncMode};
 use std::fmt;
@@ -42,8 +42,8 @@ impl From<Error> for GateError {
 impl Node {
     /// What commands that begin now are settled with: see [`Node::settle`].
     #[inline]
-    pub fn reign(&self) -> Reign {
-        self.cluster.as_ref().map_or(Reign::default(), |cluster| cluster.gate.reign())
+    pub fn leader_epoch(&self) -> LeaderEpoch {
+        self.cluster.as_ref().map_or(LeaderEpoch::default(), |cluster| cluster.gate.leader_epoch())
     }
 
     /// Whether commands of clients must run on another node of the cluster, or wait until there is a leader.
@@ -61,7 +61,7 @@ impl Node {
         }
     }
 
-    /// Waits until a reply that reveals everything before `revealed` may be sent. `since` is the [`Node::reign`] in which
+    /// Waits until a reply that reveals everything before `revealed` may be sent. `since` is the [`Node::leader_epoch`] in which
     /// its commands began.
     ///
     /// First gives the other ready connections one turn, so that one `write` or one sync serves all of them. Replies
@@ -74,7 +74,7 @@ impl Node {
     /// # Errors
     /// The journal cannot write or sync it, or another node leads the cluster by now. Whether the command took effect is
     /// then unknown, and the connection must say so.
-    pub async fn settle(&self, since: Reign, revealed: Position) -> Result<u64, GateError> {
+    pub async fn settle(&self, since: LeaderEpoch, revealed: Position) -> Result<u64, GateError> {
         if let Some(cluster) = &self.cluster {
             run_other_tasks().await;
             let begun_ns = env::monotonic_ns();

@@ -1,9 +1,9 @@
 //! `larder keys`: access keys of the S3 API, from the command line. It sends ACCESSKEY commands to a running server.
 
+use crate::blob_io::opened::{bytes, elements, number};
 use crate::config::flags::setting;
 use crate::config::{Loaded, SettingId};
 use crate::exit::Exit;
-use crate::http::opened::{bytes, elements, number};
 use crate::remote::{ConnectOptions, Connection, Failure};
 use clap::{Arg, ArgMatches, Command};
 use std::fmt::Write as _;

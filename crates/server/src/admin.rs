@@ -13,12 +13,9 @@
 //! Limits: one request a connection, `CONNECTIONS_MAX` at a time, `CONNECTION_SECONDS_MAX` each, a head of at most
 //! `HEAD_BYTES_MAX`; request bodies are not read.
 
-use std::convert::Infallible;
-use std::io;
-use std::net::{IpAddr, SocketAddr};
-use std::sync::Arc;
-use std::time::Duration;
-
+use crate::listener;
+use crate::metrics::{self, Health, MetricsSource};
+use crate::tls::Tls;
 use http_body_util::Full;
 use hyper::body::{Bytes, Incoming};
 use hyper::header::{ALLOW, CACHE_CONTROL, CONTENT_TYPE, HeaderValue};
@@ -26,13 +23,14 @@ use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper::{Method, Request, Response, StatusCode};
 use hyper_util::rt::{TokioIo, TokioTimer};
+use std::convert::Infallible;
+use std::io;
+use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpListener;
 use tokio::sync::Semaphore;
-
-use crate::connection::Stream;
-use crate::listener;
-use crate::metrics::{self, Health, MetricsSource};
-use crate::tls::Tls;
 
 /// Connections served at a time. More wait in the listen queue.
 const CONNECTIONS_MAX: usize = 32;
@@ -89,7 +87,10 @@ pub async fn serve(listener: TcpListener, source: Arc<dyn MetricsSource>, tls: O
     }
 }
 
-async fn serve_connection(stream: impl Stream + 'static, source: Arc<dyn MetricsSource>) {
+async fn serve_connection(
+    stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
+    source: Arc<dyn MetricsSource>,
+) {
     let service = service_fn(move |request: Request<Incoming>| {
         let response = respond(&request, &source);
         async move { Ok::<_, Infallible>(response) }

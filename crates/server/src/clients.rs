@@ -8,7 +8,7 @@
 //! | `clients/registry.rs` | lists every open connection |
 //! | `clients/pushes.rs` | writes messages and invalidations |
 //!
-//! Deliberately not here: sockets and buffers (`connection.rs`), CLIENT PAUSE (`pause.rs`).
+//! Deliberately not here: sockets and buffers (`socket.rs`), CLIENT PAUSE (`pause.rs`).
 //!
 //! Invariant: closing a connection wakes its task, which sees it at its next poll.
 

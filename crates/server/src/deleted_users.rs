@@ -12,14 +12,12 @@
 //!
 //! Deliberately not here: which keys a deletion revokes (`commands::acl::Deletions`).
 
+use crate::blob_io::opened::{bytes, elements, number};
 use crate::config::{SettingId, Settings, replace_file};
-use crate::errand::{Errand, root};
-use crate::http::opened::{bytes, elements, number};
-use crate::http::v1::reply::value_of;
+use crate::executor::{CallError, Executor};
 use crate::serve::Server;
-use base::TimeMs;
 use base::number::parse_i64;
-use commands::Session;
+use base::{DbId, TimeMs};
 use commands::acl::Users;
 use parking_lot::Mutex;
 use std::collections::BTreeSet;
@@ -122,7 +120,7 @@ pub async fn begin(server: &Arc<Server>) -> Result<(), String> {
     // Earlier releases kept no record, and a backup has none. A member of a cluster must not decide this: its users
     // may be out of date.
     if server.node.cluster.is_none() && has_stored_users(&server.settings) {
-        let keys = run(server, b"LIST").await.ok_or("cannot read the access keys")?;
+        let keys = run(server, b"LIST").await.map_err(|error| format!("cannot read the access keys: {error}"))?;
         for key in elements(&keys).iter().map(elements) {
             if let [_, user, created] = key
                 && host.users().find(&bytes(user)).is_none()
@@ -144,16 +142,13 @@ fn has_stored_users(settings: &Settings) -> bool {
 async fn purge(server: Arc<Server>) {
     loop {
         server.user_record().changed.notified().await;
-        while run(&server, b"PURGE").await.is_none() {
+        while run(&server, b"PURGE").await.is_err() {
             tokio::time::sleep(RETRY_AFTER).await;
         }
     }
 }
 
-/// Runs a subcommand of ACCESSKEY. Returns `None` if it fails, or another node leads.
-async fn run(server: &Arc<Server>, subcommand: &[u8]) -> Option<Value> {
-    let mut session = Session::new(0, server.host().users());
-    (session.user, session.is_authenticated) = (Arc::clone(root()), true);
-    let outcome = Errand::new(server, &session).run(&[b"ACCESSKEY", subcommand]).await?;
-    (!outcome.reply.starts_with(b"-")).then(|| value_of(&outcome.reply))
+/// Runs a subcommand of ACCESSKEY.
+async fn run(server: &Arc<Server>, subcommand: &[u8]) -> Result<Value, CallError> {
+    Executor::maintenance(server, DbId(0)).query(&[b"ACCESSKEY", subcommand]).await
 }

@@ -3,7 +3,7 @@
 //! | to understand | start at |
 //! |---|---|
 //! | how the process starts and stops | `main.rs`, [`cli`], [`serve`]; [`exit`] has the exit statuses |
-//! | a connection of the Redis protocol | [`listener`], [`connection`]; [`clients`] lists all of them |
+//! | a connection of the Redis protocol | [`listener`], `resp`; [`clients`] lists all of them |
 //! | HTTP | [`http`] |
 //! | gearman's protocol | [`gearman`] |
 //! | AMQP | [`amqp`] |
@@ -23,17 +23,21 @@ pub mod admin;
 pub mod allocator;
 pub mod amqp;
 pub mod backup;
+pub mod blob_io;
 pub mod cli;
 pub mod clients;
 pub mod cluster;
 pub mod config;
-pub mod connection;
 pub mod copy;
 pub mod data_dir;
 pub mod deleted_users;
 pub mod descriptors;
 pub mod distribution;
-pub mod errand;
+pub mod executor;
+pub mod protocol;
+mod resp;
+pub mod socket;
+
 pub mod exit;
 pub mod export;
 pub mod feed;

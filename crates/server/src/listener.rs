@@ -1,17 +1,12 @@
 //! Ports: accepts connections of every protocol, with and without TLS, refuses them beyond `maxclients`, and closes
 //! idle ones.
 
-use crate::amqp::connection::AmqpConnection;
-use crate::amqp::prompt::Prompt;
 use crate::clients::Client;
 use crate::config::{SettingId, Settings};
-use crate::connection::Connection;
-use crate::gearman::connection::GearmanConnection;
-use crate::http::connection::HttpConnection;
-use crate::s3;
+use crate::protocol::Accepted;
 use crate::serve::Server;
+use crate::socket::{self, Stream};
 use crate::statistics::Counter;
-use crate::tls;
 use socket2::{Domain, Protocol, SockRef, Socket, TcpKeepalive, Type};
 use std::fmt;
 use std::future::poll_fn;
@@ -127,6 +122,11 @@ impl Port {
     /// Whether it uses HTTP without TLS.
     const fn is_plain_http(self) -> bool {
         !matches!(self, Port::Resp | Port::Tls | Port::HttpTls | Port::Gearman | Port::Amqp | Port::AmqpTls)
+    }
+
+    /// Whether it speaks one of the HTTP APIs other than S3.
+    pub const fn is_http(self) -> bool {
+        matches!(self, Port::HttpTls) || (self.is_plain_http() && !matches!(self, Port::S3 | Port::S3Tls))
     }
 
     /// Its name in the log.
@@ -389,37 +389,24 @@ fn welcome(server: &Arc<Server>, mut stream: TcpStream, peer: SocketAddr, port: 
     server.statistics.count(Counter::Connections, 1);
     let server = Arc::clone(server);
     tokio::spawn(async move {
-        let clients = Arc::clone(&server.clients);
-        let id = client.id();
-        match port {
-            Port::Resp => drop(Connection::new(server, client, stream).serve().await),
-            Port::Tls | Port::HttpTls | Port::S3Tls | Port::AmqpTls => {
-                serve_tls(server, client, stream, peer, port).await;
-            }
-            Port::S3 => s3::serve(server, client, stream, None).await,
-            Port::Gearman => drop(GearmanConnection::new(server, client, stream).serve().await),
-            Port::Amqp => drop(AmqpConnection::new(server, client, Prompt::new(stream)).serve().await),
-            _ => drop(HttpConnection::new(server, port, client, stream).serve().await),
+        let (clients, id) = (Arc::clone(&server.clients), client.id());
+        let stream = if port.is_tls() {
+            Box::pin(accept_tls(&server, &client, stream, peer)).await
+        } else {
+            Some(Stream::Plain(stream))
+        };
+        if let Some(stream) = stream {
+            Accepted { server, port, socket: socket::Socket::new(stream, client), forwarded: None }.serve().await;
         }
         clients.unregister(id);
     });
 }
 
-/// Serves a TLS connection from its handshake on. It can be killed during the handshake, too.
-async fn serve_tls(server: Arc<Server>, client: Arc<Client>, stream: TcpStream, peer: SocketAddr, port: Port) {
-    let shaken = {
-        let mut handshake = std::pin::pin!(server.tls.accept(stream, peer));
-        poll_fn(|ctx| if client.is_killed(ctx) { Poll::Ready(None) } else { handshake.as_mut().poll(ctx) }).await
-    };
-    if let Some(stream) = shaken {
-        let served = match port {
-            Port::HttpTls => HttpConnection::new(server, port, client, stream).serve().await,
-            Port::S3Tls => return s3::serve(server, client, stream, None).await,
-            Port::AmqpTls => AmqpConnection::new(server, client, stream).serve().await,
-            _ => Connection::new(server, client, stream).serve().await,
-        };
-        tls::say_goodbye(served).await;
-    }
+/// Performs the TLS handshake. The client can be killed meanwhile.
+async fn accept_tls(server: &Server, client: &Client, stream: TcpStream, peer: SocketAddr) -> Option<Stream> {
+    let mut handshake = std::pin::pin!(server.tls.accept(stream, peer));
+    let stream = poll_fn(|ctx| if client.is_killed(ctx) { Poll::Ready(None) } else { handshake.as_mut().poll(ctx) });
+    Some(Stream::Tls(Box::new(stream.await?.into())))
 }
 
 fn tune(server: &Server, stream: &TcpStream) -> io::Result<()> {

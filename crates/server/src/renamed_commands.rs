@@ -9,7 +9,7 @@
 //! Invariant: no new name is the built-in name of a command, so a name never has two meanings.
 
 use crate::config::{SettingId, Settings};
-use crate::errand::root;
+use crate::executor::root;
 use commands::engine::run::{self, Resolved};
 use commands::groups::table;
 use commands::{Error, Session, refuse};

@@ -14,7 +14,7 @@
 //! A stop waits for scripts, because they hold partitions. A script that has written nothing is stopped at once. One that
 //! has written gets a few seconds; then its changes are dropped, and no last checkpoint is written.
 //!
-//! Deliberately not here: what a connection does (`connection.rs`), what settings mean (`config`).
+//! Deliberately not here: what a connection does (`resp.rs`, `protocol.rs`), what settings mean (`config`).
 
 mod follow;
 mod open;
@@ -37,8 +37,6 @@ use crate::descriptors;
 use crate::exit::Exit;
 use crate::history;
 use crate::host::ServerHost;
-use crate::http::hustdb::{self, binlog};
-use crate::http::kalavara;
 use crate::idle_uploads;
 use crate::listener::{self, Port, Reserved, Unavailable};
 use crate::logging;
@@ -48,6 +46,7 @@ use crate::statistics::Statistics;
 use crate::supervisor;
 use crate::tls::Tls;
 use crate::users;
+use crate::{amqp, gearman, http, s3};
 use commands::Scripts;
 use commands::acl::Users;
 use commands::engine::run::Scratch;
@@ -197,7 +196,7 @@ async fn serve_node(
 ) -> Stopped {
     let statistics = Arc::new(Statistics::new(&settings));
     let clients = Arc::new(ClientRegistry::new());
-    let host = ServerHost::new(node, settings, clients, statistics, users);
+    let host = ServerHost::new(Arc::clone(&node), settings, clients, statistics, users);
     let scripts = Arc::clone(&host.scripts);
     let failed = |exit, checkpoint| Stopped { exit, checkpoint, scripts: Arc::clone(&scripts), restarts: false };
     let credentials = membership.as_ref().map(Membership::credentials);
@@ -212,11 +211,11 @@ async fn serve_node(
         tracing::error!("{problem}");
         return failed(Exit::DataCorrupt, false);
     }
-    let begun = membership.map(|membership| cluster::begin(&server, membership)).transpose();
-    if let Err(problem) = hustdb::ha::begin(&server) {
+    if let Err(problem) = register_protocols(&server) {
         tracing::error!("{problem}");
         return failed(Exit::Usage, true);
     }
+    let begun = membership.map(|membership| cluster::begin(&server, membership)).transpose();
     // The other members hear from this one until the end of this function.
     let _lines = match begun.and_then(|lines| listener::open(&server, reserved).map(|()| lines)) {
         Ok(lines) => lines,
@@ -227,11 +226,8 @@ async fn serve_node(
     };
     tokio::spawn(listener::sweep(Arc::clone(&server)));
     tokio::spawn(history::record(Arc::clone(&server)));
-    tokio::spawn(binlog::replay(Arc::clone(&server)));
-    tokio::spawn(kalavara::volume::register(Arc::clone(&server)));
-    if server.node.cluster.is_none() {
-        let server = Arc::clone(&server);
-        tokio::spawn(async move { server.amqp.load(&server).await });
+    if node.cluster.is_none() {
+        server.notify_leader();
     }
     tokio::spawn(idle_uploads::follow(Arc::downgrade(&server)));
     tokio::spawn(Arc::clone(&server.tls).follow(Arc::clone(&server.settings)));
@@ -239,7 +235,7 @@ async fn serve_node(
     supervisor::tell(supervisor::State::Ready);
     let exit = wait_for_stop(&server).await;
     supervisor::tell(supervisor::State::Stopping);
-    if let Some(cluster) = &server.node.cluster {
+    if let Some(cluster) = &node.cluster {
         // Clients continue with another leader while this node finishes. A slow script would prevent that, and ends anyway.
         let end_scripts = async {
             tokio::time::sleep(SCRIPTS_TIME_MAX).await;
@@ -253,12 +249,26 @@ async fn serve_node(
         }
     }
     server.scripts().stop();
+    server.unregister_protocols();
     server.clients.close_all();
-    if let Some(cluster) = &server.node.cluster {
+    if let Some(cluster) = &node.cluster {
         // The last checkpoint needs that, and is written after the connections to the other members have ended.
         cluster.hear_commits(COMMITS_TIME_MAX).await;
     }
     Stopped { exit, checkpoint: server.wants_checkpoint(), scripts, restarts: server.wants_restart() }
+}
+
+/// Creates every protocol besides RESP, and starts its background tasks.
+///
+/// # Errors
+/// A protocol's settings are invalid.
+fn register_protocols(server: &Arc<Server>) -> Result<(), String> {
+    let broker = amqp::Broker::new(server);
+    server.register(http::Http::start(server, Arc::clone(&broker))?);
+    server.register(broker);
+    server.register(Arc::new(gearman::Gearman::default()));
+    server.register(Arc::new(s3::S3Protocol));
+    Ok(())
 }
 
 /// Serves clients that wait for a key which the node itself removes, for example because it expired. Also keeps the

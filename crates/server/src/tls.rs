@@ -26,9 +26,7 @@ use std::net::SocketAddr;
 use std::os::unix::fs::MetadataExt;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
-use tokio::io::AsyncWriteExt;
 use tokio::net::TcpStream;
-use tokio_rustls::client;
 use tokio_rustls::rustls::crypto::{CryptoProvider, ring};
 use tokio_rustls::rustls::pki_types::pem::{self, PemObject};
 use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
@@ -40,12 +38,10 @@ use tokio_rustls::rustls::{
     SupportedProtocolVersion,
 };
 pub use tokio_rustls::server::TlsStream;
-use tokio_rustls::{TlsAcceptor, TlsConnector};
+use tokio_rustls::{TlsAcceptor, TlsConnector, client};
 
 /// Longest handshake.
 const HANDSHAKE_SECONDS_MAX: u64 = 10;
-/// Time for TLS's closing message, which tells the client that nothing was cut off.
-const GOODBYE_SECONDS_MAX: u64 = 1;
 /// How often files are checked for changes.
 const LOOK_EVERY: Duration = Duration::from_secs(2);
 /// At most one failed handshake is logged in this time.
@@ -222,12 +218,6 @@ async fn shake_hands(config: Arc<ServerConfig>, stream: TcpStream) -> io::Result
         return Err(io::Error::new(io::ErrorKind::InvalidData, error));
     }
     TlsAcceptor::from(config).accept(stream).await
-}
-
-/// Tells the client that the connection was closed on purpose.
-pub async fn say_goodbye(mut stream: TlsStream<TcpStream>) {
-    // If the client has disconnected or does not read, nothing is lost.
-    let _ = tokio::time::timeout(Duration::from_secs(GOODBYE_SECONDS_MAX), stream.shutdown()).await;
 }
 
 impl Failures {

@@ -136,6 +136,38 @@ impl Value {
         }
     }
 
+    /// Decodes a reply of this server.
+    ///
+    /// # Panics
+    /// If `reply` is not exactly one valid reply.
+    pub fn of_reply(reply: &[u8]) -> Value {
+        match Value::decode(reply) {
+            Ok(Decoded::Value { value, bytes }) if bytes == reply.len() => value,
+            other => panic!("a reply is one value, not {other:?}"),
+        }
+    }
+
+    /// The number, or 0 if this is not an integer.
+    pub fn integer(&self) -> i64 {
+        if let Value::Integer(number) = self { *number } else { 0 }
+    }
+
+    /// The elements, or none if this is not an array.
+    pub fn elements(&self) -> &[Value] {
+        if let Value::Array(values) = self { values } else { &[] }
+    }
+
+    /// The value of a field, if this is a map that has it.
+    pub fn field(&self, name: &str) -> Option<&Value> {
+        let Value::Map(pairs) = self else { return None };
+        pairs.iter().find(|(key, _)| key.as_bytes() == Some(name.as_bytes())).map(|(_, value)| value)
+    }
+
+    /// A copy of the string, or an empty one if this is not a string.
+    pub fn to_bytes(&self) -> Vec<u8> {
+        self.as_bytes().unwrap_or_default().to_vec()
+    }
+
     /// Writes this value as a reply. In RESP3 it decodes to an equal value, unless a simple string or an error has line
     /// ends, or there is a NaN. RESP2 has fewer types.
     pub fn encode(&self, reply: &mut Reply<'_>) {

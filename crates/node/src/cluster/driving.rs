@@ -304,7 +304,7 @@ impl Driving<'_> {
         if node.keyspace.ids().any(|id| node.keyspace.lock(id).has_annotations()) {
             node.keyspace.follow_annotations();
         }
-        if !cluster.gate.reign().leads() {
+        if !cluster.gate.leader_epoch().leads() {
             cluster.gate.begin_reign();
         }
         cluster.around().begin_serving();

@@ -23,9 +23,9 @@ use std::task::{Poll, Waker};
 
 /// A stretch of time in which this node leads, or does not.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Reign(u64);
+pub struct LeaderEpoch(u64);
 
-impl Reign {
+impl LeaderEpoch {
     /// Whether this node leads.
     #[inline]
     pub fn leads(self) -> bool {
@@ -78,19 +78,19 @@ enum Look {
 
 impl Gate {
     #[inline]
-    pub(crate) fn reign(&self) -> Reign {
-        Reign(self.reign.load(Ordering::Acquire))
+    pub(crate) fn leader_epoch(&self) -> LeaderEpoch {
+        LeaderEpoch(self.reign.load(Ordering::Acquire))
     }
 
     /// This node leads from now on.
     pub(super) fn begin_reign(&self) {
-        assert!(!self.reign().leads(), "a reign begins when there is none");
+        assert!(!self.leader_epoch().leads(), "a reign begins when there is none");
         self.reign.fetch_add(1, Ordering::AcqRel);
     }
 
     /// This node no longer leads. The partitions are closed.
     pub(super) fn end_reign(&self) {
-        assert!(self.reign().leads(), "a reign ends once");
+        assert!(self.leader_epoch().leads(), "a reign ends once");
         self.reign.fetch_add(1, Ordering::AcqRel);
         self.wake_all();
     }
@@ -107,7 +107,7 @@ impl Gate {
 
     /// No command runs any more, and all that ran did so while the lease held.
     pub(super) fn vouch(&self) {
-        self.vouched.store(self.reign().0, Ordering::Release);
+        self.vouched.store(self.leader_epoch().0, Ordering::Release);
         self.wake_all();
     }
 
@@ -150,8 +150,8 @@ impl Gate {
         }
     }
 
-    fn look(&self, since: Reign, revealed: Position, is_leased: impl FnOnce() -> bool) -> Look {
-        let now = self.reign();
+    fn look(&self, since: LeaderEpoch, revealed: Position, is_leased: impl FnOnce() -> bool) -> Look {
+        let now = self.leader_epoch();
         let is_vouched = || self.vouched.load(Ordering::Acquire) == since.0;
         match now.0 - since.0 {
             0 if !now.leads() => Look::Passes,
@@ -175,7 +175,7 @@ impl Gate {
 }
 
 impl Cluster {
-    fn look(&self, since: Reign, revealed: Position) -> Look {
+    fn look(&self, since: LeaderEpoch, revealed: Position) -> Look {
         self.gate.look(since, revealed, || self.lease.holds(env::monotonic_ns()))
     }
 
@@ -184,7 +184,7 @@ impl Cluster {
     ///
     /// # Errors
     /// Leadership ended first.
-    pub async fn settle(&self, since: Reign, revealed: Position) -> Result<(), Unsettled> {
+    pub async fn settle(&self, since: LeaderEpoch, revealed: Position) -> Result<(), Unsettled> {
         loop {
             match self.look(since, revealed) {
                 Look::Passes => return Ok(()),
@@ -200,7 +200,7 @@ impl Cluster {
     }
 
     /// Returns when something before `revealed` may have been committed, or leadership has ended.
-    async fn committed(&self, since: Reign, revealed: Position) {
+    async fn committed(&self, since: LeaderEpoch, revealed: Position) {
         self.tell_growth();
         poll_fn(|ctx| {
             let mut waiting = self.gate.waiting.lock();
@@ -219,8 +219,8 @@ impl Cluster {
     /// # Errors
     /// Leadership ended first.
     pub async fn confirm_leadership(&self) -> Result<(), Unsettled> {
-        let since = self.gate.reign();
-        let leads = since.leads() && self.confirmed(|| self.gate.reign() == since).await;
+        let since = self.gate.leader_epoch();
+        let leads = since.leads() && self.confirmed(|| self.gate.leader_epoch() == since).await;
         if leads { Ok(()) } else { Err(Unsettled) }
     }
 
@@ -262,17 +262,17 @@ mod tests {
         Position { segment: SegmentId(1), offset }
     }
 
-    fn passes(gate: &Gate, since: Reign, revealed: Position, is_leased: bool) -> bool {
+    fn passes(gate: &Gate, since: LeaderEpoch, revealed: Position, is_leased: bool) -> bool {
         matches!(gate.look(since, revealed, || is_leased), Look::Passes)
     }
 
     #[test]
     fn what_ran_while_this_node_led_never_passes_once_another_leads() {
         let gate = Gate::default();
-        let followed = gate.reign();
+        let followed = gate.leader_epoch();
         assert!(passes(&gate, followed, at(999), false), "a follower shows only what is committed");
         gate.begin_reign();
-        let led = gate.reign();
+        let led = gate.leader_epoch();
         gate.commit(at(100));
         assert!(passes(&gate, led, at(100), true));
         assert!(!passes(&gate, led, at(101), true), "it is not committed");
@@ -290,7 +290,7 @@ mod tests {
     fn what_was_committed_before_leadership_was_handed_over_still_passes() {
         let gate = Gate::default();
         gate.begin_reign();
-        let led = gate.reign();
+        let led = gate.leader_epoch();
         gate.vouch();
         gate.commit(at(100));
         gate.end_reign();
@@ -302,7 +302,7 @@ mod tests {
     fn after_a_handover_that_nobody_took_up_reads_need_the_lease_again() {
         let gate = Gate::default();
         gate.begin_reign();
-        let led = gate.reign();
+        let led = gate.leader_epoch();
         gate.commit(at(100));
         gate.vouch();
         assert!(passes(&gate, led, at(100), false));

@@ -49,7 +49,7 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 use tokio::sync::watch;
 
-pub use gate::{Reign, Unsettled};
+pub use gate::{LeaderEpoch, Unsettled};
 
 /// How long a member waits for a leader's heartbeat before it tries to lead: long enough for a machine of two busy cores.
 pub const ELECTION: Duration = Duration::from_secs(1);
@@ -204,7 +204,7 @@ impl Cluster {
     /// it follows and nothing is in doubt, everything is that its live state shows.
     pub(crate) fn settled_end(&self) -> Position {
         // In this order: doubts are noted before the reign ends.
-        let shows_committed = !self.gate.reign().leads() && !self.doubt.exists();
+        let shows_committed = !self.gate.leader_epoch().leads() && !self.doubt.exists();
         if shows_committed { Position::from_raw(u64::MAX) } else { self.gate.committed() }
     }
 

@@ -247,6 +247,6 @@ impl Connection {
 
     /// Waits until everything before `revealed` is as safe as the sync mode promises.
     pub fn settle(&self, revealed: Position) -> Result<(), GateError> {
-        self.runtime.block_on(self.node.settle(self.node.reign(), revealed)).map(drop)
+        self.runtime.block_on(self.node.settle(self.node.leader_epoch(), revealed)).map(drop)
     }
 }

@@ -17,8 +17,8 @@
 //!
 //! Source: RabbitMQ's guide "Authentication, Authorisation, Access Control".
 
+use super::broker::Vhost;
 use super::declared::text;
-use super::hub::Vhost;
 use super::policy::Policy;
 use super::refusal::Refusal;
 use super::rows;

@@ -1,34 +1,31 @@
 //! Changes of what was declared in a virtual host: one after the other, first in the journal, then in memory.
 
-use super::hub::{Hub, Note, Vhost};
+use super::broker::{Broker, Note, Vhost};
+use super::refusal::logged;
 use super::rows::{self, KeptQueue, Row};
 use super::rules::Rule;
-use super::topology::{Binding, Exchange, Name, Queue};
-use crate::connection::End;
-use crate::errand::Errand;
-use crate::http::v1::reply::value_of;
-use crate::serve::Server;
-use journal::Position;
+use super::topology::{Binding, Exchange, Name, Queue, Target};
+use crate::executor::{CallError, CommitToken, ErrorCode, Executor};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Instant;
 use tokio::sync::MutexGuard;
-use wire::value::Value;
 
-/// See the module's text. Others wait until it is dropped.
+/// Rows in one command.
+const ROWS_MAX: usize = 1000;
+
+/// The exclusive right to change the topology of a virtual host. If a method fails, memory still equals the journal.
 pub struct Changes<'c> {
-    server: &'c Arc<Server>,
+    broker: &'c Arc<Broker>,
     vhost: &'c Vhost,
-    errand: Errand,
-    /// Up to where the journal must be safe before a client is told.
-    pub revealed: Position,
+    executor: Executor,
     _turn: MutexGuard<'c, ()>,
 }
 
 /// Deletes the keys of queues that were deleted while a message was added to them, which would stay for ever. `deletions` is
 /// the number of deletions when the queues were chosen.
 pub async fn drop_strays<'q>(
-    server: &Arc<Server>,
+    broker: &Arc<Broker>,
     vhost: &Vhost,
     deletions: u64,
     queues: impl Iterator<Item = &'q Name>,
@@ -38,44 +35,64 @@ pub async fn drop_strays<'q>(
     }
     let is_gone = |queue: &Name| !vhost.topology.lock().queues.contains_key(queue);
     for queue in queues.filter(|queue| is_gone(queue)) {
-        let mut changes = begin(server, vhost).await;
+        let mut changes = begin(broker, vhost).await;
         // Somebody may have declared it anew.
         if is_gone(queue) && changes.length(queue).await.is_ok_and(|length| length.is_some()) {
-            _ = changes.run(&[b"DEL", queue]).await;
+            // If another node leads by now, the message was not confirmed.
+            _ = logged(changes.executor.call(&[b"DEL", queue]).await, "delete the key of a deleted queue");
         }
     }
 }
 
 /// Waits for the turn to change something.
-pub async fn begin<'c>(server: &'c Arc<Server>, vhost: &'c Vhost) -> Changes<'c> {
+pub async fn begin<'c>(broker: &'c Arc<Broker>, vhost: &'c Vhost) -> Changes<'c> {
     let turn = vhost.turn.lock().await;
-    let errand = server.amqp.errand(server, vhost);
-    Changes { server, vhost, errand, revealed: Position::ZERO, _turn: turn }
+    // At the memory limit, consumers must still be able to declare and bind, or no queue could be drained.
+    let executor = broker.executor(vhost).ignoring_memory_limit();
+    Changes { broker, vhost, executor, _turn: turn }
 }
 
 impl Changes<'_> {
-    async fn run(&mut self, words: &[&[u8]]) -> Result<Value, End> {
-        let outcome = self.errand.run(words).await.ok_or(End::Killed)?;
-        self.revealed = self.revealed.max(outcome.revealed);
-        Ok(value_of(&outcome.reply))
+    /// What must be durable before a client learns of the changes.
+    pub fn token(&self) -> CommitToken {
+        self.executor.commit_token()
     }
 
-    async fn write(&mut self, is_there: bool, rows: &[Row]) -> Result<(), End> {
-        let revealed = Hub::write_rows(&mut self.errand, is_there, rows).await.ok_or(End::Killed)?;
-        self.revealed = self.revealed.max(revealed);
+    /// Adds or removes rows of the topology.
+    async fn write(&mut self, is_there: bool, rows: &[Row]) -> Result<(), CallError> {
+        for part in rows.chunks(ROWS_MAX) {
+            let mut words: Vec<&[u8]> = vec![if is_there { b"HSET" } else { b"HDEL" }, rows::KEY];
+            for (field, value) in part {
+                words.push(field);
+                if is_there {
+                    words.push(value);
+                }
+            }
+            self.executor.call(&words).await?;
+        }
         Ok(())
     }
 
-    /// How many messages a queue has in line. `None` if the key has another type.
-    pub async fn length(&mut self, queue: &[u8]) -> Result<Option<u32>, End> {
-        match self.run(&[b"QLEN", queue]).await? {
-            Value::Integer(length) => Ok(Some(u32::try_from(length).unwrap_or(u32::MAX))),
-            _ => Ok(None),
+    /// Removes the row of a queue or an exchange and those of its bindings. Returns the bindings.
+    async fn remove_rows(&mut self, target: &Target, field: Vec<u8>) -> Result<Vec<(Name, Binding)>, CallError> {
+        let bindings = self.vhost.topology.lock().bindings_of(target);
+        let mut gone: Vec<Row> = bindings.iter().map(|(source, binding)| rows::of_binding(source, binding)).collect();
+        // Last, so that an interrupted removal leaves no binding without its queue or exchange.
+        gone.push((field, Vec::new()));
+        self.write(false, &gone).await?;
+        Ok(bindings)
+    }
+
+    /// How many messages are ready in a queue. `None` if the key has another type.
+    pub async fn length(&mut self, queue: &[u8]) -> Result<Option<u32>, CallError> {
+        match self.executor.query(&[b"QLEN", queue]).await {
+            Err(CallError::Reply(error)) if error.code() == ErrorCode::WrongType => Ok(None),
+            length => Ok(Some(u32::try_from(length?.integer()).unwrap_or(u32::MAX))),
         }
     }
 
     /// Adds a queue.
-    pub async fn add_queue(&mut self, name: &Name, queue: Queue) -> Result<(), End> {
+    pub async fn add_queue(&mut self, name: &Name, queue: Queue) -> Result<(), CallError> {
         let kept = KeptQueue {
             is_durable: queue.is_durable,
             is_auto_delete: queue.is_auto_delete,
@@ -84,42 +101,42 @@ impl Changes<'_> {
         };
         self.write(true, &[rows::of_queue(name, &kept)]).await?;
         if let Some(limit) = queue.policy.expires {
-            self.server.amqp.look_at(self.vhost, name, Instant::now() + limit);
+            self.broker.look_at(self.vhost, name, Instant::now() + limit);
         }
         self.vhost.topology.lock().add_queue(name, queue);
         Ok(())
     }
 
     /// Deletes a queue with its messages. Returns how many were in line.
-    pub async fn delete_queue(&mut self, name: &Name) -> Result<u32, End> {
-        let (queue, bindings) = {
+    pub async fn delete_queue(&mut self, name: &Name) -> Result<u32, CallError> {
+        if !self.vhost.topology.lock().queues.contains_key(name) {
+            return Ok(0);
+        }
+        let bindings = self.remove_rows(&Target::Queue(Arc::clone(name)), rows::queue_field(name)).await?;
+        let queue = {
             let mut topology = self.vhost.topology.lock();
-            let Some(removed) = topology.remove_queue(name) else { return Ok(0) };
-            // Under the lock, so that those who found the queue notice.
+            // Under the lock, so that publishers that have found the queue notice.
             self.vhost.deletions.fetch_add(1, Ordering::SeqCst);
-            removed
+            topology.remove_queue(name)
         };
-        let mut gone = vec![(rows::queue_field(name), Vec::new())];
-        gone.extend(bindings.iter().map(|(source, binding)| rows::of_binding(source, binding)));
-        self.write(false, &gone).await?;
+        for consumer in queue.into_iter().flat_map(|queue| queue.consumers) {
+            consumer.mailbox.put(Note::Cancelled { channel: consumer.channel, tag: consumer.tag });
+        }
         let length = self.length(name).await?;
         if length.is_some() {
-            self.run(&[b"DEL", name]).await?;
-        }
-        for consumer in queue.consumers {
-            consumer.mailbox.put(Note::Cancelled { channel: consumer.channel, tag: consumer.tag });
+            self.executor.call(&[b"DEL", name]).await?;
         }
         self.delete_unbound(bindings).await?;
         Ok(length.unwrap_or(0))
     }
 
     /// Deletes the messages in line.
-    pub async fn purge(&mut self, queue: &[u8]) -> Result<(), End> {
-        self.run(&[b"QPURGE", queue]).await.map(|_| ())
+    pub async fn purge(&mut self, queue: &[u8]) -> Result<(), CallError> {
+        self.executor.call(&[b"QPURGE", queue]).await.map(|_| ())
     }
 
     /// Adds an exchange.
-    pub async fn add_exchange(&mut self, name: &Name, exchange: Exchange) -> Result<(), End> {
+    pub async fn add_exchange(&mut self, name: &Name, exchange: Exchange) -> Result<(), CallError> {
         self.write(true, &[rows::of_exchange(name, &exchange)]).await?;
         let mut topology = self.vhost.topology.lock();
         topology.exchanges.insert(Arc::clone(name), exchange);
@@ -128,13 +145,11 @@ impl Changes<'_> {
     }
 
     /// Deletes an exchange with its bindings.
-    pub async fn delete_exchange(&mut self, name: &Name) -> Result<(), End> {
+    pub async fn delete_exchange(&mut self, name: &Name) -> Result<(), CallError> {
         let mut names = vec![Arc::clone(name)];
         while let Some(name) = names.pop() {
-            let bindings = self.vhost.topology.lock().remove_exchange(&name);
-            let mut gone = vec![(rows::exchange_field(&name), Vec::new())];
-            gone.extend(bindings.iter().map(|(source, binding)| rows::of_binding(source, binding)));
-            self.write(false, &gone).await?;
+            let bindings = self.remove_rows(&Target::Exchange(Arc::clone(&name)), rows::exchange_field(&name)).await?;
+            self.vhost.topology.lock().remove_exchange(&name);
             names.extend(self.unbound(&bindings));
         }
         Ok(())
@@ -154,7 +169,7 @@ impl Changes<'_> {
         unbound
     }
 
-    async fn delete_unbound(&mut self, removed: Vec<(Name, Binding)>) -> Result<(), End> {
+    async fn delete_unbound(&mut self, removed: Vec<(Name, Binding)>) -> Result<(), CallError> {
         for exchange in self.unbound(&removed) {
             self.delete_exchange(&exchange).await?;
         }
@@ -162,7 +177,7 @@ impl Changes<'_> {
     }
 
     /// Sets a rule for queues, or removes it. Returns false if it was not there.
-    pub async fn set_rule(&mut self, name: &Name, rule: Option<Rule>) -> Result<bool, End> {
+    pub async fn set_rule(&mut self, name: &Name, rule: Option<Rule>) -> Result<bool, CallError> {
         let was_there = self.vhost.topology.lock().rules.0.contains_key(name);
         match &rule {
             Some(rule) => self.write(true, &[rows::of_rule(name, rule)]).await?,
@@ -178,14 +193,22 @@ impl Changes<'_> {
             topology.apply_rules()
         };
         for queue in changed {
-            self.server.amqp.look_at(self.vhost, &queue, Instant::now());
+            self.broker.look_at(self.vhost, &queue, Instant::now());
         }
         Ok(was_there)
     }
 
+    fn is_bound(&self, source: &Name, binding: &Binding) -> bool {
+        self.vhost.topology.lock().exchanges.get(source).is_some_and(|exchange| exchange.bindings.contains(binding))
+    }
+
     /// Adds a binding to an exchange that is there.
-    pub async fn bind(&mut self, source: &Name, binding: Binding) -> Result<(), End> {
-        self.write(true, &[rows::of_binding(source, &binding)]).await?;
+    pub async fn bind(&mut self, source: &Name, binding: Binding) -> Result<(), CallError> {
+        match self.write(true, &[rows::of_binding(source, &binding)]).await {
+            // Clients repeat their bindings whenever they connect, also while the disk is full.
+            Err(CallError::Reply(error)) if error.is_out_of_space() && self.is_bound(source, &binding) => {}
+            written => written?,
+        }
         let mut topology = self.vhost.topology.lock();
         if let Some(exchange) = topology.exchanges.get_mut(source) {
             exchange.bindings.insert(binding);
@@ -195,18 +218,18 @@ impl Changes<'_> {
     }
 
     /// Removes a binding, if it is there.
-    pub async fn unbind(&mut self, source: &Name, binding: Binding) -> Result<(), End> {
-        let was_there = {
-            let mut topology = self.vhost.topology.lock();
-            let exchange = topology.exchanges.get_mut(source);
-            let was_there = exchange.is_some_and(|exchange| exchange.bindings.remove(&binding));
-            topology.forget_routes();
-            was_there
-        };
-        if was_there {
-            self.write(false, &[rows::of_binding(source, &binding)]).await?;
-            self.delete_unbound(vec![(Arc::clone(source), binding)]).await?;
+    pub async fn unbind(&mut self, source: &Name, binding: Binding) -> Result<(), CallError> {
+        if !self.is_bound(source, &binding) {
+            return Ok(());
         }
-        Ok(())
+        self.write(false, &[rows::of_binding(source, &binding)]).await?;
+        {
+            let mut topology = self.vhost.topology.lock();
+            if let Some(exchange) = topology.exchanges.get_mut(source) {
+                exchange.bindings.remove(&binding);
+            }
+            topology.forget_routes();
+        }
+        self.delete_unbound(vec![(Arc::clone(source), binding)]).await
     }
 }

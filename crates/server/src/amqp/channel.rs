@@ -5,7 +5,7 @@
 use super::access::Resource;
 use super::publish::Addressed;
 use super::topology::Name;
-use crate::errand::Waits;
+use crate::executor::Pending;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Messages that one consumer without a limit gets at a time.
@@ -140,7 +140,7 @@ pub struct Channel {
     /// How many of `held` consumers have.
     pub held_by_consumers: u32,
     /// Waits for messages.
-    pub waits: Option<Waits>,
+    pub waits: Option<Pending>,
     /// What it waits for is no longer what its consumers may have.
     pub is_stale: bool,
     /// Counts turns, so that all queues and consumers have theirs.

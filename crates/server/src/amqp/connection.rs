@@ -16,29 +16,23 @@
 //! does, its messages return to their queues.
 
 use super::access::Access;
+use super::broker::{Broker, Mailbox, Note, Vhost};
 use super::changes;
 use super::channel::{Channel, Incoming};
-use super::hub::{Mailbox, Note, Vhost};
-use super::refusal::Refusal;
-use crate::clients::Client;
-use crate::cluster::{ClientProtocol, HandOver, Handed};
-use crate::connection::duplex::Unsent;
-use crate::connection::{Caller, Connection, End, Stream, serves_waiting};
-use crate::errand::{Errand, root};
-use crate::http::v1::reply::value_of;
-use crate::serve::Server;
-use commands::engine::waiting::Outcome;
-use node::cluster::Reign;
+use super::refusal::{Refusal, logged};
+use crate::cluster::{HandOver, forward};
+use crate::executor::{CallError, Completed, ErrorCode, Executor, root};
+use crate::listener::Port;
+use crate::protocol::{Accepted, LeaderEpoch};
+use crate::socket::{End, Socket, Unsent};
 use std::collections::BTreeMap;
 use std::future::{pending, poll_fn};
-use std::ops::Range;
 use std::pin::pin;
 use std::sync::Arc;
 use std::task::Poll;
 use std::time::Duration;
 use tokio::time::{Instant, sleep_until, timeout};
 use wire::amqp::{self, Method};
-use wire::value::Value;
 
 /// Room that is made before reading: for a client that sends little, and for one that sends much.
 const READ_BYTES_MIN: usize = 4 << 10;
@@ -68,9 +62,19 @@ pub(super) enum Stage {
     Closing,
 }
 
-/// See the module's text.
-pub struct AmqpConnection<S> {
-    pub(super) caller: Caller<S>,
+/// The executors of an open connection that work independently of its requests.
+pub(super) struct Background {
+    /// Takes messages for consumers, with the user's permissions.
+    pub consumer: Executor,
+    /// Acknowledges and requeues messages, also after the connection was killed.
+    pub system: Executor,
+}
+
+/// One AMQP connection.
+pub struct AmqpConnection {
+    pub(super) broker: Arc<Broker>,
+    pub(super) executor: Executor,
+    socket: Socket,
     pub(super) mailbox: Arc<Mailbox>,
     pub(super) out: Vec<u8>,
     pub(super) channels: BTreeMap<u16, Channel>,
@@ -91,10 +95,10 @@ pub struct AmqpConnection<S> {
     pub(super) properties: Vec<u8>,
     pub(super) vhost: Option<Arc<Vhost>>,
     pub(super) access: Option<Access>,
-    pub(super) errand: Option<Errand>,
+    pub(super) background: Option<Background>,
     /// When the virtual host was opened. If this node stops leading and leads again, the messages of this connection have
     /// returned to their queues, and others may have them.
-    pub(super) reign: Reign,
+    pub(super) reign: LeaderEpoch,
     pub(super) channel_max: u16,
     pub(super) heartbeat: Duration,
     stage: Stage,
@@ -114,20 +118,21 @@ enum Heard {
     /// So many bytes, or some were sent.
     Bytes(usize),
     /// The consumers of a channel got messages.
-    Messages(u16, Outcome),
+    Messages(u16, Completed),
     /// It is time for something, and there was nothing to read.
     Time,
     /// There are notes.
     Notes,
 }
 
-impl<S: Stream> AmqpConnection<S> {
+impl AmqpConnection {
     /// A connection that was just accepted.
-    pub fn new(server: Arc<Server>, client: Arc<Client>, stream: S) -> Self {
-        let caller = Connection::of_door(server, client, stream, "amqp");
+    pub fn new(broker: Arc<Broker>, accepted: Accepted) -> Self {
         let now = Instant::now();
         AmqpConnection {
-            caller,
+            broker,
+            executor: accepted.executor("amqp"),
+            socket: accepted.socket,
             mailbox: Arc::default(),
             out: Vec::new(),
             channels: BTreeMap::new(),
@@ -142,8 +147,8 @@ impl<S: Stream> AmqpConnection<S> {
             properties: Vec::new(),
             vhost: None,
             access: None,
-            errand: None,
-            reign: Reign::default(),
+            background: None,
+            reign: LeaderEpoch::default(),
             channel_max: 0,
             heartbeat: Duration::ZERO,
             stage: Stage::Header,
@@ -157,16 +162,8 @@ impl<S: Stream> AmqpConnection<S> {
         }
     }
 
-    /// Continues with a client that another node accepted. `input` is what the client has sent so far.
-    #[must_use]
-    pub fn resume(mut self, handed: &Handed, input: &[u8]) -> Self {
-        handed.resume_amqp(self.caller.session());
-        self.caller.give_back(input);
-        self
-    }
-
-    /// Serves until the connection ends. Returns its stream.
-    pub async fn serve(mut self) -> S {
+    /// Serves until the connection ends.
+    pub async fn serve(mut self) {
         let mut input = Vec::new();
         let end = loop {
             match self.turn(&mut input).await {
@@ -181,7 +178,7 @@ impl<S: Stream> AmqpConnection<S> {
         };
         tracing::debug!(?end, "AMQP connection closed");
         Box::pin(self.clean_up()).await;
-        self.caller.into_stream()
+        self.socket.close().await;
     }
 
     /// Forwards a client that has logged in here. The leader receives the opening from its beginning, and checks the
@@ -193,15 +190,15 @@ impl<S: Stream> AmqpConnection<S> {
         if !input.starts_with(amqp::PROTOCOL_HEADER) {
             input.splice(..0, amqp::PROTOCOL_HEADER.iter().copied());
         }
-        let outcome = self.caller.hand_over_request(ClientProtocol::Amqp, input).await;
+        let outcome = forward(&mut self.executor, &mut self.socket, Port::Amqp, input).await;
         input.drain(..amqp::PROTOCOL_HEADER.len());
         outcome
     }
 
     /// Returns all messages, and deletes what belongs to this connection alone.
     pub(super) async fn clean_up(&mut self) {
-        let id = self.caller.client().id();
-        self.caller.server().amqp.connections.lock().remove(&id);
+        let id = self.executor.client().id();
+        self.broker.connections.lock().remove(&id);
         if !self.is_in_reign() {
             return;
         }
@@ -213,12 +210,12 @@ impl<S: Stream> AmqpConnection<S> {
             }
         }
         let Some(vhost) = self.vhost.clone() else { return };
-        let server = Arc::clone(self.caller.server());
+        let broker = Arc::clone(&self.broker);
         let own = vhost.topology.lock().owned_by(id);
         for queue in own {
-            let mut changes = changes::begin(&server, &vhost).await;
+            let mut changes = changes::begin(&broker, &vhost).await;
             let is_own = vhost.topology.lock().queues.get(&queue).is_some_and(|queue| queue.owner == Some(id));
-            if is_own && changes.delete_queue(&queue).await.is_err() {
+            if is_own && logged(changes.delete_queue(&queue).await, "delete an exclusive queue").is_err() {
                 return;
             }
         }
@@ -226,7 +223,7 @@ impl<S: Stream> AmqpConnection<S> {
 
     /// Whether this node has led since the virtual host was opened.
     fn is_in_reign(&self) -> bool {
-        self.caller.server().node.reign() == self.reign
+        self.executor.server().leader_epoch() == self.reign
     }
 
     /// How far the connection is.
@@ -241,7 +238,7 @@ impl<S: Stream> AmqpConnection<S> {
 
     async fn turn(&mut self, input: &mut Vec<u8>) -> Result<(), End> {
         if self.out.is_empty() {
-            self.caller.begin_turn();
+            self.executor.begin_turn();
         }
         if self.stage == Stage::Ready && !self.is_in_reign() {
             return Err(End::Killed);
@@ -306,7 +303,11 @@ impl<S: Stream> AmqpConnection<S> {
     pub(super) fn hold_back(&mut self, number: u16, message: Incoming) {
         self.held_back = Some((number, message));
         if self.hears_blocked && !self.is_told_blocked {
-            let is_memory = self.caller.server().node.refuse_growth().is_some_and(|why| why.starts_with("OOM"));
+            let is_memory = self
+                .executor
+                .server()
+                .growth_refusal()
+                .is_some_and(|why| ErrorCode::of(why.as_bytes()) == ErrorCode::Oom);
             let reason = if is_memory { &b"low on memory"[..] } else { b"low on disk" };
             self.say(0, &Method::Blocked { reason });
             self.is_told_blocked = true;
@@ -314,7 +315,7 @@ impl<S: Stream> AmqpConnection<S> {
     }
 
     async fn publish_again(&mut self, number: u16, message: Incoming) -> Result<(), End> {
-        if self.caller.server().node.refuse_growth().is_some() {
+        if self.executor.server().growth_refusal().is_some() {
             self.held_back = Some((number, message));
             return Ok(());
         }
@@ -345,14 +346,13 @@ impl<S: Stream> AmqpConnection<S> {
     }
 
     /// Runs AMQP PUBLISH or AMQP COMMIT for messages that [`Access`] has allowed. The user needs no permission for the
-    /// queues that are bound to an exchange, so the command runs without key checks. Returns the position of its reply.
-    pub(super) async fn store_messages(&mut self, words: &[&[u8]]) -> Result<Range<usize>, End> {
-        let session = self.caller.session();
+    /// queues that are bound to an exchange, so the command runs without key checks.
+    pub(super) async fn store_messages(&mut self, words: &[&[u8]]) -> Result<(), CallError> {
+        let session = self.executor.session();
         let user = session.user.is_limited().then(|| std::mem::replace(&mut session.user, Arc::clone(root())));
-        self.caller.begin();
-        let reply = self.caller.call_own(words).await;
+        let reply = self.executor.call(words).await.map(|_| ());
         if let Some(user) = user {
-            self.caller.session().user = user;
+            self.executor.session().user = user;
         }
         reply
     }
@@ -362,22 +362,9 @@ impl<S: Stream> AmqpConnection<S> {
         amqp::write_method(&mut self.out, number, method);
     }
 
-    /// Runs a command. Returns its reply.
-    pub(super) async fn ask(&mut self, words: &[&[u8]]) -> Result<Value, End> {
-        self.caller.begin();
-        let reply = self.caller.call_own(words).await?;
-        Ok(value_of(&self.caller.replies()[reply]))
-    }
-
-    /// Runs commands that do not need the connection.
-    pub(super) fn errand(&mut self) -> &mut Errand {
-        self.errand.as_mut().expect("consumers come after connection.open")
-    }
-
-    /// The next answers reveal what an errand saw.
-    pub(super) fn reveal(&mut self, revealed: journal::Position) {
-        let session = self.caller.session();
-        session.revealed = session.revealed.max(revealed);
+    /// The executors for consumers and acknowledgements.
+    pub(super) fn background(&mut self) -> &mut Background {
+        self.background.as_mut().expect("consumers come after connection.open")
     }
 
     /// Waits for the gate, then sends the answers as far as the client takes them.
@@ -389,12 +376,12 @@ impl<S: Stream> AmqpConnection<S> {
         }
         if !self.out.is_empty() {
             // Otherwise the client cannot know what has happened, and connects again.
-            self.caller.settle().await.map_err(|_| End::Io)?;
+            self.executor.wait_committed().await.map_err(|_| End::Io)?;
             self.unsent.add(&mut self.out);
             self.said_at = Instant::now();
-            self.caller.begin_turn();
+            self.executor.begin_turn();
         }
-        self.caller.send_some(&mut self.unsent).await
+        self.socket.send_some(&mut self.unsent).await
     }
 
     /// Sends the last answers, then drops what the client still sends, until the client disconnects. Both may take
@@ -406,17 +393,17 @@ impl<S: Stream> AmqpConnection<S> {
         if let Err(end) = self.flush().await {
             return end;
         }
-        let (caller, unsent) = (&mut self.caller, &mut self.unsent);
+        let (socket, unsent) = (&mut self.socket, &mut self.unsent);
         let parting = async {
             while !unsent.is_empty() {
-                caller.exchange(unsent, &mut Vec::new(), 0).await?;
+                socket.exchange(unsent, &mut Vec::new(), 0).await?;
             }
             if !matches!(end, End::Closed) {
                 // The client has not closed the connection, and so waits for this.
-                caller.shut().await?;
+                socket.shut().await?;
             }
             let mut dropped = Vec::new();
-            while caller.exchange(unsent, &mut dropped, READ_BYTES_MAX).await.is_ok() {
+            while socket.exchange(unsent, &mut dropped, READ_BYTES_MAX).await.is_ok() {
                 dropped.clear();
             }
             Ok(end)
@@ -451,7 +438,7 @@ impl<S: Stream> AmqpConnection<S> {
     fn ensure_alive(&self) -> Result<(), End> {
         let is_silent = self.heard_at + self.heartbeat * 2 <= Instant::now();
         if self.stage == Stage::Ready && !self.heartbeat.is_zero() && self.may_read() && is_silent {
-            tracing::info!(client = self.caller.client().address(), "an AMQP client has missed its heartbeats");
+            tracing::info!(client = self.executor.client().address(), "an AMQP client has missed its heartbeats");
             return Err(End::TooSlow);
         }
         Ok(())
@@ -471,17 +458,17 @@ impl<S: Stream> AmqpConnection<S> {
         } else {
             0
         };
-        let (client, node) = (Arc::clone(self.caller.client()), Arc::clone(&self.caller.server().node));
+        let (client, server) = (Arc::clone(self.executor.client()), Arc::clone(self.executor.server()));
         // Another node may serve it yet.
         let is_new = matches!(self.stage, Stage::Header | Stage::Start);
         let reign = (self.stage == Stage::Ready).then_some(self.reign);
         let mailbox = Arc::clone(&self.mailbox);
-        let (caller, channels, unsent) = (&mut self.caller, &self.channels, &mut self.unsent);
+        let (socket, channels, unsent) = (&mut self.socket, &self.channels, &mut self.unsent);
         if is_due {
             // Other connections have their turns, too.
             tokio::task::yield_now().await;
             let exchanged = {
-                let mut exchanging = pin!(caller.exchange(unsent, input, bytes_wanted));
+                let mut exchanging = pin!(socket.exchange(unsent, input, bytes_wanted));
                 poll_fn(|ctx| Poll::Ready(exchanging.as_mut().poll(ctx))).await
             };
             if let Poll::Ready(count) = exchanged {
@@ -490,12 +477,12 @@ impl<S: Stream> AmqpConnection<S> {
             return Ok(());
         }
         let listening = async {
-            if !is_new && (!serves_waiting(&node) || reign.is_some_and(|reign| reign != node.reign())) {
+            if !is_new && (!server.serves_waiting() || reign.is_some_and(|reign| reign != server.leader_epoch())) {
                 return Err(End::Killed);
             }
             let messages = poll_fn(|ctx| {
                 for (number, waits) in channels.iter().filter_map(|(number, one)| Some((number, one.waits.as_ref()?))) {
-                    if let Poll::Ready(outcome) = waits.poll_served(ctx) {
+                    if let Poll::Ready(outcome) = waits.poll_completed(ctx) {
                         return Poll::Ready((*number, outcome));
                     }
                 }
@@ -509,7 +496,7 @@ impl<S: Stream> AmqpConnection<S> {
             };
             tokio::select! {
                 biased;
-                count = caller.exchange(unsent, input, bytes_wanted) => count.map(Heard::Bytes),
+                count = socket.exchange(unsent, input, bytes_wanted) => count.map(Heard::Bytes),
                 (number, outcome) = messages => Ok(Heard::Messages(number, outcome)),
                 () = mailbox.filled() => Ok(Heard::Notes),
                 () = clock => Ok(Heard::Time),

@@ -11,18 +11,17 @@
 //! Invariant: a message that was taken for a channel is in `held`, done, or back in line.
 
 use super::access::{Permission, Resource};
+use super::broker::Vhost;
 use super::channel::{Held, OwnConsumer, Settled};
 use super::connection::AmqpConnection;
 use super::dead_letters::{Reason, Undertaker};
-use super::hub::Vhost;
 use super::message::{Given, Replied};
 use super::publish::REPLY_TO;
-use super::refusal::{Refusal, Stop};
+use super::refusal::{Refusal, Stop, logged};
 use super::topology::{Consumer, Name};
 use super::{changes, names};
-use crate::connection::{End, Stream};
-use crate::errand::Begun;
-use commands::engine::waiting::Outcome;
+use crate::executor::{Completed, ErrorCode, OrEnded, Started};
+use crate::socket::End;
 use keyspace::queue::parse_id;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -49,11 +48,11 @@ pub struct Wish<'w> {
     pub priority: i32,
 }
 
-impl<S: Stream> AmqpConnection<S> {
+impl AmqpConnection {
     /// basic.consume. Returns the consumer's name.
     pub(super) async fn consume(&mut self, number: u16, queue: &[u8], wish: &Wish<'_>) -> Result<Name, Stop> {
         let tag: Name =
-            if wish.tag.is_empty() { names::generated(self.caller.server(), "amq.ctag-") } else { wish.tag.into() };
+            if wish.tag.is_empty() { names::generated(self.executor.server(), "amq.ctag-") } else { wish.tag.into() };
         let channel = self.channel(number);
         let is_taken =
             channel.consumers.iter().any(|one| one.tag == tag) || channel.reply_consumer.as_ref() == Some(&tag);
@@ -90,7 +89,7 @@ impl<S: Stream> AmqpConnection<S> {
                 .into());
             }
             declared.add_consumer(Consumer {
-                client: self.caller.client().id(),
+                client: self.executor.client().id(),
                 channel: number,
                 tag: Arc::clone(&tag),
                 is_exclusive: wish.is_exclusive,
@@ -131,24 +130,24 @@ impl<S: Stream> AmqpConnection<S> {
 
     /// A queue has a consumer less.
     async fn leave_queue(&mut self, number: u16, consumer: &OwnConsumer) -> Result<(), End> {
-        let (vhost, client) = (self.vhost(), self.caller.client().id());
+        let (vhost, client) = (self.vhost(), self.executor.client().id());
         let is_over = {
             let mut topology = vhost.topology.lock();
             let Some(queue) = topology.queues.get_mut(&consumer.queue) else { return Ok(()) };
             let was_last =
                 queue.remove_consumer(|one| (one.client, one.channel, &one.tag) == (client, number, &consumer.tag));
             if let Some(until) = queue.unused_until() {
-                self.caller.server().amqp.look_at(&vhost, &consumer.queue, until);
+                self.broker.look_at(&vhost, &consumer.queue, until);
             }
             queue.is_auto_delete && was_last
         };
         if is_over {
-            let server = Arc::clone(self.caller.server());
-            let mut changes = changes::begin(&server, &vhost).await;
+            let broker = Arc::clone(&self.broker);
+            let mut changes = changes::begin(&broker, &vhost).await;
             // Another consumer may have come.
             let is_free = vhost.topology.lock().queues.get(&consumer.queue).is_some_and(|one| one.consumers.is_empty());
             if is_free {
-                changes.delete_queue(&consumer.queue).await?;
+                logged(changes.delete_queue(&consumer.queue).await, "delete an auto-delete queue")?;
             }
         }
         Ok(())
@@ -172,7 +171,7 @@ impl<S: Stream> AmqpConnection<S> {
         for number in numbers {
             // A refusal may have closed it.
             let Some(channel) = self.channels.get_mut(&number) else { continue };
-            let served = channel.waits.as_ref().map(|waits| waits.poll_served(&Context::from_waker(Waker::noop())));
+            let served = channel.waits.as_ref().map(|waits| waits.poll_completed(&Context::from_waker(Waker::noop())));
             if let Some(Poll::Ready(outcome)) = served {
                 channel.waits = None;
                 self.hand_out(number, &outcome).await?;
@@ -191,7 +190,7 @@ impl<S: Stream> AmqpConnection<S> {
 
     /// Takes messages for the consumers of a channel, or has them wait. Returns how many there were.
     async fn take(&mut self, number: u16, held_max: u32) -> Result<u32, End> {
-        let (vhost, client) = (self.vhost(), self.caller.client().id());
+        let (vhost, client) = (self.vhost(), self.executor.client().id());
         let is_paused = self.reads_slowly() || self.channels[&number].is_stopped;
         let wanted = {
             let mut topology = vhost.topology.lock();
@@ -213,25 +212,25 @@ impl<S: Stream> AmqpConnection<S> {
             return Ok(0);
         }
         let counts: Vec<String> = wanted.iter().map(|(_, count)| count.to_string()).collect();
-        let name = self.caller.client().address().to_owned();
+        let name = self.executor.client().address().to_owned();
         let mut words: Vec<&[u8]> = vec![b"AMQP", b"TAKE", name.as_bytes(), b"1", PART_BYTES];
         for ((queue, _), count) in wanted.iter().zip(&counts) {
             words.extend([&queue[..], count.as_bytes()]);
         }
-        match self.errand().begin(&words).await.ok_or(End::Killed)? {
-            Begun::Waits(waits) => {
+        match self.background().consumer.start_blocking(&words).await? {
+            Started::Waiting(waits) => {
                 self.channel(number).waits = Some(waits);
                 Ok(0)
             }
-            Begun::Answered(outcome) => self.hand_out(number, &outcome).await,
+            Started::Done(outcome) => self.hand_out(number, &outcome).await,
         }
     }
 
     /// Sends messages that were taken for the consumers of a channel, or closes it if they may have none. Returns how many
     /// there were.
-    pub(super) async fn hand_out(&mut self, number: u16, outcome: &Outcome) -> Result<u32, End> {
-        if let Some(error) = outcome.reply.strip_prefix(b"-") {
-            self.refuse(number, &Refusal::of_reply(error.trim_ascii_end()), (60, 20)).await?;
+    pub(super) async fn hand_out(&mut self, number: u16, outcome: &Completed) -> Result<u32, End> {
+        if let Err(error) = &outcome.reply {
+            self.refuse(number, &Refusal::of_error(error), (60, 20)).await?;
             return Ok(0);
         }
         Ok(self.deliver(number, outcome))
@@ -242,16 +241,17 @@ impl<S: Stream> AmqpConnection<S> {
         let channel = self.channel(number);
         channel.is_stale = false;
         let Some(waits) = channel.waits.take() else { return Ok(()) };
-        if let Some(outcome) = waits.leave().await {
+        if let Some(outcome) = waits.cancel().await {
             self.deliver(number, &outcome);
         }
         Ok(())
     }
 
     /// Sends messages that were taken for the consumers of a channel. Returns how many.
-    fn deliver(&mut self, number: u16, outcome: &Outcome) -> u32 {
-        self.reveal(outcome.revealed);
-        let Some(messages) = Replied::read(&outcome.reply) else { return 0 };
+    fn deliver(&mut self, number: u16, outcome: &Completed) -> u32 {
+        // These leases end with the server anyway.
+        self.executor.depend_on(outcome.token.without_leases());
+        let Some(messages) = outcome.reply.as_deref().ok().and_then(Replied::read) else { return 0 };
         let queue = messages.queue;
         let Some(channel) = self.channels.get_mut(&number) else { return 0 };
         let (is_done, mut count) = (channel.needs_no_ack(queue), 0);
@@ -291,15 +291,10 @@ impl<S: Stream> AmqpConnection<S> {
             let mut topology = vhost.topology.lock();
             self.declared(&mut topology, &vhost, queue)?.used_at = Instant::now();
         }
-        let name = self.caller.client().address().to_owned();
+        let name = self.executor.client().address().to_owned();
         let count = if no_ack { b"-1" } else { &b"1"[..] };
-        self.caller.begin();
         let words = [b"AMQP", b"TAKE", name.as_bytes(), b"0", PART_BYTES, queue, count];
-        let reply = self.caller.call_own(&words).await?;
-        let reply = self.caller.replies()[reply].to_vec();
-        if let Some(error) = reply.strip_prefix(b"-") {
-            return Err(Refusal::of_reply(error.trim_ascii_end()).into());
-        }
+        let reply = self.executor.call(&words).await?.to_vec();
         let Some(mut messages) = Replied::read(&reply) else {
             self.say(number, &Method::GetEmpty { reserved: b"" });
             return Ok(());
@@ -388,7 +383,7 @@ impl<S: Stream> AmqpConnection<S> {
                 by_queue.entry(queue.into()).or_default().push(id);
             }
         }
-        let (vhost, server) = (self.vhost(), Arc::clone(self.caller.server()));
+        let (vhost, broker) = (self.vhost(), Arc::clone(&self.broker));
         for (queue, ids) in by_queue {
             let policy = vhost.topology.lock().queues.get(&queue).map(|queue| Arc::clone(&queue.policy));
             let Some(policy) = policy.filter(|policy| policy.dead_letters_to.is_some()) else {
@@ -397,16 +392,16 @@ impl<S: Stream> AmqpConnection<S> {
             };
             let mut ids = &ids[..];
             while !ids.is_empty() {
-                let mut errand = server.amqp.errand(&server, &vhost);
+                let mut executor = broker.executor(&vhost);
                 let mut words = vec![b"AMQP", b"READ", &queue[..]];
                 words.extend(ids.iter().take(IDS_MAX).map(Vec::as_slice));
-                let outcome = errand.run(&words).await.ok_or(End::Killed)?;
+                let reply = logged(executor.call(&words).await, "read rejected messages")?.map(<[u8]>::to_vec);
                 // The queue is gone, or the reply says for how many ids it is.
-                let Some(messages) = Replied::read(&outcome.reply) else { break };
+                let Some(messages) = reply.as_deref().and_then(Replied::read) else { break };
                 ids = &ids[(messages.first.max(1) as usize).min(ids.len())..];
                 let messages: Vec<Given<'_>> = messages.collect();
-                let (server, vhost): (_, &Vhost) = (&server, &vhost);
-                Undertaker { server, vhost, queue: &queue, policy: &policy, errand }.bury(reason, &messages).await;
+                let (broker, vhost): (_, &Vhost) = (&broker, &vhost);
+                Undertaker { broker, vhost, queue: &queue, policy: &policy, executor }.bury(reason, &messages).await;
             }
         }
         Ok(())
@@ -418,8 +413,7 @@ impl<S: Stream> AmqpConnection<S> {
         if self.done.is_empty() && self.returned.is_empty() {
             return Ok(());
         }
-        let server = Arc::clone(self.caller.server());
-        let mut errand = server.amqp.errand(&server, &self.vhost());
+
         for (command, ids) in
             [(&b"FASTACK"[..], std::mem::take(&mut self.done)), (b"ENQUEUE", std::mem::take(&mut self.returned))]
         {
@@ -427,15 +421,15 @@ impl<S: Stream> AmqpConnection<S> {
                 let mut words = vec![command];
                 words.extend(ids.iter().map(Vec::as_slice));
                 // Nobody waits for this, so nothing is revealed.
-                let outcome = errand.run(&words).await.ok_or(End::Killed)?;
-                if outcome.reply.starts_with(b"-MISCONF") {
+                let Err(error) = self.background().system.call(&words).await.or_ended()? else { continue };
+                if error.code() == ErrorCode::Misconf {
                     // The disk is full. They are settled with the next ones.
                     let later = if command == b"FASTACK" { &mut self.done } else { &mut self.returned };
                     later.extend_from_slice(ids);
-                } else if outcome.reply.starts_with(b"-") && 1 < ids.len() {
-                    // A key that is no queue any more must not keep the messages of others.
+                } else if 1 < ids.len() {
+                    // A key that is no queue any more must not keep the messages of others. Its own are gone.
                     for id in ids {
-                        errand.run(&[command, id]).await.ok_or(End::Killed)?;
+                        _ = self.background().system.call(&[command, id]).await.or_ended()?;
                     }
                 }
             }
@@ -447,8 +441,8 @@ impl<S: Stream> AmqpConnection<S> {
     pub(super) async fn end_channel(&mut self, number: u16) -> Result<(), End> {
         let Some(channel) = self.channels.get_mut(&number) else { return Ok(()) };
         if let Some(waits) = channel.waits.take()
-            && let Some(outcome) = waits.leave().await
-            && let Some(messages) = Replied::read(&outcome.reply)
+            && let Some(outcome) = waits.cancel().await
+            && let Some(messages) = outcome.reply.as_deref().ok().and_then(Replied::read)
         {
             self.returned.extend(messages.map(|message| message.id.to_vec()));
         }

@@ -6,14 +6,14 @@
 //! Invariant: a message that comes back to a queue in which it died goes there only if a consumer has rejected it on the
 //! way. Otherwise it would circle for ever.
 
+use super::broker::{Broker, Vhost};
 use super::changes;
-use super::hub::Vhost;
 use super::message::{Given, Kept, Replied};
 use super::policy::Policy;
 use super::publish::{Addressed, address};
+use super::refusal::logged;
 use super::topology::Name;
-use crate::errand::Errand;
-use crate::serve::Server;
+use crate::executor::{CallError, ErrorCode, Executor};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
@@ -49,12 +49,12 @@ const PART_MESSAGES: &[u8] = b"100";
 /// After so many steps, other queues have their turn.
 const PARTS_MAX: usize = 10;
 /// Pause before messages that could not be moved are tried again.
-const RETRY: Duration = Duration::from_secs(1);
+pub const RETRY: Duration = Duration::from_secs(1);
 
 /// A queue and its vhost, with what is needed to change it.
 pub struct Undertaker<'u> {
     /// The state that all connections share.
-    pub server: &'u Arc<Server>,
+    pub broker: &'u Arc<Broker>,
     /// The virtual host.
     pub vhost: &'u Vhost,
     /// The queue.
@@ -62,13 +62,13 @@ pub struct Undertaker<'u> {
     /// What its arguments mean.
     pub policy: &'u Policy,
     /// Runs the commands.
-    pub errand: Errand,
+    pub executor: Executor,
 }
 
 /// Gives up the messages of a queue that have expired, and those beyond its length.
-pub async fn cut(server: &Arc<Server>, vhost: &Vhost, queue: &Name, policy: &Policy) {
-    let errand = server.amqp.errand(server, vhost);
-    let mut undertaker = Undertaker { server, vhost, queue, policy, errand };
+pub async fn cut(broker: &Arc<Broker>, vhost: &Vhost, queue: &Name, policy: &Policy) {
+    let executor = broker.executor(vhost);
+    let mut undertaker = Undertaker { broker, vhost, queue, policy, executor };
     if policy.dead_letters_to.is_some() {
         undertaker.cut(None, None, Reason::Expired).await;
     }
@@ -84,25 +84,32 @@ impl Undertaker<'_> {
         for _ in 0..PARTS_MAX {
             let words =
                 [&b"AMQP"[..], b"CUT", &self.queue[..], length_max.as_bytes(), PART_MESSAGES, bytes_max.as_bytes()];
-            let Some(outcome) = self.errand.run(&words).await else { return };
-            let Some(messages) = Replied::read(&outcome.reply) else { return };
+            let reply = match self.executor.call(&words).await {
+                Ok(reply) => reply.to_vec(),
+                Err(CallError::Reply(error)) if error.is_out_of_space() => {
+                    return self.broker.look_at(self.vhost, self.queue, Instant::now() + RETRY);
+                }
+                // The key is no longer a queue, or another node leads.
+                Err(_) => return,
+            };
+            let Some(messages) = Replied::read(&reply) else { return };
             let next_ms = messages.first;
             let messages: Vec<Given<'_>> = messages.collect();
             if !messages.is_empty() && !self.bury(reason, &messages).await {
-                self.server.amqp.look_at(self.vhost, self.queue, Instant::now() + RETRY);
+                self.broker.look_at(self.vhost, self.queue, Instant::now() + RETRY);
                 return;
             }
-            let left_ms = next_ms - self.server.node.moment().now.0;
+            let left_ms = next_ms - self.broker.server.now().0;
             if next_ms == 0 || 0 < left_ms || messages.is_empty() {
                 // Without an exchange for dead letters, the queue itself removes what has expired.
                 if next_ms != 0 && self.policy.dead_letters_to.is_some() {
                     let left = Duration::from_millis(left_ms.max(1).unsigned_abs());
-                    self.server.amqp.look_at(self.vhost, self.queue, Instant::now() + left);
+                    self.broker.look_at(self.vhost, self.queue, Instant::now() + left);
                 }
                 return;
             }
         }
-        self.server.amqp.look_at(self.vhost, self.queue, Instant::now());
+        self.broker.look_at(self.vhost, self.queue, Instant::now());
     }
 
     /// Gives up messages that nobody else has. Returns false if some must stay, which are back in line then.
@@ -116,11 +123,12 @@ impl Undertaker<'_> {
                 Moved::NotNow => returned.push(message.id),
             }
         }
+        // If another node leads by now, it requeues these messages.
         if 1 < deleted.len() {
-            self.errand.run(&deleted).await;
+            _ = logged(self.executor.call(&deleted).await, "delete dead messages");
         }
         if 1 < returned.len() {
-            self.errand.run(&returned).await;
+            _ = logged(self.executor.call(&returned).await, "requeue messages that cannot be dead-lettered yet");
         }
         returned.len() == 1
     }
@@ -134,7 +142,7 @@ impl Undertaker<'_> {
         let Some(exchange) = &self.policy.dead_letters_to else { return Moved::Nowhere };
         let key = self.policy.dead_letter_key.as_deref().unwrap_or(message.kept.key);
         let old = Properties::decode(message.kept.properties).unwrap_or_default();
-        let now_ms = self.server.node.moment().now.0;
+        let now_ms = self.broker.server.now().0;
         let headers = headers_of(&old, message, self.queue, reason, now_ms.max(0) as u64 / 1000);
         let table = Table::of(&headers).expect("it was written here");
         let properties = Properties { headers: Some(table), expiration: None, ..old };
@@ -166,13 +174,14 @@ impl Undertaker<'_> {
         if !message.id.is_empty() {
             words.extend([&self.queue[..], b"DROP", message.id]);
         }
-        let Some(outcome) = self.errand.run(&words).await else { return Moved::NotNow };
-        if outcome.reply.starts_with(b"-") {
-            return if outcome.reply.starts_with(b"-MAXLEN") { Moved::Nowhere } else { Moved::NotNow };
+        match self.executor.call(&words).await {
+            Ok(_) => {}
+            Err(CallError::Reply(error)) if error.code() == ErrorCode::MaxLen => return Moved::Nowhere,
+            Err(_) => return Moved::NotNow,
         }
-        changes::drop_strays(self.server, self.vhost, deletions, addressed.iter().map(Addressed::queue)).await;
+        changes::drop_strays(self.broker, self.vhost, deletions, addressed.iter().map(Addressed::queue)).await;
         for one in &addressed {
-            one.follow_up(self.server, self.vhost, true).await;
+            one.follow_up(self.broker, self.vhost, true).await;
         }
         Moved::Yes
     }

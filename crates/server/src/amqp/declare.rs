@@ -3,22 +3,21 @@
 //! Deliberately not here: what is refused (`declared.rs`), and how it is kept (`changes.rs`).
 
 use super::access::{Permission, Resource};
+use super::broker::Vhost;
 use super::changes;
 use super::connection::AmqpConnection;
 use super::declared::{
     Declared, add_exchange, add_queue, check_declare, compare_exchange, compare_queue, no_exchange, no_queue,
     refuse_reserved, text, validate_binding,
 };
-use super::hub::Vhost;
 use super::names::generated;
 use super::refusal::{Refusal, Stop};
 use super::topology::{Binding, ExchangeKind, Name, Queue, Target, Topology};
-use crate::connection::Stream;
 use std::sync::Arc;
 use std::time::Instant;
 use wire::amqp::{Method, Table};
 
-impl<S: Stream> AmqpConnection<S> {
+impl AmqpConnection {
     /// A queue that was declared and that this connection may use.
     pub(super) fn declared<'t>(
         &self,
@@ -27,7 +26,7 @@ impl<S: Stream> AmqpConnection<S> {
         name: &[u8],
     ) -> Result<&'t mut Queue, Refusal> {
         let queue = topology.queues.get_mut(name).ok_or_else(|| no_queue(name, vhost))?;
-        if queue.owner.is_some_and(|owner| owner != self.caller.client().id()) {
+        if queue.owner.is_some_and(|owner| owner != self.executor.client().id()) {
             return Err(Refusal::resource_locked(format_args!(
                 "cannot obtain exclusive access to locked queue '{}' in vhost '{}'. It could be originally declared on \
                  another connection or the exclusive property value does not match that of the original declaration.",
@@ -55,14 +54,14 @@ impl<S: Stream> AmqpConnection<S> {
 
     /// Answers the methods of exchanges and queues. Returns false if it is another one.
     pub(super) async fn answer_declaration(&mut self, number: u16, method: &Method<'_>) -> Result<bool, Stop> {
-        let (vhost, server) = (self.vhost(), Arc::clone(self.caller.server()));
+        let (vhost, broker) = (self.vhost(), Arc::clone(&self.broker));
         match *method {
             Method::ExchangeDeclare { .. } => self.declare_exchange(number, method).await?,
             Method::QueueDeclare { .. } => self.declare_queue(number, method).await?,
             Method::ExchangeDelete { exchange, if_unused, no_wait, .. } => {
                 refuse_reserved("exchange", exchange)?;
                 self.access().check(Permission::Delete, Resource::Exchange, exchange)?;
-                let mut changes = changes::begin(&server, &vhost).await;
+                let mut changes = changes::begin(&broker, &vhost).await;
                 let is_used = vhost.topology.lock().exchanges.get(exchange).is_some_and(|one| !one.bindings.is_empty());
                 if if_unused && is_used {
                     let name = text(exchange);
@@ -73,7 +72,7 @@ impl<S: Stream> AmqpConnection<S> {
                     .into());
                 }
                 changes.delete_exchange(&exchange.into()).await?;
-                self.reveal(changes.revealed);
+                self.executor.depend_on(changes.token());
                 self.answer_unless(no_wait, number, &Method::ExchangeDeleteOk {});
             }
             Method::ExchangeBind { destination, source, routing_key, no_wait, arguments, .. } => {
@@ -105,11 +104,8 @@ impl<S: Stream> AmqpConnection<S> {
                 let name = self.named(number, queue)?;
                 self.access().check(Permission::Delete, Resource::Queue, &name)?;
                 self.declared(&mut vhost.topology.lock(), &vhost, &name)?;
-                let message_count = match self.ask(&[b"QPURGE", &name]).await? {
-                    wire::value::Value::Integer(count) => u32::try_from(count).unwrap_or(u32::MAX),
-                    wire::value::Value::Error(error) => return Err(Refusal::of_reply(&error).into()),
-                    _ => 0,
-                };
+                let count = self.executor.query(&[b"QPURGE", &name]).await?.integer();
+                let message_count = u32::try_from(count).unwrap_or(u32::MAX);
                 self.answer_unless(no_wait, number, &Method::QueuePurgeOk { message_count });
             }
             Method::QueueDelete { queue, if_unused, if_empty, no_wait, .. } => {
@@ -129,8 +125,8 @@ impl<S: Stream> AmqpConnection<S> {
         binding: Binding,
         is_there: bool,
     ) -> Result<(), Stop> {
-        let server = Arc::clone(self.caller.server());
-        let mut changes = changes::begin(&server, vhost).await;
+        let broker = Arc::clone(&self.broker);
+        let mut changes = changes::begin(&broker, vhost).await;
         if source.is_empty() || binding.target == Target::Exchange([][..].into()) {
             return Err(Refusal::access_refused("operation not permitted on the default exchange").into());
         }
@@ -158,14 +154,14 @@ impl<S: Stream> AmqpConnection<S> {
         } else {
             changes.unbind(&source, binding).await?;
         }
-        self.reveal(changes.revealed);
+        self.executor.depend_on(changes.token());
         Ok(())
     }
 
     async fn delete_queue(&mut self, vhost: &Vhost, name: &Name, if_unused: bool, if_empty: bool) -> Result<u32, Stop> {
         self.access().check(Permission::Delete, Resource::Queue, name)?;
-        let server = Arc::clone(self.caller.server());
-        let mut changes = changes::begin(&server, vhost).await;
+        let broker = Arc::clone(&self.broker);
+        let mut changes = changes::begin(&broker, vhost).await;
         let is_used = match self.declared(&mut vhost.topology.lock(), vhost, name) {
             Ok(queue) => !queue.consumers.is_empty(),
             // It is gone, as wanted.
@@ -183,7 +179,7 @@ impl<S: Stream> AmqpConnection<S> {
             return Err(refuse("not empty"));
         }
         let message_count = changes.delete_queue(name).await?;
-        self.reveal(changes.revealed);
+        self.executor.depend_on(changes.token());
         Ok(message_count)
     }
 
@@ -201,13 +197,13 @@ impl<S: Stream> AmqpConnection<S> {
         else {
             return Ok(());
         };
-        let (vhost, server) = (self.vhost(), Arc::clone(self.caller.server()));
+        let (vhost, broker) = (self.vhost(), Arc::clone(&self.broker));
         let name: Name = match queue {
             b"" if passive => self.named(number, queue)?,
-            b"" => generated(&server, "amq.gen-"),
+            b"" => generated(&broker.server, "amq.gen-"),
             queue => queue.into(),
         };
-        let mut changes = changes::begin(&server, &vhost).await;
+        let mut changes = changes::begin(&broker, &vhost).await;
         check_declare(self.access(), Resource::Queue, &name, passive)?;
         let wish = Declared { is_durable: durable, is_exclusive: exclusive, is_auto_delete: auto_delete, arguments };
         let mut consumer_count = self.find_queue(&vhost, &name, (!passive).then_some(&wish))?;
@@ -218,7 +214,7 @@ impl<S: Stream> AmqpConnection<S> {
             if !queue.is_empty() {
                 refuse_reserved("queue", &name)?;
             }
-            let (access, owner) = (self.access(), exclusive.then(|| self.caller.client().id()));
+            let (access, owner) = (self.access(), exclusive.then(|| self.executor.client().id()));
             add_queue(access, &mut changes, &name, &wish, owner).await?;
             consumer_count = Some(0);
         }
@@ -226,7 +222,7 @@ impl<S: Stream> AmqpConnection<S> {
         let message_count = length.ok_or_else(|| {
             Refusal::precondition_failed(format_args!("the key '{}' has another type than a queue", text(&name)))
         })?;
-        self.reveal(changes.revealed);
+        self.executor.depend_on(changes.token());
         self.channel(number).queue_last = Some(Arc::clone(&name));
         let consumer_count = consumer_count.unwrap_or(0);
         self.answer_unless(no_wait, number, &Method::QueueDeclareOk { queue: &name, message_count, consumer_count });
@@ -262,8 +258,8 @@ impl<S: Stream> AmqpConnection<S> {
         else {
             return Ok(());
         };
-        let (vhost, server) = (self.vhost(), Arc::clone(self.caller.server()));
-        let mut changes = changes::begin(&server, &vhost).await;
+        let (vhost, broker) = (self.vhost(), Arc::clone(&self.broker));
+        let mut changes = changes::begin(&broker, &vhost).await;
         let known = ExchangeKind::of(kind);
         if !passive && known.is_none() {
             return Err(Refusal::command_invalid(format_args!("unknown exchange type '{}'", text(kind))).into());
@@ -286,7 +282,7 @@ impl<S: Stream> AmqpConnection<S> {
             Some(kind) if !passive => {
                 let access = self.access();
                 add_exchange(access, &mut changes, &name.into(), (kind, internal), &wish).await?;
-                self.reveal(changes.revealed);
+                self.executor.depend_on(changes.token());
             }
             _ => return Err(no_exchange(name, &vhost).into()),
         }

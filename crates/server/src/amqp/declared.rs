@@ -1,8 +1,8 @@
 //! What may be declared: the same rules for clients of AMQP and of the management API.
 
 use super::access::{Access, Permission, Resource};
+use super::broker::Vhost;
 use super::changes::Changes;
-use super::hub::Vhost;
 use super::names::is_reserved;
 use super::policy::Policy;
 use super::refusal::{Refusal, Stop};

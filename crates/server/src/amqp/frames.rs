@@ -8,7 +8,7 @@
 use super::channel::{Channel, Incoming};
 use super::connection::{AmqpConnection, Stage};
 use super::refusal::{Refusal, Stop};
-use crate::connection::{End, Stream};
+use crate::socket::End;
 use wire::amqp::method::LongText;
 use wire::amqp::{ContentHeader, Frame, FrameKind, Method};
 
@@ -17,7 +17,7 @@ const SHORT_BYTES: usize = 64 << 10;
 /// Longest text in a refusal: the protocol has one byte for its length.
 const TEXT_BYTES_MAX: usize = 255;
 
-impl<S: Stream> AmqpConnection<S> {
+impl AmqpConnection {
     /// Answers a frame.
     pub(super) async fn answer(&mut self, frame: Frame<'_>) -> Result<(), End> {
         let Frame { kind, channel: number, payload } = frame;
@@ -48,6 +48,7 @@ impl<S: Stream> AmqpConnection<S> {
         match answered {
             Ok(()) => Ok(()),
             Err(Stop::Ended(end)) => Err(end),
+            Err(Stop::Failed(error)) => self.refuse(number, &Refusal::of_error(&error), id).await,
             Err(Stop::Refused(refusal)) => self.refuse(number, &refusal, id).await,
         }
     }
@@ -197,7 +198,7 @@ impl<S: Stream> AmqpConnection<S> {
 
     /// Refuses a message of so many bytes if it is too large, or with those that arrive on other channels.
     fn ensure_arriving_fit(&self, bytes: usize) -> Result<(), Refusal> {
-        let bytes_max = self.caller.server().settings.bulk_bytes_max();
+        let bytes_max = self.executor.server().settings.bulk_bytes_max();
         if bytes_max < bytes {
             let text = format!("message size {bytes} is larger than configured max size {bytes_max}");
             return Err(Refusal::precondition_failed(text));

@@ -4,12 +4,13 @@
 //! default user needs no password, so is every name that no user has: such a server is open to everybody anyway.
 
 use super::refusal::{Refusal, Stop};
-use crate::connection::{Caller, End, Stream};
+use crate::executor::{Executor, OrEnded};
+use crate::socket::End;
 use std::sync::Arc;
 use wire::amqp::Table;
 
 /// Logs a client in. Returns the name that it gave.
-pub async fn log_in<S: Stream>(caller: &mut Caller<S>, mechanism: &[u8], response: &[u8]) -> Result<String, Stop> {
+pub async fn log_in(executor: &mut Executor, mechanism: &[u8], response: &[u8]) -> Result<String, Stop> {
     let refused = || {
         let mechanism = String::from_utf8_lossy(mechanism);
         Refusal::access_refused(format_args!(
@@ -17,7 +18,7 @@ pub async fn log_in<S: Stream>(caller: &mut Caller<S>, mechanism: &[u8], respons
         ))
     };
     let (name, password) = credentials(mechanism, response).ok_or_else(refused)?;
-    if !enter(caller, name, password).await? {
+    if !enter(executor, name, password).await? {
         return Err(refused().into());
     }
     Ok(String::from_utf8_lossy(name).into_owned())
@@ -27,20 +28,18 @@ pub async fn log_in<S: Stream>(caller: &mut Caller<S>, mechanism: &[u8], respons
 ///
 /// # Errors
 /// The connection must end.
-pub async fn enter<S: Stream>(caller: &mut Caller<S>, name: &[u8], password: &[u8]) -> Result<bool, End> {
+pub async fn enter(executor: &mut Executor, name: &[u8], password: &[u8]) -> Result<bool, End> {
     let (is_known, is_open) = {
-        let server = Arc::clone(caller.server());
+        let server = Arc::clone(executor.server());
         let users = server.host().users();
-        (users.find(name).is_some(), caller.session().may_skip_login(users))
+        (users.find(name).is_some(), executor.session().may_skip_login(users))
     };
     if !is_known && is_open {
-        caller.log_out();
+        executor.log_out();
         return Ok(true);
     }
     let name = if !is_known && name == b"guest" { b"default" } else { name };
-    caller.begin();
-    let reply = caller.call_own(&[b"AUTH", name, password]).await?;
-    Ok(caller.replies()[reply].starts_with(b"+OK"))
+    Ok(executor.call(&[b"AUTH", name, password]).await.or_ended()?.is_ok())
 }
 
 /// The name and the password in a response.

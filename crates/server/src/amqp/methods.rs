@@ -6,7 +6,6 @@ use super::channel::{Confirms, Settled, Transaction};
 use super::connection::AmqpConnection;
 use super::consume::Wish;
 use super::refusal::{Refusal, Stop};
-use crate::connection::Stream;
 use keyspace::queue::parse_id;
 use std::sync::Arc;
 use wire::amqp::{Method, Table};
@@ -18,7 +17,7 @@ fn priority_of(arguments: &Table<'_>) -> Result<i32, Refusal> {
     priority.ok_or_else(|| Refusal::precondition_failed("invalid arg 'x-priority' for consumer: a number is needed"))
 }
 
-impl<S: Stream> AmqpConnection<S> {
+impl AmqpConnection {
     /// Answers the methods of messages. Returns false if it is another one.
     pub(super) async fn answer_message_method(&mut self, number: u16, method: &Method<'_>) -> Result<bool, Stop> {
         match *method {
@@ -142,11 +141,11 @@ impl<S: Stream> AmqpConnection<S> {
         }
         self.settle(Settled::Returned, returned.into_iter()).await?;
         self.settle(Settled::Rejected, rejected.into_iter()).await?;
-        let (server, vhost) = (Arc::clone(self.caller.server()), self.vhost());
+        let (broker, vhost) = (Arc::clone(&self.broker), self.vhost());
         let queues = transaction.addressed.iter().map(|(_, one)| one.queue());
-        changes::drop_strays(&server, &vhost, transaction.deletions, queues).await;
+        changes::drop_strays(&broker, &vhost, transaction.deletions, queues).await;
         for (_, one) in transaction.addressed.iter().filter(|(_, one)| one.has_follow_up()) {
-            one.follow_up(&server, &vhost, false).await;
+            one.follow_up(&broker, &vhost, false).await;
         }
         self.say(number, &Method::TxCommitOk {});
         Ok(())
@@ -174,10 +173,6 @@ impl<S: Stream> AmqpConnection<S> {
         if words.len() == 3 {
             return Ok(());
         }
-        let reply = self.store_messages(&words).await?;
-        match self.caller.replies()[reply].strip_prefix(b"-") {
-            Some(error) => Err(Refusal::of_reply(error.trim_ascii_end()).into()),
-            None => Ok(()),
-        }
+        Ok(self.store_messages(&words).await?)
     }
 }

@@ -11,7 +11,6 @@
 //! | file | what it does |
 //! |---|---|
 //! | `connection.rs` | one connection: reads, answers, listens |
-//! | `prompt.rs` | its socket, which confirms at once |
 //! | `opening.rs` | its beginning and its end |
 //! | `frames.rs` | the frames of channels |
 //! | `methods.rs` | what clients ask for on a channel |
@@ -24,7 +23,7 @@
 //! | `dead_letters.rs` | messages that a queue gives up |
 //! | `topology.rs`, `policy.rs`, `rules.rs` | what was declared, where messages go, and what holds for queues |
 //! | `changes.rs`, `rows.rs` | how that changes, and how it is kept |
-//! | `hub.rs` | what connections share: virtual hosts, mailboxes, the clock |
+//! | `broker.rs` | what connections share: virtual hosts, mailboxes, the clock |
 //! | `message.rs`, `names.rs`, `refusal.rs` | bytes kept with a message; names; errors |
 //!
 //! Only the node that leads a cluster serves these clients; the others pass them on (`cluster/handed.rs`). If another node
@@ -35,6 +34,7 @@
 //! Source: the AMQP 0-9-1 specification, and answers of RabbitMQ 3.10.8 where that says something else.
 
 pub mod access;
+pub mod broker;
 pub mod changes;
 mod channel;
 pub mod connection;
@@ -43,16 +43,16 @@ mod dead_letters;
 mod declare;
 pub mod declared;
 mod frames;
-pub mod hub;
 pub mod login;
 mod message;
 mod methods;
 mod names;
 mod opening;
 pub mod policy;
-pub mod prompt;
 mod publish;
 pub mod refusal;
 mod rows;
 pub mod rules;
 pub mod topology;
+
+pub use self::broker::Broker;

@@ -9,7 +9,7 @@ const LETTER_COUNT: usize = 22;
 /// A name that nothing has yet.
 pub fn generated(server: &Server, head: &str) -> Name {
     let mut name = head.as_bytes().to_vec();
-    let mut random = u128::from(server.node.random()) << 64 | u128::from(server.node.random());
+    let mut random = u128::from(server.host().random()) << 64 | u128::from(server.host().random());
     for _ in 0..LETTER_COUNT {
         name.push(LETTERS[(random % 64) as usize]);
         random /= 64;

@@ -1,12 +1,11 @@
 //! The way to an open connection, and its end: the methods of channel 0.
 
 use super::access::Access;
-use super::connection::{AmqpConnection, Stage};
-use super::hub::Shown;
+use super::broker::Shown;
+use super::connection::{AmqpConnection, Background, Stage};
 use super::login;
 use super::refusal::{Refusal, Stop};
-use crate::connection::{End, Stream};
-use crate::errand::Errand;
+use crate::socket::End;
 use env::{Entropy, RealEntropy};
 use std::sync::Arc;
 use std::time::Duration;
@@ -33,7 +32,7 @@ const CAPABILITIES: [&str; 9] = [
     "direct_reply_to",
 ];
 
-impl<S: Stream> AmqpConnection<S> {
+impl AmqpConnection {
     /// Answers the first bytes of a client with connection.start. Returns how many they are; `None` if more must arrive.
     pub(super) async fn answer_header(&mut self, input: &[u8]) -> Result<Option<usize>, End> {
         if input.len() < PROTOCOL_HEADER.len() {
@@ -94,8 +93,8 @@ impl<S: Stream> AmqpConnection<S> {
                 };
                 self.hears_blocked = understands(b"connection.blocked");
                 self.hears_cancel = understands(b"consumer_cancel_notify");
-                self.user = login::log_in(&mut self.caller, mechanism, response.0).await?;
-                if self.caller.server().node.is_away() {
+                self.user = login::log_in(&mut self.executor, mechanism, response.0).await?;
+                if self.executor.server().is_away() {
                     return Err(End::HandedOver.into());
                 }
                 let (channel_max, frame_max, heartbeat) = (CHANNEL_MAX, FRAME_BYTES_MAX, HEARTBEAT_SECONDS);
@@ -123,33 +122,33 @@ impl<S: Stream> AmqpConnection<S> {
     }
 
     async fn open(&mut self, name: &[u8]) -> Result<(), Stop> {
-        let server = Arc::clone(self.caller.server());
+        let broker = Arc::clone(&self.broker);
         let name = String::from_utf8_lossy(name);
-        let vhost = server.amqp.vhost(name.as_bytes());
+        let vhost = broker.vhost(name.as_bytes());
         let vhost = Arc::clone(vhost.ok_or_else(|| Refusal::not_allowed(format_args!("vhost {name} not found")))?);
-        let access = Access::new(&server, self.caller.session(), &vhost);
+        let access = Access::new(&broker.server, self.executor.session(), &vhost);
         if !access.allows_vhost() {
             let user = &self.user;
             return Err(Refusal::not_allowed(format_args!("access to vhost '{name}' refused for user '{user}'")).into());
         }
-        self.reign = server.node.reign();
-        if !server.amqp.load(&server).await {
+        self.reign = broker.server.leader_epoch();
+        if !broker.load().await {
             return Err(End::Killed.into());
         }
-        self.caller.session().db = vhost.db;
-        self.caller.tell_registry();
+        self.executor.session().db = vhost.db;
+        self.executor.update_registry();
         self.reply_secret = RealEntropy.random_u64().map_err(End::from)?;
         let shown = Shown {
-            address: self.caller.client().address().to_owned(),
+            address: self.executor.client().address().to_owned(),
             user: self.user.clone(),
-            account: Arc::clone(&self.caller.session().user),
+            account: Arc::clone(&self.executor.session().user),
             vhost: vhost.name.clone(),
             properties: std::mem::take(&mut self.properties),
             mailbox: Arc::clone(&self.mailbox),
             reply_secret: self.reply_secret,
         };
-        server.amqp.connections.lock().insert(self.caller.client().id(), shown);
-        self.errand = Some(Errand::new(&server, self.caller.session()).may_lose_leases());
+        broker.connections.lock().insert(self.executor.client().id(), shown);
+        self.background = Some(Background { consumer: self.executor.detached(), system: broker.executor(&vhost) });
         (self.vhost, self.access) = (Some(vhost), Some(access));
         self.enter(Stage::Ready);
         self.say(0, &Method::OpenOk { reserved: b"" });

@@ -8,17 +8,15 @@
 //! Invariant: a message of a queue that refuses it is in no other queue either.
 
 use super::access::{Permission, Resource};
+use super::broker::{Broker, Note, Vhost};
 use super::changes;
 use super::channel::Incoming;
 use super::connection::AmqpConnection;
 use super::dead_letters::{self, Reason, Undertaker};
-use super::hub::{Note, Vhost};
 use super::message::{Given, Kept};
 use super::refusal::{Refusal, Stop};
 use super::topology::{Name, Route, Routed};
-use crate::connection::Stream;
-use crate::http::v1::reply::value_of;
-use crate::serve::Server;
+use crate::executor::{CallError, ErrorCode};
 use base::codec::put_bytes;
 use base::number::parse_u64;
 use keyspace::queue::BATCH_JOBS_MAX;
@@ -26,7 +24,6 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 use wire::amqp::{self, FieldValue, Method, Properties};
-use wire::value::Value;
 
 /// What an answer to a request over `amq.rabbitmq.reply-to` begins with.
 pub const REPLY_TO: &[u8] = b"amq.rabbitmq.reply-to";
@@ -73,17 +70,17 @@ impl Addressed {
     }
 
     /// Does what the message's arrival makes necessary.
-    pub async fn follow_up(&self, server: &Arc<Server>, vhost: &Vhost, is_dead_letter: bool) {
+    pub async fn follow_up(&self, broker: &Arc<Broker>, vhost: &Vhost, is_dead_letter: bool) {
         let Routed { queue, policy } = &self.routed;
         if let Some(ttl) = self.ttl {
-            server.amqp.look_at(vhost, queue, Instant::now() + ttl);
+            broker.look_at(vhost, queue, Instant::now() + ttl);
         }
         if policy.drops() {
             if is_dead_letter {
                 // Not at once: one full queue may send its messages to another one.
-                server.amqp.look_at(vhost, queue, Instant::now());
+                broker.look_at(vhost, queue, Instant::now());
             } else {
-                Box::pin(dead_letters::cut(server, vhost, queue, policy)).await;
+                Box::pin(dead_letters::cut(broker, vhost, queue, policy)).await;
             }
         }
     }
@@ -120,7 +117,7 @@ enum Fate {
     Waits,
 }
 
-impl<S: Stream> AmqpConnection<S> {
+impl AmqpConnection {
     /// A message is complete.
     pub(super) async fn publish(&mut self, number: u16, message: Incoming) -> Result<(), Stop> {
         let fate = self.send_message(number, &message).await?;
@@ -181,7 +178,7 @@ impl<S: Stream> AmqpConnection<S> {
         let mut kept = Vec::with_capacity(exchange.len() + key.len() + bytes.len() + 4);
         Kept { exchange, key, properties: bytes }.encode(&mut kept);
         let addressed: Vec<Addressed> = route.iter().map(|one| address(one, &properties, expiration_ms)).collect();
-        let is_full = |this: &Self| this.caller.server().node.refuse_growth().is_some();
+        let is_full = |this: &Self| this.executor.server().growth_refusal().is_some();
         if self.channel(number).transaction.is_some() {
             if is_full(self) {
                 return Ok(Fate::Waits);
@@ -193,23 +190,20 @@ impl<S: Stream> AmqpConnection<S> {
         for one in &addressed {
             one.add_words(&mut words);
         }
-        let reply = self.store_messages(&words).await?;
-        let reply = &self.caller.replies()[reply];
-        if let Some(error) = reply.strip_prefix(b"-") {
-            return match error.split(|byte| *byte == b' ').next() {
-                Some(b"OOM" | b"MISCONF") => Ok(Fate::Waits),
-                Some(b"MAXLEN" | b"PAUSED") => {
-                    let kept = Kept { exchange, key, properties: bytes };
-                    self.bury_refused(&addressed, &Given { id: b"", attempts: 0, kept, body }).await;
-                    Ok(Fate::Refused)
-                }
-                _ => Err(Refusal::of_reply(error.trim_ascii_end()).into()),
-            };
+        match self.store_messages(&words).await {
+            Ok(()) => {}
+            Err(CallError::Reply(error)) if error.is_out_of_space() => return Ok(Fate::Waits),
+            Err(CallError::Reply(error)) if matches!(error.code(), ErrorCode::MaxLen | ErrorCode::Paused) => {
+                let kept = Kept { exchange, key, properties: bytes };
+                self.bury_refused(&addressed, &Given { id: b"", attempts: 0, kept, body }).await;
+                return Ok(Fate::Refused);
+            }
+            Err(error) => return Err(error.into()),
         }
-        let (server, vhost) = (Arc::clone(self.caller.server()), self.vhost());
-        changes::drop_strays(&server, &vhost, deletions, route.iter().map(|one| &one.queue)).await;
+        let (broker, vhost) = (Arc::clone(&self.broker), self.vhost());
+        changes::drop_strays(&broker, &vhost, deletions, route.iter().map(|one| &one.queue)).await;
         for one in addressed.iter().filter(|one| one.has_follow_up()) {
-            one.follow_up(&server, &vhost, false).await;
+            one.follow_up(&broker, &vhost, false).await;
         }
         Ok(Fate::Taken)
     }
@@ -239,7 +233,7 @@ impl<S: Stream> AmqpConnection<S> {
 
     /// Refuses to add `bytes` to the open transactions if they would become too large.
     fn ensure_transactions_fit(&self, bytes: usize) -> Result<(), Refusal> {
-        let bytes_max = self.caller.server().settings.bulk_bytes_max();
+        let bytes_max = self.executor.server().settings.bulk_bytes_max();
         let open = self.channels.values().filter_map(|channel| channel.transaction.as_ref());
         if bytes_max < open.map(|one| one.messages.len() + one.reply_bytes).sum::<usize>() + bytes {
             return Err(Refusal::precondition_failed(format_args!(
@@ -283,17 +277,17 @@ impl<S: Stream> AmqpConnection<S> {
 
     /// Sends a refused message to the exchanges for dead letters of those queues that are full and want that.
     async fn bury_refused(&mut self, route: &[Addressed], message: &Given<'_>) {
-        let (server, vhost) = (Arc::clone(self.caller.server()), self.vhost());
+        let (broker, vhost) = (Arc::clone(&self.broker), self.vhost());
         for one in route.iter().filter(|one| one.routed.policy.buries_refused) {
             let Routed { queue, policy } = &one.routed;
-            let mut errand = server.amqp.errand(&server, &vhost);
-            let Some(outcome) = errand.run(&[b"QLEN", queue]).await else { return };
-            let length = if let Value::Integer(length) = value_of(&outcome.reply) { length as u64 } else { 0 };
+            let mut executor = broker.executor(&vhost);
+            let Ok(length) = executor.query(&[b"QLEN", queue]).await else { continue };
+            let length = length.integer() as u64;
             let has_many = policy.length_max.is_some_and(|limit| limit <= length);
             // Its bytes are not asked for: another queue of the message may be the one that is full.
             if has_many || (policy.length_bytes_max.is_some() && length != 0) {
-                let (server, vhost): (_, &Vhost) = (&server, &vhost);
-                Undertaker { server, vhost, queue, policy, errand }.copy(Reason::MaxLength, message).await;
+                let (broker, vhost): (_, &Vhost) = (&broker, &vhost);
+                Undertaker { broker, vhost, queue, policy, executor }.copy(Reason::MaxLength, message).await;
             }
         }
     }
@@ -366,7 +360,7 @@ impl<S: Stream> AmqpConnection<S> {
 
     /// The routing key at which a channel gets its answers.
     fn reply_key(&mut self, number: u16) -> Result<Vec<u8>, Refusal> {
-        let client = self.caller.client().id();
+        let client = self.executor.client().id();
         if self.channel(number).reply_consumer.is_none() {
             return Err(Refusal::precondition_failed("fast reply consumer does not exist"));
         }
@@ -381,7 +375,7 @@ impl<S: Stream> AmqpConnection<S> {
             return false;
         };
         let secret = number();
-        let connections = self.caller.server().amqp.connections.lock();
+        let connections = self.broker.connections.lock();
         let Some(shown) = connections.get(&client).filter(|shown| Some(shown.reply_secret) == secret) else {
             return false;
         };

@@ -1,6 +1,7 @@
 //! Why the server refuses something: RabbitMQ's codes and texts, which clients read.
 
-use crate::connection::End;
+use crate::executor::{CallError, ErrorCode, ErrorReply, OrEnded};
+use crate::socket::End;
 
 /// See the module's text.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -45,11 +46,10 @@ impl Refusal {
     }
 
     /// What the error of a command means to these clients.
-    pub fn of_reply(error: &[u8]) -> Refusal {
-        let text = String::from_utf8_lossy(error);
-        match text.split(' ').next() {
-            Some("NOPERM" | "NOAUTH") => Refusal::access_refused(text),
-            _ => Refusal::precondition_failed(text),
+    pub fn of_error(error: &ErrorReply) -> Refusal {
+        match error.code() {
+            ErrorCode::NoPerm | ErrorCode::NoAuth => Refusal::access_refused(error),
+            _ => Refusal::precondition_failed(error),
         }
     }
 }
@@ -59,6 +59,8 @@ impl Refusal {
 pub enum Stop {
     /// The channel or the connection is closed with this.
     Refused(Refusal),
+    /// A command has failed. [`Refusal::of_error`] says what is closed.
+    Failed(ErrorReply),
     /// The connection is over.
     Ended(End),
 }
@@ -73,4 +75,21 @@ impl From<End> for Stop {
     fn from(end: End) -> Stop {
         Stop::Ended(end)
     }
+}
+
+impl From<CallError> for Stop {
+    fn from(error: CallError) -> Stop {
+        match error {
+            CallError::Reply(error) => Stop::Failed(error),
+            CallError::Ended(end) => Stop::Ended(end),
+        }
+    }
+}
+
+/// Logs the error reply of work for which no client waits, and returns `None` then.
+///
+/// # Errors
+/// Another node leads.
+pub fn logged<T>(result: Result<T, CallError>, work: &str) -> Result<Option<T>, End> {
+    Ok(result.or_ended()?.inspect_err(|error| tracing::warn!(%error, "AMQP: cannot {work}")).ok())
 }

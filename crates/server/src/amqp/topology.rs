@@ -11,7 +11,7 @@
 //!
 //! Deliberately not here: messages, which are in queues of the same name; and the rows that keep all this (`rows.rs`).
 
-use super::hub::{Mailbox, Note};
+use super::broker::{Mailbox, Note};
 use super::policy::Policy;
 use super::rows::KeptQueue;
 use super::rules::Rules;
@@ -410,8 +410,8 @@ impl Topology {
         self.owned.get(&client).into_iter().flatten().cloned().collect()
     }
 
-    /// Removes a queue. Returns it, and the exchanges that had bindings to it with these.
-    pub fn remove_queue(&mut self, name: &[u8]) -> Option<(Queue, Vec<(Name, Binding)>)> {
+    /// Removes a queue and the bindings to it.
+    pub fn remove_queue(&mut self, name: &[u8]) -> Option<Queue> {
         let queue = self.queues.remove(name)?;
         if let Some(owner) = queue.owner
             && let Some(owned) = self.owned.get_mut(&owner)
@@ -421,26 +421,30 @@ impl Topology {
                 self.owned.remove(&owner);
             }
         }
-        Some((queue, self.remove_bindings_to(&Target::Queue(name.into()))))
+        self.remove_bindings_to(&Target::Queue(name.into()));
+        Some(queue)
     }
 
-    /// Removes an exchange. Returns the bindings from it and to it.
-    pub fn remove_exchange(&mut self, name: &[u8]) -> Vec<(Name, Binding)> {
-        let Some(exchange) = self.exchanges.remove(name) else { return Vec::new() };
-        let mut removed: Vec<(Name, Binding)> =
-            exchange.bindings.into_iter().map(|binding| (name.into(), binding)).collect();
-        removed.extend(self.remove_bindings_to(&Target::Exchange(name.into())));
-        removed
+    /// Removes an exchange and the bindings from it and to it.
+    pub fn remove_exchange(&mut self, name: &[u8]) {
+        self.exchanges.remove(name);
+        self.remove_bindings_to(&Target::Exchange(name.into()));
     }
 
-    fn remove_bindings_to(&mut self, target: &Target) -> Vec<(Name, Binding)> {
-        let mut removed = Vec::new();
-        for (name, exchange) in &mut self.exchanges {
-            let gone = exchange.bindings.extract_if(.., |binding| binding.target == *target);
-            removed.extend(gone.map(|binding| (Arc::clone(name), binding)));
+    /// The bindings that are removed with a queue or an exchange, each with its source.
+    pub fn bindings_of(&self, target: &Target) -> Vec<(Name, Binding)> {
+        let all =
+            self.exchanges.iter().flat_map(|(name, exchange)| exchange.bindings.iter().map(move |one| (name, one)));
+        let is_source = |source: &Name| matches!(target, Target::Exchange(name) if name == source);
+        let affected = all.filter(|(source, binding)| binding.target == *target || is_source(source));
+        affected.map(|(source, binding)| (Arc::clone(source), binding.clone())).collect()
+    }
+
+    fn remove_bindings_to(&mut self, target: &Target) {
+        for exchange in self.exchanges.values_mut() {
+            exchange.bindings.retain(|binding| binding.target != *target);
         }
         self.forget_routes();
-        removed
     }
 }
 
@@ -618,8 +622,8 @@ mod tests {
         assert!(names(topology.route(b"amq.direct", b"other", None)).is_empty());
         assert_eq!(names(topology.route(b"", b"p", None)), ["p"]);
         assert!(topology.route(b"none", b"k", None).is_none());
-        let (_, bindings) = topology.remove_queue(b"q").expect("it is there");
-        assert_eq!(bindings.len(), 2);
+        assert_eq!(topology.bindings_of(&Target::Queue(b"q"[..].into())).len(), 2);
+        assert!(topology.remove_queue(b"q").is_some());
         assert_eq!(names(topology.route(b"amq.direct", b"k", None)), ["p"]);
     }
 }

@@ -117,6 +117,13 @@ impl ClientRegistry {
         Some(client)
     }
 
+    /// A client for commands that run apart from the connection with this number, or for the server itself (0). It is not
+    /// listed, and cannot be killed.
+    pub(crate) fn unregistered(&self, id: u64) -> Arc<Client> {
+        let nowhere = SocketAddr::from(([127, 0, 0, 1], 0));
+        Arc::new(Client::accepted(id, nowhere, nowhere, -1, &self.limits))
+    }
+
     /// Removes a connection that has ended.
     pub fn unregister(&self, id: u64) {
         let mut connected = self.connected.lock();

@@ -13,17 +13,14 @@
 use super::copy::step;
 use super::pieces::{DONE, NAMED, dial, others, read_ids};
 use super::steward::Steward;
-use crate::errand::{Errand, root};
-use crate::http::opened::{bytes, elements};
-use crate::http::v1::reply::value_of;
+use crate::executor::{CallError, ErrorCode, Executor};
+use base::DbId;
 use base::PieceId;
-use commands::Session;
 use journal::Position;
 use node::cluster::Cluster;
 use replication::Member;
 use std::io;
 use std::ops::RangeInclusive;
-use std::sync::Arc;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::task::block_in_place;
 use wire::value::Value;
@@ -73,7 +70,7 @@ async fn compare_with(steward: &Steward, cluster: &Cluster, member: &Member) -> 
 
 async fn compare_with_names(steward: &Steward) -> io::Result<()> {
     let (node, store) = (&steward.node, &steward.node.blobs.store);
-    let reign = node.reign();
+    let reign = node.leader_epoch();
     let mut next = Some(0);
     while let Some(first) = next {
         // A file that gets its name from now on is not among these, and keeps it.
@@ -102,34 +99,29 @@ struct NamedFiles {
 
 /// The files whose ids begin with one of these bytes. If those are too many, only the lower bytes count.
 async fn named_files(steward: &Steward, firsts: RangeInclusive<u8>) -> Option<NamedFiles> {
-    let server = &steward.server;
-    let mut session = Session::new(0, server.host().users());
-    (session.user, session.is_authenticated) = (Arc::clone(root()), true);
-    let mut errand = Errand::new(server, &session);
-    let buckets = errand.run(&[b"BLOB", b"BUCKETS"]).await?;
+    let mut executor = Executor::maintenance(&steward.server, DbId(0));
+    // After an error, here or below, files would seem to have no name.
+    let buckets = executor.query(&[b"BLOB", b"BUCKETS"]).await.ok()?;
     let (first, mut last) = firsts.into_inner();
-    let (mut files, mut revealed) = (Vec::new(), buckets.revealed);
-    // After a refusal, here or below, files would seem to have no name.
-    let Value::Array(buckets) = value_of(&buckets.reply) else { return None };
-    for bucket in &buckets {
-        let (bucket, mut after) = (bytes(bucket), Some(Vec::new()));
+    let mut files = Vec::new();
+    for bucket in buckets.elements() {
+        let (bucket, mut after) = (bucket.to_bytes(), Some(Vec::new()));
         while let Some(from) = after {
-            let page = errand.run(&[b"BLOB", b"FILES", &bucket, &from]).await?;
-            revealed = revealed.max(page.revealed);
-            if page.reply.starts_with(b"-NOBUCKET") {
-                break; // It was removed meanwhile.
-            }
-            let page = value_of(&page.reply);
-            let [ids, next] = elements(&page) else { return None };
-            let ids = bytes(ids);
+            let page = match executor.query(&[b"BLOB", b"FILES", &bucket, &from]).await {
+                // It was removed meanwhile.
+                Err(CallError::Reply(error)) if error.code() == ErrorCode::NoBucket => break,
+                page => page.ok()?,
+            };
+            let [ids, next] = page.elements() else { return None };
+            let ids = ids.to_bytes();
             let ids = ids.chunks_exact(16).map(|id| PieceId(id.try_into().expect("an id has 16 bytes")));
             files.extend(ids.filter(|id| (first..=last).contains(&id.0[0])));
             while IDS_MAX < files.len() && first < last {
                 last -= 1;
                 files.retain(|id| id.0[0] <= last);
             }
-            after = (*next != Value::Null).then(|| bytes(next));
+            after = (*next != Value::Null).then(|| next.to_bytes());
         }
     }
-    Some(NamedFiles { files, last, revealed })
+    Some(NamedFiles { files, last, revealed: executor.commit_token().revealed })
 }

@@ -12,8 +12,8 @@
 
 use super::address::{Address, joined};
 use super::handshake::{self, Credentials, Purpose};
-use super::node_stream::NodeStream;
 use super::steward::Steward;
+use crate::socket::Stream;
 use env::ReadMode;
 use node::cluster::Cluster;
 use node::cluster::files::{COPIED_DIRS, CopiedFile};
@@ -41,13 +41,13 @@ pub(super) async fn step<T>(what: impl Future<Output = io::Result<T>>) -> io::Re
     tokio::time::timeout(STILL_TIME_MAX, what).await.map_err(|_| io::Error::from(io::ErrorKind::TimedOut))?
 }
 
-pub(super) async fn put_text(stream: &mut NodeStream, text: &str) -> io::Result<()> {
+pub(super) async fn put_text(stream: &mut Stream, text: &str) -> io::Result<()> {
     let bytes = u16::try_from(text.len()).map_err(|_| io::ErrorKind::InvalidInput)?;
     stream.write_u16(bytes).await?;
     stream.write_all(text.as_bytes()).await
 }
 
-pub(super) async fn read_text(stream: &mut NodeStream) -> io::Result<String> {
+pub(super) async fn read_text(stream: &mut Stream) -> io::Result<String> {
     let bytes = stream.read_u16().await?;
     if TEXT_BYTES_MAX < bytes {
         return Err(io::ErrorKind::InvalidData.into());
@@ -57,7 +57,7 @@ pub(super) async fn read_text(stream: &mut NodeStream) -> io::Result<String> {
     String::from_utf8(text).map_err(|_| io::ErrorKind::InvalidData.into())
 }
 
-pub(super) async fn send_files(stream: &mut NodeStream, files: Vec<CopiedFile>) -> io::Result<()> {
+pub(super) async fn send_files(stream: &mut Stream, files: Vec<CopiedFile>) -> io::Result<()> {
     let mut piece = vec![0; PIECE_BYTES];
     for CopiedFile { path, bytes, file } in files {
         step(put_text(stream, &path)).await?;
@@ -105,7 +105,7 @@ fn discard(incoming: &Path) -> io::Result<()> {
 }
 
 /// Writes received files below `incoming`, which is emptied first.
-pub(super) async fn receive_files(stream: &mut NodeStream, data_dir: &Path) -> io::Result<()> {
+pub(super) async fn receive_files(stream: &mut Stream, data_dir: &Path) -> io::Result<()> {
     let incoming = data_dir.join(INCOMING);
     discard(&incoming)?;
     for dir in COPIED_DIRS {
@@ -231,7 +231,7 @@ pub(super) async fn give_again(steward: &Steward, to: &Member) -> io::Result<()>
 ///
 /// Meanwhile this node goes on taking part. If it then has more than the copy, it restarts without it: another leader may
 /// have committed entries with this node's vote.
-pub(super) async fn receive_again(steward: &Steward, mut stream: NodeStream) -> io::Result<()> {
+pub(super) async fn receive_again(steward: &Steward, mut stream: Stream) -> io::Result<()> {
     let Some(cluster) = &steward.node.cluster else { return Ok(()) };
     let theirs = LogEnd { term: stream.read_u64().await?, index: stream.read_u64().await? };
     let own = cluster.view().ok_or(io::ErrorKind::Interrupted)?.last;
@@ -279,7 +279,7 @@ pub(super) async fn tell_address(
 }
 
 /// Records the address that a member reports.
-pub(super) async fn note_address(steward: &Steward, mut stream: NodeStream) -> io::Result<()> {
+pub(super) async fn note_address(steward: &Steward, mut stream: Stream) -> io::Result<()> {
     let Some(cluster) = &steward.node.cluster else { return Ok(()) };
     let (id, address) = (MemberId(stream.read_u64().await?), read_text(&mut stream).await?);
     let known = cluster.members().get(id).cloned();
@@ -309,8 +309,8 @@ mod tests {
     async fn a_copy_whose_sender_falls_silent_ends_and_is_not_installed() {
         let home = tempfile::tempdir().unwrap();
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let mut sender = NodeStream::Plain(TcpStream::connect(listener.local_addr().unwrap()).await.unwrap());
-        let mut receiver = NodeStream::Plain(listener.accept().await.unwrap().0);
+        let mut sender = Stream::Plain(TcpStream::connect(listener.local_addr().unwrap()).await.unwrap());
+        let mut receiver = Stream::Plain(listener.accept().await.unwrap().0);
         put_text(&mut sender, MEMBERS_PATH).await.unwrap();
         sender.write_u64(100).await.unwrap();
         sender.write_all(b"a part").await.unwrap();

@@ -18,16 +18,12 @@
 
 use super::address::Address;
 use super::handshake::{self, Purpose};
-use super::node_stream::NodeStream;
 use super::steward::Steward;
-use crate::amqp::connection::AmqpConnection;
-use crate::clients::Client;
-use crate::connection::{Connection, Stream};
-use crate::gearman::connection::GearmanConnection;
-use crate::http::connection::HttpConnection;
+use crate::executor::Executor;
 use crate::listener;
-use crate::s3;
+use crate::protocol::Accepted;
 use crate::serve::Server;
+use crate::socket::{Socket, Stream};
 use base::DbId;
 use commands::Session;
 use commands::engine::level::Level;
@@ -290,7 +286,7 @@ fn require_password(session: &mut Session) {
 }
 
 /// Reads and drops the leader's connection.start: the client has received that of this node.
-async fn skip_amqp_start(upstream: &mut NodeStream) -> io::Result<()> {
+async fn skip_amqp_start(upstream: &mut Stream) -> io::Result<()> {
     let mut type_and_channel = [0; 3];
     upstream.read_exact(&mut type_and_channel).await?;
     // The payload is followed by one byte that ends the frame.
@@ -309,14 +305,31 @@ pub enum HandOver {
     Leaderless,
 }
 
+/// Forwards a client of a protocol other than RESP to the leader. `input` is what the client has sent and has no response
+/// to yet.
+pub async fn forward(
+    executor: &mut Executor,
+    socket: &mut Socket,
+    port: listener::Port,
+    input: &mut Vec<u8>,
+) -> HandOver {
+    input.append(&mut socket.read_ahead);
+    let (speaks, address) = (ClientProtocol::of(port), socket.client.address());
+    let handed = match speaks {
+        ClientProtocol::Amqp => Handed::new(&executor.session, address, input),
+        _ => Handed::before_login(&executor.server, &executor.session, address, input),
+    };
+    serve_elsewhere(&executor.server, socket, speaks, &handed).await
+}
+
 /// Lets the leader serve a client, until one of them disconnects.
-pub async fn serve_elsewhere<S: Stream>(
+pub(crate) async fn serve_elsewhere(
     server: &Server,
-    client: &Client,
-    stream: &mut S,
+    socket: &mut Socket,
     speaks: ClientProtocol,
     handed: &Handed,
 ) -> HandOver {
+    let Socket { stream, client, .. } = socket;
     let (Some(cluster), Some(credentials)) = (&server.node.cluster, server.cluster_credentials()) else {
         return HandOver::Served;
     };
@@ -384,7 +397,7 @@ async fn abandoned(cluster: &Cluster, leader: MemberId, heard: &AtomicU64) {
 
 /// A connection to the leader that counts what comes from there.
 struct Upstream<'h> {
-    stream: NodeStream,
+    stream: Stream,
     heard: &'h AtomicU64,
 }
 
@@ -411,25 +424,18 @@ impl AsyncWrite for Upstream<'_> {
 }
 
 /// Serves a client that another node passed on.
-pub(super) async fn serve(steward: &Steward, mut stream: NodeStream) -> io::Result<()> {
+pub(super) async fn serve(steward: &Steward, mut stream: Stream) -> io::Result<()> {
     let server = Arc::clone(&steward.server);
-    let (handed, speaks) = Handed::read(&mut stream).await?;
+    let (mut handed, port) = Handed::read(&mut stream).await?;
     let address = String::from_utf8_lossy(&handed.parts[0]).into_owned();
     let local = stream.tcp().local_addr()?;
     let peer: SocketAddr = address.parse().unwrap_or(stream.tcp().peer_addr()?);
     let registered = server.clients.register(peer, local, stream.tcp(), server.settings.clients_max());
     let Some(client) = registered else { return Ok(()) };
     let (clients, id) = (Arc::clone(&server.clients), client.id());
-    let input = &handed.parts[5];
-    match speaks {
-        listener::Port::Resp => drop(Connection::new(server, client, stream).resume(&handed, input).serve().await),
-        listener::Port::Gearman => {
-            drop(GearmanConnection::new(server, client, stream).resume(&handed, input).serve().await);
-        }
-        listener::Port::Amqp => drop(AmqpConnection::new(server, client, stream).resume(&handed, input).serve().await),
-        listener::Port::S3 => s3::serve(server, client, stream, Some(&handed)).await,
-        _ => drop(HttpConnection::new(server, speaks, client, stream).resume(&handed, input).serve().await),
-    }
+    let mut socket = Socket::new(stream, client);
+    socket.read_ahead = std::mem::take(&mut handed.parts[5]);
+    Accepted { server, port, socket, forwarded: Some(handed) }.serve().await;
     clients.unregister(id);
     Ok(())
 }

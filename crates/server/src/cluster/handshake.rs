@@ -10,7 +10,7 @@
 //!
 //! Invariant: before the handshake succeeds, no other input is processed.
 
-use super::node_stream::NodeStream;
+use crate::socket::Stream;
 use crate::tls::Tls;
 use env::{Entropy, RealEntropy};
 use ring::hmac;
@@ -83,10 +83,10 @@ impl Credentials {
     }
 
     /// Does the TLS handshake with a node that has connected, if `cluster-tls` is on. Returns `None` if it failed.
-    pub(super) async fn secured(&self, stream: TcpStream, peer: SocketAddr) -> Option<NodeStream> {
+    pub(super) async fn secured(&self, stream: TcpStream, peer: SocketAddr) -> Option<Stream> {
         match &self.tls {
-            None => Some(NodeStream::Plain(stream)),
-            Some(tls) => tls.accept(stream, peer).await.map(|stream| NodeStream::Tls(Box::new(stream.into()))),
+            None => Some(Stream::Plain(stream)),
+            Some(tls) => tls.accept(stream, peer).await.map(|stream| Stream::Tls(Box::new(stream.into()))),
         }
     }
 
@@ -136,14 +136,14 @@ fn notice_silence(stream: &TcpStream, purpose: Purpose) -> io::Result<()> {
 ///
 /// # Errors
 /// The node cannot be reached, or has another secret.
-pub(super) async fn dial(host: &str, port: u16, credentials: &Credentials, purpose: Purpose) -> io::Result<NodeStream> {
+pub(super) async fn dial(host: &str, port: u16, credentials: &Credentials, purpose: Purpose) -> io::Result<Stream> {
     let dialed = async {
         let stream = TcpStream::connect((host, port)).await?;
         stream.set_nodelay(true)?;
         notice_silence(&stream, purpose)?;
         let mut stream = match &credentials.tls {
-            None => NodeStream::Plain(stream),
-            Some(tls) => NodeStream::Tls(Box::new(tls.connect(stream, host).await?.into())),
+            None => Stream::Plain(stream),
+            Some(tls) => Stream::Tls(Box::new(tls.connect(stream, host).await?.into())),
         };
         let mut greeting = [0; GREETING.len()];
         stream.read_exact(&mut greeting).await?;
@@ -174,7 +174,7 @@ pub(super) async fn dial(host: &str, port: u16, credentials: &Credentials, purpo
 ///
 /// # Errors
 /// The other side is not a node, or has another secret.
-pub(super) async fn accept(stream: &mut NodeStream, credentials: &Credentials) -> io::Result<Purpose> {
+pub(super) async fn accept(stream: &mut Stream, credentials: &Credentials) -> io::Result<Purpose> {
     let accepted = async {
         stream.tcp().set_nodelay(true)?;
         let mut nonces = [nonce()?, [0; NONCE_BYTES]];
@@ -201,16 +201,12 @@ mod tests {
     use tokio::net::TcpListener;
 
     /// What the node that dials for `purpose` gets, and what the one that accepts gets.
-    async fn meet(
-        one: &str,
-        other: &str,
-        purpose: Purpose,
-    ) -> (io::Result<NodeStream>, io::Result<(Purpose, NodeStream)>) {
+    async fn meet(one: &str, other: &str, purpose: Purpose) -> (io::Result<Stream>, io::Result<(Purpose, Stream)>) {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let port = listener.local_addr().unwrap().port();
         let accepted = async {
             let (stream, _) = listener.accept().await.unwrap();
-            let mut stream = NodeStream::Plain(stream);
+            let mut stream = Stream::Plain(stream);
             accept(&mut stream, &Credentials::new(one, None)).await.map(|purpose| (purpose, stream))
         };
         let credentials = Credentials::new(other, None);

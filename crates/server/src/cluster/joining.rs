@@ -12,8 +12,8 @@
 use super::address::Address;
 use super::copy::{self, INCOMING, REFUSED, TAKEN, put_text, read_text};
 use super::handshake::{self, Credentials, Purpose};
-use super::node_stream::NodeStream;
 use super::steward::Steward;
+use crate::socket::Stream;
 use env::{Disk, RealClock, RealDisk, RealEntropy};
 use node::cluster::files::name_member;
 use replication::{Change, MEMBERS_PATH, Member, MemberId, Members, Role};
@@ -39,7 +39,7 @@ pub(super) struct Newcomer<'n> {
 
 /// What a member answers a node that wants to join.
 enum Answer {
-    Taken(NodeStream),
+    Taken(Stream),
     /// The leader decides.
     Elsewhere(Address),
     /// There is no leader, for this reason.
@@ -115,7 +115,7 @@ async fn ask(credentials: &Credentials, (host, port): (&str, u16), newcomer: &Ne
     }
 }
 
-async fn settle_in(stream: &mut NodeStream, data_dir: &Path) -> io::Result<()> {
+async fn settle_in(stream: &mut Stream, data_dir: &Path) -> io::Result<()> {
     let (me, partition_count) = (MemberId(stream.read_u64().await?), stream.read_u16().await?);
     tracing::info!(member = me.0, "this node is taken in; a copy of the data is on its way");
     copy::receive_files(stream, data_dir).await?;
@@ -129,7 +129,7 @@ async fn settle_in(stream: &mut NodeStream, data_dir: &Path) -> io::Result<()> {
 }
 
 /// Handles a node that wants to join.
-pub(super) async fn take_in(steward: &Steward, mut stream: NodeStream) -> io::Result<()> {
+pub(super) async fn take_in(steward: &Steward, mut stream: Stream) -> io::Result<()> {
     let Some(cluster) = &steward.node.cluster else { return Ok(()) };
     let address: Address = read_text(&mut stream).await?.parse().map_err(io::Error::other)?;
     let dialed = read_text(&mut stream).await?;
@@ -170,7 +170,7 @@ pub(super) async fn take_in(steward: &Steward, mut stream: NodeStream) -> io::Re
     Ok(())
 }
 
-async fn refuse(stream: &mut NodeStream, why: &str) -> io::Result<()> {
+async fn refuse(stream: &mut Stream, why: &str) -> io::Result<()> {
     stream.write_u8(REFUSED).await?;
     put_text(stream, why).await
 }

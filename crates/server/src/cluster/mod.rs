@@ -11,7 +11,6 @@
 //! | `address`   | the address of a member, for nodes and for clients                       |
 //! | `handshake` | admits only nodes that know the cluster's secret                         |
 //! | `lines`     | a thread of its own for frames, so that heartbeats never wait for clients |
-//! | `node_stream` | a connection between nodes, with or without TLS                        |
 //! | `operating` | `larder cluster`                                                         |
 //! | `peers`     | sends frames to the other members                                        |
 //! | `pieces`    | files of blobs                                                           |
@@ -34,7 +33,6 @@ mod handed;
 mod handshake;
 mod joining;
 mod lines;
-mod node_stream;
 mod opening;
 mod operating;
 mod peers;
@@ -44,7 +42,8 @@ mod removal;
 mod steward;
 mod view;
 
-pub use handed::{ClientProtocol, HandOver, Handed, serve_elsewhere};
+pub(crate) use handed::{ClientProtocol, serve_elsewhere};
+pub use handed::{HandOver, Handed, forward};
 pub use handshake::Credentials;
 pub use lines::Lines;
 pub use opening::{Membership, Opened, open};

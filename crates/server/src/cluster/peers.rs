@@ -6,7 +6,7 @@
 
 use super::address::Address;
 use super::handshake::{self, Credentials, Purpose};
-use super::node_stream::NodeStream;
+use crate::socket::Stream;
 use journal::Journal;
 use parking_lot::Mutex;
 use replication::{Frame, Member, MemberId, Members};
@@ -122,7 +122,7 @@ async fn run(
 }
 
 /// Sends frames until the sender is dropped (`Ok`).
-async fn send_all(stream: &mut NodeStream, journal: &Journal, frames: &mut mpsc::Receiver<Frame>) -> io::Result<()> {
+async fn send_all(stream: &mut Stream, journal: &Journal, frames: &mut mpsc::Receiver<Frame>) -> io::Result<()> {
     let mut out = Vec::new();
     while let Some(frame) = frames.recv().await {
         out.clear();

@@ -20,9 +20,9 @@ use super::address::Address;
 use super::comparison;
 use super::copy::step;
 use super::handshake::{self, Purpose};
-use super::node_stream::NodeStream;
 use super::steward::Steward;
-use crate::http::receiving::aside;
+use crate::blob_io::receiving::aside;
+use crate::socket::Stream;
 use base::PieceId;
 use blobs::{BLOCK_BYTES, Copying, Piece, ReadError, Spread, Writer};
 use env::{File, ReadMode};
@@ -74,17 +74,17 @@ pub(super) struct PieceLines(Mutex<BTreeMap<MemberId, Line>>);
 #[derive(Default)]
 struct Line {
     /// Nothing is sent over these now.
-    idle: Vec<NodeStream>,
+    idle: Vec<Stream>,
     /// Files that are being sent.
     sent_count: usize,
 }
 
 impl PieceLines {
-    fn take(&self, member: MemberId) -> Option<NodeStream> {
+    fn take(&self, member: MemberId) -> Option<Stream> {
         self.0.lock().entry(member).or_default().idle.pop()
     }
 
-    fn keep(&self, member: MemberId, stream: NodeStream) {
+    fn keep(&self, member: MemberId, stream: Stream) {
         let mut lines = self.0.lock();
         let idle = &mut lines.entry(member).or_default().idle;
         if idle.len() < IDLE_MAX {
@@ -238,7 +238,7 @@ impl Sending {
     }
 
     /// The checksum of everything guards these bytes, which were just written.
-    async fn send_data(&self, stream: &mut NodeStream) -> io::Result<()> {
+    async fn send_data(&self, stream: &mut Stream) -> io::Result<()> {
         let (mut written, mut sent, mut part) = (self.written.subscribe(), 0, Vec::new());
         loop {
             let (bytes, crc64) = *written
@@ -269,17 +269,17 @@ fn read(file: &dyn File, offset: u64, part: &mut [u8]) -> io::Result<()> {
     if count < part.len() { Err(io::ErrorKind::UnexpectedEof.into()) } else { Ok(()) }
 }
 
-async fn send_part(stream: &mut NodeStream, part: &[u8]) -> io::Result<()> {
+async fn send_part(stream: &mut Stream, part: &[u8]) -> io::Result<()> {
     step(stream.write_all(&(part.len() as u32).to_be_bytes())).await?;
     step(stream.write_all(part)).await
 }
 
-async fn send_end(stream: &mut NodeStream, crc64: u64) -> io::Result<()> {
+async fn send_end(stream: &mut Stream, crc64: u64) -> io::Result<()> {
     step(stream.write_all(&[&[0; 4][..], &crc64.to_be_bytes()].concat())).await?;
     step(stream.flush()).await
 }
 
-pub(super) async fn dial(steward: &Steward, member: &Member) -> io::Result<NodeStream> {
+pub(super) async fn dial(steward: &Steward, member: &Member) -> io::Result<Stream> {
     let cluster = steward.node.cluster.as_ref().ok_or(io::ErrorKind::NotConnected)?;
     let address: Address = member.address.parse().map_err(io::Error::other)?;
     let mut stream = handshake::dial(&address.host, address.port, &steward.credentials, Purpose::Pieces).await?;
@@ -288,8 +288,8 @@ pub(super) async fn dial(steward: &Steward, member: &Member) -> io::Result<NodeS
 }
 
 /// Sends a request. Returns the connection, and the first byte of the answer.
-async fn ask(steward: &Steward, member: &Member, request: &[u8]) -> io::Result<(NodeStream, u8)> {
-    async fn answer(stream: &mut NodeStream, request: &[u8]) -> io::Result<u8> {
+async fn ask(steward: &Steward, member: &Member, request: &[u8]) -> io::Result<(Stream, u8)> {
+    async fn answer(stream: &mut Stream, request: &[u8]) -> io::Result<u8> {
         step(stream.write_all(request)).await?;
         step(stream.flush()).await?;
         step(stream.read_u8()).await
@@ -306,7 +306,7 @@ async fn ask(steward: &Steward, member: &Member, request: &[u8]) -> io::Result<(
     Ok((stream, answer))
 }
 
-async fn send_piece(stream: &mut NodeStream, piece: &Piece) -> io::Result<()> {
+async fn send_piece(stream: &mut Stream, piece: &Piece) -> io::Result<()> {
     let mut block = Vec::new();
     for index in 0..piece.block_count() {
         let read = match piece.read_block(index, &mut block, ReadMode::NoWait) {
@@ -320,7 +320,7 @@ async fn send_piece(stream: &mut NodeStream, piece: &Piece) -> io::Result<()> {
 }
 
 /// Receives a file, and keeps it.
-async fn receive(steward: &Steward, stream: &mut NodeStream, id: PieceId, bytes: Option<u64>) -> io::Result<()> {
+async fn receive(steward: &Steward, stream: &mut Stream, id: PieceId, bytes: Option<u64>) -> io::Result<()> {
     let (store, mut part) = (&steward.node.blobs.store, Vec::new());
     let mut writer = block_in_place(|| store.receive(id, bytes))?;
     loop {
@@ -353,14 +353,14 @@ async fn flush(steward: &Steward, mut writer: Writer) -> io::Result<Writer> {
     steward.node.blobs.writers.run(move || writer.flush().map(|()| writer)).await
 }
 
-async fn put_ids(stream: &mut NodeStream, ids: &[PieceId]) -> io::Result<()> {
+async fn put_ids(stream: &mut Stream, ids: &[PieceId]) -> io::Result<()> {
     let mut bytes = (ids.len() as u32).to_be_bytes().to_vec();
     bytes.extend(ids.iter().flat_map(|id| id.0));
     step(stream.write_all(&bytes)).await?;
     step(stream.flush()).await
 }
 
-pub(super) async fn read_ids(stream: &mut NodeStream) -> io::Result<Vec<PieceId>> {
+pub(super) async fn read_ids(stream: &mut Stream) -> io::Result<Vec<PieceId>> {
     let count = step(stream.read_u32()).await?;
     if IDS_MAX < count {
         return Err(io::ErrorKind::InvalidData.into());
@@ -372,14 +372,14 @@ pub(super) async fn read_ids(stream: &mut NodeStream) -> io::Result<Vec<PieceId>
     Ok(ids)
 }
 
-async fn read_id(stream: &mut NodeStream) -> io::Result<PieceId> {
+async fn read_id(stream: &mut Stream) -> io::Result<PieceId> {
     let mut id = [0; 16];
     step(stream.read_exact(&mut id)).await?;
     Ok(PieceId(id))
 }
 
 /// Answers another member until it disconnects.
-pub(super) async fn serve(steward: &Steward, mut stream: NodeStream) -> io::Result<()> {
+pub(super) async fn serve(steward: &Steward, mut stream: Stream) -> io::Result<()> {
     let Some(cluster) = &steward.node.cluster else { return Ok(()) };
     let mut id = [0; 16];
     stream.read_exact(&mut id).await?;
@@ -410,7 +410,7 @@ pub(super) async fn serve(steward: &Steward, mut stream: NodeStream) -> io::Resu
     }
 }
 
-async fn answer_ids(stream: &mut NodeStream, ids: Option<Vec<PieceId>>) -> io::Result<()> {
+async fn answer_ids(stream: &mut Stream, ids: Option<Vec<PieceId>>) -> io::Result<()> {
     match ids {
         None => step(stream.write_u8(REFUSED)).await,
         Some(ids) => {
@@ -420,7 +420,7 @@ async fn answer_ids(stream: &mut NodeStream, ids: Option<Vec<PieceId>>) -> io::R
     }
 }
 
-async fn serve_put(steward: &Steward, cluster: &Cluster, stream: &mut NodeStream) -> io::Result<()> {
+async fn serve_put(steward: &Steward, cluster: &Cluster, stream: &mut Stream) -> io::Result<()> {
     let sender = MemberId(step(stream.read_u64()).await?);
     let (id, source) = (read_id(stream).await?, read_id(stream).await?);
     if cluster.leader() != Some(sender) {
@@ -437,7 +437,7 @@ async fn serve_put(steward: &Steward, cluster: &Cluster, stream: &mut NodeStream
     step(stream.write_u8(DONE)).await
 }
 
-async fn serve_get(steward: &Steward, cluster: &Cluster, stream: &mut NodeStream) -> io::Result<()> {
+async fn serve_get(steward: &Steward, cluster: &Cluster, stream: &mut Stream) -> io::Result<()> {
     let (id, store) = (read_id(stream).await?, &steward.node.blobs.store);
     match block_in_place(|| store.open_here(id)) {
         Ok(piece) => {

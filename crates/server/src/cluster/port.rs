@@ -5,10 +5,10 @@ use super::copy;
 use super::handed;
 use super::handshake::{self, Purpose};
 use super::joining;
-use super::node_stream::NodeStream;
 use super::pieces;
 use super::removal;
 use super::steward::Steward;
+use crate::socket::Stream;
 use bytes::Bytes;
 use std::collections::VecDeque;
 use std::io;
@@ -78,7 +78,7 @@ async fn greet(steward: Arc<Steward>, stream: TcpStream, peer: SocketAddr) {
     }
 }
 
-async fn serve(steward: Arc<Steward>, stream: NodeStream, peer: SocketAddr, purpose: Purpose) {
+async fn serve(steward: Arc<Steward>, stream: Stream, peer: SocketAddr, purpose: Purpose) {
     let served = async {
         let stream = stream.taken_over()?;
         match purpose {
@@ -97,7 +97,7 @@ async fn serve(steward: Arc<Steward>, stream: NodeStream, peer: SocketAddr, purp
 }
 
 /// Passes frames to the driver until the other node disconnects.
-async fn receive(steward: &Steward, mut stream: NodeStream) -> io::Result<()> {
+async fn receive(steward: &Steward, mut stream: Stream) -> io::Result<()> {
     let Some(cluster) = &steward.node.cluster else { return Ok(()) };
     loop {
         let bytes = stream.read_u32_le().await?;

@@ -16,8 +16,8 @@
 
 use super::address::Address;
 use super::handshake::{self, Credentials, Purpose};
-use super::node_stream::NodeStream;
 use super::steward::Steward;
+use crate::socket::Stream;
 use node::cluster::Cluster;
 use replication::{ClusterId, Member, MemberId, Role};
 use std::fs;
@@ -90,7 +90,7 @@ pub(super) async fn until_widely_known(cluster: &Cluster, credentials: &Credenti
 }
 
 /// Answers a member that asks.
-pub(super) async fn answer(steward: &Steward, mut stream: NodeStream) -> io::Result<()> {
+pub(super) async fn answer(steward: &Steward, mut stream: Stream) -> io::Result<()> {
     let Some(cluster) = &steward.node.cluster else { return Ok(()) };
     let mut asked = [0; 16];
     stream.read_exact(&mut asked).await?;

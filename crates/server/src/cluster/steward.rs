@@ -114,7 +114,7 @@ impl Surroundings for Steward {
             if let Some(cluster) = &server.node.cluster
                 && cluster.led().await == cluster.me()
             {
-                server.amqp.load(&server).await;
+                server.notify_leader();
             }
         });
     }

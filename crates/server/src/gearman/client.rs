@@ -3,8 +3,8 @@
 use super::connection::GearmanConnection;
 use super::handle::{self, Named};
 use super::hub::Listener;
-use super::text::{field, integer};
-use crate::connection::{End, Stream};
+use crate::executor::{ErrorCode, ErrorReply};
+use crate::socket::End;
 use base::number::parse_u64;
 use keyspace::queue::JobNumber;
 use std::sync::Arc;
@@ -29,7 +29,7 @@ const HIGH: &[u8] = b"2";
 /// How long the result of a job is kept for a client that waits: until it has been told, which happens at once.
 const RESULT_SECONDS: &[u8] = b"1";
 
-impl<S: Stream> GearmanConnection<S> {
+impl GearmanConnection {
     /// Answers a packet of a client. Returns false if it is none.
     pub(super) async fn answer_client(&mut self, kind: Kind, data: &[u8]) -> Result<bool, End> {
         let (priority, is_awaited) = match kind {
@@ -94,34 +94,28 @@ impl<S: Stream> GearmanConnection<S> {
             words.extend([b"AT", at.as_bytes()]);
         }
         let id = match self.ask(&words).await? {
-            Value::Bulk(id) => id,
-            Value::Error(error) if error.starts_with(b"MAXLEN") => {
-                self.refuse("JOB_QUEUE_FULL", "Job queue is full");
-                return Ok(());
-            }
-            other => {
-                self.refuse_reply(&other);
+            Ok(id) => id.to_bytes(),
+            Err(error) => {
+                self.refuse_error(&error);
                 return Ok(());
             }
         };
         if job.is_awaited {
-            let server = Arc::clone(self.caller.server());
             let (mailbox, wants_exceptions) = (Arc::clone(&self.mailbox), self.wants_exceptions);
             let listener = Listener { mailbox, wants_exceptions };
             // Any client may add a job with a unique id again, and is told that it is there.
-            server.gearman.listen(&server, self.caller.session(), &id, key.is_empty(), listener);
+            self.hub.listen(&self.executor, &id, key.is_empty(), listener);
         }
         self.say(Kind::JobCreated, &[&handle::of_id(&id)]);
         Ok(())
     }
 
     /// Passes the error of a command on.
-    pub(super) fn refuse_reply(&mut self, reply: &Value) {
-        let text = match reply {
-            Value::Error(text) => String::from_utf8_lossy(text).into_owned(),
-            _ => "the server gave no answer".to_owned(),
-        };
-        self.refuse("SERVER_ERROR", &text);
+    pub(super) fn refuse_error(&mut self, error: &ErrorReply) {
+        match error.code() {
+            ErrorCode::MaxLen => self.refuse("JOB_QUEUE_FULL", "Job queue is full"),
+            _ => self.refuse("SERVER_ERROR", &error.to_string()),
+        }
     }
 
     /// The id of the job with this handle.
@@ -139,8 +133,8 @@ impl<S: Stream> GearmanConnection<S> {
 
     /// Whether a job is there, and whether a worker has it.
     async fn state_of(&mut self, id: &[u8]) -> Result<(bool, bool), End> {
-        let job = self.ask(&[b"SHOW", id]).await?;
-        let state = field(&job, "state").and_then(Value::as_bytes);
+        let job = self.look_up(&[b"SHOW", id]).await?;
+        let state = job.field("state").and_then(Value::as_bytes);
         Ok((state.is_some_and(|state| state != b"dead"), state == Some(b"active")))
     }
 
@@ -148,7 +142,7 @@ impl<S: Stream> GearmanConnection<S> {
         let id = self.id_of(handle).await?.unwrap_or_default();
         let (is_known, is_running) = if id.is_empty() { (false, false) } else { self.state_of(&id).await? };
         // A job that the user may not read is unknown, and so is its progress.
-        let (done, whole) = self.caller.server().gearman.progress(if is_known { &id } else { b"" });
+        let (done, whole) = self.hub.progress(if is_known { &id } else { b"" });
         self.say(Kind::StatusRes, &[handle, digit(is_known), digit(is_running), &done, &whole]);
         Ok(())
     }
@@ -160,7 +154,7 @@ impl<S: Stream> GearmanConnection<S> {
         if !queues.is_empty() {
             let mut words: Vec<&[u8]> = vec![b"GEARMAN", b"FIND", unique];
             words.extend(queues.iter().map(Vec::as_slice));
-            if let Value::Bulk(found) = self.ask(&words).await? {
+            if let Value::Bulk(found) = self.look_up(&words).await? {
                 id = found;
             }
         }
@@ -168,7 +162,7 @@ impl<S: Stream> GearmanConnection<S> {
         if !is_known {
             id.clear();
         }
-        let hub = &self.caller.server().gearman;
+        let hub = &self.hub;
         let ((done, whole), listeners) = (hub.progress(&id), hub.listener_count(&id).to_string());
         let answer = [unique, digit(is_known), digit(is_running), &done, &whole, listeners.as_bytes()];
         self.say(Kind::StatusResUnique, &answer);
@@ -178,15 +172,17 @@ impl<S: Stream> GearmanConnection<S> {
     /// The connection has ended. If the client has ended it, nobody needs the jobs for which only it has waited, unless a
     /// worker has them.
     pub(super) async fn give_up_waiting(&mut self, end: &End) {
-        let unwanted = self.caller.server().gearman.leave(&self.mailbox);
+        let unwanted = self.hub.leave(&self.mailbox);
         if matches!(end, End::Killed | End::HandedOver) {
             return;
         }
-        let mut errand = self.errand();
+        let mut executor = self.executor.detached();
         for id in unwanted {
             // Once it is out of line, no worker can get it.
-            if errand.run(&[b"DEQUEUE", &id]).await.is_some_and(|outcome| outcome.reply == b":1\r\n") {
-                errand.run(&[b"DELJOB", &id]).await;
+            if executor.query(&[b"DEQUEUE", &id]).await.is_ok_and(|count| count.integer() == 1)
+                && let Err(error) = executor.call(&[b"DELJOB", &id]).await
+            {
+                tracing::debug!(%error, "the job of a disconnected client was not deleted");
             }
         }
     }
@@ -194,9 +190,4 @@ impl<S: Stream> GearmanConnection<S> {
 
 fn digit(is_so: bool) -> &'static [u8] {
     if is_so { b"1" } else { b"0" }
-}
-
-/// The number in a reply; 0 for another one.
-pub(super) fn count(reply: &Value) -> i64 {
-    integer(Some(reply))
 }

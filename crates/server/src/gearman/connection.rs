@@ -8,19 +8,15 @@
 //!
 //! Invariant: answers leave in the order of their packets, and none before the gate.
 
-use super::hub::Mailbox;
-use super::worker::{Duties, Offer};
-use crate::clients::Client;
-use crate::cluster::{ClientProtocol, HandOver, Handed};
-use crate::connection::caller::{Pace, Received};
-use crate::connection::{Caller, Connection, End, Stream, serves_waiting};
-use crate::errand::{Errand, may, root};
-use crate::http::v1::reply::value_of;
-use crate::serve::Server;
-use commands::engine::waiting::Outcome;
+use super::hub::{Gearman, Mailbox};
+use super::worker::Duties;
+use crate::cluster::{HandOver, forward};
+use crate::executor::{Completed, ErrorReply, Executor, OrEnded, may};
+use crate::listener::Port;
+use crate::protocol::Accepted;
+use crate::socket::{End, PACE, Received, Socket};
 use std::future::pending;
 use std::sync::Arc;
-use std::time::Duration;
 use tokio::time::sleep_until;
 use wire::gearman::{self, Kind, Request};
 use wire::value::Value;
@@ -30,11 +26,12 @@ const READ_BYTES: usize = 16 << 10;
 const ANSWERS_BYTES_MAX: usize = 256 << 10;
 /// Memory that an idle connection keeps for each of its two buffers.
 const IDLE_BUFFER_BYTES_MAX: usize = 64 << 10;
-const PACE: Pace = Pace { grace: Duration::from_secs(30), bytes_per_second_min: 4 << 10 };
 
-/// See the module's text.
-pub struct GearmanConnection<S> {
-    pub(super) caller: Caller<S>,
+/// One gearman connection.
+pub struct GearmanConnection {
+    pub(super) hub: Arc<Gearman>,
+    pub(super) executor: Executor,
+    socket: Socket,
     pub(super) mailbox: Arc<Mailbox>,
     /// The client wants WORK_EXCEPTION.
     pub(super) wants_exceptions: bool,
@@ -50,37 +47,29 @@ enum Heard {
     Nothing,
     Packets,
     /// The sleeping worker got a job; `None` if it cannot get one here.
-    Job(Option<Outcome>),
+    Job(Option<Completed>),
 }
 
-impl<S: Stream> GearmanConnection<S> {
+impl GearmanConnection {
     /// A connection that was just accepted.
-    pub fn new(server: Arc<Server>, client: Arc<Client>, stream: S) -> Self {
-        let mailbox = Mailbox::new(&client);
-        let caller = Connection::of_door(server, client, stream, "gearman");
-        let (duties, out) = (Duties::default(), Vec::new());
-        GearmanConnection { caller, mailbox, wants_exceptions: false, duties, out, has_begun: false }
+    pub fn new(hub: Arc<Gearman>, accepted: Accepted) -> Self {
+        let (executor, socket) = (accepted.executor("gearman"), accepted.socket);
+        let (mailbox, duties, out) = (Mailbox::new(socket.client()), Duties::default(), Vec::new());
+        GearmanConnection { hub, executor, socket, mailbox, wants_exceptions: false, duties, out, has_begun: false }
     }
 
-    /// Continues with a client that another node accepted. `input` is what the client has sent so far.
-    #[must_use]
-    pub fn resume(mut self, handed: &Handed, input: &[u8]) -> Self {
-        handed.resume_before_login(self.caller.session());
-        self.caller.give_back(input);
-        self
-    }
-
-    /// Serves until the connection ends. Returns its stream.
-    pub async fn serve(mut self) -> S {
-        let (client, address) = (self.caller.client().id(), self.caller.client().address().to_owned());
-        self.caller.server().gearman.change_worker(client, |worker| worker.address = address);
+    /// Serves until the connection ends.
+    pub async fn serve(mut self) {
+        let (client, address) = (self.executor.client().id(), self.executor.client().address().to_owned());
+        self.hub.change_worker(client, |worker| worker.address = address);
         let mut input = Vec::new();
         let end = loop {
             match self.turn(&mut input).await {
                 Ok(()) => {}
                 Err(End::HandedOver) if !self.has_begun => {
-                    let speaks = ClientProtocol::Gearman;
-                    if Box::pin(self.caller.hand_over_request(speaks, &mut input)).await != HandOver::Stays {
+                    if Box::pin(forward(&mut self.executor, &mut self.socket, Port::Gearman, &mut input)).await
+                        != HandOver::Stays
+                    {
                         break End::HandedOver;
                     }
                 }
@@ -90,17 +79,17 @@ impl<S: Stream> GearmanConnection<S> {
         tracing::debug!(?end, "gearman connection closed");
         self.give_up_jobs().await;
         self.give_up_waiting(&end).await;
-        self.caller.server().gearman.forget_worker(client);
-        self.caller.into_stream()
+        self.hub.forget_worker(client);
+        self.socket.close().await;
     }
 
     async fn turn(&mut self, input: &mut Vec<u8>) -> Result<(), End> {
-        let bytes_max = self.caller.server().settings.bulk_bytes_max();
+        let bytes_max = self.executor.server().settings.bulk_bytes_max();
         let mut done = 0;
         if self.out.is_empty() {
-            self.caller.begin_turn();
+            self.executor.begin_turn();
         }
-        if !input.is_empty() && !self.caller.session().is_authenticated {
+        if !input.is_empty() && !self.executor.session().is_authenticated {
             self.refuse_stranger(input[0] == 0);
             self.flush().await?;
             return Err(End::Protocol);
@@ -115,7 +104,7 @@ impl<S: Stream> GearmanConnection<S> {
                     return Err(End::Protocol);
                 }
             };
-            if !self.has_begun && self.caller.server().node.is_away() {
+            if !self.has_begun && self.executor.server().is_away() {
                 return Err(End::HandedOver);
             }
             match request {
@@ -171,35 +160,25 @@ impl<S: Stream> GearmanConnection<S> {
         }
     }
 
-    /// Runs a command. Returns its reply.
-    pub(super) async fn ask(&mut self, words: &[&[u8]]) -> Result<Value, End> {
-        self.caller.begin();
-        let reply = self.caller.call_own(words).await?;
-        Ok(value_of(&self.caller.replies()[reply]))
+    /// Runs a command. Returns its result or its error reply.
+    pub(super) async fn ask(&mut self, words: &[&[u8]]) -> Result<Result<Value, ErrorReply>, End> {
+        self.executor.query(words).await.or_ended()
     }
 
-    /// Runs commands that do not need the connection.
-    pub(super) fn errand(&mut self) -> Errand {
-        let server = Arc::clone(self.caller.server());
-        Errand::new(&server, self.caller.session())
+    /// Runs a command that only reads. What the user may not read is reported as absent, so an error becomes null.
+    pub(super) async fn look_up(&mut self, words: &[&[u8]]) -> Result<Value, End> {
+        Ok(self.ask(words).await?.unwrap_or(Value::Null))
     }
 
     /// Runs commands that return this connection's jobs to their queues. The user may have lost its permission for them.
-    pub(super) fn system_errand(&mut self) -> Errand {
-        let mut session = self.caller.session().clone();
-        session.user = Arc::clone(root());
-        Errand::new(self.caller.server(), &session)
+    pub(super) fn system_executor(&mut self) -> Executor {
+        let db = self.executor.session().db;
+        Executor::privileged(self.executor.server(), db)
     }
 
     /// Whether the user may run a command.
     pub(super) fn may(&mut self, words: &[&[u8]]) -> bool {
-        may(self.caller.session(), words)
-    }
-
-    /// The next answers reveal what an errand or another connection saw.
-    pub(super) fn reveal(&mut self, revealed: journal::Position) {
-        let session = self.caller.session();
-        session.revealed = session.revealed.max(revealed);
+        may(self.executor.session(), words)
     }
 
     /// Waits for the gate, then sends the answers.
@@ -208,30 +187,30 @@ impl<S: Stream> GearmanConnection<S> {
             return Ok(());
         }
         // Otherwise the client cannot know what has happened, and connects again.
-        self.caller.settle().await.map_err(|_| End::Io)?;
-        self.caller.send(&self.out, PACE).await?;
+        self.executor.wait_committed().await.map_err(|_| End::Io)?;
+        self.socket.send(&self.out, PACE).await?;
         self.out.clear();
         if IDLE_BUFFER_BYTES_MAX < self.out.capacity() {
             self.out = Vec::new();
         }
-        self.caller.begin_turn();
+        self.executor.begin_turn();
         Ok(())
     }
 
     /// Waits until there is something to do, and does it.
     async fn listen(&mut self, input: &mut Vec<u8>) -> Result<(), End> {
-        let (client, node) = (Arc::clone(self.caller.client()), Arc::clone(&self.caller.server().node));
+        let (client, server) = (Arc::clone(self.executor.client()), Arc::clone(self.executor.server()));
         let (mailbox, next_time) = (Arc::clone(&self.mailbox), self.duties.next_time());
         // Such a connection is not idle, however long it is silent.
         let waits = self.duties.has_any() || mailbox.awaits_jobs();
-        let (caller, sleep) = (&mut self.caller, self.duties.sleep.as_ref());
+        let (socket, sleep) = (&mut self.socket, self.duties.sleep.as_ref());
         let listening = async {
-            if waits && !serves_waiting(&node) {
+            if waits && !server.serves_waiting() {
                 return Err(End::Killed);
             }
             let job = async {
                 match sleep {
-                    Some(sleep) => sleep.served().await,
+                    Some(sleep) => sleep.completed().await,
                     None => pending().await,
                 }
             };
@@ -245,7 +224,7 @@ impl<S: Stream> GearmanConnection<S> {
                 biased;
                 () = mailbox.filled() => Ok(Heard::Packets),
                 outcome = job => Ok(Heard::Job(outcome)),
-                received = caller.read_more(input, READ_BYTES, None) => match received? {
+                received = socket.read_more(input, READ_BYTES, None) => match received? {
                     Received::Bytes(_) | Received::TimedOut => Ok(Heard::Nothing),
                 },
                 () = clock => Ok(Heard::Nothing),
@@ -260,14 +239,13 @@ impl<S: Stream> GearmanConnection<S> {
         match heard {
             Heard::Nothing => {}
             Heard::Packets => {
-                let revealed = mailbox.empty_into(&mut self.out);
-                self.reveal(revealed);
+                let token = mailbox.empty_into(&mut self.out);
+                self.executor.depend_on(token);
             }
             Heard::Job(outcome) => {
                 self.duties.sleep = None;
                 let outcome = outcome.ok_or(End::Killed)?;
-                self.reveal(outcome.revealed);
-                self.wake_worker(Offer::read(&outcome.reply));
+                self.wake_worker(outcome);
             }
         }
         self.keep_time().await

@@ -11,14 +11,13 @@
 //! Invariants: each waiting client hears exactly once how its job ended. A mailbox that grows beyond
 //! [`FEED_BYTES_MAX`] closes its connection.
 
+use super::connection::GearmanConnection;
 use super::handle;
 use crate::clients::Client;
-use crate::errand::Errand;
+use crate::executor::{BoxFuture, CallError, CommitToken, Executor};
 use crate::feed::FEED_BYTES_MAX;
-use crate::http::v1::reply::value_of;
-use crate::serve::Server;
-use commands::Session;
-use journal::Position;
+use crate::listener::Port;
+use crate::protocol::{Accepted, Protocol};
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
@@ -32,7 +31,7 @@ use wire::value::Value;
 pub struct Mailbox {
     client: Arc<Client>,
     /// Packets, and up to where the journal must be safe before they are sent.
-    content: Mutex<(Vec<u8>, Position)>,
+    content: Mutex<(Vec<u8>, CommitToken)>,
     filled: Notify,
     awaited_count: AtomicUsize,
 }
@@ -41,7 +40,7 @@ impl Mailbox {
     /// The mailbox of a new connection.
     pub fn new(client: &Arc<Client>) -> Arc<Mailbox> {
         let (content, filled, awaited_count) =
-            (Mutex::new((Vec::new(), Position::ZERO)), Notify::new(), AtomicUsize::new(0));
+            (Mutex::new((Vec::new(), CommitToken::default())), Notify::new(), AtomicUsize::new(0));
         Arc::new(Mailbox { client: Arc::clone(client), content, filled, awaited_count })
     }
 
@@ -51,10 +50,10 @@ impl Mailbox {
     }
 
     /// Moves the packets to `out`. Returns up to where the journal must be safe before they are sent.
-    pub fn empty_into(&self, out: &mut Vec<u8>) -> Position {
-        let (packets, revealed) = std::mem::replace(&mut *self.content.lock(), (Vec::new(), Position::ZERO));
+    pub fn empty_into(&self, out: &mut Vec<u8>) -> CommitToken {
+        let (packets, token) = std::mem::replace(&mut *self.content.lock(), (Vec::new(), CommitToken::default()));
         out.extend_from_slice(&packets);
-        revealed
+        token
     }
 
     /// Whether the connection waits for jobs.
@@ -62,14 +61,14 @@ impl Mailbox {
         self.awaited_count.load(Ordering::Relaxed) != 0
     }
 
-    fn put(&self, revealed: Position, kind: Kind, arguments: &[&[u8]]) {
+    fn put(&self, token: CommitToken, kind: Kind, arguments: &[&[u8]]) {
         let mut content = self.content.lock();
         if FEED_BYTES_MAX < content.0.len() {
             self.client.kill();
             return;
         }
         write(&mut content.0, kind, arguments);
-        content.1 = content.1.max(revealed);
+        content.1 = content.1.and(token);
         drop(content);
         self.filled.notify_one();
     }
@@ -94,12 +93,12 @@ pub struct Awaited {
 
 impl Awaited {
     /// Tells the clients how the job ended.
-    pub fn end(self, revealed: Position, kind: Kind, arguments: &[&[u8]]) {
+    pub fn end(self, token: CommitToken, kind: Kind, arguments: &[&[u8]]) {
         for Listener { mailbox, wants_exceptions } in &self.listeners {
             mailbox.awaited_count.fetch_sub(1, Ordering::Relaxed);
             match kind {
-                Kind::WorkException if !wants_exceptions => mailbox.put(revealed, Kind::WorkFail, &arguments[..1]),
-                kind => mailbox.put(revealed, kind, arguments),
+                Kind::WorkException if !wants_exceptions => mailbox.put(token, Kind::WorkFail, &arguments[..1]),
+                kind => mailbox.put(token, kind, arguments),
             }
         }
         self.watch.abort();
@@ -120,23 +119,33 @@ pub struct Worker {
 /// How far a job is: numerator and denominator, as the worker wrote them.
 type Progress = (Vec<u8>, Vec<u8>);
 
-/// See the module's text.
+/// The state that all gearman connections share.
 #[derive(Default)]
-pub struct Hub {
+pub struct Gearman {
     awaited: Mutex<HashMap<Vec<u8>, Awaited>>,
     progress: Mutex<HashMap<Vec<u8>, Progress>>,
     workers: Mutex<BTreeMap<u64, Worker>>,
 }
 
-impl Hub {
+impl Protocol for Gearman {
+    fn serves(&self, port: Port) -> bool {
+        port == Port::Gearman
+    }
+
+    fn serve(self: Arc<Self>, accepted: Accepted) -> BoxFuture<'static, ()> {
+        Box::pin(GearmanConnection::new(self, accepted).serve())
+    }
+}
+
+impl Gearman {
     /// Lets a client wait for a job. `is_theirs` if nobody else can have added it.
-    pub fn listen(&self, server: &Arc<Server>, session: &Session, id: &[u8], is_theirs: bool, listener: Listener) {
+    pub fn listen(self: &Arc<Self>, executor: &Executor, id: &[u8], is_theirs: bool, listener: Listener) {
         let mut awaited = self.awaited.lock();
         listener.mailbox.awaited_count.fetch_add(1, Ordering::Relaxed);
         if let Some(job) = awaited.get_mut(id) {
             job.listeners.push(listener);
         } else {
-            let watch = watch(server, session, id);
+            let watch = watch(Arc::clone(self), executor.detached(), id.to_vec());
             awaited.insert(id.to_vec(), Awaited { listeners: vec![listener], watch, is_theirs });
         }
     }
@@ -146,15 +155,15 @@ impl Hub {
         self.awaited.lock().remove(id)
     }
 
-    /// Puts back what [`Hub::take`] returned, because the job has not ended.
+    /// Puts back what [`Gearman::take`] returned, because the job has not ended.
     pub fn put_back(&self, id: &[u8], job: Awaited) {
         self.awaited.lock().insert(id.to_vec(), job);
     }
 
     /// Tells waiting clients something about a job.
-    pub fn tell(&self, id: &[u8], revealed: Position, kind: Kind, arguments: &[&[u8]]) {
+    pub fn tell(&self, id: &[u8], token: CommitToken, kind: Kind, arguments: &[&[u8]]) {
         if let Some(job) = self.awaited.lock().get(id) {
-            job.listeners.iter().for_each(|listener| listener.mailbox.put(revealed, kind, arguments));
+            job.listeners.iter().for_each(|listener| listener.mailbox.put(token, kind, arguments));
         }
     }
 
@@ -214,20 +223,20 @@ impl Hub {
 }
 
 /// Waits for the end of a job, and tells the clients that wait for it.
-fn watch(server: &Arc<Server>, session: &Session, id: &[u8]) -> AbortHandle {
-    let (server, id) = (Arc::clone(server), id.to_vec());
-    let mut errand = Errand::new(&server, session);
+fn watch(hub: Arc<Gearman>, mut executor: Executor, id: Vec<u8>) -> AbortHandle {
     let watching = async move {
-        let Some(outcome) = errand.run(&[b"AWAITJOB", &id]).await else { return };
-        let Some(job) = server.gearman.take(&id) else { return };
-        let handle = handle::of_id(&id);
-        match value_of(&outcome.reply) {
-            Value::Array(parts) if parts[0].as_bytes() == Some(b"done") => {
-                let result = parts[1].as_bytes().unwrap_or_default();
-                job.end(outcome.revealed, Kind::WorkComplete, &[&handle, result]);
+        let reply = executor.query(&[b"AWAITJOB", &id]).await;
+        if matches!(reply, Err(CallError::Ended(_))) {
+            return;
+        }
+        let Some(job) = hub.take(&id) else { return };
+        let (handle, token) = (handle::of_id(&id), executor.commit_token());
+        match reply.as_ref().map(Value::elements) {
+            Ok([outcome, result]) if outcome.as_bytes() == Some(b"done") => {
+                job.end(token, Kind::WorkComplete, &[&handle, result.as_bytes().unwrap_or_default()]);
             }
             // It was deleted, or it has no result. The client may add it again.
-            _ => job.end(outcome.revealed, Kind::WorkFail, &[&handle]),
+            _ => job.end(token, Kind::WorkFail, &[&handle]),
         }
     };
     tokio::spawn(watching).abort_handle()

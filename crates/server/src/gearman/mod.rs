@@ -36,3 +36,5 @@ mod handle;
 pub mod hub;
 mod text;
 mod worker;
+
+pub use self::hub::Gearman;

@@ -1,9 +1,9 @@
 //! Lines that people and monitoring send: `status`, `workers` and others. Most answers end with a line of one dot.
 
-use super::client::count;
 use super::connection::GearmanConnection;
 use super::handle;
-use crate::connection::{End, Stream};
+use crate::executor::{ErrorCode, ErrorReply};
+use crate::socket::End;
 use base::number::parse_i64;
 use std::collections::BTreeSet;
 use std::io::Write;
@@ -14,18 +14,7 @@ const PAGE_JOBS: &[u8] = b"1000";
 /// Keys among which queues are looked for at a time.
 const PAGE_KEYS: &[u8] = b"10000";
 
-/// The value of a name in a map.
-pub(super) fn field<'v>(map: &'v Value, name: &str) -> Option<&'v Value> {
-    let Value::Map(pairs) = map else { return None };
-    pairs.iter().find(|(key, _)| key.as_bytes() == Some(name.as_bytes())).map(|(_, value)| value)
-}
-
-/// The number in a value; 0 for another one.
-pub(super) fn integer(value: Option<&Value>) -> i64 {
-    if let Some(Value::Integer(number)) = value { *number } else { 0 }
-}
-
-impl<S: Stream> GearmanConnection<S> {
+impl GearmanConnection {
     /// Answers a line.
     pub(super) async fn answer_line(&mut self, line: &[u8]) -> Result<(), End> {
         let words: Vec<&[u8]> = line.split(u8::is_ascii_whitespace).filter(|word| !word.is_empty()).collect();
@@ -60,7 +49,7 @@ impl<S: Stream> GearmanConnection<S> {
     pub(super) async fn queues(&mut self) -> Result<Vec<Vec<u8>>, End> {
         let (mut cursor, mut queues) = (b"0".to_vec(), Vec::new());
         loop {
-            let page = self.ask(&[b"QSCAN", &cursor, b"COUNT", PAGE_KEYS]).await?;
+            let page = self.look_up(&[b"QSCAN", &cursor, b"COUNT", PAGE_KEYS]).await?;
             let Value::Array(parts) = page else { return Ok(queues) };
             let [Value::Bulk(next), Value::Array(names)] = &parts[..] else { return Ok(queues) };
             queues.extend(names.iter().filter_map(Value::as_bytes).map(<[u8]>::to_vec));
@@ -75,7 +64,7 @@ impl<S: Stream> GearmanConnection<S> {
 
     /// `status`: function, jobs, running ones, workers. `prioritystatus`: function, waiting jobs by priority, workers.
     async fn tell_functions(&mut self, by_priority: bool) -> Result<(), End> {
-        let workers = self.caller.server().gearman.workers();
+        let workers = self.hub.workers();
         let mut functions: BTreeSet<Vec<u8>> = self.queues().await?.into_iter().collect();
         functions.extend(workers.values().flat_map(|worker| worker.functions.iter().cloned()));
         functions.retain(|function| self.may(&[b"QSTAT", function]));
@@ -86,8 +75,8 @@ impl<S: Stream> GearmanConnection<S> {
                 let [low, normal, high] = self.waiting_counts(&function).await?;
                 self.tell(format_args!("\t{high}\t{normal}\t{low}\t{worker_count}\n"));
             } else {
-                let found = self.ask(&[b"QSTAT", &function]).await?;
-                let number = |name| integer(field(&found, name));
+                let found = self.look_up(&[b"QSTAT", &function]).await?;
+                let number = |name| found.field(name).map_or(0, Value::integer);
                 let running = number("leased");
                 let all = number("len") + number("delayed") + running;
                 self.tell(format_args!("\t{all}\t{running}\t{worker_count}\n"));
@@ -99,16 +88,16 @@ impl<S: Stream> GearmanConnection<S> {
 
     async fn waiting_counts(&mut self, function: &[u8]) -> Result<[i64; 3], End> {
         let mut counts = [0; 3];
-        if let Value::Array(parts) = self.ask(&[b"HUSTMQ", b"STAT", function]).await?
+        if let Value::Array(parts) = self.look_up(&[b"HUSTMQ", b"STAT", function]).await?
             && let [_, Value::Array(figures)] = &parts[..]
         {
-            counts.iter_mut().zip(figures).for_each(|(count, figure)| *count = integer(Some(figure)));
+            counts.iter_mut().zip(figures).for_each(|(count, figure)| *count = figure.integer());
         }
         Ok(counts)
     }
 
     fn tell_workers(&mut self) {
-        for (number, mut worker) in self.caller.server().gearman.workers() {
+        for (number, mut worker) in self.hub.workers() {
             worker.functions.retain(|function| self.may(&[b"QSTAT", function]));
             let address = worker.address.rsplit_once(':').map_or(&*worker.address, |(address, _)| address);
             let name = if worker.name.is_empty() { b"-" } else { &worker.name[..] };
@@ -131,16 +120,17 @@ impl<S: Stream> GearmanConnection<S> {
             let mut cursor = b"0".to_vec();
             loop {
                 let words = [b"JSCAN", &cursor[..], b"COUNT", PAGE_JOBS, b"QUEUE", &queue, b"REPLY", b"all"];
-                let Value::Array(parts) = self.ask(&words).await? else { break };
+                let Value::Array(parts) = self.look_up(&words).await? else { break };
                 let [Value::Bulk(next), Value::Array(jobs)] = &parts[..] else { break };
                 for job in jobs {
-                    let text = |name| field(job, name).and_then(Value::as_bytes).unwrap_or_default();
+                    let text = |name| job.field(name).and_then(Value::as_bytes).unwrap_or_default();
                     if by_unique {
                         self.out.extend_from_slice(text("key"));
                         self.out.push(b'\n');
                     } else {
                         self.out.extend_from_slice(&handle::of_id(text("id")));
-                        let (nacks, waits) = (integer(field(job, "nacks")), u8::from(text("state") == b"queued"));
+                        let (nacks, waits) =
+                            (job.field("nacks").map_or(0, Value::integer), u8::from(text("state") == b"queued"));
                         self.tell(format_args!("\t{nacks}\t0\t{waits}\n"));
                     }
                 }
@@ -163,14 +153,14 @@ impl<S: Stream> GearmanConnection<S> {
         // A length below 1 is no limit.
         let length = length.max(0).to_string();
         match self.ask(&[b"QSET", function, b"MAXLEN", length.as_bytes()]).await? {
-            Value::Error(text) => self.tell_error(&text),
-            _ => self.tell(format_args!("OK\n")),
+            Err(error) => self.tell_error(&error),
+            Ok(_) => self.tell(format_args!("OK\n")),
         }
         Ok(())
     }
 
-    fn tell_error(&mut self, error: &[u8]) {
-        let text = String::from_utf8_lossy(error).replace(' ', "+");
+    fn tell_error(&mut self, error: &ErrorReply) {
+        let text = error.to_string().replace(' ', "+");
         self.tell(format_args!("ERR SERVER_ERROR {text}\r\n"));
     }
 
@@ -180,8 +170,8 @@ impl<S: Stream> GearmanConnection<S> {
             None => None,
         };
         match reply {
-            Some(Value::Error(text)) if text.starts_with(b"NOPERM") => self.tell_error(&text),
-            Some(reply) if count(&reply) == 1 => self.tell(format_args!("OK\r\n")),
+            Some(Err(error)) if error.code() == ErrorCode::NoPerm || error.is_out_of_space() => self.tell_error(&error),
+            Some(Ok(count)) if count.integer() == 1 => self.tell(format_args!("OK\r\n")),
             _ => self.tell(format_args!("ERR UNKNOWN_JOB\r\n")),
         }
         Ok(())

@@ -14,10 +14,8 @@
 use super::connection::GearmanConnection;
 use super::handle;
 use super::hub::Worker;
-use super::text::field;
-use crate::connection::{End, Stream};
-use crate::errand::{Begun, Waits};
-use crate::http::v1::reply::value_of;
+use crate::executor::{Completed, OrEnded, Pending, Started};
+use crate::socket::End;
 use base::number::parse_u64;
 use commands::queues::NOTE_BYTES_MAX;
 use std::collections::{BTreeMap, HashMap};
@@ -43,7 +41,7 @@ pub(super) struct Duties {
     /// What it can do, and how long a job may take.
     functions: BTreeMap<Vec<u8>, Option<Duration>>,
     /// It sleeps until there is a job.
-    pub sleep: Option<Waits>,
+    pub sleep: Option<Pending>,
     /// The job for which it was woken, and until when it may ask for it.
     offer: Option<(Offer, Instant)>,
     /// Its jobs by their handles.
@@ -66,18 +64,18 @@ struct Held {
 }
 
 impl Offer {
-    /// Reads the reply of GEARMAN GRAB: `[unique, [[queue, id, body]]]`.
-    pub fn read(reply: &[u8]) -> Result<Offer, Value> {
-        let reply = value_of(reply);
+    /// Reads the reply of GEARMAN GRAB: `[unique, [[queue, id, body]]]`. Returns `None` if there is no job.
+    fn read(reply: &[u8]) -> Option<Offer> {
+        let reply = Value::of_reply(reply);
         if let Value::Array(parts) = &reply
             && let [Value::Bulk(unique), Value::Array(jobs)] = &parts[..]
             && let [Value::Array(job)] = &jobs[..]
             && let [Value::Bulk(function), Value::Bulk(id), Value::Bulk(data)] = &job[..]
         {
             let (unique, function, id, data) = (unique.clone(), function.clone(), id.clone(), data.clone());
-            return Ok(Offer { unique, function, id, data });
+            return Some(Offer { unique, function, id, data });
         }
-        Err(reply)
+        None
     }
 }
 
@@ -94,7 +92,7 @@ impl Duties {
     }
 }
 
-impl<S: Stream> GearmanConnection<S> {
+impl GearmanConnection {
     /// Answers a packet of a worker. Returns false if it is none.
     pub(super) async fn answer_worker(&mut self, kind: Kind, data: &[u8]) -> Result<bool, End> {
         match kind {
@@ -133,7 +131,7 @@ impl<S: Stream> GearmanConnection<S> {
 
     /// Changes what `workers` and `status` show of this connection.
     fn show(&mut self, change: impl FnOnce(&mut Worker)) {
-        self.caller.server().gearman.change_worker(self.caller.client().id(), change);
+        self.hub.change_worker(self.executor.client().id(), change);
     }
 
     fn add_function(&mut self, function: &[u8], limit: Option<Duration>) {
@@ -156,10 +154,10 @@ impl<S: Stream> GearmanConnection<S> {
     /// Ends the sleep. A job that came at this moment is offered.
     async fn wake(&mut self) {
         let Some(sleep) = self.duties.sleep.take() else { return };
-        if let Some(outcome) = sleep.leave().await
-            && let Ok(offer) = Offer::read(&outcome.reply)
+        if let Some(outcome) = sleep.cancel().await
+            && let Some(offer) = outcome.reply.as_deref().ok().and_then(Offer::read)
         {
-            self.reveal(outcome.revealed);
+            self.executor.depend_on(outcome.token);
             self.duties.offer = Some((offer, Instant::now() + OFFER_TIME));
         }
     }
@@ -174,13 +172,10 @@ impl<S: Stream> GearmanConnection<S> {
         if self.duties.functions.is_empty() {
             return Ok(());
         }
-        let mut errand = self.errand();
-        match errand.begin(&self.grab_words(b"1")).await.ok_or(End::Killed)? {
-            Begun::Waits(waits) => self.duties.sleep = Some(waits),
-            Begun::Answered(outcome) => {
-                self.reveal(outcome.revealed);
-                self.wake_worker(Offer::read(&outcome.reply));
-            }
+        let started = self.executor.detached().start_blocking(&self.grab_words(b"1")).await?;
+        match started {
+            Started::Waiting(pending) => self.duties.sleep = Some(pending),
+            Started::Done(completed) => self.wake_worker(completed),
         }
         Ok(())
     }
@@ -192,13 +187,15 @@ impl<S: Stream> GearmanConnection<S> {
     }
 
     /// Wakes the worker for a job that was taken for it.
-    pub(super) fn wake_worker(&mut self, taken: Result<Offer, Value>) {
-        match taken {
-            Ok(offer) => {
+    pub(super) fn wake_worker(&mut self, taken: Completed) {
+        self.executor.depend_on(taken.token);
+        match taken.reply.map(|reply| Offer::read(&reply)) {
+            Ok(Some(offer)) => {
                 self.duties.offer = Some((offer, Instant::now() + OFFER_TIME));
                 self.say(Kind::Noop, &[]);
             }
-            Err(reply) => self.refuse_reply(&reply),
+            Ok(None) => self.refuse("SERVER_ERROR", "the server gave no answer"),
+            Err(error) => self.refuse_error(&error),
         }
     }
 
@@ -222,15 +219,13 @@ impl<S: Stream> GearmanConnection<S> {
             None => {
                 let words: Vec<Vec<u8>> = self.grab_words(b"0").into_iter().map(<[u8]>::to_vec).collect();
                 let words: Vec<&[u8]> = words.iter().map(Vec::as_slice).collect();
-                self.caller.begin();
-                let reply = self.caller.call_own(&words).await?;
-                match Offer::read(&self.caller.replies()[reply]) {
-                    Ok(offer) => offer,
-                    Err(Value::Error(text)) => {
-                        self.refuse_reply(&Value::Error(text));
+                match self.executor.call(&words).await.or_ended()?.map(Offer::read) {
+                    Ok(Some(offer)) => offer,
+                    Err(error) => {
+                        self.refuse_error(&error);
                         return Ok(());
                     }
-                    Err(_) => {
+                    Ok(None) => {
                         self.say(Kind::NoJob, &[]);
                         return Ok(());
                     }
@@ -259,7 +254,9 @@ impl<S: Stream> GearmanConnection<S> {
 
     /// A job that was offered and not taken: it gets its old place in line.
     async fn put_back(&mut self, id: &[u8]) {
-        self.system_errand().run(&[b"ENQUEUE", id]).await;
+        if let Err(error) = self.system_executor().call(&[b"ENQUEUE", id]).await {
+            tracing::debug!(%error, "a job was not requeued; that happens when its lease expires");
+        }
     }
 
     /// The id of a job that the worker has. If another one has it by now, what this one says would mix with that.
@@ -274,14 +271,14 @@ impl<S: Stream> GearmanConnection<S> {
     fn tell_clients(&mut self, kind: Kind, data: &[u8]) {
         let handle = data.split(|byte| *byte == 0).next().unwrap_or_default();
         let Some(id) = self.held_id(handle) else { return };
-        let revealed = self.caller.session().revealed;
-        let hub = &self.caller.server().gearman;
+        let token = self.executor.commit_token();
+        let hub = &self.hub;
         if kind == Kind::WorkStatus
             && let Some([_, done, whole]) = arguments(data)
         {
             hub.set_progress(&id, Some((done, whole)));
         }
-        hub.tell(&id, revealed, kind, &[data]);
+        hub.tell(&id, token, kind, &[data]);
     }
 
     /// WORK_COMPLETE removes the job as done, the others as failed.
@@ -292,29 +289,29 @@ impl<S: Stream> GearmanConnection<S> {
         };
         let Some(id) = self.held_id(handle) else { return Ok(()) };
         // Waiting clients are told from here. Without this, a result that is not kept would be lost.
-        let awaited = self.caller.server().gearman.take(&id);
+        let awaited = self.hub.take(&id);
         let reply = match kind {
             Kind::WorkComplete if awaited.is_none() => self.ask(&[b"ACKJOB", &id, b"RESULT", result]).await,
             Kind::WorkComplete => self.ask(&[b"ACKJOB", &id]).await,
             _ => self.ask(&[b"DELJOB", &id]).await,
         };
-        let has_ended = matches!(reply, Ok(Value::Integer(_)));
-        let hub = &self.caller.server().gearman;
+        let has_ended = matches!(reply, Ok(Ok(_)));
+        let hub = &self.hub;
         if has_ended {
             self.duties.held.remove(handle);
             hub.set_progress(&id, None);
         }
         match awaited {
             Some(awaited) if has_ended => {
-                let revealed = self.caller.session().revealed;
+                let token = self.executor.commit_token();
                 let arguments: &[&[u8]] = if kind == Kind::WorkFail { &[handle] } else { &[handle, result] };
-                awaited.end(revealed, kind, arguments);
+                awaited.end(token, kind, arguments);
             }
             Some(awaited) => hub.put_back(&id, awaited),
             None => {}
         }
-        if let reply @ Value::Error(_) = reply? {
-            self.refuse_reply(&reply);
+        if let Err(error) = reply? {
+            self.refuse_error(&error);
         }
         Ok(())
     }
@@ -333,7 +330,7 @@ impl<S: Stream> GearmanConnection<S> {
             let ids: Vec<Vec<u8>> = self.duties.held.values().map(|held| held.id.clone()).collect();
             for id in &ids {
                 // A job that has ended meanwhile needs no lease.
-                self.ask(&[b"WORKING", id, b"LEASE", LEASE_SECONDS]).await?;
+                _ = self.ask(&[b"WORKING", id, b"LEASE", LEASE_SECONDS]).await?;
             }
             self.duties.renew_at = (!ids.is_empty()).then(|| now + RENEW_EVERY);
         }
@@ -345,21 +342,23 @@ impl<S: Stream> GearmanConnection<S> {
         if ids.is_empty() {
             return;
         }
-        let mut errand = self.system_errand();
+        let mut executor = self.system_executor();
         let mut words: Vec<&[u8]> = vec![b"NACK"];
         words.extend(ids.iter().map(Vec::as_slice));
         words.extend([b"ERROR", why]);
-        errand.run(&words).await;
+        if let Err(error) = executor.call(&words).await {
+            tracing::debug!(%error, "jobs were not requeued; that happens when their leases expire");
+        }
         for id in ids {
-            self.caller.server().gearman.set_progress(id, None);
-            if self.caller.server().gearman.listener_count(id) == 0 {
+            self.hub.set_progress(id, None);
+            if self.hub.listener_count(id) == 0 {
                 continue;
             }
-            let Some(outcome) = errand.run(&[b"SHOW", id]).await else { continue };
-            if field(&value_of(&outcome.reply), "state").and_then(Value::as_bytes) == Some(b"dead")
-                && let Some(awaited) = self.caller.server().gearman.take(id)
+            let Ok(job) = executor.query(&[b"SHOW", id]).await else { continue };
+            if job.field("state").and_then(Value::as_bytes) == Some(b"dead")
+                && let Some(awaited) = self.hub.take(id)
             {
-                awaited.end(outcome.revealed, Kind::WorkFail, &[&handle::of_id(id)]);
+                awaited.end(executor.commit_token(), Kind::WorkFail, &[&handle::of_id(id)]);
             }
         }
     }

@@ -8,7 +8,7 @@
 
 use super::events::Events;
 use super::media_type::Sandbox;
-use super::outgoing::Outgoing;
+use crate::blob_io::outgoing::Outgoing;
 use crate::clients;
 use base::SharedBytes;
 use jiff::Timestamp;

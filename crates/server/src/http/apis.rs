@@ -3,23 +3,34 @@
 use super::answer::Answer;
 use super::arguments::Arguments;
 use super::auth::Login;
+use super::compat::Seeds;
 use super::console;
 use super::foreign_pages::FromProgram;
 use super::incoming::Incoming;
-use super::problem::refuse;
+use super::problem::{refuse, refuse_error};
 use super::request::Request;
 use super::v1;
 use super::{foreign_pages, hustcache, hustdb, hustmq, json_store, kalavara, minikeyvalue, options, rabbitmq};
-use crate::connection::{Caller, End, Stream};
+use crate::amqp::Broker;
+use crate::executor::{CallError, Executor, OrEnded};
 use crate::listener;
+use crate::socket::{End, Socket};
+use std::ops::Range;
 use std::pin::pin;
+use std::sync::Arc;
 
 /// A request and everything that an API needs to answer it.
-pub struct Visit<'v, S> {
+pub struct Visit<'v> {
     /// The request.
     pub request: &'v Request<'v>,
     /// Runs commands.
-    pub caller: &'v mut Caller<S>,
+    pub executor: &'v mut Executor,
+    /// The connection.
+    pub socket: &'v mut Socket,
+    /// The state of the compatibility APIs.
+    pub compat: &'v Arc<Seeds>,
+    /// The state of AMQP, for the management API.
+    pub broker: &'v Arc<Broker>,
     /// The body, and the arguments of commands.
     pub arguments: &'v mut Arguments,
     /// The answer, for the API to fill.
@@ -30,6 +41,14 @@ pub struct Visit<'v, S> {
     pub login: &'v mut Login,
     /// What is known about the headers of the previous request on this connection.
     pub from_program: &'v mut FromProgram,
+}
+
+impl Visit<'_> {
+    /// Runs the command in `arguments`. Returns where its reply is in the executor's replies.
+    #[inline]
+    pub fn execute(&mut self) -> impl Future<Output = Result<Range<usize>, CallError>> {
+        self.executor.execute(self.arguments.args(), self.socket)
+    }
 }
 
 /// The API that answers a request, and what it found in the path.
@@ -95,7 +114,16 @@ pub enum Admitted {
 /// # Errors
 /// The connection must end.
 #[inline]
-pub async fn admit<S: Stream>(visit: &mut Visit<'_, S>) -> Result<Admitted, End> {
+pub async fn admit(visit: &mut Visit<'_>) -> Result<Admitted, End> {
+    let admitted = pin!(choose(visit)).await.or_ended()?;
+    Ok(admitted.unwrap_or_else(|error| {
+        refuse_error(visit.answer, &error);
+        Admitted::No
+    }))
+}
+
+#[inline]
+async fn choose(visit: &mut Visit<'_>) -> Result<Admitted, CallError> {
     if foreign_pages::refuses(visit) {
         return Ok(Admitted::No);
     }
@@ -150,7 +178,7 @@ pub async fn admit<S: Stream>(visit: &mut Visit<'_, S>) -> Result<Admitted, End>
 }
 
 /// Whether GET of this path may change data.
-pub fn changes_by_get<S>(visit: &Visit<'_, S>) -> bool {
+pub fn changes_by_get(visit: &Visit<'_>) -> bool {
     let path = visit.request.path;
     path.starts_with("/hust")
         || matches!(visit.port, listener::Port::HustmqHa | listener::Port::HustdbHa)
@@ -166,8 +194,8 @@ fn has_v1(port: listener::Port) -> bool {
 /// # Errors
 /// The connection must end.
 #[inline]
-pub async fn answer<S: Stream>(api: Api, visit: &mut Visit<'_, S>) -> Result<(), End> {
-    match api {
+pub async fn answer(api: Api, visit: &mut Visit<'_>) -> Result<(), End> {
+    let answered = match api {
         // Pinned in place, because `await` alone would move each future twice.
         Api::V1(found) => pin!(v1::answer(found, visit)).await,
         Api::Hustdb(found) => pin!(hustdb::answer(found, visit)).await,
@@ -183,22 +211,35 @@ pub async fn answer<S: Stream>(api: Api, visit: &mut Visit<'_, S>) -> Result<(),
         Api::Management => Box::pin(rabbitmq::answer(visit)).await,
         Api::Kalavara(endpoint) => pin!(kalavara::answer(endpoint, visit)).await,
         Api::Minikeyvalue => Box::pin(minikeyvalue::answer(visit)).await,
+    };
+    let Err(error) = answered.or_ended()? else { return Ok(()) };
+    // Each API reports errors as its clients expect.
+    match api {
+        Api::V1(_) | Api::Kalavara(_) | Api::Minikeyvalue | Api::Management => _ = refuse_error(visit.answer, &error),
+        Api::Hustdb(_)
+        | Api::HustdbHa(_)
+        | Api::HustdbPeer(_)
+        | Api::Hustcache(_)
+        | Api::Hustmq(_)
+        | Api::HustmqHa(_) => hustdb::refuse_error(visit.answer, &error),
+        Api::Json(_) => json_store::refuse_error(visit, &error),
     }
+    Ok(())
 }
 
 /// Answers a request that receives its body in parts.
 ///
 /// # Errors
 /// The connection must end.
-pub async fn receive<S: Stream>(
-    uploading: Uploading,
-    visit: &mut Visit<'_, S>,
-    incoming: &mut Incoming,
-) -> Result<(), End> {
-    match uploading {
+pub async fn receive(uploading: Uploading, visit: &mut Visit<'_>, incoming: &mut Incoming) -> Result<(), End> {
+    let received = match uploading {
         Uploading::V1(found) => v1::receive(found, visit, incoming).await,
         Uploading::KalavaraMaster => kalavara::master::receive(visit, incoming).await,
         Uploading::KalavaraVolume => kalavara::volume::receive(visit, incoming).await,
         Uploading::Minikeyvalue => minikeyvalue::receive(visit, incoming).await,
+    };
+    if let Err(error) = received.or_ended()? {
+        refuse_error(visit.answer, &error);
     }
+    Ok(())
 }

@@ -10,7 +10,8 @@
 //!
 //! Deliberately not: sessions, cookies, or tokens.
 
-use crate::connection::{Caller, End, Stream};
+use crate::executor::{Executor, OrEnded};
+use crate::socket::End;
 
 /// Longest header that is accepted.
 const HEADER_BYTES_MAX: usize = 8 << 10;
@@ -39,8 +40,8 @@ impl Login {
     /// # Cost
     /// A comparison.
     #[inline]
-    pub fn is_known<S: Stream>(&self, caller: &mut Caller<S>, authorization: Option<&[u8]>) -> bool {
-        self.checked.as_deref() == authorization && caller.session().is_authenticated
+    pub fn is_known(&self, executor: &mut Executor, authorization: Option<&[u8]>) -> bool {
+        self.checked.as_deref() == authorization && executor.session().is_authenticated
     }
 
     /// Sets the session's user to that of the request.
@@ -50,33 +51,24 @@ impl Login {
     ///
     /// # Cost
     /// A comparison if the user [is known](Login::is_known), otherwise AUTH.
-    pub async fn check<S: Stream>(
-        &mut self,
-        caller: &mut Caller<S>,
-        authorization: Option<&[u8]>,
-    ) -> Result<LoggedIn, End> {
-        if self.is_known(caller, authorization) {
+    pub async fn check(&mut self, executor: &mut Executor, authorization: Option<&[u8]>) -> Result<LoggedIn, End> {
+        if self.is_known(executor, authorization) {
             return Ok(LoggedIn::Yes);
         }
-        Box::pin(self.check_anew(caller, authorization)).await
+        Box::pin(self.check_anew(executor, authorization)).await
     }
 
     #[cold]
-    async fn check_anew<S: Stream>(
-        &mut self,
-        caller: &mut Caller<S>,
-        authorization: Option<&[u8]>,
-    ) -> Result<LoggedIn, End> {
+    async fn check_anew(&mut self, executor: &mut Executor, authorization: Option<&[u8]>) -> Result<LoggedIn, End> {
         self.checked = None;
-        caller.log_out();
+        executor.log_out();
         let Some(header) = authorization else {
-            let is_open = caller.session().is_authenticated;
+            let is_open = executor.session().is_authenticated;
             return Ok(if is_open { LoggedIn::Yes } else { LoggedIn::Missing });
         };
         let Some((user, password)) = credentials(header) else { return Ok(LoggedIn::Wrong) };
-        let reply = caller.call_own(&[b"AUTH", &user, &password]).await?;
-        let is_right = caller.replies()[reply] == *b"+OK\r\n";
-        caller.begin();
+        let is_right = executor.call(&[b"AUTH", &user, &password]).await.or_ended()?.is_ok();
+        executor.begin();
         if !is_right {
             return Ok(LoggedIn::Wrong);
         }

@@ -12,10 +12,11 @@
 //!
 //! Limits:
 //! - A head has at most `wire::http::HEAD_BYTES_MAX` and must arrive within [`HEAD_SECONDS_MAX`].
-//! - The API limits the size of a body. A body must never pause for [`GRACE_SECONDS`], and after that time it must arrive with
-//!   [`BYTES_PER_SECOND_MIN`] on average. A client must read answers at the same rate.
+//! - The API limits the size of a body. A body must never pause for the grace time of [`PACE`], and after that time it must arrive with
+//!   its minimum rate on average. A client must read answers at the same rate.
 //! - A connection that is idle between two requests is closed after `timeout`, as over RESP.
 
+use super::Http;
 use super::answer::{Answer, Date};
 use super::apis::{self, Admitted, Uploading, Visit};
 use super::arguments::ARGUMENTS_BYTES;
@@ -27,14 +28,12 @@ use super::problem::{refuse, refuse_error};
 use super::request::{Method, Request};
 use super::request_buffers::RequestBuffers;
 use super::v1;
-use crate::clients::Client;
-use crate::cluster::{ClientProtocol, HandOver, Handed};
-use crate::connection::caller::{Pace, Received};
-use crate::connection::{Caller, Connection, End, NO_LEADER, Stream};
+use crate::cluster::{HandOver, forward};
+use crate::executor::{CommitError, ErrorReply, Executor, NO_LEADER};
 use crate::listener::Port;
-use crate::serve::Server;
+use crate::protocol::Accepted;
+use crate::socket::{End, PACE, Pace, Received, Socket};
 use commands::engine::level::Level;
-use node::gate::GateError;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -43,10 +42,6 @@ use wire::http::{BodyLength, ChunkError, Chunks, Head, HeadError, HeadReader};
 
 /// Longest time in which a head must arrive, from its first byte on.
 pub const HEAD_SECONDS_MAX: u64 = 10;
-/// Time before the rate of a body or an answer counts.
-pub const GRACE_SECONDS: u64 = 30;
-/// Lowest average rate of a body or an answer after that time.
-pub const BYTES_PER_SECOND_MIN: u64 = 4 << 10;
 /// Bytes to read at a time: first for a new connection, then once a read has filled the buffer.
 const READ_BYTES: [usize; 2] = [2 << 10, 16 << 10];
 /// Largest part of a body for which memory is allocated before it arrives.
@@ -62,13 +57,11 @@ const IDLE_BUFFER_BYTES_MAX: usize = 64 << 10;
 pub const LINGER_SECONDS_MAX: u64 = 30;
 const LINGER_PACE: Pace = Pace { grace: Duration::from_secs(1), bytes_per_second_min: 64 << 10 };
 
-/// How slowly a client may send and receive.
-pub(crate) const PACE: Pace =
-    Pace { grace: Duration::from_secs(GRACE_SECONDS), bytes_per_second_min: BYTES_PER_SECOND_MIN };
-
 /// See the module's text.
-pub struct HttpConnection<S> {
-    caller: Caller<S>,
+pub struct HttpConnection {
+    http: Arc<Http>,
+    executor: Executor,
+    socket: Socket,
     port: Port,
     login: Login,
     from_program: FromProgram,
@@ -96,12 +89,14 @@ struct Body {
     is_behind_head: bool,
 }
 
-impl<S: Stream> HttpConnection<S> {
+impl HttpConnection {
     /// A connection that was just accepted on this port.
-    pub fn new(server: Arc<Server>, port: Port, client: Arc<Client>, stream: S) -> Self {
+    pub fn new(http: Arc<Http>, accepted: Accepted) -> Self {
         HttpConnection {
-            caller: Connection::of_door(server, client, stream, "http"),
-            port,
+            http,
+            executor: accepted.executor("http"),
+            socket: accepted.socket,
+            port: accepted.port,
             login: Login::default(),
             from_program: FromProgram::default(),
             date: Date::default(),
@@ -110,16 +105,8 @@ impl<S: Stream> HttpConnection<S> {
         }
     }
 
-    /// Continues with a client that another node accepted. `input` is what the client has sent so far.
-    #[must_use]
-    pub fn resume(mut self, handed: &Handed, input: &[u8]) -> Self {
-        handed.resume_before_login(self.caller.session());
-        self.caller.give_back(input);
-        self
-    }
-
-    /// Serves until the connection ends. Returns its stream.
-    pub async fn serve(mut self) -> S {
+    /// Serves until the connection ends.
+    pub async fn serve(mut self) {
         // These are local variables because a request borrows them while it is served.
         let (mut input, mut heads) = (Vec::new(), HeadReader::default());
         let end = loop {
@@ -127,7 +114,7 @@ impl<S: Stream> HttpConnection<S> {
                 Ok(()) => {}
                 Err(End::HandedOver) => {
                     heads = HeadReader::default();
-                    match Box::pin(self.caller.hand_over_request(ClientProtocol::of(self.port), &mut input)).await {
+                    match Box::pin(forward(&mut self.executor, &mut self.socket, self.port, &mut input)).await {
                         HandOver::Stays => {}
                         HandOver::Served => break End::HandedOver,
                         HandOver::Leaderless => break Box::pin(self.tell_leaderless(&mut input)).await,
@@ -137,16 +124,16 @@ impl<S: Stream> HttpConnection<S> {
             }
         };
         tracing::debug!(?end, "HTTP connection closed");
-        self.caller.into_stream()
+        self.socket.close().await;
     }
 
     /// Answers a request that no leader was there for, and ends the connection.
     async fn tell_leaderless(&mut self, input: &mut Vec<u8>) -> End {
         let mut answer = Answer::new();
         answer.begin(input.starts_with(b"HEAD "));
-        refuse_error(&mut answer, NO_LEADER.as_bytes());
-        self.caller.begin_turn();
-        self.caller.begin();
+        refuse_error(&mut answer, &ErrorReply::new(NO_LEADER));
+        self.executor.begin_turn();
+        self.executor.begin();
         if let Err(end) = self.finish(&mut answer, true, true).await {
             return end;
         }
@@ -160,9 +147,9 @@ impl<S: Stream> HttpConnection<S> {
     async fn turn(&mut self, input: &mut Vec<u8>, heads: &mut HeadReader) -> Result<(), End> {
         let mut buffers = RequestBuffers::take();
         // If this function returns early, the connection ends and the buffers are freed.
-        self.caller.exchange_replies(&mut buffers.replies);
+        self.executor.exchange_replies(&mut buffers.replies);
         let RequestsRun { bytes, closes, is_elsewhere } = self.run_requests(&mut buffers, input, heads).await?;
-        self.caller.exchange_replies(&mut buffers.replies);
+        self.executor.exchange_replies(&mut buffers.replies);
         buffers.give_back();
         if bytes == input.len() {
             input.clear();
@@ -188,13 +175,13 @@ impl<S: Stream> HttpConnection<S> {
         heads: &mut HeadReader,
     ) -> Result<RequestsRun, End> {
         let mut start = 0;
-        self.caller.begin_turn();
+        self.executor.begin_turn();
         while start < input.len() {
             let (head, headers) = match heads.read(&input[start..]) {
                 Ok(Some(parsed)) => parsed,
                 Ok(None) => return Ok(RequestsRun { bytes: start, closes: false, is_elsewhere: false }),
                 Err(error) => {
-                    self.caller.begin();
+                    self.executor.begin();
                     buffers.answer.begin(false);
                     refuse(&mut buffers.answer, status_of(error), &error.to_string());
                     self.finish(&mut buffers.answer, true, true).await?;
@@ -203,7 +190,7 @@ impl<S: Stream> HttpConnection<S> {
             };
             self.head_deadline = None;
             let request = Request::new(&head, headers);
-            if self.caller.server().node.is_away() && self.needs_leader(&request) {
+            if self.executor.server().is_away() && self.needs_leader(&request) {
                 return Ok(RequestsRun { bytes: start, closes: false, is_elsewhere: true });
             }
             let behind = start + head.bytes;
@@ -217,10 +204,10 @@ impl<S: Stream> HttpConnection<S> {
                 self.flush().await?;
                 // The stream has no end, so another connection may use the buffers. Messages that have arrived since it
                 // began are copied.
-                buffers.replies = self.caller.replies().to_vec();
-                self.caller.exchange_replies(&mut buffers.replies);
+                buffers.replies = self.executor.replies().to_vec();
+                self.executor.exchange_replies(&mut buffers.replies);
                 std::mem::take(buffers).give_back();
-                return match Box::pin(events::serve(&mut self.caller, events, PACE)).await {
+                return match Box::pin(events::serve(&mut self.executor, &mut self.socket, events, PACE)).await {
                     // Another answer would land among the events.
                     End::HandedOver => Err(End::Killed),
                     end => Err(end),
@@ -245,7 +232,7 @@ impl<S: Stream> HttpConnection<S> {
         request: &Request<'_>,
         behind: &[u8],
     ) -> Result<(usize, bool), End> {
-        self.caller.begin();
+        self.executor.begin();
         buffers.arguments.begin_request();
         buffers.answer.begin(request.method == Method::Head);
         let has_body = head.body != BodyLength::Bytes(0);
@@ -266,12 +253,12 @@ impl<S: Stream> HttpConnection<S> {
                 None => return Ok((0, false)),
             }
         }
-        let replies_bytes = self.caller.replies().len();
+        let replies_bytes = self.executor.replies().len();
         let answered = pin!(apis::answer(api, &mut self.visit(buffers, request))).await;
         match answered {
             Err(End::HandedOver) => {
                 // Another node would run the whole request, so this is for the client to decide.
-                let detail = match self.caller.replies().len() == replies_bytes {
+                let detail = match self.executor.replies().len() == replies_bytes {
                     true if body.is_behind_head => return Err(End::HandedOver),
                     true => "another node leads now; nothing of the request has run",
                     false => "another node leads now; only a part of the request has run here",
@@ -309,19 +296,22 @@ impl<S: Stream> HttpConnection<S> {
     /// Whether the leader of the cluster must answer this request. Only the leader hears from all members, so it answers
     /// `/v1/cluster`, too. Without a leader, any member does. Any member also answers reads at level ONE.
     fn needs_leader(&self, request: &Request<'_>) -> bool {
-        let Some(cluster) = &self.caller.server().node.cluster else { return false };
+        let server = self.executor.server();
         let is_at_one = || request.header("larder-level").and_then(Level::named) == Some(Level::One);
         match request.path {
-            "/v1/cluster" => cluster.leader().is_some(),
+            "/v1/cluster" => server.has_leader(),
             path if is_about_node(path) => false,
-            path => !(is_at_one() && cluster.is_readable() && v1::only_reads(request.method, path)),
+            path => !(is_at_one() && server.is_readable() && v1::only_reads(request.method, path)),
         }
     }
 
-    fn visit<'v>(&'v mut self, buffers: &'v mut RequestBuffers, request: &'v Request<'v>) -> Visit<'v, S> {
+    fn visit<'v>(&'v mut self, buffers: &'v mut RequestBuffers, request: &'v Request<'v>) -> Visit<'v> {
         Visit {
             request,
-            caller: &mut self.caller,
+            executor: &mut self.executor,
+            socket: &mut self.socket,
+            compat: &self.http.compat,
+            broker: &self.http.broker,
             arguments: &mut buffers.arguments,
             answer: &mut buffers.answer,
             port: self.port,
@@ -377,12 +367,12 @@ impl<S: Stream> HttpConnection<S> {
                 let room = missing.min(ahead) + ARGUMENTS_BYTES;
                 space.reserve_exact(room);
                 let deadline = PACE.deadline(begun, space.len());
-                if self.caller.read_more(space, room, Some(deadline)).await? == Received::TimedOut {
+                if self.socket.read_more(space, room, Some(deadline)).await? == Received::TimedOut {
                     return Ok(refuse_body(buffers, 408, TOO_SLOW));
                 }
                 if bytes <= space.len() {
                     let next = space.split_off(bytes);
-                    self.caller.give_back(&next);
+                    self.socket.give_back(&next);
                     break;
                 }
             }
@@ -410,7 +400,7 @@ impl<S: Stream> HttpConnection<S> {
             taken = behind.len();
             while !chunks.is_done() {
                 let deadline = PACE.deadline(begun, buffers.arguments.body_space().len());
-                if self.caller.read_more(&mut encoded, READ_BYTES[1], Some(deadline)).await? == Received::TimedOut {
+                if self.socket.read_more(&mut encoded, READ_BYTES[1], Some(deadline)).await? == Received::TimedOut {
                     return Ok(refuse_body(buffers, 408, TOO_SLOW));
                 }
                 match chunks.decode(&encoded, buffers.arguments.body_space(), bytes_max) {
@@ -418,7 +408,7 @@ impl<S: Stream> HttpConnection<S> {
                     Err(error) => return Ok(refuse_chunk(buffers, error, bytes_max)),
                 }
             }
-            self.caller.give_back(&encoded);
+            self.socket.give_back(&encoded);
         }
         buffers.arguments.end_body();
         Ok(Some(Body { taken, is_behind_head }))
@@ -426,30 +416,30 @@ impl<S: Stream> HttpConnection<S> {
 
     /// Appends the answer to those that wait to be sent. A large one is sent at once.
     async fn finish(&mut self, answer: &mut Answer, closes: bool, is_http11: bool) -> Result<(), End> {
-        let date = self.date.at(self.caller.clock_ns());
+        let date = self.date.at(self.executor.clock_ns());
         answer.put_head(&mut self.out, date, closes, is_http11);
         let own = answer.own_part();
         if own.len() <= BODY_COPIED_BYTES_MAX {
             self.out.extend_from_slice(own);
         } else {
             self.flush().await?;
-            self.caller.send(answer.own_part(), PACE).await?;
+            self.socket.send(answer.own_part(), PACE).await?;
         }
         if let Some(part) = answer.reply_part() {
             if part.len() <= BODY_COPIED_BYTES_MAX {
-                self.out.extend_from_slice(&self.caller.replies()[part]);
+                self.out.extend_from_slice(&self.executor.replies()[part]);
             } else {
                 self.flush().await?;
-                self.caller.send_reply(part, PACE).await?;
+                self.socket.send(&self.executor.replies()[part], PACE).await?;
             }
         }
         if let Some((bytes, part)) = answer.take_shared_part() {
             self.flush().await?;
-            self.caller.send(&bytes[part], PACE).await?;
+            self.socket.send(&bytes[part], PACE).await?;
         }
         if let Some(blob) = answer.take_blob() {
             self.flush().await?;
-            Box::pin(blob.send(&mut self.caller, PACE)).await?;
+            Box::pin(blob.send(&mut self.socket, PACE)).await?;
         }
         if ANSWERS_BYTES_MAX <= self.out.len() {
             self.flush().await?;
@@ -462,26 +452,26 @@ impl<S: Stream> HttpConnection<S> {
         if self.out.is_empty() {
             return Ok(());
         }
-        if let Err(error) = self.caller.settle().await {
+        if let Err(error) = self.executor.wait_committed().await {
             // These answers may claim writes that the journal does not hold. None of them may be sent.
             let mut answer = Answer::new();
             let detail = match error {
-                GateError::Journal(error) => {
+                CommitError::Journal(error) => {
                     tracing::error!(%error, "answers dropped: the journal cannot get their writes where they belong");
                     "the journal cannot be written; the outcome of the last requests is unknown"
                 }
-                GateError::Deposed => "another node leads now; the outcome of the last requests is unknown",
+                CommitError::Deposed => "another node leads now; the outcome of the last requests is unknown",
             };
             refuse(&mut answer, 503, detail);
             self.out.clear();
-            answer.put_head(&mut self.out, self.date.at(self.caller.clock_ns()), true, true);
+            answer.put_head(&mut self.out, self.date.at(self.executor.clock_ns()), true, true);
             self.out.extend_from_slice(answer.own_part());
-            self.caller.send(&self.out, PACE).await?;
+            self.socket.send(&self.out, PACE).await?;
             return Err(End::Io);
         }
-        self.caller.send(&self.out, PACE).await?;
+        self.socket.send(&self.out, PACE).await?;
         self.out.clear();
-        self.caller.begin_turn();
+        self.executor.begin_turn();
         if IDLE_BUFFER_BYTES_MAX < self.out.capacity() {
             self.out = Vec::new();
         }
@@ -490,7 +480,7 @@ impl<S: Stream> HttpConnection<S> {
 
     /// Reads what has arrived. If part of a head is there, the rest must arrive in time.
     async fn read(&mut self, input: &mut Vec<u8>) -> Result<(), End> {
-        self.caller.show_buffers(input, self.out.len());
+        self.socket.show_buffers(input, self.out.len());
         if input.is_empty() {
             if IDLE_BUFFER_BYTES_MAX < input.capacity() {
                 *input = Vec::new();
@@ -500,8 +490,8 @@ impl<S: Stream> HttpConnection<S> {
         }
         let room = input.capacity() - input.len();
         let wanted = if room == 0 && !input.is_empty() { READ_BYTES[1] } else { room.max(READ_BYTES[0]) };
-        if self.caller.read_more(input, wanted, self.head_deadline).await? == Received::TimedOut {
-            self.caller.begin();
+        if self.socket.read_more(input, wanted, self.head_deadline).await? == Received::TimedOut {
+            self.executor.begin();
             let mut answer = Answer::new();
             refuse(&mut answer, 408, "the head of the request did not come in time");
             self.finish(&mut answer, true, true).await?;
@@ -516,14 +506,14 @@ impl<S: Stream> HttpConnection<S> {
     async fn linger(&mut self, input: &mut Vec<u8>) {
         let begun = Instant::now();
         let last = begun + Duration::from_secs(LINGER_SECONDS_MAX);
-        if !matches!(tokio::time::timeout_at(last, self.caller.shut()).await, Ok(Ok(()))) {
+        if !matches!(tokio::time::timeout_at(last, self.socket.shut()).await, Ok(Ok(()))) {
             return;
         }
         let mut bytes = 0;
         loop {
             input.clear();
             let deadline = LINGER_PACE.deadline(begun, bytes).min(last);
-            match self.caller.read_more(input, READ_BYTES[1], Some(deadline)).await {
+            match self.socket.read_more(input, READ_BYTES[1], Some(deadline)).await {
                 Ok(Received::Bytes(count)) if Instant::now() < last => bytes += count,
                 Ok(_) | Err(_) => return,
             }

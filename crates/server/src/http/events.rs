@@ -21,8 +21,8 @@
 use super::json::put_string;
 use super::v1::job_stream::{self, JobStream};
 use super::v1::reply::{Bytes, put_json};
-use crate::connection::caller::Pace;
-use crate::connection::{Caller, End, Stream};
+use crate::executor::Executor;
+use crate::socket::{End, Pace, Socket};
 use std::io::Write;
 use std::sync::Arc;
 use std::time::Duration;
@@ -45,36 +45,37 @@ pub enum Events {
 }
 
 /// Sends events until the connection ends. The connection has subscribed, and the head of the answer has been sent.
-pub async fn serve<S: Stream>(caller: &mut Caller<S>, events: Events, pace: Pace) -> End {
+pub async fn serve(executor: &mut Executor, socket: &mut Socket, events: Events, pace: Pace) -> End {
     if let Events::Jobs(jobs) = &events {
-        return job_stream::serve(caller, jobs, pace).await;
+        return job_stream::serve(executor, socket, jobs, pace).await;
     }
-    let end = match stream(caller, &events, pace).await {
+    let end = match stream(executor, socket, &events, pace).await {
         Ok(never) => match never {},
         Err(end) => end,
     };
-    caller.count_overrun();
+    executor.count_overrun();
     end
 }
 
-async fn stream<S: Stream>(
-    caller: &mut Caller<S>,
+async fn stream(
+    executor: &mut Executor,
+    socket: &mut Socket,
     events: &Events,
     pace: Pace,
 ) -> Result<std::convert::Infallible, End> {
     let (mut out, mut count) = (Vec::new(), 0);
     loop {
         // Messages that arrived since the subscription follow its reply.
-        put_events(&mut out, caller.replies(), events, &mut count);
-        caller.begin();
+        put_events(&mut out, executor.replies(), events, &mut count);
+        executor.begin();
         if !out.is_empty() {
-            caller.settle().await.map_err(|_| End::Io)?;
-            caller.send(&out, pace).await?;
+            executor.wait_committed().await.map_err(|_| End::Io)?;
+            socket.send(&out, pace).await?;
             out = Vec::new();
         }
-        caller.pushes_are_written();
-        caller.begin_turn();
-        if !caller.wait_for_pushes(Duration::from_secs(HEARTBEAT_SECONDS)).await? {
+        executor.pushes_are_written();
+        executor.begin_turn();
+        if !executor.wait_for_pushes(socket, Duration::from_secs(HEARTBEAT_SECONDS)).await? {
             out.extend_from_slice(b":\n\n");
         }
     }

@@ -19,7 +19,6 @@
 use super::apis::{Visit, changes_by_get};
 use super::problem::refuse;
 use crate::config::SettingId;
-use crate::connection::Stream;
 use std::net::Ipv6Addr;
 
 /// Pages without data, to which any site may link.
@@ -35,11 +34,11 @@ pub struct FromProgram(bool);
 /// # Cost
 /// Tests a flag if a program repeats its headers. Otherwise looks up four headers and checks the host.
 #[inline]
-pub fn refuses<S: Stream>(visit: &mut Visit<'_, S>) -> bool {
+pub fn refuses(visit: &mut Visit<'_>) -> bool {
     (!visit.request.repeats_headers() || !visit.from_program.0) && refuses_unknown(visit)
 }
 
-fn refuses_unknown<S: Stream>(visit: &mut Visit<'_, S>) -> bool {
+fn refuses_unknown(visit: &mut Visit<'_>) -> bool {
     let host = visit.request.header_text("host").unwrap_or_default();
     let origin = visit.request.header_text("origin");
     let site = visit.request.header("sec-fetch-site");
@@ -48,13 +47,13 @@ fn refuses_unknown<S: Stream>(visit: &mut Visit<'_, S>) -> bool {
     (!says_nothing || may_be_an_image(visit)) && refuses_page(visit, host, origin, site)
 }
 
-fn is_browser<S>(visit: &Visit<'_, S>) -> bool {
+fn is_browser(visit: &Visit<'_>) -> bool {
     visit.request.header("user-agent").is_some_and(|agent| agent.starts_with(b"Mozilla/"))
 }
 
 /// Whether a browser requests a path where GET changes data, without saying for which page. Over plain HTTP, browsers
 /// leave that out for any address but this machine's own.
-fn may_be_an_image<S>(visit: &Visit<'_, S>) -> bool {
+fn may_be_an_image(visit: &Visit<'_>) -> bool {
     let request = &visit.request;
     request.header("origin").is_none()
         && request.header("sec-fetch-site").is_none()
@@ -65,7 +64,7 @@ fn may_be_an_image<S>(visit: &Visit<'_, S>) -> bool {
 /// Whether the console, or a `blob:` document that it made from a stored file, loads stored content as a script. Their
 /// policy allows every script of this origin. Unlike the pages of an application behind the same proxy, they send no
 /// `Referer`.
-fn loads_stored_script<S>(visit: &Visit<'_, S>, site: Option<&[u8]>) -> bool {
+fn loads_stored_script(visit: &Visit<'_>, site: Option<&[u8]>) -> bool {
     let request = &visit.request;
     site == Some(b"same-origin")
         && matches!(request.header("sec-fetch-dest"), Some(b"script" | b"worker" | b"sharedworker" | b"serviceworker"))
@@ -73,8 +72,8 @@ fn loads_stored_script<S>(visit: &Visit<'_, S>, site: Option<&[u8]>) -> bool {
         && !request.path.starts_with("/console/")
 }
 
-fn refuses_page<S: Stream>(visit: &mut Visit<'_, S>, host: &str, origin: Option<&str>, site: Option<&[u8]>) -> bool {
-    let allowed = visit.caller.server().settings.text(const { SettingId::of("http-cors-origins") });
+fn refuses_page(visit: &mut Visit<'_>, host: &str, origin: Option<&str>, site: Option<&[u8]>) -> bool {
+    let allowed = visit.executor.server().settings.text(const { SettingId::of("http-cors-origins") });
     let allowed: Vec<&str> = allowed.split_whitespace().collect();
     let sender = Sender {
         host,
@@ -82,7 +81,7 @@ fn refuses_page<S: Stream>(visit: &mut Visit<'_, S>, host: &str, origin: Option<
         is_other_site: (matches!(site, Some(b"cross-site" | b"same-site")) || may_be_an_image(visit))
             && !PAGES.contains(&visit.request.path),
         must_use_own_host: visit.request.header("authorization").is_none()
-            && visit.caller.peer().is_some_and(|peer| peer.is_loopback()),
+            && visit.socket.peer().is_some_and(|peer| peer.is_loopback()),
     };
     let stored_script =
         || loads_stored_script(visit, site).then(|| "stored content may not run as a script".to_owned());

@@ -9,16 +9,12 @@
 //!
 //! Invariant: bytes behind the body belong to the next request, and are given back to the connection.
 
-use super::connection::PACE;
-use super::turns::in_turn;
-use crate::connection::caller::Received;
-use crate::connection::{Caller, End, Stream};
+use crate::blob_io::PART_BYTES_MAX;
+use crate::blob_io::turns::in_turn;
+use crate::socket::{End, PACE, Received, Socket};
 use md5::{Digest, Md5};
 use tokio::time::Instant;
 use wire::http::{BodyLength, Chunks};
-
-/// Most bytes of a part.
-pub const PART_BYTES_MAX: usize = 128 << 10;
 
 /// Why the next part cannot be received. The connection must close.
 #[derive(Debug)]
@@ -136,9 +132,9 @@ impl Incoming {
     ///
     /// # Errors
     /// See [`Broken`].
-    pub async fn next<S: Stream>(&mut self, caller: &mut Caller<S>, part: &mut Vec<u8>) -> Result<(), Broken> {
+    pub async fn next(&mut self, socket: &mut Socket, part: &mut Vec<u8>) -> Result<(), Broken> {
         loop {
-            self.next_sent(caller, part).await?;
+            self.next_sent(socket, part).await?;
             let Some((chunks, encoded)) = &mut self.wrapped else { break };
             let is_end = part.is_empty();
             encoded.append(part);
@@ -158,17 +154,17 @@ impl Incoming {
     }
 
     /// As [`Incoming::next`], of the body as it was sent.
-    async fn next_sent<S: Stream>(&mut self, caller: &mut Caller<S>, part: &mut Vec<u8>) -> Result<(), Broken> {
+    async fn next_sent(&mut self, socket: &mut Socket, part: &mut Vec<u8>) -> Result<(), Broken> {
         part.clear();
         let begun = *self.begun.get_or_insert_with(Instant::now);
         while self.part.is_empty() && !self.is_done() {
             if std::mem::take(&mut self.awaits_continue) {
-                caller.send(b"HTTP/1.1 100 Continue\r\n\r\n", PACE).await?;
+                socket.send(b"HTTP/1.1 100 Continue\r\n\r\n", PACE).await?;
             }
             self.has_received = true;
             match self.left {
-                Some(left) => self.receive(caller, left, begun).await?,
-                None => self.receive_chunks(caller, begun).await?,
+                Some(left) => self.receive(socket, left, begun).await?,
+                None => self.receive_chunks(socket, begun).await?,
             }
         }
         std::mem::swap(&mut self.part, part);
@@ -176,24 +172,24 @@ impl Incoming {
         Ok(())
     }
 
-    async fn receive<S: Stream>(&mut self, caller: &mut Caller<S>, left: u64, begun: Instant) -> Result<(), Broken> {
+    async fn receive(&mut self, socket: &mut Socket, left: u64, begun: Instant) -> Result<(), Broken> {
         let wanted = usize::try_from(left).unwrap_or(usize::MAX).min(PART_BYTES_MAX);
-        read(caller, &mut self.part, wanted, begun, self.received_bytes).await?;
+        read(socket, &mut self.part, wanted, begun, self.received_bytes).await?;
         if left < self.part.len() as u64 {
-            caller.give_back(&self.part.split_off(left as usize));
+            socket.give_back(&self.part.split_off(left as usize));
         }
         self.left = Some(left - self.part.len() as u64);
         Ok(())
     }
 
-    async fn receive_chunks<S: Stream>(&mut self, caller: &mut Caller<S>, begun: Instant) -> Result<(), Broken> {
+    async fn receive_chunks(&mut self, socket: &mut Socket, begun: Instant) -> Result<(), Broken> {
         let decoded = self.chunks.decode(&self.encoded, &mut self.part, usize::MAX).map_err(|_| Broken::Syntax)?;
         self.encoded.drain(..decoded);
         if self.chunks.is_done() {
             // What had arrived behind the head was taken whole.
-            caller.give_back(&std::mem::take(&mut self.encoded));
+            socket.give_back(&std::mem::take(&mut self.encoded));
         } else if self.part.is_empty() {
-            read(caller, &mut self.encoded, PART_BYTES_MAX, begun, self.received_bytes).await?;
+            read(socket, &mut self.encoded, PART_BYTES_MAX, begun, self.received_bytes).await?;
         }
         Ok(())
     }
@@ -205,15 +201,15 @@ pub fn hex(sum: &[u8; 16]) -> [u8; 32] {
     std::array::from_fn(|at| DIGITS[usize::from(if at % 2 == 0 { sum[at / 2] >> 4 } else { sum[at / 2] & 15 })])
 }
 
-async fn read<S: Stream>(
-    caller: &mut Caller<S>,
+async fn read(
+    socket: &mut Socket,
     input: &mut Vec<u8>,
     wanted: usize,
     begun: Instant,
     received_bytes: u64,
 ) -> Result<(), Broken> {
     let received = usize::try_from(received_bytes).unwrap_or(usize::MAX);
-    let part = async { caller.read_more(input, wanted, Some(PACE.deadline(begun, received))).await };
+    let part = async { socket.read_more(input, wanted, Some(PACE.deadline(begun, received))).await };
     match in_turn(part).await? {
         Received::Bytes(_) => Ok(()),
         Received::TimedOut => Err(Broken::TooSlow),

@@ -11,14 +11,14 @@
 use super::apis::{Admitted, Api, Visit};
 use super::auth::LoggedIn;
 use super::json::put_string;
-use super::problem::{split_error, status_of};
+use super::problem::status_of;
 use super::request::Method;
-use crate::connection::{End, Stream};
+use crate::executor::{CallError, ErrorReply};
 use base::DbId;
 use serde_json::value::RawValue;
 use std::collections::BTreeMap;
 use wire::reply::Protocol;
-use wire::value::{Decoded, Value};
+use wire::value::Value;
 
 /// What a request does with a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -31,7 +31,7 @@ pub enum KeyAction {
     Delete,
 }
 
-fn refuse<S: Stream>(visit: &mut Visit<'_, S>, status: u16, why: &str) {
+fn refuse(visit: &mut Visit<'_>, status: u16, why: &str) {
     visit.answer.status(status).header("Content-Type", "application/json");
     let body = visit.answer.body();
     body.extend_from_slice(b"{\"error\":");
@@ -39,7 +39,7 @@ fn refuse<S: Stream>(visit: &mut Visit<'_, S>, status: u16, why: &str) {
     body.push(b'}');
 }
 
-fn answer_with<S: Stream>(visit: &mut Visit<'_, S>, json: &[u8]) {
+fn answer_with(visit: &mut Visit<'_>, json: &[u8]) {
     visit.answer.header("Content-Type", "application/json").body().extend_from_slice(json);
 }
 
@@ -47,8 +47,8 @@ fn answer_with<S: Stream>(visit: &mut Visit<'_, S>, json: &[u8]) {
 ///
 /// # Errors
 /// The connection must end.
-pub async fn admit<S: Stream>(visit: &mut Visit<'_, S>) -> Result<Admitted, End> {
-    if visit.login.check(visit.caller, visit.request.header("authorization")).await? != LoggedIn::Yes {
+pub async fn admit(visit: &mut Visit<'_>) -> Result<Admitted, CallError> {
+    if visit.login.check(visit.executor, visit.request.header("authorization")).await? != LoggedIn::Yes {
         refuse(visit, 401, "a user and a password are needed");
         visit.answer.header("WWW-Authenticate", "Basic realm=\"larder\"");
         return Ok(Admitted::No);
@@ -62,9 +62,9 @@ pub async fn admit<S: Stream>(visit: &mut Visit<'_, S>) -> Result<Admitted, End>
             return Ok(Admitted::No);
         }
     };
-    let session = visit.caller.session();
+    let session = visit.executor.session();
     (session.protocol, session.db) = (Protocol::Resp3, DbId(0));
-    let body_bytes_max = visit.caller.server().settings.bulk_bytes_max();
+    let body_bytes_max = visit.executor.server().settings.bulk_bytes_max();
     Ok(Admitted::Yes { api: Api::Json(action), body_bytes_max, may_wait: false })
 }
 
@@ -72,7 +72,7 @@ pub async fn admit<S: Stream>(visit: &mut Visit<'_, S>) -> Result<Admitted, End>
 ///
 /// # Errors
 /// The connection must end.
-pub async fn answer<S: Stream>(action: KeyAction, visit: &mut Visit<'_, S>) -> Result<(), End> {
+pub async fn answer(action: KeyAction, visit: &mut Visit<'_>) -> Result<(), CallError> {
     let key = visit.request.path.strip_prefix('/').unwrap_or_default();
     if key.is_empty() {
         refuse(visit, 404, "key not found");
@@ -98,22 +98,21 @@ pub async fn answer<S: Stream>(action: KeyAction, visit: &mut Visit<'_, S>) -> R
     if action == KeyAction::Set {
         visit.arguments.add(value.as_bytes());
     }
-    let reply = visit.caller.call(visit.arguments.args()).await?;
-    let decoded = Value::decode(&visit.caller.replies()[reply]);
-    match decoded {
-        Ok(Decoded::Value { value: Value::Error(error) | Value::BulkError(error), .. }) => {
-            let (_, detail) = split_error(&error);
-            refuse(visit, status_of(&error), &String::from_utf8_lossy(detail));
-        }
-        Ok(Decoded::Value { value: Value::Null, .. }) => refuse(visit, 404, "key not found"),
-        Ok(Decoded::Value { value: Value::Bulk(bytes), .. }) if action == KeyAction::Get => put_value(visit, bytes),
-        Ok(_) => answer_with(visit, b"{\"success\":true}"),
-        Err(error) => refuse(visit, 500, &error.to_string()),
+    let reply = visit.execute().await?;
+    match Value::of_reply(&visit.executor.replies()[reply]) {
+        Value::Null => refuse(visit, 404, "key not found"),
+        Value::Bulk(bytes) if action == KeyAction::Get => put_value(visit, bytes),
+        _ => answer_with(visit, b"{\"success\":true}"),
     }
     Ok(())
 }
 
-fn put_value<S: Stream>(visit: &mut Visit<'_, S>, bytes: Vec<u8>) {
+/// Responds with the error of a command.
+pub fn refuse_error(visit: &mut Visit<'_>, error: &ErrorReply) {
+    refuse(visit, status_of(error), &String::from_utf8_lossy(error.detail()));
+}
+
+fn put_value(visit: &mut Visit<'_>, bytes: Vec<u8>) {
     let Ok(text) = String::from_utf8(bytes) else {
         refuse(visit, 406, "the value is no text; GET /v1/kv/{key} on the HTTP port has its bytes");
         return;

@@ -7,8 +7,6 @@
 //! | `arguments.rs`       | the body of a request, and the arguments of its commands                |
 //! | `answer.rs`          | the answer to a request                                                 |
 //! | `incoming.rs`        | a body that is received in parts, of any size                           |
-//! | `outgoing.rs`        | a body that is read from files while it is sent                         |
-//! | `turns.rs`           | keeps the bytes of many transfers from holding up commands              |
 //! | `request_buffers.rs` | memory for these, which connections borrow in turn                      |
 //! | `media_type.rs`      | content types of values, and protection against scripts in them         |
 //! | `options.rs`         | headers that change the meaning of a request                            |
@@ -37,10 +35,10 @@
 //! 2. Add a variant to [`apis::Api`], and an arm to [`apis::admit`] and [`apis::answer`]. The variant carries what
 //!    `admit` has found out about the path.
 //! 3. To run a command, call `visit.arguments.begin(b"SET").add(key).add_body()` and then
-//!    `visit.caller.call(visit.arguments.args()).await?`. It returns where the reply is in `visit.caller.replies()`, in
-//!    RESP3. Decode it with `wire::Value::decode`, or call `visit.answer.body_is_reply(part)` to send a part of it without
-//!    copying. `call_atomically` runs several commands as one transaction. Set database and protocol in
-//!    `visit.caller.session()` for every request.
+//!    `visit.execute().await?`. It returns where the reply is in `visit.executor.replies()`, in
+//!    RESP3; an error reply is an `Err`, which `apis.rs` turns into a response. Decode it with `Value::of_reply`, or call `visit.answer.body_is_reply(part)` to send a part of it without
+//!    copying. `execute_atomic` runs several commands as one transaction. Set database and protocol in
+//!    `visit.executor.session()` for every request.
 //! 4. Fill `visit.answer` with status, headers and body. The connection adds date and length, and handles HEAD,
 //!    keep-alive and the gate.
 //!
@@ -52,6 +50,7 @@ pub mod answer;
 pub mod apis;
 pub mod arguments;
 pub mod auth;
+pub mod compat;
 pub mod connection;
 pub mod console;
 pub mod endpoints;
@@ -66,13 +65,49 @@ pub mod json_store;
 pub mod kalavara;
 pub mod media_type;
 pub mod minikeyvalue;
-pub mod opened;
 pub mod options;
-pub mod outgoing;
 pub mod problem;
 pub mod rabbitmq;
-pub mod receiving;
 pub mod request;
 pub mod request_buffers;
-pub mod turns;
 pub mod v1;
+
+use self::compat::Seeds;
+use self::connection::HttpConnection;
+use crate::amqp::Broker;
+use crate::executor::BoxFuture;
+use crate::listener::Port;
+use crate::protocol::{Accepted, Protocol};
+use crate::serve::Server;
+use std::sync::Arc;
+
+/// The state that all HTTP connections share.
+pub struct Http {
+    compat: Arc<Seeds>,
+    /// For RabbitMQ's management API.
+    broker: Arc<Broker>,
+}
+
+impl Http {
+    /// Creates the state and starts the background tasks of the compatibility APIs.
+    ///
+    /// # Errors
+    /// `hustdb-ha-table` is invalid.
+    pub fn start(server: &Arc<Server>, broker: Arc<Broker>) -> Result<Arc<Http>, String> {
+        let compat = Arc::new(Seeds::default());
+        hustdb::ha::begin(server, &compat)?;
+        tokio::spawn(hustdb::binlog::replay(Arc::clone(server), Arc::clone(&compat)));
+        tokio::spawn(kalavara::volume::register(Arc::clone(server)));
+        Ok(Arc::new(Http { compat, broker }))
+    }
+}
+
+impl Protocol for Http {
+    fn serves(&self, port: Port) -> bool {
+        port.is_http()
+    }
+
+    fn serve(self: Arc<Self>, accepted: Accepted) -> BoxFuture<'static, ()> {
+        Box::pin(HttpConnection::new(self, accepted).serve())
+    }
+}

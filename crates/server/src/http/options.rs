@@ -70,7 +70,7 @@ pub fn of<'r>(request: &Request<'r>) -> impl Iterator<Item = (HeaderOption, &'r 
 /// Refuses a write to a compatibility API that is conditional or partial. These APIs have neither, and would replace
 /// or delete the whole value. Returns whether the request was refused.
 #[inline]
-pub fn refuses_for_compatibility_api<S>(visit: &mut Visit<'_, S>) -> bool {
+pub fn refuses_for_compatibility_api(visit: &mut Visit<'_>) -> bool {
     let request = visit.request;
     // The APIs of hustdb and hustmq write by GET, too.
     let is_write = || !matches!(request.method, Method::Get | Method::Head) || super::apis::changes_by_get(visit);

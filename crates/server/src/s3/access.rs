@@ -13,9 +13,9 @@
 
 use super::address::Address;
 use super::api::Api;
-use crate::errand::{self, root};
-use crate::http::opened::{Opened, bytes, elements};
-use crate::http::receiving::random_id;
+use crate::blob_io::opened::{Opened, bytes, elements};
+use crate::blob_io::random_id;
+use crate::executor::{self, root};
 use commands::Session;
 use commands::acl::Account;
 use s3s::auth::{S3Auth, SecretKey};
@@ -87,18 +87,18 @@ impl Api {
     }
 
     fn may(&self, account: &Arc<Account>, words: &[&[u8]]) -> bool {
-        errand::may(&self.session_of(account), words)
+        executor::may(&self.session_of(account), words)
     }
 
     /// Whether a user may run a command on its own buckets without a key pattern.
     fn may_as_owner(&self, account: &Arc<Account>, words: &[&[u8]]) -> bool {
-        !account.user().has_key_patterns() && errand::may_with_other_keys(&self.session_of(account), words)
+        !account.user().has_key_patterns() && executor::may_with_other_keys(&self.session_of(account), words)
     }
 
     /// Whether the visitor may run a command on what is public.
     fn may_if_public(&self, visitor: &Visitor, words: &[&[u8]]) -> bool {
         let signer = visitor.account.as_ref().filter(|_| visitor.is_signed);
-        signer.is_none_or(|account| errand::may_with_other_keys(&self.session_of(account), words))
+        signer.is_none_or(|account| executor::may_with_other_keys(&self.session_of(account), words))
     }
 
     /// The settings of a bucket, without a check of rights.

@@ -4,49 +4,19 @@
 
 use super::access::Visitor;
 use super::address::Address;
-use crate::clients::Client;
-use crate::connection::{Caller, Connection};
-use crate::http::problem::split_error;
-use crate::http::v1::reply::value_of;
+use crate::executor::{ErrorCode, ErrorReply, Executor, OrEnded};
 use crate::serve::Server;
 use commands::acl::Account;
 use parking_lot::Mutex;
 use s3s::{S3Error, S3ErrorCode, S3Result, s3_error};
 use std::borrow::Cow;
-use std::io;
-use std::pin::Pin;
 use std::sync::Arc;
-use std::task::{Context, Poll};
-use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use wire::value::Value;
-
-/// A stream on which nothing ever arrives. `hyper` has the real one.
-pub struct Silent;
-
-impl AsyncRead for Silent {
-    fn poll_read(self: Pin<&mut Self>, _: &mut Context<'_>, _: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
-        Poll::Pending
-    }
-}
-
-impl AsyncWrite for Silent {
-    fn poll_write(self: Pin<&mut Self>, _: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
-        Poll::Ready(Ok(bytes.len()))
-    }
-
-    fn poll_flush(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Poll::Ready(Ok(()))
-    }
-
-    fn poll_shutdown(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Poll::Ready(Ok(()))
-    }
-}
 
 /// What the requests of a connection share. One is answered at a time.
 pub struct Api {
     pub(super) server: Arc<Server>,
-    pub(super) caller: tokio::sync::Mutex<Caller<Silent>>,
+    pub(super) executor: tokio::sync::Mutex<Executor>,
     /// Who has sent the present request.
     pub(super) visitor: Mutex<Visitor>,
     /// The target of the present request.
@@ -60,17 +30,16 @@ pub struct Api {
 }
 
 impl Api {
-    pub(super) fn new(server: Arc<Server>, client: Arc<Client>) -> Api {
-        let caller = Connection::of_door(Arc::clone(&server), client, Silent, "s3");
-        let is_loopback = caller.peer().is_some_and(|peer| peer.is_loopback());
+    pub(super) fn new(mut executor: Executor, is_loopback: bool) -> Api {
+        let (server, needs_password) = (Arc::clone(executor.server()), executor.session().needs_password);
         Api {
             server,
-            caller: tokio::sync::Mutex::new(caller),
+            executor: tokio::sync::Mutex::new(executor),
             visitor: Mutex::default(),
             address: Mutex::default(),
             is_loopback,
             request_id: Mutex::default(),
-            needs_password: false,
+            needs_password,
         }
     }
 
@@ -87,39 +56,34 @@ impl Api {
 
     /// Runs a command as this user. When it returns, what the reply reveals is as safe as promised.
     pub(super) async fn call_as(&self, account: &Arc<Account>, words: &[&[u8]]) -> S3Result<Value> {
-        let mut caller = self.caller.lock().await;
-        caller.begin_turn();
-        caller.begin();
-        let session = caller.session();
+        let mut executor = self.executor.lock().await;
+        executor.begin_turn();
+
+        let session = executor.session();
         (session.user, session.is_authenticated) = (Arc::clone(account), true);
         let gone = |_| s3_error!(ServiceUnavailable, "the connection or the server ends");
-        let reply = caller.call_own(words).await.map_err(gone)?;
-        let value = value_of(&caller.replies()[reply]);
+        let reply = executor.query(words).await.or_ended().map_err(gone)?;
         let unsafe_yet = |_| s3_error!(InternalError, "the journal cannot be written");
-        caller.settle().await.map_err(unsafe_yet)?;
-        match value {
-            Value::Error(error) | Value::BulkError(error) => Err(translated(&error)),
-            value => Ok(value),
-        }
+        executor.wait_committed().await.map_err(unsafe_yet)?;
+        reply.map_err(|error| translated(&error))
     }
 }
 
 /// S3's error for that of a command.
-fn translated(error: &[u8]) -> S3Error {
-    let (code, text) = split_error(error);
-    let code = match code {
-        "BUCKETEXISTS" => S3ErrorCode::BucketAlreadyExists,
-        "NOBLOB" => S3ErrorCode::NoSuchKey,
-        "NOBUCKET" => S3ErrorCode::NoSuchBucket,
-        "NOPART" => S3ErrorCode::InvalidPart,
-        "NOPERM" | "NOAUTH" => S3ErrorCode::AccessDenied,
-        "NOTEMPTY" => S3ErrorCode::BucketNotEmpty,
-        "NOUPLOAD" => S3ErrorCode::NoSuchUpload,
-        "PRECONDITION" => S3ErrorCode::PreconditionFailed,
-        "ERR" => S3ErrorCode::InvalidArgument,
+fn translated(error: &ErrorReply) -> S3Error {
+    let code = match error.code() {
+        ErrorCode::BucketExists => S3ErrorCode::BucketAlreadyExists,
+        ErrorCode::NoBlob => S3ErrorCode::NoSuchKey,
+        ErrorCode::NoBucket => S3ErrorCode::NoSuchBucket,
+        ErrorCode::NoPart => S3ErrorCode::InvalidPart,
+        ErrorCode::NoPerm | ErrorCode::NoAuth => S3ErrorCode::AccessDenied,
+        ErrorCode::NotEmpty => S3ErrorCode::BucketNotEmpty,
+        ErrorCode::NoUpload => S3ErrorCode::NoSuchUpload,
+        ErrorCode::Precondition => S3ErrorCode::PreconditionFailed,
+        ErrorCode::Err => S3ErrorCode::InvalidArgument,
         _ => S3ErrorCode::ServiceUnavailable,
     };
-    S3Error::with_message(code, String::from_utf8_lossy(text).into_owned())
+    S3Error::with_message(code, String::from_utf8_lossy(error.detail()).into_owned())
 }
 
 /// An error of S3 that `s3s` has no name for: the request is wrong.

@@ -6,7 +6,7 @@ use super::listing::owner_named;
 use super::objects::timestamp;
 use super::properties::{tagging, tags_text};
 use super::sums::PART_SUMS_BYTES_MAX;
-use crate::http::opened::{bytes, number};
+use crate::blob_io::opened::{bytes, number};
 use s3s::dto::{
     AccessControlPolicy, Bucket, BucketCannedACL, CreateBucketInput, CreateBucketOutput, DeleteBucketInput,
     DeleteBucketOutput, DeleteBucketTaggingInput, DeleteBucketTaggingOutput, DeleteObjectTaggingInput,

@@ -19,11 +19,9 @@ use super::signature::{self, Signing};
 use super::table::Table;
 use super::{browsers, forms, mend, xml_body};
 use crate::clients::Client;
-use crate::cluster::{ClientProtocol, HandOver, Handed, serve_elsewhere};
-use crate::connection::Stream;
-use crate::http::connection::GRACE_SECONDS;
-use crate::serve::Server;
-use commands::Session;
+use crate::cluster::{HandOver, forward};
+use crate::protocol::Accepted;
+use crate::socket::{PACE, Stream};
 use hyper::body::Incoming;
 use hyper::header::{CONNECTION, HeaderName, HeaderValue};
 use hyper::http::request::Parts;
@@ -63,8 +61,8 @@ fn config(skew_seconds_max: Option<u32>) -> Arc<StaticConfigProvider> {
 }
 
 /// The client's socket: counts its bytes, and ends if the client is killed or reads too slowly.
-struct Watched<S> {
-    stream: S,
+struct Watched {
+    stream: Stream,
     client: Arc<Client>,
     /// Runs while the client takes nothing.
     patience: Option<Pin<Box<Sleep>>>,
@@ -74,7 +72,7 @@ fn killed() -> io::Error {
     io::ErrorKind::ConnectionAborted.into()
 }
 
-impl<S: Stream> AsyncRead for Watched<S> {
+impl AsyncRead for Watched {
     fn poll_read(mut self: Pin<&mut Self>, ctx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         if self.client.was_killed() {
             return Poll::Ready(Err(killed()));
@@ -91,12 +89,12 @@ impl<S: Stream> AsyncRead for Watched<S> {
     }
 }
 
-impl<S: Stream> AsyncWrite for Watched<S> {
+impl AsyncWrite for Watched {
     fn poll_write(mut self: Pin<&mut Self>, ctx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         match Pin::new(&mut self.stream).poll_write(ctx, bytes) {
             Poll::Pending if self.client.is_killed(ctx) => Poll::Ready(Err(killed())),
             Poll::Pending => {
-                let patience = || Box::pin(sleep(Duration::from_secs(GRACE_SECONDS)));
+                let patience = || Box::pin(sleep(PACE.grace));
                 ready!(self.patience.get_or_insert_with(patience).as_mut().poll(ctx));
                 Poll::Ready(Err(io::ErrorKind::TimedOut.into()))
             }
@@ -117,37 +115,15 @@ impl<S: Stream> AsyncWrite for Watched<S> {
     }
 }
 
-/// Lets the leader of the cluster serve a client, if this node does not lead.
-async fn hand_over<S: Stream>(server: &Arc<Server>, client: &Client, stream: &mut S, session: &Session) -> HandOver {
-    if !server.node.is_away() {
-        return HandOver::Stays;
-    }
-    let handed = Handed::before_login(server, session, client.address(), &[]);
-    serve_elsewhere(server, client, stream, ClientProtocol::S3, &handed).await
-}
-
-/// Serves a client until its connection ends. `handed` is set if another node has forwarded it.
-pub async fn serve<S: Stream + 'static>(
-    server: Arc<Server>,
-    client: Arc<Client>,
-    mut stream: S,
-    handed: Option<&Handed>,
-) {
-    let mut session = Session::new(client.id(), server.host().users());
-    if let Some(handed) = handed {
-        handed.resume_before_login(&mut session);
-    }
-    if hand_over(&server, &client, &mut stream, &session).await != HandOver::Stays {
+/// Serves a client until its connection ends.
+pub async fn serve(accepted: Accepted) {
+    let mut executor = accepted.executor("s3");
+    let Accepted { server, port, mut socket, .. } = accepted;
+    if server.is_away() && forward(&mut executor, &mut socket, port, &mut Vec::new()).await != HandOver::Stays {
         return;
     }
-    let node = Arc::clone(&server.node);
-    let deposed = async {
-        match &node.cluster {
-            Some(cluster) => _ = cluster.succeeded(cluster.me()).await,
-            None => std::future::pending().await,
-        }
-    };
-    let api = Arc::new(Api { needs_password: session.needs_password, ..Api::new(server, Arc::clone(&client)) });
+    let api = Arc::new(Api::new(executor, socket.peer().is_some_and(|peer| peer.is_loopback())));
+    let (client, stream) = (Arc::clone(socket.client()), socket.into_stream());
     let service = service_of(&api, &CONFIG);
     let answer = service_fn(move |request| {
         let answer = tokio::spawn(answer(Arc::clone(&api), service.clone(), request));
@@ -162,7 +138,7 @@ pub async fn serve<S: Stream + 'static>(
     let mut served = pin!(served);
     let ended = tokio::select! {
         ended = served.as_mut() => ended,
-        () = deposed => {
+        () = server.deposed() => {
             served.as_mut().graceful_shutdown();
             served.await
         }
@@ -187,7 +163,7 @@ async fn answer(api: Arc<Api>, service: S3Service, request: Request<Incoming>) -
     let (parts, body) = request.into_parts();
     api.welcome();
     let wish = Wish::of(&parts.method, &parts.headers);
-    let mut response = if api.server.node.is_away() {
+    let mut response = if api.server.is_away() {
         let mut response = refused(s3_error!(ServiceUnavailable, "another node leads now; connect again"))?;
         response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
         response

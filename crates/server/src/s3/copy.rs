@@ -10,10 +10,10 @@ use super::properties::{Properties, properties, sum_of};
 use super::receive::{requested_algorithm, unwritable};
 use super::sums::{Algorithm, BodySums, Kept, Wanted};
 use super::uploads::{Part, put_part};
-use crate::http::opened::{Opened, bytes};
-use crate::http::outgoing::Outgoing;
-use crate::http::receiving::{self, Receiving, Sums, aside, random_id};
-use blobs::{ReadError, Unnamed};
+use crate::blob_io::opened::{Opened, bytes};
+use crate::blob_io::outgoing::Outgoing;
+use crate::blob_io::receiving::{self, Receiving, Sums, aside};
+use crate::blob_io::{ReadError, Unnamed};
 use hyper::HeaderMap;
 use s3s::dto::{
     CopyObjectInput, CopyObjectOutput, CopyObjectResult, CopyPartResult, CopySource, ETagCondition, Timestamp,
@@ -67,12 +67,7 @@ impl Conditions<'_> {
 
 /// Links to all files of an object. `None` if it was replaced at this moment.
 async fn linked(api: &Api, blob: &Opened) -> S3Result<Option<Vec<Unnamed>>> {
-    let (server, sources) = (api.server.clone(), blob.pieces.clone());
-    let link = move || {
-        let links = sources.into_iter().map(|(source, _)| server.node.blobs.store.copy(source, random_id(&server)));
-        links.collect::<Result<Vec<Unnamed>, ReadError>>()
-    };
-    match aside(link).await {
+    match api.server.blob_io().link(&blob.pieces).await {
         Ok(files) => Ok(Some(files)),
         Err(ReadError::Absent(_)) => Ok(None),
         Err(error) => Err(unreadable(&error)),
@@ -104,9 +99,8 @@ fn has_sum(blob: &Opened, algorithm: Algorithm) -> bool {
 
 /// Opens a range of an object that is in files. `None` if it was replaced at this moment.
 async fn reader(api: &Api, blob: &Opened, range: Range<u64>) -> S3Result<Option<Outgoing>> {
-    let store = &api.server.node.blobs.store;
-    let pins = store.pin(blob.pieces.iter().map(|(id, _)| *id).collect());
-    match Outgoing::open(store, pins, blob.pieces.clone(), range.start, range.end).await {
+    let pins = api.server.blob_io().pin(&blob.pieces);
+    match api.server.blob_io().read(pins, blob.pieces.clone(), range).await {
         Ok(source) => Ok(Some(source)),
         Err(ReadError::Absent(_)) => Ok(None),
         Err(error) => Err(unreadable(&error)),

@@ -18,7 +18,7 @@
 use super::api::Api;
 use super::properties::tags_text;
 use super::{objects, options};
-use crate::http::connection::PACE;
+use crate::socket::PACE;
 use http_body_util::BodyExt;
 use hyper::body::{Bytes, Frame, Incoming};
 use hyper::header::{CONTENT_LENGTH, CONTENT_TYPE, ETAG, HeaderValue};

@@ -6,7 +6,7 @@ use super::access::Need;
 use super::api::{Api, Words};
 use super::objects::{strong, timestamp};
 use super::properties::percent_encoded;
-use crate::http::opened::{bytes, elements, number};
+use crate::blob_io::opened::{bytes, elements, number};
 use s3s::dto::{
     CommonPrefix, EncodingType, ListObjectVersionsInput, ListObjectVersionsOutput, ListObjectsInput, ListObjectsOutput,
     ListObjectsV2Input, ListObjectsV2Output, Object, ObjectStorageClass, ObjectVersion, ObjectVersionStorageClass,

@@ -58,4 +58,20 @@ mod table;
 mod uploads;
 mod xml_body;
 
-pub use connection::serve;
+use crate::executor::BoxFuture;
+use crate::listener::Port;
+use crate::protocol::{Accepted, Protocol};
+use std::sync::Arc;
+
+/// The S3 API. Its connections share no state.
+pub struct S3Protocol;
+
+impl Protocol for S3Protocol {
+    fn serves(&self, port: Port) -> bool {
+        matches!(port, Port::S3 | Port::S3Tls)
+    }
+
+    fn serve(self: Arc<Self>, accepted: Accepted) -> BoxFuture<'static, ()> {
+        Box::pin(connection::serve(accepted))
+    }
+}

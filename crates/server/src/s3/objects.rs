@@ -13,10 +13,9 @@ use super::properties::{self, Properties, part_sum_of, properties, sum_of};
 use super::receive::{Arriving, Received, Stored, algorithm_of_trailer, wanted};
 use super::send;
 use super::sums::Kept;
-use crate::http::opened::{Opened, bytes};
-use crate::http::outgoing::Outgoing;
-use crate::http::receiving::{aside, offer};
-use blobs::{ReadError, Unnamed};
+use crate::blob_io::opened::{Opened, bytes};
+use crate::blob_io::outgoing::Outgoing;
+use crate::blob_io::{ReadError, Unnamed};
 use hyper::HeaderMap;
 use hyper::header::{ETAG, HeaderValue, IF_RANGE, LAST_MODIFIED};
 use s3s::dto::{
@@ -91,14 +90,12 @@ impl Api {
         words: &mut Words,
         at: usize,
     ) -> S3Result<Vec<u8>> {
-        let Some(id) = offer(&self.server, files).await else {
+        let Some(id) = self.server.blob_io().offer(files).await else {
             return Err(s3_error!(SlowDown, "there are too many uploads"));
         };
         words.insert(at, &id);
         let stored = self.run(Need::Write(bucket), &words.slices()).await;
-        if let Some(files) = self.server.node.blobs.uploads.take(&id) {
-            aside(move || drop(files)).await;
-        }
+        self.server.blob_io().withdraw(&id).await;
         Ok(bytes(&stored?))
     }
 
@@ -346,13 +343,12 @@ async fn open_files(
     blob: &Opened,
     part: std::ops::Range<u64>,
 ) -> S3Result<Option<Outgoing>> {
-    let store = &api.server.node.blobs.store;
-    let pins = store.pin(blob.pieces.iter().map(|(id, _)| *id).collect());
+    let pins = api.server.blob_io().pin(&blob.pieces);
     // A single file stays readable once it is open. Of several, the later ones might be gone already.
     if 1 < blob.pieces.len() && api.open(bucket, key).await?.pieces != blob.pieces {
         return Ok(None);
     }
-    match Outgoing::open(store, pins, blob.pieces.clone(), part.start, part.end).await {
+    match api.server.blob_io().read(pins, blob.pieces.clone(), part).await {
         Ok(outgoing) => Ok(Some(outgoing)),
         Err(ReadError::Absent(_)) => Ok(None),
         Err(error) => {

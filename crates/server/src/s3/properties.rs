@@ -6,7 +6,7 @@
 
 use super::api::Words;
 use super::sums::Kept;
-use crate::http::opened::Opened;
+use crate::blob_io::opened::Opened;
 use s3s::dto::{Metadata, Tag, Tagging, Timestamp, TimestampFormat};
 use s3s::{S3Result, s3_error};
 use std::collections::BTreeMap;

@@ -7,9 +7,9 @@
 
 use super::api::{Api, wrong};
 use super::sums::{Algorithm, BodySums, Kept, Wanted};
-use crate::http::connection::PACE;
-use crate::http::receiving::{self, Receiving, Sums, aside};
-use blobs::Unnamed;
+use crate::blob_io::Unnamed;
+use crate::blob_io::receiving::{self, Receiving, Sums, aside};
+use crate::socket::PACE;
 use commands::blobs::INLINE_BYTES_MAX;
 use http_body_util::BodyExt;
 use hyper::HeaderMap;

@@ -6,7 +6,7 @@
 //!
 //! Invariant: damage ends the connection before the announced length, so no client takes a damaged object for a whole one.
 
-use crate::http::outgoing::Outgoing;
+use crate::blob_io::outgoing::Outgoing;
 use hyper::body::{Body, Bytes, Frame, SizeHint};
 use s3s::StdError;
 use s3s::dto::StreamingBlob;

@@ -3,7 +3,7 @@
 //! Kept with the object as `CRC32 base64 FULL_OBJECT`, or `COMPOSITE` for an upload in parts whose checksum is that of the
 //! parts' checksums. Those of the parts are kept beside it, if there are not too many.
 
-use crate::http::receiving::Sums;
+use crate::blob_io::receiving::Sums;
 use base::checksum::Crc64;
 use md5::{Digest, Md5};
 use s3s::checksum::ChecksumHasher;

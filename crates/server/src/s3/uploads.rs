@@ -15,10 +15,9 @@ use super::objects::{checksum_type, put_conditions, put_sum, strong, timestamp};
 use super::properties::{properties, sum_of};
 use super::receive::{Arriving, Stored, algorithm_of_trailer, requested_algorithm, wanted};
 use super::sums::{Algorithm, Kept, joined, joined_etag, sums_text};
-use crate::errand::root;
-use crate::http::opened::{elements, number, pairs};
-use crate::http::receiving::{aside, offer};
-use blobs::Unnamed;
+use crate::blob_io::Unnamed;
+use crate::blob_io::opened::{elements, number, pairs};
+use crate::executor::root;
 use s3s::dto::{
     AbortMultipartUploadInput, AbortMultipartUploadOutput, ChecksumAlgorithm, ChecksumType,
     CompleteMultipartUploadInput, CompleteMultipartUploadOutput, CompletedPart, CreateMultipartUploadInput,
@@ -86,16 +85,14 @@ fn ensure_number(number: i32) -> S3Result<()> {
 
 /// Adds a part to an upload. Returns its ETag.
 pub async fn put_part(api: &Api, bucket: &str, key: &str, upload: &str, number: i32, part: Part) -> S3Result<String> {
-    let Some(file) = offer(&api.server, part.files).await else {
+    let Some(file) = api.server.blob_io().offer(part.files).await else {
         return Err(s3_error!(SlowDown, "there are too many uploads"));
     };
     let mut words = Words::blob("PART", bucket, key);
     words.add(upload).add(number.to_string()).add(&file).add("ETAG").add(&part.md5);
     words.meta(":checksum", part.sum.as_ref().map(Kept::text));
     let stored = api.run(Need::Write(bucket), &words.slices()).await;
-    if let Some(files) = api.server.node.blobs.uploads.take(&file) {
-        aside(move || drop(files)).await;
-    }
+    api.server.blob_io().withdraw(&file).await;
     Ok(text(&elements(&stored?)[0]))
 }
 

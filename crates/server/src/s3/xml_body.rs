@@ -6,7 +6,7 @@ use super::address::Address;
 use super::options;
 use super::query::Query;
 use super::sums::{Algorithm, BodySums, Wanted};
-use crate::http::receiving::Sums;
+use crate::blob_io::receiving::Sums;
 use http_body_util::BodyExt;
 use hyper::body::Incoming;
 use hyper::http::request::Parts;

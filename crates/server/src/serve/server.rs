@@ -1,43 +1,38 @@
 //! The state that all connections share: data, settings, clients, statistics, and how to stop the server.
 
-use crate::amqp::hub::Hub as AmqpHub;
 use crate::clients::ClientRegistry;
 use crate::cluster::Credentials;
 use crate::config::{ClientClass, Settings};
 use crate::deleted_users::UserRecord;
-use crate::gearman::hub::Hub;
 use crate::host::ServerHost;
-use crate::http::hustcache::Seeds;
-use crate::listener::Listening;
+use crate::listener::{Listening, Port};
+use crate::protocol::Protocol;
 use crate::statistics::Statistics;
 use crate::tls::Tls;
+use base::TimeMs;
 use commands::Host;
 use commands::Scripts;
 use commands::engine::run::{Engine, Moment, Scratch};
 use commands::engine::waiting;
 use commands::groups::table;
 use node::Node;
+use node::cluster::LeaderEpoch;
 use parking_lot::Mutex;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering, fence};
 use tokio::sync::Notify;
 
 /// The state that all connections share.
 pub struct Server {
-    /// The data.
-    pub node: Arc<Node>,
+    /// The data. Protocols reach it only through an executor.
+    pub(crate) node: Arc<Node>,
     /// The configuration.
     pub settings: Arc<Settings>,
     /// The open connections.
     pub clients: Arc<ClientRegistry>,
     /// Counters.
     pub statistics: Arc<Statistics>,
-    /// What the HTTP APIs of hustdb and hustcache share.
-    pub seeds: Seeds,
-    /// What the connections of gearman's protocol share.
-    pub gearman: Hub,
-    /// What the connections of AMQP share.
-    pub amqp: AmqpHub,
+    protocols: Mutex<Vec<Arc<dyn Protocol>>>,
     host: ServerHost,
     output_bytes_max: OnGeneration,
     stopping: Notify,
@@ -74,9 +69,7 @@ impl Server {
             settings: Arc::clone(&host.settings),
             clients: Arc::clone(&host.clients),
             statistics: Arc::clone(&host.statistics),
-            seeds: Seeds::default(),
-            gearman: Hub::default(),
-            amqp: AmqpHub::default(),
+            protocols: Mutex::default(),
             host,
             output_bytes_max: OnGeneration::default(),
             stopping: Notify::new(),
@@ -86,6 +79,78 @@ impl Server {
             tls,
             listeners: Mutex::new(Vec::new()),
         }
+    }
+
+    /// Adds a protocol. Call it before the ports are opened.
+    pub fn register(&self, protocol: Arc<dyn Protocol>) {
+        self.protocols.lock().push(protocol);
+    }
+
+    /// Removes all protocols. They refer to the server, so neither would be dropped otherwise.
+    pub fn unregister_protocols(&self) {
+        self.protocols.lock().clear();
+    }
+
+    pub(crate) fn protocol_of(&self, port: Port) -> Option<Arc<dyn Protocol>> {
+        self.protocols.lock().iter().find(|protocol| protocol.serves(port)).cloned()
+    }
+
+    /// Tells all protocols that this node serves writes from now on.
+    pub fn notify_leader(&self) {
+        for protocol in self.protocols.lock().iter() {
+            tokio::spawn(Arc::clone(protocol).on_leader());
+        }
+    }
+
+    /// The time by which keys expire.
+    pub fn now(&self) -> TimeMs {
+        self.node.moment().now
+    }
+
+    /// The error that writes get while memory or disk is full.
+    pub fn growth_refusal(&self) -> Option<&'static str> {
+        self.node.refuse_growth()
+    }
+
+    /// Whether this node is a member of a cluster.
+    pub fn is_cluster_member(&self) -> bool {
+        self.node.cluster.is_some()
+    }
+
+    /// Whether commands must run on another node, or wait until there is a leader.
+    #[inline]
+    pub fn is_away(&self) -> bool {
+        self.node.is_away()
+    }
+
+    /// Whether this node knows the leader of its cluster. A single node is its own leader.
+    pub fn has_leader(&self) -> bool {
+        self.node.cluster.as_ref().is_none_or(|cluster| cluster.leader().is_some())
+    }
+
+    /// Whether this node can serve reads at level ONE.
+    pub fn is_readable(&self) -> bool {
+        self.node.cluster.as_ref().is_none_or(node::cluster::Cluster::is_readable)
+    }
+
+    /// A value that changes whenever this node begins or ceases to lead.
+    pub fn leader_epoch(&self) -> LeaderEpoch {
+        self.node.leader_epoch()
+    }
+
+    /// Waits until another node leads. On a single node, it waits forever.
+    pub async fn deposed(&self) {
+        match &self.node.cluster {
+            Some(cluster) => _ = cluster.succeeded(cluster.me()).await,
+            None => std::future::pending().await,
+        }
+    }
+
+    /// Whether the events that clients wait for happen on this node. Call it after the client is marked as waiting: if
+    /// the node stops leading later, [`ClientRegistry::close_waiting`] finds the client.
+    pub fn serves_waiting(&self) -> bool {
+        fence(Ordering::SeqCst);
+        self.node.cluster.is_none() || self.node.leader_epoch().leads()
     }
 
     /// The scripts.

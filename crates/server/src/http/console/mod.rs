@@ -20,7 +20,6 @@ use super::apis::Visit;
 use super::media_type::Sandbox;
 use super::request::Method;
 use super::v1::conditions;
-use crate::connection::Stream;
 use base::checksum::crc32c;
 
 /// A file that browsers load.
@@ -66,7 +65,7 @@ const HEADERS: &str = concat!(
 );
 
 /// Answers the request if it is for the console. Programs that do not ask for HTML get something else at `/`.
-pub fn answers<S: Stream>(visit: &mut Visit<'_, S>) -> bool {
+pub fn answers(visit: &mut Visit<'_>) -> bool {
     let request = visit.request;
     if !matches!(request.method, Method::Get | Method::Head) {
         return false;

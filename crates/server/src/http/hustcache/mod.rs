@@ -12,12 +12,10 @@ use super::hustdb::{BODY_BYTES_MAX, NOT_FOUND, ensure_address, is_logged_in, una
 use super::request::Method;
 use crate::clients;
 use crate::config::SettingId;
-use crate::connection::{End, Stream};
-use crate::errand::may;
+use crate::executor::{CallError, may};
 use base::TimeMs;
 use base::number::parse_i64;
 use commands::Session;
-use parking_lot::Mutex;
 use store::{Refusal, Store};
 
 /// Longest time to live.
@@ -75,7 +73,7 @@ pub fn find(name: &str) -> Option<Endpoint> {
 ///
 /// # Errors
 /// The connection must end.
-pub async fn admit<S: Stream>(name: &str, visit: &mut Visit<'_, S>) -> Result<Admitted, End> {
+pub async fn admit(name: &str, visit: &mut Visit<'_>) -> Result<Admitted, CallError> {
     ensure_address(visit)?;
     if bytes_max(visit) == 0 {
         visit.answer.status(500);
@@ -95,21 +93,21 @@ pub async fn admit<S: Stream>(name: &str, visit: &mut Visit<'_, S>) -> Result<Ad
 }
 
 /// Memory for the store; 0 switches it off.
-pub fn bytes_max<S: Stream>(visit: &Visit<'_, S>) -> usize {
-    visit.caller.server().settings.number(const { SettingId::of("hustcache-maxmemory") }) as usize
+pub fn bytes_max(visit: &Visit<'_>) -> usize {
+    visit.executor.server().settings.number(const { SettingId::of("hustcache-maxmemory") }) as usize
 }
 
 /// Answers a request.
-pub fn answer<S: Stream>(endpoint: Endpoint, visit: &mut Visit<'_, S>) {
+pub fn answer(endpoint: Endpoint, visit: &mut Visit<'_>) {
     let now = TimeMs(clients::wall_us() / 1000);
     let bytes_max = bytes_max(visit);
-    let limited = Some(visit.caller.session()).filter(|session| session.user.is_limited()).cloned();
+    let limited = Some(visit.executor.session()).filter(|session| session.user.is_limited()).cloned();
     let answered = match asked(endpoint, visit) {
         Ok(asked) if limited.as_ref().is_some_and(|session| !is_permitted(endpoint, &asked, session)) => {
             return unauthorized(visit.answer);
         }
         Ok(asked) => {
-            let mut store = visit.caller.server().seeds.cache.lock();
+            let mut store = visit.compat.cache.lock();
             let answered = run(endpoint, &asked, &mut store, now);
             let gone = store.settle(bytes_max);
             drop(store);
@@ -151,7 +149,7 @@ struct CacheRequest<'v> {
 
 /// # Errors
 /// The status: a parameter is missing or invalid.
-fn asked<'v, S: Stream>(endpoint: Endpoint, visit: &'v Visit<'_, S>) -> Result<CacheRequest<'v>, u16> {
+fn asked<'v>(endpoint: Endpoint, visit: &'v Visit<'_>) -> Result<CacheRequest<'v>, u16> {
     let (parameters, body) = (Parameters(visit.request.query), visit.arguments.body());
     if visit.request.method == Method::Post && body.is_empty() {
         return Err(NOT_FOUND);
@@ -206,31 +204,6 @@ fn status_of(refusal: Refusal) -> u16 {
         Refusal::Absent => NOT_FOUND,
         Refusal::TooLarge => 401,
     }
-}
-
-/// State that only the APIs of hustdb, hustcache and hustmq use.
-#[derive(Default)]
-pub struct Seeds {
-    /// hustcache's store.
-    pub cache: Mutex<Store>,
-    /// hustdb's snapshots.
-    pub exports: super::hustdb::exports::Exports,
-    /// Writes that other hustdb servers have missed.
-    pub binlog: super::hustdb::binlog::Binlog,
-    /// Clients that may replace the table of hustdb's HA module.
-    pub table_ids: super::hustdb::ha::TableIds,
-    /// The other servers of the table of hustdb's HA module.
-    pub pairing: super::hustdb::ha::CurrentPairing,
-    /// Workers that have asked hustmq for messages.
-    pub workers: super::hustmq::workers::Workers,
-    /// Clients that wait for messages of hustmq's queues.
-    pub lines: super::hustmq::line::Lines,
-    /// Held while the volumes of kalavara change.
-    pub kalavara: tokio::sync::Mutex<()>,
-    /// Uploads in parts by clients of minikeyvalue.
-    pub minikeyvalue: super::minikeyvalue::parts::Parts,
-    /// Tasks that hustmq's clients have others do.
-    pub tasks: super::hustmq::tasks::Tasks,
 }
 
 #[cfg(test)]

@@ -33,10 +33,11 @@ pub use self::record::{Record, read_stamp};
 pub use self::replay::replay;
 use self::request::CurrentValue;
 use super::parameters::Parameters;
-use super::{BAD_REQUEST, NOT_FOUND, refuse_error};
+use super::{BAD_REQUEST, NOT_FOUND};
 use crate::config::SettingId;
-use crate::connection::{End, Stream};
+use crate::executor::CallError;
 use crate::http::apis::Visit;
+use crate::http::compat::Seeds;
 use crate::http::request::Method;
 use crate::serve::Server;
 use base::{DbId, TimeMs};
@@ -86,20 +87,20 @@ impl Binlog {
 
 /// A change that is being made, and whose record was written first. The record stays until this is dropped.
 pub struct Underway {
-    server: Arc<Server>,
+    compat: Arc<Seeds>,
     record: Vec<u8>,
 }
 
 impl Underway {
-    fn begin(server: Arc<Server>, record: Vec<u8>) -> Underway {
-        *server.seeds.binlog.underway.lock().entry(record.clone()).or_default() += 1;
-        Underway { server, record }
+    fn begin(compat: Arc<Seeds>, record: Vec<u8>) -> Underway {
+        *compat.binlog.underway.lock().entry(record.clone()).or_default() += 1;
+        Underway { compat, record }
     }
 }
 
 impl Drop for Underway {
     fn drop(&mut self) {
-        let binlog = &self.server.seeds.binlog;
+        let binlog = &self.compat.binlog;
         let mut underway = binlog.underway.lock();
         if let Some(count) = underway.get_mut(&self.record) {
             *count -= 1;
@@ -123,17 +124,17 @@ pub fn read_host(text: &[u8], listed: &[SocketAddr]) -> Result<SocketAddr, u16> 
 }
 
 /// The servers that records may name: those of the setting, or else those of the HA module's table. An empty list allows all.
-pub fn hosts(server: &Server) -> Vec<SocketAddr> {
+pub fn hosts(server: &Server, compat: &Seeds) -> Vec<SocketAddr> {
     let text = server.settings.text(const { SettingId::of("hustdb-binlog-hosts") });
     let listed: Vec<SocketAddr> = text.split_whitespace().filter_map(|word| word.parse().ok()).collect();
-    if listed.is_empty() { server.seeds.pairing.hosts() } else { listed }
+    if listed.is_empty() { compat.pairing.hosts() } else { listed }
 }
 
 /// Answers `binlog`, which leaves a record.
 ///
 /// # Errors
 /// The connection must end.
-pub async fn answer<S: Stream>(visit: &mut Visit<'_, S>) -> Result<(), End> {
+pub async fn answer(visit: &mut Visit<'_>) -> Result<(), CallError> {
     let parameters = Parameters(visit.request.query);
     let key = match parameters.decoded("key") {
         Ok(Some(key)) => key,
@@ -150,7 +151,7 @@ pub async fn answer<S: Stream>(visit: &mut Visit<'_, S>) -> Result<(), End> {
         return Ok(());
     };
     let number = parameters.number("method", 0);
-    let record = read_host(host, &hosts(visit.caller.server())).and_then(|host| {
+    let record = read_host(host, &hosts(visit.executor.server(), visit.compat)).and_then(|host| {
         let kind = RecordType::of_method(number).ok_or(BAD_REQUEST)?;
         let table = if kind == RecordType::Pair { None } else { Some(parameters.name("tb")?.ok_or(BAD_REQUEST)?) };
         let removed = number % 2 == 0;
@@ -175,39 +176,30 @@ pub async fn answer<S: Stream>(visit: &mut Visit<'_, S>) -> Result<(), End> {
 ///
 /// # Errors
 /// The connection must end.
-pub async fn leave<S: Stream>(
-    visit: &mut Visit<'_, S>,
-    record: &Record<'_>,
-    is_ahead: bool,
-) -> Result<Option<Underway>, End> {
+pub async fn leave(visit: &mut Visit<'_>, record: &Record<'_>, is_ahead: bool) -> Result<Option<Underway>, CallError> {
     // A user who may not read the value may not have it sent, either.
     visit.arguments.begin(b"HUSTDB");
     for word in &record.look()[1..] {
         visit.arguments.add(word);
     }
-    let reply = visit.caller.call(visit.arguments.args()).await?;
-    let version = match read_reply(&visit.caller.replies()[reply.clone()]) {
+    let reply = visit.execute().await?;
+    let version = match read_reply(&visit.executor.replies()[reply]) {
         Ok(CurrentValue { is_there: true, version, .. }) => version + i64::from(is_ahead),
         Ok(_) if is_ahead => 1,
         Ok(_) if record.removed => 0,
         Ok(_) => return Ok(None),
         Err(_) => {
-            refuse_error(visit.answer, &visit.caller.replies()[reply]);
+            visit.answer.status(500);
             return Ok(None);
         }
     };
-    let server = Arc::clone(visit.caller.server());
-    let stamp = server.seeds.binlog.stamp(server.node.moment().now, version);
-    let underway = Underway::begin(server, record.encode());
+    let stamp = visit.compat.binlog.stamp(visit.executor.server().now(), version);
+    let underway = Underway::begin(Arc::clone(visit.compat), record.encode());
     visit.arguments.begin(b"HSET").add(LOG_KEY).add(&underway.record).add(stamp.as_bytes());
-    visit.caller.session().db = LOG_DB;
-    let reply = visit.caller.call(visit.arguments.args()).await;
-    visit.caller.session().db = DbId(0);
-    let reply = &visit.caller.replies()[reply?];
-    if reply.starts_with(b"-") {
-        refuse_error(visit.answer, reply);
-        return Ok(None);
-    }
+    visit.executor.session().db = LOG_DB;
+    let reply = visit.execute().await;
+    visit.executor.session().db = DbId(0);
+    reply?;
     Ok(Some(underway))
 }
 

@@ -37,8 +37,9 @@ use self::two::Hops;
 use super::listing::Listing;
 use super::{NOT_FOUND, ensure_address, is_logged_in};
 use crate::config::SettingId;
-use crate::connection::{End, Stream};
+use crate::executor::CallError;
 use crate::http::apis::{Admitted, Api, Visit};
+use crate::http::compat::Seeds;
 use crate::http::endpoints::{self, GET_PUT_POST as ANY, POST};
 use crate::http::request::Method;
 use crate::serve::Server;
@@ -171,16 +172,16 @@ fn find(name: &str) -> Option<&'static Endpoint> {
 ///
 /// # Errors
 /// The file cannot be read, or its table is not one that this server can work with.
-pub fn begin(server: &Arc<Server>) -> Result<(), String> {
+pub fn begin(server: &Arc<Server>, compat: &Arc<Seeds>) -> Result<(), String> {
     let Some(path) = table_path(server) else { return Ok(()) };
-    if server.node.cluster.is_some() {
+    if server.is_cluster_member() {
         return Err("a cluster places its data itself: leave out `hustdb-ha-table`".to_owned());
     }
     let refused = |reason: &dyn std::fmt::Display| format!("`hustdb-ha-table` {}: {reason}", path.display());
     let text = std::fs::read_to_string(&path).map_err(|error| refused(&error))?;
     let placement = Placement::read(&text).map_err(|error| refused(&error))?;
     let me = own_address(server, &placement)?;
-    server.seeds.pairing.replace(Pairing::begin(server, placement, me));
+    compat.pairing.replace(Pairing::begin(server, compat, placement, me));
     Ok(())
 }
 
@@ -204,7 +205,7 @@ fn own_address(server: &Server, placement: &Placement) -> Result<Option<SocketAd
 ///
 /// # Errors
 /// The connection must end.
-pub async fn admit<S: Stream>(name: &str, visit: &mut Visit<'_, S>) -> Result<Admitted, End> {
+pub async fn admit(name: &str, visit: &mut Visit<'_>) -> Result<Admitted, CallError> {
     ensure_address(visit)?;
     if !is_logged_in(visit).await? {
         return Ok(Admitted::No);
@@ -216,7 +217,7 @@ pub async fn admit<S: Stream>(name: &str, visit: &mut Visit<'_, S>) -> Result<Ad
             return Ok(Admitted::No);
         }
     };
-    let session = visit.caller.session();
+    let session = visit.executor.session();
     (session.protocol, session.db) = (Protocol::Resp3, DbId(0));
     Ok(Admitted::Yes { api: Api::HustdbHa(endpoint), body_bytes_max: BODY_BYTES_MAX, may_wait: false })
 }
@@ -225,12 +226,12 @@ pub async fn admit<S: Stream>(name: &str, visit: &mut Visit<'_, S>) -> Result<Ad
 ///
 /// # Errors
 /// The connection must end.
-pub async fn answer<S: Stream>(endpoint: &Endpoint, visit: &mut Visit<'_, S>) -> Result<(), End> {
+pub async fn answer(endpoint: &Endpoint, visit: &mut Visit<'_>) -> Result<(), CallError> {
     answer_for(endpoint, Hops::None, visit).await
 }
 
 /// As [`answer`], for a client of this server or of another one.
-async fn answer_for<S: Stream>(endpoint: &Endpoint, hops: Hops, visit: &mut Visit<'_, S>) -> Result<(), End> {
+async fn answer_for(endpoint: &Endpoint, hops: Hops, visit: &mut Visit<'_>) -> Result<(), CallError> {
     if endpoint.methods == POST && endpoint.does != Does::SetTable && visit.arguments.body().is_empty() {
         refuse(visit);
         return Ok(());
@@ -238,14 +239,17 @@ async fn answer_for<S: Stream>(endpoint: &Endpoint, hops: Hops, visit: &mut Visi
     let request = visit.request.as_get();
     let visit = &mut Visit {
         request: &request,
-        caller: &mut *visit.caller,
+        executor: &mut *visit.executor,
+        socket: &mut *visit.socket,
+        compat: visit.compat,
+        broker: visit.broker,
         arguments: &mut *visit.arguments,
         answer: &mut *visit.answer,
         port: visit.port,
         login: &mut *visit.login,
         from_program: &mut *visit.from_program,
     };
-    let pairing = visit.caller.server().seeds.pairing.get();
+    let pairing = visit.compat.pairing.get();
     match (&pairing, endpoint.does) {
         (Some(pairing), Does::Item(name, shows)) => {
             two::item(pairing, endpoint, (name, shows, false), hops, visit).await?;
@@ -279,12 +283,12 @@ async fn answer_for<S: Stream>(endpoint: &Endpoint, hops: Hops, visit: &mut Visi
     Ok(())
 }
 
-fn say<S>(visit: &mut Visit<'_, S>, text: &str) {
+fn say(visit: &mut Visit<'_>, text: &str) {
     visit.answer.header("Content-Type", "text/plain").body().extend_from_slice(text.as_bytes());
 }
 
 /// Answers with 404 and version 0, as for every error of a server.
-fn refuse<S>(visit: &mut Visit<'_, S>) {
+fn refuse(visit: &mut Visit<'_>) {
     visit.answer.status(NOT_FOUND).header("Version", "0");
 }
 

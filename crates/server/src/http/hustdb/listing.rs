@@ -8,9 +8,8 @@
 
 use super::exports::{ExportSource, Items, Subject};
 use super::parameters::Parameters;
-use super::{BAD_REQUEST, NOT_FOUND, refuse_error};
-use crate::connection::{End, Stream};
-use crate::errand::readable_keys;
+use super::{BAD_REQUEST, NOT_FOUND};
+use crate::executor::{CallError, readable_keys};
 use crate::http::apis::Visit;
 use crate::http::auth::base64_encode;
 use crate::http::json::put_string;
@@ -94,9 +93,7 @@ enum Failed {
     /// With this status.
     Status(u16),
     /// With the error of a command.
-    Refused(Vec<u8>),
-    /// The connection must end.
-    End(End),
+    Call(CallError),
 }
 
 impl From<u16> for Failed {
@@ -105,9 +102,9 @@ impl From<u16> for Failed {
     }
 }
 
-impl From<End> for Failed {
-    fn from(end: End) -> Failed {
-        Failed::End(end)
+impl From<CallError> for Failed {
+    fn from(error: CallError) -> Failed {
+        Failed::Call(error)
     }
 }
 
@@ -115,7 +112,7 @@ impl From<End> for Failed {
 ///
 /// # Errors
 /// The connection must end.
-pub async fn answer<S: Stream>(listing: Listing, visit: &mut Visit<'_, S>) -> Result<(), End> {
+pub async fn answer(listing: Listing, visit: &mut Visit<'_>) -> Result<(), CallError> {
     let answered = match listing {
         Listing::Keys | Listing::Hash | Listing::Set | Listing::ByRank | Listing::ByScore => page(listing, visit).await,
         Listing::Stat => stat(visit).await,
@@ -127,7 +124,7 @@ pub async fn answer<S: Stream>(listing: Listing, visit: &mut Visit<'_, S>) -> Re
         Listing::Export => export(visit).await,
         Listing::TaskStatus => task_status(visit),
         Listing::TaskInfo => {
-            let (running, done) = visit.caller.server().seeds.exports.counts();
+            let (running, done) = visit.compat.exports.counts();
             put_text(visit, &format!("{{\"undo\":\"0\",\"doning\":{running},\"done\":{done}}}"));
             Ok(())
         }
@@ -136,22 +133,21 @@ pub async fn answer<S: Stream>(listing: Listing, visit: &mut Visit<'_, S>) -> Re
     match answered {
         Ok(()) => {}
         Err(Failed::Status(status)) => _ = visit.answer.status(status),
-        Err(Failed::Refused(error)) => refuse_error(visit.answer, &error),
-        Err(Failed::End(end)) => return Err(end),
+        Err(Failed::Call(error)) => return Err(error),
     }
     Ok(())
 }
 
-fn put_text<S: Stream>(visit: &mut Visit<'_, S>, text: &str) {
+fn put_text(visit: &mut Visit<'_>, text: &str) {
     visit.answer.header("Content-Type", "text/plain").body().extend_from_slice(text.as_bytes());
 }
 
 /// Runs the current command. Returns its reply without the status at its start.
-async fn call<S: Stream>(visit: &mut Visit<'_, S>) -> Result<Vec<Value>, Failed> {
-    let reply = visit.caller.call(visit.arguments.args()).await?;
-    let reply = &visit.caller.replies()[reply];
+async fn call(visit: &mut Visit<'_>) -> Result<Vec<Value>, Failed> {
+    let reply = visit.execute().await?;
+    let reply = &visit.executor.replies()[reply];
     let Ok(Decoded::Value { value: Value::Array(mut elements), .. }) = Value::decode(reply) else {
-        return Err(Failed::Refused(reply.to_vec()));
+        return Err(Failed::Status(500));
     };
     match elements.first() {
         Some(Value::Integer(200)) => {
@@ -164,7 +160,7 @@ async fn call<S: Stream>(visit: &mut Visit<'_, S>) -> Result<Vec<Value>, Failed>
 }
 
 /// Reads the parameters that define the content, without offset and size.
-fn subject<S: Stream>(listing: Listing, visit: &mut Visit<'_, S>) -> Result<Subject, u16> {
+fn subject(listing: Listing, visit: &mut Visit<'_>) -> Result<Subject, u16> {
     let parameters = Parameters(visit.request.query);
     let required = if listing.letter().is_some() { "tb" } else { "file" };
     if [required, "offset", "size"].iter().any(|name| parameters.raw(name).is_none()) {
@@ -178,10 +174,10 @@ fn subject<S: Stream>(listing: Listing, visit: &mut Visit<'_, S>) -> Result<Subj
 }
 
 /// The file that a request names, as far as its user may read it.
-fn file<S: Stream>(visit: &mut Visit<'_, S>) -> Result<ExportSource, u16> {
+fn file(visit: &mut Visit<'_>) -> Result<ExportSource, u16> {
     let file = Parameters(visit.request.query).bounded("file", 0, i64::from(FILE_COUNT) - 1)?;
     let listing: [&[u8]; 8] = [b"HUSTDB", b"ITEMS", b"0", b"0", b"0", b"0", b"0", b"NAMES"];
-    Ok(ExportSource::File(file, readable_keys(visit.caller.session(), &listing)))
+    Ok(ExportSource::File(file, readable_keys(visit.executor.session(), &listing)))
 }
 
 fn subject_of(source: ExportSource, parameters: Parameters<'_>) -> Result<Subject, u16> {
@@ -193,7 +189,7 @@ fn subject_of(source: ExportSource, parameters: Parameters<'_>) -> Result<Subjec
     Ok(Subject { source, start, end, noval: parameters.flag("noval", true) })
 }
 
-async fn page<S: Stream>(listing: Listing, visit: &mut Visit<'_, S>) -> Result<(), Failed> {
+async fn page(listing: Listing, visit: &mut Visit<'_>) -> Result<(), Failed> {
     let parameters = Parameters(visit.request.query);
     let subject = subject(listing, visit)?;
     let is_async = listing != Listing::ByScore && parameters.flag("async", false);
@@ -202,10 +198,10 @@ async fn page<S: Stream>(listing: Listing, visit: &mut Visit<'_, S>) -> Result<(
     let (items, total) = if is_async {
         // A user who may not list the current items may not read an old snapshot, either.
         let letter = listing.letter().unwrap_or_default();
-        if let Err(Failed::Refused(error)) = list(visit, &subject, letter, (0, 1), None).await {
-            return Err(Failed::Refused(error));
+        if let Err(Failed::Call(error)) = list(visit, &subject, letter, (0, 1), None).await {
+            return Err(Failed::Call(error));
         }
-        let items = visit.caller.server().seeds.exports.find(&subject).ok_or(500)?;
+        let items = visit.compat.exports.find(&subject).ok_or(500)?;
         let page = items.iter().skip(offset as usize).take(size as usize).cloned().collect();
         (page, items.len())
     } else {
@@ -223,7 +219,7 @@ async fn page<S: Stream>(listing: Listing, visit: &mut Visit<'_, S>) -> Result<(
     Ok(())
 }
 
-fn put_page<S: Stream>(visit: &mut Visit<'_, S>, items: &Items, total: usize) {
+fn put_page(visit: &mut Visit<'_>, items: &Items, total: usize) {
     visit.answer.header("Content-Type", "text/plain");
     visit.answer.header("Keys", items.len().to_string());
     if visit.port != Port::HustdbHa {
@@ -236,8 +232,8 @@ fn put_page<S: Stream>(visit: &mut Visit<'_, S>, items: &Items, total: usize) {
 }
 
 /// Lists the items. Returns them as JSON, and the size of their names and values.
-async fn list<S: Stream>(
-    visit: &mut Visit<'_, S>,
+async fn list(
+    visit: &mut Visit<'_>,
     subject: &Subject,
     letter: &str,
     (offset, size): (i64, i64),
@@ -297,7 +293,7 @@ fn json_of(row: &[Value], is_scored: bool) -> Box<[u8]> {
 }
 
 /// Counts the items of one table, or of all.
-async fn stat<S: Stream>(visit: &mut Visit<'_, S>) -> Result<(), Failed> {
+async fn stat(visit: &mut Visit<'_>) -> Result<(), Failed> {
     let Some(tb) = Parameters(visit.request.query).name("tb")? else {
         let (totals, _) = totals(visit).await?;
         put_text(visit, &totals);
@@ -313,14 +309,14 @@ async fn stat<S: Stream>(visit: &mut Visit<'_, S>) -> Result<(), Failed> {
     Ok(())
 }
 
-async fn stat_all<S: Stream>(visit: &mut Visit<'_, S>) -> Result<(), Failed> {
+async fn stat_all(visit: &mut Visit<'_>) -> Result<(), Failed> {
     let (totals, tables) = totals(visit).await?;
     let all: Vec<String> = std::iter::once(totals).chain(tables).collect();
     put_text(visit, &format!("[{}]", all.join(",")));
     Ok(())
 }
 
-async fn totals<S: Stream>(visit: &mut Visit<'_, S>) -> Result<(String, Vec<String>), Failed> {
+async fn totals(visit: &mut Visit<'_>) -> Result<(String, Vec<String>), Failed> {
     visit.arguments.begin(b"HUSTDB").add(b"TABLES");
     let rows = call(visit).await?;
     let [pairs, pairs_bytes, hashed, hashed_bytes, tables @ ..] = &rows[..] else { return Err(Failed::Status(500)) };
@@ -357,7 +353,7 @@ fn table_json(name: &[u8], kind: &Value, count: &Value, bytes: &Value) -> String
     format!("{{\"table\":{name},\"type\":\"{}\",{counts}}}", String::from_utf8_lossy(kind))
 }
 
-async fn export<S: Stream>(visit: &mut Visit<'_, S>) -> Result<(), Failed> {
+async fn export(visit: &mut Visit<'_>) -> Result<(), Failed> {
     let parameters = Parameters(visit.request.query);
     let source = match (parameters.name("tb")?, parameters.raw("file")) {
         (Some(tb), _) => ExportSource::Table(tb.to_vec()),
@@ -370,11 +366,10 @@ async fn export<S: Stream>(visit: &mut Visit<'_, S>) -> Result<(), Failed> {
     if 0 < offset && size == 0 {
         return Err(Failed::Status(BAD_REQUEST));
     }
-    let server = std::sync::Arc::clone(visit.caller.server());
-    if !parameters.flag("cover", false) && server.seeds.exports.find(&subject).is_some() {
+    if !parameters.flag("cover", false) && visit.compat.exports.find(&subject).is_some() {
         return Err(Failed::Status(NOT_FOUND));
     }
-    let running = server.seeds.exports.begin().ok_or(NO_TABLE)?;
+    let running = visit.compat.exports.begin().ok_or(NO_TABLE)?;
     let letter = match &subject.source {
         ExportSource::Table(name) => letter_of(visit, name).await?,
         ExportSource::File(..) => String::new(),
@@ -391,30 +386,30 @@ async fn export<S: Stream>(visit: &mut Visit<'_, S>) -> Result<(), Failed> {
 }
 
 /// The letter for this table's type.
-async fn letter_of<S: Stream>(visit: &mut Visit<'_, S>, name: &[u8]) -> Result<String, Failed> {
+async fn letter_of(visit: &mut Visit<'_>, name: &[u8]) -> Result<String, Failed> {
     visit.arguments.begin(b"HUSTDB").add(b"STAT").add(name);
     let row = call(visit).await?;
     let letter = row.first().and_then(Value::as_bytes).ok_or(500)?;
     Ok(String::from_utf8_lossy(letter).into_owned())
 }
 
-fn task_status<S: Stream>(visit: &mut Visit<'_, S>) -> Result<(), Failed> {
+fn task_status(visit: &mut Visit<'_>) -> Result<(), Failed> {
     let token = Parameters(visit.request.query).name("token")?.ok_or(NOT_FOUND)?;
     let token = base::number::parse_u64(token);
-    let is_done = token.is_some_and(|token| visit.caller.server().seeds.exports.is_done(token));
+    let is_done = token.is_some_and(|token| visit.compat.exports.is_done(token));
     put_text(visit, if is_done { "2" } else { "3" });
     Ok(())
 }
 
 /// Returns INFO's section about keys as text.
-async fn info<S: Stream>(visit: &mut Visit<'_, S>) -> Result<(), Failed> {
+async fn info(visit: &mut Visit<'_>) -> Result<(), Failed> {
     visit.arguments.begin(b"INFO").add(b"memory").add(b"keyspace");
-    let reply = visit.caller.call(visit.arguments.args()).await?;
-    let reply = &visit.caller.replies()[reply];
+    let reply = visit.execute().await?;
+    let reply = &visit.executor.replies()[reply];
     let Ok(Decoded::Value { value, .. }) = Value::decode(reply) else { return Err(Failed::Status(500)) };
     let text = match &value {
         Value::Verbatim { text, .. } => &text[..],
-        value => value.as_bytes().ok_or_else(|| Failed::Refused(reply.to_vec()))?,
+        value => value.as_bytes().ok_or(Failed::Status(500))?,
     };
     visit.answer.header("Content-Type", "text/plain").body().extend_from_slice(text);
     Ok(())

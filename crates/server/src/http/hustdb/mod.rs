@@ -21,10 +21,10 @@ pub mod parameters;
 use super::answer::Answer;
 use super::apis::{Admitted, Api, Visit};
 use super::auth::LoggedIn;
-use super::problem::split_error;
 use super::request::Method;
 use crate::config::SettingId;
-use crate::connection::{End, Stream};
+use crate::executor::{CallError, ErrorCode, ErrorReply};
+use crate::socket::End;
 use base::DbId;
 use parameters::Parameters;
 use std::net::IpAddr;
@@ -140,22 +140,22 @@ fn find_item(name: &str) -> Option<&'static Item> {
 }
 
 /// Closes the connection if the client's address is not allowed.
-pub fn ensure_address<S: Stream>(visit: &Visit<'_, S>) -> Result<(), End> {
-    let allowed = visit.caller.server().settings.text(const { SettingId::of("hustdb-allow") });
+pub fn ensure_address(visit: &Visit<'_>) -> Result<(), CallError> {
+    let allowed = visit.executor.server().settings.text(const { SettingId::of("hustdb-allow") });
     if allowed.is_empty() {
         return Ok(());
     }
-    let peer = visit.caller.peer();
+    let peer = visit.socket.peer();
     let is_it = |word: &str| word.parse::<IpAddr>().ok() == peer;
-    if allowed.split_whitespace().any(is_it) { Ok(()) } else { Err(End::Closed) }
+    if allowed.split_whitespace().any(is_it) { Ok(()) } else { Err(End::Closed.into()) }
 }
 
 /// Checks the password. If it is missing or wrong, answers the request and returns false.
 ///
 /// # Errors
 /// The connection must end.
-pub async fn is_logged_in<S: Stream>(visit: &mut Visit<'_, S>) -> Result<bool, End> {
-    let logged_in = visit.login.check(visit.caller, visit.request.header("authorization")).await? == LoggedIn::Yes;
+pub async fn is_logged_in(visit: &mut Visit<'_>) -> Result<bool, CallError> {
+    let logged_in = visit.login.check(visit.executor, visit.request.header("authorization")).await? == LoggedIn::Yes;
     if !logged_in {
         unauthorized(visit.answer);
     }
@@ -171,7 +171,7 @@ pub fn unauthorized(answer: &mut Answer) {
 ///
 /// # Errors
 /// The connection must end.
-pub async fn admit<S: Stream>(name: &str, visit: &mut Visit<'_, S>) -> Result<Admitted, End> {
+pub async fn admit(name: &str, visit: &mut Visit<'_>) -> Result<Admitted, CallError> {
     ensure_address(visit)?;
     if !is_logged_in(visit).await? {
         return Ok(Admitted::No);
@@ -189,7 +189,7 @@ pub async fn admit<S: Stream>(name: &str, visit: &mut Visit<'_, S>) -> Result<Ad
         visit.answer.status(405);
         return Ok(Admitted::No);
     }
-    let session = visit.caller.session();
+    let session = visit.executor.session();
     (session.protocol, session.db) = (Protocol::Resp3, DbId(0));
     Ok(Admitted::Yes { api: Api::Hustdb(found), body_bytes_max: BODY_BYTES_MAX, may_wait: false })
 }
@@ -198,7 +198,7 @@ pub async fn admit<S: Stream>(name: &str, visit: &mut Visit<'_, S>) -> Result<Ad
 ///
 /// # Errors
 /// The connection must end.
-pub async fn answer<S: Stream>(found: HustdbPath, visit: &mut Visit<'_, S>) -> Result<(), End> {
+pub async fn answer(found: HustdbPath, visit: &mut Visit<'_>) -> Result<(), CallError> {
     match found {
         HustdbPath::Item(item) => answer_item(item, visit).await,
         HustdbPath::Listing(listing) => listing::answer(listing, visit).await,
@@ -207,7 +207,7 @@ pub async fn answer<S: Stream>(found: HustdbPath, visit: &mut Visit<'_, S>) -> R
 }
 
 /// Whether the request has everything that the endpoint needs: each parameter, and for POST a body.
-fn has_all<S: Stream>(item: &Item, visit: &Visit<'_, S>) -> bool {
+fn has_all(item: &Item, visit: &Visit<'_>) -> bool {
     let (parameters, has_body) = (Parameters(visit.request.query), !visit.arguments.body().is_empty());
     let has = |arg: &Arg| match arg {
         Arg::Key | Arg::RawKey => (item.body == BodyTo::Key && has_body) || parameters.raw("key").is_some(),
@@ -225,7 +225,7 @@ fn has_all<S: Stream>(item: &Item, visit: &Visit<'_, S>) -> bool {
 ///
 /// # Errors
 /// 400: a parameter is invalid.
-fn put_args<S: Stream>(item: &Item, visit: &mut Visit<'_, S>, may_repeat: bool) -> Result<(), u16> {
+fn put_args(item: &Item, visit: &mut Visit<'_>, may_repeat: bool) -> Result<(), u16> {
     let (parameters, has_body) = (Parameters(visit.request.query), !visit.arguments.body().is_empty());
     let is_post = visit.request.method == Method::Post;
     visit.arguments.add(item.command.as_bytes());
@@ -262,11 +262,11 @@ fn put_args<S: Stream>(item: &Item, visit: &mut Visit<'_, S>, may_repeat: bool) 
     Ok(())
 }
 
-fn add<'v, S: Stream>(visit: &'v mut Visit<'_, S>, arg: Option<&[u8]>) -> &'v mut super::arguments::Arguments {
+fn add<'v>(visit: &'v mut Visit<'_>, arg: Option<&[u8]>) -> &'v mut super::arguments::Arguments {
     visit.arguments.add(arg.unwrap_or_default())
 }
 
-async fn answer_item<S: Stream>(item: &Item, visit: &mut Visit<'_, S>) -> Result<(), End> {
+async fn answer_item(item: &Item, visit: &mut Visit<'_>) -> Result<(), CallError> {
     if !has_all(item, visit) {
         visit.answer.status(NOT_FOUND);
         return Ok(());
@@ -278,9 +278,9 @@ async fn answer_item<S: Stream>(item: &Item, visit: &mut Visit<'_, S>) -> Result
         visit.answer.status(status);
         return Ok(());
     }
-    let reply = visit.caller.call(visit.arguments.args()).await?;
-    let Some(outcome) = Outcome::read(visit.caller.replies(), reply.clone()) else {
-        refuse_error(visit.answer, &visit.caller.replies()[reply]);
+    let reply = visit.execute().await?;
+    let Some(outcome) = Outcome::read(visit.executor.replies(), reply) else {
+        visit.answer.status(500);
         return Ok(());
     };
     visit.answer.status(outcome.status).header("Version", itoa::Buffer::new().format(outcome.version));
@@ -296,10 +296,10 @@ async fn answer_item<S: Stream>(item: &Item, visit: &mut Visit<'_, S>) -> Result
 /// If the request names a server that has missed an increment, leaves a record for it. The record is written before the
 /// increment and stays until the returned guard is dropped. If the increment then fails, the record only sends what
 /// that server already has. `Err` means that leaving the record failed; the request has been answered.
-async fn leave_host<S: Stream>(visit: &mut Visit<'_, S>) -> Result<Result<Option<binlog::Underway>, ()>, End> {
+async fn leave_host(visit: &mut Visit<'_>) -> Result<Result<Option<binlog::Underway>, ()>, CallError> {
     let parameters = Parameters(visit.request.query);
     let Some(host) = parameters.raw("host") else { return Ok(Ok(None)) };
-    let listed = binlog::hosts(visit.caller.server());
+    let listed = binlog::hosts(visit.executor.server(), visit.compat);
     let read = || Ok((binlog::read_host(host, &listed)?, parameters.name("tb")?, parameters.decoded("key")?));
     match read() {
         Ok((host, table, key)) => {
@@ -316,23 +316,22 @@ async fn leave_host<S: Stream>(visit: &mut Visit<'_, S>) -> Result<Result<Option
 
 /// Sends a part of the replies as the body. It is compressed with zlib if the client asks for that and `may_deflate` is
 /// set.
-fn put_value<S: Stream>(visit: &mut Visit<'_, S>, part: Range<usize>, may_deflate: bool) {
+fn put_value(visit: &mut Visit<'_>, part: Range<usize>, may_deflate: bool) {
     visit.answer.header("Content-Type", "text/plain");
     if !may_deflate || visit.request.header("accept-encoding") != Some(b"deflate") {
         visit.answer.body_is_reply(part);
         return;
     }
     visit.answer.header("Content-Encoding", "deflate");
-    let deflated = miniz_oxide::deflate::compress_to_vec_zlib(&visit.caller.replies()[part], DEFLATE_LEVEL);
+    let deflated = miniz_oxide::deflate::compress_to_vec_zlib(&visit.executor.replies()[part], DEFLATE_LEVEL);
     *visit.answer.body() = deflated;
 }
 
-/// Answers with the error of a command. The error begins with RESP's marker.
-pub fn refuse_error(answer: &mut Answer, error: &[u8]) {
-    let (code, _) = split_error(error.strip_prefix(b"-").unwrap_or(error));
-    match code {
-        "NOPERM" | "NOAUTH" => unauthorized(answer),
-        "OOM" | "MISCONF" => _ = answer.status(403),
+/// Answers with the error of a command.
+pub fn refuse_error(answer: &mut Answer, error: &ErrorReply) {
+    match error.code() {
+        ErrorCode::NoPerm | ErrorCode::NoAuth => unauthorized(answer),
+        ErrorCode::Oom | ErrorCode::Misconf => _ = answer.status(403),
         _ => _ = answer.status(500),
     }
 }

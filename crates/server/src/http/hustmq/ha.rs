@@ -19,14 +19,14 @@
 
 mod spread;
 
+use super::line::Lines;
 use super::tasks::{CONTENT_BYTES_MAX, Counts, SLOTS};
 use super::{
-    NOT_FOUND, Parameters, Said, all_statistics, ensure_address, integer, is_logged_in, line, put_args, queue, run,
-    statistics, tell_workers,
+    NOT_FOUND, Parameters, Said, all_statistics, ensure_address, is_logged_in, line, put_args, queue, run, statistics,
+    tell_workers,
 };
 use crate::config::SettingId;
-use crate::connection::{End, Stream};
-use crate::errand::may;
+use crate::executor::{CallError, OrEnded, may};
 use crate::http::apis::{Admitted, Api, Visit};
 use crate::http::endpoints::{self, GET, GET_POST, GET_PUT_POST, POST};
 use crate::http::request::Method;
@@ -97,7 +97,7 @@ static ENDPOINTS: &[Endpoint] = &[
 ///
 /// # Errors
 /// The connection must end.
-pub async fn admit<S: Stream>(name: &str, visit: &mut Visit<'_, S>) -> Result<Admitted, End> {
+pub async fn admit(name: &str, visit: &mut Visit<'_>) -> Result<Admitted, CallError> {
     ensure_address(visit)?;
     if !is_logged_in(visit).await? {
         return Ok(Admitted::No);
@@ -109,7 +109,7 @@ pub async fn admit<S: Stream>(name: &str, visit: &mut Visit<'_, S>) -> Result<Ad
             return Ok(Admitted::No);
         }
     };
-    let session = visit.caller.session();
+    let session = visit.executor.session();
     (session.protocol, session.db) = (Protocol::Resp3, DbId(0));
     Ok(Admitted::Yes { api: Api::HustmqHa(endpoint), body_bytes_max: BODY_BYTES_MAX, may_wait: endpoint.may_wait })
 }
@@ -118,8 +118,8 @@ pub async fn admit<S: Stream>(name: &str, visit: &mut Visit<'_, S>) -> Result<Ad
 ///
 /// # Errors
 /// The connection must end.
-pub async fn answer<S: Stream>(endpoint: &Endpoint, visit: &mut Visit<'_, S>) -> Result<(), End> {
-    match visit.caller.server().seeds.pairing.get() {
+pub async fn answer(endpoint: &Endpoint, visit: &mut Visit<'_>) -> Result<(), CallError> {
+    match visit.compat.pairing.get() {
         Some(pairing) if endpoint.name != "version" => Box::pin(spread::answer(&pairing, endpoint, visit)).await,
         _ => answer_here(endpoint, visit).await,
     }
@@ -134,7 +134,7 @@ pub fn find(name: &str) -> Option<&'static Endpoint> {
 ///
 /// # Errors
 /// The connection must end.
-pub async fn answer_here<S: Stream>(endpoint: &Endpoint, visit: &mut Visit<'_, S>) -> Result<(), End> {
+pub async fn answer_here(endpoint: &Endpoint, visit: &mut Visit<'_>) -> Result<(), CallError> {
     match endpoint.name {
         "version" => say(visit, "hustmqha 1.7\n"),
         "autost" => {}
@@ -155,13 +155,13 @@ pub async fn answer_here<S: Stream>(endpoint: &Endpoint, visit: &mut Visit<'_, S
         "do_get" => return call(visit).await,
         "do_post" => return serve(visit).await,
         "do_get_status" => {
-            let Counts { unclaimed, claimed, .. } = visit.caller.server().seeds.tasks.counts();
+            let Counts { unclaimed, claimed, .. } = visit.compat.tasks.counts();
             let free = SLOTS - unclaimed - claimed;
             let figures = [("unassigned_tasks", unclaimed), ("assigned_tasks", claimed), ("free_tasks", free)];
             say_counts(visit, &figures, SLOTS);
         }
         "do_post_status" => {
-            let Counts { workers, .. } = visit.caller.server().seeds.tasks.counts();
+            let Counts { workers, .. } = visit.compat.tasks.counts();
             say_counts(visit, &[("cache_workers", workers), ("free_workers", SLOTS - workers)], SLOTS);
         }
         name => _ = pass_on(name, visit).await?,
@@ -169,24 +169,24 @@ pub async fn answer_here<S: Stream>(endpoint: &Endpoint, visit: &mut Visit<'_, S
     Ok(())
 }
 
-fn say<S>(visit: &mut Visit<'_, S>, text: &str) {
+fn say(visit: &mut Visit<'_>, text: &str) {
     visit.answer.header("Content-Type", "text/plain").body().extend_from_slice(text.as_bytes());
 }
 
-fn say_counts<S>(visit: &mut Visit<'_, S>, counts: &[(&str, usize)], total: usize) {
+fn say_counts(visit: &mut Visit<'_>, counts: &[(&str, usize)], total: usize) {
     let figures: Vec<String> = counts.iter().map(|(name, count)| format!("\"{name}\":{count}")).collect();
     say(visit, &format!("{{{},\"total\":{total}}}", figures.join(",")));
 }
 
 /// Turns any error into 404.
-fn only_found<S>(visit: &mut Visit<'_, S>) {
+fn only_found(visit: &mut Visit<'_>) {
     if !visit.answer.has_status(200) {
         visit.answer.status(NOT_FOUND);
     }
 }
 
 /// Answers with 404.
-fn refuse<S>(visit: &mut Visit<'_, S>) {
+fn refuse(visit: &mut Visit<'_>) {
     visit.answer.status(NOT_FOUND);
 }
 
@@ -204,7 +204,7 @@ fn accepts(name: &str, parameters: Parameters<'_>) -> bool {
 }
 
 /// Answers as hustmq would, with 404 for every error. Returns whether nothing was wrong but that there was no message.
-async fn pass_on<S: Stream>(name: &str, visit: &mut Visit<'_, S>) -> Result<bool, End> {
+async fn pass_on(name: &str, visit: &mut Visit<'_>) -> Result<bool, CallError> {
     if !accepts(name, Parameters(visit.request.query)) || (name == "max" && is_locked(visit).await?) {
         visit.answer.status(NOT_FOUND);
         return Ok(false);
@@ -228,43 +228,43 @@ async fn pass_on<S: Stream>(name: &str, visit: &mut Visit<'_, S>) -> Result<bool
     Ok(false)
 }
 
-async fn is_locked<S: Stream>(visit: &mut Visit<'_, S>) -> Result<bool, End> {
+async fn is_locked(visit: &mut Visit<'_>) -> Result<bool, CallError> {
     let Ok(Some(queue)) = Parameters(visit.request.query).name("queue") else { return Ok(false) };
     visit.arguments.begin(b"HUSTMQ").add(b"STAT").add(queue);
-    let reply = visit.caller.call(visit.arguments.args()).await?;
-    let Value::Array(parts) = crate::http::v1::reply::value_of(&visit.caller.replies()[reply]) else {
+    let Ok(reply) = visit.execute().await.or_ended()? else { return Ok(false) };
+    let Value::Array(parts) = Value::of_reply(&visit.executor.replies()[reply]) else {
         return Ok(false);
     };
     // Behind three numbers of ready messages: unacked, max, lock.
     let Some(Value::Array(figures)) = parts.get(1) else { return Ok(false) };
-    Ok(figures.get(5).map(integer) == Some(1))
+    Ok(figures.get(5).map(Value::integer) == Some(1))
 }
 
-fn time_limit<S: Stream>(visit: &Visit<'_, S>) -> Duration {
-    let seconds = visit.caller.server().settings.number(const { SettingId::of("hustmq-ha-timeout") });
+fn time_limit(visit: &Visit<'_>) -> Duration {
+    let seconds = visit.executor.server().settings.number(const { SettingId::of("hustmq-ha-timeout") });
     Duration::from_secs(seconds.unsigned_abs())
 }
 
 /// 307 to the endpoint that gives the message, with the same query.
-fn redirect<S>(visit: &mut Visit<'_, S>, name: &str) {
+fn redirect(visit: &mut Visit<'_>, name: &str) {
     let place = format!("/{name}?{}", visit.request.query);
     visit.answer.status(307).header("Location", place);
 }
 
 /// evget. With `direct=true`, it answers with the message instead of a redirection.
-async fn wait_for_message<S: Stream>(visit: &mut Visit<'_, S>) -> Result<(), End> {
+async fn wait_for_message(visit: &mut Visit<'_>) -> Result<(), CallError> {
     let Some(queue) = queue(visit) else {
         refuse(visit);
         return Ok(());
     };
-    let (server, ends) = (Arc::clone(visit.caller.server()), Instant::now() + time_limit(visit));
+    let (server, ends) = (Arc::clone(visit.executor.server()), Instant::now() + time_limit(visit));
     loop {
-        let Some(turn) = server.seeds.lines.join(&server, visit.caller.session(), &queue) else {
+        let Some(turn) = Lines::join(visit.compat, &server, visit.executor.session(), &queue) else {
             refuse(visit);
             return Ok(());
         };
         let left = ends.saturating_duration_since(Instant::now());
-        if visit.caller.wait_for(left, turn).await?.is_none_or(|turn| turn.is_err()) {
+        if visit.executor.wait_for(visit.socket, left, turn).await?.is_none_or(|turn| turn.is_err()) {
             refuse(visit);
             return Ok(());
         }
@@ -278,12 +278,12 @@ async fn wait_for_message<S: Stream>(visit: &mut Visit<'_, S>) -> Result<(), End
             return Ok(());
         }
         // Another client was faster.
-        visit.caller.wait_for(line::PAUSE.min(left), pending::<()>()).await?;
+        visit.executor.wait_for(visit.socket, line::PAUSE.min(left), pending::<()>()).await?;
     }
 }
 
 /// evsub.
-async fn wait_for_index<S: Stream>(visit: &mut Visit<'_, S>) -> Result<(), End> {
+async fn wait_for_index(visit: &mut Visit<'_>) -> Result<(), CallError> {
     let index = Parameters(visit.request.query).raw("idx").and_then(parse_u64);
     let (Some(queue), Some(index)) = (queue(visit), index) else {
         refuse(visit);
@@ -301,18 +301,18 @@ async fn wait_for_index<S: Stream>(visit: &mut Visit<'_, S>) -> Result<(), End> 
 }
 
 /// do_get: has a worker do something, and answers with the result.
-async fn call<S: Stream>(visit: &mut Visit<'_, S>) -> Result<(), End> {
+async fn call(visit: &mut Visit<'_>) -> Result<(), CallError> {
     let Some(queue) = queue(visit) else {
         refuse(visit);
         return Ok(());
     };
-    let (server, limit) = (Arc::clone(visit.caller.server()), time_limit(visit));
-    let may_add = may(visit.caller.session(), &[b"HUSTMQ", b"PUT", &queue, b"0", b"task"]);
+    let limit = time_limit(visit);
+    let may_add = may(visit.executor.session(), &[b"HUSTMQ", b"PUT", &queue, b"0", b"task"]);
     if !may_add || !(1..=CONTENT_BYTES_MAX).contains(&visit.arguments.body().len()) {
         refuse(visit);
         return Ok(());
     }
-    let Some(mut called) = server.seeds.tasks.call(&queue, visit.arguments.body()) else {
+    let Some(mut called) = visit.compat.tasks.call(&queue, visit.arguments.body()) else {
         refuse(visit);
         return Ok(());
     };
@@ -332,7 +332,7 @@ async fn call<S: Stream>(visit: &mut Visit<'_, S>) -> Result<(), End> {
             Err(_) => None,
         }
     };
-    match visit.caller.wait_for(2 * limit, answered).await?.flatten() {
+    match visit.executor.wait_for(visit.socket, 2 * limit, answered).await?.flatten() {
         Some(result) => *visit.answer.header("Content-Type", "text/plain").body() = result,
         None => _ = visit.answer.status(408),
     }
@@ -341,10 +341,10 @@ async fn call<S: Stream>(visit: &mut Visit<'_, S>) -> Result<(), End> {
 
 /// do_post: claims a task or, with a token, answers one. A task is like a message in the queue of its name: a user who may
 /// not take that may not do this.
-async fn serve<S: Stream>(visit: &mut Visit<'_, S>) -> Result<(), End> {
-    let (server, limit) = (Arc::clone(visit.caller.server()), time_limit(visit));
-    let (parameters, tasks) = (Parameters(visit.request.query), &server.seeds.tasks);
-    let session = visit.caller.session().clone();
+async fn serve(visit: &mut Visit<'_>) -> Result<(), CallError> {
+    let limit = time_limit(visit);
+    let (parameters, tasks) = (Parameters(visit.request.query), &visit.compat.tasks);
+    let session = visit.executor.session().clone();
     let may_take = move |queue: &[u8]| may(&session, &[b"HUSTMQ", b"GET", queue, b"worker", b"1"]);
     if let Some(token) = parameters.raw("token") {
         let result = visit.arguments.body();
@@ -363,7 +363,7 @@ async fn serve<S: Stream>(visit: &mut Visit<'_, S>) -> Result<(), End> {
         refuse(visit);
         return Ok(());
     };
-    match visit.caller.wait_for(limit, claim).await? {
+    match visit.executor.wait_for(visit.socket, limit, claim).await? {
         Some(Ok(task)) => {
             let answer = visit.answer.header("Queue", task.queue).header("Token", task.token.to_string());
             *answer.header("Content-Type", "text/plain").body() = task.arguments;

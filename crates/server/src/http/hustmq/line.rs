@@ -12,8 +12,8 @@
 //!
 //! Invariant: a client only waits for queues that its user may read.
 
-use crate::errand::{Errand, may};
-use crate::http::v1::reply::value_of;
+use crate::executor::{CallError, Executor, may};
+use crate::http::compat::Seeds;
 use crate::serve::Server;
 use base::number::parse_i64;
 use commands::Session;
@@ -46,18 +46,23 @@ fn wait_words<'w>(queue: &'w [u8], limit_ms: &'w [u8]) -> [&'w [u8]; 5] {
 impl Lines {
     /// Joins the line of a queue. The result is ready when it is this client's turn, and an error if its user may no longer
     /// read the queue. `None` if the user may not.
-    pub fn join(&self, server: &Arc<Server>, session: &Session, queue: &[u8]) -> Option<oneshot::Receiver<()>> {
+    pub fn join(
+        compat: &Arc<Seeds>,
+        server: &Arc<Server>,
+        session: &Session,
+        queue: &[u8],
+    ) -> Option<oneshot::Receiver<()>> {
         if !may(session, &wait_words(queue, b"1")) {
             return None;
         }
         let (sender, turn) = oneshot::channel();
         let waiting = Waiting { turn: sender, session: session.clone() };
-        let mut lines = self.0.lock();
+        let mut lines = compat.lines.0.lock();
         if let Some(line) = lines.get_mut(queue) {
             line.push_back(waiting);
         } else {
             lines.insert(queue.to_vec(), VecDeque::from([waiting]));
-            tokio::spawn(serve(Arc::clone(server), queue.to_vec()));
+            tokio::spawn(serve(Arc::clone(server), Arc::clone(compat), queue.to_vec()));
         }
         Some(turn)
     }
@@ -101,21 +106,19 @@ impl Lines {
     }
 }
 
-async fn serve(server: Arc<Server>, queue: Vec<u8>) {
+async fn serve(server: Arc<Server>, compat: Arc<Seeds>, queue: Vec<u8>) {
     /// After this time without a message, clients that have gone are forgotten.
     const ROUND_MS: &[u8] = b"10000";
-    let lines = &server.seeds.lines;
+    let lines = &compat.lines;
     while let Some(session) = lines.first(&queue) {
-        let outcome = Errand::new(&server, &session).run(&wait_words(&queue, ROUND_MS)).await;
-        let count = match outcome.as_ref().map(|outcome| value_of(&outcome.reply)) {
-            Some(Value::Array(parts)) => parts.get(1).and_then(Value::as_bytes).and_then(parse_i64).unwrap_or(0),
-            Some(Value::Error(_)) => {
+        let count = match Executor::for_session(&server, &session).query(&wait_words(&queue, ROUND_MS)).await {
+            Ok(reply) => reply.elements().get(1).and_then(Value::as_bytes).and_then(parse_i64).unwrap_or(0),
+            Err(CallError::Reply(_)) => {
                 lines.refuse(&queue, &session.user);
                 continue;
             }
-            Some(_) => 0,
             // Another node leads. Its clients are disconnected.
-            None => i64::MAX,
+            Err(CallError::Ended(_)) => i64::MAX,
         };
         if !lines.wake(&queue, usize::try_from(count).unwrap_or(usize::MAX)) {
             return;

@@ -15,13 +15,11 @@ pub mod workers;
 use super::apis::{Admitted, Api, Visit};
 use super::endpoints::{self, GET, GET_POST};
 use super::hustdb::parameters::Parameters;
-use super::hustdb::{BAD_REQUEST, BODY_BYTES_MAX, NOT_FOUND, ensure_address, is_logged_in, refuse_error};
+use super::hustdb::{BAD_REQUEST, BODY_BYTES_MAX, NOT_FOUND, ensure_address, is_logged_in};
 use super::json::put_string;
 use super::request::Method;
-use super::v1::reply::{error_of, value_of};
 use crate::clients;
-use crate::connection::{End, Stream};
-use crate::errand::may;
+use crate::executor::{CallError, OrEnded, may};
 use base::DbId;
 use std::io::Write;
 use wire::reply::Protocol;
@@ -74,7 +72,7 @@ static ENDPOINTS: &[Endpoint] = &[
 ///
 /// # Errors
 /// The connection must end.
-pub async fn admit<S: Stream>(name: &str, visit: &mut Visit<'_, S>) -> Result<Admitted, End> {
+pub async fn admit(name: &str, visit: &mut Visit<'_>) -> Result<Admitted, CallError> {
     ensure_address(visit)?;
     if !is_logged_in(visit).await? {
         return Ok(Admitted::No);
@@ -86,7 +84,7 @@ pub async fn admit<S: Stream>(name: &str, visit: &mut Visit<'_, S>) -> Result<Ad
             return Ok(Admitted::No);
         }
     };
-    let session = visit.caller.session();
+    let session = visit.executor.session();
     (session.protocol, session.db) = (Protocol::Resp3, DbId(0));
     Ok(Admitted::Yes { api: Api::Hustmq(endpoint), body_bytes_max: BODY_BYTES_MAX, may_wait: false })
 }
@@ -95,7 +93,7 @@ pub async fn admit<S: Stream>(name: &str, visit: &mut Visit<'_, S>) -> Result<Ad
 ///
 /// # Errors
 /// The connection must end.
-pub async fn answer<S: Stream>(endpoint: Endpoint, visit: &mut Visit<'_, S>) -> Result<(), End> {
+pub async fn answer(endpoint: Endpoint, visit: &mut Visit<'_>) -> Result<(), CallError> {
     match endpoint.name {
         "stat_all" => return all_statistics(visit, &ORDER).await,
         "stat" => {
@@ -131,15 +129,12 @@ struct Said {
 }
 
 /// Runs the command that was built. `None` if it could not run; the answer says why.
-async fn run<S: Stream>(visit: &mut Visit<'_, S>) -> Result<Option<Said>, End> {
-    let reply = visit.caller.call(visit.arguments.args()).await?;
-    let reply = &visit.caller.replies()[reply];
-    if error_of(reply).is_some() {
-        refuse_error(visit.answer, reply);
-        return Ok(None);
-    }
+async fn run(visit: &mut Visit<'_>) -> Result<Option<Said>, CallError> {
+    let reply = visit.execute().await?;
+    let reply = &visit.executor.replies()[reply];
+
     // No array: nothing came in time.
-    let Value::Array(mut parts) = value_of(reply) else {
+    let Value::Array(mut parts) = Value::of_reply(reply) else {
         return Ok(Some(Said { status: NOT_FOUND, body: None, header: Vec::new() }));
     };
     let mut text = || match parts.pop() {
@@ -147,12 +142,12 @@ async fn run<S: Stream>(visit: &mut Visit<'_, S>) -> Result<Option<Said>, End> {
         _ => None,
     };
     let (header, body) = (text().unwrap_or_default(), text());
-    let status = parts.pop().as_ref().map_or(500, integer) as u16;
+    let status = parts.pop().as_ref().map_or(500, Value::integer) as u16;
     Ok(Some(Said { status, body, header }))
 }
 
 /// The name of the queue. If it is missing or no name, answers the request.
-fn queue<S: Stream>(visit: &mut Visit<'_, S>) -> Option<Vec<u8>> {
+fn queue(visit: &mut Visit<'_>) -> Option<Vec<u8>> {
     let found = match Parameters(visit.request.query).name("queue") {
         Ok(Some(queue)) => Ok(queue.to_vec()),
         Ok(None) => Err(NOT_FOUND),
@@ -165,7 +160,7 @@ fn queue<S: Stream>(visit: &mut Visit<'_, S>) -> Option<Vec<u8>> {
 ///
 /// # Errors
 /// The status: a parameter is missing or invalid.
-fn put_args<S: Stream>(name: &str, visit: &mut Visit<'_, S>) -> Result<(), u16> {
+fn put_args(name: &str, visit: &mut Visit<'_>) -> Result<(), u16> {
     let parameters = Parameters(visit.request.query);
     let has_body = !visit.arguments.body().is_empty();
     let needs_item = matches!(name, "put" | "pub");
@@ -191,8 +186,8 @@ fn put_args<S: Stream>(name: &str, visit: &mut Visit<'_, S>) -> Result<(), u16> 
             }
             let needs_no_ack = parameters.flag("ack", true);
             arguments.add(b"GET").add(queue).add(worker).add(if needs_no_ack { b"1" } else { b"0" });
-            if may(visit.caller.session(), &[b"HUSTMQ", b"GET", queue, worker, b"1"]) {
-                visit.caller.server().seeds.workers.note(queue, worker, clients::wall_us() / 1_000_000);
+            if may(visit.executor.session(), &[b"HUSTMQ", b"GET", queue, worker, b"1"]) {
+                visit.compat.workers.note(queue, worker, clients::wall_us() / 1_000_000);
             }
         }
         "ack" => _ = arguments.add(b"ACK").add(queue).add(required("token")?),
@@ -224,17 +219,13 @@ const FIGURES: [&str; 8] = ["unacked", "max", "lock", "type", "timeout", "si", "
 /// The order of fields in the answers to `stat` and `stat_all`.
 const ORDER: [&str; 9] = ["ready", "unacked", "max", "lock", "type", "timeout", "si", "ci", "tm"];
 
-fn integer(value: &Value) -> i64 {
-    if let Value::Integer(number) = value { *number } else { 0 }
-}
-
 /// Appends what is known of a queue. Returns the status.
-async fn put_statistics<S: Stream>(visit: &mut Visit<'_, S>, queue: &[u8], order: &[&str]) -> Result<u16, End> {
+async fn put_statistics(visit: &mut Visit<'_>, queue: &[u8], order: &[&str]) -> Result<u16, CallError> {
     visit.arguments.begin(b"HUSTMQ").add(b"STAT").add(queue);
-    let reply = visit.caller.call(visit.arguments.args()).await?;
-    let figures: Vec<i64> = match value_of(&visit.caller.replies()[reply]) {
+    let Ok(reply) = visit.execute().await.or_ended()? else { return Ok(401) };
+    let figures: Vec<i64> = match Value::of_reply(&visit.executor.replies()[reply]) {
         Value::Array(parts) => match &parts[..] {
-            [Value::Integer(200), Value::Array(figures)] => figures.iter().map(integer).collect(),
+            [Value::Integer(200), Value::Array(figures)] => figures.iter().map(Value::integer).collect(),
             [Value::Integer(status), _] => return Ok(*status as u16),
             _ => return Ok(500),
         },
@@ -257,7 +248,7 @@ async fn put_statistics<S: Stream>(visit: &mut Visit<'_, S>, queue: &[u8], order
     Ok(200)
 }
 
-async fn statistics<S: Stream>(visit: &mut Visit<'_, S>, queue: &[u8], order: &[&str]) -> Result<(), End> {
+async fn statistics(visit: &mut Visit<'_>, queue: &[u8], order: &[&str]) -> Result<(), CallError> {
     visit.answer.header("Content-Type", "text/plain");
     let status = put_statistics(visit, queue, order).await?;
     if status != 200 {
@@ -267,18 +258,15 @@ async fn statistics<S: Stream>(visit: &mut Visit<'_, S>, queue: &[u8], order: &[
 }
 
 /// The names of all queues and streams. `None` if they cannot be read; the answer says why.
-async fn names<S: Stream>(visit: &mut Visit<'_, S>) -> Result<Option<Vec<Vec<u8>>>, End> {
+async fn names(visit: &mut Visit<'_>) -> Result<Option<Vec<Vec<u8>>>, CallError> {
     let (mut names, mut cursor) = (Vec::new(), b"0".to_vec());
     for kind in [&b"queue"[..], b"stream"] {
         loop {
             visit.arguments.begin(b"SCAN").add(&cursor).add(b"COUNT").add(PAGE_KEYS).add(b"TYPE").add(kind);
-            let reply = visit.caller.call(visit.arguments.args()).await?;
-            let reply = &visit.caller.replies()[reply];
-            if error_of(reply).is_some() {
-                refuse_error(visit.answer, reply);
-                return Ok(None);
-            }
-            let Value::Array(parts) = value_of(reply) else { return Ok(None) };
+            let reply = visit.execute().await?;
+            let reply = &visit.executor.replies()[reply];
+
+            let Value::Array(parts) = Value::of_reply(reply) else { return Ok(None) };
             let [Value::Bulk(next), Value::Array(found)] = &parts[..] else { return Ok(None) };
             names.extend(found.iter().filter_map(Value::as_bytes).map(<[u8]>::to_vec));
             cursor.clone_from(next);
@@ -293,7 +281,7 @@ async fn names<S: Stream>(visit: &mut Visit<'_, S>) -> Result<Option<Vec<Vec<u8>
     Ok(Some(names))
 }
 
-async fn all_statistics<S: Stream>(visit: &mut Visit<'_, S>, order: &[&str]) -> Result<(), End> {
+async fn all_statistics(visit: &mut Visit<'_>, order: &[&str]) -> Result<(), CallError> {
     let Some(names) = names(visit).await? else { return Ok(()) };
     visit.answer.header("Content-Type", "text/plain").body().push(b'[');
     let mut is_first = true;
@@ -313,20 +301,15 @@ async fn all_statistics<S: Stream>(visit: &mut Visit<'_, S>, order: &[&str]) -> 
     Ok(())
 }
 
-async fn tell_workers<S: Stream>(visit: &mut Visit<'_, S>) -> Result<(), End> {
+async fn tell_workers(visit: &mut Visit<'_>) -> Result<(), CallError> {
     let Some(queue) = queue(visit) else { return Ok(()) };
     visit.arguments.begin(b"HUSTMQ").add(b"STAT").add(&queue);
-    let reply = visit.caller.call(visit.arguments.args()).await?;
-    let reply = &visit.caller.replies()[reply];
-    if error_of(reply).is_some() {
-        refuse_error(visit.answer, reply);
-        return Ok(());
-    }
-    if !reply.starts_with(b"*2\r\n:200\r\n") {
+    let reply = visit.execute().await?;
+    if !visit.executor.replies()[reply].starts_with(b"*2\r\n:200\r\n") {
         visit.answer.status(412);
         return Ok(());
     }
-    let seen = visit.caller.server().seeds.workers.seen(&queue, clients::wall_us() / 1_000_000);
+    let seen = visit.compat.workers.seen(&queue, clients::wall_us() / 1_000_000);
     let out = visit.answer.header("Content-Type", "text/plain").body();
     out.push(b'[');
     for (index, (worker, at)) in seen.iter().enumerate() {

@@ -9,14 +9,12 @@
 use super::volumes::{self, Volume, Volumes};
 use super::{BUCKET, Endpoint, NOT_ALLOWED, NOT_FOUND, PREFIX, key_of, say};
 use crate::config::SettingId;
-use crate::connection::{End, Stream};
+use crate::executor::CallError;
 use crate::http::apis::{Admitted, Api, Uploading, Visit};
 use crate::http::incoming::{Broken, Incoming};
-use crate::http::problem::{refuse, refuse_error, split_error};
+use crate::http::problem::{refuse, unless_absent};
 use crate::http::request::Method;
 use crate::http::v1::blobs::{BlobPlace, begin, ensure_bucket};
-use crate::http::v1::reply::{error_of, value_of};
-use std::ops::Range;
 use wire::value::Value;
 
 /// A client sends its value to the master first. So much of it is read, so that the connection can go on.
@@ -36,7 +34,7 @@ pub(super) enum Found {
     At(String),
 }
 
-pub(super) fn admit<S: Stream>(visit: &mut Visit<'_, S>) -> Admitted {
+pub(super) fn admit(visit: &mut Visit<'_>) -> Admitted {
     let path = visit.request.path;
     let yes =
         |endpoint, body_bytes_max| Admitted::Yes { api: Api::Kalavara(endpoint), body_bytes_max, may_wait: false };
@@ -53,55 +51,39 @@ pub(super) fn admit<S: Stream>(visit: &mut Visit<'_, S>) -> Admitted {
     Admitted::No
 }
 
-/// Answers a command's error, unless it only says that something is absent. Returns whether it does.
-fn is_absent<S: Stream>(visit: &mut Visit<'_, S>, reply: Range<usize>) -> Option<bool> {
-    let error = error_of(&visit.caller.replies()[reply])?;
-    if matches!(split_error(error).0, "NOBLOB" | "NOBUCKET") {
-        return Some(true);
-    }
-    refuse_error(visit.answer, error);
-    Some(false)
-}
-
-/// Looks a key up. `None` if that is refused; the answer says why.
-pub(super) async fn look<S: Stream>(visit: &mut Visit<'_, S>) -> Result<Option<Found>, End> {
+/// Looks a key up.
+pub(super) async fn look(visit: &mut Visit<'_>) -> Result<Found, CallError> {
     begin(BlobPlace::named(BUCKET, key_of(visit.request.path)), visit, b"HEAD");
-    let reply = visit.caller.call(visit.arguments.args()).await?;
-    match is_absent(visit, reply.clone()) {
-        Some(true) => return Ok(Some(Found::Nowhere)),
-        Some(false) => return Ok(None),
-        None => {}
-    }
-    let Value::Map(facts) = value_of(&visit.caller.replies()[reply]) else { return Ok(Some(Found::Here)) };
+    let Some(reply) = unless_absent(visit.execute().await)? else { return Ok(Found::Nowhere) };
+    let Value::Map(facts) = Value::of_reply(&visit.executor.replies()[reply]) else { return Ok(Found::Here) };
     let fields = facts.iter().find_map(|(name, value)| match value {
         Value::Map(fields) if name.as_bytes() == Some(b"meta") => Some(fields),
         _ => None,
     });
     let volume = fields.into_iter().flatten().find(|(name, _)| name.as_bytes() == Some(VOLUME_FIELD));
-    Ok(Some(match volume.and_then(|(_, url)| url.as_bytes()) {
+    Ok(match volume.and_then(|(_, url)| url.as_bytes()) {
         None => Found::Here,
         Some(url) => Found::At(String::from_utf8_lossy(url).into_owned()),
-    }))
+    })
 }
 
 /// The address of our own volume, as the client reaches it. `None` if it has no port.
-fn own_volume<S: Stream>(visit: &Visit<'_, S>) -> Option<String> {
-    let port = visit.caller.server().settings.number(const { SettingId::of("kalavara-volume-port") });
+fn own_volume(visit: &Visit<'_>) -> Option<String> {
+    let port = visit.executor.server().settings.number(const { SettingId::of("kalavara-volume-port") });
     (port != 0).then(|| format!("http://{}:{port}", visit.request.host_name()))
 }
 
-fn redirect<S>(visit: &mut Visit<'_, S>, volume: &str, query: &str) {
+fn redirect(visit: &mut Visit<'_>, volume: &str, query: &str) {
     let key = key_of(visit.request.path);
     visit.answer.status(307).header("Location", [volume.as_bytes(), b"/", key, query.as_bytes()].concat());
 }
 
 /// GET.
-pub(super) async fn find<S: Stream>(visit: &mut Visit<'_, S>) -> Result<(), End> {
+pub(super) async fn find(visit: &mut Visit<'_>) -> Result<(), CallError> {
     let volume = match look(visit).await? {
-        None => return Ok(()),
-        Some(Found::Nowhere) => None,
-        Some(Found::Here) => own_volume(visit),
-        Some(Found::At(volume)) => Some(volume),
+        Found::Nowhere => None,
+        Found::Here => own_volume(visit),
+        Found::At(volume) => Some(volume),
     };
     match volume {
         Some(volume) => redirect(visit, &volume, ""),
@@ -114,18 +96,17 @@ pub(super) async fn find<S: Stream>(visit: &mut Visit<'_, S>) -> Result<(), End>
 ///
 /// # Errors
 /// The connection must end.
-pub async fn receive<S: Stream>(visit: &mut Visit<'_, S>, incoming: &mut Incoming) -> Result<(), End> {
+pub async fn receive(visit: &mut Visit<'_>, incoming: &mut Incoming) -> Result<(), CallError> {
     let volume = match look(visit).await? {
-        None => return Ok(()),
-        Some(Found::Nowhere) => choose(visit).await?,
-        Some(Found::Here) => own_volume(visit),
-        Some(Found::At(volume)) => Some(volume),
+        Found::Nowhere => choose(visit).await?,
+        Found::Here => own_volume(visit),
+        Found::At(volume) => Some(volume),
     };
     let (mut part, mut bytes) = (Vec::new(), 0);
     while !incoming.awaits_continue() && !incoming.is_done() && bytes <= DISCARDED_BYTES_MAX {
-        match incoming.next(visit.caller, &mut part).await {
+        match incoming.next(visit.socket, &mut part).await {
             Ok(()) => bytes += part.len() as u64,
-            Err(Broken::Gone(end)) => return Err(end),
+            Err(Broken::Gone(end)) => return Err(end.into()),
             Err(Broken::TooSlow | Broken::Syntax) => break,
         }
     }
@@ -138,9 +119,8 @@ pub async fn receive<S: Stream>(visit: &mut Visit<'_, S>, incoming: &mut Incomin
 }
 
 /// The volume for a new key: a random one, of which those with fewer keys are likelier. `None` if there is none.
-async fn choose<S: Stream>(visit: &mut Visit<'_, S>) -> Result<Option<String>, End> {
-    let server = visit.caller.server().clone();
-    let _turn = server.seeds.kalavara.lock().await;
+async fn choose(visit: &mut Visit<'_>) -> Result<Option<String>, CallError> {
+    let _turn = visit.compat.kalavara.lock().await;
     let own = own_volume(visit);
     let mut volumes = Volumes::read(visit).await?;
     if volumes.0.is_empty() {
@@ -152,7 +132,7 @@ async fn choose<S: Stream>(visit: &mut Visit<'_, S>) -> Result<Option<String>, E
         volumes.0.push(Volume { url, key_count });
     }
     let mut dice = [0; 8];
-    server.host().fill_secret(&mut dice);
+    visit.executor.server().host().fill_secret(&mut dice);
     let index = volumes.draw(u64::from_le_bytes(dice));
     let url = volumes.0[index].url.clone();
     if own.is_some() {
@@ -165,36 +145,31 @@ async fn choose<S: Stream>(visit: &mut Visit<'_, S>) -> Result<Option<String>, E
     ensure_bucket(visit, BUCKET).await?;
     begin(BlobPlace::named(BUCKET, key_of(visit.request.path)), visit, b"PUT");
     visit.arguments.add(b"").add(b"META").add(VOLUME_FIELD).add(url.as_bytes());
-    let reply = visit.caller.call(visit.arguments.args()).await?;
-    if is_absent(visit, reply).is_some() {
-        return Ok(None);
-    }
-    volumes.write(visit).await?;
+    visit.execute().await?;
+    volumes.write_counts(visit).await?;
     Ok(Some(url))
 }
 
-async fn bucket_count<S: Stream>(visit: &mut Visit<'_, S>) -> Result<u64, End> {
+async fn bucket_count(visit: &mut Visit<'_>) -> Result<u64, CallError> {
     visit.arguments.begin(b"BLOB").add(b"STAT").add(BUCKET);
-    let reply = visit.caller.call(visit.arguments.args()).await?;
-    let Value::Map(facts) = value_of(&visit.caller.replies()[reply]) else { return Ok(0) };
+    let Some(reply) = unless_absent(visit.execute().await)? else { return Ok(0) };
+    let Value::Map(facts) = Value::of_reply(&visit.executor.replies()[reply]) else { return Ok(0) };
     let count = facts.iter().find(|(name, _)| name.as_bytes() == Some(b"blobs"));
     Ok(if let Some((_, Value::Integer(count))) = count { *count as u64 } else { 0 })
 }
 
 /// DELETE.
-pub(super) async fn forget<S: Stream>(visit: &mut Visit<'_, S>) -> Result<(), End> {
-    let server = visit.caller.server().clone();
-    let _turn = server.seeds.kalavara.lock().await;
+pub(super) async fn forget(visit: &mut Visit<'_>) -> Result<(), CallError> {
+    let _turn = visit.compat.kalavara.lock().await;
     let (volume, query) = match look(visit).await? {
-        None => return Ok(()),
-        Some(Found::Nowhere) => (None, ""),
+        Found::Nowhere => (None, ""),
         // Our volume only confirms it.
-        Some(Found::Here) => (own_volume(visit), "?gone"),
-        Some(Found::At(volume)) => {
+        Found::Here => (own_volume(visit), "?gone"),
+        Found::At(volume) => {
             let mut volumes = Volumes::read(visit).await?;
             if let Some(known) = volumes.0.iter_mut().find(|known| known.url == volume) {
                 known.key_count = known.key_count.saturating_sub(1);
-                volumes.write(visit).await?;
+                volumes.write_counts(visit).await?;
             }
             (Some(volume), "")
         }
@@ -204,25 +179,22 @@ pub(super) async fn forget<S: Stream>(visit: &mut Visit<'_, S>) -> Result<(), En
         return Ok(());
     };
     begin(BlobPlace::named(BUCKET, key_of(visit.request.path)), visit, b"DEL");
-    let reply = visit.caller.call(visit.arguments.args()).await?;
-    if is_absent(visit, reply) != Some(false) {
-        redirect(visit, &volume, query);
-    }
+    unless_absent(visit.execute().await)?;
+    redirect(visit, &volume, query);
     Ok(())
 }
 
 /// POST `/admin/add-volume`.
-pub(super) async fn add_volume<S: Stream>(visit: &mut Visit<'_, S>) -> Result<(), End> {
+pub(super) async fn add_volume(visit: &mut Visit<'_>) -> Result<(), CallError> {
     let url = String::from_utf8_lossy(visit.arguments.body()).trim().trim_end_matches('/').to_owned();
-    let hosts = visit.caller.server().settings.text(const { SettingId::of("kalavara-volume-hosts") });
+    let hosts = visit.executor.server().settings.text(const { SettingId::of("kalavara-volume-hosts") });
     let is_passed_on = ["forwarded", "x-forwarded-for", "via"].iter().any(|name| visit.request.header(name).is_some());
-    let sender = visit.caller.peer().filter(|_| !is_passed_on);
+    let sender = visit.socket.peer().filter(|_| !is_passed_on);
     if let Err(why) = volumes::ensure_allowed(&url, sender, &hosts) {
         refuse(visit.answer, 403, why);
         return Ok(());
     }
-    let server = visit.caller.server().clone();
-    let _turn = server.seeds.kalavara.lock().await;
+    let _turn = visit.compat.kalavara.lock().await;
     let mut volumes = Volumes::read(visit).await?;
     if own_volume(visit).as_ref() == Some(&url) || volumes.0.iter().any(|known| known.url == url) {
         say(visit, (200, "Skipping duplicate volume server"));
@@ -234,9 +206,7 @@ pub(super) async fn add_volume<S: Stream>(visit: &mut Visit<'_, S>) -> Result<()
     }
     volumes.0.push(Volume { url, key_count: 0 });
     ensure_bucket(visit, volumes::BUCKET).await?;
-    let reply = volumes.write(visit).await?;
-    if is_absent(visit, reply).is_none() {
-        say(visit, (200, "Volume added"));
-    }
+    volumes.write(visit).await?;
+    say(visit, (200, "Volume added"));
     Ok(())
 }

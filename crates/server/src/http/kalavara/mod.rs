@@ -23,7 +23,7 @@ pub mod volumes;
 
 use super::apis::{Admitted, Visit};
 use super::auth::LoggedIn;
-use crate::connection::{End, Stream};
+use crate::executor::CallError;
 use crate::listener::Port;
 use base::DbId;
 use wire::reply::Protocol;
@@ -50,7 +50,7 @@ pub enum Endpoint {
     Remove,
 }
 
-fn say<S>(visit: &mut Visit<'_, S>, (status, text): (u16, &str)) {
+fn say(visit: &mut Visit<'_>, (status, text): (u16, &str)) {
     let answer = visit.answer.status(status).header("Content-Type", "text/plain; charset=UTF-8");
     answer.body().extend_from_slice(text.as_bytes());
 }
@@ -59,13 +59,13 @@ fn say<S>(visit: &mut Visit<'_, S>, (status, text): (u16, &str)) {
 ///
 /// # Errors
 /// The connection must end.
-pub async fn admit<S: Stream>(visit: &mut Visit<'_, S>) -> Result<Admitted, End> {
-    if visit.login.check(visit.caller, visit.request.header("authorization")).await? != LoggedIn::Yes {
+pub async fn admit(visit: &mut Visit<'_>) -> Result<Admitted, CallError> {
+    if visit.login.check(visit.executor, visit.request.header("authorization")).await? != LoggedIn::Yes {
         say(visit, (401, "A user and a password are needed"));
         visit.answer.header("WWW-Authenticate", "Basic realm=\"larder\"");
         return Ok(Admitted::No);
     }
-    let session = visit.caller.session();
+    let session = visit.executor.session();
     (session.protocol, session.db) = (Protocol::Resp3, DbId(0));
     Ok(if visit.port == Port::KalavaraVolume { volume::admit(visit) } else { master::admit(visit) })
 }
@@ -74,7 +74,7 @@ pub async fn admit<S: Stream>(visit: &mut Visit<'_, S>) -> Result<Admitted, End>
 ///
 /// # Errors
 /// The connection must end.
-pub async fn answer<S: Stream>(endpoint: Endpoint, visit: &mut Visit<'_, S>) -> Result<(), End> {
+pub async fn answer(endpoint: Endpoint, visit: &mut Visit<'_>) -> Result<(), CallError> {
     match endpoint {
         Endpoint::Find => master::find(visit).await,
         Endpoint::Forget => Box::pin(master::forget(visit)).await,

@@ -3,7 +3,7 @@
 use super::master::{self, Found};
 use super::{BUCKET, Endpoint, NOT_ALLOWED, NOT_FOUND, key_of, say, volumes};
 use crate::config::SettingId;
-use crate::connection::{End, Stream};
+use crate::executor::CallError;
 use crate::http::apis::{Admitted, Api, Uploading, Visit};
 use crate::http::incoming::Incoming;
 use crate::http::request::Method;
@@ -15,7 +15,7 @@ use std::time::Duration;
 /// Time between two attempts to register.
 const RETRY_TIME: Duration = Duration::from_secs(5);
 
-pub(super) fn admit<S: Stream>(visit: &mut Visit<'_, S>) -> Admitted {
+pub(super) fn admit(visit: &mut Visit<'_>) -> Admitted {
     let endpoint = match visit.request.method {
         Method::Get => Endpoint::Read,
         Method::Delete => Endpoint::Remove,
@@ -28,27 +28,26 @@ pub(super) fn admit<S: Stream>(visit: &mut Visit<'_, S>) -> Admitted {
     Admitted::Yes { api: Api::Kalavara(endpoint), body_bytes_max: 0, may_wait: false }
 }
 
-fn place<'v, S>(visit: &Visit<'v, S>) -> BlobPlace<'v> {
+fn place<'v>(visit: &Visit<'v>) -> BlobPlace<'v> {
     BlobPlace::named(BUCKET, key_of(visit.request.path))
 }
 
 /// Whether this volume has the key. If not, the answer says so.
-async fn has<S: Stream>(visit: &mut Visit<'_, S>) -> Result<bool, End> {
+async fn has(visit: &mut Visit<'_>) -> Result<bool, CallError> {
     match master::look(visit).await? {
-        None => return Ok(false),
-        Some(Found::Here) => return Ok(true),
-        Some(Found::Nowhere | Found::At(_)) => say(visit, NOT_FOUND),
+        Found::Here => return Ok(true),
+        Found::Nowhere | Found::At(_) => say(visit, NOT_FOUND),
     }
     Ok(false)
 }
 
 /// GET.
-pub(super) async fn read<S: Stream>(visit: &mut Visit<'_, S>) -> Result<(), End> {
+pub(super) async fn read(visit: &mut Visit<'_>) -> Result<(), CallError> {
     if has(visit).await? { blobs::get(place(visit), visit).await } else { Ok(()) }
 }
 
 /// DELETE. After `?gone`, the master has removed the key already.
-pub(super) async fn remove<S: Stream>(visit: &mut Visit<'_, S>) -> Result<(), End> {
+pub(super) async fn remove(visit: &mut Visit<'_>) -> Result<(), CallError> {
     if visit.request.query == "gone" {
         visit.answer.status(204);
         return Ok(());
@@ -60,7 +59,7 @@ pub(super) async fn remove<S: Stream>(visit: &mut Visit<'_, S>) -> Result<(), En
 ///
 /// # Errors
 /// The connection must end.
-pub async fn receive<S: Stream>(visit: &mut Visit<'_, S>, incoming: &mut Incoming) -> Result<(), End> {
+pub async fn receive(visit: &mut Visit<'_>, incoming: &mut Incoming) -> Result<(), CallError> {
     blobs::put(place(visit), visit, incoming).await?;
     if visit.answer.has_status(404) {
         // Nothing of the body was read for that.

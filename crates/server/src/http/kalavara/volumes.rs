@@ -10,7 +10,7 @@
 //! comes from, or a host that the operator has listed (`ensure_allowed`). Our server itself only calls the master
 //! that its operator has named.
 
-use crate::connection::{End, Stream};
+use crate::executor::{CallError, OrEnded};
 use crate::http::apis::Visit;
 use crate::http::v1::reply::bulk_of;
 use http_body_util::Full;
@@ -20,7 +20,6 @@ use hyper::{Request, header};
 use hyper_util::rt::TokioIo;
 use std::fmt::Write;
 use std::net::IpAddr;
-use std::ops::Range;
 use std::time::Duration;
 use tokio::net::TcpStream;
 
@@ -53,11 +52,12 @@ pub(super) struct Volumes(pub(super) Vec<Volume>);
 
 impl Volumes {
     /// Reads the list.
-    pub(super) async fn read<S: Stream>(visit: &mut Visit<'_, S>) -> Result<Volumes, End> {
+    pub(super) async fn read(visit: &mut Visit<'_>) -> Result<Volumes, CallError> {
         visit.arguments.begin(b"BLOB").add(b"GET").add(BUCKET).add(NAME);
-        let reply = visit.caller.call(visit.arguments.args()).await?;
-        let replies = visit.caller.replies();
-        // Without the bucket there are none.
+        // Without the bucket, or without permission for it, there are none.
+        let Ok(reply) = visit.execute().await.or_ended()? else { return Ok(Volumes::default()) };
+        let replies = visit.executor.replies();
+
         Ok(bulk_of(replies, reply).map_or_else(Volumes::default, |list| Volumes::decode(&replies[list])))
     }
 
@@ -77,10 +77,18 @@ impl Volumes {
         list
     }
 
-    /// Stores the list. Returns where the reply is.
-    pub(super) async fn write<S: Stream>(&self, visit: &mut Visit<'_, S>) -> Result<Range<usize>, End> {
+    /// Stores the list.
+    pub(super) async fn write(&self, visit: &mut Visit<'_>) -> Result<(), CallError> {
         visit.arguments.begin(b"BLOB").add(b"PUT").add(BUCKET).add(NAME).add(self.encode().as_bytes());
-        visit.caller.call(visit.arguments.args()).await
+        visit.execute().await.map(|_| ())
+    }
+
+    /// Stores the list after a key count has changed. The counts only balance the volumes, so an error is only logged.
+    pub(super) async fn write_counts(&self, visit: &mut Visit<'_>) -> Result<(), CallError> {
+        if let Err(error) = self.write(visit).await.or_ended()? {
+            tracing::debug!(%error, "the key counts of kalavara's volumes were not stored");
+        }
+        Ok(())
     }
 
     /// The index of a volume, drawn by `dice`: with half the keys, it is twice as likely.

@@ -2,17 +2,17 @@
 
 use super::xml::put_text;
 use super::{BUCKET, UNLINKED_BUCKET, is_permitted};
-use crate::connection::{End, Stream};
+use crate::executor::CallError;
 use crate::http::apis::Visit;
 use crate::http::json::put_string;
+use crate::http::problem::unless_absent;
 use crate::http::v1::blobs::{BlobPlace, begin};
-use crate::http::v1::reply::{error_of, value_of};
 use wire::value::Value;
 
 /// Most keys of an answer. minikeyvalue refuses to list more.
 const KEYS_MAX: usize = 1_000_000;
 
-pub(super) async fn answer<S: Stream>(path: &[u8], visit: &mut Visit<'_, S>) -> Result<(), End> {
+pub(super) async fn answer(path: &[u8], visit: &mut Visit<'_>) -> Result<(), CallError> {
     let parameter = |name| visit.request.parameter(name).and_then(Result::ok).unwrap_or_default();
     if parameter("list-type") == b"2" {
         return answer_xml(&[path, b"/", &parameter("prefix")].concat(), visit).await;
@@ -57,7 +57,7 @@ pub(super) async fn answer<S: Stream>(path: &[u8], visit: &mut Visit<'_, S>) -> 
     Ok(())
 }
 
-async fn answer_xml<S: Stream>(prefix: &[u8], visit: &mut Visit<'_, S>) -> Result<(), End> {
+async fn answer_xml(prefix: &[u8], visit: &mut Visit<'_>) -> Result<(), CallError> {
     if !is_permitted(visit, b"LIST", BUCKET, prefix) {
         return Ok(());
     }
@@ -74,28 +74,27 @@ async fn answer_xml<S: Stream>(prefix: &[u8], visit: &mut Visit<'_, S>) -> Resul
 }
 
 /// The first `count` keys with this prefix that are not before `start`. Without the bucket there are none.
-async fn keys<S: Stream>(
-    visit: &mut Visit<'_, S>,
+async fn keys(
+    visit: &mut Visit<'_>,
     bucket: &[u8],
     prefix: &[u8],
     start: &[u8],
     count: usize,
-) -> Result<Vec<Vec<u8>>, End> {
+) -> Result<Vec<Vec<u8>>, CallError> {
     let (mut keys, mut after) = (Vec::new(), start.to_vec());
     if start.starts_with(prefix) && !start.is_empty() {
         // A page begins behind a name.
         begin(BlobPlace::named(bucket, start), visit, b"HEAD");
-        let reply = visit.caller.call(visit.arguments.args()).await?;
-        if error_of(&visit.caller.replies()[reply]).is_none() {
+        if unless_absent(visit.execute().await)?.is_some() {
             keys.push(start.to_vec());
         }
     }
     while keys.len() < count {
-        visit.caller.begin();
+        visit.executor.begin();
         visit.arguments.begin(b"BLOB").add(b"LIST").add(bucket).add(prefix).add(b"AFTER").add(&after);
         visit.arguments.add(b"COUNT").add_number(count - keys.len());
-        let reply = visit.caller.call(visit.arguments.args()).await?;
-        let Value::Array(parts) = value_of(&visit.caller.replies()[reply]) else { break };
+        let Some(reply) = unless_absent(visit.execute().await)? else { break };
+        let Value::Array(parts) = Value::of_reply(&visit.executor.replies()[reply]) else { break };
         let [Value::Array(blobs), _, next] = &parts[..] else { break };
         keys.extend(blobs.iter().filter_map(|blob| match blob {
             Value::Array(facts) => Some(facts[0].as_bytes()?.to_vec()),

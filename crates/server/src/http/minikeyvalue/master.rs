@@ -3,18 +3,18 @@
 use super::parts;
 use super::placement::{path_of, volumes_of};
 use super::{BUCKET, UNLINKED_BUCKET, is_permitted, listing, xml};
-use crate::connection::{End, Stream};
+use crate::executor::CallError;
 use crate::http::apis::Visit;
 use crate::http::incoming::Incoming;
+use crate::http::problem::unless_absent;
 use crate::http::request::Method;
 use crate::http::v1::blobs::{self, BlobPlace, MD5_FIELD, begin, ensure_bucket};
-use crate::http::v1::reply::{error_of, value_of};
 use wire::value::Value;
 
 /// The headers that tell a signed request of a client of S3. Such clients do not follow redirects.
 const S3_HEADERS: [&str; 3] = ["x-amz-date", "x-amz-content-sha256", "amz-sdk-invocation-id"];
 
-pub(super) async fn answer<S: Stream>(key: &[u8], visit: &mut Visit<'_, S>) -> Result<(), End> {
+pub(super) async fn answer(key: &[u8], visit: &mut Visit<'_>) -> Result<(), CallError> {
     let method = visit.request.method;
     match method {
         Method::Get if !visit.request.query.is_empty() => return Box::pin(listing::answer(key, visit)).await,
@@ -35,14 +35,10 @@ pub(super) async fn answer<S: Stream>(key: &[u8], visit: &mut Visit<'_, S>) -> R
 }
 
 /// The MD5 of a key's value; empty if it is not known. `None` if there is no such key.
-async fn md5_of<S: Stream>(key: &[u8], visit: &mut Visit<'_, S>) -> Result<Option<Vec<u8>>, End> {
+async fn md5_of(key: &[u8], visit: &mut Visit<'_>) -> Result<Option<Vec<u8>>, CallError> {
     begin(BlobPlace::named(BUCKET, key), visit, b"HEAD");
-    let reply = visit.caller.call(visit.arguments.args()).await?;
-    let reply = &visit.caller.replies()[reply];
-    if error_of(reply).is_some() {
-        return Ok(None);
-    }
-    let Value::Map(facts) = value_of(reply) else { return Ok(None) };
+    let Some(reply) = unless_absent(visit.execute().await)? else { return Ok(None) };
+    let Value::Map(facts) = Value::of_reply(&visit.executor.replies()[reply]) else { return Ok(None) };
     let fields = facts.into_iter().find_map(|(name, value)| match value {
         Value::Map(fields) if name.as_bytes() == Some(b"meta") => Some(fields),
         _ => None,
@@ -52,13 +48,13 @@ async fn md5_of<S: Stream>(key: &[u8], visit: &mut Visit<'_, S>) -> Result<Optio
 }
 
 /// GET and HEAD.
-async fn find<S: Stream>(key: &[u8], visit: &mut Visit<'_, S>) -> Result<(), End> {
+async fn find(key: &[u8], visit: &mut Visit<'_>) -> Result<(), CallError> {
     let Some(md5) = md5_of(key, visit).await? else {
         visit.answer.status(404);
         return Ok(());
     };
     let host = visit.request.host_name();
-    let ports = visit.caller.server().settings.minikeyvalue_volume_ports();
+    let ports = visit.executor.server().settings.minikeyvalue_volume_ports();
     let volumes: Vec<String> = ports.into_iter().map(|port| format!("{host}:{port}")).collect();
     let volumes = volumes_of(key, &volumes);
     let is_signed = S3_HEADERS.iter().any(|name| visit.request.header(name).is_some());
@@ -74,7 +70,7 @@ async fn find<S: Stream>(key: &[u8], visit: &mut Visit<'_, S>) -> Result<(), End
 }
 
 /// Leaves only the status of an answer, and makes it that of minikeyvalue.
-fn bare<S>(visit: &mut Visit<'_, S>) {
+fn bare(visit: &mut Visit<'_>) {
     let status = match visit.answer.status_now() {
         // It was stored. Nothing is ever replaced.
         204 => 201,
@@ -85,7 +81,7 @@ fn bare<S>(visit: &mut Visit<'_, S>) {
 }
 
 /// PUT.
-pub(super) async fn put<S: Stream>(key: &[u8], visit: &mut Visit<'_, S>, incoming: &mut Incoming) -> Result<(), End> {
+pub(super) async fn put(key: &[u8], visit: &mut Visit<'_>, incoming: &mut Incoming) -> Result<(), CallError> {
     if incoming.length() == Some(0) {
         visit.answer.status(411);
         return Ok(());
@@ -106,7 +102,7 @@ pub(super) async fn put<S: Stream>(key: &[u8], visit: &mut Visit<'_, S>, incomin
 }
 
 /// Answers after a value was stored or refused. What UNLINK has kept of the key goes.
-async fn stored<S: Stream>(key: &[u8], visit: &mut Visit<'_, S>) -> Result<(), End> {
+async fn stored(key: &[u8], visit: &mut Visit<'_>) -> Result<(), CallError> {
     bare(visit);
     if visit.answer.has_status(201) {
         delete(UNLINKED_BUCKET, key, visit).await?;
@@ -115,14 +111,14 @@ async fn stored<S: Stream>(key: &[u8], visit: &mut Visit<'_, S>) -> Result<(), E
 }
 
 /// Removes a blob. Returns whether it was there.
-async fn delete<S: Stream>(bucket: &[u8], key: &[u8], visit: &mut Visit<'_, S>) -> Result<bool, End> {
+async fn delete(bucket: &[u8], key: &[u8], visit: &mut Visit<'_>) -> Result<bool, CallError> {
     begin(BlobPlace::named(bucket, key), visit, b"DEL");
-    let reply = visit.caller.call(visit.arguments.args()).await?;
-    Ok(visit.caller.replies()[reply] == *b":1\r\n")
+    let reply = unless_absent(visit.execute().await)?;
+    Ok(reply.is_some_and(|reply| visit.executor.replies()[reply] == *b":1\r\n"))
 }
 
 /// DELETE. Returns the status.
-async fn remove<S: Stream>(key: &[u8], visit: &mut Visit<'_, S>) -> Result<u16, End> {
+async fn remove(key: &[u8], visit: &mut Visit<'_>) -> Result<u16, CallError> {
     if !is_permitted(visit, b"DEL", BUCKET, key) {
         return Ok(403);
     }
@@ -133,7 +129,7 @@ async fn remove<S: Stream>(key: &[u8], visit: &mut Visit<'_, S>) -> Result<u16, 
 }
 
 /// UNLINK: hides a key and keeps its value.
-async fn unlink<S: Stream>(key: &[u8], visit: &mut Visit<'_, S>) -> Result<(), End> {
+async fn unlink(key: &[u8], visit: &mut Visit<'_>) -> Result<(), CallError> {
     if md5_of(key, visit).await?.is_none() {
         visit.answer.status(404);
         return Ok(());
@@ -149,7 +145,7 @@ async fn unlink<S: Stream>(key: &[u8], visit: &mut Visit<'_, S>) -> Result<(), E
 }
 
 /// POST: parts of uploads, and the removal of several keys.
-async fn post<S: Stream>(key: &[u8], visit: &mut Visit<'_, S>) -> Result<(), End> {
+async fn post(key: &[u8], visit: &mut Visit<'_>) -> Result<(), CallError> {
     if md5_of(key, visit).await?.is_some() {
         visit.answer.status(403);
         return Ok(());

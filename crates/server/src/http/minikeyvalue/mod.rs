@@ -32,8 +32,7 @@ use super::apis::{Admitted, Api, Uploading, Visit};
 use super::auth::LoggedIn;
 use super::incoming::Incoming;
 use super::request::Method;
-use crate::connection::{End, Stream};
-use crate::errand::may;
+use crate::executor::{CallError, may};
 use crate::listener::Port;
 use base::DbId;
 use wire::http::percent_decode;
@@ -49,14 +48,14 @@ const DOCUMENT_BYTES_MAX: usize = 4 << 20;
 ///
 /// # Errors
 /// The connection must end.
-pub async fn admit<S: Stream>(visit: &mut Visit<'_, S>) -> Result<Admitted, End> {
+pub async fn admit(visit: &mut Visit<'_>) -> Result<Admitted, CallError> {
     // minikeyvalue has no users. Clients of S3 sign their requests with any key.
     let authorization = visit.request.header("authorization").filter(|header| !header.starts_with(b"AWS"));
-    if visit.login.check(visit.caller, authorization).await? != LoggedIn::Yes {
+    if visit.login.check(visit.executor, authorization).await? != LoggedIn::Yes {
         visit.answer.status(401).header("WWW-Authenticate", "Basic realm=\"larder\"");
         return Ok(Admitted::No);
     }
-    let session = visit.caller.session();
+    let session = visit.executor.session();
     (session.protocol, session.db) = (Protocol::Resp3, DbId(0));
     Ok(match visit.request.method {
         Method::Put => Admitted::Streams(Uploading::Minikeyvalue),
@@ -69,7 +68,7 @@ pub async fn admit<S: Stream>(visit: &mut Visit<'_, S>) -> Result<Admitted, End>
 ///
 /// # Errors
 /// The connection must end.
-pub async fn answer<S: Stream>(visit: &mut Visit<'_, S>) -> Result<(), End> {
+pub async fn answer(visit: &mut Visit<'_>) -> Result<(), CallError> {
     match key(visit) {
         None => Ok(()),
         Some(key) if visit.port == Port::MinikeyvalueVolume => volume::answer(&key, visit).await,
@@ -81,7 +80,7 @@ pub async fn answer<S: Stream>(visit: &mut Visit<'_, S>) -> Result<(), End> {
 ///
 /// # Errors
 /// The connection must end.
-pub async fn receive<S: Stream>(visit: &mut Visit<'_, S>, incoming: &mut Incoming) -> Result<(), End> {
+pub async fn receive(visit: &mut Visit<'_>, incoming: &mut Incoming) -> Result<(), CallError> {
     if visit.request.header("x-amz-decoded-content-length").is_some() {
         incoming.unwrap_chunks();
     }
@@ -93,8 +92,8 @@ pub async fn receive<S: Stream>(visit: &mut Visit<'_, S>, incoming: &mut Incomin
 }
 
 /// Whether the user may run this subcommand of BLOB on a key. If not, answers with 403.
-fn is_permitted<S: Stream>(visit: &mut Visit<'_, S>, subcommand: &[u8], bucket: &[u8], key: &[u8]) -> bool {
-    let is_permitted = may(visit.caller.session(), &[b"BLOB", subcommand, bucket, key]);
+fn is_permitted(visit: &mut Visit<'_>, subcommand: &[u8], bucket: &[u8], key: &[u8]) -> bool {
+    let is_permitted = may(visit.executor.session(), &[b"BLOB", subcommand, bucket, key]);
     if !is_permitted {
         visit.answer.status(403);
     }
@@ -102,7 +101,7 @@ fn is_permitted<S: Stream>(visit: &mut Visit<'_, S>, subcommand: &[u8], bucket: 
 }
 
 /// The key in the path. `None` if that names none; the answer says so.
-fn key<S>(visit: &mut Visit<'_, S>) -> Option<Vec<u8>> {
+fn key(visit: &mut Visit<'_>) -> Option<Vec<u8>> {
     let mut path = Vec::new();
     if percent_decode(visit.request.path.as_bytes(), &mut path).is_none() {
         visit.answer.status(400);

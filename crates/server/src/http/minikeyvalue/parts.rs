@@ -5,18 +5,15 @@
 //! did.
 
 use super::xml::texts_of;
-use crate::connection::{End, Stream};
+use crate::blob_io::receiving::aside;
+use crate::blob_io::{Unnamed, random_id};
+use crate::executor::CallError;
 use crate::http::apis::Visit;
 use crate::http::incoming::{Incoming, hex};
-use crate::http::receiving::{aside, random_id};
 use crate::http::v1::blobs::{self, BlobPlace};
-use crate::serve::Server;
-use ::blobs::{ReadError, Unnamed};
-use env::ReadMode;
 use md5::{Digest, Md5};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -43,10 +40,10 @@ impl Parts {
 }
 
 /// POST `?uploads`.
-pub(super) fn begin<S: Stream>(key: &[u8], visit: &mut Visit<'_, S>) {
-    let server = visit.caller.server();
+pub(super) fn begin(key: &[u8], visit: &mut Visit<'_>) {
+    let server = visit.executor.server();
     let id = random_id(server).to_string();
-    let mut uploads = server.seeds.minikeyvalue.0.lock();
+    let mut uploads = visit.compat.minikeyvalue.0.lock();
     uploads.retain(|_, upload| upload.touched.elapsed() < IDLE_MAX);
     if UPLOADS_MAX <= uploads.len() {
         visit.answer.status(503);
@@ -62,13 +59,13 @@ pub(super) fn begin<S: Stream>(key: &[u8], visit: &mut Visit<'_, S>) {
 }
 
 /// PUT `?partNumber=n&uploadId=u`.
-pub(super) async fn put<S: Stream>(key: &[u8], visit: &mut Visit<'_, S>, incoming: &mut Incoming) -> Result<(), End> {
+pub(super) async fn put(key: &[u8], visit: &mut Visit<'_>, incoming: &mut Incoming) -> Result<(), CallError> {
     let parameter = |name| visit.request.parameter(name).and_then(Result::ok).unwrap_or_default();
     let (upload, number) = (parameter("uploadId"), parameter("partNumber"));
     let number = str::from_utf8(&number).ok().and_then(|number| number.parse().ok());
-    let server = Arc::clone(visit.caller.server());
-    let uploads = &server.seeds.minikeyvalue.0;
-    let (Some(number), true) = (number, server.seeds.minikeyvalue.has(&upload, key)) else {
+
+    let uploads = &visit.compat.minikeyvalue.0;
+    let (Some(number), true) = (number, visit.compat.minikeyvalue.has(&upload, key)) else {
         visit.answer.status(403);
         return Ok(());
     };
@@ -90,15 +87,14 @@ pub(super) async fn put<S: Stream>(key: &[u8], visit: &mut Visit<'_, S>, incomin
 }
 
 /// POST `?uploadId=u`. Returns whether the value was received whole. If not, the answer says so.
-pub(super) async fn complete<S: Stream>(
+pub(super) async fn complete(
     key: &[u8],
     place: BlobPlace<'_>,
-    visit: &mut Visit<'_, S>,
+    visit: &mut Visit<'_>,
     upload: &[u8],
     document: &str,
-) -> Result<bool, End> {
-    let server = Arc::clone(visit.caller.server());
-    let uploads = &server.seeds.minikeyvalue;
+) -> Result<bool, CallError> {
+    let uploads = &visit.compat.minikeyvalue;
     let upload = if uploads.has(upload, key) { uploads.0.lock().remove(upload) } else { None };
     let numbers = texts_of(document, "PartNumber");
     let (Some(upload), Some(numbers)) = (upload, &numbers) else {
@@ -112,9 +108,10 @@ pub(super) async fn complete<S: Stream>(
         return Ok(false);
     };
     let files: Vec<Unnamed> = files.into_iter().flatten().collect();
-    match aside(move || join(&server, &files)).await {
+    let joined = visit.executor.server().blob_io().concatenate(files, Md5::new()).await;
+    match joined {
         Ok((joined, md5)) => {
-            blobs::put_files(place.with_md5(md5), visit, joined).await?;
+            blobs::put_files(place.with_md5(hex(&md5.finalize().into())), visit, joined).await?;
             Ok(true)
         }
         Err(error) => {
@@ -123,32 +120,4 @@ pub(super) async fn complete<S: Stream>(
             Ok(false)
         }
     }
-}
-
-/// Copies files into as few others as possible. Returns those, and the MD5 of all their bytes.
-fn join(server: &Server, files: &[Unnamed]) -> Result<(Vec<Unnamed>, [u8; 32]), ReadError> {
-    let store = &server.node.blobs.store;
-    let bytes = files.iter().map(Unnamed::bytes).sum();
-    let (mut writer, mut joined) = (store.begin(random_id(server), Some(bytes))?, Vec::new());
-    let (mut md5, mut block) = (Md5::new(), Vec::new());
-    for file in files {
-        let piece = store.open(file.id())?;
-        for index in 0..piece.block_count() {
-            piece.read_block(index, &mut block, ReadMode::Wait)?;
-            md5.update(&block);
-            let mut rest = &block[..];
-            while !rest.is_empty() {
-                if writer.is_full() {
-                    joined.push(writer.finish()?);
-                    writer = store.begin(random_id(server), None)?;
-                }
-                rest = &rest[writer.take(rest)..];
-                if writer.must_flush() {
-                    writer.flush()?;
-                }
-            }
-        }
-    }
-    joined.push(writer.finish()?);
-    Ok((joined, hex(&md5.finalize().into())))
 }

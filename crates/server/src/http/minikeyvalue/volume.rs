@@ -1,13 +1,13 @@
 //! minikeyvalue's volumes: the values, at the paths where its master would have put them in files.
 
 use super::{BUCKET, UNLINKED_BUCKET};
-use crate::connection::{End, Stream};
+use crate::executor::CallError;
 use crate::http::apis::Visit;
 use crate::http::incoming::Incoming;
 use crate::http::request::Method;
 use crate::http::v1::blobs::{self, BlobPlace, ensure_bucket};
 
-pub(super) async fn answer<S: Stream>(key: &[u8], visit: &mut Visit<'_, S>) -> Result<(), End> {
+pub(super) async fn answer(key: &[u8], visit: &mut Visit<'_>) -> Result<(), CallError> {
     for bucket in [BUCKET, UNLINKED_BUCKET] {
         let place = BlobPlace::named(bucket, key);
         match visit.request.method {
@@ -24,7 +24,7 @@ pub(super) async fn answer<S: Stream>(key: &[u8], visit: &mut Visit<'_, S>) -> R
 }
 
 /// PUT.
-pub(super) async fn put<S: Stream>(key: &[u8], visit: &mut Visit<'_, S>, incoming: &mut Incoming) -> Result<(), End> {
+pub(super) async fn put(key: &[u8], visit: &mut Visit<'_>, incoming: &mut Incoming) -> Result<(), CallError> {
     incoming.add_up_md5();
     ensure_bucket(visit, BUCKET).await?;
     blobs::put(BlobPlace::named(BUCKET, key), visit, incoming).await?;

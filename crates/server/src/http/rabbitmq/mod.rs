@@ -21,14 +21,13 @@ use self::write::Changed;
 use super::apis::{Admitted, Api, Visit};
 use super::auth::{LoggedIn, credentials};
 use super::request::Method;
-use super::v1::reply::value_of;
 use crate::amqp::access::{Access, Permission, resource_of};
-use crate::amqp::hub::{Shown, Vhost};
+use crate::amqp::broker::{Shown, Vhost};
 use crate::amqp::login::enter;
 use crate::amqp::refusal::{Refusal, Stop};
 use crate::amqp::topology::{Binding, Consumer, Exchange, ExchangeKind, Name, Queue, Target};
-use crate::connection::{End, Stream};
-use crate::errand::may;
+use crate::executor::{CallError, OrEnded, may};
+use crate::http::problem::status_of;
 use serde_json::{Map, Value as Json, json};
 use std::sync::Arc;
 use wire::amqp::{FieldValue, Table};
@@ -42,23 +41,23 @@ const BODY_BYTES_MAX: usize = 1 << 20;
 ///
 /// # Errors
 /// The connection must end.
-pub async fn admit<S: Stream>(visit: &mut Visit<'_, S>) -> Result<Admitted, End> {
+pub async fn admit(visit: &mut Visit<'_>) -> Result<Admitted, CallError> {
     let header = visit.request.header("authorization");
-    let mut is_known = visit.login.check(visit.caller, header).await? == LoggedIn::Yes;
+    let mut is_known = visit.login.check(visit.executor, header).await? == LoggedIn::Yes;
     // As over AMQP, `guest` may be the default user.
     if !is_known && let Some((name, password)) = header.and_then(credentials) {
-        is_known = enter(visit.caller, &name, &password).await?;
+        is_known = enter(visit.executor, &name, &password).await?;
     }
     if !is_known {
         say(visit, 401, &json!({"error": "not_authorized", "reason": "Login failed"}));
         visit.answer.header("WWW-Authenticate", "Basic realm=\"RabbitMQ Management\"");
         return Ok(Admitted::No);
     }
-    visit.caller.session().protocol = Protocol::Resp3;
+    visit.executor.session().protocol = Protocol::Resp3;
     Ok(Admitted::Yes { api: Api::Management, body_bytes_max: BODY_BYTES_MAX, may_wait: false })
 }
 
-fn say<S>(visit: &mut Visit<'_, S>, status: u16, json: &Json) {
+fn say(visit: &mut Visit<'_>, status: u16, json: &Json) {
     visit.answer.status(status).header("Content-Type", "application/json");
     visit.answer.body().extend_from_slice(json.to_string().as_bytes());
 }
@@ -67,12 +66,11 @@ fn say<S>(visit: &mut Visit<'_, S>, status: u16, json: &Json) {
 ///
 /// # Errors
 /// The connection must end.
-pub async fn answer<S: Stream>(visit: &mut Visit<'_, S>) -> Result<(), End> {
+pub async fn answer(visit: &mut Visit<'_>) -> Result<(), CallError> {
     let path = visit.request.path.strip_prefix("/api/").unwrap_or_default().trim_end_matches('/');
     let words: Vec<String> = path.split('/').map(unescape).collect();
     let words: Vec<&str> = words.iter().map(String::as_str).collect();
-    let server = Arc::clone(visit.caller.server());
-    if !server.amqp.load(&server).await {
+    if !visit.broker.load().await {
         say(visit, 503, &json!({"error": "unavailable", "reason": "another node leads"}));
         return Ok(());
     }
@@ -83,7 +81,7 @@ pub async fn answer<S: Stream>(visit: &mut Visit<'_, S>) -> Result<(), End> {
     let found = match words[..] {
         ["overview"] => Some(overview(visit, &vhosts).await?),
         ["whoami"] => {
-            let session = visit.caller.session();
+            let session = visit.executor.session();
             let tag = if may(session, &[b"ACL", b"SETUSER", b""]) { "administrator" } else { "management" };
             Some(json!({"name": text(session.user.name()), "tags": [tag]}))
         }
@@ -137,27 +135,26 @@ pub async fn answer<S: Stream>(visit: &mut Visit<'_, S>) -> Result<(), End> {
 }
 
 /// The user's permissions in each virtual host that a request is about and that the user may use.
-fn visible_vhosts<S: Stream>(visit: &mut Visit<'_, S>, words: &[&str]) -> Vec<Access> {
-    let server = Arc::clone(visit.caller.server());
+fn visible_vhosts(visit: &mut Visit<'_>, words: &[&str]) -> Vec<Access> {
+    let server = Arc::clone(visit.executor.server());
     let vhosts: Vec<&Arc<Vhost>> = match words.get(1) {
-        Some(name) => server.amqp.vhost(name.as_bytes()).into_iter().collect(),
+        Some(name) => visit.broker.vhost(name.as_bytes()).into_iter().collect(),
         // Virtual hosts exist without being used.
         None => {
-            server.amqp.vhosts().iter().filter(|vhost| vhost.db.0 == 0 || vhost.topology.lock().is_used()).collect()
+            visit.broker.vhosts().iter().filter(|vhost| vhost.db.0 == 0 || vhost.topology.lock().is_used()).collect()
         }
     };
-    let session = visit.caller.session();
+    let session = visit.executor.session();
     vhosts.into_iter().map(|vhost| Access::new(&server, session, vhost)).filter(Access::allows_vhost).collect()
 }
 
 /// Answers a request that changes something.
-async fn change<S: Stream>(visit: &mut Visit<'_, S>, words: &[&str]) -> Result<(), End> {
-    let server = Arc::clone(visit.caller.server());
+async fn change(visit: &mut Visit<'_>, words: &[&str]) -> Result<(), CallError> {
     let changed = if let (Method::Delete, ["connections", name]) = (visit.request.method, words) {
         let closed = write::close_connection(visit, name);
         closed.map(|is_closed| Some(if is_closed { Changed::Done } else { Changed::Missing })).map_err(Stop::from)
     } else {
-        match words.get(1).and_then(|name| server.amqp.vhost(name.as_bytes())) {
+        match words.get(1).and_then(|name| visit.broker.vhost(name.as_bytes())) {
             Some(vhost) => Box::pin(write::change(visit, vhost, words)).await,
             None => Ok(Some(Changed::Missing)),
         }
@@ -172,7 +169,10 @@ async fn change<S: Stream>(visit: &mut Visit<'_, S>, words: &[&str]) -> Result<(
             say(visit, 403, &json!({"error": "not_authorised", "reason": text}));
         }
         Err(Stop::Refused(Refusal { text, .. })) => say(visit, 400, &json!({"error": "bad_request", "reason": text})),
-        Err(Stop::Ended(end)) => return Err(end),
+        Err(Stop::Failed(error)) => {
+            say(visit, status_of(&error), &json!({"error": "failed", "reason": error.to_string()}))
+        }
+        Err(Stop::Ended(end)) => return Err(end.into()),
     }
     Ok(())
 }
@@ -235,7 +235,7 @@ fn json_of(value: &FieldValue<'_>) -> Json {
     }
 }
 
-async fn overview<S: Stream>(visit: &mut Visit<'_, S>, vhosts: &[Access]) -> Result<Json, End> {
+async fn overview(visit: &mut Visit<'_>, vhosts: &[Access]) -> Result<Json, CallError> {
     let mut all = Vec::new();
     for access in vhosts {
         all.extend(queues(visit, access, None).await?);
@@ -267,7 +267,7 @@ async fn overview<S: Stream>(visit: &mut Visit<'_, S>, vhosts: &[Access]) -> Res
 }
 
 /// The queues of a virtual host, or one of them, that the user may see.
-async fn queues<S: Stream>(visit: &mut Visit<'_, S>, access: &Access, only: Option<&str>) -> Result<Vec<Json>, End> {
+async fn queues(visit: &mut Visit<'_>, access: &Access, only: Option<&str>) -> Result<Vec<Json>, CallError> {
     let vhost = access.vhost();
     let mut declared: Vec<(Name, Queue, Option<String>)> = {
         let topology = vhost.topology.lock();
@@ -277,21 +277,13 @@ async fn queues<S: Stream>(visit: &mut Visit<'_, S>, access: &Access, only: Opti
         wanted.map(|(name, queue)| (Arc::clone(name), queue.clone(), rule(name))).collect()
     };
     declared.sort_by(|(one, ..), (other, ..)| one.cmp(other));
-    visit.caller.session().db = vhost.db;
+    visit.executor.session().db = vhost.db;
     let mut all = Vec::with_capacity(declared.len());
     for (name, queue, rule) in declared {
-        visit.caller.begin();
-        let reply = visit.caller.call_own(&[b"QSTAT", &name]).await?;
-        let statistics = value_of(&visit.caller.replies()[reply]);
-        if let Value::Error(_) = statistics {
-            continue;
-        }
-        let number = |wanted: &[u8]| {
-            let Value::Map(pairs) = &statistics else { return 0 };
-            let found = pairs.iter().find(|(name, _)| name.as_bytes() == Some(wanted));
-            if let Some((_, Value::Integer(number))) = found { *number } else { 0 }
-        };
-        let (ready, leased) = (number(b"len"), number(b"leased"));
+        // The user may not read it, or the key is no longer a queue.
+        let Ok(statistics) = visit.executor.query(&[b"QSTAT", &name]).await.or_ended()? else { continue };
+        let number = |name: &str| statistics.field(name).map_or(0, Value::integer);
+        let (ready, leased) = (number("len"), number("leased"));
         all.push(json!({
             "name": text(&name),
             "vhost": vhost.name,
@@ -308,9 +300,9 @@ async fn queues<S: Stream>(visit: &mut Visit<'_, S>, access: &Access, only: Opti
             "messages_ready": ready,
             "messages_unacknowledged": leased,
             "message_stats": {
-                "publish": number(b"jobs-in"),
-                "deliver_get": number(b"jobs-out"),
-                "ack": number(b"jobs-done"),
+                "publish": number("jobs-in"),
+                "deliver_get": number("jobs-out"),
+                "ack": number("jobs-done"),
             },
         }));
     }
@@ -406,9 +398,9 @@ fn consumers(access: &Access) -> Vec<Json> {
 }
 
 /// The user's own connections, or all of them if it may run CLIENT LIST.
-fn connections<S: Stream>(visit: &mut Visit<'_, S>) -> Vec<Json> {
-    let mut connections = visit.caller.server().amqp.connections.lock().clone();
-    let session = visit.caller.session();
+fn connections(visit: &mut Visit<'_>) -> Vec<Json> {
+    let mut connections = visit.broker.connections.lock().clone();
+    let session = visit.executor.session();
     if !may(session, &[b"CLIENT", b"LIST"]) {
         connections.retain(|_, shown| Arc::ptr_eq(&shown.account, &session.user));
     }

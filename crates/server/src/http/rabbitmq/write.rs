@@ -12,16 +12,15 @@
 use super::listing::flag;
 use super::{properties_key, text};
 use crate::amqp::access::{Access, Permission, Resource};
+use crate::amqp::broker::Vhost;
 use crate::amqp::changes::{self, Changes};
 use crate::amqp::declared::{
     Declared, add_exchange, add_queue, check_declare, compare_exchange, compare_queue, refuse_reserved,
     validate_binding,
 };
-use crate::amqp::hub::Vhost;
 use crate::amqp::refusal::{Refusal, Stop};
 use crate::amqp::rules::{AppliesTo, Rule};
 use crate::amqp::topology::{Binding, ExchangeKind, Name, Queue, Target};
-use crate::connection::Stream;
 use crate::http::apis::Visit;
 use crate::http::request::{Method, Request};
 use commands::engine::host::Clients;
@@ -44,15 +43,11 @@ pub enum Changed {
 }
 
 /// Makes the change that a request asks for. `None` if there is no such request.
-pub async fn change<S: Stream>(
-    visit: &mut Visit<'_, S>,
-    vhost: &Arc<Vhost>,
-    words: &[&str],
-) -> Result<Option<Changed>, Stop> {
-    let (server, method) = (Arc::clone(visit.caller.server()), visit.request.method);
-    let access = Access::new(&server, visit.caller.session(), vhost);
+pub async fn change(visit: &mut Visit<'_>, vhost: &Arc<Vhost>, words: &[&str]) -> Result<Option<Changed>, Stop> {
+    let (server, method) = (Arc::clone(visit.executor.server()), visit.request.method);
+    let access = Access::new(&server, visit.executor.session(), vhost);
     let body = Body::read(visit.arguments.body())?;
-    let mut changes = changes::begin(&server, vhost).await;
+    let mut changes = changes::begin(visit.broker, vhost).await;
     let changed = match (method, words) {
         (Method::Put, ["queues", _, name]) => put_queue(&access, &mut changes, &name_of(name), &body).await?,
         (Method::Delete, ["queues", _, name]) => {
@@ -116,18 +111,17 @@ pub async fn change<S: Stream>(
         }
         _ => return Ok(None),
     };
-    let session = visit.caller.session();
-    session.revealed = session.revealed.max(changes.revealed);
+    visit.executor.depend_on(changes.token());
     Ok(Some(changed))
 }
 
 /// Closes a connection. Returns false if it is not there.
-pub fn close_connection<S: Stream>(visit: &mut Visit<'_, S>, name: &str) -> Result<bool, Refusal> {
-    if !crate::errand::may(visit.caller.session(), &[b"CLIENT", b"KILL", b"ID", b"0"]) {
+pub fn close_connection(visit: &mut Visit<'_>, name: &str) -> Result<bool, Refusal> {
+    if !crate::executor::may(visit.executor.session(), &[b"CLIENT", b"KILL", b"ID", b"0"]) {
         return Err(Refusal::access_refused("the user may not close connections"));
     }
-    let server = Arc::clone(visit.caller.server());
-    let connections = server.amqp.connections.lock();
+    let server = Arc::clone(visit.executor.server());
+    let connections = visit.broker.connections.lock();
     let Some(id) = connections.iter().find(|(_, shown)| shown.address == name).map(|(id, _)| *id) else {
         return Ok(false);
     };

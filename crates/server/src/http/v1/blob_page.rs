@@ -2,17 +2,16 @@
 //!
 //! A page has up to a thousand names, so the reply of BLOB LIST is rewritten as JSON in one pass.
 
-use super::is_refused;
 use super::reply::{Bytes, put_bytes};
 use super::routing::RouteMatch;
 use super::run::{parameter, put_path};
-use crate::connection::{End, Stream};
+use crate::executor::CallError;
 use crate::http::apis::Visit;
 use crate::http::problem::refuse;
 use base::number::parse_u64;
 
 /// GET /v1/blobs/{bucket}
-pub async fn list<S: Stream>(found: RouteMatch, visit: &mut Visit<'_, S>) -> Result<(), End> {
+pub async fn list(found: RouteMatch, visit: &mut Visit<'_>) -> Result<(), CallError> {
     visit.arguments.begin(b"BLOB").add(b"LIST");
     let mut put = || -> Result<(), String> {
         put_path(found, visit, 0)?;
@@ -28,12 +27,9 @@ pub async fn list<S: Stream>(found: RouteMatch, visit: &mut Visit<'_, S>) -> Res
         refuse(visit.answer, 400, &wrong);
         return Ok(());
     }
-    let reply = visit.caller.call(visit.arguments.args()).await?;
-    if is_refused(visit, reply.clone()) {
-        return Ok(());
-    }
+    let reply = visit.execute().await?;
     let body = visit.answer.header("content-type", "application/json").body();
-    put_page(body, &mut Reading(&visit.caller.replies()[reply]));
+    put_page(body, &mut Reading(&visit.executor.replies()[reply]));
     Ok(())
 }
 

@@ -15,33 +15,29 @@
 //! Deliberately not here: names and conditions, which the commands check under their lock.
 
 use super::conditions;
-use super::is_refused;
 use super::kv::range_of;
 use super::part_senders::PartSender;
-use super::reply::{error_of, value_of};
 use super::routing::RouteMatch;
 use super::run::{NO_ESCAPE, integer, parameter};
-use crate::connection::{End, Stream};
+use crate::blob_io::opened::{Opened, elements, number};
+use crate::blob_io::receiving::{self, Receiving, aside};
+use crate::blob_io::{ReadError, Unnamed};
+use crate::executor::{CallError, ErrorCode, OrEnded};
 use crate::http::answer::put_date;
 use crate::http::apis::Visit;
 use crate::http::auth::base64_decode;
 use crate::http::incoming::{Broken, Incoming};
 use crate::http::media_type;
-use crate::http::opened::{Opened, elements, number};
-use crate::http::outgoing::Outgoing;
-use crate::http::problem::refuse;
-use crate::http::receiving::{self, Receiving, Sums, aside, offer, random_id};
+use crate::http::problem::{refuse, refuse_error};
 use crate::http::request::Method;
-use base::PieceId;
 use base::number::parse_u64;
-use blobs::{ReadError, Unnamed};
 use commands::blobs::INLINE_BYTES_MAX;
 use commands::blobs::record::is_property;
 use md5::{Digest, Md5};
 use std::io;
 use std::ops::Range;
-use std::sync::Arc;
 use wire::http::percent_decode;
+use wire::value::Value;
 
 /// What an owner says about a blob, in headers.
 pub(super) const FIELD_PREFIX: &str = "larder-meta-";
@@ -88,7 +84,7 @@ impl<'p> BlobPlace<'p> {
     }
 
     /// Adds both parts to the command that was begun. Returns false if one has an invalid escape, and answers that.
-    fn put<S>(self, visit: &mut Visit<'_, S>) -> bool {
+    fn put(self, visit: &mut Visit<'_>) -> bool {
         for part in [self.bucket, self.name] {
             if !self.is_native {
                 visit.arguments.add(part);
@@ -102,7 +98,7 @@ impl<'p> BlobPlace<'p> {
 }
 
 /// Begins a command about a blob. Returns false if its path has an invalid escape.
-pub fn begin<S: Stream>(place: BlobPlace<'_>, visit: &mut Visit<'_, S>, subcommand: &[u8]) -> bool {
+pub fn begin(place: BlobPlace<'_>, visit: &mut Visit<'_>, subcommand: &[u8]) -> bool {
     visit.arguments.begin(b"BLOB").add(subcommand);
     place.put(visit)
 }
@@ -114,7 +110,7 @@ fn tag(value: &[u8]) -> &[u8] {
     value.strip_prefix(b"\"").and_then(|value| value.strip_suffix(b"\"")).unwrap_or(value)
 }
 
-fn put_conditions<S>(place: BlobPlace<'_>, visit: &mut Visit<'_, S>) {
+fn put_conditions(place: BlobPlace<'_>, visit: &mut Visit<'_>) {
     if place.is_new {
         visit.arguments.add(b"IFNONEMATCH").add(b"*");
     }
@@ -129,7 +125,7 @@ fn put_conditions<S>(place: BlobPlace<'_>, visit: &mut Visit<'_, S>) {
 }
 
 /// Adds what is said about the blob.
-fn put_options<S>(place: BlobPlace<'_>, visit: &mut Visit<'_, S>) {
+fn put_options(place: BlobPlace<'_>, visit: &mut Visit<'_>) {
     put_conditions(place, visit);
     if let Some(md5) = &place.md5 {
         visit.arguments.add(b"META").add(MD5_FIELD).add(md5);
@@ -140,7 +136,7 @@ fn put_options<S>(place: BlobPlace<'_>, visit: &mut Visit<'_, S>) {
 }
 
 /// As [`put_options`]. Without any properties in the headers, the copy has those of its source.
-fn put_options_of_copy<S>(place: BlobPlace<'_>, visit: &mut Visit<'_, S>, source: &Opened) {
+fn put_options_of_copy(place: BlobPlace<'_>, visit: &mut Visit<'_>, source: &Opened) {
     put_conditions(place, visit);
     if place.is_native && put_properties(visit) {
         return;
@@ -152,7 +148,7 @@ fn put_options_of_copy<S>(place: BlobPlace<'_>, visit: &mut Visit<'_, S>, source
 }
 
 /// Adds type and fields. Returns whether there were any.
-fn put_properties<S>(visit: &mut Visit<'_, S>) -> bool {
+fn put_properties(visit: &mut Visit<'_>) -> bool {
     let count = visit.arguments.args().count();
     if let Some(media_type) = media_type::said(visit.request) {
         visit.arguments.add(b"TYPE").add(media_type);
@@ -168,13 +164,11 @@ fn put_properties<S>(visit: &mut Visit<'_, S>) -> bool {
 }
 
 /// Runs the command that was begun. If it succeeded, its reply is the new blob's ETag.
-async fn answer_stored<S: Stream>(visit: &mut Visit<'_, S>) -> Result<(), End> {
-    let reply = visit.caller.call(visit.arguments.args()).await?;
-    if !is_refused(visit, reply.clone()) {
-        let etag = value_of(&visit.caller.replies()[reply]);
-        let etag = format!("\"{}\"", String::from_utf8_lossy(etag.as_bytes().unwrap_or_default()));
-        visit.answer.status(204).header("etag", etag);
-    }
+async fn answer_stored(visit: &mut Visit<'_>) -> Result<(), CallError> {
+    let reply = visit.execute().await?;
+    let etag = Value::of_reply(&visit.executor.replies()[reply]);
+    let etag = format!("\"{}\"", String::from_utf8_lossy(etag.as_bytes().unwrap_or_default()));
+    visit.answer.status(204).header("etag", etag);
     Ok(())
 }
 
@@ -182,37 +176,42 @@ async fn answer_stored<S: Stream>(visit: &mut Visit<'_, S>) -> Result<(), End> {
 ///
 /// # Errors
 /// The connection must end.
-pub async fn ensure_bucket<S: Stream>(visit: &mut Visit<'_, S>, bucket: &[u8]) -> Result<(), End> {
+pub async fn ensure_bucket(visit: &mut Visit<'_>, bucket: &[u8]) -> Result<(), CallError> {
     visit.arguments.begin(b"BLOB").add(b"CREATE").add(bucket);
-    let reply = visit.caller.call(visit.arguments.args()).await?;
-    if let Some(error) = error_of(&visit.caller.replies()[reply])
-        && !error.starts_with(b"BUCKETEXISTS")
+    if let Err(error) = visit.execute().await.or_ended()?
+        && error.code() != ErrorCode::BucketExists
     {
-        tracing::warn!(error = %error.escape_ascii(), "a bucket cannot be created");
+        tracing::warn!(%error, "a bucket cannot be created");
     }
     Ok(())
 }
 
 /// Why an upload ended before its end. The answer says so, unless the client has gone.
 enum Failed {
-    Gone(End),
+    Call(CallError),
     Answered,
 }
 
-fn fail<S>(visit: &mut Visit<'_, S>, status: u16, detail: &str) -> Failed {
+impl From<CallError> for Failed {
+    fn from(error: CallError) -> Failed {
+        Failed::Call(error)
+    }
+}
+
+fn fail(visit: &mut Visit<'_>, status: u16, detail: &str) -> Failed {
     refuse(visit.answer, status, detail);
     Failed::Answered
 }
 
-fn broken<S>(visit: &mut Visit<'_, S>, broken: Broken) -> Failed {
+fn broken(visit: &mut Visit<'_>, broken: Broken) -> Failed {
     match broken {
-        Broken::Gone(end) => Failed::Gone(end),
+        Broken::Gone(end) => Failed::Call(end.into()),
         Broken::TooSlow => fail(visit, 408, "the body of the request did not come in time"),
         Broken::Syntax => fail(visit, 400, "the chunks of the body are not spelled as HTTP/1.1 has them"),
     }
 }
 
-fn unwritable<S>(visit: &mut Visit<'_, S>, error: &io::Error) -> Failed {
+fn unwritable(visit: &mut Visit<'_>, error: &io::Error) -> Failed {
     if error.kind() == io::ErrorKind::StorageFull {
         return fail(visit, 507, "the disk has no room for this blob (blob-free-min is left free)");
     }
@@ -227,14 +226,8 @@ const TOO_MANY: &str = "there are too many uploads, or another node leads now; s
 pub(super) const MD5_MALFORMED: &str = "Content-MD5 is 16 bytes in base64";
 pub(super) const WRONG_MD5: &str = "the body is not the one that Content-MD5 describes";
 
-impl Sums for Md5 {
-    fn update(&mut self, bytes: &[u8]) {
-        Digest::update(self, bytes);
-    }
-}
-
 /// The MD5 that the body must have, if the client says.
-fn md5_wanted<S>(visit: &mut Visit<'_, S>) -> Result<Option<[u8; 16]>, Failed> {
+fn md5_wanted(visit: &mut Visit<'_>) -> Result<Option<[u8; 16]>, Failed> {
     let Some(value) = visit.request.header("content-md5") else { return Ok(None) };
     match base64_decode(value.trim_ascii()).map(<[u8; 16]>::try_from) {
         Some(Ok(sum)) => Ok(Some(sum)),
@@ -245,8 +238,8 @@ fn md5_wanted<S>(visit: &mut Visit<'_, S>) -> Result<Option<[u8; 16]>, Failed> {
 /// Receives a body into files. `first` is what has been received of it already.
 ///
 /// If the client goes or stalls, and `keeps` is set, what has arrived stays.
-async fn receive<S: Stream>(
-    visit: &mut Visit<'_, S>,
+async fn receive(
+    visit: &mut Visit<'_>,
     incoming: &mut Incoming,
     first: &[u8],
     keeps: bool,
@@ -254,14 +247,14 @@ async fn receive<S: Stream>(
     let wanted = md5_wanted(visit)?;
     let _place = receiving::let_in().await;
     incoming.begin_anew();
-    let mut receiving = Receiving::new(visit.caller.server(), wanted.map(|_| Md5::new()));
+    let mut receiving = Receiving::new(visit.executor.server(), wanted.map(|_| Md5::new()));
     if let Err(error) = receiving.begin(incoming.length()).await {
         return Err(unwritable(visit, &error));
     }
     let (mut part, mut end) = (Vec::new(), None);
     let mut written = receiving.take(first).await;
     while written.is_ok() && end.is_none() {
-        match incoming.next(visit.caller, &mut part).await {
+        match incoming.next(visit.socket, &mut part).await {
             Ok(()) if part.is_empty() => break,
             Ok(()) => written = receiving.take(&part).await,
             Err(stopped @ (Broken::Gone(_) | Broken::TooSlow)) if keeps => end = Some(stopped),
@@ -295,72 +288,59 @@ async fn receive<S: Stream>(
 ///
 /// # Errors
 /// The connection must end.
-pub async fn put_copy_of<S: Stream>(
-    place: BlobPlace<'_>,
-    visit: &mut Visit<'_, S>,
-    source: BlobPlace<'_>,
-) -> Result<(), End> {
-    answered(copy(place, visit, source).await)
+pub async fn put_copy_of(place: BlobPlace<'_>, visit: &mut Visit<'_>, source: BlobPlace<'_>) -> Result<(), CallError> {
+    let done = copy(place, visit, source).await;
+    answered(visit, done)
 }
 
 /// Gives these files a name, and answers as PUT does.
 ///
 /// # Errors
 /// The connection must end.
-pub async fn put_files<S: Stream>(
-    place: BlobPlace<'_>,
-    visit: &mut Visit<'_, S>,
-    files: Vec<Unnamed>,
-) -> Result<(), End> {
-    answered(name(place, visit, files, None).await)
+pub async fn put_files(place: BlobPlace<'_>, visit: &mut Visit<'_>, files: Vec<Unnamed>) -> Result<(), CallError> {
+    let done = name(place, visit, files, None).await;
+    answered(visit, done)
 }
 
 /// Receives a body into files without a name. `None` if that failed; the answer says why.
 ///
 /// # Errors
 /// The connection must end.
-pub async fn receive_files<S: Stream>(
-    visit: &mut Visit<'_, S>,
-    incoming: &mut Incoming,
-) -> Result<Option<Vec<Unnamed>>, End> {
+pub async fn receive_files(visit: &mut Visit<'_>, incoming: &mut Incoming) -> Result<Option<Vec<Unnamed>>, CallError> {
     match receive(visit, incoming, &[], false).await {
         Ok((files, _)) => Ok(Some(files)),
-        Err(Failed::Answered) => Ok(None),
-        Err(Failed::Gone(end)) => Err(end),
+        Err(failed) => answered(visit, Err(failed)).map(|()| None),
     }
 }
 
-fn answered(done: Result<(), Failed>) -> Result<(), End> {
+/// Puts the error of a command into the response. The APIs of kalavara and minikeyvalue then go by its status.
+fn answered(visit: &mut Visit<'_>, done: Result<(), Failed>) -> Result<(), CallError> {
     match done {
-        Ok(()) | Err(Failed::Answered) => Ok(()),
-        Err(Failed::Gone(end)) => Err(end),
+        Ok(()) | Err(Failed::Answered) => {}
+        Err(Failed::Call(CallError::Reply(error))) => _ = refuse_error(visit.answer, &error),
+        Err(Failed::Call(ended)) => return Err(ended),
     }
+    Ok(())
 }
 
 /// PUT. The body arrives while this runs.
-pub async fn put<S: Stream>(
-    place: BlobPlace<'_>,
-    visit: &mut Visit<'_, S>,
-    incoming: &mut Incoming,
-) -> Result<(), End> {
+pub async fn put(place: BlobPlace<'_>, visit: &mut Visit<'_>, incoming: &mut Incoming) -> Result<(), CallError> {
     if !place.is_native {
-        return answered(put_whole(place, visit, incoming).await);
+        let done = put_whole(place, visit, incoming).await;
+        return answered(visit, done);
     }
-    answered(match parameter(visit, "upload") {
+    let done = match parameter(visit, "upload") {
         Err(wrong) => Err(fail(visit, 400, &wrong)),
         Ok(Some(upload)) => put_part(place, visit, incoming, &upload).await,
         Ok(None) => match visit.request.header("larder-copy-from") {
             Some(source) => put_copy(place, visit, source).await,
             None => put_whole(place, visit, incoming).await,
         },
-    })
+    };
+    answered(visit, done)
 }
 
-async fn put_whole<S: Stream>(
-    place: BlobPlace<'_>,
-    visit: &mut Visit<'_, S>,
-    incoming: &mut Incoming,
-) -> Result<(), Failed> {
+async fn put_whole(place: BlobPlace<'_>, visit: &mut Visit<'_>, incoming: &mut Incoming) -> Result<(), Failed> {
     // Who may not store it, or only on a condition that does not hold, need not send it.
     if !may_store(place, visit).await? {
         return Err(Failed::Answered);
@@ -368,7 +348,7 @@ async fn put_whole<S: Stream>(
     let (mut first, mut part) = (Vec::new(), Vec::new());
     if incoming.length().is_none_or(|bytes| bytes <= INLINE_BYTES_MAX as u64) {
         while first.len() <= INLINE_BYTES_MAX {
-            incoming.next(visit.caller, &mut part).await.map_err(|error| broken(visit, error))?;
+            incoming.next(visit.socket, &mut part).await.map_err(|error| broken(visit, error))?;
             first.extend_from_slice(&part);
             if part.is_empty() {
                 if md5_wanted(visit)?.is_some_and(|wanted| wanted != <[u8; 16]>::from(Md5::digest(&first))) {
@@ -384,7 +364,7 @@ async fn put_whole<S: Stream>(
 }
 
 /// Stores a blob with the bytes of another one. Large ones are not copied: both have links to the same files.
-async fn put_copy<S: Stream>(place: BlobPlace<'_>, visit: &mut Visit<'_, S>, source: &[u8]) -> Result<(), Failed> {
+async fn put_copy(place: BlobPlace<'_>, visit: &mut Visit<'_>, source: &[u8]) -> Result<(), Failed> {
     let source = source.strip_prefix(b"/").unwrap_or(source);
     let mut decoded = Vec::new();
     let parts = percent_decode(source, &mut decoded).and_then(|()| memchr::memchr(b'/', &decoded));
@@ -392,23 +372,18 @@ async fn put_copy<S: Stream>(place: BlobPlace<'_>, visit: &mut Visit<'_, S>, sou
     copy(place, visit, BlobPlace::named(&decoded[..slash], &decoded[slash + 1..])).await
 }
 
-async fn copy<S: Stream>(place: BlobPlace<'_>, visit: &mut Visit<'_, S>, source: BlobPlace<'_>) -> Result<(), Failed> {
+async fn copy(place: BlobPlace<'_>, visit: &mut Visit<'_>, source: BlobPlace<'_>) -> Result<(), Failed> {
     for _ in 0..TRIES_MAX {
         begin(source, visit, b"OPEN");
-        let Some(blob) = opened(visit).await.map_err(Failed::Gone)? else { return Err(Failed::Answered) };
+        let Some(blob) = opened(visit).await? else { return Err(Failed::Answered) };
         if let Some(body) = &blob.body {
             begin(place, visit, b"PUT");
             visit.arguments.add(body);
             put_options_of_copy(place, visit, &blob);
-            return answer_stored(visit).await.map_err(Failed::Gone);
+            return answer_stored(visit).await.map_err(Failed::Call);
         }
-        let server = Arc::clone(visit.caller.server());
-        let sources: Vec<PieceId> = blob.pieces.iter().map(|(id, _)| *id).collect();
-        let link = move || {
-            let links = sources.into_iter().map(|source| server.node.blobs.store.copy(source, random_id(&server)));
-            links.collect::<Result<Vec<Unnamed>, ReadError>>()
-        };
-        match aside(link).await {
+        let linked = visit.executor.server().blob_io().link(&blob.pieces).await;
+        match linked {
             Ok(pieces) => return name(place, visit, pieces, Some(&blob)).await,
             // It was replaced at this moment.
             Err(ReadError::Absent(_)) => {}
@@ -423,46 +398,43 @@ async fn copy<S: Stream>(place: BlobPlace<'_>, visit: &mut Visit<'_, S>, source:
 }
 
 /// Gives these files a name, or removes them.
-async fn name<S: Stream>(
+async fn name(
     place: BlobPlace<'_>,
-    visit: &mut Visit<'_, S>,
+    visit: &mut Visit<'_>,
     pieces: Vec<Unnamed>,
     source: Option<&Opened>,
 ) -> Result<(), Failed> {
-    let uploads = &visit.caller.server().node.clone().blobs.uploads;
-    let Some(id) = offer(visit.caller.server(), pieces).await else {
+    let Some(id) = visit.executor.server().blob_io().offer(pieces).await else {
         return Err(fail(visit, 503, TOO_MANY));
     };
     let stored = commit(place, visit, &id, source).await;
     // If the command has refused it, its files go.
-    if let Some(pieces) = uploads.take(&id) {
-        aside(move || drop(pieces)).await;
-    }
-    stored.map_err(Failed::Gone)
+    visit.executor.server().blob_io().withdraw(&id).await;
+    stored.map_err(Failed::Call)
 }
 
-async fn may_store<S: Stream>(place: BlobPlace<'_>, visit: &mut Visit<'_, S>) -> Result<bool, Failed> {
+async fn may_store(place: BlobPlace<'_>, visit: &mut Visit<'_>) -> Result<bool, Failed> {
     if !begin(place, visit, b"CHECK") {
         return Ok(false);
     }
     put_options(place, visit);
-    let reply = visit.caller.call(visit.arguments.args()).await.map_err(Failed::Gone)?;
-    Ok(!is_refused(visit, reply))
+    visit.execute().await?;
+    Ok(true)
 }
 
-async fn put_small<S: Stream>(place: BlobPlace<'_>, visit: &mut Visit<'_, S>, body: &[u8]) -> Result<(), Failed> {
+async fn put_small(place: BlobPlace<'_>, visit: &mut Visit<'_>, body: &[u8]) -> Result<(), Failed> {
     begin(place, visit, b"PUT");
     visit.arguments.add(body);
     put_options(place, visit);
-    answer_stored(visit).await.map_err(Failed::Gone)
+    answer_stored(visit).await.map_err(Failed::Call)
 }
 
-async fn commit<S: Stream>(
+async fn commit(
     place: BlobPlace<'_>,
-    visit: &mut Visit<'_, S>,
+    visit: &mut Visit<'_>,
     upload: &[u8],
     source: Option<&Opened>,
-) -> Result<(), End> {
+) -> Result<(), CallError> {
     if !begin(place, visit, b"COMMIT") {
         return Ok(());
     }
@@ -475,32 +447,25 @@ async fn commit<S: Stream>(
 }
 
 /// Bytes of an upload. `None` if there is none; the answer says so.
-async fn upload_bytes<S: Stream>(
-    place: BlobPlace<'_>,
-    visit: &mut Visit<'_, S>,
-    upload: &[u8],
-) -> Result<Option<u64>, End> {
+async fn upload_bytes(place: BlobPlace<'_>, visit: &mut Visit<'_>, upload: &[u8]) -> Result<Option<u64>, CallError> {
     if !begin(place, visit, b"PARTS") {
         return Ok(None);
     }
     visit.arguments.add(upload).add(b"0").add(b"0");
-    let reply = visit.caller.call(visit.arguments.args()).await?;
-    if is_refused(visit, reply.clone()) {
-        return Ok(None);
-    }
-    Ok(Some(number(&elements(&value_of(&visit.caller.replies()[reply]))[2]) as u64))
+    let reply = visit.execute().await?;
+    Ok(Some(number(&elements(&Value::of_reply(&visit.executor.replies()[reply]))[2]) as u64))
 }
 
-fn refuse_offset<S>(visit: &mut Visit<'_, S>, bytes: u64) -> Failed {
+fn refuse_offset(visit: &mut Visit<'_>, bytes: u64) -> Failed {
     let detail = "the part does not begin where the upload ends";
     refuse(visit.answer, 409, detail).header("upload-offset", bytes.to_string());
     Failed::Answered
 }
 
 /// Receives a part of an upload that has no name yet. What arrived before a broken connection stays.
-async fn put_part<S: Stream>(
+async fn put_part(
     place: BlobPlace<'_>,
-    visit: &mut Visit<'_, S>,
+    visit: &mut Visit<'_>,
     incoming: &mut Incoming,
     upload: &[u8],
 ) -> Result<(), Failed> {
@@ -509,7 +474,7 @@ async fn put_part<S: Stream>(
         Err(_) => None,
     };
     let Some(offset) = offset else { return Err(fail(visit, 400, "offset is a number of bytes")) };
-    let bytes = upload_bytes(place, visit, upload).await.map_err(Failed::Gone)?.ok_or(Failed::Answered)?;
+    let bytes = upload_bytes(place, visit, upload).await?.ok_or(Failed::Answered)?;
     if offset != bytes {
         return Err(refuse_offset(visit, bytes));
     }
@@ -526,40 +491,37 @@ async fn put_part<S: Stream>(
     if let Some(end) = end {
         return Err(broken(visit, end));
     }
-    let bytes = upload_bytes(place, visit, upload).await.map_err(Failed::Gone)?.ok_or(Failed::Answered)?;
+    let bytes = upload_bytes(place, visit, upload).await?.ok_or(Failed::Answered)?;
     visit.answer.status(204).header("upload-offset", bytes.to_string());
     Ok(())
 }
 
-async fn add_part<S: Stream>(
+async fn add_part(
     place: BlobPlace<'_>,
-    visit: &mut Visit<'_, S>,
+    visit: &mut Visit<'_>,
     upload: &[u8],
     offset: u64,
     pieces: Vec<Unnamed>,
 ) -> Result<(), Failed> {
-    let node = visit.caller.server().node.clone();
-    let Some(file) = offer(visit.caller.server(), pieces).await else {
+    let Some(file) = visit.executor.server().blob_io().offer(pieces).await else {
         return Err(fail(visit, 503, TOO_MANY));
     };
     begin(place, visit, b"PART");
     visit.arguments.add(upload).add(b"0").add(&file).add(b"OFFSET").add(offset.to_string().as_bytes());
-    let reply = visit.caller.call(visit.arguments.args()).await;
+    let reply = visit.execute().await;
     // If the command has refused it, its files go.
-    if let Some(pieces) = node.blobs.uploads.take(&file) {
-        aside(move || drop(pieces)).await;
-    }
-    let reply = reply.map_err(Failed::Gone)?;
-    if visit.caller.replies()[reply.clone()].starts_with(b"-OFFSET") {
+    visit.executor.server().blob_io().withdraw(&file).await;
+    if matches!(&reply, Err(CallError::Reply(error)) if error.code() == ErrorCode::Offset) {
         // Another client was faster.
-        let bytes = upload_bytes(place, visit, upload).await.map_err(Failed::Gone)?.ok_or(Failed::Answered)?;
+        let bytes = upload_bytes(place, visit, upload).await?.ok_or(Failed::Answered)?;
         return Err(refuse_offset(visit, bytes));
     }
-    if is_refused(visit, reply) { Err(Failed::Answered) } else { Ok(()) }
+    reply?;
+    Ok(())
 }
 
 /// POST: begins an upload without a name, or names one.
-pub async fn post<S: Stream>(place: BlobPlace<'_>, visit: &mut Visit<'_, S>) -> Result<(), End> {
+pub async fn post(place: BlobPlace<'_>, visit: &mut Visit<'_>) -> Result<(), CallError> {
     if !visit.arguments.body().is_empty() {
         refuse(visit.answer, 400, "POST begins an upload or gives it its name; bytes come with PUT");
         return Ok(());
@@ -571,13 +533,11 @@ pub async fn post<S: Stream>(place: BlobPlace<'_>, visit: &mut Visit<'_, S>) -> 
                 return Ok(());
             }
             put_properties(visit);
-            let reply = visit.caller.call(visit.arguments.args()).await?;
-            if !is_refused(visit, reply.clone()) {
-                let id = value_of(&visit.caller.replies()[reply]);
-                let id = String::from_utf8_lossy(id.as_bytes().unwrap_or_default()).into_owned();
-                let answer = visit.answer.status(201).header("content-type", "application/json");
-                answer.body().extend_from_slice(format!("{{\"upload\":\"{id}\"}}").as_bytes());
-            }
+            let reply = visit.execute().await?;
+            let id = Value::of_reply(&visit.executor.replies()[reply]);
+            let id = String::from_utf8_lossy(id.as_bytes().unwrap_or_default()).into_owned();
+            let answer = visit.answer.status(201).header("content-type", "application/json");
+            answer.body().extend_from_slice(format!("{{\"upload\":\"{id}\"}}").as_bytes());
             Ok(())
         }
         Err(wrong) => {
@@ -588,7 +548,12 @@ pub async fn post<S: Stream>(place: BlobPlace<'_>, visit: &mut Visit<'_, S>) -> 
 }
 
 /// DELETE.
-pub async fn delete<S: Stream>(place: BlobPlace<'_>, visit: &mut Visit<'_, S>) -> Result<(), End> {
+pub async fn delete(place: BlobPlace<'_>, visit: &mut Visit<'_>) -> Result<(), CallError> {
+    let done = remove(place, visit).await;
+    answered(visit, done.map_err(Failed::Call))
+}
+
+async fn remove(place: BlobPlace<'_>, visit: &mut Visit<'_>) -> Result<(), CallError> {
     if place.is_native
         && let Ok(Some(upload)) = parameter(visit, "upload")
     {
@@ -598,31 +563,31 @@ pub async fn delete<S: Stream>(place: BlobPlace<'_>, visit: &mut Visit<'_, S>) -
         return Ok(());
     }
     put_conditions(place, visit);
-    let reply = visit.caller.call(visit.arguments.args()).await?;
-    if visit.caller.replies()[reply.clone()] == *b":1\r\n" {
+    let reply = visit.execute().await?;
+    if visit.executor.replies()[reply.clone()] == *b":1\r\n" {
         visit.answer.status(204);
-    } else if !is_refused(visit, reply) {
+    } else {
         refuse(visit.answer, 404, "there is no such blob");
     }
     Ok(())
 }
 
-async fn delete_upload<S: Stream>(place: BlobPlace<'_>, visit: &mut Visit<'_, S>, upload: &[u8]) -> Result<(), End> {
+async fn delete_upload(place: BlobPlace<'_>, visit: &mut Visit<'_>, upload: &[u8]) -> Result<(), CallError> {
     if !begin(place, visit, b"ABORT") {
         return Ok(());
     }
     visit.arguments.add(upload);
-    let reply = visit.caller.call(visit.arguments.args()).await?;
-    if visit.caller.replies()[reply.clone()] == *b":1\r\n" {
+    let reply = visit.execute().await?;
+    if visit.executor.replies()[reply.clone()] == *b":1\r\n" {
         visit.answer.status(204);
-    } else if !is_refused(visit, reply) {
+    } else {
         refuse(visit.answer, 404, "there is no such upload");
     }
     Ok(())
 }
 
 /// Writes the headers of an answer with this blob.
-fn put_headers<S>(visit: &mut Visit<'_, S>, blob: &Opened) {
+fn put_headers(visit: &mut Visit<'_>, blob: &Opened) {
     let mut modified = Vec::new();
     put_date(blob.modified_ms.div_euclid(1_000), &mut modified);
     visit.answer.header("etag", &blob.etag).header("last-modified", modified).lines("accept-ranges: bytes\r\n");
@@ -633,7 +598,12 @@ fn put_headers<S>(visit: &mut Visit<'_, S>, blob: &Opened) {
 }
 
 /// GET and HEAD.
-pub async fn get<S: Stream>(place: BlobPlace<'_>, visit: &mut Visit<'_, S>) -> Result<(), End> {
+pub async fn get(place: BlobPlace<'_>, visit: &mut Visit<'_>) -> Result<(), CallError> {
+    let done = send(place, visit).await;
+    answered(visit, done.map_err(Failed::Call))
+}
+
+async fn send(place: BlobPlace<'_>, visit: &mut Visit<'_>) -> Result<(), CallError> {
     if place.is_native
         && let Ok(Some(upload)) = parameter(visit, "upload")
     {
@@ -660,8 +630,7 @@ pub async fn get<S: Stream>(place: BlobPlace<'_>, visit: &mut Visit<'_, S>) -> R
             visit.answer.body().extend_from_slice(&body[part.start as usize..part.end as usize]);
             return Ok(());
         }
-        let store = &visit.caller.server().node.clone().blobs.store;
-        let pins = store.pin(blob.pieces.iter().map(|(id, _)| *id).collect());
+        let pins = visit.executor.server().blob_io().pin(&blob.pieces);
         // A single file stays readable once it is open. Of several, the later ones might be gone already.
         if blob.pieces.len() > 1 {
             match open(place, visit).await? {
@@ -670,7 +639,8 @@ pub async fn get<S: Stream>(place: BlobPlace<'_>, visit: &mut Visit<'_, S>) -> R
                 None => return Ok(()),
             }
         }
-        match Outgoing::open(store, pins, blob.pieces, part.start, part.end).await {
+        let opened = visit.executor.server().blob_io().read(pins, blob.pieces, part.clone()).await;
+        match opened {
             Ok(outgoing) => {
                 visit.answer.announce(part.end - part.start).stream_blob(outgoing);
                 return Ok(());
@@ -689,21 +659,18 @@ pub async fn get<S: Stream>(place: BlobPlace<'_>, visit: &mut Visit<'_, S>) -> R
     Ok(())
 }
 
-async fn open<S: Stream>(place: BlobPlace<'_>, visit: &mut Visit<'_, S>) -> Result<Option<Opened>, End> {
+async fn open(place: BlobPlace<'_>, visit: &mut Visit<'_>) -> Result<Option<Opened>, CallError> {
     if begin(place, visit, b"OPEN") { opened(visit).await } else { Ok(None) }
 }
 
 /// Runs the BLOB OPEN that was begun.
-async fn opened<S: Stream>(visit: &mut Visit<'_, S>) -> Result<Option<Opened>, End> {
-    let reply = visit.caller.call(visit.arguments.args()).await?;
-    if is_refused(visit, reply.clone()) {
-        return Ok(None);
-    }
-    Ok(Some(Opened::of(&value_of(&visit.caller.replies()[reply]))))
+async fn opened(visit: &mut Visit<'_>) -> Result<Option<Opened>, CallError> {
+    let reply = visit.execute().await?;
+    Ok(Some(Opened::of(&Value::of_reply(&visit.executor.replies()[reply]))))
 }
 
 /// The part of a blob that the request wants. `None` if there is no such part; the answer says so.
-fn part_of<S>(visit: &mut Visit<'_, S>, blob: &Opened) -> Option<Range<u64>> {
+fn part_of(visit: &mut Visit<'_>, blob: &Opened) -> Option<Range<u64>> {
     let is_current = visit.request.header("if-range").is_none_or(|known| known == blob.etag.as_bytes());
     let has_ranges = visit.request.method == Method::Get && is_current;
     let Some(range) = visit.request.header("range").filter(|_| has_ranges).and_then(range_of) else {
@@ -717,7 +684,7 @@ fn part_of<S>(visit: &mut Visit<'_, S>, blob: &Opened) -> Option<Range<u64>> {
     part
 }
 
-async fn tell_upload<S: Stream>(place: BlobPlace<'_>, visit: &mut Visit<'_, S>, upload: &[u8]) -> Result<(), End> {
+async fn tell_upload(place: BlobPlace<'_>, visit: &mut Visit<'_>, upload: &[u8]) -> Result<(), CallError> {
     if let Some(bytes) = upload_bytes(place, visit, upload).await? {
         visit.answer.status(204).header("upload-offset", bytes.to_string());
     }

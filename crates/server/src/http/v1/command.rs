@@ -7,12 +7,12 @@
 //! object.
 
 use super::body::{self, Wrong};
-use super::reply::{Bytes, error_of, put_json, value_of};
+use super::reply::{Bytes, put_json};
 use super::routing::RouteMatch;
-use crate::connection::{End, Stream};
+use crate::executor::{CallError, ErrorReply, OrEnded};
 use crate::http::apis::Visit;
 use crate::http::json::put_string;
-use crate::http::problem::{refuse, refuse_error, status_of};
+use crate::http::problem::{refuse, status_of};
 use commands::acl::may_run;
 use commands::engine::run;
 use commands::engine::session::Session;
@@ -24,38 +24,39 @@ use wire::reply::Protocol;
 use wire::value::Value;
 
 /// POST /v1/command
-pub async fn one<S: Stream>(visit: &mut Visit<'_, S>) -> Result<(), End> {
+pub async fn one(visit: &mut Visit<'_>) -> Result<(), CallError> {
     let Some(command) = said(visit, body::command) else { return Ok(()) };
-    visit.caller.session().protocol = Protocol::Resp2;
-    let reply = visit.caller.call(command.args(0)).await?;
+    visit.executor.session().protocol = Protocol::Resp2;
+    let reply = visit.executor.execute(command.args(0), visit.socket).await.or_ended()?;
     answer(visit, reply);
     Ok(())
 }
 
 /// Answers with the reply of a command.
-fn answer<S: Stream>(visit: &mut Visit<'_, S>, reply: Range<usize>) {
-    if answer_if_error(visit, &reply) {
-        return;
-    }
+fn answer(visit: &mut Visit<'_>, reply: Result<Range<usize>, ErrorReply>) {
+    let reply = match reply {
+        Ok(reply) => reply,
+        Err(error) => return answer_error_reply(visit, &error),
+    };
     let bytes = encoding(visit);
-    let value = value_of(&visit.caller.replies()[reply]);
+    let value = Value::of_reply(&visit.executor.replies()[reply]);
     put_result(visit.answer.header("content-type", "application/json").body(), &value, bytes);
 }
 
 /// GET, POST and PUT /v1/{words}: `/v1/set/greeting/hello?EX=60`. The body, if there is one, is the argument after
 /// those in the path. Parameters are arguments, too.
-pub async fn of_path<S: Stream>(found: RouteMatch, visit: &mut Visit<'_, S>) -> Result<(), End> {
+pub async fn of_path(found: RouteMatch, visit: &mut Visit<'_>) -> Result<(), CallError> {
     if let Err(wrong) = put_path_words(found, visit) {
         answer_error(visit, 400, &format!("ERR {wrong}"));
         return Ok(());
     }
-    visit.caller.session().protocol = Protocol::Resp2;
-    let reply = visit.caller.call(visit.arguments.args()).await?;
+    visit.executor.session().protocol = Protocol::Resp2;
+    let reply = visit.execute().await.or_ended()?;
     answer(visit, reply);
     Ok(())
 }
 
-fn put_path_words<S>(found: RouteMatch, visit: &mut Visit<'_, S>) -> Result<(), Wrong> {
+fn put_path_words(found: RouteMatch, visit: &mut Visit<'_>) -> Result<(), Wrong> {
     const NO_ESCAPE: &str = "a word is not spelled right: two hexadecimal digits follow a %";
     let mut words = found.capture(visit.request.path, 0).split(|byte| *byte == b'/');
     visit.arguments.begin(words.next().unwrap_or_default());
@@ -79,44 +80,47 @@ fn put_path_words<S>(found: RouteMatch, visit: &mut Visit<'_, S>) -> Result<(), 
 }
 
 /// POST /v1/pipeline
-pub async fn pipeline<S: Stream>(visit: &mut Visit<'_, S>) -> Result<(), End> {
+pub async fn pipeline(visit: &mut Visit<'_>) -> Result<(), CallError> {
     let Some(commands) = said(visit, body::commands) else { return Ok(()) };
-    visit.caller.session().protocol = Protocol::Resp2;
+    visit.executor.session().protocol = Protocol::Resp2;
     let replies = each(visit, &commands).await?;
     let bytes = encoding(visit);
     visit.answer.header("content-type", "application/json");
-    put_results(visit, &replies, bytes);
+    put_all(visit.answer.body(), &replies, bytes);
     Ok(())
 }
 
 /// POST /v1/allowed
-pub fn allowed<S: Stream>(visit: &mut Visit<'_, S>) {
+pub fn allowed(visit: &mut Visit<'_>) {
     let Some(commands) = said(visit, body::commands) else { return };
     let may = |args: &Args<'_>, session: &Session| {
         run::resolve(table(), args).is_ok_and(|resolved| may_run(session, resolved, args))
     };
-    let session = visit.caller.session();
+    let session = visit.executor.session();
     let answers: Vec<Value> =
         (0..commands.count()).map(|index| Value::Boolean(may(&commands.args(index), session))).collect();
     put_json(visit.answer.header("content-type", "application/json").body(), &Value::Array(answers), Bytes::Marked);
 }
 
 /// POST /v1/multi-exec
-pub async fn multi_exec<S: Stream>(visit: &mut Visit<'_, S>) -> Result<(), End> {
+pub async fn multi_exec(visit: &mut Visit<'_>) -> Result<(), CallError> {
     let Some(commands) = said(visit, body::commands) else { return Ok(()) };
-    visit.caller.session().protocol = Protocol::Resp2;
-    let reply = visit.caller.call_atomically(&commands).await?;
-    if answer_if_error(visit, &reply) {
-        return Ok(());
-    }
+    visit.executor.session().protocol = Protocol::Resp2;
+    let reply = match visit.executor.execute_atomic(&commands, visit.socket).await.or_ended()? {
+        Ok(reply) => reply,
+        Err(error) => {
+            answer_error_reply(visit, &error);
+            return Ok(());
+        }
+    };
     let bytes = encoding(visit);
-    let value = value_of(&visit.caller.replies()[reply]);
+    let value = Value::of_reply(&visit.executor.replies()[reply]);
     put_all(visit.answer.header("content-type", "application/json").body(), &value, bytes);
     Ok(())
 }
 
 /// POST /v1/batch
-pub async fn batch<S: Stream>(visit: &mut Visit<'_, S>) -> Result<(), End> {
+pub async fn batch(visit: &mut Visit<'_>) -> Result<(), CallError> {
     let (commands, is_atomic) = match body::batch(visit.arguments.body()) {
         Ok(batch) => batch,
         Err(wrong) => {
@@ -125,59 +129,55 @@ pub async fn batch<S: Stream>(visit: &mut Visit<'_, S>) -> Result<(), End> {
         }
     };
     if is_atomic {
-        let reply = visit.caller.call_atomically(&commands).await?;
-        let reply = &visit.caller.replies()[reply];
-        if let Some(error) = error_of(reply) {
-            refuse_error(visit.answer, error);
-            return Ok(());
-        }
-        let value = value_of(reply);
+        let reply = visit.executor.execute_atomic(&commands, visit.socket).await?;
+        let value = Value::of_reply(&visit.executor.replies()[reply]);
         let body = visit.answer.header("content-type", "application/json").body();
         body.extend_from_slice(b"{\"results\":");
         put_all(body, &value, Bytes::Marked);
     } else {
         let replies = each(visit, &commands).await?;
         visit.answer.header("content-type", "application/json").body().extend_from_slice(b"{\"results\":");
-        put_results(visit, &replies, Bytes::Marked);
+        put_all(visit.answer.body(), &replies, Bytes::Marked);
     }
     visit.answer.body().push(b'}');
     Ok(())
 }
 
-/// Runs commands one after the other. Returns where their replies are. All replies are kept until the end: once they
+/// Runs commands one after the other. Returns their replies, errors included. All replies are kept until the end: once they
 /// exceed the largest size of an argument, no further command runs.
-async fn each<S: Stream>(visit: &mut Visit<'_, S>, commands: &ArgsQueue) -> Result<Vec<Range<usize>>, End> {
-    let bytes_max = visit.caller.server().settings.bulk_bytes_max();
+async fn each(visit: &mut Visit<'_>, commands: &ArgsQueue) -> Result<Value, CallError> {
+    let bytes_max = visit.executor.server().settings.bulk_bytes_max();
     let mut replies = Vec::with_capacity(commands.count());
     for index in 0..commands.count() {
-        replies.push(if visit.caller.replies().len() <= bytes_max {
-            visit.caller.call(commands.args(index)).await?
+        let reply = if visit.executor.replies().len() <= bytes_max {
+            visit.executor.execute(commands.args(index), visit.socket).await.or_ended()?
         } else {
-            visit.caller.say_error(&format!("ERR not run: the replies before have more than {bytes_max} bytes"))
+            Err(ErrorReply::new(format!("ERR not run: the replies before have more than {bytes_max} bytes")))
+        };
+        replies.push(match reply {
+            Ok(reply) => Value::of_reply(&visit.executor.replies()[reply]),
+            Err(error) => Value::Error(error.message().to_vec()),
         });
     }
-    Ok(replies)
+    Ok(Value::Array(replies))
 }
 
-fn encoding<S>(visit: &Visit<'_, S>) -> Bytes {
+fn encoding(visit: &Visit<'_>) -> Bytes {
     let wanted = visit.request.header("upstash-encoding");
     if wanted.is_some_and(|encoding| encoding.eq_ignore_ascii_case(b"base64")) { Bytes::Base64 } else { Bytes::Marked }
 }
 
 /// The commands that `read` finds in the body. If it finds none, the answer says why.
-fn said<S>(visit: &mut Visit<'_, S>, read: fn(&[u8]) -> Result<ArgsQueue, Wrong>) -> Option<ArgsQueue> {
+fn said(visit: &mut Visit<'_>, read: fn(&[u8]) -> Result<ArgsQueue, Wrong>) -> Option<ArgsQueue> {
     let said = read(visit.arguments.body());
     said.map_err(|wrong| answer_error(visit, 400, &format!("ERR {wrong}"))).ok()
 }
 
-/// If a reply is an error, answers with that error and returns true.
-fn answer_if_error<S: Stream>(visit: &mut Visit<'_, S>, reply: &Range<usize>) -> bool {
-    let said = error_of(&visit.caller.replies()[reply.clone()]);
-    let said = said.map(|error| (status_of(error), String::from_utf8_lossy(error).into_owned()));
-    said.map(|(status, error)| answer_error(visit, status, &error)).is_some()
+fn answer_error_reply(visit: &mut Visit<'_>, error: &ErrorReply) {
+    answer_error(visit, status_of(error), &error.to_string());
 }
 
-fn answer_error<S>(visit: &mut Visit<'_, S>, status: u16, error: &str) {
+fn answer_error(visit: &mut Visit<'_>, status: u16, error: &str) {
     let body = visit.answer.status(status).header("content-type", "application/json").body();
     body.extend_from_slice(b"{\"error\":");
     put_string(body, error);
@@ -197,13 +197,7 @@ fn put_result(out: &mut Vec<u8>, value: &Value, bytes: Bytes) {
     out.push(b'}');
 }
 
-/// Writes a result for each reply.
-fn put_results<S: Stream>(visit: &mut Visit<'_, S>, replies: &[Range<usize>], bytes: Bytes) {
-    let values: Vec<Value> = replies.iter().map(|reply| value_of(&visit.caller.replies()[reply.clone()])).collect();
-    put_all(visit.answer.body(), &Value::Array(values), bytes);
-}
-
-/// Writes a result for each element of EXEC's reply.
+/// Writes a result for each element of an array of replies.
 fn put_all(out: &mut Vec<u8>, value: &Value, bytes: Bytes) {
     let values = if let Value::Array(values) = value { &values[..] } else { &[] };
     out.push(b'[');

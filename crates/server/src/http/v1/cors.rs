@@ -4,7 +4,6 @@
 //! Source: the Fetch standard, "CORS protocol".
 
 use crate::config::SettingId;
-use crate::connection::Stream;
 use crate::http::apis::Visit;
 
 /// How long a browser may remember these permissions, in seconds.
@@ -21,15 +20,15 @@ const RESPONSE_HEADERS: &str = "etag, content-range, larder-durability";
 /// # Cost
 /// Looks up `Origin`; more only for requests that have it.
 #[inline]
-pub fn allow<S: Stream>(visit: &mut Visit<'_, S>) {
+pub fn allow(visit: &mut Visit<'_>) {
     if let Some(origin) = visit.request.header_text("origin") {
         allow_origin(visit, origin);
     }
 }
 
 #[cold]
-fn allow_origin<S: Stream>(visit: &mut Visit<'_, S>, origin: &str) {
-    let origins = visit.caller.server().settings.text(const { SettingId::of("http-cors-origins") });
+fn allow_origin(visit: &mut Visit<'_>, origin: &str) {
+    let origins = visit.executor.server().settings.text(const { SettingId::of("http-cors-origins") });
     let allowed = origins.split_whitespace().find(|allowed| *allowed == "*" || *allowed == origin);
     if let Some(allowed) = allowed {
         visit.answer.header("access-control-allow-origin", allowed);
@@ -39,7 +38,7 @@ fn allow_origin<S: Stream>(visit: &mut Visit<'_, S>, origin: &str) {
 }
 
 /// Answers a browser's preflight request: which methods and headers are allowed.
-pub fn allow_methods<S: Stream>(visit: &mut Visit<'_, S>, methods: &str) {
+pub fn allow_methods(visit: &mut Visit<'_>, methods: &str) {
     if visit.request.header("access-control-request-method").is_some() {
         visit.answer.header("access-control-allow-methods", methods);
         visit.answer.header("access-control-allow-headers", REQUEST_HEADERS);

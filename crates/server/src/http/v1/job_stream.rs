@@ -15,18 +15,15 @@
 //! Invariant: each job passes the gate before it is sent.
 
 use super::body::Wrong;
-use super::is_refused;
 use super::jobs::{put_object, put_seconds};
-use super::reply::{error_of, value_of};
 use super::routing::RouteMatch;
 use super::run::{integer, parameter, put_path, time};
-use crate::connection::caller::Pace;
-use crate::connection::{Caller, End, Stream};
-use crate::errand::{Errand, may};
+use crate::executor::{CallError, Executor, OrEnded, may};
 use crate::http::apis::Visit;
 use crate::http::events::{Events, HEARTBEAT_SECONDS};
 use crate::http::problem::refuse;
 use crate::http::request::Method;
+use crate::socket::{End, Pace, Socket};
 use base::number::parse_i64;
 use commands::queues::NOTE_BYTES_MAX;
 use keyspace::queue::JobNumber;
@@ -58,7 +55,7 @@ pub struct JobStream {
 }
 
 /// GET /v1/queues/{queue}/stream
-pub async fn open<S: Stream>(found: RouteMatch, visit: &mut Visit<'_, S>) -> Result<(), End> {
+pub async fn open(found: RouteMatch, visit: &mut Visit<'_>) -> Result<(), CallError> {
     let stream = match read(found, visit) {
         Ok(stream) => stream,
         Err(wrong) => {
@@ -70,16 +67,13 @@ pub async fn open<S: Stream>(found: RouteMatch, visit: &mut Visit<'_, S>) -> Res
     let (queue, id) = (&stream.queue, JobNumber(0).id(&stream.queue));
     let needed: [&[&[u8]]; 4] =
         [&[b"GETJOB", b"FROM", queue], &[b"AWAITJOB", &id], &[b"SHOW", &id], &[b"JSCAN", b"0", b"QUEUE", queue]];
-    if let Some(words) = needed.into_iter().find(|words| !may(visit.caller.session(), words)) {
+    if let Some(words) = needed.into_iter().find(|words| !may(visit.executor.session(), words)) {
         let command = String::from_utf8_lossy(words[0]);
         refuse(visit.answer, 403, &format!("the user may not run {command} on this queue"));
         return Ok(());
     }
     visit.arguments.begin(b"QLEN").add(&stream.queue);
-    let reply = visit.caller.call(visit.arguments.args()).await?;
-    if is_refused(visit, reply) {
-        return Ok(());
-    }
+    visit.execute().await?;
     let answer = visit.answer.header("content-type", "text/event-stream").header("cache-control", "no-store");
     if visit.request.method != Method::Head {
         answer.stream(Events::Jobs(Arc::new(stream)));
@@ -87,7 +81,7 @@ pub async fn open<S: Stream>(found: RouteMatch, visit: &mut Visit<'_, S>) -> Res
     Ok(())
 }
 
-fn read<S: Stream>(found: RouteMatch, visit: &mut Visit<'_, S>) -> Result<JobStream, Wrong> {
+fn read(found: RouteMatch, visit: &mut Visit<'_>) -> Result<JobStream, Wrong> {
     visit.arguments.begin(b"");
     put_path(found, visit, 0)?;
     let queue = visit.arguments.args().at(1).to_vec();
@@ -113,9 +107,9 @@ fn read<S: Stream>(found: RouteMatch, visit: &mut Visit<'_, S>) -> Result<JobStr
 }
 
 /// Sends jobs until the connection ends. The head of the answer has been sent.
-pub async fn serve<S: Stream>(caller: &mut Caller<S>, stream: &JobStream, pace: Pace) -> End {
+pub async fn serve(executor: &mut Executor, socket: &mut Socket, stream: &JobStream, pace: Pace) -> End {
     let mut given = Given { jobs: Vec::new(), ended: JoinSet::new(), looked_at: Instant::now() };
-    match give(caller, stream, &mut given, pace).await {
+    match give(executor, socket, stream, &mut given, pace).await {
         Ok(never) => match never {},
         Err(end) => end,
     }
@@ -131,18 +125,19 @@ struct Given {
     looked_at: Instant,
 }
 
-async fn give<S: Stream>(
-    caller: &mut Caller<S>,
+async fn give(
+    executor: &mut Executor,
+    socket: &mut Socket,
     stream: &JobStream,
     given: &mut Given,
     pace: Pace,
 ) -> Result<Infallible, End> {
-    let mut jobs = given.resume(caller, stream).await?;
+    let mut jobs = given.resume(executor, socket, stream).await?;
     let mut sent_at = Instant::now();
     loop {
         let mut out = Vec::new();
         for job in &jobs {
-            given.watch(caller, job.get(1).and_then(Value::as_bytes).unwrap_or_default());
+            given.watch(executor, job.get(1).and_then(Value::as_bytes).unwrap_or_default());
             out.extend_from_slice(b"id: ");
             out.extend_from_slice(&given.list());
             out.extend_from_slice(b"\ndata: ");
@@ -153,18 +148,18 @@ async fn give<S: Stream>(
             out.extend_from_slice(b":\n\n");
         }
         if !out.is_empty() {
-            caller.settle().await.map_err(|_| End::Io)?;
-            caller.send(&out, pace).await?;
+            executor.wait_committed().await.map_err(|_| End::Io)?;
+            socket.send(&out, pace).await?;
             sent_at = Instant::now();
         }
-        caller.begin_turn();
+        executor.begin_turn();
         given.forget_ended();
         jobs = match stream.prefetch.saturating_sub(given.jobs.len()) {
             0 => {
-                given.wait_for_room(caller, stream).await?;
+                given.wait_for_room(executor, socket, stream).await?;
                 Vec::new()
             }
-            count => take(caller, stream, count).await?,
+            count => take(executor, socket, stream, count).await?,
         };
     }
 }
@@ -177,31 +172,35 @@ fn short(id: &[u8]) -> &[u8] {
 
 impl Given {
     /// Notes the jobs that a worker still has which connects again. Returns those that it may not have seen.
-    async fn resume<S: Stream>(&mut self, caller: &mut Caller<S>, stream: &JobStream) -> Result<Vec<Vec<Value>>, End> {
+    async fn resume(
+        &mut self,
+        executor: &mut Executor,
+        socket: &mut Socket,
+        stream: &JobStream,
+    ) -> Result<Vec<Vec<Value>>, End> {
         // All workers without a name would have the same jobs.
         let Some(last) = stream.last.as_ref().filter(|_| !stream.worker.is_empty()) else { return Ok(Vec::new()) };
         let seen: BTreeSet<&[u8]> = last.split(|byte| *byte == b',').collect();
         let id_of = |job: &[Value]| job[1].as_bytes().unwrap_or_default().to_vec();
         let (known, mut missed): (Vec<_>, Vec<_>) =
-            held(caller, stream).await?.into_iter().partition(|job| seen.contains(short(&id_of(job))));
+            held(executor, socket, stream).await?.into_iter().partition(|job| seen.contains(short(&id_of(job))));
         for job in &known {
-            self.watch(caller, &id_of(job));
+            self.watch(executor, &id_of(job));
         }
         // It may have taken any number by other requests.
         missed.truncate(PREFETCH_MAX as usize);
         Ok(missed)
     }
 
-    fn watch<S: Stream>(&mut self, caller: &mut Caller<S>, id: &[u8]) {
+    fn watch(&mut self, executor: &Executor, id: &[u8]) {
         // It was returned, and the same worker has it again.
         if self.jobs.iter().any(|(held, _)| held == id) {
             return;
         }
-        let server = Arc::clone(caller.server());
-        let (mut errand, awaited) = (Errand::new(&server, caller.session()), id.to_vec());
+        let (mut watcher, awaited) = (executor.detached(), id.to_vec());
         let task = self.ended.spawn(async move {
-            let outcome = errand.run(&[b"AWAITJOB", &awaited]).await?;
-            error_of(&outcome.reply).is_none().then_some(awaited)
+            let has_ended = watcher.call(&[b"AWAITJOB", &awaited]).await.is_ok();
+            has_ended.then_some(awaited)
         });
         self.jobs.push((id.to_vec(), task));
     }
@@ -221,7 +220,12 @@ impl Given {
     }
 
     /// Waits until a job has ended, or looks for jobs that were returned.
-    async fn wait_for_room<S: Stream>(&mut self, caller: &mut Caller<S>, stream: &JobStream) -> Result<(), End> {
+    async fn wait_for_room(
+        &mut self,
+        executor: &mut Executor,
+        socket: &mut Socket,
+        stream: &JobStream,
+    ) -> Result<(), End> {
         let left = LOOK_EVERY.saturating_sub(self.looked_at.elapsed());
         if !left.is_zero() {
             let ended = async {
@@ -230,13 +234,13 @@ impl Given {
                     None => pending().await,
                 }
             };
-            if let Some(Some(id)) = caller.wait_for(left, ended).await? {
+            if let Some(Some(id)) = executor.wait_for(socket, left, ended).await? {
                 self.jobs.retain(|(held, _)| *held != id);
             }
             return Ok(());
         }
         for (id, task) in std::mem::take(&mut self.jobs) {
-            if has(&ask(caller, &[b"SHOW", &id]).await?, stream) {
+            if has(&ask(executor, socket, &[b"SHOW", &id]).await?, stream) {
                 self.jobs.push((id, task));
             } else {
                 task.abort();
@@ -247,15 +251,15 @@ impl Given {
     }
 }
 
-async fn ask<S: Stream>(caller: &mut Caller<S>, words: &[&[u8]]) -> Result<Value, End> {
-    caller.begin();
-    let reply = caller.call_own(words).await?;
-    let reply = &caller.replies()[reply];
-    if let Some(error) = error_of(reply) {
-        tracing::debug!(error = %String::from_utf8_lossy(error), "a stream of jobs ends");
-        return Err(End::Closed);
+async fn ask(executor: &mut Executor, socket: &mut Socket, words: &[&[u8]]) -> Result<Value, End> {
+    executor.begin();
+    match executor.execute_own(words, socket).await.or_ended()? {
+        Ok(reply) => Ok(Value::of_reply(&executor.replies()[reply])),
+        Err(error) => {
+            tracing::debug!(%error, "a stream of jobs ends");
+            Err(End::Closed)
+        }
     }
-    Ok(value_of(reply))
 }
 
 /// Whether the worker has this job, as SHOW has it.
@@ -268,7 +272,12 @@ fn has(job: &Value, stream: &JobStream) -> bool {
 }
 
 /// Takes the next jobs, and waits for one. Each is `[queue, id, body]`.
-async fn take<S: Stream>(caller: &mut Caller<S>, stream: &JobStream, count: usize) -> Result<Vec<Vec<Value>>, End> {
+async fn take(
+    executor: &mut Executor,
+    socket: &mut Socket,
+    stream: &JobStream,
+    count: usize,
+) -> Result<Vec<Vec<Value>>, End> {
     let (timeout, count) = (HEARTBEAT.as_millis().to_string(), count.to_string());
     let mut words: Vec<&[u8]> = vec![b"GETJOB", b"TIMEOUT", timeout.as_bytes(), b"COUNT", count.as_bytes()];
     words.extend([b"WORKER", &stream.worker[..]]);
@@ -276,17 +285,17 @@ async fn take<S: Stream>(caller: &mut Caller<S>, stream: &JobStream, count: usiz
         words.extend([b"LEASE", &lease[..]]);
     }
     words.extend([b"FROM", &stream.queue[..]]);
-    let Value::Array(jobs) = ask(caller, &words).await? else { return Ok(Vec::new()) };
+    let Value::Array(jobs) = ask(executor, socket, &words).await? else { return Ok(Vec::new()) };
     Ok(jobs.into_iter().filter_map(|job| if let Value::Array(job) = job { Some(job) } else { None }).collect())
 }
 
 /// The jobs that the worker has.
-async fn held<S: Stream>(caller: &mut Caller<S>, stream: &JobStream) -> Result<Vec<Vec<Value>>, End> {
+async fn held(executor: &mut Executor, socket: &mut Socket, stream: &JobStream) -> Result<Vec<Vec<Value>>, End> {
     let (mut jobs, mut cursor) = (Vec::new(), b"0".to_vec());
     loop {
         let words =
             [b"JSCAN", &cursor[..], b"COUNT", b"1000", b"QUEUE", &stream.queue, b"STATE", b"active", b"REPLY", b"all"];
-        let Value::Array(parts) = ask(caller, &words).await? else { break };
+        let Value::Array(parts) = ask(executor, socket, &words).await? else { break };
         let [Value::Bulk(next), Value::Array(page)] = &parts[..] else { break };
         for job in page.iter().filter(|job| has(job, stream)) {
             let Value::Map(fields) = job else { continue };

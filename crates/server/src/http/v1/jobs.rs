@@ -8,11 +8,10 @@
 //! ```
 
 use super::body::Wrong;
-use super::is_refused;
-use super::reply::{Bytes, put_json, value_of};
+use super::reply::{Bytes, put_json};
 use super::routing::RouteMatch;
 use super::run::{integer, parameter, put_path, time};
-use crate::connection::{End, Stream};
+use crate::executor::CallError;
 use crate::http::apis::Visit;
 use crate::http::problem::refuse;
 use base::number::parse_i64;
@@ -26,27 +25,24 @@ fn seconds(ms: u64) -> Vec<u8> {
     format!("{}.{:03}", ms / 1_000, ms % 1_000).into_bytes()
 }
 
-pub(super) fn put_seconds<S>(visit: &mut Visit<'_, S>, word: &str, ms: u64) {
+pub(super) fn put_seconds(visit: &mut Visit<'_>, word: &str, ms: u64) {
     visit.arguments.add(word.as_bytes()).add(&seconds(ms));
 }
 
 /// POST /v1/queues/{queue}/jobs
-pub async fn add<S: Stream>(found: RouteMatch, visit: &mut Visit<'_, S>) -> Result<(), End> {
+pub async fn add(found: RouteMatch, visit: &mut Visit<'_>) -> Result<(), CallError> {
     if let Err(wrong) = put_add(found, visit) {
         refuse(visit.answer, 400, &wrong);
         return Ok(());
     }
-    let reply = visit.caller.call(visit.arguments.args()).await?;
-    if is_refused(visit, reply.clone()) {
-        return Ok(());
-    }
-    let id = value_of(&visit.caller.replies()[reply]);
+    let reply = visit.execute().await?;
+    let id = Value::of_reply(&visit.executor.replies()[reply]);
     let body = visit.answer.status(201).header("content-type", "application/json").body();
     put_object(body, &["id"], &[id]);
     Ok(())
 }
 
-fn put_add<S: Stream>(found: RouteMatch, visit: &mut Visit<'_, S>) -> Result<(), Wrong> {
+fn put_add(found: RouteMatch, visit: &mut Visit<'_>) -> Result<(), Wrong> {
     visit.arguments.begin(b"ADDJOB");
     put_path(found, visit, 0)?;
     visit.arguments.add_body().add(b"0");
@@ -81,7 +77,7 @@ fn put_add<S: Stream>(found: RouteMatch, visit: &mut Visit<'_, S>) -> Result<(),
 }
 
 /// POST /v1/queues/{queue}/take
-pub async fn take<S: Stream>(found: RouteMatch, visit: &mut Visit<'_, S>) -> Result<(), End> {
+pub async fn take(found: RouteMatch, visit: &mut Visit<'_>) -> Result<(), CallError> {
     let is_list = match put_take(found, visit) {
         Ok(is_list) => is_list,
         Err(wrong) => {
@@ -89,11 +85,8 @@ pub async fn take<S: Stream>(found: RouteMatch, visit: &mut Visit<'_, S>) -> Res
             return Ok(());
         }
     };
-    let reply = visit.caller.call(visit.arguments.args()).await?;
-    if is_refused(visit, reply.clone()) {
-        return Ok(());
-    }
-    let jobs = match value_of(&visit.caller.replies()[reply]) {
+    let reply = visit.execute().await?;
+    let jobs = match Value::of_reply(&visit.executor.replies()[reply]) {
         Value::Array(jobs) => jobs,
         _ => Vec::new(),
     };
@@ -120,7 +113,7 @@ pub async fn take<S: Stream>(found: RouteMatch, visit: &mut Visit<'_, S>) -> Res
 }
 
 /// Builds the command. Returns whether a number of jobs was asked for, so that the answer is a list.
-fn put_take<S: Stream>(found: RouteMatch, visit: &mut Visit<'_, S>) -> Result<bool, Wrong> {
+fn put_take(found: RouteMatch, visit: &mut Visit<'_>) -> Result<bool, Wrong> {
     let (wait_ms, count) = (time(visit, "wait")?.filter(|ms| *ms != 0), integer(visit, "count")?);
     if count.as_deref().and_then(parse_i64).is_some_and(|count| count < 1) {
         return Err("count is an integer from 1 on".to_owned());
@@ -145,21 +138,21 @@ fn put_take<S: Stream>(found: RouteMatch, visit: &mut Visit<'_, S>) -> Result<bo
 }
 
 /// POST /v1/jobs/{id}/nack
-pub async fn fail<S: Stream>(found: RouteMatch, visit: &mut Visit<'_, S>) -> Result<(), End> {
+pub async fn fail(found: RouteMatch, visit: &mut Visit<'_>) -> Result<(), CallError> {
     if let Err(wrong) = put_fail(found, visit) {
         refuse(visit.answer, 400, &wrong);
         return Ok(());
     }
-    let reply = visit.caller.call(visit.arguments.args()).await?;
-    if visit.caller.replies()[reply.clone()] == *b":1\r\n" {
+    let reply = visit.execute().await?;
+    if visit.executor.replies()[reply.clone()] == *b":1\r\n" {
         visit.answer.status(204);
-    } else if !is_refused(visit, reply) {
+    } else {
         refuse(visit.answer, 404, "no worker has such a job");
     }
     Ok(())
 }
 
-fn put_fail<S: Stream>(found: RouteMatch, visit: &mut Visit<'_, S>) -> Result<(), Wrong> {
+fn put_fail(found: RouteMatch, visit: &mut Visit<'_>) -> Result<(), Wrong> {
     visit.arguments.begin(b"NACK");
     put_path(found, visit, 0)?;
     if let Some(ms) = time(visit, "delay")? {
@@ -170,7 +163,7 @@ fn put_fail<S: Stream>(found: RouteMatch, visit: &mut Visit<'_, S>) -> Result<()
 }
 
 /// GET /v1/jobs/{id}/result
-pub async fn result<S: Stream>(found: RouteMatch, visit: &mut Visit<'_, S>) -> Result<(), End> {
+pub async fn result(found: RouteMatch, visit: &mut Visit<'_>) -> Result<(), CallError> {
     // For the command, a time of 0 would mean "for ever".
     let wait_ms = match time(visit, "wait") {
         Ok(wait_ms) => wait_ms.unwrap_or(0).max(1),
@@ -185,11 +178,8 @@ pub async fn result<S: Stream>(found: RouteMatch, visit: &mut Visit<'_, S>) -> R
         return Ok(());
     }
     visit.arguments.add(b"TIMEOUT").add_number(wait_ms);
-    let reply = visit.caller.call(visit.arguments.args()).await?;
-    if is_refused(visit, reply.clone()) {
-        return Ok(());
-    }
-    match value_of(&visit.caller.replies()[reply]) {
+    let reply = visit.execute().await?;
+    match Value::of_reply(&visit.executor.replies()[reply]) {
         Value::Array(parts) => {
             let body = visit.answer.header("content-type", "application/json").body();
             put_object(body, &["outcome", "result"], &parts);

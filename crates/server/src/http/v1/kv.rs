@@ -13,14 +13,13 @@
 
 use super::body::Wrong;
 use super::conditions::{self, MALFORMED};
-use super::is_refused;
 use super::reply::{Bytes, bulk_at, number_at, put_json};
 use super::routing::RouteMatch;
 use super::run::{put_path, time, wants_json};
-use crate::connection::{End, Stream};
+use crate::executor::{CallError, ErrorReply};
 use crate::http::apis::Visit;
 use crate::http::media_type;
-use crate::http::problem::{refuse, refuse_error};
+use crate::http::problem::refuse;
 use crate::http::request::Method;
 use crate::renamed_commands;
 use base::SharedBytes;
@@ -67,7 +66,7 @@ fn tag(value: &[u8]) -> Tag {
 }
 
 /// Begins a command whose first argument is the key. Returns false if the key has an invalid escape.
-fn begin<S: Stream>(found: RouteMatch, visit: &mut Visit<'_, S>, name: &[u8]) -> bool {
+fn begin(found: RouteMatch, visit: &mut Visit<'_>, name: &[u8]) -> bool {
     visit.arguments.begin(name);
     put_path(found, visit, 0).map_err(|wrong| _ = refuse(visit.answer, 400, &wrong)).is_ok()
 }
@@ -77,21 +76,19 @@ static GETVER: LazyLock<Option<Resolved>> =
     LazyLock::new(|| (!table().is_renamed(b"GETVER")).then(|| Resolved::of(table(), "GETVER")));
 
 /// GET and HEAD.
-pub async fn get<S: Stream>(found: RouteMatch, visit: &mut Visit<'_, S>) -> Result<(), End> {
+pub async fn get(found: RouteMatch, visit: &mut Visit<'_>) -> Result<(), CallError> {
     if !begin(found, visit, b"GETVER") {
         return Ok(());
     }
     let Some(getver) = *GETVER else {
-        refuse_error(visit.answer, renamed_commands::refusal(b"GETVER").reply().as_bytes());
-        return Ok(());
+        return Err(ErrorReply::new(renamed_commands::refusal(b"GETVER").reply()).into());
     };
     visit.arguments.add(b"MEDIATYPE");
-    visit.caller.keep_apart(true);
-    let reply = pin!(visit.caller.call_resolved(visit.arguments.args(), getver)).await?;
-    let apart = visit.caller.take_apart();
-    match versioned(visit.caller.replies(), reply.clone(), apart) {
+    visit.executor.keep_apart(true);
+    let reply = pin!(visit.executor.execute_resolved(visit.arguments.args(), getver, visit.socket)).await?;
+    let apart = visit.executor.take_apart();
+    match versioned(visit.executor.replies(), reply, apart) {
         Some(found) => answer(visit, found),
-        None if is_refused(visit, reply) => {}
         None => _ = refuse(visit.answer, 404, "there is no such key"),
     }
     Ok(())
@@ -140,9 +137,9 @@ fn versioned(replies: &[u8], reply: Range<usize>, apart: Option<SharedBytes>) ->
     Some(Versioned { value, version, media_type })
 }
 
-fn answer<S: Stream>(visit: &mut Visit<'_, S>, found: Versioned) {
+fn answer(visit: &mut Visit<'_>, found: Versioned) {
     let Versioned { value, version, media_type } = found;
-    let replies = visit.caller.replies();
+    let replies = visit.executor.replies();
     let media_type = media_type.map(|place| &replies[place]);
     // A value that is JSON already is not wrapped in a string.
     let is_told_in_json = !media_type::is_json(media_type) && wants_json(visit);
@@ -229,7 +226,7 @@ pub(super) fn range_of(header: &[u8]) -> Option<ByteRange> {
 }
 
 /// PUT.
-pub async fn put<S: Stream>(found: RouteMatch, visit: &mut Visit<'_, S>) -> Result<(), End> {
+pub async fn put(found: RouteMatch, visit: &mut Visit<'_>) -> Result<(), CallError> {
     if !begin(found, visit, b"SET") {
         return Ok(());
     }
@@ -246,13 +243,14 @@ pub async fn put<S: Stream>(found: RouteMatch, visit: &mut Visit<'_, S>) -> Resu
         }
     }
     let given_away = visit.arguments.give_away();
-    visit.caller.lend(given_away.as_ref());
-    let reply = pin!(visit.caller.call(visit.arguments.args_in(given_away.as_ref()))).await?;
-    visit.caller.lend(None);
-    if visit.caller.replies()[reply.clone()] == *b"+OK\r\n" {
-        let version = visit.caller.session().written_version.0;
+    visit.executor.lend(given_away.as_ref());
+    let reply = pin!(visit.executor.execute(visit.arguments.args_in(given_away.as_ref()), visit.socket)).await;
+    visit.executor.lend(None);
+    let reply = reply?;
+    if visit.executor.replies()[reply.clone()] == *b"+OK\r\n" {
+        let version = visit.executor.session().written_version.0;
         visit.answer.status(204).etag(version);
-    } else if !is_refused(visit, reply) {
+    } else {
         refuse(visit.answer, 412, UNMET);
     }
     Ok(())
@@ -261,7 +259,7 @@ pub async fn put<S: Stream>(found: RouteMatch, visit: &mut Visit<'_, S>) -> Resu
 const UNMET: &str = "the key is not at that version";
 
 /// Adds media type, condition and time to live. Returns false if the condition can never hold.
-fn put_options<S>(visit: &mut Visit<'_, S>) -> Result<bool, Wrong> {
+fn put_options(visit: &mut Visit<'_>) -> Result<bool, Wrong> {
     if let Some(media_type) = media_type::said(visit.request) {
         visit.arguments.add(b"MEDIATYPE").add(media_type);
     }
@@ -286,7 +284,7 @@ fn put_options<S>(visit: &mut Visit<'_, S>) -> Result<bool, Wrong> {
 }
 
 /// DELETE.
-pub async fn delete<S: Stream>(found: RouteMatch, visit: &mut Visit<'_, S>) -> Result<(), End> {
+pub async fn delete(found: RouteMatch, visit: &mut Visit<'_>) -> Result<(), CallError> {
     let condition = visit.request.header("if-match").map(tag);
     let name: &[u8] = if matches!(condition, Some(Tag::Version(_))) { b"DELIFVER" } else { b"DEL" };
     if !begin(found, visit, name) {
@@ -304,10 +302,10 @@ pub async fn delete<S: Stream>(found: RouteMatch, visit: &mut Visit<'_, S>) -> R
         }
         Some(Tag::Any) | None => {}
     }
-    let reply = pin!(visit.caller.call(visit.arguments.args())).await?;
-    if visit.caller.replies()[reply.clone()] == *b":1\r\n" {
+    let reply = pin!(visit.execute()).await?;
+    if visit.executor.replies()[reply.clone()] == *b":1\r\n" {
         visit.answer.status(204);
-    } else if !is_refused(visit, reply) {
+    } else {
         match condition {
             None => refuse(visit.answer, 404, "there is no such key"),
             Some(_) => refuse(visit.answer, 412, UNMET),

@@ -50,7 +50,7 @@ use super::events::Events;
 use super::incoming::Incoming;
 use super::problem::{refuse, refuse_error};
 use super::request::Method;
-use crate::connection::{End, Stream};
+use crate::executor::{CallError, OrEnded};
 use base::{DB_COUNT, DbId};
 use blobs::BlobPlace;
 use commands::engine::level::Level;
@@ -65,13 +65,13 @@ use wire::reply::Protocol;
 /// # Errors
 /// The connection must end.
 #[inline]
-pub async fn admit<S: Stream>(visit: &mut Visit<'_, S>) -> Result<Admitted, End> {
+pub async fn admit(visit: &mut Visit<'_>) -> Result<Admitted, CallError> {
     let Some(found) = find(visit) else {
         cors::allow(visit);
         return Ok(Admitted::No);
     };
     let is_let_in =
-        visit.login.is_known(visit.caller, visit.request.header("authorization")) || Box::pin(log_in(visit)).await?;
+        visit.login.is_known(visit.executor, visit.request.header("authorization")) || Box::pin(log_in(visit)).await?;
     if is_let_in
         && passes(validation::check_head(found.route(), visit.request), visit)
         && select(visit)
@@ -82,7 +82,7 @@ pub async fn admit<S: Stream>(visit: &mut Visit<'_, S>) -> Result<Admitted, End>
         if matches!(found.route().action, Action::BlobPut) {
             return Ok(Admitted::Streams(Uploading::V1(found)));
         }
-        let body_bytes_max = visit.caller.server().settings.bulk_bytes_max();
+        let body_bytes_max = visit.executor.server().settings.bulk_bytes_max();
         return Ok(Admitted::Yes { api: Api::V1(found), body_bytes_max, may_wait: found.route().may_wait });
     }
     cors::allow(visit);
@@ -90,7 +90,7 @@ pub async fn admit<S: Stream>(visit: &mut Visit<'_, S>) -> Result<Admitted, End>
 }
 
 /// The route of a request. If there is none, the answer says why.
-fn find<S: Stream>(visit: &mut Visit<'_, S>) -> Option<RouteMatch> {
+fn find(visit: &mut Visit<'_>) -> Option<RouteMatch> {
     let (method, path) = (visit.request.method, visit.request.path);
     match routing::find(method, path) {
         Match::Found(found) => Some(found),
@@ -119,8 +119,8 @@ fn find<S: Stream>(visit: &mut Visit<'_, S>) -> Option<RouteMatch> {
 }
 
 /// Sets the session's user to that of the request. Returns false if that fails; the answer says why.
-async fn log_in<S: Stream>(visit: &mut Visit<'_, S>) -> Result<bool, End> {
-    let detail = match visit.login.check(visit.caller, visit.request.header("authorization")).await? {
+async fn log_in(visit: &mut Visit<'_>) -> Result<bool, CallError> {
+    let detail = match visit.login.check(visit.executor, visit.request.header("authorization")).await? {
         LoggedIn::Yes => return Ok(true),
         LoggedIn::Missing => "this server asks for a user and a password",
         LoggedIn::Wrong => "the Authorization header is not a user's of this server: Basic, or Bearer user:password",
@@ -131,17 +131,17 @@ async fn log_in<S: Stream>(visit: &mut Visit<'_, S>) -> Result<bool, End> {
 
 /// Whether a check has passed. If not, the answer says why.
 #[inline]
-fn passes<S>(checked: Result<(), body::Wrong>, visit: &mut Visit<'_, S>) -> bool {
+fn passes(checked: Result<(), body::Wrong>, visit: &mut Visit<'_>) -> bool {
     checked.map_err(|wrong| _ = refuse(visit.answer, 400, &wrong)).is_ok()
 }
 
 /// The value of `Larder-Sync`.
-fn sync<'r, S>(visit: &Visit<'r, S>) -> Option<&'r [u8]> {
+fn sync<'r>(visit: &Visit<'r>) -> Option<&'r [u8]> {
     visit.request.header("larder-sync")
 }
 
 /// Whether the value of `Larder-Sync` is valid.
-fn understands_sync<S>(found: RouteMatch, visit: &mut Visit<'_, S>) -> bool {
+fn understands_sync(found: RouteMatch, visit: &mut Visit<'_>) -> bool {
     let only_reads = || found.route().method == Method::Get && !matches!(found.route().action, Action::PathCommand);
     let is_known = matches!(sync(visit), None | Some(b"os" | b"disk")) || only_reads();
     if !is_known {
@@ -151,17 +151,17 @@ fn understands_sync<S>(found: RouteMatch, visit: &mut Visit<'_, S>) -> bool {
 }
 
 /// Sets the level of replies that the request wants. Returns false if there is no such level.
-fn set_level<S: Stream>(visit: &mut Visit<'_, S>) -> bool {
+fn set_level(visit: &mut Visit<'_>) -> bool {
     let Some(name) = visit.request.header("larder-level") else { return true };
     match Level::named(name) {
-        Some(level) => visit.caller.session().level = level,
+        Some(level) => visit.executor.session().level = level,
         None => _ = refuse(visit.answer, 400, "Larder-Level is one, quorum, all or strong"),
     }
     Level::named(name).is_some()
 }
 
 /// Whether the body is unencoded. An encoding would be forgotten.
-fn takes_body<S>(found: RouteMatch, visit: &mut Visit<'_, S>) -> bool {
+fn takes_body(found: RouteMatch, visit: &mut Visit<'_>) -> bool {
     if found.route().body.is_none() {
         return true;
     }
@@ -176,14 +176,14 @@ fn takes_body<S>(found: RouteMatch, visit: &mut Visit<'_, S>) -> bool {
 }
 
 /// Selects the database in `?db=`. Returns false if it does not exist.
-fn select<S: Stream>(visit: &mut Visit<'_, S>) -> bool {
-    visit.caller.session().protocol = Protocol::Resp3;
+fn select(visit: &mut Visit<'_>) -> bool {
+    visit.executor.session().protocol = Protocol::Resp3;
     let db = match visit.request.parameter("db") {
         None => Some(0),
         Some(text) => text.ok().and_then(|text| base::number::parse_u64(&text)).filter(|db| *db < DB_COUNT as u64),
     };
     match db {
-        Some(db) => visit.caller.session().db = DbId(db as u8),
+        Some(db) => visit.executor.session().db = DbId(db as u8),
         None => _ = refuse(visit.answer, 400, "db is the number of a database, 0 to 15"),
     }
     db.is_some()
@@ -194,13 +194,13 @@ fn select<S: Stream>(visit: &mut Visit<'_, S>) -> bool {
 /// # Errors
 /// The connection must end.
 #[inline]
-pub async fn answer<S: Stream>(found: RouteMatch, visit: &mut Visit<'_, S>) -> Result<(), End> {
+pub async fn answer(found: RouteMatch, visit: &mut Visit<'_>) -> Result<(), CallError> {
     if !passes(validation::check_body(found.route(), visit.request, visit.arguments.body()), visit) {
         cors::allow(visit);
         return Ok(());
     }
-    let written = visit.caller.session().written;
-    match found.route().action {
+    let written = visit.executor.last_write();
+    let answered = match found.route().action {
         // Pinned in place, because `await` alone would move each future twice.
         Action::KvGet => pin!(kv::get(found, visit)).await,
         Action::KvPut => pin!(kv::put(found, visit)).await,
@@ -240,8 +240,12 @@ pub async fn answer<S: Stream>(found: RouteMatch, visit: &mut Visit<'_, S>) -> R
         Action::SubscribeHosted => Box::pin(subscribe::messages(found, visit, Events::Hosted)).await,
         Action::Changes => Box::pin(subscribe::changes(visit)).await,
         Action::Run(words, shape) => pin!(run::run(found, visit, words, shape)).await,
-    }?;
-    if written != visit.caller.session().written {
+    };
+    // Here and not in `apis.rs`, so that the response gets its CORS headers.
+    if let Err(error) = answered.or_ended()? {
+        refuse_error(visit.answer, &error);
+    }
+    if written != visit.executor.last_write() {
         tell_durability(visit).await?;
     }
     cors::allow(visit);
@@ -252,14 +256,10 @@ pub async fn answer<S: Stream>(found: RouteMatch, visit: &mut Visit<'_, S>) -> R
 ///
 /// # Errors
 /// The connection must end.
-pub async fn receive<S: Stream>(
-    found: RouteMatch,
-    visit: &mut Visit<'_, S>,
-    incoming: &mut Incoming,
-) -> Result<(), End> {
-    let written = visit.caller.session().written;
+pub async fn receive(found: RouteMatch, visit: &mut Visit<'_>, incoming: &mut Incoming) -> Result<(), CallError> {
+    let written = visit.executor.last_write();
     blobs::put(BlobPlace::of(found, visit.request.path), visit, incoming).await?;
-    if written != visit.caller.session().written {
+    if written != visit.executor.last_write() {
         tell_durability(visit).await?;
     }
     cors::allow(visit);
@@ -267,30 +267,18 @@ pub async fn receive<S: Stream>(
 }
 
 /// Waits for the disk if the request wants it, and reports how durable its writes are.
-async fn tell_durability<S: Stream>(visit: &mut Visit<'_, S>) -> Result<(), End> {
+async fn tell_durability(visit: &mut Visit<'_>) -> Result<(), CallError> {
     if sync(visit) == Some(b"disk") {
-        Box::pin(visit.caller.durable()).await?;
+        Box::pin(visit.executor.wait_durable(visit.socket)).await?;
     }
-    let is_member = visit.caller.server().node.cluster.is_some();
-    let level = visit.caller.session().level;
+    let is_member = visit.executor.server().is_cluster_member();
+    let level = visit.executor.session().level;
     let reached = match level {
         Level::All if is_member => "all",
         Level::Quorum | Level::Strong if is_member => "majority",
-        _ if visit.caller.is_durable() => "disk",
+        _ if visit.executor.is_durable() => "disk",
         _ => "os",
     };
     visit.answer.header("larder-durability", reached);
     Ok(())
-}
-
-/// If a reply is an error, answers with that error and returns true.
-fn is_refused<S: Stream>(visit: &mut Visit<'_, S>, reply: std::ops::Range<usize>) -> bool {
-    let reply = &visit.caller.replies()[reply];
-    match reply::error_of(reply) {
-        None => false,
-        Some(error) => {
-            refuse_error(visit.answer, error);
-            true
-        }
-    }
 }

@@ -17,7 +17,6 @@
 use super::conditions;
 use super::page;
 use super::routes::{Action, EVERYWHERE, Parameter, Place, ROUTES, Route, STATUSES_EVERYWHERE, Shape, Word};
-use crate::connection::Stream;
 use crate::http::apis::Visit;
 use crate::http::media_type::Sandbox;
 use crate::http::request::Method;
@@ -37,7 +36,7 @@ struct StaticPage {
 }
 
 impl StaticPage {
-    fn answer<S: Stream>(&self, visit: &mut Visit<'_, S>) {
+    fn answer(&self, visit: &mut Visit<'_>) {
         let body = self.body.replace(EXAMPLE_ORIGIN, &origin_asked(visit));
         let etag = format!("\"{:08x}-{}\"", crc32c(body.as_bytes()), body.len());
         const NO_CACHE: &str = "cache-control: no-cache\r\n";
@@ -50,9 +49,9 @@ impl StaticPage {
 }
 
 /// Scheme, name and port that the client used; the configured port if the request does not say.
-fn origin_asked<S: Stream>(visit: &Visit<'_, S>) -> String {
+fn origin_asked(visit: &Visit<'_>) -> String {
     let scheme = if visit.port.is_tls() { "https" } else { "http" };
-    let port = || visit.caller.server().settings.number(visit.port.setting());
+    let port = || visit.executor.server().settings.number(visit.port.setting());
     let host = visit.request.header_text("host").filter(|host| is_host(host));
     host.map_or_else(|| format!("{scheme}://localhost:{}", port()), |host| format!("{scheme}://{host}"))
 }
@@ -65,14 +64,14 @@ fn is_host(host: &str) -> bool {
 }
 
 /// GET /v1/openapi.json
-pub fn document<S: Stream>(visit: &mut Visit<'_, S>) {
+pub fn document(visit: &mut Visit<'_>) {
     static DOCUMENT: LazyLock<StaticPage> =
         LazyLock::new(|| StaticPage { content_type: "application/json", body: describe().to_string() });
     DOCUMENT.answer(visit);
 }
 
 /// GET /v1/docs
-pub fn reference<S: Stream>(visit: &mut Visit<'_, S>) {
+pub fn reference(visit: &mut Visit<'_>) {
     static REFERENCE: LazyLock<StaticPage> =
         LazyLock::new(|| StaticPage { content_type: "text/html; charset=utf-8", body: page::write(&describe()) });
     REFERENCE.answer(visit);

@@ -12,11 +12,6 @@ const LARGE_BYTES_MIN: usize = 128 << 10;
 const TURN_COUNT_MAX: u64 = 512;
 const TURN_BYTES_MAX: usize = 256 << 10;
 
-/// The text of an error reply without its marker; `None` for any other reply.
-pub fn error_of(reply: &[u8]) -> Option<&[u8]> {
-    reply.strip_prefix(b"-").map(<[u8]>::trim_ascii_end)
-}
-
 /// Where the bytes of a bulk string are; `None` for any other reply.
 pub fn bulk_of(replies: &[u8], reply: Range<usize>) -> Option<Range<usize>> {
     let bulk = bulk_at(replies, reply.start)?;
@@ -49,17 +44,6 @@ pub fn number_at(replies: &[u8], start: usize, kind: u8) -> Option<(u64, usize)>
     }
 }
 
-/// The reply as a value.
-///
-/// # Panics
-/// If it is not a valid reply. It always comes from this server.
-pub fn value_of(reply: &[u8]) -> Value {
-    match Value::decode(reply) {
-        Ok(Decoded::Value { value, bytes }) if bytes == reply.len() => value,
-        other => panic!("a reply is one value, not {other:?}"),
-    }
-}
-
 /// How bytes become JSON strings.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Bytes {
@@ -74,7 +58,7 @@ pub async fn put_reply_json(out: &mut Vec<u8>, reply: &[u8], bytes: Bytes) {
     let start = out.len();
     if reply.len() < LARGE_BYTES_MIN || put_in_turns(out, reply, bytes).await.is_none() {
         out.truncate(start);
-        put_json(out, &value_of(reply), bytes);
+        put_json(out, &Value::of_reply(reply), bytes);
     }
 }
 
@@ -199,7 +183,7 @@ mod tests {
 
     fn json(reply: &[u8], bytes: Bytes) -> String {
         let mut out = Vec::new();
-        put_json(&mut out, &value_of(reply), bytes);
+        put_json(&mut out, &Value::of_reply(reply), bytes);
         String::from_utf8(out).expect("JSON is text")
     }
 

@@ -2,12 +2,10 @@
 //! for lists and keys, whose arguments depend on parameters.
 
 use super::body::{self, Wrong, milliseconds};
-use super::is_refused;
-use super::reply::{Bytes, bulk_of, put_json, put_reply_json, value_of};
+use super::reply::{Bytes, bulk_of, put_json, put_reply_json};
 use super::routes::{Shape, Word};
 use super::routing::RouteMatch;
-use crate::connection::{End, Stream};
-use crate::errand::readable_keys;
+use crate::executor::{CallError, readable_keys};
 use crate::http::apis::Visit;
 use crate::http::media_type;
 use crate::http::problem::refuse;
@@ -21,22 +19,17 @@ const KEYS_COUNT: &str = "100";
 pub const NO_ESCAPE: &str = "is not spelled right: two hexadecimal digits follow a %";
 
 /// Runs the command with these arguments.
-pub async fn run<S: Stream>(
-    found: RouteMatch,
-    visit: &mut Visit<'_, S>,
-    words: &[Word],
-    shape: Shape,
-) -> Result<(), End> {
+pub async fn run(found: RouteMatch, visit: &mut Visit<'_>, words: &[Word], shape: Shape) -> Result<(), CallError> {
     if let Err(wrong) = put_words(found, visit, words) {
         refuse(visit.answer, 400, &wrong);
         return Ok(());
     }
-    let reply = visit.caller.call(visit.arguments.args()).await?;
+    let reply = visit.execute().await?;
     answer(found, visit, reply, shape).await;
     Ok(())
 }
 
-fn put_words<S: Stream>(found: RouteMatch, visit: &mut Visit<'_, S>, words: &[Word]) -> Result<(), Wrong> {
+fn put_words(found: RouteMatch, visit: &mut Visit<'_>, words: &[Word]) -> Result<(), Wrong> {
     for (index, word) in words.iter().enumerate() {
         match word {
             Word::Is(text) if index == 0 => _ = visit.arguments.begin(text.as_bytes()),
@@ -55,19 +48,19 @@ fn put_words<S: Stream>(found: RouteMatch, visit: &mut Visit<'_, S>, words: &[Wo
     Ok(())
 }
 
-fn put_all<S>(visit: &mut Visit<'_, S>, words: &ArgsQueue) {
+fn put_all(visit: &mut Visit<'_>, words: &ArgsQueue) {
     words.args(0).iter().for_each(|word| _ = visit.arguments.add(word));
 }
 
 /// Adds a captured part of the path, decoded.
-pub fn put_path<S: Stream>(found: RouteMatch, visit: &mut Visit<'_, S>, index: usize) -> Result<(), Wrong> {
+pub fn put_path(found: RouteMatch, visit: &mut Visit<'_>, index: usize) -> Result<(), Wrong> {
     let text = found.capture(visit.request.path, index);
     let added = visit.arguments.add_decoded(text).is_some();
     if added { Ok(()) } else { Err(format!("{} {NO_ESCAPE}", String::from_utf8_lossy(text))) }
 }
 
 /// A decoded parameter.
-pub fn parameter<S>(visit: &Visit<'_, S>, name: &str) -> Result<Option<Vec<u8>>, Wrong> {
+pub fn parameter(visit: &Visit<'_>, name: &str) -> Result<Option<Vec<u8>>, Wrong> {
     match visit.request.parameter(name) {
         None => Ok(None),
         Some(Ok(text)) => Ok(Some(text)),
@@ -76,7 +69,7 @@ pub fn parameter<S>(visit: &Visit<'_, S>, name: &str) -> Result<Option<Vec<u8>>,
 }
 
 /// An integer parameter, as it was sent.
-pub fn integer<S>(visit: &Visit<'_, S>, name: &str) -> Result<Option<Vec<u8>>, Wrong> {
+pub fn integer(visit: &Visit<'_>, name: &str) -> Result<Option<Vec<u8>>, Wrong> {
     let said = parameter(visit, name)?;
     match said.as_deref().map(parse_i64) {
         Some(None) => Err(format!("{name} is an integer")),
@@ -85,7 +78,7 @@ pub fn integer<S>(visit: &Visit<'_, S>, name: &str) -> Result<Option<Vec<u8>>, W
 }
 
 /// A time parameter, in milliseconds.
-pub fn time<S>(visit: &Visit<'_, S>, name: &str) -> Result<Option<u64>, Wrong> {
+pub fn time(visit: &Visit<'_>, name: &str) -> Result<Option<u64>, Wrong> {
     let Some(text) = parameter(visit, name)? else { return Ok(None) };
     match milliseconds(&text) {
         Some(ms) => Ok(Some(ms)),
@@ -94,7 +87,7 @@ pub fn time<S>(visit: &Visit<'_, S>, name: &str) -> Result<Option<u64>, Wrong> {
 }
 
 /// Whether the client prefers JSON to raw bytes.
-pub fn wants_json<S>(visit: &Visit<'_, S>) -> bool {
+pub fn wants_json(visit: &Visit<'_>) -> bool {
     visit.request.header("accept").is_some_and(|accept| accept.starts_with(b"application/json"))
 }
 
@@ -109,19 +102,19 @@ fn nothing(found: RouteMatch) -> String {
     format!("there is no such {thing}")
 }
 
-async fn answer<S: Stream>(found: RouteMatch, visit: &mut Visit<'_, S>, reply: Range<usize>, shape: Shape) {
-    let replies = visit.caller.replies();
+async fn answer(found: RouteMatch, visit: &mut Visit<'_>, reply: Range<usize>, shape: Shape) {
+    let replies = visit.executor.replies();
     let bytes = if shape == Shape::Bytes { bulk_of(replies, reply.clone()) } else { None };
     match (shape, bytes) {
         (Shape::Bytes, Some(part)) if !wants_json(visit) => {
             media_type::put(visit.answer, None);
             visit.answer.body_is_reply(part);
         }
-        _ if is_refused(visit, reply.clone()) => {}
+
         (Shape::Done, _) => _ = visit.answer.status(204),
-        (Shape::Found, _) if visit.caller.replies()[reply.clone()] == *b":1\r\n" => _ = visit.answer.status(204),
+        (Shape::Found, _) if visit.executor.replies()[reply.clone()] == *b":1\r\n" => _ = visit.answer.status(204),
         (Shape::Found, _) => _ = refuse(visit.answer, 404, &nothing(found)),
-        (Shape::Bytes | Shape::Json, _) => match &visit.caller.replies()[reply] {
+        (Shape::Bytes | Shape::Json, _) => match &visit.executor.replies()[reply] {
             b"_\r\n" => _ = refuse(visit.answer, 404, &nothing(found)),
             reply => {
                 if shape == Shape::Bytes {
@@ -134,7 +127,7 @@ async fn answer<S: Stream>(found: RouteMatch, visit: &mut Visit<'_, S>, reply: R
     }
 }
 
-fn answer_json<S: Stream>(found: RouteMatch, visit: &mut Visit<'_, S>, value: &Value) {
+fn answer_json(found: RouteMatch, visit: &mut Visit<'_>, value: &Value) {
     if matches!(value, Value::Null | Value::NullArray) {
         refuse(visit.answer, 404, &nothing(found));
         return;
@@ -143,7 +136,7 @@ fn answer_json<S: Stream>(found: RouteMatch, visit: &mut Visit<'_, S>, value: &V
 }
 
 /// Which end of a list `side` means; `default` if it is missing.
-fn is_left<S>(visit: &Visit<'_, S>, default: &str) -> Result<bool, Wrong> {
+fn is_left(visit: &Visit<'_>, default: &str) -> Result<bool, Wrong> {
     let side = parameter(visit, "side")?;
     match side.as_deref().unwrap_or(default.as_bytes()) {
         b"left" => Ok(true),
@@ -153,7 +146,7 @@ fn is_left<S>(visit: &Visit<'_, S>, default: &str) -> Result<bool, Wrong> {
 }
 
 /// POST /v1/lists/{key}
-pub async fn list_push<S: Stream>(found: RouteMatch, visit: &mut Visit<'_, S>) -> Result<(), End> {
+pub async fn list_push(found: RouteMatch, visit: &mut Visit<'_>) -> Result<(), CallError> {
     let words: &[Word] = match is_left(visit, "right") {
         Ok(true) => &[Word::Is("LPUSH"), Word::Path(0), Word::Elements],
         Ok(false) => &[Word::Is("RPUSH"), Word::Path(0), Word::Elements],
@@ -166,7 +159,7 @@ pub async fn list_push<S: Stream>(found: RouteMatch, visit: &mut Visit<'_, S>) -
 }
 
 /// POST /v1/lists/{key}/pop
-pub async fn list_pop<S: Stream>(found: RouteMatch, visit: &mut Visit<'_, S>) -> Result<(), End> {
+pub async fn list_pop(found: RouteMatch, visit: &mut Visit<'_>) -> Result<(), CallError> {
     let waits = match put_pop(found, visit) {
         Ok(waits) => waits,
         Err(wrong) => {
@@ -174,16 +167,13 @@ pub async fn list_pop<S: Stream>(found: RouteMatch, visit: &mut Visit<'_, S>) ->
             return Ok(());
         }
     };
-    let reply = visit.caller.call(visit.arguments.args()).await?;
+    let reply = visit.execute().await?;
     if !waits {
         answer(found, visit, reply, Shape::Bytes).await;
         return Ok(());
     }
-    if is_refused(visit, reply.clone()) {
-        return Ok(());
-    }
     // A blocking pop replies with the key and the element.
-    match value_of(&visit.caller.replies()[reply]) {
+    match Value::of_reply(&visit.executor.replies()[reply]) {
         Value::Array(mut pair) => match pair.pop() {
             Some(Value::Bulk(element)) if !wants_json(visit) => {
                 media_type::put(visit.answer, None);
@@ -197,7 +187,7 @@ pub async fn list_pop<S: Stream>(found: RouteMatch, visit: &mut Visit<'_, S>) ->
 }
 
 /// Builds the command of a pop. Returns whether it blocks.
-fn put_pop<S: Stream>(found: RouteMatch, visit: &mut Visit<'_, S>) -> Result<bool, Wrong> {
+fn put_pop(found: RouteMatch, visit: &mut Visit<'_>) -> Result<bool, Wrong> {
     let is_left = is_left(visit, "left")?;
     // For the command, a time of 0 would mean "for ever".
     let wait_ms = time(visit, "wait")?.filter(|ms| *ms != 0);
@@ -215,18 +205,15 @@ fn put_pop<S: Stream>(found: RouteMatch, visit: &mut Visit<'_, S>) -> Result<boo
 }
 
 /// GET /v1/keys
-pub async fn keys<S: Stream>(visit: &mut Visit<'_, S>) -> Result<(), End> {
+pub async fn keys(visit: &mut Visit<'_>) -> Result<(), CallError> {
     if let Err(wrong) = put_scan(visit) {
         refuse(visit.answer, 400, &wrong);
         return Ok(());
     }
-    let reply = visit.caller.call(visit.arguments.args()).await?;
-    if is_refused(visit, reply.clone()) {
-        return Ok(());
-    }
-    let Value::Array(mut found) = value_of(&visit.caller.replies()[reply]) else { return Ok(()) };
+    let reply = visit.execute().await?;
+    let Value::Array(mut found) = Value::of_reply(&visit.executor.replies()[reply]) else { return Ok(()) };
     if let Some(Value::Array(keys)) = found.get_mut(1) {
-        let readable = readable_keys(visit.caller.session(), &[b"SCAN", b"0"]);
+        let readable = readable_keys(visit.executor.session(), &[b"SCAN", b"0"]);
         keys.retain(|key| key.as_bytes().is_some_and(|key| readable.contains(key)));
     }
     let body = visit.answer.header("content-type", "application/json").body();
@@ -238,7 +225,7 @@ pub async fn keys<S: Stream>(visit: &mut Visit<'_, S>) -> Result<(), End> {
     Ok(())
 }
 
-fn put_scan<S>(visit: &mut Visit<'_, S>) -> Result<(), Wrong> {
+fn put_scan(visit: &mut Visit<'_>) -> Result<(), Wrong> {
     let (prefix, cursor, count) = (parameter(visit, "prefix")?, parameter(visit, "cursor")?, integer(visit, "count")?);
     if cursor.as_deref().is_some_and(|cursor| parse_u64(cursor).is_none()) {
         return Err("cursor is a number, as this path answers it".to_owned());

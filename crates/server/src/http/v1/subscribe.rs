@@ -4,15 +4,13 @@
 //! because without it the server creates no events.
 
 use super::body::Wrong;
-use super::is_refused;
 use super::routing::RouteMatch;
 use super::run::{parameter, pattern_of};
 use crate::config::SettingId;
-use crate::connection::{End, Stream};
-use crate::errand::may;
+use crate::executor::{CallError, OrEnded, may};
 use crate::http::apis::Visit;
 use crate::http::events::Events;
-use crate::http::problem::refuse;
+use crate::http::problem::{refuse, refuse_error};
 use crate::http::request::Method;
 use keyspace::events::Interests;
 use wire::http::{percent_decode, query_decode};
@@ -28,7 +26,7 @@ struct Names {
 }
 
 /// GET /v1/subscribe, GET and POST /v1/subscribe/{channel}, POST /v1/psubscribe/{pattern}
-pub async fn messages<S: Stream>(found: RouteMatch, visit: &mut Visit<'_, S>, events: Events) -> Result<(), End> {
+pub async fn messages(found: RouteMatch, visit: &mut Visit<'_>, events: Events) -> Result<(), CallError> {
     match names(found, visit) {
         Ok(names) => open(visit, &names, events).await,
         Err(wrong) => {
@@ -38,7 +36,7 @@ pub async fn messages<S: Stream>(found: RouteMatch, visit: &mut Visit<'_, S>, ev
     }
 }
 
-fn names<S: Stream>(found: RouteMatch, visit: &Visit<'_, S>) -> Result<Names, Wrong> {
+fn names(found: RouteMatch, visit: &Visit<'_>) -> Result<Names, Wrong> {
     let mut names = Names::default();
     let path = found.route().path;
     if path.contains('{') {
@@ -67,7 +65,7 @@ fn names<S: Stream>(found: RouteMatch, visit: &Visit<'_, S>) -> Result<Names, Wr
 }
 
 /// GET /v1/changes
-pub async fn changes<S: Stream>(visit: &mut Visit<'_, S>) -> Result<(), End> {
+pub async fn changes(visit: &mut Visit<'_>) -> Result<(), CallError> {
     let prefix = match parameter(visit, "prefix") {
         Ok(prefix) => prefix.unwrap_or_default(),
         Err(wrong) => {
@@ -75,31 +73,30 @@ pub async fn changes<S: Stream>(visit: &mut Visit<'_, S>) -> Result<(), End> {
             return Ok(());
         }
     };
-    let letters = visit.caller.server().settings.text(const { SettingId::of("notify-keyspace-events") });
+    let letters = visit.executor.server().settings.text(const { SettingId::of("notify-keyspace-events") });
     let interests = Interests::of_letters(&letters);
     if !interests.by_key() || !interests.wants_events() {
         refuse(visit.answer, 409, NO_CHANGES);
         return Ok(());
     }
-    let db = visit.caller.session().db.0;
+    let db = visit.executor.session().db.0;
     let pattern = [format!("__keyspace@{db}__:").as_bytes(), &pattern_of(&prefix)].concat();
     let names = Names { patterns: vec![pattern], ..Names::default() };
     open(visit, &names, Events::Changes).await
 }
 
 /// Subscribes and turns the answer into a stream. HEAD only checks the permissions, and subscribes to nothing.
-async fn open<S: Stream>(visit: &mut Visit<'_, S>, names: &Names, events: Events) -> Result<(), End> {
+async fn open(visit: &mut Visit<'_>, names: &Names, events: Events) -> Result<(), CallError> {
     let commands: [(&[u8], &[Vec<u8>]); 2] = [(b"SUBSCRIBE", &names.channels), (b"PSUBSCRIBE", &names.patterns)];
     for (command, names) in commands {
         let words: Vec<&[u8]> = std::iter::once(command).chain(names.iter().map(Vec::as_slice)).collect();
         // For HEAD, the command runs only to be refused.
-        if names.is_empty() || (visit.request.method == Method::Head && may(visit.caller.session(), &words)) {
+        if names.is_empty() || (visit.request.method == Method::Head && may(visit.executor.session(), &words)) {
             continue;
         }
-        let reply = visit.caller.call_own(&words).await?;
-        if is_refused(visit, reply) {
+        if let Err(error) = visit.executor.execute_own(&words, visit.socket).await.or_ended()? {
             // The first of two commands may have succeeded. Closing the connection ends its subscriptions.
-            visit.answer.close();
+            refuse_error(visit.answer, &error).close();
             return Ok(());
         }
     }

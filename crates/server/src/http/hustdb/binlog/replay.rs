@@ -11,8 +11,10 @@ use super::request::{
 };
 use super::{LOG_DB, LOG_KEY, hosts};
 use crate::config::{SettingId, Settings};
-use crate::connection::{Caller, End};
+use crate::executor::{ErrorCode, Executor, OrEnded, root};
+use crate::http::compat::Seeds;
 use crate::serve::Server;
+use crate::socket::End;
 use base::DbId;
 use http_body_util::{BodyExt, Full, Limited};
 use hyper::body::Bytes;
@@ -22,8 +24,7 @@ use std::collections::{HashMap, HashSet};
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::net::UnixStream;
-use wire::value::{Decoded, Value};
+use wire::value::Value;
 
 const PAGE_RECORDS: &[u8] = b"200";
 /// Pause between two attempts while a slow script runs.
@@ -34,16 +35,16 @@ const PEERS_MAX: usize = 64;
 const SHOWN_BYTES_MAX: usize = 128;
 
 /// Processes the binlog for as long as the server runs.
-pub async fn replay(server: Arc<Server>) {
+pub async fn replay(server: Arc<Server>, compat: Arc<Seeds>) {
     loop {
-        server.seeds.binlog.left.notified().await;
+        compat.binlog.left.notified().await;
         // In a cluster only the leader does this.
-        let passed = if server.node.is_away() { Ok(Replayed::Partly) } else { replay_once(&server).await };
+        let passed = if server.is_away() { Ok(Replayed::Partly) } else { replay_once(&server, &compat).await };
         if let Err(end) = &passed {
             tracing::warn!(?end, "hustdb's binlog was left half-way; it is gone over again");
         }
         if !matches!(passed, Ok(Replayed::All)) {
-            server.seeds.binlog.left.notify_one();
+            compat.binlog.left.notify_one();
         }
         let seconds = server.settings.number(const { SettingId::of("hustdb-binlog-interval") });
         tokio::time::sleep(Duration::from_secs(seconds as u64)).await;
@@ -60,20 +61,20 @@ enum Replayed {
 }
 
 /// Goes through the log once, as a client of its own.
-async fn replay_once(server: &Arc<Server>) -> Result<Replayed, End> {
-    // Commands need a connection. Nothing is sent over this one, but it must stay open.
-    let (stream, _other_end) = UnixStream::pair()?;
+async fn replay_once(server: &Arc<Server>, compat: &Arc<Seeds>) -> Result<Replayed, End> {
+    // It is listed as a client without a socket, so that operators see it and can kill it.
     let nobody = SocketAddr::from(([127, 0, 0, 1], 0));
-    let Some(client) = server.clients.register(nobody, nobody, &stream, server.settings.clients_max()) else {
+    let Some(client) = server.clients.register(nobody, nobody, &-1, server.settings.clients_max()) else {
         tracing::warn!("hustdb's binlog waits: there are maxclients clients");
         return Ok(Replayed::Partly);
     };
     client.set_own();
     let id = client.id();
-    let caller = Caller::of_door(Arc::clone(server), client, stream, "hustdb-binlog");
+    let executor = Executor::new(Arc::clone(server), client, "hustdb-binlog");
     let replay = Replay {
-        caller,
-        hosts: hosts(server),
+        executor,
+        compat: Arc::clone(compat),
+        hosts: hosts(server, compat),
         connected: HashMap::new(),
         silent: HashSet::new(),
         told: HashSet::new(),
@@ -84,7 +85,8 @@ async fn replay_once(server: &Arc<Server>) -> Result<Replayed, End> {
 }
 
 struct Replay {
-    caller: Caller<UnixStream>,
+    executor: Executor,
+    compat: Arc<Seeds>,
     /// See [`hosts`].
     hosts: Vec<SocketAddr>,
     connected: HashMap<SocketAddr, SendRequest<Full<Bytes>>>,
@@ -96,9 +98,9 @@ struct Replay {
 
 impl Replay {
     async fn run(&mut self) -> Result<Replayed, End> {
-        let session = self.caller.session();
-        (session.user, session.is_authenticated) = (Arc::clone(crate::errand::root()), true);
-        self.caller.tell_registry();
+        let session = self.executor.session();
+        (session.user, session.is_authenticated) = (Arc::clone(root()), true);
+        self.executor.update_registry();
         let (mut cursor, mut passed) = (b"0".to_vec(), Replayed::All);
         loop {
             let page = self.call(LOG_DB, &[b"HSCAN", LOG_KEY, &cursor, b"COUNT", PAGE_RECORDS]).await?;
@@ -120,15 +122,12 @@ impl Replay {
     /// Runs a command in this database. While a slow script prevents that, this waits.
     async fn call(&mut self, db: DbId, words: &[&[u8]]) -> Result<Value, End> {
         loop {
-            self.caller.begin();
-            self.caller.session().db = db;
-            let reply = self.caller.call_own(words).await?;
-            match Value::decode(&self.caller.replies()[reply]) {
-                Ok(Decoded::Value { value: Value::Error(error), .. }) if error.starts_with(b"BUSY ") => {
-                    tokio::time::sleep(SCRIPT_PAUSE).await;
-                }
-                Ok(Decoded::Value { value, .. }) => return Ok(value),
-                _ => return Err(End::Io),
+            self.executor.session().db = db;
+            match self.executor.query(words).await.or_ended()? {
+                Ok(value) => return Ok(value),
+                Err(error) if error.code() == ErrorCode::Busy => tokio::time::sleep(SCRIPT_PAUSE).await,
+                // Its callers keep the record unless they get the value that they expect.
+                Err(error) => return Ok(Value::Error(error.message().to_vec())),
             }
         }
     }
@@ -151,8 +150,8 @@ impl Replay {
             tracing::warn!(record, "what stands in hustdb:binlog is no record; it is removed");
             return Ok(true);
         };
-        let server = Arc::clone(self.caller.server());
-        let now = server.node.moment().now;
+        let server = Arc::clone(self.executor.server());
+        let now = server.now();
         let timeout = server.settings.number(const { SettingId::of("hustdb-binlog-timeout") });
         if left.0.saturating_add(timeout * 1_000) < now.0 {
             tracing::warn!(record, timeout, "a record of hustdb's binlog is given up after so many seconds");
@@ -189,7 +188,7 @@ impl Replay {
             return Ok(true);
         };
         // The other server must not receive anything that could still be lost here.
-        self.caller.settle().await.map_err(|_| End::Io)?;
+        self.executor.wait_committed().await.map_err(|_| End::Io)?;
         for asked in asked {
             if !self.send(about.host, &asked, &record, &server.settings).await {
                 return Ok(false);
@@ -211,7 +210,7 @@ impl Replay {
             }
         };
         let answered = self.ask(host, request).await;
-        let known_silent = &self.caller.server().seeds.binlog.silent;
+        let known_silent = &self.compat.binlog.silent;
         if answered.is_ok() && known_silent.lock().remove(&host) {
             tracing::info!(%host, "a server that hustdb's binlog is for answers again");
         }
@@ -256,7 +255,7 @@ impl Replay {
         self.call(LOG_DB, &[b"WATCH", LOG_KEY]).await?;
         let current = self.call(LOG_DB, &[b"HGET", LOG_KEY, record]).await?;
         let is_same = matches!(&current, Value::Bulk(current) if current[..] == *stamp);
-        if !is_same || self.caller.server().seeds.binlog.underway.lock().contains_key(record) {
+        if !is_same || self.compat.binlog.underway.lock().contains_key(record) {
             return Ok(false);
         }
         self.call(LOG_DB, &[b"MULTI"]).await?;

@@ -484,7 +484,7 @@ async fn leave(pair: &Pair, letter: char, tb: &[u8], keys: &[Vec<u8>]) -> Option
     if records.is_empty() {
         return Some(0);
     }
-    let stamp = pair.own.server.seeds.binlog.stamp(pair.own.now(), 0);
+    let stamp = pair.own.compat.binlog.stamp(pair.own.now(), 0);
     let mut words: Vec<&[u8]> = vec![b"HSET", &pair.log];
     words.extend(records.iter().flat_map(|record| [&record[..], stamp.as_bytes()]));
     match pair.own.run(LOG_DB, &words).await? {

@@ -17,7 +17,7 @@ use super::line::{Line, Outgoing};
 use super::pairing::{Pair, login};
 use super::two::Hops;
 use super::{Shows, refuse};
-use crate::connection::{End, Stream};
+use crate::executor::{CallError, OrEnded, root};
 use crate::http::apis::Visit;
 use crate::http::request::Method;
 use commands::acl::may_run;
@@ -134,14 +134,14 @@ fn repeated(args: &Args<'_>, version: u32, body: &[u8]) -> Vec<u8> {
 ///
 /// # Errors
 /// The connection must end.
-pub(super) async fn write<S: Stream>(
+pub(super) async fn write(
     pair: &Arc<Pair>,
     item: &Item,
     subject: &Subject,
     shows: Shows,
     (hops, begun): (Hops, Instant),
-    visit: &mut Visit<'_, S>,
-) -> Result<Led, End> {
+    visit: &mut Visit<'_>,
+) -> Result<Led, CallError> {
     let stands_in = hops == Hops::StandIn;
     let _writes = pair.writing.read().await;
     if pair.is_out_of_date() {
@@ -174,31 +174,30 @@ pub(super) async fn write<S: Stream>(
         }
     }
     let args = visit.arguments.args();
-    let is_allowed = resolve(table(), &args).is_ok_and(|resolved| may_run(visit.caller.session(), resolved, &args));
+    let is_allowed = resolve(table(), &args).is_ok_and(|resolved| may_run(visit.executor.session(), resolved, &args));
     if !is_allowed {
         refuse(visit);
         return Ok(Led::Answered);
     }
     let record = Record::text(pair.other().address, &subject.item);
-    let stamp = pair.own.server.seeds.binlog.stamp(pair.own.now(), 0);
+    let stamp = pair.own.compat.binlog.stamp(pair.own.now(), 0);
     visit.arguments.begin(b"HUSTDB").add(b"LOGGED").add(&pair.log).add(&record).add(stamp.as_bytes());
     if put_args(item, visit, false).is_err() {
         refuse(visit);
         return Ok(Led::Answered);
     }
     // The user may write the item, but not the log.
-    let user = std::mem::replace(&mut visit.caller.session().user, Arc::clone(pair.own.user()));
-    let reply = visit.caller.call(visit.arguments.args()).await;
-    visit.caller.session().user = user;
-    let reply = reply?;
-    let outcome = match Outcome::read(visit.caller.replies(), reply.clone()) {
-        Some(outcome) if outcome.status == 200 => outcome,
-        Some(_) => {
+    let user = std::mem::replace(&mut visit.executor.session().user, Arc::clone(root()));
+    let reply = visit.execute().await;
+    visit.executor.session().user = user;
+    let outcome = match reply.or_ended()?.map(|reply| Outcome::read(visit.executor.replies(), reply)) {
+        Ok(Some(outcome)) if outcome.status == 200 => outcome,
+        Ok(_) => {
             refuse(visit);
             return Ok(Led::Answered);
         }
-        None => {
-            refuse_error(visit.answer, &visit.caller.replies()[reply]);
+        Err(error) => {
+            refuse_error(visit.answer, &error);
             let has_no_space = visit.answer.has_status(403) && !stands_in;
             refuse(visit);
             return Ok(if has_no_space { Led::NoSpace } else { Led::Answered });
@@ -206,7 +205,7 @@ pub(super) async fn write<S: Stream>(
     };
     let mut is_late = stands_in || !pair.in_touch.load(Ordering::Acquire);
     if !is_late {
-        let body = outcome.body.clone().map_or(&b""[..], |body| &visit.caller.replies()[body]);
+        let body = outcome.body.clone().map_or(&b""[..], |body| &visit.executor.replies()[body]);
         let command = repeated(&visit.arguments.args().skip(LOGGED_ARGS), outcome.version, body);
         match post(pair, command).await.await.unwrap_or(Sent::Silent) {
             Sent::Done => {
@@ -232,9 +231,10 @@ pub(super) async fn write<S: Stream>(
 ///
 /// # Errors
 /// It has gone.
-pub(super) async fn ensure_waiting<S: Stream>(visit: &mut Visit<'_, S>) -> Result<(), End> {
+pub(super) async fn ensure_waiting(visit: &mut Visit<'_>) -> Result<(), CallError> {
     // The stream is looked at while this waits for one turn.
-    visit.caller.wait_for(TIME_MAX, tokio::task::yield_now()).await.map(drop)
+    visit.executor.wait_for(visit.socket, TIME_MAX, tokio::task::yield_now()).await?;
+    Ok(())
 }
 
 /// Sends a command to the other master. What became of it arrives later; nothing, if the table was replaced meanwhile.

@@ -8,24 +8,24 @@ use super::super::parameters::Parameters;
 use super::super::{Outcome, find_item, has_all, put_args, put_value};
 use super::placement::table_over;
 use super::{NOT_FOUND, Shows, refuse};
-use crate::cluster::view;
 use crate::config::{SettingId, Settings};
-use crate::connection::{End, Stream};
+use crate::executor::{CallError, OrEnded};
 use crate::http::apis::Visit;
 use crate::http::hustcache;
 use commands::engine::cluster::{ClusterView, MemberState};
 use std::fmt::Write;
 
 /// Runs the endpoint of hustdb with this name.
-pub(super) async fn item<S: Stream>(name: &str, shows: Shows, visit: &mut Visit<'_, S>) -> Result<(), End> {
+pub(super) async fn item(name: &str, shows: Shows, visit: &mut Visit<'_>) -> Result<(), CallError> {
     let item = find_item(name).expect("the table names endpoints of hustdb");
     visit.arguments.begin(b"HUSTDB");
     if !has_all(item, visit) || put_args(item, visit, false).is_err() {
         refuse(visit);
         return Ok(());
     }
-    let reply = visit.caller.call(visit.arguments.args()).await?;
-    match Outcome::read(visit.caller.replies(), reply) {
+    // The HA module reports every failure in the same way.
+    let reply = visit.execute().await.or_ended()?;
+    match reply.ok().and_then(|reply| Outcome::read(visit.executor.replies(), reply)) {
         Some(Outcome { status: 200, version, body, .. }) => {
             if shows != Shows::Sum {
                 visit.answer.header("Version", itoa::Buffer::new().format(version));
@@ -40,7 +40,7 @@ pub(super) async fn item<S: Stream>(name: &str, shows: Shows, visit: &mut Visit<
 }
 
 /// Lists what the server that `peer` names has.
-pub(super) async fn list<S: Stream>(listing: Listing, visit: &mut Visit<'_, S>) -> Result<(), End> {
+pub(super) async fn list(listing: Listing, visit: &mut Visit<'_>) -> Result<(), CallError> {
     if Parameters(visit.request.query).raw("peer") != Some(b"0") {
         visit.answer.status(NOT_FOUND);
         return Ok(());
@@ -49,7 +49,7 @@ pub(super) async fn list<S: Stream>(listing: Listing, visit: &mut Visit<'_, S>) 
 }
 
 /// Lists as hustdb does, with 404 for every error.
-pub(super) async fn list_table<S: Stream>(listing: Listing, visit: &mut Visit<'_, S>) -> Result<(), End> {
+pub(super) async fn list_table(listing: Listing, visit: &mut Visit<'_>) -> Result<(), CallError> {
     let parameters = Parameters(visit.request.query);
     let has_bounds = parameters.raw("min").is_some() && parameters.raw("max").is_some();
     if listing != Listing::ByScore || has_bounds {
@@ -64,7 +64,7 @@ pub(super) async fn list_table<S: Stream>(listing: Listing, visit: &mut Visit<'_
 }
 
 /// Runs the endpoint of hustcache with this name.
-pub(super) fn cache<S: Stream>(name: &str, visit: &mut Visit<'_, S>) {
+pub(super) fn cache(name: &str, visit: &mut Visit<'_>) {
     let endpoint = hustcache::find(name).expect("the table names endpoints of hustcache");
     if hustcache::bytes_max(visit) != 0 {
         hustcache::answer(endpoint, visit);
@@ -81,13 +81,13 @@ fn hustdb_port(settings: &Settings) -> i64 {
     served.unwrap_or_else(|| settings.number(const { SettingId::of("hustdb-ha-port") }))
 }
 
-fn cluster<S: Stream>(visit: &Visit<'_, S>) -> Option<ClusterView> {
-    let server = visit.caller.server();
-    view(&server.node, &server.settings)
+fn cluster(visit: &Visit<'_>) -> Option<ClusterView> {
+    let server = visit.executor.server();
+    server.host().cluster()
 }
 
 /// The table as the module has it: all buckets over the nodes that are alive, each on two of them.
-pub(super) fn table<S: Stream>(visit: &Visit<'_, S>) -> String {
+pub(super) fn table(visit: &Visit<'_>) -> String {
     let hosts: Vec<String> = match cluster(visit) {
         Some(view) => {
             let alive = view.members.iter().filter(|member| {
@@ -95,13 +95,13 @@ pub(super) fn table<S: Stream>(visit: &Visit<'_, S>) -> String {
             });
             alive.map(|member| format!("{}:{}", member.host, member.http_port)).collect()
         }
-        None => vec![format!("{}:{}", visit.caller.local_ip(), hustdb_port(&visit.caller.server().settings))],
+        None => vec![format!("{}:{}", visit.socket.local_ip(), hustdb_port(&visit.executor.server().settings))],
     };
     table_over(&hosts)
 }
 
 /// For each voter of the cluster, how many entries are committed and how many of them it has.
-pub(super) fn sync_status<S: Stream>(visit: &Visit<'_, S>) -> String {
+pub(super) fn sync_status(visit: &Visit<'_>) -> String {
     let (mut hosts, mut total, mut stored) = (String::new(), 0, 0);
     if let Some(view) = cluster(visit) {
         for member in view.members.iter().filter(|member| member.votes) {

@@ -20,17 +20,13 @@ use super::line::Peer;
 use super::placement::Placement;
 use super::{join, lead};
 use crate::config::SettingId;
-use crate::errand::Errand;
+use crate::executor::Executor;
 use crate::http::auth::base64_encode;
-use crate::http::v1::reply::value_of;
+use crate::http::compat::Seeds;
 use crate::serve::Server;
 use base::number::parse_u64;
 use base::{DbId, TimeMs};
-use commands::Session;
-use commands::acl::Users;
-use commands::groups::table;
 use commands::hustdb::logged::{LOG_DB, PAIR_KEY};
-use journal::Position;
 use parking_lot::{Mutex, RwLock};
 use std::collections::HashMap;
 use std::net::SocketAddr;
@@ -90,7 +86,12 @@ impl Drop for Pairing {
 
 impl Pairing {
     /// Begins to work with a table.
-    pub(super) fn begin(server: &Arc<Server>, placement: Placement, me: Option<SocketAddr>) -> Pairing {
+    pub(super) fn begin(
+        server: &Arc<Server>,
+        compat: &Arc<Seeds>,
+        placement: Placement,
+        me: Option<SocketAddr>,
+    ) -> Pairing {
         let placement = Arc::new(placement);
         let peers: Vec<Arc<Peer>> = placement.hosts.iter().map(|host| Arc::new(Peer::new(*host))).collect();
         let peer = |address: SocketAddr| {
@@ -109,7 +110,7 @@ impl Pairing {
                 masters: masters.0.map(peer),
                 place: masters.0.iter().position(|host| Some(*host) == me),
                 locks: Arc::clone(&locks),
-                own: Own::new(server),
+                own: Own { server: Arc::clone(server), compat: Arc::clone(compat) },
                 leads: AtomicBool::new(false),
                 role: TaskRwLock::new(Role { term: 0, line: 0 }),
                 writing: TaskRwLock::new(()),
@@ -350,25 +351,14 @@ fn lock_number(item: &[u8]) -> usize {
 /// Runs commands for the server itself, with all rights.
 pub(super) struct Own {
     pub(super) server: Arc<Server>,
-    session: Session,
+    pub(super) compat: Arc<Seeds>,
 }
 
 impl Own {
-    fn new(server: &Arc<Server>) -> Own {
-        Own { server: Arc::clone(server), session: Session::new(0, &Users::new(table(), b"")) }
-    }
-
-    /// The user with all rights.
-    pub(super) fn user(&self) -> &Arc<commands::acl::Account> {
-        &self.session.user
-    }
-
-    /// Runs a command in this database. `None` if it cannot run.
+    /// Runs a command in this database. Returns `None` if it fails.
     pub(super) async fn run(&self, db: DbId, words: &[&[u8]]) -> Option<Value> {
-        let mut session = self.session.clone();
-        session.db = db;
-        let outcome = Errand::new(&self.server, &session).run(words).await?;
-        Some(value_of(&outcome.reply))
+        let reply = Executor::maintenance(&self.server, db).query(words).await;
+        reply.inspect_err(|error| tracing::debug!(%error, "a command of hustdb's HA module failed")).ok()
     }
 
     async fn text(&self, words: &[&[u8]]) -> Option<String> {
@@ -387,13 +377,13 @@ impl Own {
 
     /// Waits until all commands that have run survive a crash of this process.
     pub(super) async fn settle(&self) -> bool {
-        let node = &self.server.node;
-        let written: Position = node.journal.content_end();
-        node.settle(node.reign(), written).await.is_ok()
+        let mut executor = Executor::maintenance(&self.server, LOG_DB);
+        executor.depend_on_all_writes();
+        executor.wait_committed().await.is_ok()
     }
 
     pub(super) fn now(&self) -> TimeMs {
-        self.server.node.moment().now
+        self.server.now()
     }
 }
 

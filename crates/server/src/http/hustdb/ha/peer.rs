@@ -20,8 +20,7 @@ use super::join::{Standing, command, pulled, pulled_item};
 use super::pairing::{Pair, Role};
 use super::two::Hops;
 use super::{Endpoint, answer_for};
-use crate::connection::{End, Stream};
-use crate::errand::may;
+use crate::executor::{CallError, OrEnded, may};
 use crate::http::apis::{Admitted, Api, Visit};
 use crate::http::hustmq;
 use crate::http::request::Method;
@@ -54,7 +53,7 @@ pub enum PeerPath {
 const PATHS: [&str; 5] = ["apply", "hello", "lead", "pull", "synced"];
 
 /// Decides whether to accept a request. `name` is the path behind `/hustdb/ha/`.
-pub fn admit<S: Stream>(name: &str, visit: &mut Visit<'_, S>) -> Admitted {
+pub fn admit(name: &str, visit: &mut Visit<'_>) -> Admitted {
     let found = match name.split_once('/') {
         Some(("pass", name)) => {
             Hops::read(name).and_then(|(hops, name)| Some(PeerPath::Pass(super::find(name)?, hops)))
@@ -71,12 +70,12 @@ pub fn admit<S: Stream>(name: &str, visit: &mut Visit<'_, S>) -> Admitted {
             visit.answer.status(405);
             return Admitted::No;
         }
-        if !may(visit.caller.session(), &[b"CONFIG", b"SET", b"hustdb-ha-table", b""]) {
+        if !may(visit.executor.session(), &[b"CONFIG", b"SET", b"hustdb-ha-table", b""]) {
             unauthorized(visit.answer);
             return Admitted::No;
         }
     }
-    let session = visit.caller.session();
+    let session = visit.executor.session();
     (session.protocol, session.db) = (Protocol::Resp3, DbId(0));
     Admitted::Yes { api: Api::HustdbPeer(found), body_bytes_max: BODY_BYTES_MAX, may_wait: false }
 }
@@ -85,14 +84,14 @@ pub fn admit<S: Stream>(name: &str, visit: &mut Visit<'_, S>) -> Admitted {
 ///
 /// # Errors
 /// The connection must end.
-pub async fn answer<S: Stream>(path: PeerPath, visit: &mut Visit<'_, S>) -> Result<(), End> {
+pub async fn answer(path: PeerPath, visit: &mut Visit<'_>) -> Result<(), CallError> {
     let name = match path {
         PeerPath::Pass(endpoint, hops) => return answer_for(endpoint, hops, visit).await,
         PeerPath::Queue(endpoint) => return hustmq::ha::answer_here(endpoint, visit).await,
         PeerPath::Pair(name) => name,
     };
     let parameters = Parameters(visit.request.query);
-    let pairing = visit.caller.server().seeds.pairing.get();
+    let pairing = visit.compat.pairing.get();
     let pair = pairing.as_ref().and_then(|pairing| pairing.pair_named(parameters.raw("pair")?));
     let Some(pair) = pair else {
         visit.answer.status(NOT_FOUND);
@@ -140,7 +139,7 @@ async fn follow(pair: &Pair, term: u64) -> bool {
 }
 
 /// Runs the leader's writes. The answer has the status of each.
-async fn apply<S: Stream>(pair: &Arc<Pair>, term: u64, visit: &mut Visit<'_, S>) -> Result<(), End> {
+async fn apply(pair: &Arc<Pair>, term: u64, visit: &mut Visit<'_>) -> Result<(), CallError> {
     let line = Parameters(visit.request.query).number("line", 0) as u64;
     if !pair.leads() {
         pair.hear_of(term).await;
@@ -168,8 +167,9 @@ async fn apply<S: Stream>(pair: &Arc<Pair>, term: u64, visit: &mut Visit<'_, S>)
             visit.answer.status(400);
             return Ok(());
         }
-        let reply = visit.caller.call(args).await?;
-        let status = super::super::Outcome::read(visit.caller.replies(), reply).map_or(500, |outcome| outcome.status);
+        let reply = visit.executor.execute(args, visit.socket).await.or_ended()?;
+        let outcome = reply.ok().and_then(|reply| super::super::Outcome::read(visit.executor.replies(), reply));
+        let status = outcome.map_or(500, |outcome| outcome.status);
         let out = visit.answer.body();
         if !out.is_empty() {
             out.push(b' ');

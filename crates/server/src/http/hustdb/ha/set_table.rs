@@ -18,10 +18,10 @@ use super::placement::Placement;
 use super::{NOT_FOUND, own_address, table_path};
 use crate::clients;
 use crate::config::{SettingId, replace_file};
-use crate::connection::Stream;
-use crate::errand::may;
+use crate::executor::may;
 use crate::http::apis::Visit;
 use crate::http::auth::base64_decode;
+use crate::http::compat::Seeds;
 use crate::serve::Server;
 use base::number::parse_u64;
 use num_bigint::BigUint;
@@ -66,18 +66,18 @@ impl TableIds {
 }
 
 /// Answers a request.
-pub(super) fn answer<S: Stream>(visit: &mut Visit<'_, S>) {
-    if !may(visit.caller.session(), &[b"CONFIG", b"SET", b"hustdb-ha-key", b""]) {
+pub(super) fn answer(visit: &mut Visit<'_>) {
+    if !may(visit.executor.session(), &[b"CONFIG", b"SET", b"hustdb-ha-key", b""]) {
         unauthorized(visit.answer);
         return;
     }
-    let server = Arc::clone(visit.caller.server());
+    let (server, compat) = (Arc::clone(visit.executor.server()), visit.compat);
     let path = server.settings.text(const { SettingId::of("hustdb-ha-key") });
     let needs_id = !path.is_empty() || visit.arguments.body().is_empty();
     let id = Parameters(visit.request.query).raw("id");
     if id.is_none() && needs_id {
         let key = std::fs::read(path).ok().and_then(|pem| PublicKey::read(&pem));
-        match (key, server.seeds.table_ids.issue()) {
+        match (key, compat.table_ids.issue()) {
             (None, _) => _ = visit.answer.status(405),
             (_, None) => _ = visit.answer.status(NOT_FOUND),
             (Some(key), Some(id)) => match key.encrypt(id.to_string().as_bytes()) {
@@ -87,10 +87,10 @@ pub(super) fn answer<S: Stream>(visit: &mut Visit<'_, S>) {
         }
         return;
     }
-    let is_valid = id.is_none_or(|id| parse_u64(id).is_some_and(|id| server.seeds.table_ids.redeem(id)));
+    let is_valid = id.is_none_or(|id| parse_u64(id).is_some_and(|id| compat.table_ids.redeem(id)));
     if !is_valid || visit.arguments.body().is_empty() {
         visit.answer.status(BAD_REQUEST);
-    } else if let Err(code) = replace(&server, visit.arguments.body()) {
+    } else if let Err(code) = replace(&server, compat, visit.arguments.body()) {
         visit.answer.status(BAD_REQUEST).header("ErrorCode", code);
     }
 }
@@ -99,8 +99,8 @@ pub(super) fn answer<S: Stream>(visit: &mut Visit<'_, S>) {
 ///
 /// # Errors
 /// The ErrorCode.
-fn replace(server: &Arc<Server>, table: &[u8]) -> Result<(), &'static str> {
-    let Some(path) = table_path(server).filter(|_| server.node.cluster.is_none()) else { return Err(INVALID_TABLE) };
+fn replace(server: &Arc<Server>, compat: &Arc<Seeds>, table: &[u8]) -> Result<(), &'static str> {
+    let Some(path) = table_path(server).filter(|_| !server.is_cluster_member()) else { return Err(INVALID_TABLE) };
     let text = str::from_utf8(table).map_err(|_| INVALID_TABLE)?;
     let placement = Placement::read(text).map_err(|error| {
         tracing::warn!(error, "a table for hustdb's HA module is refused");
@@ -114,7 +114,7 @@ fn replace(server: &Arc<Server>, table: &[u8]) -> Result<(), &'static str> {
         tracing::warn!(%error, path = %path.display(), "the new table for hustdb's HA module cannot be stored");
         UNWRITABLE
     })?;
-    server.seeds.pairing.replace(Pairing::begin(server, placement, me));
+    compat.pairing.replace(Pairing::begin(server, compat, placement, me));
     Ok(())
 }
 

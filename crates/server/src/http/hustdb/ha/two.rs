@@ -16,7 +16,7 @@ use super::lead::{self, Led, Subject, ensure_waiting, time_for};
 use super::line::{Incoming, NoAnswer, Outgoing, Peer};
 use super::pairing::{Pair, Pairing};
 use super::{Endpoint, NOT_FOUND, Shows, one, refuse};
-use crate::connection::{End, Stream};
+use crate::executor::{CallError, OrEnded};
 use crate::http::apis::Visit;
 use crate::http::request::Method;
 use std::fmt::Write;
@@ -68,13 +68,13 @@ impl Hops {
 ///
 /// # Errors
 /// The connection must end.
-pub(super) async fn item<S: Stream>(
+pub(super) async fn item(
     pairing: &Pairing,
     endpoint: &Endpoint,
     (name, shows, is_both): (&str, Shows, bool),
     hops: Hops,
-    visit: &mut Visit<'_, S>,
-) -> Result<(), End> {
+    visit: &mut Visit<'_>,
+) -> Result<(), CallError> {
     let item = find_item(name).expect("the table names endpoints of hustdb");
     let begun = Instant::now();
     loop {
@@ -140,7 +140,7 @@ enum Passed {
 }
 
 /// For a request of which it is not known whether it has run, or whether that counts.
-fn not_seen<S: Stream>(endpoint: &Endpoint, visit: &Visit<'_, S>) -> Passed {
+fn not_seen(endpoint: &Endpoint, visit: &Visit<'_>) -> Passed {
     let parameters = Parameters(visit.request.query);
     let is_sum = endpoint.name == "hincrby" || parameters.number("opt", 0) != 0;
     let may_run_twice = !is_sum && parameters.number("ver", 0) == 0;
@@ -148,7 +148,7 @@ fn not_seen<S: Stream>(endpoint: &Endpoint, visit: &Visit<'_, S>) -> Passed {
 }
 
 /// For a master that does not lead.
-async fn pass_to_other<S: Stream>(pair: &Pair, endpoint: &Endpoint, visit: &mut Visit<'_, S>) -> Passed {
+async fn pass_to_other(pair: &Pair, endpoint: &Endpoint, visit: &mut Visit<'_>) -> Passed {
     let mut is_silent = pair.is_silent.subscribe();
     if *is_silent.borrow() && super::join::greet(pair).await.is_none() {
         pair.take_over().await;
@@ -185,7 +185,7 @@ async fn pass_to_other<S: Stream>(pair: &Pair, endpoint: &Endpoint, visit: &mut 
 }
 
 /// For a server that is neither of the two masters.
-async fn pass_to_either<S: Stream>(pair: &Pair, endpoint: &Endpoint, visit: &mut Visit<'_, S>) -> Passed {
+async fn pass_to_either(pair: &Pair, endpoint: &Endpoint, visit: &mut Visit<'_>) -> Passed {
     let hint = pair.hint.load(Ordering::Relaxed);
     match pass(&pair.masters[hint], endpoint, "1", TIME_MAX[0], visit).await {
         Ok(answer) if answer.status == NOBODY => Passed::NotYet,
@@ -201,23 +201,23 @@ async fn pass_to_either<S: Stream>(pair: &Pair, endpoint: &Endpoint, visit: &mut
 }
 
 /// Sends a client's request to another server.
-async fn pass<S: Stream>(
+async fn pass(
     peer: &Peer,
     endpoint: &Endpoint,
     hops: &str,
     time: Duration,
-    visit: &mut Visit<'_, S>,
+    visit: &mut Visit<'_>,
 ) -> Result<Incoming, NoAnswer> {
     let target = format!("/hustdb/ha/pass/{hops}/{}?{}", endpoint.name, visit.request.query);
     send(peer, &target, visit.request.method, time, visit).await
 }
 
-async fn send<S: Stream>(
+async fn send(
     peer: &Peer,
     target: &str,
     method: Method,
     time: Duration,
-    visit: &mut Visit<'_, S>,
+    visit: &mut Visit<'_>,
 ) -> Result<Incoming, NoAnswer> {
     let login = visit.request.header("authorization");
     let body = visit.arguments.body();
@@ -225,7 +225,7 @@ async fn send<S: Stream>(
 }
 
 /// Answers as another server has.
-fn copy<S>(answer: &Incoming, visit: &mut Visit<'_, S>) {
+fn copy(answer: &Incoming, visit: &mut Visit<'_>) {
     visit.answer.status(answer.status);
     for name in HEADERS {
         if let Some(value) = answer.header(&name.to_ascii_lowercase()) {
@@ -236,9 +236,12 @@ fn copy<S>(answer: &Incoming, visit: &mut Visit<'_, S>) {
 }
 
 /// Reads an item from both masters, and compares.
-async fn both<S: Stream>(pair: &Pair, name: &str, shows: Shows, visit: &mut Visit<'_, S>) -> Result<(), End> {
-    let reply = visit.caller.call(visit.arguments.args()).await?;
-    let here = Outcome::read(visit.caller.replies(), reply).filter(|outcome| outcome.status == 200);
+async fn both(pair: &Pair, name: &str, shows: Shows, visit: &mut Visit<'_>) -> Result<(), CallError> {
+    let reply = visit.execute().await.or_ended()?;
+    let here = reply
+        .ok()
+        .and_then(|reply| Outcome::read(visit.executor.replies(), reply))
+        .filter(|outcome| outcome.status == 200);
     let target = format!("/hustdb/{name}?{}", visit.request.query);
     let there = send(pair.other(), &target, Method::Get, TIME_MAX[1], visit).await;
     let (Some(here), Ok(there)) = (here, there) else {
@@ -251,7 +254,7 @@ async fn both<S: Stream>(pair: &Pair, name: &str, shows: Shows, visit: &mut Visi
     }
     let version = here.version.to_string();
     let mut sides = [
-        (version.as_bytes(), here.body.map_or(&b""[..], |body| &visit.caller.replies()[body])),
+        (version.as_bytes(), here.body.map_or(&b""[..], |body| &visit.executor.replies()[body])),
         (there.header("version").unwrap_or(b"0"), &there.body[..]),
     ];
     if pair.place == Some(1) {
@@ -284,12 +287,12 @@ async fn both<S: Stream>(pair: &Pair, name: &str, shows: Shows, visit: &mut Visi
 ///
 /// # Errors
 /// The connection must end.
-pub(super) async fn list<S: Stream>(
+pub(super) async fn list(
     pairing: &Pairing,
     endpoint: &Endpoint,
     listing: Listing,
-    visit: &mut Visit<'_, S>,
-) -> Result<(), End> {
+    visit: &mut Visit<'_>,
+) -> Result<(), CallError> {
     let number = Parameters(visit.request.query).raw("peer").and_then(base::number::parse_u64);
     let Some(peer) = number.and_then(|number| pairing.peers.get(usize::try_from(number).ok()?)) else {
         visit.answer.status(NOT_FOUND);
@@ -302,12 +305,12 @@ pub(super) async fn list<S: Stream>(
 ///
 /// # Errors
 /// The connection must end.
-pub(super) async fn list_table<S: Stream>(
+pub(super) async fn list_table(
     pairing: &Pairing,
     endpoint: &Endpoint,
     listing: Listing,
-    visit: &mut Visit<'_, S>,
-) -> Result<(), End> {
+    visit: &mut Visit<'_>,
+) -> Result<(), CallError> {
     let table = Parameters(visit.request.query).raw("tb").unwrap_or_default();
     let pair = &pairing.pairs[pairing.placement.place(table)];
     let first = match pair.place {
@@ -324,13 +327,13 @@ pub(super) async fn list_table<S: Stream>(
     Ok(())
 }
 
-async fn list_at<S: Stream>(
+async fn list_at(
     pairing: &Pairing,
     peer: &Arc<Peer>,
     endpoint: &Endpoint,
     listing: Listing,
-    visit: &mut Visit<'_, S>,
-) -> Result<(), End> {
+    visit: &mut Visit<'_>,
+) -> Result<(), CallError> {
     visit.answer.status(200);
     if pairing.me == Some(peer.address) {
         return one::list_table(listing, visit).await;
@@ -347,7 +350,7 @@ async fn list_at<S: Stream>(
 ///
 /// # Errors
 /// The connection must end.
-pub(super) async fn cache<S: Stream>(pairing: &Pairing, name: &str, visit: &mut Visit<'_, S>) -> Result<(), End> {
+pub(super) async fn cache(pairing: &Pairing, name: &str, visit: &mut Visit<'_>) -> Result<(), CallError> {
     let key = Parameters(visit.request.query).decoded("key").ok().flatten().unwrap_or_default();
     let pair = &pairing.pairs[pairing.placement.place(&key)];
     let (is_read, mut failed, mut found) = (CACHE_READS.contains(&name), Vec::new(), None);

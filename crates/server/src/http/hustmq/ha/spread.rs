@@ -16,7 +16,7 @@
 //! Deliberately not here: what one server does (`ha.rs`). It is asked over HTTP, this one, too.
 
 use super::{ENDPOINTS, Endpoint, say, say_counts, time_limit};
-use crate::connection::{End, Stream};
+use crate::executor::CallError;
 use crate::http::apis::Visit;
 use crate::http::hustdb::ha::line::{Incoming, Outgoing, Peer};
 use crate::http::hustdb::ha::pairing::Pairing;
@@ -82,11 +82,11 @@ fn is_good(answer: Option<&Incoming>) -> bool {
 ///
 /// # Errors
 /// The connection must end.
-pub(super) async fn answer<S: Stream>(
+pub(super) async fn answer(
     pairing: &Arc<Pairing>,
     endpoint: &Endpoint,
-    visit: &mut Visit<'_, S>,
-) -> Result<(), End> {
+    visit: &mut Visit<'_>,
+) -> Result<(), CallError> {
     let query = visit.request.query;
     let asked = Asked {
         name: ENDPOINTS.iter().find(|other| other.name == endpoint.name).map_or("", |other| other.name),
@@ -101,7 +101,11 @@ pub(super) async fn answer<S: Stream>(
         "put" | "do_get" => {
             let time = if endpoint.may_wait { 2 * time_limit(visit) + TIME_MAX } else { TIME_MAX };
             for index in order {
-                let answer = visit.caller.wait_for(time, asked.ask(&pairing.peers[index], time)).await?.flatten();
+                let answer = visit
+                    .executor
+                    .wait_for(visit.socket, time, asked.ask(&pairing.peers[index], time))
+                    .await?
+                    .flatten();
                 if let Some(answer) = answer {
                     copy(&answer, visit);
                     return Ok(());
@@ -169,11 +173,11 @@ pub(super) async fn answer<S: Stream>(
     Ok(())
 }
 
-fn refuse<S>(visit: &mut Visit<'_, S>) {
+fn refuse(visit: &mut Visit<'_>) {
     visit.answer.status(NOT_FOUND);
 }
 
-fn copy<S>(answer: &Incoming, visit: &mut Visit<'_, S>) {
+fn copy(answer: &Incoming, visit: &mut Visit<'_>) {
     visit.answer.status(answer.status);
     for name in HEADERS {
         if let Some(value) = answer.header(&name.to_ascii_lowercase()) {
@@ -183,7 +187,7 @@ fn copy<S>(answer: &Incoming, visit: &mut Visit<'_, S>) {
     visit.answer.body().extend_from_slice(&answer.body);
 }
 
-async fn get<S: Stream>(pairing: &Pairing, asked: &Asked, order: &[usize], visit: &mut Visit<'_, S>) {
+async fn get(pairing: &Pairing, asked: &Asked, order: &[usize], visit: &mut Visit<'_>) {
     for index in order {
         let answer = asked.to("get").ask(&pairing.peers[*index], TIME_MAX).await;
         if let Some(answer) = answer.filter(|answer| answer.status == 200) {
@@ -198,7 +202,7 @@ async fn get<S: Stream>(pairing: &Pairing, asked: &Asked, order: &[usize], visit
 }
 
 /// Publishes to all servers. If their streams have different lengths, the message has the next index of the longest.
-async fn publish<S: Stream>(pairing: &Pairing, asked: &Asked, visit: &mut Visit<'_, S>) {
+async fn publish(pairing: &Pairing, asked: &Asked, visit: &mut Visit<'_>) {
     let _turn = pairing.publishing.lock().await;
     let ends = asked.to("stat").ask_all(pairing).await;
     let ends = ends.iter().map(|answer| object(&answer.as_ref()?.body)?.get("ci")?.as_u64());
@@ -248,14 +252,17 @@ async fn first(
 }
 
 /// evget and evsub.
-async fn wait<S: Stream>(pairing: &Arc<Pairing>, asked: &Asked, visit: &mut Visit<'_, S>) -> Result<(), End> {
+async fn wait(pairing: &Arc<Pairing>, asked: &Asked, visit: &mut Visit<'_>) -> Result<(), CallError> {
     let (limit, is_direct) = (time_limit(visit), Parameters(&asked.query).flag("direct", false));
     let ends = Instant::now() + limit;
     loop {
         let left = ends.saturating_duration_since(Instant::now());
         let waiting = Asked { query: format!("{}&direct=false", asked.query), ..asked.clone() };
-        let found =
-            visit.caller.wait_for(left, first(pairing, &waiting, left, |answer| matches!(answer.status, 307 | 403)));
+        let found = visit.executor.wait_for(
+            visit.socket,
+            left,
+            first(pairing, &waiting, left, |answer| matches!(answer.status, 307 | 403)),
+        );
         let Some(Some((_, answer))) = found.await? else {
             refuse(visit);
             return Ok(());
@@ -278,7 +285,7 @@ async fn wait<S: Stream>(pairing: &Arc<Pairing>, asked: &Asked, visit: &mut Visi
 }
 
 /// do_post: a claim waits at all servers. The token names the server that has the task.
-async fn serve<S: Stream>(pairing: &Arc<Pairing>, asked: &Asked, visit: &mut Visit<'_, S>) -> Result<(), End> {
+async fn serve(pairing: &Arc<Pairing>, asked: &Asked, visit: &mut Visit<'_>) -> Result<(), CallError> {
     let count = pairing.peers.len() as u64;
     if let Some(token) = Parameters(&asked.query).raw("token") {
         let token = parse_u64(token).unwrap_or(0);
@@ -290,7 +297,7 @@ async fn serve<S: Stream>(pairing: &Arc<Pairing>, asked: &Asked, visit: &mut Vis
     }
     let limit = time_limit(visit);
     let claimed = first(pairing, asked, limit, |answer| answer.status == 200);
-    match visit.caller.wait_for(limit, claimed).await?.flatten() {
+    match visit.executor.wait_for(visit.socket, limit, claimed).await?.flatten() {
         Some((index, answer)) => {
             copy(&answer, visit);
             let token = answer.header("token").and_then(parse_u64).unwrap_or(0);

@@ -2,7 +2,7 @@
 //!
 //! Deliberately not here: the syntax of requests (`wire::request`).
 
-use super::{Connection, Stream};
+use super::Connection;
 use commands::engine::run::{self, Resolved};
 use commands::groups::table;
 use commands::{Group, Keys};
@@ -50,7 +50,7 @@ impl Default for Command {
     }
 }
 
-impl<S: Stream, const KEEPS_REPLIES: bool> Connection<S, KEEPS_REPLIES> {
+impl Connection {
     /// Parses the next commands. Returns what ended the batch, or `None` if the batch is full.
     pub(super) fn parse_batch(&mut self, input: &[u8], batch: &mut Batch) -> Option<Result<Parsed, ProtocolError>> {
         batch.count = 0;
@@ -60,7 +60,7 @@ impl<S: Stream, const KEEPS_REPLIES: bool> Connection<S, KEEPS_REPLIES> {
         }
         let limits = self.limits();
         // Before AUTH each command may change what the next one may do.
-        let count_max = if self.session.is_authenticated { BATCH_COMMANDS_MAX } else { 1 };
+        let count_max = if self.executor.session.is_authenticated { BATCH_COMMANDS_MAX } else { 1 };
         let mut start = self.done;
         while batch.count < count_max {
             if start == input.len() && 0 < batch.count {
@@ -99,10 +99,10 @@ impl<S: Stream, const KEEPS_REPLIES: bool> Connection<S, KEEPS_REPLIES> {
 
     /// Prefetches the memory that the commands of a batch will touch.
     pub(super) fn prefetch(&self, input: &[u8], batch: &mut Batch) {
-        if !self.session.is_authenticated {
+        if !self.executor.session.is_authenticated {
             return;
         }
-        let keyspace = &self.server.node.keyspace;
+        let keyspace = &self.executor.server.node.keyspace;
         batch.ahead.clear();
         for command in &batch.commands[..batch.count] {
             if let Ok(resolved) = &command.resolved
@@ -119,6 +119,6 @@ impl<S: Stream, const KEEPS_REPLIES: bool> Connection<S, KEEPS_REPLIES> {
                 batch.ahead.note(keyspace, args.at(1), element);
             }
         }
-        batch.ahead.fetch(keyspace, self.session.db);
+        batch.ahead.fetch(keyspace, self.executor.session.db);
     }
 }

@@ -4,23 +4,22 @@
 //! read ─► input ─► shared while its commands run ─► taken back, unless a key now refers to it
 //! ```
 //!
-//! Deliberately not here: parsing (`wire::request`), and reading while a command waits (`waits.rs`).
+//! Deliberately not here: parsing (`wire::request`), and reading while a command waits (`socket.rs`).
 //!
 //! Invariant: bytes that a key refers to are never overwritten. Bytes that follow them go to a new buffer.
 
-use super::{Connection, End, IDLE_BUFFER_BYTES_MAX, Stream};
+use super::Connection;
+use crate::executor::IDLE_BUFFER_BYTES_MAX;
+use crate::socket::{End, READ_BYTES, poll_read_into};
 use crate::statistics::Counter;
 use keyspace::SHARED_BYTES_MIN;
 use std::future::poll_fn;
-use std::io;
 use std::ops::Deref;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::task::{Context, Poll};
-use tokio::io::{AsyncRead, ReadBuf};
+use std::task::Poll;
 
-/// Bytes asked for in one read, and at most after reads that filled the buffer. More commands at a time share a sync.
-pub(super) const READ_BYTES: usize = 16 << 10;
+/// Bytes requested after reads that filled the buffer. More commands at a time share a sync.
 const READ_BYTES_MAX: usize = IDLE_BUFFER_BYTES_MAX;
 /// Once one eighth of an announced argument has arrived, there is room for all of it.
 const AHEAD_PART: usize = 8;
@@ -45,7 +44,7 @@ impl Deref for Lent {
     }
 }
 
-impl<S: Stream, const KEEPS_REPLIES: bool> Connection<S, KEEPS_REPLIES> {
+impl Connection {
     /// Takes the input out before its commands run, and lets keys share it if it may hold a large argument.
     #[inline]
     pub(super) fn lend_input(&mut self) -> Lent {
@@ -54,7 +53,7 @@ impl<S: Stream, const KEEPS_REPLIES: bool> Connection<S, KEEPS_REPLIES> {
             return Lent::Own(input);
         }
         let input = Arc::new(input);
-        self.scratch.source = Some(Arc::clone(&input));
+        self.executor.scratch.source = Some(Arc::clone(&input));
         Lent::Shared(input)
     }
 
@@ -65,7 +64,7 @@ impl<S: Stream, const KEEPS_REPLIES: bool> Connection<S, KEEPS_REPLIES> {
         match input {
             Lent::Own(input) => input,
             Lent::Shared(input) => {
-                self.scratch.source = None;
+                self.executor.scratch.source = None;
                 Arc::try_unwrap(input).unwrap_or_else(|shared| shared[std::mem::take(&mut self.done)..].to_vec())
             }
         }
@@ -75,13 +74,14 @@ impl<S: Stream, const KEEPS_REPLIES: bool> Connection<S, KEEPS_REPLIES> {
     pub(super) async fn read(&mut self, bytes_missing: usize) -> Result<(), End> {
         self.make_room(bytes_missing);
         let (query_bytes, free_bytes) = (self.input.len(), self.input.capacity() - self.input.len());
-        self.client.set_buffers(query_bytes, free_bytes, self.out.len());
-        let queued_bytes = self.session.transaction.as_ref().map_or(0, |transaction| transaction.queued_bytes());
-        if self.server.settings.query_bytes_max() < query_bytes + queued_bytes {
-            self.server.statistics.count(Counter::QueryLimitReached, 1);
+        self.executor.client.set_buffers(query_bytes, free_bytes, self.executor.out.len());
+        let queued_bytes =
+            self.executor.session.transaction.as_ref().map_or(0, |transaction| transaction.queued_bytes());
+        if self.executor.server.settings.query_bytes_max() < query_bytes + queued_bytes {
+            self.executor.server.statistics.count(Counter::QueryLimitReached, 1);
             return Err(End::OverLimit);
         }
-        let (client, stream, input) = (&self.client, &mut self.stream, &mut self.input);
+        let (client, stream, input) = (&self.executor.client, &mut self.link.0.stream, &mut self.input);
         let count = poll_fn(|ctx| {
             let told = |is_killed: bool| match (is_killed, client.feed.is_waiting()) {
                 (true, _) => Poll::Ready(Err(End::Killed)),
@@ -99,13 +99,13 @@ impl<S: Stream, const KEEPS_REPLIES: bool> Connection<S, KEEPS_REPLIES> {
         })
         .await?;
         let Some(count) = count else {
-            self.take_feed();
+            self.executor.take_feed();
             return Ok(());
         };
         if count == 0 {
             return Err(End::Closed);
         }
-        self.client.count_in(count);
+        self.executor.client.count_in(count);
         Ok(())
     }
 
@@ -131,30 +131,4 @@ impl<S: Stream, const KEEPS_REPLIES: bool> Connection<S, KEEPS_REPLIES> {
             self.input.reserve_exact(READ_BYTES_MAX - come);
         }
     }
-}
-
-/// Reads into the spare capacity of `input`.
-pub(super) fn poll_read_into(
-    stream: Pin<&mut impl AsyncRead>,
-    ctx: &mut Context<'_>,
-    input: &mut Vec<u8>,
-) -> Poll<io::Result<usize>> {
-    let before = input.len();
-    let mut buffer = ReadBuf::uninit(input.spare_capacity_mut());
-    match stream.poll_read(ctx, &mut buffer) {
-        Poll::Ready(Ok(())) => {
-            let count = buffer.filled().len();
-            set_len(input, before + count);
-            Poll::Ready(Ok(count))
-        }
-        Poll::Ready(Err(error)) => Poll::Ready(Err(error)),
-        Poll::Pending => Poll::Pending,
-    }
-}
-
-#[expect(unsafe_code, reason = "zeroing 16 KiB before each read would cost more than parsing it")]
-fn set_len(input: &mut Vec<u8>, bytes: usize) {
-    assert!(bytes <= input.capacity(), "a read fills no more than the spare capacity");
-    // SAFETY: the bytes up to the old length were initialised, and `ReadBuf` vouches for those behind it.
-    unsafe { input.set_len(bytes) }
 }

@@ -17,11 +17,11 @@
 //! - In SYNC mode other clients are held back exactly as long as the script's thread lives.
 //! - Lines pass the gate as replies do.
 
-use super::input::{READ_BYTES, poll_read_into};
-use super::observe::Watching;
-use super::{Connection, End, Stream};
+use super::output::flush;
 use crate::clients::Client;
+use crate::executor::{Executor, Watching};
 use crate::serve::Server;
+use crate::socket::{End, READ_BYTES, Socket, poll_read_into};
 use commands::engine::run::Engine;
 use commands::groups::table;
 use commands::{DebugLine, DebugMode, Debugging, Session};
@@ -113,80 +113,78 @@ fn run(
     drop(to_client.blocking_send(ScriptOutput { bytes: debugged.reply, revealed: debugged.revealed }));
 }
 
-impl<S: Stream, const KEEPS_REPLIES: bool> Connection<S, KEEPS_REPLIES> {
-    /// Runs a script under the debugger, with this connection's client in control. Afterwards the connection ends.
-    pub(super) async fn debug(&mut self, debugging: &Debugging) -> Result<Option<End>, End> {
-        if KEEPS_REPLIES {
-            self.reply_error("ERR a script is debugged over RESP only");
-            return Ok(None);
-        }
-        let Some(counted) = self.server.host().scripts().begin_debugging() else {
-            self.reply_error("ERR too many scripts are debugged");
-            return Ok(None);
-        };
-        let (to_client, mut told) = mpsc::channel(ANSWERS_COUNT_MAX);
-        let (to_script, from_client) = mpsc::unbounded_channel();
-        let waiting_bytes = Arc::new(AtomicUsize::new(0));
-        let line = ScriptLine { to_client, from_client, waiting_bytes: Arc::clone(&waiting_bytes) };
-        let (server, client) = (Arc::clone(&self.server), Arc::clone(&self.client));
-        let (session, debugging) = (self.session.clone(), debugging.clone());
-        let alone = (debugging.mode == DebugMode::Sync).then(|| Alone::of(&server));
-        let thread = std::thread::Builder::new().name("debugged".to_owned()).stack_size(STACK_BYTES).spawn(move || {
-            run(&server, &client, session, &debugging, line, alone);
-            // The process waits for this thread to finish, so the server's state must be dropped first.
-            drop((server, client));
-            drop(counted);
-        });
-        if let Err(error) = thread {
-            tracing::error!(%error, "no thread for a debugged script");
-            self.reply_error("ERR there is no thread for a debugged script");
-            return Ok(None);
-        }
-        let client = Arc::clone(&self.client);
-        let _debugging = client.debugging();
-        while let Some(ScriptOutput { bytes, revealed }) = self.hear(&to_script, &waiting_bytes, &mut told).await? {
-            self.session.revealed = self.session.revealed.max(revealed);
-            self.out.extend_from_slice(&bytes);
-            self.flush().await?;
-        }
-        self.client.close();
-        Ok(Some(End::Closed))
+/// Runs a script under the debugger, with this connection's client in control. Afterwards the connection ends.
+pub(super) async fn debug(
+    executor: &mut Executor,
+    socket: &mut Socket,
+    debugging: &Debugging,
+) -> Result<Option<End>, End> {
+    let Some(counted) = executor.server.host().scripts().begin_debugging() else {
+        executor.reply_error("ERR too many scripts are debugged");
+        return Ok(None);
+    };
+    let (to_client, mut told) = mpsc::channel(ANSWERS_COUNT_MAX);
+    let (to_script, from_client) = mpsc::unbounded_channel();
+    let waiting_bytes = Arc::new(AtomicUsize::new(0));
+    let line = ScriptLine { to_client, from_client, waiting_bytes: Arc::clone(&waiting_bytes) };
+    let (server, client) = (Arc::clone(&executor.server), Arc::clone(&executor.client));
+    let (session, debugging) = (executor.session.clone(), debugging.clone());
+    let alone = (debugging.mode == DebugMode::Sync).then(|| Alone::of(&server));
+    let thread = std::thread::Builder::new().name("debugged".to_owned()).stack_size(STACK_BYTES).spawn(move || {
+        run(&server, &client, session, &debugging, line, alone);
+        // The process waits for this thread to finish, so the server's state must be dropped first.
+        drop((server, client));
+        drop(counted);
+    });
+    if let Err(error) = thread {
+        tracing::error!(%error, "no thread for a debugged script");
+        executor.reply_error("ERR there is no thread for a debugged script");
+        return Ok(None);
     }
+    let client = Arc::clone(&executor.client);
+    let _debugging = client.debugging();
+    while let Some(ScriptOutput { bytes, revealed }) = relay(socket, &to_script, &waiting_bytes, &mut told).await? {
+        executor.session.revealed = executor.session.revealed.max(revealed);
+        executor.out.extend_from_slice(&bytes);
+        flush(executor, socket).await?;
+    }
+    executor.client.close();
+    Ok(Some(End::Closed))
+}
 
-    /// Passes the client's bytes to the script until there is output for the client. Returns `None` when the script has
-    /// finished.
-    async fn hear(
-        &mut self,
-        to_script: &mpsc::UnboundedSender<Vec<u8>>,
-        waiting_bytes: &AtomicUsize,
-        told: &mut mpsc::Receiver<ScriptOutput>,
-    ) -> Result<Option<ScriptOutput>, End> {
-        let (client, stream) = (Arc::clone(&self.client), &mut self.stream);
-        poll_fn(|ctx| {
-            if client.is_killed(ctx) {
-                return Poll::Ready(Err(End::Killed));
+/// Passes the client's bytes to the script until there is output for the client. Returns `None` when the script has
+/// finished.
+async fn relay(
+    socket: &mut Socket,
+    to_script: &mpsc::UnboundedSender<Vec<u8>>,
+    waiting_bytes: &AtomicUsize,
+    told: &mut mpsc::Receiver<ScriptOutput>,
+) -> Result<Option<ScriptOutput>, End> {
+    let (client, stream) = (&socket.client, &mut socket.stream);
+    poll_fn(|ctx| {
+        if client.is_killed(ctx) {
+            return Poll::Ready(Err(End::Killed));
+        }
+        loop {
+            if let Poll::Ready(told) = told.poll_recv(ctx) {
+                return Poll::Ready(Ok(told));
             }
-            loop {
-                if let Poll::Ready(told) = told.poll_recv(ctx) {
-                    return Poll::Ready(Ok(told));
-                }
-                let mut bytes = Vec::with_capacity(READ_BYTES);
-                let count = match poll_read_into(Pin::new(&mut *stream), ctx, &mut bytes) {
-                    Poll::Ready(Ok(0)) => return Poll::Ready(Err(End::Closed)),
-                    Poll::Ready(Ok(count)) => count,
-                    Poll::Ready(Err(error)) => return Poll::Ready(Err(error.into())),
-                    Poll::Pending => return Poll::Pending,
-                };
-                client.count_in(count);
-                bytes.shrink_to_fit();
-                let more = count + READ_OVERHEAD_BYTES;
-                if WAITING_BYTES_MAX < waiting_bytes.fetch_add(more, Ordering::Relaxed) + more {
-                    return Poll::Ready(Err(End::OverLimit));
-                }
-                // If the script has finished, `told` says so.
-                drop(to_script.send(bytes));
+            let mut bytes = Vec::with_capacity(READ_BYTES);
+            let count = match poll_read_into(Pin::new(&mut *stream), ctx, &mut bytes) {
+                Poll::Ready(Ok(0)) => return Poll::Ready(Err(End::Closed)),
+                Poll::Ready(Ok(count)) => count,
+                Poll::Ready(Err(error)) => return Poll::Ready(Err(error.into())),
+                Poll::Pending => return Poll::Pending,
+            };
+            client.count_in(count);
+            bytes.shrink_to_fit();
+            let more = count + READ_OVERHEAD_BYTES;
+            if WAITING_BYTES_MAX < waiting_bytes.fetch_add(more, Ordering::Relaxed) + more {
+                return Poll::Ready(Err(End::OverLimit));
             }
-        })
-        .await
-    }
+            // If the script has finished, `told` says so.
+            drop(to_script.send(bytes));
+        }
+    })
+    .await
 }

@@ -10,14 +10,13 @@
 //!
 //! Deliberately not here: how much may be unsent. The owner sees [`Unsent::len`], and stops to add or to read.
 
-use super::caller::poll_send;
-use super::input::poll_read_into;
-use super::output::TURN_BYTES_MAX;
-use super::{Connection, End, Stream};
+use super::send::{TURN_BYTES_MAX, poll_send};
+use super::{End, Socket, Stream, poll_read_into};
 use crate::clients::Client;
 use std::future::poll_fn;
 use std::pin::Pin;
 use std::task::{Context, Poll};
+use tokio::io::AsyncWrite;
 
 /// Memory that is kept once everything is sent.
 const KEPT_BYTES_MAX: usize = 16 << 10;
@@ -57,7 +56,12 @@ impl Unsent {
     }
 
     /// Sends what the stream takes. Returns whether it took anything.
-    fn poll<S: Stream>(&mut self, client: &Client, stream: &mut S, ctx: &mut Context<'_>) -> Result<bool, End> {
+    fn poll(
+        &mut self,
+        client: &Client,
+        stream: &mut (impl AsyncWrite + Unpin),
+        ctx: &mut Context<'_>,
+    ) -> Result<bool, End> {
         let mut has_sent = false;
         while !self.is_empty() {
             let turn_end = self.bytes.len().min(self.sent + TURN_BYTES_MAX);
@@ -76,7 +80,7 @@ impl Unsent {
     }
 }
 
-impl<S: Stream> Connection<S, true> {
+impl Socket {
     /// Sends what the client takes at once.
     ///
     /// # Errors
@@ -86,14 +90,16 @@ impl<S: Stream> Connection<S, true> {
             return Ok(());
         }
         let (client, stream) = (&self.client, &mut self.stream);
-        poll_fn(|ctx| Poll::Ready(unsent.poll(client, stream, ctx).map(|_| ()))).await
+        let has_sent = poll_fn(|ctx| Poll::Ready(unsent.poll(client, stream, ctx))).await?;
+        self.owes_ack &= !has_sent;
+        Ok(())
     }
 
     /// Sends and receives until something has arrived, or the client has taken something. Returns how many bytes arrived
     /// behind those in `input`, which gets space for at least `bytes_wanted`. With 0, nothing is read.
     ///
     /// # Errors
-    /// As [`Connection::send_some`].
+    /// As [`Socket::send_some`].
     pub async fn exchange(
         &mut self,
         unsent: &mut Unsent,
@@ -101,24 +107,29 @@ impl<S: Stream> Connection<S, true> {
         bytes_wanted: usize,
     ) -> Result<usize, End> {
         // Bytes that arrived while a command waited come first.
-        if bytes_wanted != 0 && !self.input.is_empty() {
-            let count = self.input.len();
-            input.append(&mut self.input);
+        if bytes_wanted != 0 && !self.read_ahead.is_empty() {
+            let count = self.read_ahead.len();
+            input.append(&mut self.read_ahead);
             return Ok(count);
         }
         input.reserve(bytes_wanted);
-        let (client, stream) = (&self.client, &mut self.stream);
+        let Socket { client, stream, owes_ack, .. } = self;
         poll_fn(|ctx| {
             if client.was_killed() {
                 return Poll::Ready(Err(End::Killed));
             }
             let has_sent = unsent.poll(client, stream, ctx)?;
-            if bytes_wanted != 0
-                && let Poll::Ready(read) = poll_read_into(Pin::new(&mut *stream), ctx, input)
-            {
-                let count = read?;
-                client.count_in(count);
-                return Poll::Ready(if count == 0 { Err(End::Closed) } else { Ok(count) });
+            *owes_ack &= !has_sent;
+            if bytes_wanted != 0 {
+                if let Poll::Ready(read) = poll_read_into(Pin::new(&mut *stream), ctx, input) {
+                    let count = read?;
+                    client.count_in(count);
+                    *owes_ack = true;
+                    return Poll::Ready(if count == 0 { Err(End::Closed) } else { Ok(count) });
+                }
+                if std::mem::take(owes_ack) {
+                    acknowledge(stream);
+                }
             }
             if has_sent {
                 Poll::Ready(Ok(0))
@@ -133,13 +144,22 @@ impl<S: Stream> Connection<S, true> {
     }
 }
 
+/// Sends a TCP acknowledgement now.
+///
+/// Some clients (amqplib for Node.js) leave Nagle's algorithm on: they send nothing more until what they sent before is
+/// acknowledged. If the server has no response to send, Linux delays that for 40 ms, so such a client would wait after
+/// every message that it publishes.
+fn acknowledge(stream: &Stream) {
+    #[cfg(target_os = "linux")]
+    let _ = socket2::SockRef::from(stream.tcp()).set_tcp_quickack(true); // Without it, the client only waits.
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::clients::{self, ClientRegistry};
     use std::io;
     use std::task::Waker;
-    use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
     /// Takes so many bytes at a time, and nothing each second time.
     struct Slow {
@@ -165,12 +185,6 @@ mod tests {
 
         fn poll_shutdown(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
             Poll::Ready(Ok(()))
-        }
-    }
-
-    impl AsyncRead for Slow {
-        fn poll_read(self: Pin<&mut Self>, _: &mut Context<'_>, _: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
-            Poll::Pending
         }
     }
 

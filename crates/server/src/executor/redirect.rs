@@ -1,4 +1,4 @@
-//! Clients that want to know which member leads. Other clients are passed on to the leader (`hand_over.rs`).
+//! Clients that want to know which member leads. Other clients are passed on to the leader (`resp/forward.rs`).
 //!
 //! ```text
 //! cluster-enabled yes      -MOVED slot host:port     for commands with keys
@@ -7,18 +7,18 @@
 //! The keys of a command may be in several slots, because every member holds all slots. The reply has the slot of the
 //! first key.
 
-use super::{Connection, Stream};
+use super::{Executor, Origin};
 use crate::cluster;
 use base::slot::slot_of;
 use commands::Flags;
 use commands::engine::run::Resolved;
 use wire::args::Args;
 
-impl<S: Stream, const KEEPS_REPLIES: bool> Connection<S, KEEPS_REPLIES> {
+impl Executor {
     /// The reply that sends the client to the leader. `None` if the client must be passed on instead.
     pub(super) fn redirect(&self, resolved: &Resolved, args: &Args<'_>) -> Option<commands::Error> {
-        if KEEPS_REPLIES {
-            return None; // HTTP clients know neither.
+        if self.origin != Origin::Resp {
+            return None; // Other protocols know neither.
         }
         let mut key = None;
         resolved.spec.keys.each(args, |index| key = key.or(Some(index)));

@@ -12,17 +12,15 @@
 //!
 //! Invariant: a value that is being sent does not change, whatever happens to its key.
 
-use super::{Connection, End, IDLE_BUFFER_BYTES_MAX, Stream};
 use crate::clients::Client;
-use crate::statistics::Counter;
+use crate::executor::{Executor, IDLE_BUFFER_BYTES_MAX};
+use crate::socket::{End, Socket, Stream, TURN_BYTES_MAX};
 use base::SharedBytes;
 use node::gate::GateError;
 use std::future::poll_fn;
 use std::pin::Pin;
 use std::task::Poll;
-
-/// Bytes sent in one turn. The kernel copies them, and a fast reader could otherwise keep the thread busy.
-pub(super) const TURN_BYTES_MAX: usize = 256 << 10;
+use tokio::io::AsyncWrite;
 
 /// Bytes to send, from several buffers.
 struct Outgoing<'o> {
@@ -69,67 +67,49 @@ impl<'o> Outgoing<'o> {
     }
 }
 
-impl<S: Stream, const KEEPS_REPLIES: bool> Connection<S, KEEPS_REPLIES> {
-    pub(super) fn check_output_limit(&self) -> Result<(), End> {
-        if !self.is_over_output_limit() {
-            return Ok(());
-        }
-        self.server.statistics.count(Counter::OutputLimitReached, 1);
-        Err(End::OverLimit)
+/// Waits for the gate, then sends the replies.
+pub(super) async fn flush(executor: &mut Executor, socket: &mut Socket) -> Result<(), End> {
+    if executor.out.is_empty() {
+        return Ok(());
     }
+    if let Err(error) = executor.wait_committed().await {
+        // These replies may claim writes that the journal does not hold. None of them may be sent.
+        executor.out.clear();
+        executor.scratch.apart.truncate(0);
+        let text = match error {
+            GateError::Journal(error) => {
+                tracing::error!(%error, "replies dropped: the journal cannot get their writes where they belong");
+                "MISCONF the journal cannot be written; the outcome of the last commands is unknown"
+            }
+            // Clients retry when a connection ends, but treat an error as final.
+            GateError::Deposed => return Err(End::Io),
+        };
+        executor.reply_error(text);
+        write(executor, socket).await?;
+        return Err(End::Io);
+    }
+    write(executor, socket).await
+}
 
-    /// Whether replies that were not sent yet are more than client-output-buffer-limit allows.
-    #[inline]
-    pub(super) fn is_over_output_limit(&self) -> bool {
-        let limit = self.server.output_bytes_max();
-        // Pushes have limits of their own.
-        limit != 0 && limit < self.out.len() + self.scratch.apart.bytes() && !self.has_fed
+async fn write(executor: &mut Executor, socket: &mut Socket) -> Result<(), End> {
+    let apart = executor.scratch.apart.take();
+    let mut outgoing = Outgoing::new(&executor.out, apart);
+    while !write_turn(&executor.client, &mut socket.stream, &mut outgoing).await? {
+        tokio::task::yield_now().await;
     }
-
-    /// Waits for the gate, then sends the replies.
-    pub(super) async fn flush(&mut self) -> Result<(), End> {
-        if KEEPS_REPLIES || self.out.is_empty() {
-            return Ok(());
-        }
-        if let Err(error) = self.settled().await {
-            // These replies may claim writes that the journal does not hold. None of them may be sent.
-            self.out.clear();
-            self.scratch.apart.truncate(0);
-            let text = match error {
-                GateError::Journal(error) => {
-                    tracing::error!(%error, "replies dropped: the journal cannot get their writes where they belong");
-                    "MISCONF the journal cannot be written; the outcome of the last commands is unknown"
-                }
-                // Clients retry when a connection ends, but treat an error as final.
-                GateError::Deposed => return Err(End::Io),
-            };
-            self.reply_error(text);
-            self.write().await?;
-            return Err(End::Io);
-        }
-        self.write().await
+    executor.client.count_out(outgoing.bytes);
+    executor.out.clear();
+    if std::mem::take(&mut executor.has_pushes) {
+        executor.client.feed.written();
     }
-
-    async fn write(&mut self) -> Result<(), End> {
-        let apart = self.scratch.apart.take();
-        let mut outgoing = Outgoing::new(&self.out, apart);
-        while !write_turn(&self.client, &mut self.stream, &mut outgoing).await? {
-            tokio::task::yield_now().await;
-        }
-        self.client.count_out(outgoing.bytes);
-        self.out.clear();
-        if std::mem::take(&mut self.has_fed) {
-            self.client.feed.written();
-        }
-        if IDLE_BUFFER_BYTES_MAX < self.out.capacity() {
-            self.out = Vec::new();
-        }
-        Ok(())
+    if IDLE_BUFFER_BYTES_MAX < executor.out.capacity() {
+        executor.out = Vec::new();
     }
+    Ok(())
 }
 
 /// Writes until the stream has taken everything or the turn is over. Returns whether everything was sent.
-async fn write_turn<S: Stream>(client: &Client, stream: &mut S, outgoing: &mut Outgoing<'_>) -> Result<bool, End> {
+async fn write_turn(client: &Client, stream: &mut Stream, outgoing: &mut Outgoing<'_>) -> Result<bool, End> {
     let turn_end = outgoing.bytes + TURN_BYTES_MAX;
     poll_fn(|ctx| {
         while !outgoing.rest().is_empty() && !client.was_killed() {

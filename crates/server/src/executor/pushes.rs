@@ -1,27 +1,28 @@
 //! Messages of subscriptions for a connection of another protocol, such as server-sent events over HTTP.
 //!
 //! ```text
-//! feed ─► wait_for_pushes: appended to the replies ─► translated ─► settle ─► send ─► pushes_are_written
+//! feed ─► wait_for_pushes: appended to the replies ─► translated ─► wait_committed ─► send ─► pushes_are_written
 //! ```
 //!
 //! Deliberately not here: the format in which the client receives messages (`http/events.rs`).
 //!
-//! Invariant: bytes count against the feed's limits until [`Connection::pushes_are_written`] is called.
+//! Invariant: bytes count against the feed's limits until [`Executor::pushes_are_written`] is called.
 
-use super::{Connection, End, Stream};
+use super::Executor;
+use crate::socket::{End, Socket};
 use crate::statistics::Counter;
 use std::time::Duration;
 
-impl<S: Stream> Connection<S, true> {
-    /// Waits for messages and appends them to [`Connection::replies`]. Returns false if none arrived within `quiet`.
+impl Executor {
+    /// Waits for messages and appends them to [`Executor::replies`]. Returns false if none arrived within `quiet`.
     /// Bytes that the client sends meanwhile are dropped.
     ///
     /// # Errors
     /// The connection must end: the client disconnected, it was killed, or too many bytes waited for it.
-    pub async fn wait_for_pushes(&mut self, quiet: Duration) -> Result<bool, End> {
+    pub async fn wait_for_pushes(&mut self, socket: &mut Socket, quiet: Duration) -> Result<bool, End> {
         let quiet = std::pin::pin!(tokio::time::sleep(quiet));
-        let is_quiet = self.unless_killed_or_pushed(quiet).await?.is_some();
-        self.input.clear();
+        let is_quiet = self.unless_killed_or_pushed(socket, quiet).await?.is_some();
+        socket.read_ahead.clear();
         if !is_quiet {
             self.take_feed();
         }
@@ -30,7 +31,7 @@ impl<S: Stream> Connection<S, true> {
 
     /// The messages have been sent.
     pub fn pushes_are_written(&mut self) {
-        self.has_fed = false;
+        self.has_pushes = false;
         self.client.feed.written();
     }
 

@@ -10,10 +10,10 @@
 //!
 //! Limits: [`let_in`] lets so many uploads in that their buffers take at most 64 MiB. Others wait.
 
-use super::incoming::PART_BYTES_MAX;
+use super::{PART_BYTES_MAX, random_id};
 use crate::serve::Server;
-use base::PieceId;
 use blobs::{BUFFER_BYTES, Unnamed, Writer};
+use md5::{Digest, Md5};
 use std::io;
 use std::sync::Arc;
 use tokio::sync::{Semaphore, SemaphorePermit};
@@ -32,17 +32,16 @@ pub async fn aside<R: Send + 'static>(work: impl FnOnce() -> R + Send + 'static)
     tokio::task::spawn_blocking(work).await.expect("writing does not panic")
 }
 
-/// An id that nobody can guess.
-pub fn random_id(server: &Server) -> PieceId {
-    let mut id = [0; 16];
-    server.host().fill_secret(&mut id);
-    PieceId(id)
-}
-
 /// Checksums that are computed while a body is written.
 pub trait Sums: Send + 'static {
     /// Adds the next bytes.
     fn update(&mut self, bytes: &[u8]);
+}
+
+impl Sums for Md5 {
+    fn update(&mut self, bytes: &[u8]) {
+        Digest::update(self, bytes);
+    }
 }
 
 impl<S: Sums> Sums for Option<S> {
@@ -133,18 +132,5 @@ impl<S: Sums> Receiving<S> {
     /// The files, and the checksums of all of them together.
     pub fn into_parts(self) -> (Vec<Unnamed>, S) {
         (self.pieces, self.sums.expect("they are computed nowhere else"))
-    }
-}
-
-/// Has files ready for a command that names them. Returns the id by which BLOB COMMIT and BLOB PART take them. `None` if too
-/// many wait, or another node has led the cluster meanwhile; then these are removed.
-pub async fn offer(server: &Arc<Server>, pieces: Vec<Unnamed>) -> Option<Vec<u8>> {
-    let (id, now_ns) = (random_id(server).to_string().into_bytes(), env::monotonic_ns());
-    match server.node.blobs.uploads.offer(&id, pieces, now_ns) {
-        Ok(()) => Some(id),
-        Err(pieces) => {
-            aside(move || drop(pieces)).await;
-            None
-        }
     }
 }

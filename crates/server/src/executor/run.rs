@@ -6,15 +6,16 @@
 //!                       └────────── finish_after_waiting
 //! ```
 //!
-//! `execute_at_once` does all of this for a command that neither waits nor has consequences, as nearly all.
-//! `execute_rest` does what is left of the others.
+//! `try_execute` does all of this for a command that neither waits nor has consequences, as nearly all.
+//! `finish` does what is left of the others.
 //!
 //! Deliberately not here: what commands mean (`commands`), and how the connection waits (`waits.rs`).
 
 use super::observe::{Watching, note_keys};
-use super::waits::serves_waiting;
-use super::{Connection, End, Stream};
-use crate::statistics::{Finished, Timer};
+use super::{BoxFuture, Origin};
+use super::{Executor, Transport};
+use crate::socket::End;
+use crate::statistics::{Counter, Finished, Timer};
 use base::{DbId, Wait, Waits};
 use commands::engine::hot_keys::Cost;
 use commands::engine::level::Level;
@@ -26,11 +27,15 @@ use journal::Position;
 use keyspace::Lookups;
 use std::cell::Cell;
 use std::sync::Arc;
+use std::time::Duration;
 use wire::args::Args;
 use wire::reply::Reply;
 
+/// How often a detached executor checks whether a slow script has ended.
+const BUSY_PAUSE: Duration = Duration::from_millis(20);
+
 /// How far a command has come without waiting.
-pub(super) enum Progress {
+pub(crate) enum Progress {
     /// To its end.
     Finished,
     /// It has not begun: it may have to wait first, or is refused.
@@ -46,11 +51,11 @@ pub(super) enum Progress {
     },
 }
 
-impl<S: Stream, const KEEPS_REPLIES: bool> Connection<S, KEEPS_REPLIES> {
+impl Executor {
     /// Runs a command as far as it goes without waiting, which nearly always is to its end: then nothing else has to be
-    /// done, and no future is made. [`Connection::execute_rest`] does the rest.
+    /// done, and no future is made. [`Executor::finish`] does the rest.
     #[inline]
-    pub(super) fn execute_at_once(
+    pub(crate) fn try_execute(
         &mut self,
         args: &Args<'_>,
         resolved: &Result<Resolved, commands::Error>,
@@ -68,7 +73,7 @@ impl<S: Stream, const KEEPS_REPLIES: bool> Connection<S, KEEPS_REPLIES> {
         }
     }
 
-    /// Whether [`Connection::execute_rest`] has anything to do after a command that is done.
+    /// Whether [`Executor::finish`] has anything to do after a command that is done.
     #[inline]
     fn has_more_to_do(&self) -> bool {
         !self.scratch.ready.is_empty()
@@ -87,35 +92,36 @@ impl<S: Stream, const KEEPS_REPLIES: bool> Connection<S, KEEPS_REPLIES> {
         }
     }
 
-    /// Runs one command to its end, and waits if it must. Returns `Some` if the connection ends after the reply.
-    pub(super) async fn execute(
-        &mut self,
-        args: Args<'_>,
-        resolved: &Result<Resolved, commands::Error>,
-        moment: &mut Moment,
-    ) -> Result<Option<End>, End> {
-        match self.execute_at_once(&args, resolved, moment) {
-            Progress::Finished => Ok(None),
-            progress => self.execute_rest(progress, args, resolved, moment).await,
-        }
+    /// [`Executor::finish`] behind a pointer, which keeps the futures of protocols small.
+    pub(super) fn finish_boxed<'f>(
+        &'f mut self,
+        progress: Progress,
+        args: Args<'f>,
+        resolved: &'f Result<Resolved, commands::Error>,
+        moment: &'f mut Moment,
+        transport: &'f mut dyn Transport,
+    ) -> BoxFuture<'f, Result<Option<End>, End>> {
+        Box::pin(self.finish(progress, args, resolved, moment, transport))
     }
 
-    /// Brings a command to its end that [`Connection::execute_at_once`] did not finish, and waits if it must. Returns
-    /// `Some` if the connection ends after the reply.
-    pub(super) async fn execute_rest(
+    /// Continues a command until its handler has returned, and serves the clients that waited for its keys. Returns where
+    /// its reply begins, what earlier replies have revealed, and what the handler asks for; `None` if it had finished.
+    #[inline]
+    pub(super) async fn run_to_flow(
         &mut self,
         progress: Progress,
-        args: Args<'_>,
+        args: &Args<'_>,
         resolved: &Result<Resolved, commands::Error>,
         moment: &mut Moment,
-    ) -> Result<Option<End>, End> {
-        let (mut start, revealed, flow) = match progress {
+        transport: &mut dyn Transport,
+    ) -> Result<Option<(usize, Position, Flow)>, End> {
+        let ran = match progress {
             Progress::Finished => return Ok(None),
-            Progress::NotBegun => Box::pin(self.execute_in_turn(&args, resolved, moment)).await?,
+            Progress::NotBegun => Box::pin(self.execute_in_turn(args, resolved, moment, transport)).await?,
             Progress::Stopped { start, revealed, ran: Ok(flow) } => (start, revealed, flow),
             Progress::Stopped { start, revealed, ran: Err(ran) } => {
                 let resolved = resolved.as_ref().expect("only a known command has run");
-                let flow = Box::pin(self.finish_after_waiting(ran, start, resolved, &args, moment)).await?;
+                let flow = Box::pin(self.finish_after_waiting(ran, start, resolved, args, moment, transport)).await?;
                 (start, revealed, flow)
             }
         };
@@ -126,6 +132,23 @@ impl<S: Stream, const KEEPS_REPLIES: bool> Connection<S, KEEPS_REPLIES> {
         if self.scratch.grown_bytes != 0 {
             self.server.node.note_growth(std::mem::take(&mut self.scratch.grown_bytes));
         }
+        Ok(Some(ran))
+    }
+
+    /// Completes a command that [`Executor::try_execute`] did not finish, and waits if it must. Returns `Some` if the
+    /// connection ends after the reply.
+    pub(crate) async fn finish(
+        &mut self,
+        progress: Progress,
+        args: Args<'_>,
+        resolved: &Result<Resolved, commands::Error>,
+        moment: &mut Moment,
+        transport: &mut dyn Transport,
+    ) -> Result<Option<End>, End> {
+        let Some((mut start, revealed, flow)) = self.run_to_flow(progress, &args, resolved, moment, transport).await?
+        else {
+            return Ok(None);
+        };
         let mut is_push = false;
         let end = match flow {
             Flow::Done => None,
@@ -136,33 +159,36 @@ impl<S: Stream, const KEEPS_REPLIES: bool> Connection<S, KEEPS_REPLIES> {
             Flow::Subscribed => {
                 is_push = true;
                 // Otherwise the messages are published elsewhere.
-                (!serves_waiting(&self.server.node)).then_some(End::Killed)
+                (!self.server.serves_waiting()).then_some(End::Killed)
             }
             Flow::Unsubscribed => {
                 is_push = true;
                 self.take_feed_before(start);
                 None
             }
-            Flow::Await(Await::AtLevel(level)) => return self.execute_at(level, args.skip(2), moment).await,
+            Flow::Await(Await::AtLevel(level)) => return self.execute_at(level, args.skip(2), moment, transport).await,
             Flow::Await(what) => {
                 let waited = matches!(what, Await::Keys(_));
-                let end = Box::pin(self.await_for(what)).await?;
+                let end = Box::pin(self.await_for(what, transport)).await?;
+                // A RESP connection has sent the replies that were in `out` before the wait.
+                if self.origin == Origin::Resp {
+                    start = 0;
+                }
                 if let Ok(resolved) = resolved
                     && waited
+                    && self.origin != Origin::Maintenance
                 {
-                    let left = if KEEPS_REPLIES { start } else { 0 };
-                    let (client, reply) = (&*self.client, &self.out[left..]);
+                    let (client, reply) = (&*self.client, &self.out[start..]);
                     let verdict = Verdict::of_reply(reply);
                     let finished =
                         Finished { resolved, args: &args, client, reply, apart_bytes: 0, verdict, waits: false };
                     self.server.statistics.finish_waiting(self.ran_ns, &finished);
                 }
                 self.refresh_clock(moment);
-                // Replies that were in `out` before the wait have been sent.
-                start = if KEEPS_REPLIES { start } else { 0 };
+
                 end
             }
-            Flow::Begun(_) => unreachable!("who runs a command brings its reply to an end"),
+            Flow::Begun(_) => unreachable!("a reply in slices was completed above"),
         };
         if self.session.level != Level::Quorum {
             Box::pin(self.reach_level(start, revealed)).await?;
@@ -186,9 +212,15 @@ impl<S: Stream, const KEEPS_REPLIES: bool> Connection<S, KEEPS_REPLIES> {
         args: &Args<'_>,
         resolved: &Result<Resolved, commands::Error>,
         moment: &mut Moment,
+        transport: &mut dyn Transport,
     ) -> Result<(usize, Position, Flow), End> {
+        // No client could retry after BUSY, so the command waits for the script.
+        while self.is_detached() && self.server.scripts().is_busy() {
+            tokio::time::sleep(BUSY_PAUSE).await;
+            self.refresh_clock(moment);
+        }
         let refused = match resolved {
-            Ok(resolved) if self.may_have_to_wait() => self.wait_for_turn(resolved, args, moment).await?,
+            Ok(resolved) if self.may_have_to_wait() => self.wait_for_turn(resolved, args, moment, transport).await?,
             Ok(_) => None,
             Err(_) if is_http(args.at(0)) => {
                 tracing::warn!(client = self.client.id(), "an HTTP request on the RESP port: connection closed");
@@ -203,7 +235,7 @@ impl<S: Stream, const KEEPS_REPLIES: bool> Connection<S, KEEPS_REPLIES> {
             Ok(resolved) => match refused.or_else(|| self.busy_error(resolved)) {
                 None => match self.try_run(resolved, args, moment) {
                     Ok(flow) => flow,
-                    Err(ran) => self.finish_after_waiting(ran, start, resolved, args, moment).await?,
+                    Err(ran) => self.finish_after_waiting(ran, start, resolved, args, moment, transport).await?,
                 },
                 Some(error) => {
                     let error = self.session.turn_away(resolved.spec, error);
@@ -217,13 +249,13 @@ impl<S: Stream, const KEEPS_REPLIES: bool> Connection<S, KEEPS_REPLIES> {
 
     /// Appends waiting pushes to the replies.
     #[cold]
-    pub(super) fn take_feed(&mut self) {
+    pub(crate) fn take_feed(&mut self) {
         let revealed = self.client.feed.take_into(&mut self.out);
         self.session.revealed = self.session.revealed.max(revealed);
-        self.has_fed = true;
+        self.has_pushes = true;
     }
 
-    /// As [`Connection::take_feed`], but in front of the replies from `start` on.
+    /// As [`Executor::take_feed`], but in front of the replies from `start` on.
     #[cold]
     fn take_feed_before(&mut self, start: usize) {
         let replies = self.out.split_off(start);
@@ -234,7 +266,7 @@ impl<S: Stream, const KEEPS_REPLIES: bool> Connection<S, KEEPS_REPLIES> {
     /// The error reply while a slow script blocks other commands.
     fn busy_error(&self, resolved: &Resolved) -> Option<commands::Error> {
         let scripts = self.server.scripts();
-        if !scripts.is_busy() || resolved.spec.flags.has(Flags::RUNS_WHEN_BUSY) {
+        if !scripts.is_busy() || self.is_detached() || resolved.spec.flags.has(Flags::RUNS_WHEN_BUSY) {
             return None;
         }
         scripts.busy_error()
@@ -242,7 +274,7 @@ impl<S: Stream, const KEEPS_REPLIES: bool> Connection<S, KEEPS_REPLIES> {
 
     /// Replies with an error to a command that cannot run. Before AUTH, a client does not learn which commands exist.
     #[cold]
-    fn refuse(&mut self, args: &Args<'_>, error: &str) -> Flow {
+    pub(super) fn refuse(&mut self, args: &Args<'_>, error: &str) -> Flow {
         let is_open = |row: commands::engine::table::Row| row.spec.flags.has(Flags::NO_AUTH);
         let may_know = self.session.is_authenticated || table().find(args.at(0)).is_some_and(is_open);
         let error = if may_know { error } else { "NOAUTH Authentication required." };
@@ -255,14 +287,20 @@ impl<S: Stream, const KEEPS_REPLIES: bool> Connection<S, KEEPS_REPLIES> {
     /// Runs a command. Returns `Err` if the connection must wait before the command can finish.
     #[inline]
     fn try_run(&mut self, resolved: &Resolved, args: &Args<'_>, moment: &Moment) -> Result<Flow, Ran> {
-        if self.server.clients.monitors().is_watched() {
+        if self.is_watched() {
             return self.try_run_watched(resolved, args, moment);
         }
         let (start, ran) = self.run_once(*resolved, *args, moment);
         self.conclude(ran, start, resolved, args)
     }
 
-    /// As [`Connection::try_run`], for MONITOR, HOTKEYS and OBJECT FREQ.
+    /// Whether MONITOR, HOTKEYS or OBJECT FREQ wants to see this executor's commands.
+    #[inline]
+    fn is_watched(&self) -> bool {
+        self.server.clients.monitors().is_watched() && self.origin != Origin::Maintenance
+    }
+
+    /// As [`Executor::try_run`], for MONITOR, HOTKEYS and OBJECT FREQ.
     #[cold]
     fn try_run_watched(&mut self, resolved: &Resolved, args: &Args<'_>, moment: &Moment) -> Result<Flow, Ran> {
         // Commands that EXEC runs are shown before EXEC itself.
@@ -287,7 +325,7 @@ impl<S: Stream, const KEEPS_REPLIES: bool> Connection<S, KEEPS_REPLIES> {
         note_keys(&self.server, resolved, args, db, Cost { run_ns: begun.until(self.timer), net_bytes });
     }
 
-    /// Continues where [`Connection::try_run`] stopped: waits, and runs the command again, until it has finished.
+    /// Continues where [`Executor::try_run`] stopped: waits, and runs the command again, until it has finished.
     #[cold]
     async fn finish_after_waiting(
         &mut self,
@@ -296,6 +334,7 @@ impl<S: Stream, const KEEPS_REPLIES: bool> Connection<S, KEEPS_REPLIES> {
         resolved: &Resolved,
         args: &Args<'_>,
         moment: &mut Moment,
+        transport: &mut dyn Transport,
     ) -> Result<Flow, End> {
         let mut waits = Waits::default();
         loop {
@@ -310,15 +349,15 @@ impl<S: Stream, const KEEPS_REPLIES: bool> Connection<S, KEEPS_REPLIES> {
                         return Ok(self.fail(&error));
                     }
                     waits += Waits::of(Wait::Disk, env::monotonic_ns().saturating_sub(begun_ns));
-                    *moment = self.server.node.moment();
+                    *moment = self.moment();
                     None
                 }
                 Ran::Elsewhere => {
-                    if let Some(error) = self.wait_for_leader(resolved, args).await? {
+                    if let Some(error) = self.wait_for_leader(resolved, args, transport).await? {
                         return Ok(self.fail(&error));
                     }
                     waits += Waits::of(Wait::Network, env::monotonic_ns().saturating_sub(begun_ns));
-                    *moment = self.server.node.moment();
+                    *moment = self.moment();
                     None
                 }
                 Ran::Done { .. } | Ran::Queued => unreachable!("nothing waits for what has ended"),
@@ -333,7 +372,7 @@ impl<S: Stream, const KEEPS_REPLIES: bool> Connection<S, KEEPS_REPLIES> {
             let begun = self.timer;
             match self.conclude(ran, start, resolved, args) {
                 Ok(flow) => {
-                    if self.server.clients.monitors().is_watched() {
+                    if self.is_watched() {
                         self.note_use(resolved, args, self.session.db, begun, start);
                     }
                     return Ok(flow);
@@ -374,16 +413,19 @@ impl<S: Stream, const KEEPS_REPLIES: bool> Connection<S, KEEPS_REPLIES> {
         if resolved.spec.scope == Scope::Queued && server.clients.monitors().is_watched() {
             self.show(*resolved, args);
         }
-        let (client, reply) = (&*self.client, &self.out[start..]);
-        let waits = matches!(flow, Flow::Await(Await::Keys(_)));
-        let apart_bytes = self.scratch.apart.bytes();
-        let finished = Finished { resolved, args, client, reply, apart_bytes, verdict, waits };
-        let ended = server.statistics.finish(self.timer, &finished);
-        if waits {
-            self.ran_ns = self.timer.until(ended);
+        let lookups = std::mem::take(&mut self.scratch.lookups);
+        if self.origin != Origin::Maintenance {
+            let (client, reply) = (&*self.client, &self.out[start..]);
+            let waits = matches!(flow, Flow::Await(Await::Keys(_)));
+            let apart_bytes = self.scratch.apart.bytes();
+            let finished = Finished { resolved, args, client, reply, apart_bytes, verdict, waits };
+            let ended = server.statistics.finish(self.timer, &finished);
+            if waits {
+                self.ran_ns = self.timer.until(ended);
+            }
+            self.timer = ended;
+            server.statistics.count_lookups(lookups);
         }
-        self.timer = ended;
-        server.statistics.count_lookups(std::mem::take(&mut self.scratch.lookups));
         if !self.scratch.garbage.is_empty() {
             server.node.discard(std::mem::take(&mut self.scratch.garbage));
         }
@@ -402,7 +444,7 @@ impl<S: Stream, const KEEPS_REPLIES: bool> Connection<S, KEEPS_REPLIES> {
             if self.client.was_killed() {
                 return Err(End::Killed);
             }
-            *moment = self.server.node.moment();
+            *moment = self.moment();
             self.timer = self.timer.without(stopped, self.server.statistics.timer());
             match self.with_engine(|engine, _, out, scratch| begun.next_slice(engine, moment, out, scratch)) {
                 Slice::More => self.check_output_limit()?,
@@ -446,7 +488,24 @@ impl<S: Stream, const KEEPS_REPLIES: bool> Connection<S, KEEPS_REPLIES> {
         work(engine, &mut self.session, &mut self.out, &mut self.scratch)
     }
 
-    pub(super) fn reply_error(&mut self, message: &str) {
+    fn check_output_limit(&self) -> Result<(), End> {
+        if !self.is_over_output_limit() {
+            return Ok(());
+        }
+        self.server.statistics.count(Counter::OutputLimitReached, 1);
+        Err(End::OverLimit)
+    }
+
+    /// Whether replies that were not sent yet are more than client-output-buffer-limit allows.
+    #[inline]
+    fn is_over_output_limit(&self) -> bool {
+        let limit = self.server.output_bytes_max();
+        // Pushes have limits of their own.
+        limit != 0 && limit < self.out.len() + self.scratch.apart.bytes() && !self.has_pushes && !self.is_detached()
+    }
+
+    /// Appends an error to the replies.
+    pub(crate) fn reply_error(&mut self, message: &str) {
         Reply::new(&mut self.out, self.session.protocol).error(message);
     }
 }

@@ -12,31 +12,30 @@
 //! Invariant: no client opens a virtual host before it is loaded.
 
 use super::changes;
+use super::connection::AmqpConnection;
 use super::dead_letters;
 use super::policy::Policy;
+use super::refusal::logged;
 use super::rows::{self, Read};
 use super::topology::{Name, Queue, Topology};
-use crate::errand::Errand;
-use crate::http::v1::reply::value_of;
+use crate::executor::{BoxFuture, Executor};
+use crate::listener::Port;
+use crate::protocol::{Accepted, LeaderEpoch, Protocol};
 use crate::serve::Server;
+use crate::socket::End;
 use base::DbId;
 use base::number::parse_u64;
-use commands::Session;
-use commands::acl::{Account, Users};
-use commands::groups::table;
-use node::cluster::Reign;
+use commands::acl::Account;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, OnceLock, Weak};
-use std::time::{Duration, Instant};
+use std::time::Instant;
 use tokio::sync::Notify;
 use wire::amqp::Table;
 use wire::value::Value;
 
 const DATABASES: u8 = 16;
-/// Arguments of one command that the server writes for itself.
-const WORDS_MAX: usize = 1000;
 
 /// Something that another connection, or the server, has for a connection.
 pub enum Note {
@@ -160,38 +159,53 @@ struct Timers {
     by_queue: HashMap<(u8, Name), Instant>,
 }
 
-/// See the module's text.
-pub struct Hub {
-    loaded: tokio::sync::Mutex<Option<Reign>>,
+/// The state that all AMQP connections share.
+pub struct Broker {
+    pub(super) server: Arc<Server>,
+    loaded: tokio::sync::Mutex<Option<LeaderEpoch>>,
     vhosts: Vec<Arc<Vhost>>,
     timers: Mutex<Timers>,
     timer_set: Notify,
     has_clock: AtomicBool,
-    system: OnceLock<Session>,
+
     /// The open connections, by their number.
     pub connections: Mutex<BTreeMap<u64, Shown>>,
 }
 
-impl Default for Hub {
-    fn default() -> Hub {
+impl Protocol for Broker {
+    fn serves(&self, port: Port) -> bool {
+        matches!(port, Port::Amqp | Port::AmqpTls)
+    }
+
+    fn serve(self: Arc<Self>, accepted: Accepted) -> BoxFuture<'static, ()> {
+        Box::pin(AmqpConnection::new(self, accepted).serve())
+    }
+
+    fn on_leader(self: Arc<Self>) -> BoxFuture<'static, ()> {
+        Box::pin(async move { _ = self.load().await })
+    }
+}
+
+impl Broker {
+    /// A broker whose virtual hosts are not loaded yet.
+    pub fn new(server: &Arc<Server>) -> Arc<Broker> {
         let vhost = |db: u8| {
             let name = if db == 0 { "/".to_owned() } else { db.to_string() };
             let (topology, turn) = (Mutex::new(Topology::new()), tokio::sync::Mutex::new(()));
             Arc::new(Vhost { db: DbId(db), name, topology, turn, deletions: AtomicU64::new(0) })
         };
-        Hub {
+        Arc::new(Broker {
+            server: Arc::clone(server),
             loaded: tokio::sync::Mutex::new(None),
             vhosts: (0..DATABASES).map(vhost).collect(),
             timers: Mutex::default(),
             timer_set: Notify::new(),
             has_clock: AtomicBool::new(false),
-            system: OnceLock::new(),
-            connections: Mutex::default(),
-        }
-    }
-}
 
-impl Hub {
+            connections: Mutex::default(),
+        })
+    }
+
     /// The virtual host with this name.
     pub fn vhost(&self, name: &[u8]) -> Option<&Arc<Vhost>> {
         let name = if name.len() < 2 { name } else { name.strip_prefix(b"/").unwrap_or(name) };
@@ -205,10 +219,8 @@ impl Hub {
     }
 
     /// Runs commands that no user sends, in a virtual host.
-    pub fn errand(&self, server: &Arc<Server>, vhost: &Vhost) -> Errand {
-        let mut session = self.system.get_or_init(|| Session::new(0, &Users::new(table(), b""))).clone();
-        session.db = vhost.db;
-        Errand::new(server, &session)
+    pub fn executor(&self, vhost: &Vhost) -> Executor {
+        Executor::privileged(&self.server, vhost.db)
     }
 
     /// Looks at a queue at this time, or earlier.
@@ -245,28 +257,28 @@ impl Hub {
     }
 
     /// Loads what was declared, if this node has not done so since it leads. Returns false if another one leads.
-    pub async fn load(&self, server: &Arc<Server>) -> bool {
+    pub async fn load(self: &Arc<Self>) -> bool {
         let mut loaded = self.loaded.lock().await;
-        let reign = server.node.reign();
+        let reign = self.server.leader_epoch();
         if *loaded == Some(reign) {
             return true;
         }
         for vhost in &self.vhosts {
-            if self.load_vhost(server, vhost).await.is_none() {
+            if self.load_vhost(vhost).await.is_err() {
                 return false;
             }
         }
         *loaded = Some(reign);
         if !self.has_clock.swap(true, Ordering::Relaxed) {
-            tokio::spawn(keep_time(Arc::downgrade(server)));
+            tokio::spawn(keep_time(Arc::clone(self)));
         }
         true
     }
 
-    async fn load_vhost(&self, server: &Arc<Server>, vhost: &Arc<Vhost>) -> Option<()> {
-        let mut errand = self.errand(server, vhost);
-        let rows = match value_of(&errand.run(&[b"HGETALL", rows::KEY]).await?.reply) {
-            Value::Map(rows) => rows,
+    async fn load_vhost(self: &Arc<Self>, vhost: &Arc<Vhost>) -> Result<(), End> {
+        let mut executor = Executor::maintenance(&self.server, vhost.db);
+        let rows = match logged(executor.query(&[b"HGETALL", rows::KEY]).await, "read the topology")? {
+            Some(Value::Map(rows)) => rows,
             _ => Vec::new(),
         };
         let (mut topology, mut bindings, mut passing) = (Topology::new(), Vec::new(), Vec::new());
@@ -301,62 +313,34 @@ impl Hub {
         let staying: Vec<Name> = topology.queues.keys().filter(|name| !passing.contains(name)).cloned().collect();
         *vhost.topology.lock() = topology;
         for queue in &staying {
-            errand.run(&[b"AMQP", b"RECOVER", queue]).await?;
+            logged(executor.call(&[b"AMQP", b"RECOVER", queue]).await, "requeue unacknowledged messages")?;
             self.look_at(vhost, queue, Instant::now());
         }
-        let mut changes = changes::begin(server, vhost).await;
+        let mut changes = changes::begin(self, vhost).await;
         for queue in &passing {
-            changes.delete_queue(queue).await.ok()?;
+            logged(changes.delete_queue(queue).await, "delete a transient queue")?;
         }
         for exchange in &passing_exchanges {
-            changes.delete_exchange(exchange).await.ok()?;
+            logged(changes.delete_exchange(exchange).await, "delete a transient exchange")?;
         }
-        Some(())
-    }
-
-    /// Removes or adds rows of `amqp:topology`.
-    pub async fn write_rows(errand: &mut Errand, is_there: bool, rows: &[rows::Row]) -> Option<journal::Position> {
-        let mut revealed = journal::Position::ZERO;
-        for part in rows.chunks(WORDS_MAX) {
-            let mut words: Vec<&[u8]> = vec![if is_there { b"HSET" } else { b"HDEL" }, rows::KEY];
-            for (field, value) in part {
-                words.push(field);
-                if is_there {
-                    words.push(value);
-                }
-            }
-            revealed = revealed.max(errand.run(&words).await?.revealed);
-        }
-        Some(revealed)
+        Ok(())
     }
 }
 
 /// Looks at queues when something is due in them.
-async fn keep_time(server: Weak<Server>) {
-    /// How long the clock sleeps if nothing is due, so that it notices the end of the server.
-    const SLEEP_MAX: Duration = Duration::from_secs(5);
-    while let Some(server) = server.upgrade() {
-        let hub = &server.amqp;
-        match hub.next_due() {
-            Ok((db, queue)) => {
-                if !server.node.is_away() {
-                    look(&server, &hub.vhosts[usize::from(db)], &queue).await;
-                }
-            }
-            Err(at) => {
-                let latest = Instant::now() + SLEEP_MAX;
-                let until = tokio::time::Instant::from_std(at.map_or(latest, |at| at.min(latest)));
-                tokio::select! {
-                    () = hub.timer_set.notified() => {}
-                    () = tokio::time::sleep_until(until) => {}
-                }
-            }
+async fn keep_time(broker: Arc<Broker>) {
+    loop {
+        match broker.next_due() {
+            Ok(_) if broker.server.is_away() => {}
+            Ok((db, queue)) => look(&broker, &broker.vhosts[usize::from(db)], &queue).await,
+            Err(None) => broker.timer_set.notified().await,
+            Err(Some(at)) => _ = tokio::time::timeout_at(at.into(), broker.timer_set.notified()).await,
         }
     }
 }
 
 /// Deletes a queue that nobody has used for too long, and sends its expired messages on.
-async fn look(server: &Arc<Server>, vhost: &Arc<Vhost>, name: &Name) {
+async fn look(broker: &Arc<Broker>, vhost: &Arc<Vhost>, name: &Name) {
     let (policy, unused_until) = {
         let topology = vhost.topology.lock();
         let Some(queue) = topology.queues.get(name) else { return };
@@ -364,24 +348,26 @@ async fn look(server: &Arc<Server>, vhost: &Arc<Vhost>, name: &Name) {
     };
     match unused_until {
         Some(until) if until <= Instant::now() => {
-            let mut changes = changes::begin(server, vhost).await;
+            let mut changes = changes::begin(broker, vhost).await;
             // Somebody may have come while this waited for its turn.
             let unused_until = vhost.topology.lock().queues.get(name).and_then(Queue::unused_until);
             match unused_until {
                 Some(until) if until <= Instant::now() => {
-                    _ = changes.delete_queue(name).await;
+                    if matches!(logged(changes.delete_queue(name).await, "delete an expired queue"), Ok(None)) {
+                        broker.look_at(vhost, name, Instant::now() + dead_letters::RETRY);
+                    }
                     return;
                 }
-                Some(until) => server.amqp.look_at(vhost, name, until),
+                Some(until) => broker.look_at(vhost, name, until),
                 None => {}
             }
         }
-        Some(until) => server.amqp.look_at(vhost, name, until),
+        Some(until) => broker.look_at(vhost, name, until),
         // When its last consumer leaves, there is another look.
         None => {}
     }
     if policy.dead_letters_to.is_some() || policy.drops() {
-        dead_letters::cut(server, vhost, name, &policy).await;
+        dead_letters::cut(broker, vhost, name, &policy).await;
     }
 }
 

@@ -1,16 +1,17 @@
 //! Waiting: in blocking commands, for the end of CLIENT PAUSE, for memory, for the cluster's leader.
 //!
-//! While a command waits, the connection reads up to `LATE_BYTES_MAX` further bytes, so that it notices a disconnect.
-//! It also sends pushes.
+//! While a command waits, its [`Transport`] watches for a disconnect. A RESP connection also sends pushes.
 //!
 //! Invariants: once a connection stops waiting for keys, no queue contains it. A connection waits only on a node where
 //! what it waits for can happen: in a cluster, on the leader.
 
-use super::input::{READ_BYTES, poll_read_into};
-use super::{Connection, End, Stream};
+use super::Executor;
+use super::{BoxFuture, Origin};
 use crate::backup;
 use crate::cluster::{self, Changed};
 use crate::serve::Server;
+use crate::socket::{End, Socket};
+use commands::Debugging;
 use commands::engine::host::Unblock;
 use commands::engine::run::{Moment, Resolved};
 use commands::engine::waiting::{Outcome, Waiter};
@@ -18,26 +19,60 @@ use commands::{Await, Flags, Scope};
 use journal::Position;
 use keyspace::Needs;
 use node::Node;
-use std::future::poll_fn;
+use std::future::{poll_fn, ready};
 use std::pin::{Pin, pin};
 use std::sync::Arc;
-use std::sync::atomic::{Ordering, fence};
-use std::task::Poll;
+use std::task::{Context, Poll};
 use std::time::Duration;
 use wire::args::Args;
 use wire::reply::Reply;
 
-/// Bytes read ahead while a command waits.
-const LATE_BYTES_MAX: usize = 64 << 10;
 /// While memory is far over its limit, each write waits this long.
 const CROWDED_PAUSE: Duration = Duration::from_millis(2);
 /// A command waits this long for a leader. An election usually takes 1 to 3 seconds.
 const LEADER_WAIT_MAX: Duration = Duration::from_secs(10);
-pub(crate) const NO_LEADER: &str =
+/// The error when no leader was elected in time.
+pub const NO_LEADER: &str =
     "CLUSTERDOWN no member leads: a majority of the voting members must run and reach each other";
 
-impl<S: Stream, const KEEPS_REPLIES: bool> Connection<S, KEEPS_REPLIES> {
-    /// Whether [`Connection::wait_for_turn`] must be called.
+/// What an executor needs from a connection while a command waits.
+pub trait Transport: Send {
+    /// Returns when the client has disconnected.
+    fn poll_disconnect(&mut self, ctx: &mut Context<'_>) -> Poll<End>;
+
+    /// Sends the replies so far. By default the executor keeps them, for the protocol to translate.
+    fn flush<'f>(&'f mut self, _: &'f mut Executor) -> BoxFuture<'f, Result<(), End>> {
+        Box::pin(ready(Ok(())))
+    }
+
+    /// Runs a script under the debugger. Returns `Some` if the connection ends afterwards.
+    fn debug<'f>(
+        &'f mut self,
+        executor: &'f mut Executor,
+        _: &'f Debugging,
+    ) -> BoxFuture<'f, Result<Option<End>, End>> {
+        executor.reply_error("ERR a script is debugged over RESP only");
+        Box::pin(ready(Ok(None)))
+    }
+}
+
+impl Transport for Socket {
+    fn poll_disconnect(&mut self, ctx: &mut Context<'_>) -> Poll<End> {
+        Socket::poll_disconnect(self, ctx)
+    }
+}
+
+/// The transport of commands that wait on although their client disconnects.
+pub(super) struct NoSocket;
+
+impl Transport for NoSocket {
+    fn poll_disconnect(&mut self, _: &mut Context<'_>) -> Poll<End> {
+        Poll::Pending
+    }
+}
+
+impl Executor {
+    /// Whether [`Executor::wait_for_turn`] must be called.
     #[inline]
     pub(super) fn may_have_to_wait(&self) -> bool {
         self.server.clients.is_pausing() || self.server.node.is_crowded() || self.server.node.is_away()
@@ -50,13 +85,14 @@ impl<S: Stream, const KEEPS_REPLIES: bool> Connection<S, KEEPS_REPLIES> {
         resolved: &Resolved,
         args: &Args<'_>,
         moment: &mut Moment,
+        transport: &mut dyn Transport,
     ) -> Result<Option<commands::Error>, End> {
         if let Some(cluster) = self.server.node.cluster.as_ref().filter(|cluster| !cluster.serves()) {
             let may_run = match self.session.needs(resolved.spec.flags) {
                 Needs::AnyNode => cluster.is_readable(),
                 Needs::Leader => self.session.is_about_node(resolved.spec),
             };
-            if !may_run && let Some(error) = self.wait_for_leader(resolved, args).await? {
+            if !may_run && let Some(error) = self.wait_for_leader(resolved, args, transport).await? {
                 return Ok(Some(error));
             }
         }
@@ -68,11 +104,12 @@ impl<S: Stream, const KEEPS_REPLIES: bool> Connection<S, KEEPS_REPLIES> {
                 Scope::Script => commands::flags_of(scripts, keyspace, resolved.spec, args).is_held(),
                 _ => flags.is_held(),
             };
-            self.wait_for_unpause(is_held).await?;
+            self.wait_for_unpause(is_held, transport).await?;
             self.refresh_clock(moment);
         }
         if is_write && self.server.node.is_crowded() {
-            self.wait_for_room().await?;
+            transport.flush(self).await?;
+            tokio::time::sleep(CROWDED_PAUSE).await;
             self.refresh_clock(moment);
         }
         Ok(None)
@@ -80,7 +117,7 @@ impl<S: Stream, const KEEPS_REPLIES: bool> Connection<S, KEEPS_REPLIES> {
 
     /// Reads the clock again, after a command has waited.
     pub(super) fn refresh_clock(&mut self, moment: &mut Moment) {
-        *moment = self.server.node.moment();
+        *moment = self.moment();
         self.timer = self.server.statistics.timer();
     }
 
@@ -95,57 +132,60 @@ impl<S: Stream, const KEEPS_REPLIES: bool> Connection<S, KEEPS_REPLIES> {
         &mut self,
         resolved: &Resolved,
         args: &Args<'_>,
+        transport: &mut dyn Transport,
     ) -> Result<Option<commands::Error>, End> {
         let node = Arc::clone(&self.server.node);
         let Some(cluster) = &node.cluster else { return Ok(None) };
-        self.flush().await?;
-        let Ok(leader) = self.unless_killed(tokio::time::timeout(LEADER_WAIT_MAX, cluster.led())).await? else {
+        if self.is_detached() {
+            return Err(End::HandedOver);
+        }
+        transport.flush(self).await?;
+        let Ok(leader) = self.unless_killed(transport, tokio::time::timeout(LEADER_WAIT_MAX, cluster.led())).await?
+        else {
             return Ok(Some(commands::Error::text(NO_LEADER)));
         };
         match self.redirect(resolved, args) {
             _ if leader == cluster.me() => Ok(None),
             // A request of another protocol has the whole transaction in it.
-            _ if self.session.transaction.is_some() && !KEEPS_REPLIES => Err(End::Killed),
+            _ if self.session.transaction.is_some() && self.origin == Origin::Resp => Err(End::Killed),
             Some(redirect) => Ok(Some(redirect)),
             None => Err(End::HandedOver),
         }
     }
 
-    async fn wait_for_room(&mut self) -> Result<(), End> {
-        self.flush().await?;
-        tokio::time::sleep(CROWDED_PAUSE).await;
-        Ok(())
-    }
-
-    async fn wait_for_unpause(&mut self, is_write: bool) -> Result<(), End> {
+    async fn wait_for_unpause(&mut self, is_write: bool, transport: &mut dyn Transport) -> Result<(), End> {
         if !self.server.clients.is_paused(is_write) {
             return Ok(());
         }
-        self.flush().await?;
+        transport.flush(self).await?;
         let server = Arc::clone(&self.server);
         let client = Arc::clone(&self.client);
-        self.unless_killed(server.clients.unpaused(&client, is_write)).await
+        self.unless_killed(transport, server.clients.unpaused(&client, is_write)).await
     }
 
     /// Waits for `what`, but ends if the connection is killed or the client disconnects. Pushes are sent meanwhile.
-    /// Received bytes are kept up to a limit; beyond it, a disconnect is noticed only later.
-    pub(super) async fn unless_killed<T>(&mut self, what: impl Future<Output = T>) -> Result<T, End> {
+    pub(super) async fn unless_killed<T>(
+        &mut self,
+        transport: &mut dyn Transport,
+        what: impl Future<Output = T>,
+    ) -> Result<T, End> {
         let mut what = pin!(what);
         loop {
-            if let Some(done) = self.unless_killed_or_pushed(what.as_mut()).await? {
+            if let Some(done) = self.unless_killed_or_pushed(transport, what.as_mut()).await? {
                 return Ok(done);
             }
             self.take_feed();
-            self.flush().await?;
+            transport.flush(self).await?;
         }
     }
 
-    /// As [`Connection::unless_killed`], but returns `None` when pushes wait to be sent.
+    /// As [`Executor::unless_killed`], but returns `None` when pushes wait to be sent.
     pub(super) async fn unless_killed_or_pushed<T>(
         &mut self,
+        transport: &mut dyn Transport,
         mut what: Pin<&mut impl Future<Output = T>>,
     ) -> Result<Option<T>, End> {
-        let (client, stream, late) = (Arc::clone(&self.client), &mut self.stream, &mut self.input);
+        let client = &self.client;
         poll_fn(|ctx| {
             if client.is_killed(ctx) {
                 return Poll::Ready(Err(End::Killed));
@@ -156,16 +196,7 @@ impl<S: Stream, const KEEPS_REPLIES: bool> Connection<S, KEEPS_REPLIES> {
             if client.feed.is_waiting() {
                 return Poll::Ready(Ok(None));
             }
-            while late.len() < LATE_BYTES_MAX {
-                late.reserve(READ_BYTES);
-                match poll_read_into(Pin::new(&mut *stream), ctx, late) {
-                    Poll::Ready(Ok(0)) => return Poll::Ready(Err(End::Closed)),
-                    Poll::Ready(Ok(count)) => client.count_in(count),
-                    Poll::Ready(Err(error)) => return Poll::Ready(Err(error.into())),
-                    Poll::Pending => break,
-                }
-            }
-            Poll::Pending
+            transport.poll_disconnect(ctx).map(Err)
         })
         .await
     }
@@ -174,23 +205,37 @@ impl<S: Stream, const KEEPS_REPLIES: bool> Connection<S, KEEPS_REPLIES> {
     ///
     /// # Errors
     /// `HandedOver`: what clients wait for happens on another node.
-    pub async fn wait_for<T>(&mut self, limit: Duration, what: impl Future<Output = T>) -> Result<Option<T>, End> {
-        let (client, node) = (Arc::clone(&self.client), Arc::clone(&self.server.node));
+    pub async fn wait_for<T>(
+        &mut self,
+        transport: &mut dyn Transport,
+        limit: Duration,
+        what: impl Future<Output = T>,
+    ) -> Result<Option<T>, End> {
+        let (client, server) = (Arc::clone(&self.client), Arc::clone(&self.server));
         let waited = async {
-            if serves_waiting(&node) { Ok(tokio::time::timeout(limit, what).await.ok()) } else { Err(End::HandedOver) }
+            if server.serves_waiting() {
+                Ok(tokio::time::timeout(limit, what).await.ok())
+            } else {
+                Err(End::HandedOver)
+            }
         };
-        self.unless_killed(client.blocked(waited)).await?.unwrap_or(Ok(None))
+        self.unless_killed(transport, client.blocked(waited)).await?.unwrap_or(Ok(None))
     }
 
     /// Waits in a blocking command; 0 milliseconds are for ever. Returns false if CLIENT UNBLOCK ended the wait with an
     /// error, which is then the reply.
-    async fn blocked(&mut self, timeout_ms: u64, what: impl Future<Output = ()>) -> Result<bool, End> {
-        let (client, node) = (Arc::clone(&self.client), Arc::clone(&self.server.node));
+    async fn blocked(
+        &mut self,
+        transport: &mut dyn Transport,
+        timeout_ms: u64,
+        what: impl Future<Output = ()>,
+    ) -> Result<bool, End> {
+        let (client, server) = (Arc::clone(&self.client), Arc::clone(&self.server));
         let waited = async {
-            let may_wait = 0 < timeout_ms || serves_waiting(&node);
+            let may_wait = 0 < timeout_ms || server.serves_waiting();
             if may_wait { Ok(within(timeout_ms, what).await) } else { Err(End::Killed) }
         };
-        match self.unless_killed(client.blocked(waited)).await? {
+        match self.unless_killed(transport, client.blocked(waited)).await? {
             Ok(Err(end)) => Err(end),
             Ok(Ok(_)) | Err(Unblock::Timeout) => Ok(true),
             Err(Unblock::Error) => {
@@ -201,14 +246,14 @@ impl<S: Stream, const KEEPS_REPLIES: bool> Connection<S, KEEPS_REPLIES> {
     }
 
     /// Does what the handler asked for, and writes the command's reply.
-    pub(super) async fn await_for(&mut self, what: Await) -> Result<Option<End>, End> {
+    pub(super) async fn await_for(&mut self, what: Await, transport: &mut dyn Transport) -> Result<Option<End>, End> {
         let server = Arc::clone(&self.server);
         let _queued = match &what {
             Await::Keys(waiter) => Some(Queued { server: &server, waiter }),
             _ => None,
         };
         let written = self.session.written;
-        self.flush().await?;
+        transport.flush(self).await?;
         match what {
             Await::Durable { local_count, replica_count, timeout_ms } => {
                 let node = Arc::clone(&server.node);
@@ -219,7 +264,7 @@ impl<S: Stream, const KEEPS_REPLIES: bool> Connection<S, KEEPS_REPLIES> {
                     }
                     replicas(&node, written, replica_count).await;
                 };
-                if self.blocked(timeout_ms, wait).await? {
+                if self.blocked(transport, timeout_ms, wait).await? {
                     let local = i64::from(written <= server.node.journal.durable());
                     let count = replicas(&server.node, written, 0).await;
                     let mut reply = Reply::new(&mut self.out, self.session.protocol);
@@ -230,12 +275,12 @@ impl<S: Stream, const KEEPS_REPLIES: bool> Connection<S, KEEPS_REPLIES> {
             }
             Await::Replicas { replica_count, timeout_ms } => {
                 let wait = async { _ = replicas(&server.node, written, replica_count).await };
-                if self.blocked(timeout_ms, wait).await? {
+                if self.blocked(transport, timeout_ms, wait).await? {
                     let count = replicas(&server.node, written, 0).await;
                     Reply::new(&mut self.out, self.session.protocol).integer(count);
                 }
             }
-            Await::Keys(ref waiter) => self.wait_for_keys(waiter).await?,
+            Await::Keys(ref waiter) => self.wait_for_keys(waiter, transport).await?,
             Await::Checkpoint => {
                 let node = Arc::clone(&server.node);
                 let saved = tokio::task::spawn_blocking(move || node.checkpoint_now()).await;
@@ -255,22 +300,22 @@ impl<S: Stream, const KEEPS_REPLIES: bool> Connection<S, KEEPS_REPLIES> {
                 }
             }
             Await::Sleep { duration_ms } => {
-                self.unless_killed(tokio::time::sleep(Duration::from_millis(duration_ms))).await?;
+                self.unless_killed(transport, tokio::time::sleep(Duration::from_millis(duration_ms))).await?;
                 Reply::new(&mut self.out, self.session.protocol).ok();
             }
             Await::Leader => return Err(End::HandedOver),
             Await::AtLevel(_) => unreachable!("`execute` runs the command at that level"),
             Await::Cluster(request) => {
-                let changed = self.unless_killed(cluster::change(&server, request)).await?;
+                let changed = self.unless_killed(transport, cluster::change(&server, request)).await?;
                 // All earlier replies have been sent. This node may no longer lead.
-                self.reign = server.node.reign();
+                self.begin_turn();
                 match changed {
                     Ok(Changed::Done) => Reply::new(&mut self.out, self.session.protocol).ok(),
                     Ok(Changed::Elsewhere) => return Err(End::HandedOver),
                     Err(error) => self.reply_error(&error),
                 }
             }
-            Await::Debug(ref debugging) => return Box::pin(self.debug(debugging)).await,
+            Await::Debug(ref debugging) => return transport.debug(self, debugging).await,
             Await::Shutdown { checkpoint } => {
                 server.stop(checkpoint);
                 return Ok(Some(End::Closed));
@@ -283,16 +328,21 @@ impl<S: Stream, const KEEPS_REPLIES: bool> Connection<S, KEEPS_REPLIES> {
     ///
     /// # Errors
     /// `HandedOver`: keys change on another node, which must run the command.
-    async fn wait_for_keys(&mut self, waiter: &Waiter) -> Result<(), End> {
-        let (client, node) = (Arc::clone(&self.client), Arc::clone(&self.server.node));
+    async fn wait_for_keys(&mut self, waiter: &Waiter, transport: &mut dyn Transport) -> Result<(), End> {
+        let (client, server) = (Arc::clone(&self.client), Arc::clone(&self.server));
+        let is_detached = self.is_detached();
         let served = async {
-            if serves_waiting(&node) {
-                Ok(within(waiter.timeout_ms(), waiter.served()).await)
-            } else {
-                Err(End::HandedOver)
+            if !server.serves_waiting() {
+                return Err(End::HandedOver);
+            }
+            tokio::select! {
+                biased;
+                outcome = within(waiter.timeout_ms(), waiter.served()) => Ok(outcome),
+                // Registered connections are closed instead.
+                () = server.deposed(), if is_detached => Err(End::HandedOver),
             }
         };
-        let ended = self.unless_killed(client.blocked(served)).await?;
+        let ended = self.unless_killed(transport, client.blocked(served)).await?;
         let (outcome, how) = match ended {
             Ok(Ok(Some(outcome))) => (Some(outcome), Unblock::Timeout),
             Ok(Ok(None)) => (waiter.leave().await, Unblock::Timeout),
@@ -339,13 +389,6 @@ async fn replicas(node: &Node, written: Position, replica_count: i64) -> i64 {
         None if replica_count <= 0 => 0,
         None => std::future::pending().await,
     }
-}
-
-/// Whether what clients wait for happens on this node. Ask once a client is marked as waiting: if the node stops leading
-/// later, [`crate::clients::ClientRegistry::close_waiting`] finds it.
-pub(crate) fn serves_waiting(node: &Node) -> bool {
-    fence(Ordering::SeqCst);
-    node.cluster.is_none() || node.reign().leads()
 }
 
 /// Waits for `what`, but no longer than `timeout_ms`; 0 is for ever.

@@ -1,6 +1,6 @@
 //! Shows commands to MONITOR, and counts and logs commands that run inside others.
 
-use super::{Connection, Stream};
+use super::Executor;
 use crate::clients::{self, Client};
 use crate::monitor::{SAMPLE_EVERY, Shown};
 use crate::serve::Server;
@@ -14,7 +14,7 @@ use std::cell::Cell;
 use std::sync::Arc;
 use wire::args::Args;
 
-impl<S: Stream, const KEEPS_REPLIES: bool> Connection<S, KEEPS_REPLIES> {
+impl Executor {
     /// Shows a command to MONITOR before it runs, so that a blocking one appears when it begins. Commands that are
     /// refused before AUTH or queued for EXEC are not shown.
     #[cold]
@@ -56,11 +56,11 @@ pub(super) fn note_keys(server: &Server, resolved: &Resolved, args: &Args<'_>, d
 }
 
 /// Counts, logs and shows commands that run inside another one.
-pub(super) struct Watching<'a> {
-    pub(super) server: &'a Server,
-    pub(super) client: &'a Client,
+pub(crate) struct Watching<'a> {
+    pub(crate) server: &'a Server,
+    pub(crate) client: &'a Client,
     /// Started when the current command could begin.
-    pub(super) timer: Cell<Timer>,
+    pub(crate) timer: Cell<Timer>,
 }
 
 impl Observer for Watching<'_> {

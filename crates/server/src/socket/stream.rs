@@ -1,4 +1,6 @@
-//! A connection between two nodes, with or without TLS.
+//! A TCP connection, with or without TLS.
+//!
+//! It is an enum and not a type parameter, so that each protocol is compiled once and not once for each kind of stream.
 
 use std::io;
 use std::pin::Pin;
@@ -7,38 +9,39 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsStream;
 
-/// See the module's text.
+/// A connection to a client or to another node.
 #[derive(Debug)]
-pub(super) enum NodeStream {
+pub enum Stream {
     /// Without TLS.
     Plain(TcpStream),
-    /// With TLS (`cluster-tls`).
+    /// With TLS.
     Tls(Box<TlsStream<TcpStream>>),
 }
 
-impl NodeStream {
+impl Stream {
     /// The TCP connection.
-    pub(super) fn tcp(&self) -> &TcpStream {
+    pub(crate) fn tcp(&self) -> &TcpStream {
         match self {
-            NodeStream::Plain(stream) => stream,
-            NodeStream::Tls(stream) => stream.get_ref().0,
+            Stream::Plain(stream) => stream,
+            Stream::Tls(stream) => stream.get_ref().0,
         }
     }
 
     /// Has the current runtime watch the connection. With TLS, the runtime that accepted it continues to do that.
-    pub(super) fn taken_over(self) -> io::Result<NodeStream> {
+    pub(crate) fn taken_over(self) -> io::Result<Stream> {
         match self {
-            NodeStream::Plain(stream) => TcpStream::from_std(stream.into_std()?).map(NodeStream::Plain),
-            NodeStream::Tls(_) => Ok(self),
+            Stream::Plain(stream) => TcpStream::from_std(stream.into_std()?).map(Stream::Plain),
+            Stream::Tls(_) => Ok(self),
         }
     }
 }
 
-impl AsyncRead for NodeStream {
+impl AsyncRead for Stream {
+    #[inline]
     fn poll_read(self: Pin<&mut Self>, ctx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         match self.get_mut() {
-            NodeStream::Plain(stream) => Pin::new(stream).poll_read(ctx, buffer),
-            NodeStream::Tls(stream) => {
+            Stream::Plain(stream) => Pin::new(stream).poll_read(ctx, buffer),
+            Stream::Tls(stream) => {
                 // TLS may hold back the end of a request. Its answer would never come.
                 if let Poll::Ready(Err(error)) = Pin::new(&mut *stream).poll_flush(ctx) {
                     return Poll::Ready(Err(error));
@@ -49,25 +52,27 @@ impl AsyncRead for NodeStream {
     }
 }
 
-impl AsyncWrite for NodeStream {
+impl AsyncWrite for Stream {
+    #[inline]
     fn poll_write(self: Pin<&mut Self>, ctx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         match self.get_mut() {
-            NodeStream::Plain(stream) => Pin::new(stream).poll_write(ctx, bytes),
-            NodeStream::Tls(stream) => Pin::new(stream).poll_write(ctx, bytes),
+            Stream::Plain(stream) => Pin::new(stream).poll_write(ctx, bytes),
+            Stream::Tls(stream) => Pin::new(stream).poll_write(ctx, bytes),
         }
     }
 
+    #[inline]
     fn poll_flush(self: Pin<&mut Self>, ctx: &mut Context<'_>) -> Poll<io::Result<()>> {
         match self.get_mut() {
-            NodeStream::Plain(stream) => Pin::new(stream).poll_flush(ctx),
-            NodeStream::Tls(stream) => Pin::new(stream).poll_flush(ctx),
+            Stream::Plain(stream) => Pin::new(stream).poll_flush(ctx),
+            Stream::Tls(stream) => Pin::new(stream).poll_flush(ctx),
         }
     }
 
     fn poll_shutdown(self: Pin<&mut Self>, ctx: &mut Context<'_>) -> Poll<io::Result<()>> {
         match self.get_mut() {
-            NodeStream::Plain(stream) => Pin::new(stream).poll_shutdown(ctx),
-            NodeStream::Tls(stream) => Pin::new(stream).poll_shutdown(ctx),
+            Stream::Plain(stream) => Pin::new(stream).poll_shutdown(ctx),
+            Stream::Tls(stream) => Pin::new(stream).poll_shutdown(ctx),
         }
     }
 }

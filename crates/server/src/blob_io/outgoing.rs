@@ -11,8 +11,7 @@
 //! Deliberately not here: `sendfile`. It cannot check what it sends.
 
 use super::turns::in_turn;
-use crate::connection::caller::Pace;
-use crate::connection::{Caller, End, Stream};
+use crate::socket::{End, Pace, Socket};
 use base::PieceId;
 use blobs::{BLOCK_BYTES, LOOK_EVERY, Piece, Pins, ReadError, Store};
 use env::ReadMode;
@@ -54,7 +53,7 @@ impl Outgoing {
     ///
     /// # Errors
     /// See [`ReadError`]. `Absent`: the blob has lost its name meanwhile.
-    pub async fn open(
+    pub(super) async fn open(
         store: &Arc<Store>,
         pins: Pins,
         pieces: Vec<(PieceId, u64)>,
@@ -71,25 +70,25 @@ impl Outgoing {
     ///
     /// # Errors
     /// The connection must end.
-    pub async fn send<S: Stream>(mut self, caller: &mut Caller<S>, pace: Pace) -> Result<(), End> {
+    pub async fn send(mut self, socket: &mut Socket, pace: Pace) -> Result<(), End> {
         // Most blobs have no more than this part.
         if self.at < self.end {
-            self.send_next(caller, pace).await?;
+            self.send_next(socket, pace).await?;
         }
         while self.at < self.end {
-            in_turn(self.send_next(caller, pace)).await?;
+            in_turn(self.send_next(socket, pace)).await?;
         }
         Ok(())
     }
 
-    async fn send_next<S: Stream>(&mut self, caller: &mut Caller<S>, pace: Pace) -> Result<(), End> {
+    async fn send_next(&mut self, socket: &mut Socket, pace: Pace) -> Result<(), End> {
         if self.unsent.is_empty()
             && let Err(error) = self.read().await
         {
             tracing::error!(%error, "a blob cannot be sent whole; its connection ends");
             return Err(End::Io);
         }
-        caller.send(&self.blocks[self.unsent.clone()], pace).await?;
+        socket.send(&self.blocks[self.unsent.clone()], pace).await?;
         self.at += self.unsent.len() as u64;
         self.unsent = 0..0;
         Ok(())

@@ -8,17 +8,16 @@
 //! ```
 //! Invariant: a reply at level ONE never lets another reply pass the gate earlier.
 
-use super::{Connection, End, Stream};
-use base::Wait;
+use super::BoxFuture;
+use super::{Executor, Transport};
+use crate::socket::End;
 use commands::engine::level::Level;
 use commands::engine::run::{self, Moment};
 use commands::groups::table;
 use journal::Position;
 use node::cluster::Cluster;
-use node::gate::GateError;
 use replication::{Member, Role};
 use std::future::poll_fn;
-use std::pin::Pin;
 use std::sync::Arc;
 use std::task::Poll;
 use std::time::Duration;
@@ -30,18 +29,20 @@ const ALL_WAIT_MAX: Duration = Duration::from_secs(5);
 /// How often the number of voting members is read again meanwhile.
 const MEMBERS_READ_EVERY: Duration = Duration::from_millis(500);
 
-impl<S: Stream, const KEEPS_REPLIES: bool> Connection<S, KEEPS_REPLIES> {
+impl Executor {
     /// Runs one command at a level of its own.
     pub(super) fn execute_at<'f>(
         &'f mut self,
         level: Level,
         args: Args<'f>,
         moment: &'f mut Moment,
-    ) -> Pin<Box<dyn Future<Output = Result<Option<End>, End>> + Send + 'f>> {
+        transport: &'f mut dyn Transport,
+    ) -> BoxFuture<'f, Result<Option<End>, End>> {
         Box::pin(async move {
             let before = std::mem::replace(&mut self.session.level, level);
             let resolved = run::resolve(table(), &args);
-            let ended = self.execute(args, &resolved, moment).await;
+            let progress = self.try_execute(&args, &resolved, moment);
+            let ended = self.finish(progress, args, &resolved, moment, transport).await;
             self.session.level = before;
             ended
         })
@@ -73,22 +74,6 @@ impl<S: Stream, const KEEPS_REPLIES: bool> Connection<S, KEEPS_REPLIES> {
                     self.reply_error(&missing);
                 }
             }
-        }
-        Ok(())
-    }
-
-    /// Waits until the replies may be sent.
-    pub(super) async fn settled(&mut self) -> Result<(), GateError> {
-        let held_ns = self.server.node.settle(self.reign, self.session.revealed).await?;
-        if held_ns != 0 {
-            let wait = if self.server.node.cluster.is_some() { Wait::Network } else { Wait::Sync };
-            self.server.statistics.note_held(wait, held_ns, &self.client);
-        }
-        if self.written_first != Position::ZERO {
-            let (journal, end) =
-                (&self.server.node.journal, std::mem::replace(&mut self.written_first, Position::ZERO));
-            // If another node leads by now, the journal may have been cut back.
-            journal.write_through(end.min(journal.tail()))?;
         }
         Ok(())
     }

@@ -1,0 +1,114 @@
+//! Commit tokens, and the wait that precedes every response.
+//!
+//! A reply reveals writes, its own or those of other clients. It may be sent only when these are as durable as the sync
+//! mode and the consistency level promise. Protocols see only an opaque token for that, never a journal position.
+
+use super::{Executor, Transport};
+use crate::socket::End;
+use base::Wait;
+use journal::Position;
+use std::sync::Arc;
+
+pub use node::gate::GateError as CommitError;
+
+/// What must be durable before a reply is sent. A protocol that passes a reply from one executor to the client of another
+/// passes the token along, with [`Executor::depend_on`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct CommitToken {
+    /// The end of what must be committed.
+    pub(crate) revealed: Position,
+    /// The end of what must be in the page cache.
+    written: Position,
+}
+
+impl Default for CommitToken {
+    fn default() -> CommitToken {
+        CommitToken::new(Position::ZERO, Position::ZERO)
+    }
+}
+
+impl CommitToken {
+    pub(super) fn new(revealed: Position, written: Position) -> CommitToken {
+        CommitToken { revealed, written: if revealed < written { written } else { Position::ZERO } }
+    }
+
+    /// A token that waits for both.
+    #[must_use]
+    pub fn and(self, other: CommitToken) -> CommitToken {
+        CommitToken::new(self.revealed.max(other.revealed), self.written.max(other.written))
+    }
+
+    /// A token that does not wait for job leases. Use it for leases that end with the server anyway.
+    #[must_use]
+    pub fn without_leases(self) -> CommitToken {
+        CommitToken::new(self.revealed, Position::ZERO)
+    }
+}
+
+impl Executor {
+    /// Begins a new group of requests. Call it only if no response waits for [`Executor::wait_committed`].
+    #[inline]
+    pub fn begin_turn(&mut self) {
+        self.epoch = self.server.node.leader_epoch();
+    }
+
+    /// What the replies so far depend on.
+    pub fn commit_token(&self) -> CommitToken {
+        CommitToken::new(self.session.revealed, self.written_first)
+    }
+
+    /// Makes [`Executor::wait_committed`] wait for `token`, too.
+    pub fn depend_on(&mut self, token: CommitToken) {
+        self.session.revealed = self.session.revealed.max(token.revealed);
+        self.written_first = self.written_first.max(token.written);
+    }
+
+    /// Makes [`Executor::wait_committed`] wait for every write of this node so far.
+    pub fn depend_on_all_writes(&mut self) {
+        self.depend_on(CommitToken::new(self.server.node.journal.content_end(), Position::ZERO));
+    }
+
+    /// Waits until the replies so far may be sent.
+    ///
+    /// # Errors
+    /// The journal cannot be written, or another node leads by now. No reply may be sent, and the outcome of the writes is
+    /// unknown.
+    pub async fn wait_committed(&mut self) -> Result<(), CommitError> {
+        let held_ns = self.server.node.settle(self.epoch, self.session.revealed).await?;
+        if held_ns != 0 {
+            let wait = if self.server.node.cluster.is_some() { Wait::Network } else { Wait::Sync };
+            self.server.statistics.note_held(wait, held_ns, &self.client);
+        }
+        if self.written_first != Position::ZERO {
+            let (journal, end) =
+                (&self.server.node.journal, std::mem::replace(&mut self.written_first, Position::ZERO));
+            // If another node leads by now, the journal may have been truncated.
+            journal.write_through(end.min(journal.tail()))?;
+        }
+        Ok(())
+    }
+
+    /// Identifies this executor's last write. It changes with every write.
+    #[inline]
+    pub fn last_write(&self) -> CommitToken {
+        CommitToken { revealed: self.session.written, written: Position::ZERO }
+    }
+
+    /// Waits until everything that this executor wrote is on disk, whatever the sync mode.
+    ///
+    /// # Errors
+    /// The connection must end. If the disk fails, the process stops.
+    pub async fn wait_durable(&mut self, transport: &mut dyn Transport) -> Result<(), End> {
+        let (node, written) = (Arc::clone(&self.server.node), self.session.written);
+        let synced = self.unless_killed(transport, async move { node.durable(written).await }).await?;
+        synced.map_err(|_| End::Io)
+    }
+
+    /// Whether everything that this executor wrote is on disk, or will be when [`Executor::wait_committed`] returns.
+    pub fn is_durable(&self) -> bool {
+        let journal = &self.server.node.journal;
+        let waits =
+            || journal.sync_mode() == journal::SyncMode::Always && self.session.written <= self.session.revealed;
+        self.session.written <= journal.durable() || waits()
+    }
+}

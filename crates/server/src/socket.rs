@@ -1,0 +1,228 @@
+//! A client's socket: counts bytes, notices CLIENT KILL, and keeps what was read ahead while a command waited.
+//!
+//! | file | contents |
+//! |---|---|
+//! | `socket/stream.rs` | TCP with or without TLS |
+//! | `socket/send.rs` | sending with a minimum rate |
+//! | `socket/duplex.rs` | sending and receiving at the same time |
+//!
+//! Deliberately not here: what the bytes mean, and when a response may be sent (`executor/commit.rs`).
+
+mod duplex;
+mod send;
+mod stream;
+
+pub use self::duplex::Unsent;
+pub(crate) use self::send::TURN_BYTES_MAX;
+pub use self::send::{PACE, Pace};
+pub use self::stream::Stream;
+
+use crate::clients::Client;
+use std::future::poll_fn;
+use std::io;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+use std::time::Duration;
+use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt, ReadBuf};
+use tokio::time::Instant;
+
+/// Bytes requested in one read.
+pub(crate) const READ_BYTES: usize = 16 << 10;
+/// Most bytes that are read ahead while a command waits.
+const READ_AHEAD_BYTES_MAX: usize = 64 << 10;
+/// How long a client may take to accept TLS's `close_notify`.
+const CLOSE_TIME_MAX: Duration = Duration::from_secs(1);
+
+/// Why a connection ends. Only the log uses it.
+#[derive(Debug)]
+pub enum End {
+    /// The client closed it, or asked for it (QUIT).
+    Closed,
+    /// CLIENT KILL, idle timeout, or the server stops.
+    Killed,
+    /// It sent something that is not RESP, and received an error.
+    Protocol,
+    /// Its replies grew past client-output-buffer-limit, or its query past client-query-buffer-limit.
+    OverLimit,
+    /// It sends or receives too slowly.
+    TooSlow,
+    /// The network failed.
+    Io,
+    /// Another node of the cluster serves the client now.
+    HandedOver,
+}
+
+impl From<io::Error> for End {
+    fn from(_: io::Error) -> End {
+        End::Io
+    }
+}
+
+/// The result of waiting for bytes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Received {
+    /// This many bytes arrived; never 0.
+    Bytes(usize),
+    /// The deadline passed.
+    TimedOut,
+}
+
+/// The connection to one client.
+pub struct Socket {
+    pub(crate) stream: Stream,
+    pub(crate) client: Arc<Client>,
+    /// Bytes that were received but not processed. The next read returns them first.
+    pub(crate) read_ahead: Vec<u8>,
+    /// Something was read, and nothing was written since. Only [`Socket::exchange`] uses it.
+    owes_ack: bool,
+}
+
+impl Socket {
+    /// The socket of a registered client.
+    pub(crate) fn new(stream: Stream, client: Arc<Client>) -> Socket {
+        Socket { stream, client, read_ahead: Vec::new(), owes_ack: false }
+    }
+
+    /// The connection as other connections see it.
+    pub fn client(&self) -> &Arc<Client> {
+        &self.client
+    }
+
+    /// The address that the client connects from.
+    pub fn peer(&self) -> Option<IpAddr> {
+        self.client.address().parse::<SocketAddr>().ok().map(|address| address.ip().to_canonical())
+    }
+
+    /// The address at which the client reaches this server.
+    pub fn local_ip(&self) -> IpAddr {
+        let local = self.client.local_address().parse::<SocketAddr>();
+        local.map_or(Ipv4Addr::LOCALHOST.into(), |address| address.ip().to_canonical())
+    }
+
+    /// Reads more bytes behind those in `input`, which gets space for at least `bytes_wanted`. Bytes that arrived while
+    /// a command waited come first.
+    ///
+    /// # Errors
+    /// The connection must end: the client closed it, or it was killed.
+    pub async fn read_more(
+        &mut self,
+        input: &mut Vec<u8>,
+        bytes_wanted: usize,
+        deadline: Option<Instant>,
+    ) -> Result<Received, End> {
+        if !self.read_ahead.is_empty() {
+            let bytes = self.read_ahead.len();
+            input.append(&mut self.read_ahead);
+            return Ok(Received::Bytes(bytes));
+        }
+        input.reserve(bytes_wanted);
+        let (client, stream) = (&self.client, &mut self.stream);
+        let reading = poll_fn(|ctx| {
+            if client.was_killed() {
+                return Poll::Ready(Err(End::Killed));
+            }
+            match poll_read_into(Pin::new(&mut *stream), ctx, input) {
+                // If it is killed from here on, this task is woken.
+                Poll::Pending if client.is_killed(ctx) => Poll::Ready(Err(End::Killed)),
+                read => read.map_err(End::from),
+            }
+        });
+        let count = match deadline {
+            None => reading.await?,
+            Some(deadline) => match tokio::time::timeout_at(deadline, reading).await {
+                Ok(count) => count?,
+                Err(_) => return Ok(Received::TimedOut),
+            },
+        };
+        if count == 0 {
+            return Err(End::Closed);
+        }
+        self.client.count_in(count);
+        Ok(Received::Bytes(count))
+    }
+
+    /// Takes back bytes that follow a request's body. The next read returns them again.
+    pub fn give_back(&mut self, bytes: &[u8]) {
+        let late = std::mem::take(&mut self.read_ahead);
+        self.read_ahead.extend_from_slice(bytes);
+        self.read_ahead.extend_from_slice(&late);
+    }
+
+    /// Closes the sending side.
+    ///
+    /// # Errors
+    /// The client has disconnected.
+    pub async fn shut(&mut self) -> Result<(), End> {
+        let stream = &mut self.stream;
+        poll_fn(|ctx| Pin::new(&mut *stream).poll_shutdown(ctx)).await.map_err(End::from)
+    }
+
+    /// Sends bytes of a response, after `Executor::wait_committed`.
+    ///
+    /// # Errors
+    /// As [`Socket::read_more`]. Also if the client reads more slowly than `pace` allows.
+    pub async fn send(&mut self, bytes: &[u8], pace: Pace) -> Result<(), End> {
+        send::send_bytes(&self.client, &mut self.stream, bytes, pace).await
+    }
+
+    /// Sets the buffer sizes that CLIENT LIST shows.
+    pub fn show_buffers(&self, input: &Vec<u8>, output_bytes: usize) {
+        self.client.set_buffers(input.len(), input.capacity() - input.len(), output_bytes);
+    }
+
+    /// Reads ahead, and returns when the client has disconnected. Beyond `READ_AHEAD_BYTES_MAX`, a disconnect is noticed
+    /// only later.
+    pub(crate) fn poll_disconnect(&mut self, ctx: &mut Context<'_>) -> Poll<End> {
+        while self.read_ahead.len() < READ_AHEAD_BYTES_MAX {
+            self.read_ahead.reserve(READ_BYTES);
+            match poll_read_into(Pin::new(&mut self.stream), ctx, &mut self.read_ahead) {
+                Poll::Ready(Ok(0)) => return Poll::Ready(End::Closed),
+                Poll::Ready(Ok(count)) => self.client.count_in(count),
+                Poll::Ready(Err(error)) => return Poll::Ready(error.into()),
+                Poll::Pending => break,
+            }
+        }
+        Poll::Pending
+    }
+
+    /// The stream, for a library that reads and writes it itself. Nothing must have been read from it before.
+    pub fn into_stream(self) -> Stream {
+        self.stream
+    }
+
+    /// Closes the connection. A TLS client is told that this is intended.
+    pub async fn close(self) {
+        if let Stream::Tls(mut stream) = self.stream {
+            // If the client has disconnected or does not read, nothing is lost.
+            let _ = tokio::time::timeout(CLOSE_TIME_MAX, stream.shutdown()).await;
+        }
+    }
+}
+
+/// Reads into the spare capacity of `input`.
+pub(crate) fn poll_read_into(
+    stream: Pin<&mut impl AsyncRead>,
+    ctx: &mut Context<'_>,
+    input: &mut Vec<u8>,
+) -> Poll<io::Result<usize>> {
+    let before = input.len();
+    let mut buffer = ReadBuf::uninit(input.spare_capacity_mut());
+    match stream.poll_read(ctx, &mut buffer) {
+        Poll::Ready(Ok(())) => {
+            let count = buffer.filled().len();
+            set_len(input, before + count);
+            Poll::Ready(Ok(count))
+        }
+        Poll::Ready(Err(error)) => Poll::Ready(Err(error)),
+        Poll::Pending => Poll::Pending,
+    }
+}
+
+#[expect(unsafe_code, reason = "zeroing 16 KiB before each read would cost more than parsing it")]
+fn set_len(input: &mut Vec<u8>, bytes: usize) {
+    assert!(bytes <= input.capacity(), "a read fills no more than the spare capacity");
+    // SAFETY: the bytes up to the old length were initialised, and `ReadBuf` vouches for those behind it.
+    unsafe { input.set_len(bytes) }
+}
