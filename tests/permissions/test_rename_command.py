@@ -106,6 +106,18 @@ def test_s3_and_amqp_are_refused_without_their_commands(start_with):
     assert server.call("PING") == b"PONG"
 
 
+def test_amqp_refuses_only_the_operation_whose_command_is_disabled(start_with):
+    server = start_with('rename-command QPURGE ""', amqp=True)
+    with pika.BlockingConnection(pika.ConnectionParameters("127.0.0.1", server.amqp_port)) as connection:
+        channel = connection.channel()
+        channel.queue_declare("jobs")
+        channel.confirm_delivery()
+        channel.basic_publish("", "jobs", b"job")
+        with pytest.raises(pika.exceptions.ChannelClosedByBroker, match="403"):
+            channel.queue_delete("jobs")
+        assert connection.channel().basic_get("jobs", auto_ack=True)[2] == b"job"
+
+
 def test_forwarded_connections_use_the_new_names(start_cluster):
     cluster = start_cluster("--rename-command", "'flushall\nincr bump'", size=2)
     with cluster.follower().connect() as connection:

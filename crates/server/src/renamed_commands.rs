@@ -14,6 +14,7 @@ use commands::engine::run::{self, Resolved};
 use commands::groups::table;
 use commands::{Error, Session, refuse};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use wire::args::Args;
 
 /// The setting: one line for each command, with its name and its new name, if it has one.
@@ -58,9 +59,18 @@ fn is_redis_only(name: &str) -> bool {
     NAMES.split_whitespace().any(|known| known == name)
 }
 
+static ARE_ANY: AtomicBool = AtomicBool::new(false);
+
+/// Whether any command is renamed or disabled. If so, even a user with all permissions may be refused.
+#[inline]
+pub fn are_any() -> bool {
+    ARE_ANY.load(Ordering::Relaxed)
+}
+
 /// Applies the setting. Call it once, before clients are served.
 pub fn apply(settings: &Settings) {
     let text = settings.text(SETTING);
+    ARE_ANY.store(!text.is_empty(), Ordering::Relaxed);
     let renames = text.lines().map(|line| line.split_once(' ').unwrap_or((line, "")));
     table().rename(renames.filter(|(old, _)| is_command(old)));
 }

@@ -90,12 +90,12 @@ impl Access {
 
     /// Whether the user may run a command.
     pub fn allows_command(&self, command: &[&[u8]]) -> bool {
-        !self.is_limited() || self.test(command, false)
+        self.allows_everything() || self.test(command, false)
     }
 
     /// Whether the user has a permission for a name. Logs nothing.
     pub fn allows(&self, permission: Permission, name: &[u8]) -> bool {
-        !self.is_limited() || self.test_permission(permission, name, false)
+        self.allows_everything() || self.test_permission(permission, name, false)
     }
 
     /// Whether the user may see every exchange and queue.
@@ -105,7 +105,7 @@ impl Access {
 
     /// Refuses a name for which the user lacks a permission, and records that in ACL LOG.
     pub fn check(&self, permission: Permission, resource: Resource, name: &[u8]) -> Result<(), Refusal> {
-        if !self.is_limited() || self.test_permission(permission, name, true) {
+        if self.allows_everything() || self.test_permission(permission, name, true) {
             return Ok(());
         }
         let resource = match resource {
@@ -123,7 +123,7 @@ impl Access {
 
     /// Checks a reply over direct reply-to. Its address is a secret, so no key pattern is needed.
     pub fn check_direct_reply(&self) -> Result<(), Refusal> {
-        if !self.is_limited() || self.test(&[b"AMQP", b"PUBLISH", b"", b""], true) {
+        if self.allows_everything() || self.test(&[b"AMQP", b"PUBLISH", b"", b""], true) {
             return Ok(());
         }
         Err(self.refusal("exchange 'amq.default'"))
@@ -197,7 +197,15 @@ impl Access {
         }
     }
 
+    fn allows_everything(&self) -> bool {
+        !self.is_limited() && !crate::renamed_commands::are_any()
+    }
+
     fn test(&self, command: &[&[u8]], logs: bool) -> bool {
+        // Without the command AMQP, the protocol is disabled as a whole.
+        if table().is_renamed(b"AMQP") {
+            return false;
+        }
         let mut ranges = Ranges::new();
         ranges.begin_own();
         for argument in command {
