@@ -217,10 +217,10 @@ pub fn run(setup: &Setup, flags: &Flags) -> Result<(), Error> {
         measured: Spread::of_ratios(&speeds(ours), &speeds(theirs)),
     };
     let method = format!(
-        "One file of {} MiB is uploaded and downloaded over one connection, with each server on a core of its own. nginx stores it \
-         with its WebDAV module and sends it with `sendfile`. Larder writes checksums, syncs the file before it answers, and compares \
-         the checksums of all that it sends. For that, every byte is copied out of the page cache and into the socket, and \
-         `sendfile` copies neither way.",
+        "One file of {} MiB is uploaded and downloaded over one connection, with each server on its own core. nginx \
+         stores it with its WebDAV module and sends it with `sendfile`. Larder writes checksums, syncs the file before \
+         it responds, and verifies the checksums of everything it sends. Verification copies every byte out of the \
+         page cache and into the socket; `sendfile` avoids both copies.",
         bytes >> 20
     );
     let mut page = Page::beside(setup, ("nginx", &setup.nginx_command), "blobs", "Blobs", &method);

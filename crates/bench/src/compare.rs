@@ -259,9 +259,9 @@ fn write_page(setup: &Setup, flags: &Flags, cells: &[Cell]) -> Result<(), Error>
         String::new()
     };
     let method = format!(
-        "{} connections send commands with random keys. Redis, Larder and the echo floor take turns, and each is alone \
-         on its core while it is loaded. The echo floor is a tokio server that parses and answers but stores nothing. \
-         CPU is user and system time of all threads of the server process, per request. Figures are medians with their \
+        "{} connections send commands with random keys. Runs alternate between Redis, Larder and the echo floor, and \
+         each has its core to itself. The echo floor is a tokio server that parses and replies but stores nothing. CPU \
+         is user and system time of all threads of the server process, per request. Figures are medians with their \
          range; ratios are taken within a round. Larder writes a checkpoint before each run, and Redis's append-only \
          file is not rewritten. [Pauses](pauses.md) shows what checkpoints and rewrites cost.{close}",
         flags.connections

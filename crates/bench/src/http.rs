@@ -278,10 +278,10 @@ fn write_page(
     let method = format!(
         "`wrk` sends requests with one thread over {} connections, one request at a time on each. Runs of {} s \
          alternate ({}), and each server is alone on its core while it is loaded. nginx ({versions}) has one worker \
-         and no log, and answers `return 200` with a constant. The other servers are compared with its answer of the \
-         same size. Larder has {} keys. It is asked for a single one, because nginx has a single answer, or for all of \
-         them in random order. Redis is asked for all of them over RESP, by the load generator of this benchmark. Sync \
-         is `everysec`. CPU is user and system time of all threads of the server process, per request. Figures are \
+         and no log, and answers `return 200` with a constant. The other servers are compared with its response of the \
+         same size. Larder has {} keys. The requests read either one key, because nginx has only one response, or all \
+         keys in random order. For Redis, this benchmark's load generator reads all keys over RESP. Sync is \
+         `everysec`. CPU is user and system time of all threads of the server process, per request. Figures are \
          medians with their range; ratios are taken within a round.",
         flags.connections,
         flags.seconds(setup),
@@ -291,7 +291,7 @@ fn write_page(
     let mut page = Page::new(setup, "http", "HTTP", &method);
     page.checks(&checks(&figures));
     page.figure("", figure(&figures));
-    page.table("Requests", "Busy: the part of a run in which the server used its core.", &table(&figures));
+    page.table("Requests", "Busy: the fraction of a run in which the server used its core.", &table(&figures));
     seed::put_on(&mut page, sizes);
     page.write(setup)
 }

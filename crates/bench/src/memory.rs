@@ -170,7 +170,7 @@ fn write_page(setup: &Setup, flags: &Flags, keys: u64, samples: &[Vec<Sample>; H
             mib(last.peak_bytes),
         ]);
     }
-    page.table("Figures", "The last three columns are of the last round.", &table);
+    page.table("Figures", "The last three columns are from the last round.", &table);
     page.write(setup)
 }
 

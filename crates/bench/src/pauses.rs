@@ -2,7 +2,7 @@
 //!
 //! A paced load runs first on a quiet server, and then during other work: a checkpoint, a merge, growing tables,
 //! 100,000 keys that expire in the same millisecond, and another client's huge set that is read whole, deleted or
-//! expires. The latency of a request counts from the moment when it was due. Each run also reports whether the work
+//! expires. The latency of a request is measured from its scheduled start. Each run also reports whether the work
 //! really happened; without it, low latencies would prove nothing.
 //!
 //! For Redis, BGSAVE takes the place of the checkpoint, and BGREWRITEAOF that of the merge. Its forked child uses the
@@ -339,12 +339,12 @@ fn seen(event: Event, watched: &Watched, keys_gained: i64) -> String {
 
 fn write_page(setup: &Setup, flags: &Flags, samples: &Samples, floor_us: Spread) -> Result<(), Error> {
     let method = format!(
-        "{} requests per second for {} s over {} connections: half SET and half GET (during merge and growth, half \
-         MSET of ten keys), with values of {} bytes, {} keys and sync `everysec`. A huge set has {} members; one that \
-         is deleted or expires has {}. The latency of a request counts from the moment when it was due. *Peak* is the \
-         largest RSS during the run, divided by the larger of RSS before and after. For Redis it does not include the \
-         forked child, which also uses the server's core. The echo floor, which stores nothing, has a p99.9 of \
-         {floor_us} µs under the same load: this part comes from the machine.",
+        "{} requests per second for {} s over {} connections: half SET and half GET (during compaction, labelled \
+         merge, and during growth, half MSET of ten keys), with values of {} bytes, {} keys and sync `everysec`. A \
+         huge set has {} members; one that is deleted or expires has {}. The latency of a request is measured from its \
+         scheduled start. *Peak* is the largest RSS during the run, divided by the larger of RSS before and after. For \
+         Redis it does not include the forked child, which also uses the server's core. The echo floor, which stores \
+         nothing, has a p99.9 of {floor_us} µs under the same load: this part comes from the machine.",
         flags.rate,
         seconds(setup, flags),
         flags.connections,
@@ -400,7 +400,7 @@ fn write_page(setup: &Setup, flags: &Flags, samples: &Samples, floor_us: Spread)
             ]);
         }
     }
-    page.table("Figures", "What was seen, and RSS, are of the last round.", &table);
+    page.table("Figures", "The columns *seen* and *RSS* are from the last round.", &table);
     page.write(setup)
 }
 

@@ -112,11 +112,11 @@ impl Page {
         if checks.is_empty() {
             return;
         }
-        let mut table = Table::new(&["promise", "bound", "measured", "kept"]);
+        let mut table = Table::new(&["target", "bound", "measured", "met"]);
         for check in checks {
             table.row(check.cells());
         }
-        self.table("What must hold", "Figures are medians with their range.", &table);
+        self.table("Targets", "Figures are medians with their range.", &table);
     }
 
     /// Appends a plot, kept in its own file `<page>-<suffix>.svg`, or `<page>.svg` without a suffix.
@@ -172,7 +172,7 @@ fn machine(setup: &Setup, (rival, rival_command): (&str, &str)) -> String {
     for (name, fact) in &facts {
         let _ = writeln!(list, "- {name}: {fact}");
     }
-    let rerun = format!("cargo build --release -p server && cargo run --release -p bench -- {}", measuring_args());
+    let rerun = format!("cargo build --release && cargo run --release -p bench -- {}", measuring_args());
     format!("{list}\nTo repeat it:\n\n```sh\n{rerun}\n```\n")
 }
 

@@ -128,7 +128,7 @@ fn overwrite(server: &Server, keys: u64, values: Values) -> Result<(), Error> {
 
 fn write_page(setup: &Setup, flags: &Flags, keys: u64, samples: &Samples) -> Result<(), Error> {
     let method = format!(
-        "The time from the start of the process until PING is answered and DBSIZE is right, with {keys} keys, values \
+        "The time from the start of the process until PING succeeds and DBSIZE is correct, with {keys} keys, values \
          of {} bytes, sync `everysec`, and all files in the page cache. Each key is written once, and {} times more \
          for the `overwritten` rows. After every start, each value is read and compared. Redis rewrites its \
          append-only file when it has doubled, which is its default.",

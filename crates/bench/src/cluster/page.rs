@@ -13,16 +13,16 @@ pub fn write(setup: &Setup, flags: &Flags, busy: f64, writes: &[Duel], reads: &[
     let loads: Vec<Spread> =
         [0, 1].map(|side| Spread::of(writes.iter().flat_map(|duel| duel.values(side, |s| s.load_us)))).to_vec();
     let method = format!(
-        "Three nodes of Larder and three members of etcd run on one machine with one disk. Clients write random keys out \
-         of {keys} at the leader. A write is answered when a majority of the members has synced it, which is the default \
-         of both. The two take turns with runs of {seconds} s, and ratios are taken within a round. **Members and load \
-         share {cores} cores and one disk**, so compare the two systems, but do not expect the same figures from three \
-         machines. Before the measurement, the load average was {busy:.1}: if that is more than the number of cores, \
-         other programs made every figure worse.\n\n\
-         The load is one thread of this benchmark. It sends `SET` to Larder, and puts to etcd over gRPC. It writes gRPC's \
-         frames itself, because the CPU time of a gRPC library would be missing to etcd. The load used {load_larder} µs of \
-         CPU per write to Larder and {load_etcd} µs per put to etcd. CPU is user and system time of all three members, per \
-         write. Figures are medians with their range.",
+        "Three nodes of Larder and three members of etcd run on one machine with one disk. Clients write random keys \
+         out of {keys} at the leader. A write is acknowledged when a majority of the members has synced it, which is \
+         the default in both systems. They alternate in runs of {seconds} s, and ratios are taken within a round. \
+         **Members and load share {cores} cores and one disk**, so compare the two systems, but do not expect the same \
+         figures from three machines. Before the measurement, the load average was {busy:.1}: if that is more than the \
+         number of cores, other programs made every figure worse.\n\n\
+         The load generator is one thread of this benchmark. It sends `SET` to Larder, and puts to etcd over gRPC. It \
+         encodes gRPC frames itself, because a gRPC library would take CPU time away from etcd. The load \
+         used {load_larder} µs of CPU per write to Larder and {load_etcd} µs per put to etcd. CPU is user and system \
+         time of all three members, per write. Figures are medians with their range.",
         keys = flags.keys,
         seconds = flags.time(setup).as_secs_f64(),
         load_etcd = loads[0],
@@ -39,8 +39,8 @@ pub fn write(setup: &Setup, flags: &Flags, busy: f64, writes: &[Duel], reads: &[
         page.table(&format!("Writes of {value_bytes} bytes"), about, &writes_table(&of_size));
     }
     let about = format!(
-        "`GET` by {READ_CLIENTS} clients, values of {READ_VALUE_BYTES} bytes. The leader of three nodes takes turns with a \
-         node that is alone."
+        "`GET` by {READ_CLIENTS} clients, values of {READ_VALUE_BYTES} bytes. Runs alternate between the leader of \
+         three nodes and a standalone node."
     );
     page.table("Reads", &about, &reads_table(reads));
     page.write(setup)

@@ -45,11 +45,11 @@ pub fn write(setup: &Setup, flags: &Flags, sizes: &[Size], synced: &[Synced; 2])
         "The engine runs in the process of the benchmark, without sockets, parsing and replies: a node of 64 \
          partitions with its threads, and a journal on a real disk. One thread runs one operation after the other, on \
          a single key or on random keys of {KEY_BYTES} bytes. Values are compared after every round. *get* copies the \
-         value into a buffer. With *{AHEAD_OPS} ahead*, the memory for {AHEAD_OPS} keys is fetched together first, as \
-         for a pipeline. *put* is a transaction with its journal record; {TURN_OPS} puts share one write to the page \
-         cache, as on a busy connection, or each has its own. *get, spilled* reads the value back from the page cache \
-         first. No checkpoints or merges run. A synced put has {SYNCED_VALUE_BYTES} bytes, and each writer waits until \
-         its put is on the disk before the next one."
+         value into a buffer. With *{AHEAD_OPS} ahead*, {AHEAD_OPS} keys are prefetched together, as for a pipeline. \
+         *put* is a transaction with its journal record; {TURN_OPS} puts share one write to the page cache, as on a \
+         busy connection, or each has its own. *get, spilled* reads the value back from the page cache first. \
+         Checkpoints and compaction do not run. A synced put has {SYNCED_VALUE_BYTES} bytes, and each writer waits \
+         until its put is on the disk before the next one."
     );
     let mut page = Page::new(setup, "engine", "The engine alone", &method);
     page.checks(&checks(flags, sizes, synced));

@@ -10,16 +10,17 @@ use crate::stats::Spread;
 pub fn write(setup: &Setup, flags: &Flags, busy: f64, compared: &[Compared], sync_us: &Spread) -> Result<(), Error> {
     let sync = Spread { median: sync_us.median / 1e3, min: sync_us.min / 1e3, max: sync_us.max / 1e3 };
     let method = format!(
-        "Each job is added, taken by a worker and acknowledged. Producers and as many workers run at the same time, each with a \
-         connection and so many jobs in flight. A server confirms a job when it is on disk: Larder with `--sync always`, \
-         RabbitMQ with durable queues, persistent messages and publisher confirms, beanstalkd with `-b DIR -f 0`, and \
-         BullMQ on Redis with `appendfsync always`. NATS 2.9 cannot do that: it syncs its files every two minutes. So it is \
-         compared with Larder at `--sync everysec`. RabbitMQ's clients also reach Larder, over AMQP: those two are compared. The servers \
-         take turns, each round with empty data directories; jobs are added for {seconds} s, and the run ends when all are done.\
-         \n\nThe load is one program with a thread for each connection; that of BullMQ is a program of Node. CPU is user and system time of all processes of the \
-         server. p50 is the time until half of the jobs were confirmed. One sync took {sync} ms. Before the measurement, the \
-         load average was {busy:.1}: if that is more than the number of cores, other programs made every figure worse. Figures \
-         are medians with their range.",
+        "Each job is added, taken by a worker and acknowledged. Equal numbers of producers and workers run \
+         concurrently, each with one connection and the given number of jobs in flight. A server confirms a job when \
+         it is on disk: Larder with `--sync always`, RabbitMQ with durable queues, persistent messages and publisher \
+         confirms, beanstalkd with `-b DIR -f 0`, and BullMQ on Redis with `appendfsync always`. NATS 2.9 cannot do \
+         that: it syncs its files every two minutes. So it is compared with Larder at `--sync everysec`. The ratios to \
+         RabbitMQ use Larder over AMQP, with the same clients. The servers alternate, each round with empty data \
+         directories; jobs are added for {seconds} s, and the run ends when all are done.\
+         \n\nThe load generator has one thread per connection; for BullMQ, it is a Node.js program. CPU is user and \
+         system time of all processes of the server. p50 is the median time until a job is confirmed. One sync took \
+         {sync} ms. Before the measurement, the load average was {busy:.1}: if that is more than the number of cores, \
+         other programs made every figure worse. Figures are medians with their range.",
         seconds = flags.time(setup).as_secs_f64(),
     );
     let rival = ("beanstalkd", &*setup.beanstalkd_command);
