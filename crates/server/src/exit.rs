@@ -69,7 +69,7 @@ impl Exit {
             Exit::AddressUnavailable => "an address is in use or not of this machine",
             Exit::DataDirUnusable => "the data directory cannot be created, read or written",
             Exit::DataDirVersion => "the data directory needs another release of larder",
-            Exit::Incomplete => "imported, but not everything; the summary names what is missing",
+            Exit::Incomplete => "incomplete import, export or restore; the output lists what is missing",
         }
     }
 }
