@@ -60,23 +60,13 @@ pub struct PieceId(pub [u8; 16]);
 impl PieceId {
     /// Reads what `Display` writes: 32 hexadecimal digits in lower case.
     pub fn parse(text: &[u8]) -> Option<PieceId> {
-        const DIGITS: &[u8; 16] = b"0123456789abcdef";
-        let (pairs, rest) = text.as_chunks::<2>();
-        if pairs.len() != 16 || !rest.is_empty() {
-            return None;
-        }
-        let value = |digit: u8| DIGITS.iter().position(|known| *known == digit).map(|value| value as u8);
-        let mut id = [0; 16];
-        for (byte, [high, low]) in id.iter_mut().zip(pairs) {
-            *byte = value(*high)? << 4 | value(*low)?;
-        }
-        Some(PieceId(id))
+        crate::hex::decode_lower_case(text).map(PieceId)
     }
 }
 
 impl std::fmt::Display for PieceId {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        self.0.iter().try_for_each(|byte| write!(f, "{byte:02x}"))
+        f.write_str(&crate::hex::encode(&self.0))
     }
 }
 

@@ -3,11 +3,14 @@
 //!
 //! Deliberately not here: anything that allocates much, blocks, reads a clock or knows commands.
 
+pub mod base64;
 pub mod checksum;
 pub mod codec;
 pub mod decimal;
 pub mod glob;
+pub mod hex;
 pub mod ids;
+pub mod json;
 pub mod media_type;
 pub mod name;
 pub mod number;

@@ -262,6 +262,19 @@ impl Digits {
     }
 }
 
+/// Parses the integer at the start of `text`, as C's `atoi` does. Returns 0 if there is none, and saturates on overflow.
+pub fn leading_number(text: &[u8]) -> i64 {
+    let text = text.trim_ascii_start();
+    let (is_negative, digits) = match text.first() {
+        Some(b'-') => (true, &text[1..]),
+        Some(b'+') => (false, &text[1..]),
+        _ => (false, text),
+    };
+    let step = |sum: i64, digit: &u8| sum.saturating_mul(10).saturating_add(i64::from(digit - b'0'));
+    let number = digits.iter().take_while(|byte| byte.is_ascii_digit()).fold(0, step);
+    if is_negative { -number } else { number }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -386,5 +399,14 @@ mod tests {
                 assert_eq!(parse_f64(&format_f64(value)).map(f64::to_bits), Some(value.to_bits()), "{value:e}");
             }
         }
+    }
+
+    #[test]
+    fn leading_number_ignores_what_follows() {
+        for (text, number) in [("", 0), ("x", 0), ("12", 12), ("12x3", 12), ("-7", -7), (" 5", 5), ("-", 0), ("+4", 4)]
+        {
+            assert_eq!(leading_number(text.as_bytes()), number, "{text}");
+        }
+        assert_eq!(leading_number(b"99999999999999999999"), i64::MAX);
     }
 }

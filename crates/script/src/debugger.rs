@@ -17,7 +17,8 @@
 pub(crate) mod frames;
 mod spelling;
 
-use self::spelling::{Parsed, leading_number, parse, put_reply};
+use self::spelling::{Parsed, parse, put_reply};
+use base::number::leading_number;
 use base::number::parse_i64;
 use std::cell::RefCell;
 use wire::args::Args;

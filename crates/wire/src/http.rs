@@ -30,4 +30,6 @@ pub use chunks::{CHUNK_LINE_BYTES_MAX, ChunkError, Chunks, TRAILER_BYTES_MAX};
 pub use head::{
     BLOCK_KEPT_BYTES_MAX, BodyLength, HEAD_BYTES_MAX, HEADERS_COUNT_MAX, Head, HeadError, HeadReader, Headers,
 };
-pub use target::{CAPTURES_MAX, Captures, PathPattern, percent_decode, query_decode, query_pairs, split_target};
+pub use target::{
+    CAPTURES_MAX, Captures, ESCAPED, PathPattern, percent_decode, query_decode, query_pairs, split_target,
+};

@@ -80,8 +80,8 @@ fn split_double_quoted<'a>(mut line: &'a [u8], out: &mut Vec<u8>) -> Result<&'a 
         let (byte, rest) = match line {
             [] => return Err(Unbalanced),
             [b'"', rest @ ..] => return Ok(rest),
-            [b'\\', b'x', high, low, rest @ ..] if high.is_ascii_hexdigit() && low.is_ascii_hexdigit() => {
-                (hex_value(*high) << 4 | hex_value(*low), rest)
+            [b'\\', b'x', high, low, rest @ ..] if let Some([byte]) = base::hex::decode_array(&[*high, *low]) => {
+                (byte, rest)
             }
             [b'\\', escaped, rest @ ..] => (unescape(*escaped), rest),
             [byte, rest @ ..] => (*byte, rest),
@@ -115,14 +115,6 @@ fn unescape(escaped: u8) -> u8 {
     }
 }
 
-/// The value of a byte known to be a hexadecimal digit.
-fn hex_value(digit: u8) -> u8 {
-    match digit {
-        b'0'..=b'9' => digit - b'0',
-        _ => (digit | 0x20) - b'a' + 10,
-    }
-}
-
 /// Appends `arg` in double quotes. The result is printable ASCII, whatever bytes `arg` has.
 pub fn put_quoted(arg: &[u8], out: &mut Vec<u8>) {
     out.push(b'"');
@@ -135,14 +127,13 @@ pub fn put_quoted(arg: &[u8], out: &mut Vec<u8>) {
             7 => out.extend_from_slice(b"\\a"),
             8 => out.extend_from_slice(b"\\b"),
             b' '..=b'~' => out.push(*byte),
-            other => out.extend_from_slice(&[b'\\', b'x', hex_digit(other >> 4), hex_digit(other & 0xf)]),
+            other => {
+                out.extend_from_slice(b"\\x");
+                base::hex::encode_into(&[*other], out);
+            }
         }
     }
     out.push(b'"');
-}
-
-fn hex_digit(value: u8) -> u8 {
-    if value < 10 { b'0' + value } else { b'a' + value - 10 }
 }
 
 #[cfg(test)]

@@ -6,7 +6,7 @@
 use super::categories::Categories;
 use super::check::{Reason, check};
 use super::selector::Selector;
-use super::text::{hexadecimal, is_name, parse_users, print_users};
+use super::text::{is_name, parse_users, print_users};
 use super::user::{ChangeError, Defaults, may_stay};
 use super::users::{Affected, DEFAULT};
 use crate::connection::client::kill_all;
@@ -346,7 +346,7 @@ fn genpass(call: &mut Call<'_>) -> Result<Flow, Error> {
     let digit_count = (bits as usize).div_ceil(4);
     let mut bytes = vec![0; digit_count.div_ceil(2)];
     call.host.fill_secret(&mut bytes);
-    let digits = hexadecimal(&bytes);
+    let digits = base::hex::encode(&bytes);
     call.reply.bulk(&digits.as_bytes()[..digit_count]);
     Ok(Flow::Done)
 }

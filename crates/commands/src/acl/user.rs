@@ -3,7 +3,7 @@
 //! Invariant: [`User::changed`] applies all of several rules or none.
 
 use super::selector::{Selector, is_in_channels};
-use super::text::{hexadecimal, join_parentheses, words_of};
+use super::text::{join_parentheses, words_of};
 use crate::engine::table::Table;
 use sha2::{Digest, Sha256};
 
@@ -144,7 +144,7 @@ impl User {
 
     /// The stored passwords, in hexadecimal digits.
     pub fn password_hashes(&self) -> impl ExactSizeIterator<Item = String> + '_ {
-        self.passwords.iter().map(|hash| hexadecimal(hash))
+        self.passwords.iter().map(|hash| base::hex::encode(hash))
     }
 
     /// The flags that are set: `on` or `off`, and `nopass`.
@@ -274,19 +274,7 @@ fn is_same(left: &Hash, right: &Hash) -> bool {
 }
 
 fn parse_hash(digits: &[u8]) -> Result<Hash, RuleError> {
-    let value = |digit: u8| match digit {
-        b'0'..=b'9' => Ok(digit - b'0'),
-        b'a'..=b'f' => Ok(digit - b'a' + 10),
-        _ => Err(RuleError::HashMalformed),
-    };
-    if digits.len() != 2 * HASH_BYTES {
-        return Err(RuleError::HashMalformed);
-    }
-    let mut hash = [0; HASH_BYTES];
-    for (byte, pair) in hash.iter_mut().zip(digits.chunks_exact(2)) {
-        *byte = value(pair[0])? << 4 | value(pair[1])?;
-    }
-    Ok(hash)
+    base::hex::decode_lower_case(digits).ok_or(RuleError::HashMalformed)
 }
 
 #[cfg(test)]

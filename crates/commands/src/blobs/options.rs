@@ -28,15 +28,10 @@ pub(super) struct Options<'c> {
 fn sum_of(etag: &[u8]) -> Option<Sum> {
     let text = std::str::from_utf8(etag).ok()?;
     let (digits, parts) = text.split_once('-').unwrap_or((text, "0"));
-    if digits.is_empty()
-        || 64 < digits.len()
-        || !digits.len().is_multiple_of(2)
-        || !digits.bytes().all(|digit| digit.is_ascii_hexdigit())
-    {
+    if digits.is_empty() || 64 < digits.len() {
         return None;
     }
-    let byte = |at: usize| u8::from_str_radix(&digits[at..at + 2], 16).ok();
-    Some(((0..digits.len()).step_by(2).map(byte).collect::<Option<_>>()?, parts.parse().ok()?))
+    Some((base::hex::decode(digits.as_bytes())?, parts.parse().ok()?))
 }
 
 impl<'c> Options<'c> {

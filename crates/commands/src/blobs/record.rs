@@ -135,8 +135,7 @@ impl Record {
 
 /// Writes an ETag: the sum in hexadecimal digits, and the number of parts.
 fn put_etag(out: &mut Vec<u8>, sum: &[u8], parts: u64) {
-    const DIGITS: &[u8; 16] = b"0123456789abcdef";
-    out.extend(sum.iter().flat_map(|byte| [DIGITS[usize::from(byte >> 4)], DIGITS[usize::from(byte & 15)]]));
+    base::hex::encode_into(sum, out);
     if parts > 0 {
         out.push(b'-');
         out.extend_from_slice(format_i64(parts as i64).as_bytes());

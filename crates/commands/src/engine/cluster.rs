@@ -4,8 +4,6 @@
 //!
 //! Invariant: the Redis name of a member has 40 hexadecimal digits: 32 of the cluster's id and 8 of the member's number.
 
-use std::fmt::Write;
-
 /// Whether this node still hears from a member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum MemberState {
@@ -98,12 +96,7 @@ impl ClusterView {
 
     /// The Redis name of a member. The number 0 gives the name of the whole cluster.
     pub fn name_of(&self, id: u64) -> String {
-        let mut name = String::with_capacity(40);
-        for byte in self.id {
-            let _ = write!(name, "{byte:02x}");
-        }
-        let _ = write!(name, "{:08x}", id as u32);
-        name
+        format!("{}{:08x}", base::hex::encode(&self.id), id as u32)
     }
 
     /// The number of a member, given its number or its Redis name.

@@ -4,6 +4,8 @@
 //!
 //! Invariant: bytes of the client are either parsed or refused, and need no more memory than they have.
 
+use base::number::leading_number;
+
 /// Most arguments of a command, and most bytes of one argument.
 const ARGS_COUNT_MAX: i64 = 1024;
 const ARG_BYTES_MAX: i64 = 1024;
@@ -22,18 +24,6 @@ pub(super) enum Parsed {
     Incomplete,
     /// Anything else.
     Broken,
-}
-
-/// The number at the start of a text, as C's `atoi` reads it; 0 if there is none.
-pub(super) fn leading_number(text: &[u8]) -> i64 {
-    let text = text.trim_ascii_start();
-    let (sign, digits) = match text.split_first() {
-        Some((b'-', rest)) => (-1, rest),
-        Some((b'+', rest)) => (1, rest),
-        _ => (1, text),
-    };
-    let digits = digits.iter().take_while(|byte| byte.is_ascii_digit());
-    sign * digits.fold(0i64, |number, digit| number.saturating_mul(10).saturating_add(i64::from(digit - b'0')))
 }
 
 /// The line at `at`, and where the next one begins.
@@ -188,15 +178,6 @@ mod tests {
             "*1\r\n$1\r\nsx\r",
         ] {
             assert_eq!(parse(broken.as_bytes()), Parsed::Broken, "{broken:?}");
-        }
-    }
-
-    #[test]
-    fn numbers_begin_a_text_or_are_nothing() {
-        for (text, number) in
-            [("12", 12), (" -7x", -7), ("+3", 3), ("", 0), ("x1", 0), ("99999999999999999999", i64::MAX)]
-        {
-            assert_eq!(leading_number(text.as_bytes()), number, "{text:?}");
         }
     }
 

@@ -6,9 +6,9 @@
 //! Strings that are not UTF-8 are `{"base64":"…"}`. A hash is a list of fields, `[name, value]` or `[name, value,
 //! expires_ms]`; a sorted set is a list of `[member, score]`.
 
-use crate::http::auth::base64_encode;
-use crate::http::json::put_string;
 use base::TimeMs;
+use base::base64;
+use base::json::put_string;
 use base::number::format_f64;
 use rdb::{Object, StreamId};
 use std::fmt::Write;
@@ -101,7 +101,7 @@ fn put_text(out: &mut String, bytes: &[u8]) {
         put_string(&mut text, plain);
     } else {
         text.extend_from_slice(b"{\"base64\":\"");
-        base64_encode(bytes, &mut text);
+        base64::encode_into(bytes, &mut text);
         text.extend_from_slice(b"\"}");
     }
     out.push_str(&String::from_utf8_lossy(&text));

@@ -12,6 +12,7 @@
 
 use crate::executor::{Executor, OrEnded};
 use crate::socket::End;
+use base::base64;
 
 /// Longest header that is accepted.
 const HEADER_BYTES_MAX: usize = 8 << 10;
@@ -85,7 +86,7 @@ pub fn credentials(header: &[u8]) -> Option<(Vec<u8>, Vec<u8>)> {
     let space = memchr::memchr(b' ', header)?;
     let (scheme, rest) = (&header[..space], header[space..].trim_ascii());
     let told = if scheme.eq_ignore_ascii_case(b"basic") {
-        base64_decode(rest)?
+        base64::decode(rest)?
     } else if scheme.eq_ignore_ascii_case(b"bearer") {
         rest.to_vec()
     } else {
@@ -98,71 +99,9 @@ pub fn credentials(header: &[u8]) -> Option<(Vec<u8>, Vec<u8>)> {
     })
 }
 
-/// Decodes base64 with the standard alphabet. Padding is optional. Returns `None` for anything else.
-pub fn base64_decode(text: &[u8]) -> Option<Vec<u8>> {
-    let text = text.strip_suffix(b"==").or_else(|| text.strip_suffix(b"=")).unwrap_or(text);
-    let mut out = Vec::with_capacity(text.len() / 4 * 3 + 2);
-    for group in text.chunks(4) {
-        let mut word = 0_u32;
-        for byte in group {
-            let sextet = match byte {
-                b'A'..=b'Z' => byte - b'A',
-                b'a'..=b'z' => byte - b'a' + 26,
-                b'0'..=b'9' => byte - b'0' + 52,
-                b'+' => 62,
-                b'/' => 63,
-                _ => return None,
-            };
-            word = word << 6 | u32::from(sextet);
-        }
-        let [_, a, b, c] = (word << (6 * (4 - group.len()))).to_be_bytes();
-        match group.len() {
-            4 => out.extend([a, b, c]),
-            3 if c == 0 => out.extend([a, b]),
-            2 if b == 0 && c == 0 => out.push(a),
-            _ => return None,
-        }
-    }
-    Some(out)
-}
-
-/// Appends base64 with the standard alphabet and padding.
-pub fn base64_encode(bytes: &[u8], out: &mut Vec<u8>) {
-    const ALPHABET: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
-    out.reserve(bytes.len().div_ceil(3) * 4);
-    for group in bytes.chunks(3) {
-        let byte = |index: usize| u32::from(group.get(index).copied().unwrap_or(0));
-        let word = byte(0) << 16 | byte(1) << 8 | byte(2);
-        for index in 0..4 {
-            let sextet = (word >> (18 - 6 * index)) as usize & 63;
-            out.push(if index <= group.len() { ALPHABET[sextet] } else { b'=' });
-        }
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn base64_is_that_of_the_rfc() {
-        for (bytes, text) in
-            [("", ""), ("f", "Zg=="), ("fo", "Zm8="), ("foo", "Zm9v"), ("foob", "Zm9vYg=="), ("fooba", "Zm9vYmE=")]
-        {
-            let mut out = Vec::new();
-            base64_encode(bytes.as_bytes(), &mut out);
-            assert_eq!(out, text.as_bytes());
-            assert_eq!(base64_decode(text.as_bytes()).as_deref(), Some(bytes.as_bytes()));
-            assert_eq!(base64_decode(text.trim_end_matches('=').as_bytes()).as_deref(), Some(bytes.as_bytes()));
-        }
-        let all: Vec<u8> = (0..=255).collect();
-        let mut out = Vec::new();
-        base64_encode(&all, &mut out);
-        assert_eq!(base64_decode(&out), Some(all));
-        for wrong in ["A", "Zh==", "Zm9=", "Zg===", "a b=", "a-b_"] {
-            assert_eq!(base64_decode(wrong.as_bytes()), None, "{wrong}");
-        }
-    }
 
     #[test]
     fn credentials_are_read_from_basic_and_bearer() {

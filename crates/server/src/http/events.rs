@@ -18,11 +18,11 @@
 //!
 //! Source: the HTML standard, "Server-sent events".
 
-use super::json::put_string;
 use super::v1::job_stream::{self, JobStream};
 use super::v1::reply::{Bytes, put_json};
 use crate::executor::Executor;
 use crate::socket::{End, Pace, Socket};
+use base::json::put_string;
 use std::io::Write;
 use std::sync::Arc;
 use std::time::Duration;

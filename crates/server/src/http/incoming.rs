@@ -90,7 +90,7 @@ impl Incoming {
 
     /// The MD5 of what was received, in hexadecimal digits. `None` unless it was asked for.
     pub fn md5(&self) -> Option<[u8; 32]> {
-        self.md5.clone().map(|md5| hex(&md5.finalize().into()))
+        self.md5.clone().map(|md5| base::hex::encode_array(&md5.finalize()))
     }
 
     /// The body consists of chunks, as clients of S3 send them (`aws-chunked`). Their checksums are left out.
@@ -193,12 +193,6 @@ impl Incoming {
         }
         Ok(())
     }
-}
-
-/// A sum in hexadecimal digits.
-pub fn hex(sum: &[u8; 16]) -> [u8; 32] {
-    const DIGITS: &[u8; 16] = b"0123456789abcdef";
-    std::array::from_fn(|at| DIGITS[usize::from(if at % 2 == 0 { sum[at / 2] >> 4 } else { sum[at / 2] & 15 })])
 }
 
 async fn read(

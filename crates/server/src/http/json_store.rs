@@ -10,11 +10,11 @@
 
 use super::apis::{Admitted, Api, Visit};
 use super::auth::LoggedIn;
-use super::json::put_string;
 use super::problem::status_of;
 use super::request::Method;
 use crate::executor::{CallError, ErrorReply};
 use base::DbId;
+use base::json::put_string;
 use serde_json::value::RawValue;
 use std::collections::BTreeMap;
 use wire::reply::Protocol;

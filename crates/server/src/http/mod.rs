@@ -3,6 +3,7 @@
 //! | file                 | what it does                                                            |
 //! |----------------------|-------------------------------------------------------------------------|
 //! | `connection.rs`      | one connection: receives requests, sends answers, enforces limits       |
+//! | `client.rs`          | the client for requests to other servers                                |
 //! | `request.rs`         | a parsed request                                                        |
 //! | `arguments.rs`       | the body of a request, and the arguments of its commands                |
 //! | `answer.rs`          | the answer to a request                                                 |
@@ -50,6 +51,7 @@ pub mod answer;
 pub mod apis;
 pub mod arguments;
 pub mod auth;
+mod client;
 pub mod compat;
 pub mod connection;
 pub mod console;
@@ -60,7 +62,6 @@ pub mod hustcache;
 pub mod hustdb;
 pub mod hustmq;
 pub mod incoming;
-pub mod json;
 pub mod json_store;
 pub mod kalavara;
 pub mod media_type;

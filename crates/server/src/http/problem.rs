@@ -9,8 +9,8 @@
 //! statuses. An API whose clients expect others has a function of its own.
 
 use super::answer::{Answer, reason};
-use super::json::put_string;
 use crate::executor::{CallError, ErrorCode, ErrorReply};
+use base::json::put_string;
 use std::io::Write;
 
 /// The status for a command's error.

@@ -9,8 +9,8 @@
 //! Source: hustdb's published source (`kv_array_t::export_db`).
 
 use crate::clients;
-use crate::http::auth::base64_decode;
-use crate::http::hustdb::parameters::leading_number;
+use base::base64;
+use base::number::leading_number;
 use serde_json::{Deserializer, Value};
 use std::io::{BufReader, Read};
 use std::path::{Path, PathBuf};
@@ -49,7 +49,7 @@ pub(super) fn commands(file: impl Read) -> impl Iterator<Item = Result<Ranges, S
 /// The words of the command for an item; none if its time is over.
 fn command(item: &Value, now_seconds: i64) -> Result<Vec<Vec<u8>>, &'static str> {
     let text = |name: &str| item[name].as_str().unwrap_or_default().as_bytes();
-    let (key, tb) = (base64_decode(text("key")).ok_or("a key that is not base64")?, text("tb").to_vec());
+    let (key, tb) = (base64::decode(text("key")).ok_or("a key that is not base64")?, text("tb").to_vec());
     let ttl = match item["ttl"].as_i64() {
         None | Some(0) => 0,
         Some(ends) if ends <= now_seconds => return Ok(Vec::new()),
@@ -58,7 +58,7 @@ fn command(item: &Value, now_seconds: i64) -> Result<Vec<Vec<u8>>, &'static str>
     let ttl = ttl.to_string().into_bytes();
     let version = item["ver"].as_u64().unwrap_or(1).max(1).to_string().into_bytes();
     let value = || {
-        let value = base64_decode(text("val")).ok_or("a value that is not base64")?;
+        let value = base64::decode(text("val")).ok_or("a value that is not base64")?;
         match item["gz"].as_u64() {
             None | Some(0) => Ok(value),
             _ => {

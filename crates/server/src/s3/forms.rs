@@ -272,10 +272,8 @@ mod tests {
     #[test]
     fn a_policy_demands_fields() {
         let policy = |conditions: &str| {
-            let mut text = Vec::new();
             let json = format!("{{\"expiration\": \"2099-01-01T00:00:00Z\", \"conditions\": [{conditions}]}}");
-            crate::http::auth::base64_encode(json.as_bytes(), &mut text);
-            String::from_utf8(text).expect("base64 is text")
+            base::base64::encode(json.as_bytes())
         };
         for (conditions, expected) in [
             ("{\"bucket\": \"box\"}, [\"starts-with\", \"$key\", \"a/\"]", true),

@@ -5,14 +5,15 @@
 use super::access::Need;
 use super::api::{Api, Words};
 use super::objects::{strong, timestamp};
-use super::properties::percent_encoded;
 use crate::blob_io::opened::{bytes, elements, number};
+use percent_encoding::{AsciiSet, utf8_percent_encode};
 use s3s::dto::{
     CommonPrefix, EncodingType, ListObjectVersionsInput, ListObjectVersionsOutput, ListObjectsInput, ListObjectsOutput,
     ListObjectsV2Input, ListObjectsV2Output, Object, ObjectStorageClass, ObjectVersion, ObjectVersionStorageClass,
     Owner,
 };
 use s3s::{S3Request, S3Response, S3Result, s3_error};
+use wire::http::ESCAPED;
 
 /// Most entries of a page, as in S3.
 pub const PAGE_COUNT_MAX: i32 = 1000;
@@ -39,7 +40,8 @@ impl Encoding {
     }
 
     pub fn name(self, name: &str) -> String {
-        if self.0 { percent_encoded(name, "/") } else { name.to_owned() }
+        const ESCAPED_IN_NAMES: &AsciiSet = &ESCAPED.remove(b'/');
+        if self.0 { utf8_percent_encode(name, ESCAPED_IN_NAMES).to_string() } else { name.to_owned() }
     }
 
     pub fn prefixes(self, prefixes: &[String]) -> Option<Vec<CommonPrefix>> {

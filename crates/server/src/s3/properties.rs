@@ -7,9 +7,11 @@
 use super::api::Words;
 use super::sums::Kept;
 use crate::blob_io::opened::Opened;
+use percent_encoding::utf8_percent_encode;
 use s3s::dto::{Metadata, Tag, Tagging, Timestamp, TimestampFormat};
 use s3s::{S3Result, s3_error};
 use std::collections::BTreeMap;
+use wire::http::ESCAPED;
 
 /// Most tags of an object, as in S3.
 const TAGS_MAX: usize = 10;
@@ -160,20 +162,15 @@ pub fn tags_text(tags: &[Tag]) -> S3Result<String> {
             return Err(s3_error!(InvalidTag, "each key of a tag is there once"));
         }
     }
-    let pairs = pairs.iter().map(|(key, value)| format!("{}={}", percent_encoded(key, ""), percent_encoded(value, "")));
+    let pairs = pairs
+        .iter()
+        .map(|(key, value)| format!("{}={}", utf8_percent_encode(key, ESCAPED), utf8_percent_encode(value, ESCAPED)));
     Ok(pairs.collect::<Vec<_>>().join("&"))
 }
 
 /// Tags of an object or a bucket, as S3 answers.
 pub fn tagging(text: Option<&str>) -> Tagging {
     Tagging { tag_set: text.map(tags_of).unwrap_or_default() }
-}
-
-/// Writes everything but letters, digits, `-_.~` and the characters in `kept` as `%` and two digits.
-pub fn percent_encoded(text: &str, kept: &str) -> String {
-    let is_kept = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.~".contains(&byte) || kept.as_bytes().contains(&byte);
-    let bytes = text.bytes();
-    bytes.map(|byte| if is_kept(byte) { char::from(byte).to_string() } else { format!("%{byte:02X}") }).collect()
 }
 
 #[cfg(test)]

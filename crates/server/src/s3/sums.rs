@@ -5,6 +5,7 @@
 
 use crate::blob_io::receiving::Sums;
 use base::checksum::Crc64;
+use base::hex;
 use md5::{Digest, Md5};
 use s3s::checksum::ChecksumHasher;
 use s3s::crypto::{Checksum as _, Crc32, Crc32c, Crc64Nvme, Sha1, Sha256};
@@ -141,7 +142,7 @@ impl BodySums {
     pub fn check(self, wanted: &Wanted, trailer: Option<String>) -> S3Result<(String, Option<Kept>)> {
         let md5: [u8; 16] = self.md5.finalize().into();
         if let Some(said) = &wanted.md5 {
-            let said = crate::http::auth::base64_decode(said.trim().as_bytes()).filter(|sum| sum.len() == md5.len());
+            let said = base::base64::decode(said.trim().as_bytes()).filter(|sum| sum.len() == md5.len());
             if said.ok_or_else(|| s3_error!(InvalidDigest))? != md5 {
                 return Err(s3_error!(BadDigest, "the body is not the one that Content-MD5 describes"));
             }
@@ -159,30 +160,18 @@ impl BodySums {
                 kept.algorithm.name()
             ));
         }
-        Ok((hex(&md5), kept))
+        Ok((hex::encode(&md5), kept))
     }
-}
-
-/// Hexadecimal digits.
-pub fn hex(bytes: &[u8]) -> String {
-    let digit = |value: u8| char::from_digit(value.into(), 16).expect("four bits are a digit");
-    bytes.iter().flat_map(|byte| [digit(byte >> 4), digit(byte & 15)]).collect()
-}
-
-/// Bytes of hexadecimal digits.
-pub fn unhex(digits: &str) -> Option<Vec<u8>> {
-    let byte = |at: usize| u8::from_str_radix(digits.get(at..at + 2)?, 16).ok();
-    (0..digits.len()).step_by(2).map(byte).collect()
 }
 
 /// The ETag of an upload whose parts have these ETags.
 pub fn joined_etag<'e>(etags: impl Iterator<Item = &'e str>) -> Option<String> {
     let (mut md5, mut count) = (Md5::new(), 0);
     for etag in etags {
-        Digest::update(&mut md5, unhex(etag)?);
+        Digest::update(&mut md5, hex::decode(etag.as_bytes())?);
         count += 1;
     }
-    Some(format!("{}-{count}", hex(&md5.finalize())))
+    Some(format!("{}-{count}", hex::encode(&md5.finalize())))
 }
 
 /// The checksum of an upload whose parts have these, each with its length. `None` if a part has none of this algorithm.
@@ -194,7 +183,7 @@ pub fn joined<'p>(
     let (mut all, mut count, mut crc) = (Vec::new(), 0, None);
     for (kept, bytes) in parts {
         let kept = kept.filter(|kept| kept.algorithm == algorithm)?;
-        let sum = crate::http::auth::base64_decode(kept.value.as_bytes())?;
+        let sum = base::base64::decode(kept.value.as_bytes())?;
         crc = Some(crc.map_or_else(|| number(&sum), |before| joined_crc(algorithm, before, number(&sum), bytes)));
         all.extend(sum);
         count += 1;
@@ -203,9 +192,7 @@ pub fn joined<'p>(
         format!("{}-{count}", algorithm.sum(&all))
     } else {
         let width = if algorithm == Algorithm::Crc64Nvme { 8 } else { 4 };
-        let mut text = Vec::new();
-        crate::http::auth::base64_encode(&crc?.to_be_bytes()[8 - width..], &mut text);
-        String::from_utf8(text).expect("base64 is text")
+        base::base64::encode(&crc?.to_be_bytes()[8 - width..])
     };
     Some(Kept { algorithm, value, is_composite })
 }

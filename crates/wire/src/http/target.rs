@@ -1,10 +1,15 @@
 //! Parses targets of requests: paths, queries, their escapes, and patterns for paths.
 
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC};
+
+/// The characters that percent encoding escapes: all but the unreserved ones of RFC 3986.
+pub const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
+
 /// Decodes `%XX` in a segment of a path, where `+` is an ordinary character. Returns `None` if two hexadecimal digits
 /// do not follow a `%`.
 ///
 /// # Cost
-/// One pass. Appends to `out`.
+/// One pass if there are no escapes. Appends to `out`.
 pub fn percent_decode(text: &[u8], out: &mut Vec<u8>) -> Option<()> {
     decode(text, out, false)
 }
@@ -20,20 +25,17 @@ fn decode(text: &[u8], out: &mut Vec<u8>, plus_is_space: bool) -> Option<()> {
         out.extend_from_slice(text);
         return Some(());
     }
+    // The library passes malformed escapes through.
+    let is_escape = |at: usize| text.get(at + 1..at + 3).is_some_and(|digits| digits.iter().all(u8::is_ascii_hexdigit));
+    if !memchr::memchr_iter(b'%', text).all(is_escape) {
+        return None;
+    }
     out.reserve(text.len());
-    let mut at = 0;
-    while let Some(byte) = text.get(at) {
-        at += 1;
-        match byte {
-            b'%' => {
-                let digit = |index: usize| text.get(index).and_then(|digit| (*digit as char).to_digit(16));
-                let (high, low) = (digit(at)?, digit(at + 1)?);
-                out.push((high << 4 | low) as u8);
-                at += 2;
-            }
-            b'+' if plus_is_space => out.push(b' '),
-            _ => out.push(*byte),
+    for (index, part) in text.split(|byte| plus_is_space && *byte == b'+').enumerate() {
+        if index > 0 {
+            out.push(b' ');
         }
+        out.extend(percent_encoding::percent_decode(part));
     }
     Some(())
 }

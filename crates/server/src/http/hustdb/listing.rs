@@ -11,9 +11,9 @@ use super::parameters::Parameters;
 use super::{BAD_REQUEST, NOT_FOUND};
 use crate::executor::{CallError, readable_keys};
 use crate::http::apis::Visit;
-use crate::http::auth::base64_encode;
-use crate::http::json::put_string;
 use crate::listener::Port;
+use base::base64;
+use base::json::put_string;
 use commands::hustdb::walk::{BUCKET_COUNT, FILE_COUNT, PAGE_BYTES_MAX, PAGE_ITEMS_MAX};
 use std::io::Write;
 use wire::value::{Decoded, Value};
@@ -265,14 +265,14 @@ async fn list(
 fn json_of(row: &[Value], is_scored: bool) -> Box<[u8]> {
     let bytes_at = |index: usize| row.get(index).and_then(Value::as_bytes);
     let mut out = b"{\"key\":\"".to_vec();
-    base64_encode(bytes_at(0).unwrap_or_default(), &mut out);
+    base64::encode_into(bytes_at(0).unwrap_or_default(), &mut out);
     out.push(b'"');
     if let Some(value) = bytes_at(1) {
         out.extend_from_slice(b",\"val\":\"");
         if is_scored || bytes_at(5) == Some(b"Z") {
             out.extend_from_slice(value);
         } else {
-            base64_encode(value, &mut out);
+            base64::encode_into(value, &mut out);
         }
         out.push(b'"');
     }

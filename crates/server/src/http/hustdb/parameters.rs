@@ -5,6 +5,7 @@
 //! Stricter in one case: a `%` without two hexadecimal digits is an error instead of being dropped.
 
 use super::BAD_REQUEST;
+use base::number::leading_number;
 use wire::http::{percent_decode, query_pairs};
 
 /// Longest name of a table, queue or token.
@@ -68,31 +69,9 @@ pub fn is_table_name(name: &[u8]) -> bool {
     (1..=NAME_BYTES_MAX).contains(&name.len()) && name.iter().all(is_letter)
 }
 
-/// The number at the start of a text; 0 if there is none. A number that is too large becomes the largest possible one.
-pub fn leading_number(text: &[u8]) -> i64 {
-    let text = text.trim_ascii_start();
-    let (is_negative, digits) = match text.first() {
-        Some(b'-') => (true, &text[1..]),
-        Some(b'+') => (false, &text[1..]),
-        _ => (false, text),
-    };
-    let step = |sum: i64, digit: &u8| sum.saturating_mul(10).saturating_add(i64::from(digit - b'0'));
-    let number = digits.iter().take_while(|byte| byte.is_ascii_digit()).fold(0, step);
-    if is_negative { -number } else { number }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn numbers_are_what_a_text_begins_with() {
-        for (text, number) in [("", 0), ("x", 0), ("12", 12), ("12x3", 12), ("-7", -7), (" 5", 5), ("-", 0), ("+4", 4)]
-        {
-            assert_eq!(leading_number(text.as_bytes()), number, "{text}");
-        }
-        assert_eq!(leading_number(b"99999999999999999999"), i64::MAX);
-    }
 
     #[test]
     fn the_last_one_counts_and_an_empty_one_is_none() {

@@ -12,12 +12,11 @@
 
 use crate::executor::{CallError, OrEnded};
 use crate::http::apis::Visit;
+use crate::http::client::Connection;
 use crate::http::v1::reply::bulk_of;
 use http_body_util::Full;
 use hyper::body::Bytes;
-use hyper::client::conn::http1::handshake;
 use hyper::{Request, header};
-use hyper_util::rt::TokioIo;
 use std::fmt::Write;
 use std::net::IpAddr;
 use std::time::Duration;
@@ -31,6 +30,8 @@ pub(super) const VOLUMES_MAX: usize = 128;
 pub(super) const URL_BYTES_MAX: usize = 300;
 /// Longest time for another server to answer.
 const ANSWER_TIME_MAX: Duration = Duration::from_secs(3);
+/// Longest body of its answer.
+const ANSWER_BYTES_MAX: usize = 1 << 20;
 
 const _: () = assert!(VOLUMES_MAX * (URL_BYTES_MAX + 22) < commands::blobs::INLINE_BYTES_MAX);
 
@@ -150,10 +151,8 @@ pub(super) async fn register_at(master: &str, volume: &str) -> Result<u16, NoAns
     let request = Request::post("/admin/add-volume").header(header::HOST, authority);
     let request = request.body(Full::new(Bytes::copy_from_slice(volume.as_bytes())))?;
     let answered = tokio::time::timeout(ANSWER_TIME_MAX, async {
-        let (mut sender, connection) = handshake(TokioIo::new(TcpStream::connect(address).await?)).await?;
-        // It ends with `sender`.
-        tokio::spawn(connection);
-        Ok::<_, NoAnswer>(sender.send_request(request).await?.status().as_u16())
+        let mut connection = Connection::new(TcpStream::connect(address).await?).await?;
+        Ok::<_, NoAnswer>(connection.send(request, ANSWER_BYTES_MAX).await?.status)
     });
     answered.await?
 }

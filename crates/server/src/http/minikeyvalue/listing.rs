@@ -4,9 +4,9 @@ use super::xml::put_text;
 use super::{BUCKET, UNLINKED_BUCKET, is_permitted};
 use crate::executor::CallError;
 use crate::http::apis::Visit;
-use crate::http::json::put_string;
 use crate::http::problem::unless_absent;
 use crate::http::v1::blobs::{BlobPlace, begin};
+use base::json::put_string;
 use wire::value::Value;
 
 /// Most keys of an answer. minikeyvalue refuses to list more.

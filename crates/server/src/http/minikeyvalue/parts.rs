@@ -9,7 +9,7 @@ use crate::blob_io::receiving::aside;
 use crate::blob_io::{Unnamed, random_id};
 use crate::executor::CallError;
 use crate::http::apis::Visit;
-use crate::http::incoming::{Incoming, hex};
+use crate::http::incoming::Incoming;
 use crate::http::v1::blobs::{self, BlobPlace};
 use md5::{Digest, Md5};
 use parking_lot::Mutex;
@@ -111,7 +111,7 @@ pub(super) async fn complete(
     let joined = visit.executor.server().blob_io().concatenate(files, Md5::new()).await;
     match joined {
         Ok((joined, md5)) => {
-            blobs::put_files(place.with_md5(hex(&md5.finalize().into())), visit, joined).await?;
+            blobs::put_files(place.with_md5(base::hex::encode_array::<32>(&md5.finalize())), visit, joined).await?;
             Ok(true)
         }
         Err(error) => {

@@ -1,6 +1,6 @@
 //! On which volumes a key is, and its path there, by minikeyvalue's rule: clients and its own tools compute the same.
 
-use crate::http::auth::{base64_decode, base64_encode};
+use base::base64;
 use md5::{Digest, Md5};
 use std::cmp::Reverse;
 
@@ -32,7 +32,7 @@ pub(super) fn volumes_of(key: &[u8], volumes: &[String]) -> Vec<String> {
 pub(super) fn path_of(key: &[u8]) -> String {
     let [first, second, ..] = sum(&[key]);
     let mut name = Vec::new();
-    base64_encode(key, &mut name);
+    base64::encode_into(key, &mut name);
     format!("/{first:02x}/{second:02x}/{}", String::from_utf8_lossy(&name))
 }
 
@@ -44,7 +44,7 @@ pub(super) fn key_at(path: &[u8]) -> Option<Vec<u8>> {
         _ => path,
     };
     let [_, _, b'/', _, _, b'/', name @ ..] = path else { return None };
-    base64_decode(name).filter(|key| path_of(key).as_bytes().ends_with(path))
+    base64::decode(name).filter(|key| path_of(key).as_bytes().ends_with(path))
 }
 
 #[cfg(test)]

@@ -1,61 +1,39 @@
-//! The text of elements in a document that a client has sent: `CompleteMultipartUpload` has numbers of parts, `Delete`
-//! has keys.
-//!
-//! Deliberately not here: attributes, comments, and what no client of S3 sends in these documents.
+//! The XML in S3 requests to minikeyvalue: part numbers in `CompleteMultipartUpload`, and keys in `Delete`.
 
-/// The texts of all elements with this name, in order. `None` if elements are not closed as they were opened.
+use quick_xml::Reader;
+use quick_xml::escape::resolve_xml_entity;
+use quick_xml::events::Event;
+
+/// Returns the texts of all elements with this local name, in order, or `None` if the document is malformed.
 pub(super) fn texts_of(document: &str, name: &str) -> Option<Vec<String>> {
-    let (mut open, mut texts, mut rest) = (Vec::new(), Vec::new(), document.trim_start_matches('\u{feff}'));
-    while let Some(start) = rest.find('<') {
-        let text = &rest[..start];
-        let end = start + rest[start..].find('>')?;
-        let tag = &rest[start + 1..end];
-        rest = &rest[end + 1..];
-        if tag.starts_with('?') {
-            continue;
-        }
-        let is_closing = tag.starts_with('/');
-        let element = tag.trim_matches('/').split_whitespace().next()?;
-        let element = element.rsplit(':').next()?;
-        if is_closing {
-            if open.pop() != Some(element) {
-                return None;
+    let mut reader = Reader::from_str(document.trim_start_matches('\u{feff}'));
+    let (mut texts, mut text, mut depth) = (Vec::new(), String::new(), 0_usize);
+    loop {
+        match reader.read_event().ok()? {
+            Event::Start(_) => {
+                depth += 1;
+                text.clear();
             }
-            if element == name {
-                texts.push(decode(text)?);
+            Event::End(element) => {
+                depth = depth.checked_sub(1)?;
+                let text = std::mem::take(&mut text);
+                if element.local_name().as_ref() == name.as_bytes() {
+                    texts.push(text);
+                }
             }
-        } else if !tag.ends_with('/') {
-            open.push(element);
-        }
-    }
-    (open.is_empty() && document.contains('<')).then_some(texts)
-}
-
-/// Replaces `&amp;` and its like.
-fn decode(text: &str) -> Option<String> {
-    let mut parts = text.split('&');
-    let mut decoded = parts.next()?.to_owned();
-    for part in parts {
-        let (entity, behind) = part.split_once(';')?;
-        let code = |digits: &str, radix| u32::from_str_radix(digits, radix).ok().and_then(char::from_u32);
-        decoded.push(match entity {
-            "amp" => '&',
-            "lt" => '<',
-            "gt" => '>',
-            "quot" => '"',
-            "apos" => '\'',
-            _ => match (entity.strip_prefix("#x"), entity.strip_prefix('#')) {
-                (Some(digits), _) => code(digits, 16)?,
-                (None, Some(digits)) => code(digits, 10)?,
-                (None, None) => return None,
+            Event::Text(part) => text.push_str(&part.decode().ok()?),
+            Event::CData(part) => text.push_str(&part.decode().ok()?),
+            Event::GeneralRef(reference) => match reference.resolve_char_ref().ok()? {
+                Some(character) => text.push(character),
+                None => text.push_str(resolve_xml_entity(&reference.decode().ok()?)?),
             },
-        });
-        decoded.push_str(behind);
+            Event::Eof => return (depth == 0 && document.contains('<')).then_some(texts),
+            _ => {}
+        }
     }
-    Some(decoded)
 }
 
-/// Writes a text so that [`decode`] reads it.
+/// Appends an element's text. Keys need not be UTF-8, which the library's `escape` requires.
 pub(super) fn put_text(out: &mut Vec<u8>, text: &[u8]) {
     for byte in text {
         match byte {
@@ -84,6 +62,7 @@ mod tests {
         }
         let mut text = Vec::new();
         put_text(&mut text, b"a<b>&c");
-        assert_eq!(decode(str::from_utf8(&text).unwrap()).as_deref(), Some("a<b>&c"));
+        assert_eq!(text, b"a&lt;b&gt;&amp;c");
+        assert_eq!(texts_of("<Key> a<!-- b --><![CDATA[<c>]]></Key>", "Key"), Some(vec![" a<c>".to_owned()]));
     }
 }

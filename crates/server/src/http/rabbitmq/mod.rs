@@ -28,9 +28,11 @@ use crate::amqp::refusal::{Refusal, Stop};
 use crate::amqp::topology::{Binding, Consumer, Exchange, ExchangeKind, Name, Queue, Target};
 use crate::executor::{CallError, OrEnded, may};
 use crate::http::problem::status_of;
+use percent_encoding::{percent_decode_str, utf8_percent_encode};
 use serde_json::{Map, Value as Json, json};
 use std::sync::Arc;
 use wire::amqp::{FieldValue, Table};
+use wire::http::ESCAPED;
 use wire::reply::Protocol;
 use wire::value::Value;
 
@@ -68,7 +70,8 @@ fn say(visit: &mut Visit<'_>, status: u16, json: &Json) {
 /// The connection must end.
 pub async fn answer(visit: &mut Visit<'_>) -> Result<(), CallError> {
     let path = visit.request.path.strip_prefix("/api/").unwrap_or_default().trim_end_matches('/');
-    let words: Vec<String> = path.split('/').map(unescape).collect();
+    let words: Vec<String> =
+        path.split('/').map(|word| percent_decode_str(word).decode_utf8_lossy().into_owned()).collect();
     let words: Vec<&str> = words.iter().map(String::as_str).collect();
     if !visit.broker.load().await {
         say(visit, 503, &json!({"error": "unavailable", "reason": "another node leads"}));
@@ -161,7 +164,9 @@ async fn change(visit: &mut Visit<'_>, words: &[&str]) -> Result<(), CallError> 
     };
     match changed {
         Ok(Some(Changed::Created)) => _ = visit.answer.status(201),
-        Ok(Some(Changed::Bound(key))) => _ = visit.answer.status(201).header("Location", escape(&key)),
+        Ok(Some(Changed::Bound(key))) => {
+            _ = visit.answer.status(201).header("Location", utf8_percent_encode(&key, ESCAPED).to_string())
+        }
         Ok(Some(Changed::Done)) => _ = visit.answer.status(204),
         Ok(Some(Changed::Missing)) => say(visit, 404, &json!({"error": "Object Not Found", "reason": "Not Found"})),
         Ok(None) => say(visit, 405, &json!({"error": "method_not_allowed", "reason": "nothing here does this"})),
@@ -180,14 +185,6 @@ async fn change(visit: &mut Visit<'_>, words: &[&str]) -> Result<(), CallError> 
 /// The name of the node that clients see.
 const NODE: &str = "rabbit@larder";
 
-/// Writes everything but letters, digits and `-._~` as `%2F` and its like.
-fn escape(word: &str) -> String {
-    let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-._~".contains(&byte);
-    word.bytes()
-        .map(|byte| if is_plain(byte) { char::from(byte).to_string() } else { format!("%{byte:02X}") })
-        .collect()
-}
-
 /// The name of a binding in paths. Several bindings between the same two have different ones.
 fn properties_key(binding: &Binding) -> String {
     let key = text(&binding.key);
@@ -196,18 +193,6 @@ fn properties_key(binding: &Binding) -> String {
         (false, true) => key,
         (_, false) => format!("{key}~{:08x}", base::checksum::crc32c(&binding.arguments)),
     }
-}
-
-/// Decodes `%2F` and its like.
-fn unescape(word: &str) -> String {
-    let (mut bytes, mut rest) = (Vec::new(), word.as_bytes());
-    while let Some((&first, after)) = rest.split_first() {
-        let escaped =
-            (first == b'%').then(|| u8::from_str_radix(str::from_utf8(after.get(..2)?).ok()?, 16).ok()).flatten();
-        bytes.push(escaped.unwrap_or(first));
-        rest = if escaped.is_some() { &after[2..] } else { after };
-    }
-    String::from_utf8_lossy(&bytes).into_owned()
 }
 
 fn text(bytes: &[u8]) -> String {

@@ -25,11 +25,11 @@ use crate::blob_io::{ReadError, Unnamed};
 use crate::executor::{CallError, ErrorCode, OrEnded};
 use crate::http::answer::put_date;
 use crate::http::apis::Visit;
-use crate::http::auth::base64_decode;
 use crate::http::incoming::{Broken, Incoming};
 use crate::http::media_type;
 use crate::http::problem::{refuse, refuse_error};
 use crate::http::request::Method;
+use base::base64;
 use base::number::parse_u64;
 use commands::blobs::INLINE_BYTES_MAX;
 use commands::blobs::record::is_property;
@@ -229,7 +229,7 @@ pub(super) const WRONG_MD5: &str = "the body is not the one that Content-MD5 des
 /// The MD5 that the body must have, if the client says.
 fn md5_wanted(visit: &mut Visit<'_>) -> Result<Option<[u8; 16]>, Failed> {
     let Some(value) = visit.request.header("content-md5") else { return Ok(None) };
-    match base64_decode(value.trim_ascii()).map(<[u8; 16]>::try_from) {
+    match base64::decode(value.trim_ascii()).map(<[u8; 16]>::try_from) {
         Some(Ok(sum)) => Ok(Some(sum)),
         _ => Err(fail(visit, 400, MD5_MALFORMED)),
     }

@@ -5,7 +5,7 @@
 //!
 //! Deliberately not `serde_json::Value`: it stores numbers as doubles and copies every string.
 
-use crate::http::auth::base64_decode;
+use base::base64;
 use serde_json::value::RawValue;
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -136,7 +136,7 @@ fn word(json: &RawValue) -> ParsedWord<'_> {
 fn bytes_of(written: &str) -> Option<Vec<u8>> {
     let fields: BTreeMap<String, String> = serde_json::from_str(written).ok()?;
     let text = fields.get("base64").filter(|_| fields.len() == 1)?;
-    base64_decode(text.as_bytes())
+    base64::decode(text.as_bytes())
 }
 
 /// A time in milliseconds: `30s`, `500ms`, `5m`, `1h`, `1d`. Without a unit it is in seconds.

@@ -1,7 +1,7 @@
 //! Converts replies of commands for the native API: to raw bytes without copying, or to JSON.
 
-use crate::http::auth::base64_encode;
-use crate::http::json::put_string;
+use base::base64;
+use base::json::put_string;
 use std::io::Write;
 use std::ops::Range;
 use wire::value::{Decoded, Value};
@@ -166,12 +166,12 @@ pub fn put_bytes(out: &mut Vec<u8>, text: &[u8], bytes: Bytes) {
         (Bytes::Marked, Ok(text)) => put_string(out, text),
         (Bytes::Marked, Err(_)) => {
             out.extend_from_slice(b"{\"base64\":\"");
-            base64_encode(text, out);
+            base64::encode_into(text, out);
             out.extend_from_slice(b"\"}");
         }
         (Bytes::Base64, _) => {
             out.push(b'"');
-            base64_encode(text, out);
+            base64::encode_into(text, out);
             out.push(b'"');
         }
     }

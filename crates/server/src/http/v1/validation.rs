@@ -6,9 +6,9 @@ use super::blobs::{FIELD_PREFIX, MD5_MALFORMED, WRONG_MD5};
 use super::body::Wrong;
 use super::routes::{Action, EVERYWHERE, Place, Route};
 use super::run::NO_ESCAPE;
-use crate::http::auth::base64_decode;
 use crate::http::options::{self, HeaderOption, has_prefix};
 use crate::http::request::{Method, Request};
+use base::base64;
 use md5::{Digest, Md5};
 
 /// Checks the query and the headers of a request.
@@ -142,6 +142,6 @@ pub fn check_body(route: &Route, request: &Request<'_>, body: &[u8]) -> Result<(
 #[cold]
 fn check_md5(wanted: &[u8], body: &[u8]) -> Result<(), Wrong> {
     let wanted =
-        base64_decode(wanted.trim_ascii()).and_then(|sum| <[u8; 16]>::try_from(sum).ok()).ok_or(MD5_MALFORMED)?;
+        base64::decode(wanted.trim_ascii()).and_then(|sum| <[u8; 16]>::try_from(sum).ok()).ok_or(MD5_MALFORMED)?;
     if wanted == <[u8; 16]>::from(Md5::digest(body)) { Ok(()) } else { Err(WRONG_MD5.to_owned()) }
 }

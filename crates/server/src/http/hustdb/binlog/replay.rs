@@ -12,14 +12,14 @@ use super::request::{
 use super::{LOG_DB, LOG_KEY, hosts};
 use crate::config::{SettingId, Settings};
 use crate::executor::{ErrorCode, Executor, OrEnded, root};
+use crate::http::client::Connection;
 use crate::http::compat::Seeds;
 use crate::serve::Server;
 use crate::socket::End;
 use base::DbId;
-use http_body_util::{BodyExt, Full, Limited};
+use http_body_util::Full;
+use hyper::Request;
 use hyper::body::Bytes;
-use hyper::client::conn::http1::SendRequest;
-use hyper::{Request, header};
 use std::collections::{HashMap, HashSet};
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -89,7 +89,7 @@ struct Replay {
     compat: Arc<Seeds>,
     /// See [`hosts`].
     hosts: Vec<SocketAddr>,
-    connected: HashMap<SocketAddr, SendRequest<Full<Bytes>>>,
+    connected: HashMap<SocketAddr, Connection>,
     /// Servers that are not contacted again in this round.
     silent: HashSet<SocketAddr>,
     /// What was logged in this round.
@@ -265,26 +265,18 @@ impl Replay {
 
     /// Sends a request and waits for the answer, over an existing connection or a new one.
     async fn ask(&mut self, host: SocketAddr, request: Request<Full<Bytes>>) -> Result<PeerAnswer, NoAnswer> {
-        let kept = self.connected.remove(&host).filter(|sender| !sender.is_closed());
-        let mut sender = if let Some(sender) = kept {
-            sender
+        let mut kept = self.connected.remove(&host);
+        let mut connection = if let Some(connection) = kept.take_if(Connection::is_reusable) {
+            connection
         } else {
             if PEERS_MAX <= self.connected.len() {
                 self.connected.clear();
             }
             within(CONNECT_TIME_MAX, connect(host)).await?
         };
-        let answered = within(ANSWER_TIME_MAX, async {
-            sender.ready().await?;
-            let answer = sender.send_request(request).await?;
-            let (status, asks_who) =
-                (answer.status().as_u16(), answer.headers().contains_key(header::WWW_AUTHENTICATE));
-            Limited::new(answer.into_body(), ANSWER_BYTES_MAX).collect().await?;
-            Ok(PeerAnswer { status, asks_who })
-        });
-        let answered = answered.await?;
-        self.connected.insert(host, sender);
-        Ok(answered)
+        let response = within(ANSWER_TIME_MAX, async { Ok(connection.send(request, ANSWER_BYTES_MAX).await?) }).await?;
+        self.connected.insert(host, connection);
+        Ok(PeerAnswer { status: response.status, asks_who: response.header("www-authenticate").is_some() })
     }
 }
 

@@ -4,19 +4,19 @@
 
 use super::record::{Record, RecordType};
 use super::replay::shown;
-use crate::http::auth::base64_encode;
+use crate::http::client::Connection;
 use base::TimeMs;
+use base::base64;
 use base::number::parse_i64;
 use commands::hustdb::TTL_SECONDS_MAX;
 use http_body_util::Full;
 use hyper::body::Bytes;
-use hyper::client::conn::http1::{SendRequest, handshake};
 use hyper::{Request, header};
-use hyper_util::rt::TokioIo;
-use std::fmt::Write;
+use percent_encoding::AsciiSet;
 use std::net::SocketAddr;
 use std::time::Duration;
 use tokio::net::TcpStream;
+use wire::http::ESCAPED;
 use wire::value::Value;
 
 /// Longest time for a server to accept a connection, and to answer.
@@ -122,7 +122,7 @@ impl PeerRequest {
         let mut request = Request::builder().method(method).uri(&self.target).header(header::HOST, host.to_string());
         if !login.is_empty() {
             let mut word = b"Basic ".to_vec();
-            base64_encode(login.as_bytes(), &mut word);
+            base64::encode_into(login.as_bytes(), &mut word);
             request = request.header(header::AUTHORIZATION, word);
         }
         request.body(Full::new(self.body.clone()))
@@ -132,17 +132,16 @@ impl PeerRequest {
 /// Encodes only the characters that a query cannot contain. Encoded names must not be longer than the request that
 /// brought them.
 fn percent_encode(bytes: &[u8]) -> String {
-    let mut text = String::with_capacity(bytes.len());
-    for byte in bytes {
-        match byte {
-            b'0'..=b'9' | b'A'..=b'Z' | b'a'..=b'z' => text.push(char::from(*byte)),
-            b'-' | b'_' | b'.' | b'~' | b':' | b'/' | b'@' | b'!' | b'$' | b'*' | b',' | b';' => {
-                text.push(char::from(*byte));
-            }
-            _ => _ = write!(text, "%{byte:02X}"),
-        }
-    }
-    text
+    const ESCAPED_IN_QUERY: &AsciiSet = &ESCAPED
+        .remove(b':')
+        .remove(b'/')
+        .remove(b'@')
+        .remove(b'!')
+        .remove(b'$')
+        .remove(b'*')
+        .remove(b',')
+        .remove(b';');
+    percent_encoding::percent_encode(bytes, ESCAPED_IN_QUERY).to_string()
 }
 
 /// A server's answer.
@@ -155,13 +154,8 @@ pub(super) struct PeerAnswer {
 /// Why a server has not answered.
 pub(super) type NoAnswer = Box<dyn std::error::Error + Send + Sync>;
 
-pub(super) async fn connect(host: SocketAddr) -> Result<SendRequest<Full<Bytes>>, NoAnswer> {
-    let stream = TcpStream::connect(host).await?;
-    stream.set_nodelay(true)?;
-    let (sender, connection) = handshake(TokioIo::new(stream)).await?;
-    // This task ends when its sender is dropped. The waiting request reports any error.
-    tokio::spawn(connection);
-    Ok(sender)
+pub(super) async fn connect(host: SocketAddr) -> Result<Connection, NoAnswer> {
+    Ok(Connection::new(TcpStream::connect(host).await?).await?)
 }
 
 /// Waits for a network operation, for at most `time`.

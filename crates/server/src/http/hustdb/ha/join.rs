@@ -19,8 +19,9 @@
 
 use super::super::binlog::{Record, read_stamp};
 use super::lead::{Sent, forget, post, put_command};
-use super::line::{Incoming, Outgoing};
+use super::line::Outgoing;
 use super::pairing::{Own, Pair, fields, login};
+use crate::http::client::Response;
 use crate::http::request::Method;
 use base::number::parse_u64;
 use base::{DbId, TimeMs};
@@ -120,7 +121,7 @@ pub(super) async fn keep(pair: Arc<Pair>) {
 }
 
 /// Asks the other master something. `None` if there is no good answer.
-async fn ask(pair: &Pair, path: &str, body: &[u8], time: Duration) -> Option<Incoming> {
+async fn ask(pair: &Pair, path: &str, body: &[u8], time: Duration) -> Option<Response> {
     let term = pair.role.read().await.term;
     let separator = if path.contains('?') { '&' } else { '?' };
     let target = format!("/hustdb/ha/{path}{separator}pair={}&term={term}", pair.name);

@@ -21,9 +21,9 @@ use super::placement::Placement;
 use super::{join, lead};
 use crate::config::SettingId;
 use crate::executor::Executor;
-use crate::http::auth::base64_encode;
 use crate::http::compat::Seeds;
 use crate::serve::Server;
+use base::base64;
 use base::number::parse_u64;
 use base::{DbId, TimeMs};
 use commands::hustdb::logged::{LOG_DB, PAIR_KEY};
@@ -148,7 +148,7 @@ pub(super) fn login(server: &Server) -> Option<Vec<u8>> {
     let login = server.settings.text(const { SettingId::of("hustdb-binlog-auth") });
     (!login.is_empty()).then(|| {
         let mut header = b"Basic ".to_vec();
-        base64_encode(login.as_bytes(), &mut header);
+        base64::encode_into(login.as_bytes(), &mut header);
         header
     })
 }

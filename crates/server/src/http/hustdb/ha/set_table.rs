@@ -20,9 +20,9 @@ use crate::clients;
 use crate::config::{SettingId, replace_file};
 use crate::executor::may;
 use crate::http::apis::Visit;
-use crate::http::auth::base64_decode;
 use crate::http::compat::Seeds;
 use crate::serve::Server;
+use base::base64;
 use base::number::parse_u64;
 use num_bigint::BigUint;
 use parking_lot::Mutex;
@@ -131,7 +131,7 @@ impl PublicKey {
         let lines = pem.split(|byte| *byte == b'\n').map(<[u8]>::trim_ascii);
         let section = lines.skip_while(|line| !line.starts_with(b"-----BEGIN ")).skip(1);
         let text: Vec<u8> = section.take_while(|line| !line.starts_with(b"-----")).flatten().copied().collect();
-        let der = base64_decode(&text)?;
+        let der = base64::decode(&text)?;
         let (mut parts, _) = element(&der, SEQUENCE)?;
         if let Some((_, rest)) = element(parts, SEQUENCE) {
             // Behind the name of the algorithm, the key itself is in a bit string, whose first byte is 0.

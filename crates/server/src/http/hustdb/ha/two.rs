@@ -13,11 +13,12 @@ use super::super::listing::Listing;
 use super::super::parameters::Parameters;
 use super::super::{Outcome, find_item, has_all, put_args};
 use super::lead::{self, Led, Subject, ensure_waiting, time_for};
-use super::line::{Incoming, NoAnswer, Outgoing, Peer};
+use super::line::{NoAnswer, Outgoing, Peer};
 use super::pairing::{Pair, Pairing};
 use super::{Endpoint, NOT_FOUND, Shows, one, refuse};
 use crate::executor::{CallError, OrEnded};
 use crate::http::apis::Visit;
+use crate::http::client::Response;
 use crate::http::request::Method;
 use std::fmt::Write;
 use std::sync::Arc;
@@ -207,7 +208,7 @@ async fn pass(
     hops: &str,
     time: Duration,
     visit: &mut Visit<'_>,
-) -> Result<Incoming, NoAnswer> {
+) -> Result<Response, NoAnswer> {
     let target = format!("/hustdb/ha/pass/{hops}/{}?{}", endpoint.name, visit.request.query);
     send(peer, &target, visit.request.method, time, visit).await
 }
@@ -218,14 +219,14 @@ async fn send(
     method: Method,
     time: Duration,
     visit: &mut Visit<'_>,
-) -> Result<Incoming, NoAnswer> {
+) -> Result<Response, NoAnswer> {
     let login = visit.request.header("authorization");
     let body = visit.arguments.body();
     peer.ask(&Outgoing { method, target, login, body }, time + time_for(body)).await
 }
 
 /// Answers as another server has.
-fn copy(answer: &Incoming, visit: &mut Visit<'_>) {
+fn copy(answer: &Response, visit: &mut Visit<'_>) {
     visit.answer.status(answer.status);
     for name in HEADERS {
         if let Some(value) = answer.header(&name.to_ascii_lowercase()) {

@@ -18,7 +18,8 @@
 use super::{ENDPOINTS, Endpoint, say, say_counts, time_limit};
 use crate::executor::CallError;
 use crate::http::apis::Visit;
-use crate::http::hustdb::ha::line::{Incoming, Outgoing, Peer};
+use crate::http::client::Response;
+use crate::http::hustdb::ha::line::{Outgoing, Peer};
 use crate::http::hustdb::ha::pairing::Pairing;
 use crate::http::hustdb::parameters::Parameters;
 use crate::http::hustmq::NOT_FOUND;
@@ -48,7 +49,7 @@ struct Asked {
 }
 
 impl Asked {
-    async fn ask(&self, peer: &Peer, time: Duration) -> Option<Incoming> {
+    async fn ask(&self, peer: &Peer, time: Duration) -> Option<Response> {
         let target = format!("/hustdb/ha/mq/{}?{}", self.name, self.query);
         let outgoing =
             Outgoing { method: Method::Get, target: &target, login: self.login.as_deref(), body: &self.body };
@@ -65,7 +66,7 @@ impl Asked {
     }
 
     /// Asks all servers. The answers are in their order.
-    async fn ask_all(&self, pairing: &Pairing) -> Vec<Option<Incoming>> {
+    async fn ask_all(&self, pairing: &Pairing) -> Vec<Option<Response>> {
         let mut answers = Vec::with_capacity(pairing.peers.len());
         for peer in &pairing.peers {
             answers.push(self.ask(peer, TIME_MAX).await);
@@ -74,7 +75,7 @@ impl Asked {
     }
 }
 
-fn is_good(answer: Option<&Incoming>) -> bool {
+fn is_good(answer: Option<&Response>) -> bool {
     answer.is_some_and(|answer| answer.status == 200)
 }
 
@@ -177,7 +178,7 @@ fn refuse(visit: &mut Visit<'_>) {
     visit.answer.status(NOT_FOUND);
 }
 
-fn copy(answer: &Incoming, visit: &mut Visit<'_>) {
+fn copy(answer: &Response, visit: &mut Visit<'_>) {
     visit.answer.status(answer.status);
     for name in HEADERS {
         if let Some(value) = answer.header(&name.to_ascii_lowercase()) {
@@ -226,8 +227,8 @@ async fn first(
     pairing: &Arc<Pairing>,
     asked: &Asked,
     limit: Duration,
-    wanted: fn(&Incoming) -> bool,
-) -> Option<(usize, Incoming)> {
+    wanted: fn(&Response) -> bool,
+) -> Option<(usize, Response)> {
     let (ends, mut waiting) = (Instant::now() + limit, JoinSet::new());
     for index in 0..pairing.peers.len() {
         let (peer, asked) = (Arc::clone(&pairing.peers[index]), asked.clone());
@@ -313,7 +314,7 @@ fn object(body: &[u8]) -> Option<Map<String, Value>> {
 }
 
 /// What all servers say together; `None` if none does.
-fn merged(name: &str, answers: &[Option<Incoming>]) -> Option<Value> {
+fn merged(name: &str, answers: &[Option<Response>]) -> Option<Value> {
     let told: Vec<Value> = answers
         .iter()
         .flatten()

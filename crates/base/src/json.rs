@@ -1,10 +1,7 @@
-//! Writes JSON: strings and the replies of commands.
-//!
-//! Deliberately not here: reading JSON, which `serde_json` does.
+//! Writes JSON strings directly into a buffer. JSON is parsed with `serde_json`.
 
 /// Writes a string with its quotes.
 pub fn put_string(out: &mut Vec<u8>, text: &str) {
-    const HEX: &[u8; 16] = b"0123456789abcdef";
     out.push(b'"');
     let bytes = text.as_bytes();
     let mut plain = 0;
@@ -22,7 +19,7 @@ pub fn put_string(out: &mut Vec<u8>, text: &str) {
             b'\t' => out.extend_from_slice(b"\\t"),
             _ => {
                 out.extend_from_slice(b"\\u00");
-                out.extend([HEX[usize::from(byte >> 4)], HEX[usize::from(byte & 15)]]);
+                crate::hex::encode_into(&[*byte], out);
             }
         }
     }
@@ -35,11 +32,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn strings_read_back_as_they_were() {
-        for text in ["", "plain", "a\"b\\c\nd\te\rf\u{0}\u{1f}\u{7f}", "grüße €"] {
+    fn quotes_backslashes_and_control_characters_are_escaped() {
+        for (text, json) in [
+            ("", r#""""#),
+            ("a\"b\\c\nd\te\rf\u{0}\u{1f}\u{7f}", r#""a\"b\\c\nd\te\rf\u0000\u001f\u007f""#),
+            ("grüße €", r#""grüße €""#),
+        ] {
             let mut out = Vec::new();
             put_string(&mut out, text);
-            assert_eq!(serde_json::from_slice::<String>(&out).expect("JSON"), text);
+            assert_eq!(out, json.as_bytes());
         }
     }
 }
