@@ -113,6 +113,7 @@ mod tests {
     use super::*;
     use crate::clients::{self, ClientRegistry};
     use std::pin::pin;
+    use std::sync::Arc;
     use std::sync::atomic::{AtomicBool, Ordering};
     use std::task::{Wake, Waker};
 
