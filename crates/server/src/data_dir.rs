@@ -4,8 +4,9 @@
 //!
 //! Invariants: only `create` creates anything. Every error says what to do next, if anything can be done.
 
+use crate::config::shell_word;
 use crate::exit::Exit;
-use crate::import;
+use crate::redis_files;
 use crate::serve::exit_of;
 use env::{Disk, LockError, RealDisk};
 use node::{OpenError, inspect};
@@ -64,7 +65,7 @@ pub fn foreign(data_dir: &Path) -> Option<String> {
     if holds_data(data_dir) {
         return None;
     }
-    let saved = import::saved_in(data_dir);
+    let saved = redis_files::saved_in(data_dir);
     let (dir, beside) = (shell_word(data_dir), shell_word(Path::new(DEFAULT_NAME)));
     let commands: Vec<String> =
         saved.iter().map(|path| format!("`larder import {} --data-dir {beside}`", shell_word(path))).collect();
@@ -125,13 +126,6 @@ fn advice(error: &OpenError, data_dir: &Path) -> Option<String> {
 /// Whether there is data of Larder.
 pub fn holds_data(data_dir: &Path) -> bool {
     existing(data_dir).is_ok_and(|disk| inspect::holds_data(&*disk).unwrap_or(false))
-}
-
-/// The path, quoted for a shell if necessary.
-pub fn shell_word(path: &Path) -> String {
-    let text = path.display().to_string();
-    let is_plain = |char: char| char.is_ascii_alphanumeric() || "/._-+,:@%=".contains(char);
-    if text.chars().all(is_plain) { text } else { format!("'{}'", text.replace('\'', r"'\''")) }
 }
 
 #[cfg(test)]

@@ -17,6 +17,7 @@
 //! | `executor/error.rs` | typed errors |
 //! | `executor/permissions.rs` | permission checks without running a command |
 //! | `executor/commit.rs` | commit tokens, and the wait before replies are sent |
+//! | `executor/resolve.rs` | looks commands up for other protocols than RESP |
 //! | `executor/run.rs` | runs one command to completion |
 //! | `executor/waits.rs` | waits for keys, a pause, memory and the leader |
 //! | `executor/level.rs` | consistency levels |
@@ -37,6 +38,7 @@ mod observe;
 mod permissions;
 mod pushes;
 mod redirect;
+mod resolve;
 mod run;
 mod waits;
 
@@ -45,6 +47,7 @@ pub use self::commit::{CommitError, CommitToken};
 pub use self::error::{CallError, ErrorCode, ErrorReply, OrEnded};
 pub(crate) use self::observe::Watching;
 pub use self::permissions::{may, may_with_other_keys, readable_keys};
+pub use self::resolve::renamed_refusal;
 pub(crate) use self::run::Progress;
 pub use self::waits::{NO_LEADER, Transport};
 

@@ -7,14 +7,14 @@ mod args;
 pub use args::{RepairRequest, Salvage};
 
 use crate::backup::{self, verify};
-use crate::data_dir::{self, shell_word};
+use crate::config::shell_word;
+use crate::data_dir;
 use crate::exit::Exit;
 use crate::serve::exit_of;
 use commands::blobs::record::files_of;
 use env::{Entropy, RealEntropy};
-use node::OpenError;
-use node::blob_files;
 use node::inspect::{self, Report};
+use node::{OpenError, blob_files};
 use std::io::Write;
 use std::path::{Path, PathBuf};
 

@@ -2,7 +2,7 @@
 //! idle ones.
 
 use crate::clients::Client;
-use crate::config::{SettingId, Settings};
+use crate::config::{Port, Settings};
 use crate::protocol::Accepted;
 use crate::serve::Server;
 use crate::socket::{self, Stream};
@@ -26,145 +26,17 @@ const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
 /// Pause after a failed accept. The process has no free descriptors, so an immediate retry would fail as well.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 
-/// The protocol of a port.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Port {
-    /// The Redis protocol.
-    Resp,
-    /// The Redis protocol over TLS.
-    Tls,
-    /// HTTP, with all paths except those of the JSON store.
-    Http,
-    /// As `Http`, over TLS.
-    HttpTls,
-    /// HTTP, with only the paths of hustdb and hustcache.
-    Hustdb,
-    /// HTTP of the JSON store.
-    Json,
-    /// gearman's protocol.
-    Gearman,
-    /// AMQP 0-9-1.
-    Amqp,
-    /// As `Amqp`, over TLS.
-    AmqpTls,
-    /// HTTP, with only the paths of RabbitMQ's management API.
-    AmqpHttp,
-    /// HTTP, with only the paths of hustmq's HA module.
-    HustmqHa,
-    /// HTTP of kalavara's master.
-    Kalavara,
-    /// HTTP of kalavara's volume.
-    KalavaraVolume,
-    /// HTTP of minikeyvalue's master.
-    Minikeyvalue,
-    /// HTTP of minikeyvalue's volumes, on several ports.
-    MinikeyvalueVolume,
-    /// The S3 API.
-    S3,
-    /// The S3 API over TLS.
-    S3Tls,
-    /// HTTP, with only the paths of hustdb's HA module.
-    HustdbHa,
-}
-
-impl Port {
-    /// All of them.
-    pub const ALL: [Port; 18] = [
-        Port::Resp,
-        Port::Tls,
-        Port::Http,
-        Port::HttpTls,
-        Port::Hustdb,
-        Port::Json,
-        Port::Gearman,
-        Port::Amqp,
-        Port::AmqpTls,
-        Port::AmqpHttp,
-        Port::HustmqHa,
-        Port::Kalavara,
-        Port::KalavaraVolume,
-        Port::Minikeyvalue,
-        Port::MinikeyvalueVolume,
-        Port::S3,
-        Port::S3Tls,
-        Port::HustdbHa,
-    ];
-
-    /// The setting that holds the port's number.
-    pub const fn setting(self) -> SettingId {
-        match self {
-            Port::Resp => const { SettingId::of("port") },
-            Port::Tls => const { SettingId::of("tls-port") },
-            Port::Http => const { SettingId::of("http-port") },
-            Port::HttpTls => const { SettingId::of("http-tls-port") },
-            Port::Hustdb => const { SettingId::of("hustdb-port") },
-            Port::Json => const { SettingId::of("json-port") },
-            Port::Gearman => const { SettingId::of("gearman-port") },
-            Port::Amqp => const { SettingId::of("amqp-port") },
-            Port::AmqpTls => const { SettingId::of("amqp-tls-port") },
-            Port::AmqpHttp => const { SettingId::of("amqp-http-port") },
-            Port::HustmqHa => const { SettingId::of("hustmq-ha-port") },
-            Port::Kalavara => const { SettingId::of("kalavara-port") },
-            Port::KalavaraVolume => const { SettingId::of("kalavara-volume-port") },
-            Port::Minikeyvalue => const { SettingId::of("minikeyvalue-port") },
-            Port::MinikeyvalueVolume => const { SettingId::of("minikeyvalue-volume-ports") },
-            Port::S3 => const { SettingId::of("s3-port") },
-            Port::S3Tls => const { SettingId::of("s3-tls-port") },
-            Port::HustdbHa => const { SettingId::of("hustdb-ha-port") },
-        }
-    }
-
-    /// Whether it uses TLS.
-    pub const fn is_tls(self) -> bool {
-        matches!(self, Port::Tls | Port::HttpTls | Port::S3Tls | Port::AmqpTls)
-    }
-
-    /// Whether it uses HTTP without TLS.
-    const fn is_plain_http(self) -> bool {
-        !matches!(self, Port::Resp | Port::Tls | Port::HttpTls | Port::Gearman | Port::Amqp | Port::AmqpTls)
-    }
-
-    /// Whether it speaks one of the HTTP APIs other than S3.
-    pub const fn is_http(self) -> bool {
-        matches!(self, Port::HttpTls) || (self.is_plain_http() && !matches!(self, Port::S3 | Port::S3Tls))
-    }
-
-    /// Its name in the log.
-    fn name(self) -> &'static str {
-        match self {
-            Port::Resp => "RESP",
-            Port::Tls => "RESP over TLS",
-            Port::Http => "HTTP",
-            Port::HttpTls => "HTTP over TLS",
-            Port::Hustdb => "hustdb's HTTP",
-            Port::Json => "the JSON store's HTTP",
-            Port::Gearman => "gearman",
-            Port::Amqp => "AMQP",
-            Port::AmqpTls => "AMQP over TLS",
-            Port::AmqpHttp => "RabbitMQ's management API",
-            Port::HustmqHa => "hustmq's HA module",
-            Port::Kalavara => "kalavara's master",
-            Port::KalavaraVolume => "kalavara's volume",
-            Port::Minikeyvalue => "minikeyvalue's master",
-            Port::MinikeyvalueVolume => "minikeyvalue's volumes",
-            Port::S3 => "S3",
-            Port::S3Tls => "S3 over TLS",
-            Port::HustdbHa => "hustdb's HA module",
-        }
-    }
-
-    /// The addresses on which `settings` want it. Port 0 disables it.
-    fn addresses(self, settings: &Settings) -> Vec<SocketAddr> {
-        let ports = match self {
-            Port::MinikeyvalueVolume => settings.minikeyvalue_volume_ports(),
-            _ => vec![settings.number(self.setting()) as u16],
-        };
-        let optional = settings.optional_addresses();
-        let is_there = |address: &IpAddr| !optional.contains(address) || has_address(*address);
-        let addresses: Vec<IpAddr> = settings.bind_addresses().into_iter().filter(is_there).collect();
-        let ports = ports.into_iter().filter(|port| *port != 0);
-        ports.flat_map(|port| addresses.iter().map(move |address| SocketAddr::new(*address, port))).collect()
-    }
+/// The addresses on which `settings` want `port`. Port 0 disables it.
+fn addresses(port: Port, settings: &Settings) -> Vec<SocketAddr> {
+    let ports = match port {
+        Port::MinikeyvalueVolume => settings.minikeyvalue_volume_ports(),
+        _ => vec![settings.number(port.setting()) as u16],
+    };
+    let optional = settings.optional_addresses();
+    let is_there = |address: &IpAddr| !optional.contains(address) || has_address(*address);
+    let addresses: Vec<IpAddr> = settings.bind_addresses().into_iter().filter(is_there).collect();
+    let ports = ports.into_iter().filter(|port| *port != 0);
+    ports.flat_map(|port| addresses.iter().map(move |address| SocketAddr::new(*address, port))).collect()
 }
 
 /// An address that the server listens on.
@@ -255,7 +127,7 @@ pub(crate) fn reserve(
     for port in ports {
         let setting = port.setting().row().name;
         let refused = |(address, error)| Unavailable { setting, address, error };
-        let bound = bind_each(&port.addresses(settings), |address| is_new(*port, address), bind).map_err(refused)?;
+        let bound = bind_each(&addresses(*port, settings), |address| is_new(*port, address), bind).map_err(refused)?;
         reserved.extend(bound.into_iter().map(|(address, socket)| Reserved { port: *port, address, socket }));
     }
     Ok(reserved)
@@ -293,8 +165,9 @@ pub fn listen(server: &Arc<Server>, ports: &[Port]) -> Result<(), Unavailable> {
     let is_new = |port, address: &SocketAddr| listeners.iter().all(|old| (old.port, old.address) != (port, *address));
     let reserved = reserve(&server.settings, ports, is_new)?;
     open_beside(server, &mut listeners, reserved)?;
-    let is_old =
-        |old: &mut Listening| ports.contains(&old.port) && !old.port.addresses(&server.settings).contains(&old.address);
+    let is_old = |old: &mut Listening| {
+        ports.contains(&old.port) && !addresses(old.port, &server.settings).contains(&old.address)
+    };
     for old in listeners.extract_if(.., is_old) {
         old.stop();
     }
@@ -438,7 +311,7 @@ pub async fn sweep(server: Arc<Server>) {
 mod tests {
     use super::*;
 
-    fn addresses(texts: &[&str]) -> Vec<SocketAddr> {
+    fn parsed(texts: &[&str]) -> Vec<SocketAddr> {
         texts.iter().map(|text| text.parse().expect("an address")).collect()
     }
 
@@ -495,10 +368,10 @@ mod tests {
 
     #[test]
     fn every_address_means_those_there_are_and_a_named_one_must_be_there() {
-        let every = addresses(&["0.0.0.0:1", "[::]:1"]);
+        let every = parsed(&["0.0.0.0:1", "[::]:1"]);
         assert_eq!(bind_each(&every, |_| true, only_ipv4).expect("IPv4 is enough"), [(every[0], every[0])]);
         for named in [&["[::]:1"][..], &["0.0.0.0:1", "[::1]:1"], &["127.0.0.1:1", "[::]:1"]] {
-            let named = addresses(named);
+            let named = parsed(named);
             let refused = bind_each(&named, |_| true, only_ipv4).expect_err("it was asked for");
             assert_eq!(Some(&refused.0), named.last());
         }

@@ -5,8 +5,8 @@
 //! Deliberately not here: RESP, which is always present (`resp.rs`).
 
 use crate::cluster::Handed;
+use crate::config::Port;
 use crate::executor::{BoxFuture, Executor};
-use crate::listener::Port;
 use crate::resp;
 use crate::serve::Server;
 use crate::socket::Socket;

@@ -30,7 +30,7 @@ use crate::admin;
 use crate::backup::Archiver;
 use crate::clients::ClientRegistry;
 use crate::cluster::{self, Membership};
-use crate::config::{Loaded, LogLevel, SettingId, Settings};
+use crate::config::{Loaded, LogLevel, Port, SettingId, Settings};
 use crate::data_dir;
 use crate::deleted_users;
 use crate::descriptors;
@@ -38,7 +38,7 @@ use crate::exit::Exit;
 use crate::history;
 use crate::host::ServerHost;
 use crate::idle_uploads;
-use crate::listener::{self, Port, Reserved, Unavailable};
+use crate::listener::{self, Reserved, Unavailable};
 use crate::logging;
 use crate::metrics::{MetricsSource, Opening};
 use crate::signals;
@@ -49,7 +49,6 @@ use crate::users;
 use crate::{amqp, gearman, http, s3};
 use commands::Scripts;
 use commands::acl::Users;
-use commands::engine::run::Scratch;
 use node::{Node, OpenError};
 use std::os::unix::process::CommandExt;
 use std::sync::Arc;
@@ -81,7 +80,7 @@ pub fn serve(loaded: Loaded) -> Exit {
         tracing::warn!("{warning}");
     }
     descriptors::follow(&settings);
-    crate::renamed_commands::apply(&settings);
+    crate::config::renamed_commands::apply(&settings);
     if let Err(error) = signals::ignore(&[signals::HANGUP, signals::FILE_TOO_LONG]) {
         tracing::warn!(%error, "SIGHUP and files past `ulimit -f` will end the server");
     }
@@ -206,7 +205,7 @@ async fn serve_node(
         return failed(Exit::DataCorrupt, false);
     }
     follow_settings(&server);
-    serve_removed_keys(&server);
+    server.serve_removed_keys();
     if let Err(problem) = deleted_users::begin(&server).await {
         tracing::error!("{problem}");
         return failed(Exit::DataCorrupt, false);
@@ -269,23 +268,6 @@ fn register_protocols(server: &Arc<Server>) -> Result<(), String> {
     server.register(Arc::new(gearman::Gearman::default()));
     server.register(Arc::new(s3::S3Protocol));
     Ok(())
-}
-
-/// Serves clients that wait for a key which the node itself removes, for example because it expired. Also keeps the
-/// node from removing keys while clients are paused.
-fn serve_removed_keys(server: &Arc<Server>) {
-    let clients = Arc::downgrade(&server.clients);
-    server.node.set_keeps_keys(move || clients.upgrade().is_some_and(|clients| clients.keeps_keys()));
-    let (weak, runtime) = (Arc::downgrade(server), tokio::runtime::Handle::current());
-    server.node.set_serve(move |ready| {
-        if let Some(server) = weak.upgrade() {
-            runtime.spawn(async move {
-                let mut scratch = Scratch::default();
-                scratch.ready.extend(ready);
-                server.serve_waiters(&server.node.moment(), &mut scratch).await;
-            });
-        }
-    });
 }
 
 /// If another process uses the data directory, that is reported instead of the port conflicts: it explains more.

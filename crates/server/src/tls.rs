@@ -16,8 +16,7 @@
 //! - A connection keeps the certificate with which it began.
 //! - No handshake takes longer than `HANDSHAKE_SECONDS_MAX`.
 
-use crate::config::{SettingId, Settings, TlsAuthClients};
-use crate::listener::Port;
+use crate::config::{Port, SettingId, Settings, TlsAuthClients};
 use crate::pem_file;
 use parking_lot::{Mutex, RwLock};
 use std::fmt;

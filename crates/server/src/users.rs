@@ -3,6 +3,7 @@
 //! Deliberately not here: what users may do (`commands::acl`). Deliberately strict: if a file cannot be read in full,
 //! the server does not start, because it would enforce fewer rules.
 
+use crate::config::users::as_file;
 use crate::config::{SettingId, Settings};
 use crate::{data_dir, text_file};
 use commands::acl::{Defaults, NamedUser, Users, foreign_rules, parse_users};
@@ -79,19 +80,6 @@ fn tell_foreign(source: &str, text: &str) {
         let rules = rules.join(" ");
         tracing::warn!("{source}: rules about commands that larder does not have are kept and do nothing: {rules}");
     }
-}
-
-/// Converts lines of the setting, `name rule …`, to lines of an ACL file.
-fn as_file(lines: &str) -> String {
-    lines.lines().flat_map(|line| ["user ", line, "\n"]).collect()
-}
-
-/// Checks the setting `users`: one line for each user, `name rule …`.
-pub fn check(text: &str, _current: &str) -> Result<String, String> {
-    let lines: Vec<&str> = text.lines().map(str::trim).filter(|line| !line.is_empty()).collect();
-    let lines = lines.join("\n");
-    parse_users("users", &as_file(&lines), Defaults { table: table(), all_channels: false })?;
-    Ok(lines)
 }
 
 /// The new value of the setting `users` for these users; `None` if the current value means the same.

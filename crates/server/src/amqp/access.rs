@@ -198,7 +198,7 @@ impl Access {
     }
 
     fn allows_everything(&self) -> bool {
-        !self.is_limited() && !crate::renamed_commands::are_any()
+        !self.is_limited() && !crate::config::renamed_commands::are_any()
     }
 
     fn test(&self, command: &[&[u8]], logs: bool) -> bool {

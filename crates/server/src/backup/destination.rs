@@ -5,7 +5,8 @@
 
 use super::LOCK_PATH;
 use super::error::{At, Error};
-use crate::data_dir::{self, shell_word};
+use crate::config::shell_word;
+use crate::data_dir;
 use env::{DirLock, Disk, RealDisk};
 use node::cluster::files::COPIED_DIRS;
 use node::{OpenError, inspect};

@@ -19,8 +19,8 @@
 use super::address::Address;
 use super::handshake::{self, Purpose};
 use super::steward::Steward;
+use crate::config::Port;
 use crate::executor::Executor;
-use crate::listener;
 use crate::protocol::Accepted;
 use crate::serve::Server;
 use crate::socket::{Socket, Stream};
@@ -99,41 +99,41 @@ pub enum ClientProtocol {
 
 impl ClientProtocol {
     /// The protocol of a port, with or without TLS.
-    pub fn of(port: listener::Port) -> ClientProtocol {
+    pub fn of(port: Port) -> ClientProtocol {
         match port {
-            listener::Port::Resp | listener::Port::Tls => ClientProtocol::Resp,
-            listener::Port::Http | listener::Port::HttpTls => ClientProtocol::Http,
-            listener::Port::Hustdb => ClientProtocol::Hustdb,
-            listener::Port::Json => ClientProtocol::Json,
-            listener::Port::Gearman => ClientProtocol::Gearman,
-            listener::Port::HustmqHa => ClientProtocol::HustmqHa,
-            listener::Port::Kalavara => ClientProtocol::Kalavara,
-            listener::Port::KalavaraVolume => ClientProtocol::KalavaraVolume,
-            listener::Port::Minikeyvalue => ClientProtocol::Minikeyvalue,
-            listener::Port::MinikeyvalueVolume => ClientProtocol::MinikeyvalueVolume,
-            listener::Port::Amqp | listener::Port::AmqpTls => ClientProtocol::Amqp,
-            listener::Port::AmqpHttp => ClientProtocol::AmqpHttp,
-            listener::Port::S3 | listener::Port::S3Tls => ClientProtocol::S3,
-            listener::Port::HustdbHa => ClientProtocol::HustdbHa,
+            Port::Resp | Port::Tls => ClientProtocol::Resp,
+            Port::Http | Port::HttpTls => ClientProtocol::Http,
+            Port::Hustdb => ClientProtocol::Hustdb,
+            Port::Json => ClientProtocol::Json,
+            Port::Gearman => ClientProtocol::Gearman,
+            Port::HustmqHa => ClientProtocol::HustmqHa,
+            Port::Kalavara => ClientProtocol::Kalavara,
+            Port::KalavaraVolume => ClientProtocol::KalavaraVolume,
+            Port::Minikeyvalue => ClientProtocol::Minikeyvalue,
+            Port::MinikeyvalueVolume => ClientProtocol::MinikeyvalueVolume,
+            Port::Amqp | Port::AmqpTls => ClientProtocol::Amqp,
+            Port::AmqpHttp => ClientProtocol::AmqpHttp,
+            Port::S3 | Port::S3Tls => ClientProtocol::S3,
+            Port::HustdbHa => ClientProtocol::HustdbHa,
         }
     }
 
-    fn decode(byte: u8) -> Option<(ClientProtocol, listener::Port)> {
+    fn decode(byte: u8) -> Option<(ClientProtocol, Port)> {
         match byte {
-            1 => Some((ClientProtocol::Resp, listener::Port::Resp)),
-            2 => Some((ClientProtocol::Http, listener::Port::Http)),
-            3 => Some((ClientProtocol::Hustdb, listener::Port::Hustdb)),
-            4 => Some((ClientProtocol::Json, listener::Port::Json)),
-            5 => Some((ClientProtocol::Gearman, listener::Port::Gearman)),
-            6 => Some((ClientProtocol::HustmqHa, listener::Port::HustmqHa)),
-            7 => Some((ClientProtocol::Kalavara, listener::Port::Kalavara)),
-            8 => Some((ClientProtocol::KalavaraVolume, listener::Port::KalavaraVolume)),
-            9 => Some((ClientProtocol::Minikeyvalue, listener::Port::Minikeyvalue)),
-            10 => Some((ClientProtocol::MinikeyvalueVolume, listener::Port::MinikeyvalueVolume)),
-            11 => Some((ClientProtocol::Amqp, listener::Port::Amqp)),
-            12 => Some((ClientProtocol::AmqpHttp, listener::Port::AmqpHttp)),
-            13 => Some((ClientProtocol::S3, listener::Port::S3)),
-            14 => Some((ClientProtocol::HustdbHa, listener::Port::HustdbHa)),
+            1 => Some((ClientProtocol::Resp, Port::Resp)),
+            2 => Some((ClientProtocol::Http, Port::Http)),
+            3 => Some((ClientProtocol::Hustdb, Port::Hustdb)),
+            4 => Some((ClientProtocol::Json, Port::Json)),
+            5 => Some((ClientProtocol::Gearman, Port::Gearman)),
+            6 => Some((ClientProtocol::HustmqHa, Port::HustmqHa)),
+            7 => Some((ClientProtocol::Kalavara, Port::Kalavara)),
+            8 => Some((ClientProtocol::KalavaraVolume, Port::KalavaraVolume)),
+            9 => Some((ClientProtocol::Minikeyvalue, Port::Minikeyvalue)),
+            10 => Some((ClientProtocol::MinikeyvalueVolume, Port::MinikeyvalueVolume)),
+            11 => Some((ClientProtocol::Amqp, Port::Amqp)),
+            12 => Some((ClientProtocol::AmqpHttp, Port::AmqpHttp)),
+            13 => Some((ClientProtocol::S3, Port::S3)),
+            14 => Some((ClientProtocol::HustdbHa, Port::HustdbHa)),
             _ => None,
         }
     }
@@ -212,7 +212,7 @@ impl Handed {
         out
     }
 
-    async fn read(stream: &mut (impl AsyncRead + Unpin)) -> io::Result<(Handed, listener::Port)> {
+    async fn read(stream: &mut (impl AsyncRead + Unpin)) -> io::Result<(Handed, Port)> {
         let [hops, speaks, flags, db, protocol, replies] = {
             let mut head = [0; 6];
             stream.read_exact(&mut head).await?;
@@ -307,12 +307,7 @@ pub enum HandOver {
 
 /// Forwards a client of a protocol other than RESP to the leader. `input` is what the client has sent and has no response
 /// to yet.
-pub async fn forward(
-    executor: &mut Executor,
-    socket: &mut Socket,
-    port: listener::Port,
-    input: &mut Vec<u8>,
-) -> HandOver {
+pub async fn forward(executor: &mut Executor, socket: &mut Socket, port: Port, input: &mut Vec<u8>) -> HandOver {
     input.append(&mut socket.read_ahead);
     let (speaks, address) = (ClientProtocol::of(port), socket.client.address());
     let handed = match speaks {
@@ -463,7 +458,7 @@ mod tests {
             let handed = Handed { replies, ..handed.clone() };
             sender.write_all(&handed.encode(ClientProtocol::Hustdb)).await.unwrap();
             let received = Handed::read(&mut receiver).await.unwrap();
-            assert_eq!(received, (Handed { hops: 2, replies: expected, ..handed }, listener::Port::Hustdb));
+            assert_eq!(received, (Handed { hops: 2, replies: expected, ..handed }, Port::Hustdb));
         }
     }
 }

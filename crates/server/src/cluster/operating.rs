@@ -10,8 +10,8 @@ mod args;
 pub use args::{ClusterRequest, ClusterTask};
 
 use super::address::host_and_port;
-use crate::config::Loaded;
-use crate::data_dir::{self, shell_word};
+use crate::config::{Loaded, shell_word};
+use crate::data_dir;
 use crate::exit::Exit;
 use crate::remote::{ConnectOptions, Connection, Failure};
 use crate::serve::exit_of;

@@ -20,26 +20,32 @@ mod compat;
 pub mod flags;
 mod kind;
 mod load;
+mod port;
 mod print;
 mod readers;
 mod redis_advice;
 mod redis_conf;
 mod redis_rewrite;
 mod redis_security;
+pub mod renamed_commands;
 mod rewrite;
 mod settings;
+mod shell;
 mod special;
 mod table;
+pub mod users;
 
 use std::collections::BTreeMap;
 use std::sync::LazyLock;
 
 pub use kind::{Choice, Kind, Spelling, Value};
 pub use load::{ConfigError, ConfigFile, FILE_VARIABLE, Inputs, Loaded, load, variables_as_text};
+pub use port::Port;
 pub use print::{effective_toml, reference_markdown, sample_toml, values_of};
 pub use readers::{ClientClass, LogFormat, LogLevel, MaxmemoryPolicy, OutputLimit, TlsAuthClients};
 pub use rewrite::{RewriteError, replace_file};
 pub use settings::{ChangedSetting, Entry, PORTS, SetError, Settings, Source};
+pub use shell::shell_word;
 
 /// One setting. Its flag, variable and TOML key are computed from `name`.
 #[derive(Debug)]

@@ -14,16 +14,14 @@
 //!
 //! Source: `loadServerConfigFromString` of Redis 7 for lines, quotes and paths, which are relative to `dir`.
 
-use std::path::{Path, PathBuf};
-
-use base::glob::{Case, glob_matches};
-use wire::args::Ranges;
-
 use super::load::{ConfigError, ConfigFile, Draft};
 use super::redis_advice::{self, UNKNOWN};
 use super::settings::{BIND, Source};
 use super::{Kind, SettingId, nearest_name};
-use crate::data_dir::shell_word;
+use crate::config::shell_word;
+use base::glob::{Case, glob_matches};
+use std::path::{Path, PathBuf};
+use wire::args::Ranges;
 
 /// Depth of nested files. Redis has no limit: two files that include each other make it read until it is killed.
 const INCLUDES_DEEP_MAX: usize = 16;

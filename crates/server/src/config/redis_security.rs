@@ -8,7 +8,7 @@ use super::load::{ConfigError, Draft};
 use super::redis_conf::{Directive, last};
 use super::settings::{HTTP_PORT, Source};
 use super::{Group, SettingId, nearest_name, redis_advice};
-use crate::renamed_commands::SETTING as RENAMES;
+use crate::config::renamed_commands::SETTING as RENAMES;
 
 /// Restrictions that Larder cannot apply: the directive, its value that restricts nothing, and the reason.
 const UNSUPPORTED: [(&str, &str, &str); 7] = [

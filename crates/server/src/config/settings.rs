@@ -13,18 +13,16 @@
 //!
 //! Source: `configSetCommand` and `configGetCommand` of Valkey 9, for the order of checks and the error texts.
 
+use super::kind::{Kind, Spelling, Value};
+use super::{Effect, NAMES, Reload, SettingId, special};
+use crate::config::Port;
+use base::glob::{Case, glob_matches};
+use parking_lot::{Mutex, RwLock};
 use std::fmt;
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
-
-use base::glob::{Case, glob_matches};
-use parking_lot::{Mutex, RwLock};
-
-use super::kind::{Kind, Spelling, Value};
-use super::{Effect, NAMES, Reload, SettingId, special};
-use crate::listener::Port;
 
 /// Where a value comes from.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -180,7 +178,7 @@ impl Settings {
         let entries = self.entries.read();
         for (name, id, spelling) in patterns.iter().flat_map(|pattern| names_matching(pattern.as_ref())) {
             // The new names of commands are secret even from users who may run CONFIG.
-            if id != crate::renamed_commands::SETTING && found.iter().all(|(other, _)| *other != name) {
+            if id != crate::config::renamed_commands::SETTING && found.iter().all(|(other, _)| *other != name) {
                 found.push((name, id.row().kind.spelled(&entries[id.index()].value, spelling)));
             }
         }

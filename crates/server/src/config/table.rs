@@ -609,7 +609,7 @@ pub static SETTINGS: &[Setting] = &[
     Setting {
         name: "users",
         also: &[],
-        kind: Kind::Lines(crate::users::check),
+        kind: Kind::Lines(crate::config::users::check),
         default: "",
         reload: Start,
         effect: Secret,
@@ -619,7 +619,7 @@ pub static SETTINGS: &[Setting] = &[
     Setting {
         name: "rename-command",
         also: &[],
-        kind: Kind::Lines(crate::renamed_commands::check),
+        kind: Kind::Lines(crate::config::renamed_commands::check),
         default: "",
         reload: Start,
         effect: Secret,

@@ -8,9 +8,9 @@
 //! Deliberately not here: the command's own timeout. A [`Pending`] command waits until it is served or cancelled.
 
 use super::calls::ranges_of;
+use super::resolve::resolve_composed;
 use super::waits::NoSocket;
 use super::{BoxFuture, CommitToken, ErrorReply, Executor};
-use crate::renamed_commands::resolve_composed;
 use crate::serve::Server;
 use crate::socket::End;
 use commands::engine::waiting::{Outcome, Waiter};

@@ -9,9 +9,9 @@
 //!
 //! Invariant: no transaction is open between two requests.
 
+use super::resolve::{resolve_composed, resolve_request};
 use super::waits::NoSocket;
 use super::{BoxFuture, CallError, ErrorReply, Executor, IDLE_BUFFER_BYTES_MAX, Progress, Transport};
-use crate::renamed_commands::{resolve_composed, resolve_request};
 use crate::socket::End;
 use crate::statistics::Timer;
 use base::SharedBytes;

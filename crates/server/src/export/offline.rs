@@ -5,8 +5,8 @@
 
 use super::scratch::Scratch;
 use crate::backup::verify;
-use crate::config::{SettingId, Settings};
-use crate::data_dir::{self, shell_word};
+use crate::config::{SettingId, Settings, shell_word};
+use crate::data_dir;
 use crate::remote::{Connection, Failure};
 use env::{Entropy, RealEntropy};
 use node::inspect;

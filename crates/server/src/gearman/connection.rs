@@ -11,8 +11,8 @@
 use super::hub::{Gearman, Mailbox};
 use super::worker::Duties;
 use crate::cluster::{HandOver, forward};
+use crate::config::Port;
 use crate::executor::{Completed, ErrorReply, Executor, OrEnded, may};
-use crate::listener::Port;
 use crate::protocol::Accepted;
 use crate::socket::{End, PACE, Received, Socket};
 use std::future::pending;

@@ -14,9 +14,9 @@
 use super::connection::GearmanConnection;
 use super::handle;
 use crate::clients::Client;
+use crate::config::Port;
 use crate::executor::{BoxFuture, CallError, CommitToken, Executor};
 use crate::feed::FEED_BYTES_MAX;
-use crate::listener::Port;
 use crate::protocol::{Accepted, Protocol};
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet, HashMap};

@@ -7,8 +7,8 @@
 //! head: `events.rs` sends events, and `outgoing.rs` a body that is in files.
 
 use super::events::Events;
-use super::media_type::Sandbox;
 use crate::blob_io::outgoing::Outgoing;
+use crate::browser::Sandbox;
 use crate::clients;
 use base::SharedBytes;
 use jiff::Timestamp;

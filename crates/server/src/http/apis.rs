@@ -12,8 +12,8 @@ use super::request::Request;
 use super::v1;
 use super::{foreign_pages, hustcache, hustdb, hustmq, json_store, kalavara, minikeyvalue, options, rabbitmq};
 use crate::amqp::Broker;
+use crate::config::Port;
 use crate::executor::{CallError, Executor, OrEnded};
-use crate::listener;
 use crate::socket::{End, Socket};
 use std::ops::Range;
 use std::pin::pin;
@@ -36,7 +36,7 @@ pub struct Visit<'v> {
     /// The answer, for the API to fill.
     pub answer: &'v mut Answer,
     /// The port at which the request arrived.
-    pub port: listener::Port,
+    pub port: Port,
     /// The login that this connection has checked last.
     pub login: &'v mut Login,
     /// What is known about the headers of the previous request on this connection.
@@ -134,22 +134,22 @@ async fn choose(visit: &mut Visit<'_>) -> Result<Admitted, CallError> {
     if options::refuses_for_compatibility_api(visit) {
         return Ok(Admitted::No);
     }
-    if visit.port == listener::Port::Json {
+    if visit.port == Port::Json {
         return json_store::admit(visit).await;
     }
-    if matches!(visit.port, listener::Port::Kalavara | listener::Port::KalavaraVolume) {
+    if matches!(visit.port, Port::Kalavara | Port::KalavaraVolume) {
         return kalavara::admit(visit).await;
     }
-    if matches!(visit.port, listener::Port::Minikeyvalue | listener::Port::MinikeyvalueVolume) {
+    if matches!(visit.port, Port::Minikeyvalue | Port::MinikeyvalueVolume) {
         return minikeyvalue::admit(visit).await;
     }
-    if visit.port == listener::Port::AmqpHttp {
+    if visit.port == Port::AmqpHttp {
         return rabbitmq::admit(visit).await;
     }
-    if visit.port == listener::Port::HustdbHa && path != "/status.html" {
+    if visit.port == Port::HustdbHa && path != "/status.html" {
         return hustdb::ha::admit(path.strip_prefix('/').unwrap_or(path), visit).await;
     }
-    if visit.port == listener::Port::HustmqHa && path != "/status.html" {
+    if visit.port == Port::HustmqHa && path != "/status.html" {
         return hustmq::ha::admit(path.strip_prefix('/').unwrap_or(path), visit).await;
     }
     if let Some(name) = path.strip_prefix("/hustdb/") {
@@ -181,12 +181,12 @@ async fn choose(visit: &mut Visit<'_>) -> Result<Admitted, CallError> {
 pub fn changes_by_get(visit: &Visit<'_>) -> bool {
     let path = visit.request.path;
     path.starts_with("/hust")
-        || matches!(visit.port, listener::Port::HustmqHa | listener::Port::HustdbHa)
+        || matches!(visit.port, Port::HustmqHa | Port::HustdbHa)
         || (has_v1(visit.port) && v1::changes_by_get(path))
 }
 
-fn has_v1(port: listener::Port) -> bool {
-    matches!(port, listener::Port::Http | listener::Port::HttpTls)
+fn has_v1(port: Port) -> bool {
+    matches!(port, Port::Http | Port::HttpTls)
 }
 
 /// Answers a request whose body has arrived.

@@ -8,7 +8,7 @@
 use super::apis::Visit;
 use super::problem::refuse;
 use super::request::{Method, Request};
-use crate::listener::Port;
+use crate::config::Port;
 
 /// A header that changes the meaning of a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

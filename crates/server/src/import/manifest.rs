@@ -8,12 +8,10 @@
 //!
 //! Source: behaviour of Redis 7.0 `aof.c`.
 
-use crate::data_dir::shell_word;
+use crate::config::shell_word;
+use crate::redis_files::{MANIFEST_SUFFIX, Numbered, numbered};
 use std::path::{Path, PathBuf};
 use wire::args::Ranges;
-
-/// Suffix of a manifest's name.
-pub(super) const SUFFIX: &str = ".manifest";
 
 /// The files to read: the base first, then the increments in ascending order.
 pub(super) fn files_in_order(text: &str) -> Result<Vec<String>, String> {
@@ -49,26 +47,6 @@ fn file_line(line: &str) -> Option<(String, u64, u8)> {
     Some((name?, number?, kind?))
 }
 
-/// A part of an append-only file, recognised by its name: `appendonly.aof.3.incr.aof`.
-#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Numbered<'p> {
-    /// The common start of their names: `appendonly.aof`.
-    family: &'p str,
-    is_increment: bool,
-    number: u64,
-    name: &'p str,
-}
-
-/// Parses the name of `path`; `None` if it is not such a part.
-pub(super) fn numbered(path: &Path) -> Option<Numbered<'_>> {
-    let name = path.file_name()?.to_str()?;
-    let ends = [(".base.rdb", false), (".base.aof", false), (".incr.aof", true)];
-    let (rest, is_increment) =
-        ends.iter().find_map(|(end, is_increment)| Some((name.strip_suffix(end)?, *is_increment)))?;
-    let (family, number) = rest.rsplit_once('.')?;
-    Some(Numbered { family, is_increment, number: number.parse().ok()?, name })
-}
-
 /// The error text for a directory that has parts of an append-only file but no manifest; `None` if it has no such
 /// parts. `paths` are the files in `dir`.
 pub(super) fn missing(dir: &Path, paths: &[PathBuf]) -> Option<String> {
@@ -94,7 +72,7 @@ pub(super) fn missing(dir: &Path, paths: &[PathBuf]) -> Option<String> {
         format!("file {} seq {} type {kind}\\n", file.name, file.number)
     };
     let lines: String = files.iter().map(line).collect();
-    let manifest = shell_word(&dir.join(format!("{family}{SUFFIX}")));
+    let manifest = shell_word(&dir.join(format!("{family}{MANIFEST_SUFFIX}")));
     Some(format!("{what}. If these are all of them, this writes it: printf '{lines}' > {manifest}"))
 }
 

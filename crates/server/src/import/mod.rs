@@ -36,7 +36,6 @@ use crate::size::format_bytes;
 pub use args::{ImportRequest, Target};
 use load::Loader;
 use node::{MemoryLimit, MemoryPolicy, Node, OpenError};
-pub(crate) use parts::saved_in;
 use progress::Progress;
 use std::fmt;
 use std::io::Write;

@@ -3,14 +3,12 @@
 //! Deliberately not here: the contents of these files.
 
 use super::{Failure, hustdb_export, manifest};
+use crate::redis_files::{MANIFEST_SUFFIX, has_usual_name, is_saved, numbered, paths_in};
 use crate::text_file;
-use std::io::Read;
 use std::path::{Path, PathBuf};
 
 /// Longest manifest. It has one line per file.
 const MANIFEST_BYTES_MAX: u64 = 1 << 20;
-/// Bytes that identify a file of Redis.
-const HEAD_BYTES: u64 = 32;
 /// How many importable files an error message suggests.
 const SOURCES_SHOWN: usize = 3;
 
@@ -42,7 +40,7 @@ pub(super) fn of(source: &Path) -> Result<Vec<Part>, Failure> {
         exported
     } else if found.is_dir() {
         manifest_files(&manifest_in(source)?)?
-    } else if source.to_string_lossy().ends_with(manifest::SUFFIX) {
+    } else if source.to_string_lossy().ends_with(MANIFEST_SUFFIX) {
         manifest_files(source)?
     } else {
         vec![source.to_owned()]
@@ -69,80 +67,18 @@ fn part(path: PathBuf, is_last: bool) -> Result<Part, Failure> {
 /// Whether files beside `source` belong to the same append-only file.
 fn is_one_of_several(source: &Path) -> bool {
     let beside = source.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new("."));
-    let is_other = |path: &PathBuf| path.file_name() != source.file_name() && manifest::numbered(path).is_some();
-    manifest::numbered(source).is_some() && paths_in(beside).is_ok_and(|paths| paths.iter().any(is_other))
-}
-
-/// The paths in `dir`, sorted.
-fn paths_in(dir: &Path) -> std::io::Result<Vec<PathBuf>> {
-    let mut paths: Vec<PathBuf> = std::fs::read_dir(dir)?.filter_map(|entry| Some(entry.ok()?.path())).collect();
-    paths.sort();
-    Ok(paths)
-}
-
-/// Files in `dir` that Redis or Valkey have saved: an RDB file, an append-only file, or the directory of one, which may
-/// be `dir` itself.
-pub(crate) fn saved_in(dir: &Path) -> Vec<PathBuf> {
-    let paths = paths_in(dir).unwrap_or_default();
-    if paths.iter().any(|path| manifest::numbered(path).is_some()) {
-        return vec![dir.to_owned()];
-    }
-    paths.into_iter().filter(|path| is_saved(path)).collect()
-}
-
-/// Whether Redis or Valkey saved this file or directory. The contents decide, because `dbfilename`, `appendfilename` and
-/// `appenddirname` allow any name. If they cannot be read, the name decides.
-fn is_saved(path: &Path) -> bool {
-    let found = if path.is_dir() {
-        paths_in(path).map(|paths| has_usual_name(path) || paths.iter().any(|path| belongs_to_aof(path)))
-    } else {
-        head_of(path).map(|head| begins_as_saved(&head))
-    };
-    found.unwrap_or_else(|_| has_usual_name(path))
-}
-
-/// Whether this is a part or the manifest of an append-only file of Redis 7 or later.
-fn belongs_to_aof(path: &Path) -> bool {
-    let is_manifest = path.to_string_lossy().ends_with(manifest::SUFFIX);
-    manifest::numbered(path).is_some() || (is_manifest && head_of(path).is_ok_and(|head| head.starts_with(b"file ")))
-}
-
-/// The first bytes of a regular file. Other files are not opened, because reading a pipe could block.
-fn head_of(path: &Path) -> std::io::Result<Vec<u8>> {
-    let mut head = Vec::new();
-    if path.is_file() {
-        std::fs::File::open(path)?.take(HEAD_BYTES).read_to_end(&mut head)?;
-    }
-    Ok(head)
-}
-
-/// Whether these are the first bytes of an RDB file, or of an append-only file: a command or a timestamp.
-fn begins_as_saved(head: &[u8]) -> bool {
-    let after_number = |prefix: &[u8]| {
-        let rest = head.strip_prefix(prefix)?;
-        let digit_count = rest.iter().take_while(|byte| byte.is_ascii_digit()).count();
-        (0 < digit_count).then(|| &rest[digit_count..])
-    };
-    let is_rdb = after_number(b"REDIS").or_else(|| after_number(b"VALKEY")).is_some();
-    is_rdb || after_number(b"*").or_else(|| after_number(b"#TS:")).is_some_and(|rest| rest.starts_with(b"\r\n"))
+    let is_other = |path: &PathBuf| path.file_name() != source.file_name() && numbered(path).is_some();
+    numbered(source).is_some() && paths_in(beside).is_ok_and(|paths| paths.iter().any(is_other))
 }
 
 fn manifest_in(dir: &Path) -> Result<PathBuf, Failure> {
     let failure = |what: &str| Failure::Source { path: dir.to_owned(), what: what.to_owned() };
     let paths = paths_in(dir).map_err(|error| failure(&format!("cannot be listed: {error}")))?;
-    let mut manifests = paths.iter().filter(|path| path.to_string_lossy().ends_with(manifest::SUFFIX));
+    let mut manifests = paths.iter().filter(|path| path.to_string_lossy().ends_with(MANIFEST_SUFFIX));
     match (manifests.next(), manifests.next()) {
         (Some(one), None) => Ok(one.clone()),
         (None, _) => Err(failure(&without_manifest(dir, &paths))),
         (Some(_), Some(_)) => Err(failure("has several manifests in it; give one of them")),
-    }
-}
-
-/// Whether the name is one that Redis uses by default.
-fn has_usual_name(path: &Path) -> bool {
-    match path.extension() {
-        Some(extension) => path.is_file() && (extension == "rdb" || extension == "aof"),
-        None => path.ends_with("appendonlydir"),
     }
 }
 

@@ -1,4 +1,4 @@
-//! Protection against web pages, by the rules of the HTTP API (`http/foreign_pages.rs`, `http/media_type.rs`).
+//! Protection against web pages, by the same rules as over HTTP (`service::browser`).
 //!
 //! While the user `default` needs no password, an unsigned request has its permissions. A request that a foreign page sends
 //! through a browser must not have them, so it can only read public objects. A page is not foreign if `http-cors-origins` or a
@@ -6,9 +6,8 @@
 
 use super::api::Api;
 use super::cors::Wish;
+use crate::browser::{Sandbox, Sender};
 use crate::config::SettingId;
-use crate::http::foreign_pages;
-use crate::http::media_type::Sandbox;
 use hyper::header::{CONTENT_TYPE, HeaderValue};
 use hyper::{HeaderMap, Method, Response, StatusCode};
 use s3s::{Body, S3Result, s3_error};
@@ -31,7 +30,7 @@ impl Api {
             allowed.extend(origin.as_deref());
         }
         let site = text("sec-fetch-site");
-        let sender = foreign_pages::Sender {
+        let sender = Sender {
             host: &host,
             origin: origin.as_deref(),
             is_other_site: matches!(site.as_deref(), Some("cross-site" | "same-site")),

@@ -58,8 +58,8 @@ mod table;
 mod uploads;
 mod xml_body;
 
+use crate::config::Port;
 use crate::executor::BoxFuture;
-use crate::listener::Port;
 use crate::protocol::{Accepted, Protocol};
 use std::sync::Arc;
 

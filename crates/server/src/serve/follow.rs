@@ -2,9 +2,9 @@
 
 use super::Server;
 use crate::clients::ClientRegistry;
-use crate::config::{ClientClass, MaxmemoryPolicy, OutputLimit, SettingId, Settings};
+use crate::config::{ClientClass, MaxmemoryPolicy, OutputLimit, Port, SettingId, Settings};
 use crate::feed::Bounds;
-use crate::listener::{self, Port};
+use crate::listener;
 use crate::tls;
 use keyspace::events::{CommitReport, Interests, Listener};
 use keyspace::stream::BlockLimits;

@@ -39,7 +39,8 @@ pub struct Server {
     stop_checkpoint: Mutex<Option<bool>>,
     restarts: AtomicBool,
     cluster_credentials: Option<Credentials>,
-    pub(crate) tls: Arc<Tls>,
+    /// Certificates and keys.
+    pub tls: Arc<Tls>,
     pub(crate) listeners: Mutex<Vec<Listening>>,
 }
 
@@ -63,7 +64,7 @@ impl OnGeneration {
 
 impl Server {
     /// The state of a server that has just opened its data directory.
-    pub(super) fn new(host: ServerHost, tls: Arc<Tls>, cluster_credentials: Option<Credentials>) -> Server {
+    pub fn new(host: ServerHost, tls: Arc<Tls>, cluster_credentials: Option<Credentials>) -> Server {
         Server {
             node: Arc::clone(&host.node),
             settings: Arc::clone(&host.settings),
@@ -196,6 +197,23 @@ impl Server {
         }
     }
 
+    /// Serves clients that wait for a key which the node itself removes, for example because it expired. Also keeps the
+    /// node from removing keys while clients are paused.
+    pub fn serve_removed_keys(self: &Arc<Self>) {
+        let clients = Arc::downgrade(&self.clients);
+        self.node.set_keeps_keys(move || clients.upgrade().is_some_and(|clients| clients.keeps_keys()));
+        let (weak, runtime) = (Arc::downgrade(self), tokio::runtime::Handle::current());
+        self.node.set_serve(move |ready| {
+            if let Some(server) = weak.upgrade() {
+                runtime.spawn(async move {
+                    let mut scratch = Scratch::default();
+                    scratch.ready.extend(ready);
+                    server.serve_waiters(&server.node.moment(), &mut scratch).await;
+                });
+            }
+        });
+    }
+
     /// What this node needs to talk to the others of its cluster; `None` for a single node.
     pub fn cluster_credentials(&self) -> Option<&Credentials> {
         self.cluster_credentials.as_ref()
@@ -227,17 +245,17 @@ impl Server {
         self.stopping.notify_one();
     }
     /// Waits until another task calls [`Server::stop`].
-    pub(super) async fn stopped(&self) {
+    pub async fn stopped(&self) {
         self.stopping.notified().await;
     }
 
     /// Whether to write a last checkpoint.
-    pub(super) fn wants_checkpoint(&self) -> bool {
+    pub fn wants_checkpoint(&self) -> bool {
         self.stop_checkpoint.lock().unwrap_or(true)
     }
 
     /// Whether to start again after the stop.
-    pub(super) fn wants_restart(&self) -> bool {
+    pub fn wants_restart(&self) -> bool {
         self.restarts.load(Ordering::Acquire)
     }
 }

@@ -17,9 +17,9 @@
 //! License (`fonts.txt`).
 
 use super::apis::Visit;
-use super::media_type::Sandbox;
 use super::request::Method;
 use super::v1::conditions;
+use crate::browser::Sandbox;
 use base::checksum::crc32c;
 
 /// A file that browsers load.

@@ -9,9 +9,9 @@
 use super::exports::{ExportSource, Items, Subject};
 use super::parameters::Parameters;
 use super::{BAD_REQUEST, NOT_FOUND};
+use crate::config::Port;
 use crate::executor::{CallError, readable_keys};
 use crate::http::apis::Visit;
-use crate::listener::Port;
 use base::base64;
 use base::json::put_string;
 use commands::hustdb::walk::{BUCKET_COUNT, FILE_COUNT, PAGE_BYTES_MAX, PAGE_ITEMS_MAX};

@@ -23,8 +23,8 @@ pub mod volumes;
 
 use super::apis::{Admitted, Visit};
 use super::auth::LoggedIn;
+use crate::config::Port;
 use crate::executor::CallError;
-use crate::listener::Port;
 use base::DbId;
 use wire::reply::Protocol;
 

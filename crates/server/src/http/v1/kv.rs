@@ -16,12 +16,11 @@ use super::conditions::{self, MALFORMED};
 use super::reply::{Bytes, bulk_at, number_at, put_json};
 use super::routing::RouteMatch;
 use super::run::{put_path, time, wants_json};
-use crate::executor::{CallError, ErrorReply};
+use crate::executor::{CallError, ErrorReply, renamed_refusal};
 use crate::http::apis::Visit;
 use crate::http::media_type;
 use crate::http::problem::refuse;
 use crate::http::request::Method;
-use crate::renamed_commands;
 use base::SharedBytes;
 use base::number::parse_u64;
 use commands::engine::run::Resolved;
@@ -81,7 +80,7 @@ pub async fn get(found: RouteMatch, visit: &mut Visit<'_>) -> Result<(), CallErr
         return Ok(());
     }
     let Some(getver) = *GETVER else {
-        return Err(ErrorReply::new(renamed_commands::refusal(b"GETVER").reply()).into());
+        return Err(ErrorReply::new(renamed_refusal(b"GETVER").reply()).into());
     };
     visit.arguments.add(b"MEDIATYPE");
     visit.executor.keep_apart(true);

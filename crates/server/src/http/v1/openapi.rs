@@ -17,8 +17,8 @@
 use super::conditions;
 use super::page;
 use super::routes::{Action, EVERYWHERE, Parameter, Place, ROUTES, Route, STATUSES_EVERYWHERE, Shape, Word};
+use crate::browser::Sandbox;
 use crate::http::apis::Visit;
-use crate::http::media_type::Sandbox;
 use crate::http::request::Method;
 use base::checksum::crc32c;
 use commands::Spec;
