@@ -261,7 +261,7 @@ def test_page_shows_actual_responses(api):
         status, answer = run_sample(sample)
         if status < 300 and method != "HEAD" and path not in ("/v1/docs", "/v1/openapi.json"):
             answers[api.document["paths"][path][method.lower()]["operationId"]] = answer.strip() or f"({status})"
-    file = ROOT / "crates/server/src/http/v1/answers.json"
+    file = ROOT / "crates/api/http/src/v1/answers.json"
     if os.environ.get("LARDER_UPDATE_ANSWERS"):
         file.write_text(json.dumps(answers, indent=1, ensure_ascii=False, sort_keys=True) + "\n")
     # What a later release adds is not on the page until they are written anew.

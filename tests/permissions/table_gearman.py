@@ -75,7 +75,7 @@ class Gearman(Protocol):
     )
 
     def operations(self, world: World) -> set[str]:
-        arms = find_in_source("gearman/text.rs", r'\n +\[(b".*?)\] =>')
+        arms = find_in_source("gearman/src/text.rs", r'\n +\[(b".*?)\] =>')
         return set(NUMBERS) | {" ".join(re.findall(r'b"(\w+)"', arm)) for arm in arms}
 
     def reset(self, world: World) -> None:

@@ -13,9 +13,6 @@
 //! Limits: one request a connection, `CONNECTIONS_MAX` at a time, `CONNECTION_SECONDS_MAX` each, a head of at most
 //! `HEAD_BYTES_MAX`; request bodies are not read.
 
-use crate::listener;
-use crate::metrics::{self, Health, MetricsSource};
-use crate::tls::Tls;
 use http_body_util::Full;
 use hyper::body::{Bytes, Incoming};
 use hyper::header::{ALLOW, CACHE_CONTROL, CONTENT_TYPE, HeaderValue};
@@ -23,6 +20,9 @@ use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper::{Method, Request, Response, StatusCode};
 use hyper_util::rt::{TokioIo, TokioTimer};
+use service::listener;
+use service::stats::metrics::{self, Health, MetricsSource};
+use service::tls::Tls;
 use std::convert::Infallible;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
@@ -141,8 +141,8 @@ mod tests {
     use tokio::net::TcpStream;
 
     use super::*;
-    use crate::metrics::Opening;
-    use crate::metrics::tests::Sample;
+    use service::stats::metrics::Opening;
+    use service::stats::metrics::tests::Sample;
 
     fn started(health: Health) -> SocketAddr {
         started_with(Arc::new(Sample(health)))

@@ -5,27 +5,25 @@
 //!
 //! Invariants: stdout has only what was asked for. Errors go to stderr and end with a status of `Exit`.
 
+use crate::installed;
+use clap::error::{ContextKind, ContextValue, ErrorKind};
+use clap::{Arg, ArgAction, ArgMatches, Command, value_parser};
+use clap_complete::Shell;
+use config::exit::Exit;
+use config::flags::{config_flag, flag, with_data_dir};
+use config::{
+    ConfigError, ConfigFile, FILE_VARIABLE, Group, Inputs, Loaded, SettingId, effective_toml, load, sample_toml,
+    variables_as_text,
+};
 use std::ffi::OsString;
 use std::fmt::Write as _;
 use std::io::Write;
 use std::path::{Path, PathBuf};
-
-use clap::error::{ContextKind, ContextValue, ErrorKind};
-use clap::{Arg, ArgAction, ArgMatches, Command, value_parser};
-use clap_complete::Shell;
-
-use crate::access_keys::KeysRequest;
-use crate::cluster::ClusterRequest;
-use crate::config::flags::{config_flag, flag, with_data_dir};
-use crate::config::{
-    ConfigError, ConfigFile, FILE_VARIABLE, Group, Inputs, Loaded, SettingId, effective_toml, load, sample_toml,
-    variables_as_text,
-};
-use crate::copy::CopyRequest;
-use crate::exit::Exit;
-use crate::import::ImportRequest;
-use crate::inspect::RepairRequest;
-use crate::installed;
+use tools::access_keys::KeysRequest;
+use tools::cluster::ClusterRequest;
+use tools::copy::CopyRequest;
+use tools::import::ImportRequest;
+use tools::inspect::RepairRequest;
 
 /// The version of this release.
 pub const VERSION: &str = env!("CARGO_PKG_VERSION");

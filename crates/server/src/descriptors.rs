@@ -1,10 +1,10 @@
 //! Limits clients to the file descriptors that the system allows. A client beyond that receives a proper error, and the
 //! journal can always open its next segment.
 
-use crate::config::{SettingId, Settings};
+use config::{SettingId, Settings};
 
 /// Descriptors for everything but clients: segments, listeners, other nodes, the admin port, checkpoints and the runtime.
-const RESERVED_MAX: u64 = journal::SEGMENTS_OPEN_MAX as u64 + crate::cluster::STRANGERS_MAX as u64 + 64;
+const RESERVED_MAX: u64 = journal::SEGMENTS_OPEN_MAX as u64 + service::cluster::STRANGERS_MAX as u64 + 64;
 
 /// How many clients `descriptors` allow. If there are few, the journal gets half of them.
 fn clients_possible(descriptors: u64) -> u64 {
@@ -50,7 +50,7 @@ mod tests {
 
     #[test]
     fn more_clients_than_the_system_allows_are_refused_and_the_limit_stays() {
-        let settings = crate::config::load(crate::config::Inputs::default()).unwrap().settings;
+        let settings = config::load(config::Inputs::default()).unwrap().settings;
         follow(&settings);
         let before = settings.clients_max();
         let refused = settings.set(&[("maxclients", u32::MAX.to_string())]).expect_err("nobody has so many");

@@ -5,16 +5,14 @@
 //!
 //! Source: the twelve-factor rule for logs; `tracing-subscriber` does the work.
 
+use config::one_line::escaped;
+use config::{LogFormat, LogLevel};
 use std::io::{IsTerminal, Write, stderr};
-
 use tracing::Subscriber;
 use tracing_subscriber::filter::{LevelFilter, filter_fn};
 use tracing_subscriber::fmt::{self, MakeWriter};
 use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::{Layer, Registry, reload};
-
-use crate::config::{LogFormat, LogLevel};
-use crate::one_line::escaped;
 
 /// Changes the log's level.
 #[derive(Clone, Debug)]

@@ -4,8 +4,9 @@
 
 use server::allocator::Allocator;
 use server::cli::{self, Actions};
-use server::{access_keys, cluster, copy, import, inspect, serve};
+use server::serve;
 use std::process::ExitCode;
+use tools::{access_keys, cluster, copy, import, inspect};
 
 #[global_allocator]
 static ALLOCATOR: Allocator = Allocator;

@@ -5,51 +5,37 @@
 //!     ─► close connections ─► finish archive ─► write checkpoint ─► close journal
 //! ```
 //!
-//! | file | what it does |
-//! |---|---|
-//! | `serve/server.rs` | the state that all connections share |
-//! | `serve/open.rs` | opens the data directory |
-//! | `serve/follow.rs` | applies settings that change while the server runs |
-//!
 //! A stop waits for scripts, because they hold partitions. A script that has written nothing is stopped at once. One that
 //! has written gets a few seconds; then its changes are dropped, and no last checkpoint is written.
 //!
 //! Deliberately not here: what a connection does (`resp.rs`, `protocol.rs`), what settings mean (`config`).
 
-mod follow;
-mod open;
-mod server;
-
-pub(crate) use self::follow::memory_limit;
-pub use self::open::exit_of;
-pub(crate) use self::open::{directory_refused, open_node};
-pub use self::server::Server;
-
-use self::follow::follow_settings;
 use crate::admin;
-use crate::backup::Archiver;
-use crate::clients::ClientRegistry;
-use crate::cluster::{self, Membership};
-use crate::config::{Loaded, LogLevel, Port, SettingId, Settings};
-use crate::data_dir;
-use crate::deleted_users;
 use crate::descriptors;
-use crate::exit::Exit;
-use crate::history;
-use crate::host::ServerHost;
-use crate::idle_uploads;
-use crate::listener::{self, Reserved, Unavailable};
 use crate::logging;
-use crate::metrics::{MetricsSource, Opening};
-use crate::signals;
-use crate::statistics::Statistics;
 use crate::supervisor;
-use crate::tls::Tls;
-use crate::users;
-use crate::{amqp, gearman, http, s3};
 use commands::Scripts;
 use commands::acl::Users;
+use config::exit::Exit;
+use config::{Loaded, LogLevel, Port, SettingId, Settings};
 use node::{Node, OpenError};
+use service::Server;
+use service::backup::Archiver;
+use service::clients::ClientRegistry;
+use service::cluster::{self, Membership};
+use service::data_dir;
+use service::deleted_users;
+use service::host::ServerHost;
+use service::idle_uploads;
+use service::listener::{self, Reserved, Unavailable};
+use service::live_settings::follow_settings;
+use service::open::directory_refused;
+use service::signals;
+use service::stats::history;
+use service::stats::metrics::{MetricsSource, Opening};
+use service::stats::statistics::Statistics;
+use service::tls::Tls;
+use service::users;
 use std::os::unix::process::CommandExt;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -80,7 +66,7 @@ pub fn serve(loaded: Loaded) -> Exit {
         tracing::warn!("{warning}");
     }
     descriptors::follow(&settings);
-    crate::config::renamed_commands::apply(&settings);
+    config::renamed_commands::apply(&settings);
     if let Err(error) = signals::ignore(&[signals::HANGUP, signals::FILE_TOO_LONG]) {
         tracing::warn!(%error, "SIGHUP and files past `ulimit -f` will end the server");
     }
@@ -230,7 +216,7 @@ async fn serve_node(
     }
     tokio::spawn(idle_uploads::follow(Arc::downgrade(&server)));
     tokio::spawn(Arc::clone(&server.tls).follow(Arc::clone(&server.settings)));
-    opening.done(Arc::new(crate::host::NodeMetrics::new(&server)));
+    opening.done(Arc::new(service::host::NodeMetrics::new(&server)));
     supervisor::tell(supervisor::State::Ready);
     let exit = wait_for_stop(&server).await;
     supervisor::tell(supervisor::State::Stopping);
@@ -262,11 +248,11 @@ async fn serve_node(
 /// # Errors
 /// A protocol's settings are invalid.
 fn register_protocols(server: &Arc<Server>) -> Result<(), String> {
-    let broker = amqp::Broker::new(server);
-    server.register(http::Http::start(server, Arc::clone(&broker))?);
+    let broker = api_amqp::Broker::new(server);
+    server.register(api_http::Http::start(server, Arc::clone(&broker))?);
     server.register(broker);
-    server.register(Arc::new(gearman::Gearman::default()));
-    server.register(Arc::new(s3::S3Protocol));
+    server.register(Arc::new(api_gearman::Gearman::default()));
+    server.register(Arc::new(api_s3::S3Protocol));
     Ok(())
 }
 

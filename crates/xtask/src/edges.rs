@@ -1,7 +1,8 @@
 //! Rule on dependencies: a crate uses only crates of lower rows, and none that it must not know.
 //!
 //! ```text
-//! server > node > commands > replication > keyspace, rdb, script > blobs, journal > wire > env > base
+//! server > api-http > api-amqp, api-gearman, api-s3, tools > service > config > node
+//! node > commands > replication > keyspace, rdb, script > blobs, journal > wire > env > base
 //! sim, bench, xtask: may use any crate; none uses them, except tests, which may use sim
 //! ```
 //!
@@ -16,6 +17,10 @@ use serde_json::Value;
 const ROWS: &[&[&str]] = &[
     &["larder"],
     &["server"],
+    &["api-http"],
+    &["api-amqp", "api-gearman", "api-s3", "tools"],
+    &["service"],
+    &["config"],
     &["node"],
     &["commands"],
     &["replication"],
@@ -27,8 +32,14 @@ const ROWS: &[&[&str]] = &[
 ];
 /// Crates for development. They may use any crate, and none uses them.
 const TOOLS: &[&str] = &["sim", "bench", "xtask"];
+/// What protocols reach only through the executor.
+const STORAGE: &[&str] = &["node", "replication", "journal", "blobs"];
 /// Crates that a crate must not use, in addition to those above it.
 const UNKNOWN: &[(&str, &[&str])] = &[
+    ("api-http", STORAGE),
+    ("api-amqp", STORAGE),
+    ("api-gearman", STORAGE),
+    ("api-s3", STORAGE),
     ("commands", &["env", "tokio", "hyper", "socket2", "rustix"]),
     ("replication", &["env", "tokio", "hyper", "socket2", "rustix"]),
     ("keyspace", &["wire", "tokio", "hyper", "socket2", "rustix"]),

@@ -43,3 +43,6 @@ pub(crate) use rows::ACL;
 pub use text::{NamedUser, parse_users, print_users};
 pub use user::{Defaults, RuleError, User};
 pub use users::{Account, DeniedCounts, Users};
+
+/// The hash that stores the AMQP exchanges, queues, bindings and policies of a database. Key patterns treat it specially.
+pub const TOPOLOGY_KEY: &[u8] = b"amqp:topology";

@@ -1,10 +1,10 @@
 //! A selector: a set of permissions for commands, keys, channels and databases. Each user has one, and may have more in
 //! parentheses. A command may run if one selector allows all of it.
 
+use super::TOPOLOGY_KEY;
 use super::command_rules::CommandRules;
 use super::user::{Defaults, RuleError};
 use crate::engine::touches::KeyUse;
-use crate::queues::TOPOLOGY_KEY;
 use base::glob::{Case, glob_matches};
 
 /// Largest database number in a rule.

@@ -6,7 +6,7 @@
 //! A lease of such a job has no end. It lasts as long as the connection, and RECOVER ends it if the connection has gone
 //! with its server.
 //!
-//! Deliberately not here: exchanges, frames, and what a connection remembers (`server/src/amqp`).
+//! Deliberately not here: exchanges, frames, and what a connection remembers (`api/amqp/src`).
 
 use super::finish::complete;
 use super::{EXPIRED_MAX, OVERDUE_MAX, ROW, is_current};

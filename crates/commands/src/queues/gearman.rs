@@ -3,7 +3,7 @@
 //! A function of gearman is a queue of the same name, and the unique id of a job is its KEY. Jobs are added by ADDJOB and
 //! end by ACKJOB, as everywhere.
 //!
-//! Deliberately not here: packets, and what a connection remembers (`server/src/gearman`).
+//! Deliberately not here: packets, and what a connection remembers (`api/gearman/src`).
 //!
 //! Source: gearmand's PROTOCOL.
 

@@ -67,9 +67,6 @@ const ROW: Spec = Spec {
     touches: Touches::BY_FLAGS,
 };
 
-/// The hash that stores the AMQP exchanges, queues, bindings and policies of a database.
-pub const TOPOLOGY_KEY: &[u8] = b"amqp:topology";
-
 const BAD_ID: Error = Error::text("BADID Invalid Job ID format.");
 
 /// Changes that time has brought, of which a command makes at most so many before it looks at a queue.

@@ -1,0 +1,237 @@
+//! Permissions of AMQP and management API clients: RabbitMQ's configure, write and read checks as ACL rules.
+//!
+//! The name of an exchange or a queue is matched against the user's key patterns. Each permission is that of a command
+//! with the name as its key, so categories, selectors and database rules apply as they do over RESP.
+//!
+//! | permission | command | pattern |
+//! |---|---|---|
+//! | write (publish, create, bind to) | AMQP PUBLISH | `%W~` |
+//! | delete, purge | QPURGE | `%W~` |
+//! | read (bind from) | AMQP READ or AMQP TAKE | `%R~` |
+//! | consume | AMQP TAKE | `~` |
+//!
+//! Invariants:
+//! - Every check reads the user's current rules.
+//! - A message reaches a queue through the default exchange only if the user that chose its routing key may write to
+//!   that queue. A binding needs no check when it is used, because its creator was checked.
+//!
+//! Source: RabbitMQ's guide "Authentication, Authorisation, Access Control".
+
+use crate::broker::Vhost;
+use crate::declared::text;
+use crate::policy::Policy;
+use crate::refusal::Refusal;
+use crate::rows;
+use crate::topology::{Binding, Routed, Target, Topology};
+use commands::Session;
+use commands::acl::{may_run, permit};
+use commands::engine::run::resolve;
+use commands::groups::table;
+use service::Server;
+use std::sync::Arc;
+use wire::amqp::Table;
+use wire::args::Ranges;
+
+/// What a name refers to.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Resource {
+    /// An exchange.
+    Exchange,
+    /// A queue.
+    Queue,
+}
+
+/// What a user does with an exchange or a queue.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Permission {
+    /// Create it, or send messages to it.
+    Write,
+    /// Delete it, or all of its messages.
+    Delete,
+    /// Route its messages elsewhere.
+    Read,
+    /// Take its messages.
+    Consume,
+    /// See it in listings.
+    List,
+    /// Learn that it exists and how it was declared. Every other permission implies this one.
+    Inspect,
+}
+
+/// The permissions of one user in one virtual host.
+pub struct Access {
+    server: Arc<Server>,
+    vhost: Arc<Vhost>,
+    session: Session,
+}
+
+impl Access {
+    /// The permissions of the session's user in `vhost`.
+    pub fn new(server: &Arc<Server>, session: &Session, vhost: &Arc<Vhost>) -> Access {
+        let mut session = session.clone();
+        session.db = vhost.db;
+        Access { server: Arc::clone(server), vhost: Arc::clone(vhost), session }
+    }
+
+    /// The virtual host.
+    pub fn vhost(&self) -> &Arc<Vhost> {
+        &self.vhost
+    }
+
+    /// Whether the user lacks any permission.
+    pub fn is_limited(&self) -> bool {
+        self.session.user.is_limited()
+    }
+
+    /// Whether the user may use the database of the virtual host.
+    pub fn allows_vhost(&self) -> bool {
+        self.session.user.user().allows_db(self.vhost.db)
+    }
+
+    /// Whether the user may run a command.
+    pub fn allows_command(&self, command: &[&[u8]]) -> bool {
+        self.allows_everything() || self.test(command, false)
+    }
+
+    /// Whether the user has a permission for a name. Logs nothing.
+    pub fn allows(&self, permission: Permission, name: &[u8]) -> bool {
+        self.allows_everything() || self.test_permission(permission, name, false)
+    }
+
+    /// Whether the user may see every exchange and queue.
+    pub fn allows_listing_all(&self) -> bool {
+        self.allows(Permission::List, rows::KEY)
+    }
+
+    /// Refuses a name for which the user lacks a permission, and records that in ACL LOG.
+    pub fn check(&self, permission: Permission, resource: Resource, name: &[u8]) -> Result<(), Refusal> {
+        if self.allows_everything() || self.test_permission(permission, name, true) {
+            return Ok(());
+        }
+        let resource = match resource {
+            Resource::Exchange => "exchange",
+            Resource::Queue => "queue",
+        };
+        Err(self.refusal(format_args!("{resource} '{}'", text(name))))
+    }
+
+    /// Refuses a user whose patterns do not cover every key. `what` names the request in the refusal.
+    pub fn check_all_keys(&self, what: &str) -> Result<(), Refusal> {
+        // No narrower pattern matches the topology's key.
+        self.check(Permission::Write, Resource::Queue, rows::KEY).map_err(|_| self.refusal(what))
+    }
+
+    /// Checks a reply over direct reply-to. Its address is a secret, so no key pattern is needed.
+    pub fn check_direct_reply(&self) -> Result<(), Refusal> {
+        if self.allows_everything() || self.test(&[b"AMQP", b"PUBLISH", b"", b""], true) {
+            return Ok(());
+        }
+        Err(self.refusal("exchange 'amq.default'"))
+    }
+
+    /// Checks the removal of a binding: write permission for its destination and read permission for its source.
+    pub fn check_unbind(&self, source: &[u8], target: &Target) -> Result<(), Refusal> {
+        let (resource, name) = resource_of(target);
+        self.check(Permission::Write, resource, name)?;
+        // A producer with only `%W~celery` binds the queue `celery` to the exchange `celery`. This discloses nothing,
+        // because the same pattern governs reading both.
+        if name == source { Ok(()) } else { self.check(Permission::Read, Resource::Exchange, source) }
+    }
+
+    /// Checks a new binding as [`Access::check_unbind`] does. Repeating an existing one changes nothing and needs less.
+    pub fn check_bind(&self, source: &[u8], binding: &Binding) -> Result<(), Refusal> {
+        let exists = self.vhost.topology.lock().exchanges.get(source).is_some_and(|one| one.bindings.contains(binding));
+        if !exists {
+            return self.check_unbind(source, &binding.target);
+        }
+        let (resource, name) = resource_of(&binding.target);
+        self.check(Permission::Inspect, resource, name)?;
+        self.check(Permission::Inspect, Resource::Exchange, source)
+    }
+
+    /// Checks the dead-letter exchange of a new queue. The server moves dead letters on behalf of the queue's creator.
+    pub fn check_dead_letter_exchange(&self, queue: &[u8], policy: &Policy) -> Result<(), Refusal> {
+        let Some(exchange) = &policy.dead_letters_to else { return Ok(()) };
+        self.check(Permission::Read, Resource::Queue, queue)?;
+        match (&exchange[..], &policy.dead_letter_key) {
+            (b"", Some(key)) => self.check(Permission::Write, Resource::Queue, key)?,
+            (b"", None) => self.check_all_keys("every queue (the default exchange without a routing key)")?,
+            _ => self.check(Permission::Write, Resource::Exchange, exchange)?,
+        }
+        let Some(key) = &policy.dead_letter_key else { return Ok(()) };
+        let mut topology = self.vhost.topology.lock();
+        let route = topology.route(exchange, key, None).unwrap_or_default();
+        self.check_dead_letter_route(&mut topology, &route, key, None)
+    }
+
+    /// Checks a message that goes to `route`. If dead-lettering can pass its routing key to the default exchange, the
+    /// sender needs write permission for the queue of that name.
+    pub fn check_dead_letter_route(
+        &self,
+        topology: &mut Topology,
+        route: &[Routed],
+        key: &[u8],
+        headers: Option<&Table<'_>>,
+    ) -> Result<(), Refusal> {
+        let is_other_queue = || topology.queues.contains_key(key) && route.iter().all(|one| *one.queue != *key);
+        if self.is_limited() && is_other_queue() && topology.dead_letters_to_default(route, key, headers) {
+            return self.check(Permission::Write, Resource::Queue, key);
+        }
+        Ok(())
+    }
+
+    fn test_permission(&self, permission: Permission, name: &[u8], logs: bool) -> bool {
+        match permission {
+            Permission::Write => self.test(&[b"AMQP", b"PUBLISH", b"", b"", name, b"ADD", b"0"], logs),
+            Permission::Delete => self.test(&[b"QPURGE", name], logs),
+            Permission::Consume => self.test(&[b"AMQP", b"TAKE", b"", b"0", b"0", name, b"1"], logs),
+            Permission::Read => {
+                self.allows(Permission::Consume, name) || self.test(&[b"AMQP", b"READ", name, b""], logs)
+            }
+            Permission::List => self.allows(Permission::Read, name) || self.test(&[b"QSTAT", name], logs),
+            Permission::Inspect => {
+                self.allows(Permission::Write, name)
+                    || self.allows(Permission::Delete, name)
+                    || self.test_permission(Permission::List, name, logs)
+            }
+        }
+    }
+
+    fn allows_everything(&self) -> bool {
+        !self.is_limited() && !config::renamed_commands::are_any()
+    }
+
+    fn test(&self, command: &[&[u8]], logs: bool) -> bool {
+        // Without the command AMQP, the protocol is disabled as a whole.
+        if table().is_renamed(b"AMQP") {
+            return false;
+        }
+        let mut ranges = Ranges::new();
+        ranges.begin_own();
+        for argument in command {
+            ranges.add(argument);
+        }
+        let args = ranges.args(&[]);
+        // A command that is renamed or disabled is allowed to nobody.
+        let Ok(resolved) = resolve(table(), &args) else { return false };
+        let is_allowed = may_run(&self.session, resolved, &args);
+        if !is_allowed && logs {
+            // Called only for the entry in ACL LOG. The client gets RabbitMQ's text.
+            _ = permit(self.server.host(), &self.session, resolved, &args);
+        }
+        is_allowed
+    }
+
+    fn refusal(&self, what: impl std::fmt::Display) -> Refusal {
+        let (vhost, user) = (&self.vhost.name, text(self.session.user.name()));
+        Refusal::access_refused(format_args!("access to {what} in vhost '{vhost}' refused for user '{user}'"))
+    }
+}
+
+/// The kind and the name of a binding's destination.
+pub fn resource_of(target: &Target) -> (Resource, &[u8]) {
+    match target {
+        Target::Queue(name) => (Resource::Queue, name),
+        Target::Exchange(name) => (Resource::Exchange, name),
+    }
+}

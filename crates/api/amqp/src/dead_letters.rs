@@ -1,0 +1,290 @@
+//! Messages that a queue gives up: rejected, expired, pushed out, or returned too often. If the queue names an exchange for
+//! them, they go there, and leave their queue in the same step. Otherwise they are deleted.
+//!
+//! The header `x-death` tells where a message died, the last place first: as RabbitMQ writes it.
+//!
+//! Invariant: a message that comes back to a queue in which it died goes there only if a consumer has rejected it on the
+//! way. Otherwise it would circle for ever.
+
+use crate::broker::{Broker, Vhost};
+use crate::changes;
+use crate::message::{Given, Kept, Replied};
+use crate::policy::Policy;
+use crate::publish::{Addressed, address};
+use crate::refusal::logged;
+use crate::topology::Name;
+use service::executor::{CallError, ErrorCode, Executor};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
+use wire::amqp::fields::put_entry;
+use wire::amqp::{FieldValue, Properties, Table};
+
+/// Why a message is given up.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Reason {
+    /// A consumer does not want it.
+    Rejected,
+    /// It waited for too long.
+    Expired,
+    /// The queue is full.
+    MaxLength,
+    /// It came back too often.
+    DeliveryLimit,
+}
+
+impl Reason {
+    fn name(self) -> &'static [u8] {
+        match self {
+            Reason::Rejected => b"rejected",
+            Reason::Expired => b"expired",
+            Reason::MaxLength => b"maxlen",
+            Reason::DeliveryLimit => b"delivery_limit",
+        }
+    }
+}
+
+/// Messages that are looked at in one step.
+const PART_MESSAGES: &[u8] = b"100";
+/// After so many steps, other queues have their turn.
+const PARTS_MAX: usize = 10;
+/// Pause before messages that could not be moved are tried again.
+pub const RETRY: Duration = Duration::from_secs(1);
+
+/// A queue and its vhost, with what is needed to change it.
+pub struct Undertaker<'u> {
+    /// The state that all connections share.
+    pub broker: &'u Arc<Broker>,
+    /// The virtual host.
+    pub vhost: &'u Vhost,
+    /// The queue.
+    pub queue: &'u Name,
+    /// What its arguments mean.
+    pub policy: &'u Policy,
+    /// Runs the commands.
+    pub executor: Executor,
+}
+
+/// Gives up the messages of a queue that have expired, and those beyond its length.
+pub async fn cut(broker: &Arc<Broker>, vhost: &Vhost, queue: &Name, policy: &Policy) {
+    let executor = broker.executor(vhost);
+    let mut undertaker = Undertaker { broker, vhost, queue, policy, executor };
+    if policy.dead_letters_to.is_some() {
+        undertaker.cut(None, None, Reason::Expired).await;
+    }
+    if policy.drops() {
+        undertaker.cut(policy.length_max, policy.length_bytes_max, Reason::MaxLength).await;
+    }
+}
+
+impl Undertaker<'_> {
+    async fn cut(&mut self, length_max: Option<u64>, bytes_max: Option<u64>, reason: Reason) {
+        let length_max = length_max.map_or_else(|| "-1".to_owned(), |limit| limit.to_string());
+        let bytes_max = bytes_max.unwrap_or(i64::MAX as u64).to_string();
+        for _ in 0..PARTS_MAX {
+            let words =
+                [&b"AMQP"[..], b"CUT", &self.queue[..], length_max.as_bytes(), PART_MESSAGES, bytes_max.as_bytes()];
+            let reply = match self.executor.call(&words).await {
+                Ok(reply) => reply.to_vec(),
+                Err(CallError::Reply(error)) if error.is_out_of_space() => {
+                    return self.broker.look_at(self.vhost, self.queue, Instant::now() + RETRY);
+                }
+                // The key is no longer a queue, or another node leads.
+                Err(_) => return,
+            };
+            let Some(messages) = Replied::read(&reply) else { return };
+            let next_ms = messages.first;
+            let messages: Vec<Given<'_>> = messages.collect();
+            if !messages.is_empty() && !self.bury(reason, &messages).await {
+                self.broker.look_at(self.vhost, self.queue, Instant::now() + RETRY);
+                return;
+            }
+            let left_ms = next_ms - self.broker.server.now().0;
+            if next_ms == 0 || 0 < left_ms || messages.is_empty() {
+                // Without an exchange for dead letters, the queue itself removes what has expired.
+                if next_ms != 0 && self.policy.dead_letters_to.is_some() {
+                    let left = Duration::from_millis(left_ms.max(1).unsigned_abs());
+                    self.broker.look_at(self.vhost, self.queue, Instant::now() + left);
+                }
+                return;
+            }
+        }
+        self.broker.look_at(self.vhost, self.queue, Instant::now());
+    }
+
+    /// Gives up messages that nobody else has. Returns false if some must stay, which are back in line then.
+    pub async fn bury(&mut self, reason: Reason, messages: &[Given<'_>]) -> bool {
+        let mut deleted: Vec<&[u8]> = vec![b"DELJOB"];
+        let mut returned: Vec<&[u8]> = vec![b"ENQUEUE"];
+        for message in messages {
+            match self.move_on(reason, message).await {
+                Moved::Yes => {}
+                Moved::Nowhere => deleted.push(message.id),
+                Moved::NotNow => returned.push(message.id),
+            }
+        }
+        // If another node leads by now, it requeues these messages.
+        if 1 < deleted.len() {
+            _ = logged(self.executor.call(&deleted).await, "delete dead messages");
+        }
+        if 1 < returned.len() {
+            _ = logged(self.executor.call(&returned).await, "requeue messages that cannot be dead-lettered yet");
+        }
+        returned.len() == 1
+    }
+
+    /// Sends on a message that the queue does not have, because it was refused.
+    pub async fn copy(&mut self, reason: Reason, message: &Given<'_>) {
+        self.move_on(reason, message).await;
+    }
+
+    async fn move_on(&mut self, reason: Reason, message: &Given<'_>) -> Moved {
+        let Some(exchange) = &self.policy.dead_letters_to else { return Moved::Nowhere };
+        let key = self.policy.dead_letter_key.as_deref().unwrap_or(message.kept.key);
+        let old = Properties::decode(message.kept.properties).unwrap_or_default();
+        let now_ms = self.broker.server.now().0;
+        let headers = headers_of(&old, message, self.queue, reason, now_ms.max(0) as u64 / 1000);
+        let table = Table::of(&headers).expect("it was written here");
+        let properties = Properties { headers: Some(table), expiration: None, ..old };
+        let (route, deletions) = {
+            let mut topology = self.vhost.topology.lock();
+            (topology.route(exchange, key, Some(&table)), self.vhost.deletions.load(Ordering::SeqCst))
+        };
+        let died_before = |queue: &[u8]| {
+            let deaths = old.headers.and_then(|headers| headers.find(b"x-death"));
+            let deaths: Vec<Table<'_>> = deaths.iter().flat_map(FieldValue::elements).filter_map(as_table).collect();
+            let has = |death: &Table<'_>, name: &[u8], text: &[u8]| {
+                death.find(name).and_then(|value| value.as_text()) == Some(text)
+            };
+            let was_rejected = reason == Reason::Rejected || deaths.iter().any(|one| has(one, b"reason", b"rejected"));
+            !was_rejected && (queue == &self.queue[..] || deaths.iter().any(|one| has(one, b"queue", queue)))
+        };
+        let routed = route.iter().flat_map(|route| route.iter()).filter(|one| !died_before(&one.queue));
+        let addressed: Vec<Addressed> = routed.map(|routed| address(routed, &properties, None)).collect();
+        if addressed.is_empty() {
+            return Moved::Nowhere;
+        }
+        let (mut bytes, mut kept) = (Vec::new(), Vec::new());
+        properties.encode(&mut bytes);
+        Kept { exchange, key, properties: &bytes }.encode(&mut kept);
+        let mut words: Vec<&[u8]> = vec![b"AMQP", b"PUBLISH", &kept, message.body];
+        for one in &addressed {
+            one.add_words(&mut words);
+        }
+        if !message.id.is_empty() {
+            words.extend([&self.queue[..], b"DROP", message.id]);
+        }
+        match self.executor.call(&words).await {
+            Ok(_) => {}
+            Err(CallError::Reply(error)) if error.code() == ErrorCode::MaxLen => return Moved::Nowhere,
+            Err(_) => return Moved::NotNow,
+        }
+        changes::drop_strays(self.broker, self.vhost, deletions, addressed.iter().map(Addressed::queue)).await;
+        for one in &addressed {
+            one.follow_up(self.broker, self.vhost, true).await;
+        }
+        Moved::Yes
+    }
+}
+
+enum Moved {
+    Yes,
+    /// No queue wants it.
+    Nowhere,
+    /// Something is wrong that may pass.
+    NotNow,
+}
+
+fn as_table(value: FieldValue<'_>) -> Option<Table<'_>> {
+    if let FieldValue::Table(table) = value { Some(table) } else { None }
+}
+
+/// The headers of a message that died now, in seconds since 1970.
+fn headers_of(old: &Properties<'_>, message: &Given<'_>, queue: &[u8], reason: Reason, now: u64) -> Vec<u8> {
+    let before = old.headers.unwrap_or_default();
+    let mut headers = Vec::new();
+    for (name, value) in before.iter().filter(|(name, _)| *name != b"x-death") {
+        put_entry(&mut headers, name, &value);
+    }
+    let first = [
+        (&b"x-first-death-exchange"[..], message.kept.exchange),
+        (b"x-first-death-queue", queue),
+        (b"x-first-death-reason", reason.name()),
+    ];
+    for (name, text) in first {
+        if before.find(name).is_none() {
+            put_entry(&mut headers, name, &FieldValue::Text(text));
+        }
+    }
+    let deaths = before.find(b"x-death");
+    let deaths: Vec<Table<'_>> = deaths.iter().flat_map(FieldValue::elements).filter_map(as_table).collect();
+    let is_same = |death: &&Table<'_>| {
+        let text = |name: &[u8]| death.find(name).and_then(|value| value.as_text());
+        text(b"queue") == Some(queue) && text(b"reason") == Some(reason.name())
+    };
+    let same = deaths.iter().find(is_same);
+    // A client may have sent any number.
+    let count = same.and_then(|death| death.find(b"count")?.as_int()).unwrap_or(0).saturating_add(1);
+    let (mut death, mut keys) = (Vec::new(), Vec::new());
+    FieldValue::Text(message.kept.key).encode(&mut keys);
+    put_entry(&mut death, b"count", &FieldValue::Int(b'l', count));
+    put_entry(&mut death, b"reason", &FieldValue::Text(reason.name()));
+    put_entry(&mut death, b"queue", &FieldValue::Text(queue));
+    put_entry(&mut death, b"time", &FieldValue::Time(now));
+    put_entry(&mut death, b"exchange", &FieldValue::Text(message.kept.exchange));
+    put_entry(&mut death, b"routing-keys", &FieldValue::Array(&keys));
+    if let Some(expiration) = old.expiration {
+        put_entry(&mut death, b"original-expiration", &FieldValue::Text(expiration));
+    }
+    let mut all = Vec::new();
+    FieldValue::Table(Table::of(&death).expect("it was written here")).encode(&mut all);
+    for death in deaths.iter().filter(|death| !is_same(death)) {
+        FieldValue::Table(*death).encode(&mut all);
+    }
+    put_entry(&mut headers, b"x-death", &FieldValue::Array(&all));
+    headers
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn deaths_are_counted_by_queue_and_reason_and_the_last_comes_first() {
+        let kept = Kept { exchange: b"e", key: b"k", properties: b"" };
+        let message = Given { id: b"", attempts: 0, kept, body: b"" };
+        let first = headers_of(&Properties::default(), &message, b"q", Reason::Expired, 7);
+        let again = |headers: &[u8], queue: &[u8], reason| {
+            let headers = Some(Table::of(headers).expect("a table"));
+            headers_of(&Properties { headers, ..Properties::default() }, &message, queue, reason, 8)
+        };
+        let third = again(&again(&first, b"other", Reason::Rejected), b"q", Reason::Expired);
+        let table = Table::of(&third).expect("a table");
+        assert_eq!(table.find(b"x-first-death-reason"), Some(FieldValue::Text(b"expired")));
+        let deaths = table.find(b"x-death").expect("it died");
+        let deaths: Vec<Table<'_>> = deaths.elements().filter_map(as_table).collect();
+        let told: Vec<_> = deaths.iter().map(|death| (death.find(b"queue"), death.find(b"count"))).collect();
+        let [text, count] = [FieldValue::Text(b"q"), FieldValue::Int(b'l', 2)];
+        assert_eq!(told[0], (Some(text), Some(count)));
+        assert_eq!(told[1], (Some(FieldValue::Text(b"other")), Some(FieldValue::Int(b'l', 1))));
+        assert_eq!(told.len(), 2);
+    }
+
+    #[test]
+    fn a_count_of_deaths_that_a_client_sent_may_be_the_largest_number() {
+        let (mut death, mut all, mut headers) = (Vec::new(), Vec::new(), Vec::new());
+        put_entry(&mut death, b"count", &FieldValue::Int(b'l', i64::MAX));
+        put_entry(&mut death, b"queue", &FieldValue::Text(b"q"));
+        put_entry(&mut death, b"reason", &FieldValue::Text(b"expired"));
+        FieldValue::Table(Table::of(&death).expect("a table")).encode(&mut all);
+        put_entry(&mut headers, b"x-death", &FieldValue::Array(&all));
+        let headers = Some(Table::of(&headers).expect("a table"));
+        let kept = Kept { exchange: b"e", key: b"k", properties: b"" };
+        let message = Given { id: b"", attempts: 0, kept, body: b"" };
+        let old = Properties { headers, ..Properties::default() };
+        let now = headers_of(&old, &message, b"q", Reason::Expired, 7);
+        let deaths = Table::of(&now).expect("a table").find(b"x-death").expect("it died");
+        let count = deaths.elements().find_map(as_table).and_then(|death| death.find(b"count")?.as_int());
+        assert_eq!(count, Some(i64::MAX));
+    }
+}

@@ -1,0 +1,297 @@
+//! What clients declare, bind and delete: exchanges and queues.
+//!
+//! Deliberately not here: what is refused (`declared.rs`), and how it is kept (`changes.rs`).
+
+use crate::access::{Permission, Resource};
+use crate::broker::Vhost;
+use crate::changes;
+use crate::connection::AmqpConnection;
+use crate::declared::{
+    Declared, add_exchange, add_queue, check_declare, compare_exchange, compare_queue, no_exchange, no_queue,
+    refuse_reserved, text, validate_binding,
+};
+use crate::names::generated;
+use crate::refusal::{Refusal, Stop};
+use crate::topology::{Binding, ExchangeKind, Name, Queue, Target, Topology};
+use std::sync::Arc;
+use std::time::Instant;
+use wire::amqp::{Method, Table};
+
+impl AmqpConnection {
+    /// A queue that was declared and that this connection may use.
+    pub(super) fn declared<'t>(
+        &self,
+        topology: &'t mut Topology,
+        vhost: &Vhost,
+        name: &[u8],
+    ) -> Result<&'t mut Queue, Refusal> {
+        let queue = topology.queues.get_mut(name).ok_or_else(|| no_queue(name, vhost))?;
+        if queue.owner.is_some_and(|owner| owner != self.executor.client().id()) {
+            return Err(Refusal::resource_locked(format_args!(
+                "cannot obtain exclusive access to locked queue '{}' in vhost '{}'. It could be originally declared on \
+                 another connection or the exclusive property value does not match that of the original declaration.",
+                text(name),
+                vhost.name
+            )));
+        }
+        Ok(queue)
+    }
+
+    /// The queue that a method names. An empty name stands for the queue that the channel declared last.
+    pub(super) fn named(&mut self, number: u16, queue: &[u8]) -> Result<Name, Refusal> {
+        if !queue.is_empty() {
+            return Ok(queue.into());
+        }
+        let last = self.channel(number).queue_last.clone();
+        last.ok_or_else(|| Refusal::not_found("no previously declared queue"))
+    }
+
+    fn answer_unless(&mut self, no_wait: bool, number: u16, method: &Method<'_>) {
+        if !no_wait {
+            self.say(number, method);
+        }
+    }
+
+    /// Answers the methods of exchanges and queues. Returns false if it is another one.
+    pub(super) async fn answer_declaration(&mut self, number: u16, method: &Method<'_>) -> Result<bool, Stop> {
+        let (vhost, broker) = (self.vhost(), Arc::clone(&self.broker));
+        match *method {
+            Method::ExchangeDeclare { .. } => self.declare_exchange(number, method).await?,
+            Method::QueueDeclare { .. } => self.declare_queue(number, method).await?,
+            Method::ExchangeDelete { exchange, if_unused, no_wait, .. } => {
+                refuse_reserved("exchange", exchange)?;
+                self.access().check(Permission::Delete, Resource::Exchange, exchange)?;
+                let mut changes = changes::begin(&broker, &vhost).await;
+                let is_used = vhost.topology.lock().exchanges.get(exchange).is_some_and(|one| !one.bindings.is_empty());
+                if if_unused && is_used {
+                    let name = text(exchange);
+                    return Err(Refusal::precondition_failed(format_args!(
+                        "exchange '{name}' in vhost '{}' in use",
+                        vhost.name
+                    ))
+                    .into());
+                }
+                changes.delete_exchange(&exchange.into()).await?;
+                self.executor.depend_on(changes.token());
+                self.answer_unless(no_wait, number, &Method::ExchangeDeleteOk {});
+            }
+            Method::ExchangeBind { destination, source, routing_key, no_wait, arguments, .. } => {
+                let binding = binding(routing_key, Target::Exchange(destination.into()), &arguments);
+                self.change_binding(&vhost, source, binding, true).await?;
+                self.answer_unless(no_wait, number, &Method::ExchangeBindOk {});
+            }
+            Method::ExchangeUnbind { destination, source, routing_key, no_wait, arguments, .. } => {
+                let binding = binding(routing_key, Target::Exchange(destination.into()), &arguments);
+                self.change_binding(&vhost, source, binding, false).await?;
+                self.answer_unless(no_wait, number, &Method::ExchangeUnbindOk {});
+            }
+            Method::QueueBind { queue, exchange, routing_key, no_wait, arguments, .. } => {
+                let name = self.named(number, queue)?;
+                // RabbitMQ has this rule from the specification.
+                let key = if queue.is_empty() && routing_key.is_empty() { &name[..] } else { routing_key };
+                let binding = binding(key, Target::Queue(Arc::clone(&name)), &arguments);
+                self.change_binding(&vhost, exchange, binding, true).await?;
+                self.answer_unless(no_wait, number, &Method::QueueBindOk {});
+            }
+            Method::QueueUnbind { queue, exchange, routing_key, arguments, .. } => {
+                let name = self.named(number, queue)?;
+                let key = if queue.is_empty() && routing_key.is_empty() { &name[..] } else { routing_key };
+                let binding = binding(key, Target::Queue(Arc::clone(&name)), &arguments);
+                self.change_binding(&vhost, exchange, binding, false).await?;
+                self.say(number, &Method::QueueUnbindOk {});
+            }
+            Method::QueuePurge { queue, no_wait, .. } => {
+                let name = self.named(number, queue)?;
+                self.access().check(Permission::Delete, Resource::Queue, &name)?;
+                self.declared(&mut vhost.topology.lock(), &vhost, &name)?;
+                let count = self.executor.query(&[b"QPURGE", &name]).await?.integer();
+                let message_count = u32::try_from(count).unwrap_or(u32::MAX);
+                self.answer_unless(no_wait, number, &Method::QueuePurgeOk { message_count });
+            }
+            Method::QueueDelete { queue, if_unused, if_empty, no_wait, .. } => {
+                let name = self.named(number, queue)?;
+                let message_count = self.delete_queue(&vhost, &name, if_unused, if_empty).await?;
+                self.answer_unless(no_wait, number, &Method::QueueDeleteOk { message_count });
+            }
+            _ => return Ok(false),
+        }
+        Ok(true)
+    }
+
+    async fn change_binding(
+        &mut self,
+        vhost: &Vhost,
+        source: &[u8],
+        binding: Binding,
+        is_there: bool,
+    ) -> Result<(), Stop> {
+        let broker = Arc::clone(&self.broker);
+        let mut changes = changes::begin(&broker, vhost).await;
+        if source.is_empty() || binding.target == Target::Exchange([][..].into()) {
+            return Err(Refusal::access_refused("operation not permitted on the default exchange").into());
+        }
+        if is_there {
+            self.access().check_bind(source, &binding)?;
+            let mut topology = vhost.topology.lock();
+            match &binding.target {
+                Target::Queue(name) => _ = self.declared(&mut topology, vhost, name)?,
+                Target::Exchange(name) if !topology.exchanges.contains_key(name) => {
+                    return Err(no_exchange(name, vhost).into());
+                }
+                Target::Exchange(_) => {}
+            }
+            validate_binding(topology.exchanges.get(source).ok_or_else(|| no_exchange(source, vhost))?, &binding)?;
+        } else {
+            self.access().check_unbind(source, &binding.target)?;
+            // A missing queue has no binding to remove, but an exclusive one belongs to its connection.
+            if let Target::Queue(name) = &binding.target {
+                self.check_owner(vhost, name)?;
+            }
+        }
+        let source = source.into();
+        if is_there {
+            changes.bind(&source, binding).await?;
+        } else {
+            changes.unbind(&source, binding).await?;
+        }
+        self.executor.depend_on(changes.token());
+        Ok(())
+    }
+
+    async fn delete_queue(&mut self, vhost: &Vhost, name: &Name, if_unused: bool, if_empty: bool) -> Result<u32, Stop> {
+        self.access().check(Permission::Delete, Resource::Queue, name)?;
+        let broker = Arc::clone(&self.broker);
+        let mut changes = changes::begin(&broker, vhost).await;
+        let is_used = match self.declared(&mut vhost.topology.lock(), vhost, name) {
+            Ok(queue) => !queue.consumers.is_empty(),
+            // It is gone, as wanted.
+            Err(refusal) if refusal.code == 404 => return Ok(0),
+            Err(refusal) => return Err(refusal.into()),
+        };
+        let refuse = |why| {
+            let refusal = format_args!("queue '{}' in vhost '{}' {why}", text(name), vhost.name).to_string();
+            Stop::from(Refusal::precondition_failed(refusal))
+        };
+        if if_unused && is_used {
+            return Err(refuse("in use"));
+        }
+        if if_empty && changes.length(name).await?.is_some_and(|length| length != 0) {
+            return Err(refuse("not empty"));
+        }
+        let message_count = changes.delete_queue(name).await?;
+        self.executor.depend_on(changes.token());
+        Ok(message_count)
+    }
+
+    /// Refuses a queue that is exclusive to another connection.
+    fn check_owner(&self, vhost: &Vhost, name: &[u8]) -> Result<(), Refusal> {
+        let mut topology = vhost.topology.lock();
+        if topology.queues.contains_key(name) {
+            self.declared(&mut topology, vhost, name)?;
+        }
+        Ok(())
+    }
+
+    async fn declare_queue(&mut self, number: u16, method: &Method<'_>) -> Result<(), Stop> {
+        let Method::QueueDeclare { queue, passive, durable, exclusive, auto_delete, no_wait, arguments, .. } = *method
+        else {
+            return Ok(());
+        };
+        let (vhost, broker) = (self.vhost(), Arc::clone(&self.broker));
+        let name: Name = match queue {
+            b"" if passive => self.named(number, queue)?,
+            b"" => generated(&broker.server, "amq.gen-"),
+            queue => queue.into(),
+        };
+        let mut changes = changes::begin(&broker, &vhost).await;
+        check_declare(self.access(), Resource::Queue, &name, passive)?;
+        let wish = Declared { is_durable: durable, is_exclusive: exclusive, is_auto_delete: auto_delete, arguments };
+        let mut consumer_count = self.find_queue(&vhost, &name, (!passive).then_some(&wish))?;
+        if consumer_count.is_none() {
+            if passive {
+                return Err(no_queue(&name, &vhost).into());
+            }
+            if !queue.is_empty() {
+                refuse_reserved("queue", &name)?;
+            }
+            let (access, owner) = (self.access(), exclusive.then(|| self.executor.client().id()));
+            add_queue(access, &mut changes, &name, &wish, owner).await?;
+            consumer_count = Some(0);
+        }
+        let length = changes.length(&name).await?;
+        let message_count = length.ok_or_else(|| {
+            Refusal::precondition_failed(format_args!("the key '{}' has another type than a queue", text(&name)))
+        })?;
+        self.executor.depend_on(changes.token());
+        self.channel(number).queue_last = Some(Arc::clone(&name));
+        let consumer_count = consumer_count.unwrap_or(0);
+        self.answer_unless(no_wait, number, &Method::QueueDeclareOk { queue: &name, message_count, consumer_count });
+        Ok(())
+    }
+
+    /// The number of consumers of a queue that is there, after comparing it with `wish`.
+    fn find_queue(&self, vhost: &Vhost, name: &[u8], wish: Option<&Declared<'_>>) -> Result<Option<u32>, Refusal> {
+        let mut topology = vhost.topology.lock();
+        if !topology.queues.contains_key(name) {
+            return Ok(None);
+        }
+        let queue = self.declared(&mut topology, vhost, name)?;
+        queue.used_at = Instant::now();
+        if let Some(wish) = wish {
+            compare_queue(vhost, name, wish, queue)?;
+        }
+        Ok(Some(queue.consumers.len() as u32))
+    }
+
+    async fn declare_exchange(&mut self, number: u16, method: &Method<'_>) -> Result<(), Stop> {
+        let Method::ExchangeDeclare {
+            exchange: name,
+            kind,
+            passive,
+            durable,
+            auto_delete,
+            internal,
+            no_wait,
+            arguments,
+            ..
+        } = *method
+        else {
+            return Ok(());
+        };
+        let (vhost, broker) = (self.vhost(), Arc::clone(&self.broker));
+        let mut changes = changes::begin(&broker, &vhost).await;
+        let known = ExchangeKind::of(kind);
+        if !passive && known.is_none() {
+            return Err(Refusal::command_invalid(format_args!("unknown exchange type '{}'", text(kind))).into());
+        }
+        if name.is_empty() {
+            return Err(Refusal::access_refused("operation not permitted on the default exchange").into());
+        }
+        check_declare(self.access(), Resource::Exchange, name, passive)?;
+        let wish = Declared { is_durable: durable, is_exclusive: false, is_auto_delete: auto_delete, arguments };
+        let is_there = {
+            let topology = vhost.topology.lock();
+            let current = topology.exchanges.get(name);
+            if let Some(current) = current.filter(|_| !passive) {
+                compare_exchange(&vhost, name, (kind, internal), &wish, current)?;
+            }
+            current.is_some()
+        };
+        match known {
+            _ if is_there => {}
+            Some(kind) if !passive => {
+                let access = self.access();
+                add_exchange(access, &mut changes, &name.into(), (kind, internal), &wish).await?;
+                self.executor.depend_on(changes.token());
+            }
+            _ => return Err(no_exchange(name, &vhost).into()),
+        }
+        self.answer_unless(no_wait, number, &Method::ExchangeDeclareOk {});
+        Ok(())
+    }
+}
+
+/// A binding as it is kept.
+pub fn binding(key: &[u8], target: Target, arguments: &Table<'_>) -> Binding {
+    Binding { key: key.into(), target, arguments: arguments.as_bytes().into() }
+}

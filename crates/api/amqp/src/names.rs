@@ -1,0 +1,23 @@
+//! Names that the server chooses, and those that it keeps for itself.
+
+use crate::topology::Name;
+use service::Server;
+
+const LETTERS: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";
+const LETTER_COUNT: usize = 22;
+
+/// A name that nothing has yet.
+pub fn generated(server: &Server, head: &str) -> Name {
+    let mut name = head.as_bytes().to_vec();
+    let mut random = u128::from(server.host().random()) << 64 | u128::from(server.host().random());
+    for _ in 0..LETTER_COUNT {
+        name.push(LETTERS[(random % 64) as usize]);
+        random /= 64;
+    }
+    name.into()
+}
+
+/// Whether only the server may create something with this name.
+pub fn is_reserved(name: &[u8]) -> bool {
+    name.starts_with(b"amq.")
+}

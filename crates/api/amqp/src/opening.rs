@@ -1,0 +1,157 @@
+//! The way to an open connection, and its end: the methods of channel 0.
+
+use crate::access::Access;
+use crate::broker::Shown;
+use crate::connection::{AmqpConnection, Background, Stage};
+use crate::login;
+use crate::refusal::{Refusal, Stop};
+use env::{Entropy, RealEntropy};
+use service::socket::End;
+use std::sync::Arc;
+use std::time::Duration;
+use wire::amqp::fields::put_entry;
+use wire::amqp::method::LongText;
+use wire::amqp::{FieldValue, Method, PROTOCOL_HEADER, Table};
+
+/// Largest frame, as RabbitMQ has it.
+pub const FRAME_BYTES_MAX: u32 = 128 << 10;
+const FRAME_BYTES_MIN: u32 = 4096;
+/// Most channels, as RabbitMQ has them.
+const CHANNEL_MAX: u16 = 2047;
+const HEARTBEAT_SECONDS: u16 = 60;
+/// What a client may do that others could not: RabbitMQ's names.
+const CAPABILITIES: [&str; 9] = [
+    "publisher_confirms",
+    "exchange_exchange_bindings",
+    "basic.nack",
+    "consumer_cancel_notify",
+    "connection.blocked",
+    "consumer_priorities",
+    "authentication_failure_close",
+    "per_consumer_qos",
+    "direct_reply_to",
+];
+
+impl AmqpConnection {
+    /// Answers the first bytes of a client with connection.start. Returns how many they are; `None` if more must arrive.
+    pub(super) async fn answer_header(&mut self, input: &[u8]) -> Result<Option<usize>, End> {
+        if input.len() < PROTOCOL_HEADER.len() {
+            return Ok(None);
+        }
+        if !input.starts_with(PROTOCOL_HEADER) {
+            self.out.extend_from_slice(PROTOCOL_HEADER);
+            return Err(self.say_farewell(End::Protocol).await);
+        }
+        self.introduce();
+        Ok(Some(PROTOCOL_HEADER.len()))
+    }
+
+    /// connection.start.
+    fn introduce(&mut self) {
+        let mut capabilities = Vec::new();
+        for capability in CAPABILITIES {
+            put_entry(&mut capabilities, capability.as_bytes(), &FieldValue::Bool(true));
+        }
+        let mut properties = Vec::new();
+        let capabilities = Table::of(&capabilities).expect("it was written here");
+        put_entry(&mut properties, b"capabilities", &FieldValue::Table(capabilities));
+        let texts = [
+            ("cluster_name", "larder"),
+            ("copyright", ""),
+            ("platform", "Larder"),
+            ("product", "Larder"),
+            // Some clients choose by RabbitMQ's version what they may use.
+            ("version", "3.10.8"),
+            ("larder_version", env!("CARGO_PKG_VERSION")),
+        ];
+        for (name, text) in texts {
+            put_entry(&mut properties, name.as_bytes(), &FieldValue::Text(text.as_bytes()));
+        }
+        let properties = Table::of(&properties).expect("it was written here");
+        let (mechanisms, locales) = (LongText(b"PLAIN AMQPLAIN"), LongText(b"en_US"));
+        self.say(0, &Method::Start { major: 0, minor: 9, properties, mechanisms, locales });
+        self.enter(Stage::Start);
+    }
+
+    /// Answers a method of the connection itself.
+    pub(super) async fn answer_on_connection(&mut self, method: &Method<'_>) -> Result<(), Stop> {
+        match (*method, self.stage()) {
+            (Method::CloseOk {}, _) => return Err(End::Closed.into()),
+            (Method::Close { .. }, _) => {
+                self.clean_up().await;
+                self.channels.clear();
+                self.say(0, &Method::CloseOk {});
+                return Err(self.say_farewell(End::Closed).await.into());
+            }
+            (_, Stage::Closing) => {}
+            (Method::StartOk { properties, mechanism, response, .. }, Stage::Start) => {
+                self.properties = properties.as_bytes().to_vec();
+                let capabilities = properties.find(b"capabilities");
+                let understands = |name: &[u8]| match capabilities {
+                    Some(FieldValue::Table(table)) => table.find(name) == Some(FieldValue::Bool(true)),
+                    _ => false,
+                };
+                self.hears_blocked = understands(b"connection.blocked");
+                self.hears_cancel = understands(b"consumer_cancel_notify");
+                self.user = login::log_in(&mut self.executor, mechanism, response.0).await?;
+                if self.executor.server().is_away() {
+                    return Err(End::HandedOver.into());
+                }
+                let (channel_max, frame_max, heartbeat) = (CHANNEL_MAX, FRAME_BYTES_MAX, HEARTBEAT_SECONDS);
+                self.say(0, &Method::Tune { channel_max, frame_max, heartbeat });
+                self.enter(Stage::Tune);
+            }
+            (Method::TuneOk { channel_max, frame_max, heartbeat }, Stage::Tune) => {
+                if frame_max != 0 && frame_max < FRAME_BYTES_MIN {
+                    let text = format!(
+                        "negotiated frame_max = {frame_max} is lower than the minimum allowed value ({FRAME_BYTES_MIN})"
+                    );
+                    return Err(Refusal::not_allowed(text).into());
+                }
+                let frame_max = if frame_max == 0 { FRAME_BYTES_MAX } else { frame_max.min(FRAME_BYTES_MAX) };
+                self.frame_bytes_max = frame_max as usize;
+                self.channel_max = if channel_max == 0 { CHANNEL_MAX } else { channel_max.min(CHANNEL_MAX) };
+                self.heartbeat = Duration::from_secs(u64::from(heartbeat));
+                self.enter(Stage::Open);
+            }
+            (Method::Open { vhost, .. }, Stage::Open) => self.open(vhost).await?,
+            (Method::UpdateSecret { .. }, Stage::Ready) => self.say(0, &Method::UpdateSecretOk {}),
+            _ => return Err(Refusal::command_invalid("unexpected method on the connection").into()),
+        }
+        Ok(())
+    }
+
+    async fn open(&mut self, name: &[u8]) -> Result<(), Stop> {
+        let broker = Arc::clone(&self.broker);
+        let name = String::from_utf8_lossy(name);
+        let vhost = broker.vhost(name.as_bytes());
+        let vhost = Arc::clone(vhost.ok_or_else(|| Refusal::not_allowed(format_args!("vhost {name} not found")))?);
+        let access = Access::new(&broker.server, self.executor.session(), &vhost);
+        if !access.allows_vhost() {
+            let user = &self.user;
+            return Err(Refusal::not_allowed(format_args!("access to vhost '{name}' refused for user '{user}'")).into());
+        }
+        self.reign = broker.server.leader_epoch();
+        if !broker.load().await {
+            return Err(End::Killed.into());
+        }
+        self.executor.session().db = vhost.db;
+        self.executor.update_registry();
+        self.reply_secret = RealEntropy.random_u64().map_err(End::from)?;
+        let shown = Shown {
+            address: self.executor.client().address().to_owned(),
+            user: self.user.clone(),
+            account: Arc::clone(&self.executor.session().user),
+            vhost: vhost.name.clone(),
+            properties: std::mem::take(&mut self.properties),
+            mailbox: Arc::clone(&self.mailbox),
+            reply_secret: self.reply_secret,
+        };
+        broker.connections.lock().insert(self.executor.client().id(), shown);
+        self.background = Some(Background { consumer: self.executor.detached(), system: broker.executor(&vhost) });
+        (self.vhost, self.access) = (Some(vhost), Some(access));
+        self.enter(Stage::Ready);
+        self.say(0, &Method::OpenOk { reserved: b"" });
+        Ok(())
+    }
+}

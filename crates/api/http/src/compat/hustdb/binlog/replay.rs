@@ -1,0 +1,292 @@
+//! Replays hustdb's binlog: sends every record to its server once that server answers again.
+//!
+//! Invariant: a record is removed only when its server has answered and the data has not changed meanwhile, or when it cannot be
+//! sent at all, which is logged.
+
+use super::super::NOT_FOUND;
+use super::record::{Record, read_stamp};
+use super::request::{
+    ANSWER_BYTES_MAX, ANSWER_TIME_MAX, CONNECT_TIME_MAX, CurrentValue, NoAnswer, PeerAnswer, PeerRequest, connect,
+    within,
+};
+use super::{LOG_DB, LOG_KEY, hosts};
+use crate::client::Connection;
+use crate::compat::Seeds;
+use base::DbId;
+use config::{SettingId, Settings};
+use http_body_util::Full;
+use hyper::Request;
+use hyper::body::Bytes;
+use service::Server;
+use service::executor::{ErrorCode, Executor, OrEnded, root};
+use service::socket::End;
+use std::collections::{HashMap, HashSet};
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+use wire::value::Value;
+
+const PAGE_RECORDS: &[u8] = b"200";
+/// Pause between two attempts while a slow script runs.
+const SCRIPT_PAUSE: Duration = Duration::from_millis(100);
+/// Most open connections.
+const PEERS_MAX: usize = 64;
+/// Bytes of a record that a log line shows.
+const SHOWN_BYTES_MAX: usize = 128;
+
+/// Processes the binlog for as long as the server runs.
+pub async fn replay(server: Arc<Server>, compat: Arc<Seeds>) {
+    loop {
+        compat.binlog.left.notified().await;
+        // In a cluster only the leader does this.
+        let passed = if server.is_away() { Ok(Replayed::Partly) } else { replay_once(&server, &compat).await };
+        if let Err(end) = &passed {
+            tracing::warn!(?end, "hustdb's binlog was left half-way; it is gone over again");
+        }
+        if !matches!(passed, Ok(Replayed::All)) {
+            compat.binlog.left.notify_one();
+        }
+        let seconds = server.settings.number(const { SettingId::of("hustdb-binlog-interval") });
+        tokio::time::sleep(Duration::from_secs(seconds as u64)).await;
+    }
+}
+
+/// The result of one round through the log.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Replayed {
+    /// All records are processed.
+    All,
+    /// Some records remain.
+    Partly,
+}
+
+/// Goes through the log once, as a client of its own.
+async fn replay_once(server: &Arc<Server>, compat: &Arc<Seeds>) -> Result<Replayed, End> {
+    // It is listed as a client without a socket, so that operators see it and can kill it.
+    let nobody = SocketAddr::from(([127, 0, 0, 1], 0));
+    let Some(client) = server.clients.register(nobody, nobody, &-1, server.settings.clients_max()) else {
+        tracing::warn!("hustdb's binlog waits: there are maxclients clients");
+        return Ok(Replayed::Partly);
+    };
+    client.set_own();
+    let id = client.id();
+    let executor = Executor::new(Arc::clone(server), client, "hustdb-binlog");
+    let replay = Replay {
+        executor,
+        compat: Arc::clone(compat),
+        hosts: hosts(server, compat),
+        connected: HashMap::new(),
+        silent: HashSet::new(),
+        told: HashSet::new(),
+    };
+    let passed = { replay }.run().await;
+    server.clients.unregister(id);
+    passed
+}
+
+struct Replay {
+    executor: Executor,
+    compat: Arc<Seeds>,
+    /// See [`hosts`].
+    hosts: Vec<SocketAddr>,
+    connected: HashMap<SocketAddr, Connection>,
+    /// Servers that are not contacted again in this round.
+    silent: HashSet<SocketAddr>,
+    /// What was logged in this round.
+    told: HashSet<(SocketAddr, u16)>,
+}
+
+impl Replay {
+    async fn run(&mut self) -> Result<Replayed, End> {
+        let session = self.executor.session();
+        (session.user, session.is_authenticated) = (Arc::clone(root()), true);
+        self.executor.update_registry();
+        let (mut cursor, mut passed) = (b"0".to_vec(), Replayed::All);
+        loop {
+            let page = self.call(LOG_DB, &[b"HSCAN", LOG_KEY, &cursor, b"COUNT", PAGE_RECORDS]).await?;
+            let Value::Array(page) = &page else { return Ok(told_unreadable(&page)) };
+            let [Value::Bulk(next), Value::Array(records)] = &page[..] else { return Err(End::Io) };
+            for pair in records.chunks_exact(2) {
+                let [Value::Bulk(record), Value::Bulk(stamp)] = pair else { return Err(End::Io) };
+                if !self.replay_one(record, stamp).await? {
+                    passed = Replayed::Partly;
+                }
+            }
+            if next[..] == *b"0" {
+                return Ok(passed);
+            }
+            cursor.clone_from(next);
+        }
+    }
+
+    /// Runs a command in this database. While a slow script prevents that, this waits.
+    async fn call(&mut self, db: DbId, words: &[&[u8]]) -> Result<Value, End> {
+        loop {
+            self.executor.session().db = db;
+            match self.executor.query(words).await.or_ended()? {
+                Ok(value) => return Ok(value),
+                Err(error) if error.code() == ErrorCode::Busy => tokio::time::sleep(SCRIPT_PAUSE).await,
+                // Its callers keep the record unless they get the value that they expect.
+                Err(error) => return Ok(Value::Error(error.message().to_vec())),
+            }
+        }
+    }
+
+    /// Sends the current value for a record, and removes the record when the server has answered. Returns whether it
+    /// was removed.
+    async fn replay_one(&mut self, text: &[u8], stamp: &[u8]) -> Result<bool, End> {
+        let is_gone = self.send_one(text, stamp).await? && self.remove(text, stamp).await?;
+        if !is_gone {
+            self.call(LOG_DB, &[b"UNWATCH"]).await?;
+        }
+        Ok(is_gone)
+    }
+
+    /// Sends the current value for a record. The value is watched before it is read. Returns whether nothing remains to
+    /// be sent.
+    async fn send_one(&mut self, text: &[u8], stamp: &[u8]) -> Result<bool, End> {
+        let record = shown(text);
+        let (Some(about), Some((left, version))) = (Record::read(text), read_stamp(stamp)) else {
+            tracing::warn!(record, "what stands in hustdb:binlog is no record; it is removed");
+            return Ok(true);
+        };
+        let server = Arc::clone(self.executor.server());
+        let now = server.now();
+        let timeout = server.settings.number(const { SettingId::of("hustdb-binlog-timeout") });
+        if left.0.saturating_add(timeout * 1_000) < now.0 {
+            tracing::warn!(record, timeout, "a record of hustdb's binlog is given up after so many seconds");
+            return Ok(true);
+        }
+        if !self.hosts.is_empty() && !self.hosts.contains(&about.host) {
+            if self.told.insert((about.host, 0)) {
+                tracing::warn!(
+                    record,
+                    "hustdb's binlog has records for a server that hustdb-binlog-hosts does not list"
+                );
+            }
+            return Ok(false);
+        }
+        if self.silent.contains(&about.host) {
+            return Ok(false);
+        }
+        // Pairs and tables are in either database.
+        for db in [DbId(0), DbId(1)] {
+            self.call(db, &[b"WATCH", about.place()]).await?;
+        }
+        let state = match CurrentValue::read(self.call(DbId(0), &about.look()).await?) {
+            Ok(state) => state,
+            Err(error) => {
+                tracing::warn!(record, error, "what a record of hustdb's binlog is about cannot be read");
+                return Ok(false);
+            }
+        };
+        let Some(asked) = PeerRequest::each(&about, version, &state, now) else {
+            tracing::warn!(
+                record,
+                "an empty value, or a score that is no integer, is nothing for hustdb; the record is removed"
+            );
+            return Ok(true);
+        };
+        // The other server must not receive anything that could still be lost here.
+        self.executor.wait_committed().await.map_err(|_| End::Io)?;
+        for asked in asked {
+            if !self.send(about.host, &asked, &record, &server.settings).await {
+                return Ok(false);
+            }
+        }
+        Ok(true)
+    }
+
+    /// Sends a request. Returns whether it need not be sent again.
+    async fn send(&mut self, host: SocketAddr, asked: &PeerRequest, record: &str, settings: &Settings) -> bool {
+        let is_listed = self.hosts.contains(&host);
+        let login =
+            if is_listed { settings.text(const { SettingId::of("hustdb-binlog-auth") }) } else { String::new() };
+        let request = match asked.request(host, &login) {
+            Ok(request) => request,
+            Err(error) => {
+                tracing::warn!(record, %error, "what hustdb's binlog has cannot be said in HTTP; the record is removed");
+                return true;
+            }
+        };
+        let answered = self.ask(host, request).await;
+        let known_silent = &self.compat.binlog.silent;
+        if answered.is_ok() && known_silent.lock().remove(&host) {
+            tracing::info!(%host, "a server that hustdb's binlog is for answers again");
+        }
+        match answered {
+            Ok(PeerAnswer { status: 200, .. }) => true,
+            // There was nothing to remove.
+            Ok(PeerAnswer { status: NOT_FOUND | 412, .. }) if asked.removes => true,
+            Ok(PeerAnswer { status: status @ (400 | 401 | 412..=414 | 431), asks_who: false }) => {
+                tracing::warn!(
+                    record,
+                    status,
+                    "a server refuses what hustdb's binlog has for it; the record is removed"
+                );
+                true
+            }
+            Ok(PeerAnswer { status, asks_who }) => {
+                if self.told.insert((host, status)) {
+                    let hint = if asks_who {
+                        "hustdb-binlog-auth says who asks, and hustdb-binlog-hosts must list the server"
+                    } else {
+                        "the record stays"
+                    };
+                    tracing::warn!(record, status, hint, "a server does not take what hustdb's binlog has for it");
+                }
+                if 500 <= status {
+                    self.silent.insert(host);
+                }
+                false
+            }
+            Err(error) => {
+                if known_silent.lock().insert(host) {
+                    tracing::warn!(%host, %error, "a server that hustdb's binlog is for does not answer; its records wait");
+                }
+                self.silent.insert(host);
+                false
+            }
+        }
+    }
+
+    /// Removes a record, unless it or a watched key has changed. Returns whether it was removed.
+    async fn remove(&mut self, record: &[u8], stamp: &[u8]) -> Result<bool, End> {
+        self.call(LOG_DB, &[b"WATCH", LOG_KEY]).await?;
+        let current = self.call(LOG_DB, &[b"HGET", LOG_KEY, record]).await?;
+        let is_same = matches!(&current, Value::Bulk(current) if current[..] == *stamp);
+        if !is_same || self.compat.binlog.underway.lock().contains_key(record) {
+            return Ok(false);
+        }
+        self.call(LOG_DB, &[b"MULTI"]).await?;
+        self.call(LOG_DB, &[b"HDEL", LOG_KEY, record]).await?;
+        Ok(matches!(self.call(LOG_DB, &[b"EXEC"]).await?, Value::Array(_)))
+    }
+
+    /// Sends a request and waits for the answer, over an existing connection or a new one.
+    async fn ask(&mut self, host: SocketAddr, request: Request<Full<Bytes>>) -> Result<PeerAnswer, NoAnswer> {
+        let mut kept = self.connected.remove(&host);
+        let mut connection = if let Some(connection) = kept.take_if(Connection::is_reusable) {
+            connection
+        } else {
+            if PEERS_MAX <= self.connected.len() {
+                self.connected.clear();
+            }
+            within(CONNECT_TIME_MAX, connect(host)).await?
+        };
+        let response = within(ANSWER_TIME_MAX, async { Ok(connection.send(request, ANSWER_BYTES_MAX).await?) }).await?;
+        self.connected.insert(host, connection);
+        Ok(PeerAnswer { status: response.status, asks_who: response.header("www-authenticate").is_some() })
+    }
+}
+
+fn told_unreadable(reply: &Value) -> Replayed {
+    let error = if let Value::Error(error) = reply { shown(error) } else { String::new() };
+    tracing::warn!(error, "hustdb:binlog in database 2 is no log; nothing is sent");
+    Replayed::Partly
+}
+
+/// Makes bytes of unknown content safe for a log line.
+pub(super) fn shown(bytes: &[u8]) -> String {
+    bytes[..bytes.len().min(SHOWN_BYTES_MAX)].escape_ascii().to_string()
+}

@@ -1,0 +1,310 @@
+//! The API of hustdb's HA module, on `hustdb-ha-port`. It had several hustdb servers behind it, of which two kept each item.
+//!
+//! | file | what it does |
+//! |---|---|
+//! | `ha/one.rs` | answers from this server or its cluster, which is one to the client (`peer` 0) |
+//! | `ha/two.rs` | answers from the servers of a table, of which two keep each item |
+//! | `ha/placement.rs` | that table |
+//! | `ha/set_table.rs` | `set_table`, with the one-time ids of its clients |
+//! | `ha/pairing.rs` | what this server knows of the others, and which of two masters leads |
+//! | `ha/lead.rs` | writes of the master that leads |
+//! | `ha/join.rs` | how two masters get equal that were apart |
+//! | `ha/peer.rs` | what servers ask each other |
+//! | `ha/line.rs` | connections to other servers |
+//!
+//! A client sees 200 or 404: every error of a server is 404 with `Version: 0`. Where the module closed the connection without
+//! an answer (an unknown path, a missing argument), the answer is 404, too. The module asked its servers by GET, whatever the
+//! client's method was, and with the client's body. So a body has the same meaning with each method.
+//!
+//! Source: the module's published API and source.
+
+mod join;
+mod lead;
+pub(crate) mod line;
+mod one;
+pub(crate) mod pairing;
+pub mod peer;
+mod placement;
+mod set_table;
+mod two;
+
+pub use self::pairing::CurrentPairing;
+pub use self::set_table::TableIds;
+
+use self::pairing::Pairing;
+use self::placement::Placement;
+use self::two::Hops;
+use super::listing::Listing;
+use super::{NOT_FOUND, ensure_address, is_logged_in};
+use crate::apis::{Admitted, Api, Visit};
+use crate::compat::Seeds;
+use crate::compat::endpoints::{self, GET_PUT_POST as ANY, POST};
+use crate::request::Method;
+use base::DbId;
+use config::SettingId;
+use service::Server;
+use service::executor::CallError;
+use std::net::SocketAddr;
+use std::path::PathBuf;
+use std::sync::Arc;
+use wire::reply::Protocol;
+
+/// Largest body, as the module's default has it.
+const BODY_BYTES_MAX: usize = 64 << 20;
+
+/// What the answer to a request for one item has.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Shows {
+    /// The version.
+    Version,
+    /// The version and the value.
+    Value,
+    /// The version of what was written.
+    Written,
+    /// Only the new value.
+    Sum,
+}
+
+/// What an endpoint does.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Does {
+    /// As the endpoint of hustdb with this name.
+    Item(&'static str, Shows),
+    /// As this one, on both servers that keep the item, and compares.
+    Both(&'static str, Shows),
+    /// As hustdb, on the server that `peer` names.
+    List(Listing),
+    /// As hustdb, on a server that keeps the table.
+    ListTable(Listing),
+    /// As the endpoint of hustcache with this name.
+    Cache(&'static str),
+    PeerCount,
+    GetTable,
+    SetTable,
+    SyncAlive,
+    SyncStatus,
+    Version,
+}
+
+/// A row of the table of endpoints.
+#[derive(Debug)]
+pub struct Endpoint {
+    name: &'static str,
+    methods: &'static [Method],
+    does: Does,
+}
+
+impl endpoints::Endpoint for Endpoint {
+    fn name(&self) -> &'static str {
+        self.name
+    }
+
+    fn methods(&self) -> &'static [Method] {
+        self.methods
+    }
+}
+
+const fn endpoint(name: &'static str, methods: &'static [Method], does: Does) -> Endpoint {
+    Endpoint { name, methods, does }
+}
+
+static ENDPOINTS: &[Endpoint] = {
+    use Does::{Both, Cache, Item, List, ListTable};
+    use Shows::{Sum, Value, Version, Written};
+    &[
+        endpoint("cache/append", ANY, Cache("append")),
+        endpoint("cache/del", ANY, Cache("del")),
+        endpoint("cache/exist", ANY, Cache("exist")),
+        endpoint("cache/expire", ANY, Cache("expire")),
+        endpoint("cache/get", ANY, Cache("get")),
+        endpoint("cache/hdel", ANY, Cache("hdel")),
+        endpoint("cache/hexist", ANY, Cache("hexist")),
+        endpoint("cache/hget", ANY, Cache("hget")),
+        endpoint("cache/hincrby", ANY, Cache("hincrby")),
+        endpoint("cache/hincrbyfloat", ANY, Cache("hincrbyfloat")),
+        endpoint("cache/hset", ANY, Cache("hset")),
+        endpoint("cache/persist", ANY, Cache("persist")),
+        endpoint("cache/put", ANY, Cache("put")),
+        endpoint("cache/ttl", ANY, Cache("ttl")),
+        endpoint("del", ANY, Item("del", Written)),
+        endpoint("exist", ANY, Item("exist", Version)),
+        endpoint("file_count", ANY, List(Listing::FileCount)),
+        endpoint("get", ANY, Item("get", Value)),
+        endpoint("get2", ANY, Both("get", Value)),
+        endpoint("get_table", ANY, Does::GetTable),
+        endpoint("hdel", ANY, Item("hdel", Written)),
+        endpoint("hexist", ANY, Item("hexist", Version)),
+        endpoint("hget", ANY, Item("hget", Value)),
+        endpoint("hget2", ANY, Both("hget", Value)),
+        endpoint("hincrby", ANY, Item("hincrby", Sum)),
+        endpoint("hkeys", ANY, List(Listing::Hash)),
+        endpoint("hset", ANY, Item("hset", Written)),
+        endpoint("keys", ANY, List(Listing::Keys)),
+        endpoint("peer_count", ANY, Does::PeerCount),
+        endpoint("put", ANY, Item("put", Written)),
+        endpoint("sadd", POST, Item("sadd", Written)),
+        endpoint("set_table", POST, Does::SetTable),
+        endpoint("sismember", POST, Item("sismember", Version)),
+        endpoint("sismember2", POST, Both("sismember", Version)),
+        endpoint("smembers", ANY, List(Listing::Set)),
+        endpoint("srem", POST, Item("srem", Written)),
+        endpoint("stat", ANY, List(Listing::Stat)),
+        endpoint("stat_all", ANY, List(Listing::StatAll)),
+        endpoint("sync_alive", ANY, Does::SyncAlive),
+        endpoint("sync_status", ANY, Does::SyncStatus),
+        endpoint("version", ANY, Does::Version),
+        endpoint("zadd", ANY, Item("zadd", Written)),
+        endpoint("zismember", ANY, Item("zismember", Version)),
+        endpoint("zrangebyrank", ANY, ListTable(Listing::ByRank)),
+        endpoint("zrangebyscore", ANY, ListTable(Listing::ByScore)),
+        endpoint("zrem", ANY, Item("zrem", Written)),
+        endpoint("zscore", ANY, Item("zscore", Value)),
+        endpoint("zscore2", ANY, Both("zscore", Value)),
+    ]
+};
+
+/// The endpoint with this name.
+fn find(name: &str) -> Option<&'static Endpoint> {
+    ENDPOINTS.binary_search_by_key(&name, |endpoint| endpoint.name).ok().map(|index| &ENDPOINTS[index])
+}
+
+/// Begins to work with the other servers of `hustdb-ha-table`, if it names a file. The error is a sentence for the operator.
+///
+/// # Errors
+/// The file cannot be read, or its table is not one that this server can work with.
+pub fn begin(server: &Arc<Server>, compat: &Arc<Seeds>) -> Result<(), String> {
+    let Some(path) = table_path(server) else { return Ok(()) };
+    if server.is_cluster_member() {
+        return Err("a cluster places its data itself: leave out `hustdb-ha-table`".to_owned());
+    }
+    let refused = |reason: &dyn std::fmt::Display| format!("`hustdb-ha-table` {}: {reason}", path.display());
+    let text = std::fs::read_to_string(&path).map_err(|error| refused(&error))?;
+    let placement = Placement::read(&text).map_err(|error| refused(&error))?;
+    let me = own_address(server, &placement)?;
+    compat.pairing.replace(Pairing::begin(server, compat, placement, me));
+    Ok(())
+}
+
+/// The file with the table.
+fn table_path(server: &Server) -> Option<PathBuf> {
+    let path = server.settings.text(const { SettingId::of("hustdb-ha-table") });
+    (!path.is_empty()).then(|| PathBuf::from(path))
+}
+
+/// This server's address in a table; `None` if it only passes requests on.
+fn own_address(server: &Server, placement: &Placement) -> Result<Option<SocketAddr>, String> {
+    let text = server.settings.text(const { SettingId::of("hustdb-ha-address") });
+    match text.parse() {
+        _ if text.is_empty() => Ok(None),
+        Ok(address) if placement.hosts.contains(&address) => Ok(Some(address)),
+        _ => Err(format!("`hustdb-ha-address` {text} is no server of the table")),
+    }
+}
+
+/// Decides whether to accept a request.
+///
+/// # Errors
+/// The connection must end.
+pub async fn admit(name: &str, visit: &mut Visit<'_>) -> Result<Admitted, CallError> {
+    ensure_address(visit)?;
+    if !is_logged_in(visit).await? {
+        return Ok(Admitted::No);
+    }
+    let endpoint = match endpoints::find(ENDPOINTS, name, visit.request.method) {
+        Ok(endpoint) => endpoint,
+        Err(status) => {
+            visit.answer.status(status);
+            return Ok(Admitted::No);
+        }
+    };
+    let session = visit.executor.session();
+    (session.protocol, session.db) = (Protocol::Resp3, DbId(0));
+    Ok(Admitted::Yes { api: Api::HustdbHa(endpoint), body_bytes_max: BODY_BYTES_MAX, may_wait: false })
+}
+
+/// Answers a request.
+///
+/// # Errors
+/// The connection must end.
+pub async fn answer(endpoint: &Endpoint, visit: &mut Visit<'_>) -> Result<(), CallError> {
+    answer_for(endpoint, Hops::None, visit).await
+}
+
+/// As [`answer`], for a client of this server or of another one.
+async fn answer_for(endpoint: &Endpoint, hops: Hops, visit: &mut Visit<'_>) -> Result<(), CallError> {
+    if endpoint.methods == POST && endpoint.does != Does::SetTable && visit.arguments.body().is_empty() {
+        refuse(visit);
+        return Ok(());
+    }
+    let request = visit.request.as_get();
+    let visit = &mut Visit {
+        request: &request,
+        executor: &mut *visit.executor,
+        socket: &mut *visit.socket,
+        compat: visit.compat,
+        broker: visit.broker,
+        arguments: &mut *visit.arguments,
+        answer: &mut *visit.answer,
+        port: visit.port,
+        login: &mut *visit.login,
+        from_program: &mut *visit.from_program,
+    };
+    let pairing = visit.compat.pairing.get();
+    match (&pairing, endpoint.does) {
+        (Some(pairing), Does::Item(name, shows)) => {
+            two::item(pairing, endpoint, (name, shows, false), hops, visit).await?;
+        }
+        (Some(pairing), Does::Both(name, shows)) => {
+            two::item(pairing, endpoint, (name, shows, true), hops, visit).await?;
+        }
+        (Some(pairing), Does::List(listing)) => two::list(pairing, endpoint, listing, visit).await?,
+        (Some(pairing), Does::ListTable(listing)) => two::list_table(pairing, endpoint, listing, visit).await?,
+        (Some(pairing), Does::Cache(name)) => two::cache(pairing, name, visit).await?,
+        (Some(pairing), Does::PeerCount) => say(visit, &pairing.peers.len().to_string()),
+        (Some(pairing), Does::GetTable) => say(visit, &pairing.placement.text),
+        (Some(pairing), Does::SyncStatus) => say(visit, &two::sync_status(pairing)),
+        (None, Does::Item(name, shows) | Does::Both(name, shows)) => one::item(name, shows, visit).await?,
+        (None, Does::List(listing)) => one::list(listing, visit).await?,
+        (None, Does::ListTable(listing)) => one::list_table(listing, visit).await?,
+        (None, Does::Cache(name)) => one::cache(name, visit),
+        (None, Does::PeerCount) => say(visit, "1"),
+        (None, Does::GetTable) => {
+            let table = one::table(visit);
+            say(visit, &table);
+        }
+        (None, Does::SyncStatus) => {
+            let status = one::sync_status(visit);
+            say(visit, &status);
+        }
+        (_, Does::SetTable) => set_table::answer(visit),
+        (_, Does::SyncAlive) => say(visit, "ok\n"),
+        (_, Does::Version) => say(visit, "hustdbha 1.7\n"),
+    }
+    Ok(())
+}
+
+fn say(visit: &mut Visit<'_>, text: &str) {
+    visit.answer.header("Content-Type", "text/plain").body().extend_from_slice(text.as_bytes());
+}
+
+/// Answers with 404 and version 0, as for every error of a server.
+fn refuse(visit: &mut Visit<'_>) {
+    visit.answer.status(NOT_FOUND).header("Version", "0");
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn endpoints_are_sorted_and_exist_in_hustdb() {
+        assert!(ENDPOINTS.is_sorted_by(|one, other| one.name < other.name));
+        for endpoint in ENDPOINTS {
+            match endpoint.does {
+                Does::Item(name, _) | Does::Both(name, _) => assert!(super::super::find_item(name).is_some(), "{name}"),
+                Does::Cache(name) => assert!(crate::compat::hustcache::find(name).is_some(), "{name}"),
+                _ => {}
+            }
+        }
+    }
+}

@@ -1,0 +1,120 @@
+//! hustdb's HA API over this server alone, or over its cluster: both are one server to the client.
+//!
+//! Deliberately not here: `Sync`, `Fail` and different versions of two servers. In a cluster, a write that was answered is on
+//! a majority of the nodes.
+
+use super::super::listing::{self, Listing};
+use super::super::parameters::Parameters;
+use super::super::{Outcome, find_item, has_all, put_args, put_value};
+use super::placement::table_over;
+use super::{NOT_FOUND, Shows, refuse};
+use crate::apis::Visit;
+use crate::compat::hustcache;
+use commands::engine::cluster::{ClusterView, MemberState};
+use config::{SettingId, Settings};
+use service::executor::{CallError, OrEnded};
+use std::fmt::Write;
+
+/// Runs the endpoint of hustdb with this name.
+pub(super) async fn item(name: &str, shows: Shows, visit: &mut Visit<'_>) -> Result<(), CallError> {
+    let item = find_item(name).expect("the table names endpoints of hustdb");
+    visit.arguments.begin(b"HUSTDB");
+    if !has_all(item, visit) || put_args(item, visit, false).is_err() {
+        refuse(visit);
+        return Ok(());
+    }
+    // The HA module reports every failure in the same way.
+    let reply = visit.execute().await.or_ended()?;
+    match reply.ok().and_then(|reply| Outcome::read(visit.executor.replies(), reply)) {
+        Some(Outcome { status: 200, version, body, .. }) => {
+            if shows != Shows::Sum {
+                visit.answer.header("Version", itoa::Buffer::new().format(version));
+            }
+            if let (Shows::Value | Shows::Sum, Some(body)) = (shows, body) {
+                put_value(visit, body, false);
+            }
+        }
+        _ => refuse(visit),
+    }
+    Ok(())
+}
+
+/// Lists what the server that `peer` names has.
+pub(super) async fn list(listing: Listing, visit: &mut Visit<'_>) -> Result<(), CallError> {
+    if Parameters(visit.request.query).raw("peer") != Some(b"0") {
+        visit.answer.status(NOT_FOUND);
+        return Ok(());
+    }
+    list_table(listing, visit).await
+}
+
+/// Lists as hustdb does, with 404 for every error.
+pub(super) async fn list_table(listing: Listing, visit: &mut Visit<'_>) -> Result<(), CallError> {
+    let parameters = Parameters(visit.request.query);
+    let has_bounds = parameters.raw("min").is_some() && parameters.raw("max").is_some();
+    if listing != Listing::ByScore || has_bounds {
+        listing::answer(listing, visit).await?;
+    } else {
+        visit.answer.status(NOT_FOUND);
+    }
+    if !visit.answer.has_status(200) {
+        visit.answer.status(NOT_FOUND);
+    }
+    Ok(())
+}
+
+/// Runs the endpoint of hustcache with this name.
+pub(super) fn cache(name: &str, visit: &mut Visit<'_>) {
+    let endpoint = hustcache::find(name).expect("the table names endpoints of hustcache");
+    if hustcache::bytes_max(visit) != 0 {
+        hustcache::answer(endpoint, visit);
+    }
+    if !visit.answer.has_status(200) || hustcache::bytes_max(visit) == 0 {
+        visit.answer.status(NOT_FOUND);
+    }
+}
+
+/// The port at which this server has the paths of hustdb.
+fn hustdb_port(settings: &Settings) -> i64 {
+    let numbers = [const { SettingId::of("hustdb-port") }, const { SettingId::of("http-port") }];
+    let served = numbers.into_iter().map(|port| settings.number(port)).find(|port| *port != 0);
+    served.unwrap_or_else(|| settings.number(const { SettingId::of("hustdb-ha-port") }))
+}
+
+fn cluster(visit: &Visit<'_>) -> Option<ClusterView> {
+    let server = visit.executor.server();
+    server.host().cluster()
+}
+
+/// The table as the module has it: all buckets over the nodes that are alive, each on two of them.
+pub(super) fn table(visit: &Visit<'_>) -> String {
+    let hosts: Vec<String> = match cluster(visit) {
+        Some(view) => {
+            let alive = view.members.iter().filter(|member| {
+                member.votes && (member.id == view.me || member.state == MemberState::Alive) && !member.host.is_empty()
+            });
+            alive.map(|member| format!("{}:{}", member.host, member.http_port)).collect()
+        }
+        None => vec![format!("{}:{}", visit.socket.local_ip(), hustdb_port(&visit.executor.server().settings))],
+    };
+    table_over(&hosts)
+}
+
+/// For each voter of the cluster, how many entries are committed and how many of them it has.
+pub(super) fn sync_status(visit: &Visit<'_>) -> String {
+    let (mut hosts, mut total, mut stored) = (String::new(), 0, 0);
+    if let Some(view) = cluster(visit) {
+        for member in view.members.iter().filter(|member| member.votes) {
+            let comma = if hosts.is_empty() { "" } else { "," };
+            let has = if member.id == view.me { view.last } else { member.stored.min(view.last) };
+            // Writing to memory cannot fail.
+            let _ = write!(
+                hosts,
+                "{comma}\"{}:{}\":{{\"processed_items\":{},\"synced_items\":{has}}}",
+                member.host, member.http_port, view.last
+            );
+            (total, stored) = (total + view.last, stored + has);
+        }
+    }
+    format!("{{\"status\":{{{hosts}}},\"total_status\":{{\"processed_items\":{total},\"synced_items\":{stored}}}}}")
+}

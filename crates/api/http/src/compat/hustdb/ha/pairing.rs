@@ -1,0 +1,399 @@
+//! What this server knows of the other servers of the table, and which of two masters leads.
+//!
+//! Two masters keep each item. One of them *leads*: it makes all writes, one after the other for each item, and sends each to the
+//! other master. `lead.rs` has the writes, `join.rs` what happens when a master returns.
+//!
+//! Who leads is a matter of terms. A master that takes over begins a new term, the first master an even one and the second an odd
+//! one. So each term has one leader. A master that hears of a later term follows.
+//!
+//! ```text
+//! following ── the other master does not answer, or hands over ──► leading      a new term
+//!     ▲                                                               │
+//!     └──────────────── hears of a later term, or hands over ◄────────┘
+//! ```
+//!
+//! In database 2, the hash `hustdb:binlog:<masters>` has a record for each write that the other master may lack. `hustdb:pair` has
+//! this server's name, which is random and made with its data, the name of each other master whose data was complete, and terms.
+
+use super::lead::{Parcel, deliver};
+use super::line::Peer;
+use super::placement::Placement;
+use super::{join, lead};
+use crate::compat::Seeds;
+use base::base64;
+use base::number::parse_u64;
+use base::{DbId, TimeMs};
+use commands::hustdb::logged::{LOG_DB, PAIR_KEY};
+use config::SettingId;
+use parking_lot::{Mutex, RwLock};
+use service::Server;
+use service::executor::Executor;
+use std::collections::HashMap;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+use tokio::sync::{Mutex as TaskMutex, MutexGuard, Notify, RwLock as TaskRwLock, mpsc, watch};
+use tokio::task::AbortHandle;
+use wire::value::Value;
+
+/// Locks for items. Two items may share one.
+const KEY_LOCKS: usize = 4096;
+/// Writes that wait to be sent to the other master.
+const PARCELS_MAX: usize = 1024;
+/// A master that is alive looks at the other one more often. One that is silent for longer may be replaced.
+const LOOK_TIME_MAX_NS: u64 = 900_000_000;
+
+/// The other servers of the table; `None` without a table.
+#[derive(Default)]
+pub struct CurrentPairing(RwLock<Option<Arc<Pairing>>>);
+
+impl CurrentPairing {
+    /// What holds now.
+    #[inline]
+    pub fn get(&self) -> Option<Arc<Pairing>> {
+        self.0.read().clone()
+    }
+
+    /// The servers of the table.
+    pub fn hosts(&self) -> Vec<SocketAddr> {
+        self.get().map_or_else(Vec::new, |pairing| pairing.placement.hosts.clone())
+    }
+
+    pub(super) fn replace(&self, pairing: Pairing) {
+        *self.0.write() = Some(Arc::new(pairing));
+    }
+}
+
+/// See the module's text.
+pub struct Pairing {
+    pub(super) placement: Arc<Placement>,
+    /// For each masters of the placement.
+    pub(super) pairs: Vec<Arc<Pair>>,
+    /// For each host of the placement.
+    pub(crate) peers: Vec<Arc<Peer>>,
+    /// One message of a stream at a time goes to all of them.
+    pub(crate) publishing: TaskMutex<()>,
+    /// This server's address in the table, if it is there.
+    pub(super) me: Option<SocketAddr>,
+    tasks: Vec<AbortHandle>,
+}
+
+impl Drop for Pairing {
+    fn drop(&mut self) {
+        self.tasks.iter().for_each(AbortHandle::abort);
+    }
+}
+
+impl Pairing {
+    /// Begins to work with a table.
+    pub(super) fn begin(
+        server: &Arc<Server>,
+        compat: &Arc<Seeds>,
+        placement: Placement,
+        me: Option<SocketAddr>,
+    ) -> Pairing {
+        let placement = Arc::new(placement);
+        let peers: Vec<Arc<Peer>> = placement.hosts.iter().map(|host| Arc::new(Peer::new(*host))).collect();
+        let peer = |address: SocketAddr| {
+            let index = placement.hosts.iter().position(|host| *host == address);
+            Arc::clone(&peers[index.expect("the table's masters are its hosts")])
+        };
+        let (mut pairs, mut tasks) = (Vec::new(), Vec::new());
+        let locks = Arc::new(KeyLocks::default());
+        for masters in &placement.masters {
+            let (sender, parcels) = mpsc::channel(PARCELS_MAX);
+            let pair = Arc::new(Pair {
+                index: pairs.len(),
+                placement: Arc::clone(&placement),
+                name: masters.name(),
+                log: format!("hustdb:binlog:{}", masters.name()).into_bytes(),
+                masters: masters.0.map(peer),
+                place: masters.0.iter().position(|host| Some(*host) == me),
+                locks: Arc::clone(&locks),
+                own: Own { server: Arc::clone(server), compat: Arc::clone(compat) },
+                leads: AtomicBool::new(false),
+                role: TaskRwLock::new(Role { term: 0, line: 0 }),
+                writing: TaskRwLock::new(()),
+                in_touch: AtomicBool::new(false),
+                parcels: sender,
+                sent: Mutex::default(),
+                has_sent: Notify::new(),
+                is_pulling: AtomicBool::new(false),
+                is_listing: AtomicBool::new(false),
+                listed_for: Mutex::default(),
+                looked_ns: AtomicU64::new(0),
+                heard_ns: AtomicU64::new(0),
+                is_silent: watch::Sender::new(false),
+                look: Notify::new(),
+                hint: AtomicUsize::new(0),
+            });
+            if pair.place.is_some() {
+                tasks.push(tokio::spawn(deliver(Arc::clone(&pair), parcels)).abort_handle());
+                tasks.push(tokio::spawn(lead::forget_sent(Arc::clone(&pair))).abort_handle());
+                tasks.push(tokio::spawn(join::keep(Arc::clone(&pair))).abort_handle());
+            }
+            pairs.push(pair);
+        }
+        Pairing { placement, pairs, peers, publishing: TaskMutex::new(()), me, tasks }
+    }
+
+    /// The masters with this name.
+    pub(super) fn pair_named(&self, name: &[u8]) -> Option<&Arc<Pair>> {
+        self.pairs.iter().find(|pair| pair.name.as_bytes() == name && pair.place.is_some())
+    }
+}
+
+/// The value of `Authorization` for the other servers, if they have a password.
+pub(super) fn login(server: &Server) -> Option<Vec<u8>> {
+    let login = server.settings.text(const { SettingId::of("hustdb-binlog-auth") });
+    (!login.is_empty()).then(|| {
+        let mut header = b"Basic ".to_vec();
+        base64::encode_into(login.as_bytes(), &mut header);
+        header
+    })
+}
+
+struct KeyLocks(Vec<TaskMutex<()>>);
+
+impl Default for KeyLocks {
+    fn default() -> Self {
+        KeyLocks((0..KEY_LOCKS).map(|_| TaskMutex::new(())).collect())
+    }
+}
+
+/// What is agreed between two masters.
+pub(super) struct Role {
+    /// The latest term that this server has heard of.
+    pub(super) term: u64,
+    /// The connection from which the leader of that term last sent writes. Writes from earlier ones come too late.
+    pub(super) line: u64,
+}
+
+/// Two masters that keep items together.
+pub(super) struct Pair {
+    placement: Arc<Placement>,
+    /// Its place in the table.
+    index: usize,
+    pub(super) name: String,
+    /// The key of the records for the other master.
+    pub(super) log: Vec<u8>,
+    pub(super) masters: [Arc<Peer>; 2],
+    /// Which of them this server is.
+    pub(super) place: Option<usize>,
+    locks: Arc<KeyLocks>,
+    pub(super) own: Own,
+    leads: AtomicBool,
+    /// Held while a write of the other master is applied, so that the role does not change meanwhile.
+    pub(super) role: TaskRwLock<Role>,
+    /// Held by every write that this server makes as the leader. A handover waits for them.
+    pub(super) writing: TaskRwLock<()>,
+    /// The other master gets each write at once. Otherwise, records wait for it.
+    pub(super) in_touch: AtomicBool,
+    pub(super) parcels: mpsc::Sender<Parcel>,
+    /// Records that the other master no longer needs, and their stamps.
+    pub(super) sent: Mutex<Vec<(Vec<u8>, Vec<u8>)>>,
+    pub(super) has_sent: Notify,
+    /// What the other master wrote alone is being fetched. A write fetches its item first.
+    pub(super) is_pulling: AtomicBool,
+    /// Records are being left for all items.
+    pub(super) is_listing: AtomicBool,
+    /// The other master for which that was done last, by its random name.
+    pub(super) listed_for: Mutex<String>,
+    /// When this server last asked how the other master stands, in nanoseconds.
+    pub(super) looked_ns: AtomicU64,
+    /// When the other master last said how it stands, in nanoseconds.
+    pub(super) heard_ns: AtomicU64,
+    /// Whether the other master has not said how it stands.
+    pub(super) is_silent: watch::Sender<bool>,
+    /// Wakes the task that looks after the other master.
+    pub(super) look: Notify,
+    /// For a server that is neither of them: who led last.
+    pub(super) hint: AtomicUsize,
+}
+
+impl Pair {
+    /// Whether this server leads.
+    #[inline]
+    pub(super) fn leads(&self) -> bool {
+        self.leads.load(Ordering::Acquire)
+    }
+
+    /// The other master, for a server that is one of them.
+    pub(super) fn other(&self) -> &Arc<Peer> {
+        &self.masters[1 - self.place.expect("this server is one of the masters")]
+    }
+
+    /// Whether these masters keep items with this name: their key, or the table of a sorted set.
+    pub(super) fn keeps(&self, route: &[u8]) -> bool {
+        self.placement.place(route) == self.index
+    }
+
+    /// Whether this server has not looked at the other master for so long that it may have taken over.
+    pub(super) fn is_out_of_date(&self) -> bool {
+        LOOK_TIME_MAX_NS < env::monotonic_ns().saturating_sub(self.looked_ns.load(Ordering::Relaxed))
+    }
+
+    fn is_own(&self, term: u64) -> bool {
+        term != 0 && Some((term % 2) as usize) == self.place
+    }
+
+    /// Begins a term in which this server leads.
+    pub(super) async fn take_over(&self) {
+        let mut role = self.role.write().await;
+        if !self.leads() {
+            self.lead_after(&mut role).await;
+        }
+    }
+
+    /// Goes on leading in a term that is later than `heard`, which the other master has heard of.
+    pub(super) async fn outrank(&self, heard: u64) {
+        let mut role = self.role.write().await;
+        if self.leads() && role.term < heard {
+            role.term = heard;
+            self.lead_after(&mut role).await;
+        }
+    }
+
+    async fn lead_after(&self, role: &mut Role) {
+        let next = role.term + 1;
+        let term = if self.is_own(next) { next } else { next + 1 };
+        *role = Role { term, line: 0 };
+        self.remember("term", &term.to_string()).await;
+        self.in_touch.store(false, Ordering::Release);
+        self.leads.store(true, Ordering::Release);
+        tracing::info!(masters = self.name, term, "this server leads hustdb's writes");
+        self.look.notify_one();
+    }
+
+    /// Follows from now on, if `term` is later than the present one. Returns the latest term.
+    pub(super) async fn hear_of(&self, term: u64) -> u64 {
+        if self.role.read().await.term < term {
+            let mut role = self.role.write().await;
+            if role.term < term {
+                *role = Role { term, line: 0 };
+                if self.leads.swap(false, Ordering::AcqRel) {
+                    tracing::info!(masters = self.name, term, "the other server leads hustdb's writes");
+                }
+            }
+        }
+        self.role.read().await.term
+    }
+
+    /// Stops leading. Only if no write is under way.
+    pub(super) fn step_back(&self) {
+        self.leads.store(false, Ordering::Release);
+    }
+
+    /// Waits until no other task works on an item. Items are named as in their record, without the host.
+    pub(super) async fn lock(&self, item: &[u8]) -> MutexGuard<'_, ()> {
+        self.locks.0[lock_number(item)].lock().await
+    }
+
+    /// As [`Pair::lock`], for several items.
+    pub(super) async fn lock_all(&self, items: impl Iterator<Item = &[u8]>) -> Vec<MutexGuard<'_, ()>> {
+        let mut numbers: Vec<usize> = items.map(lock_number).collect();
+        // In one order everywhere, or two tasks could wait for each other.
+        numbers.sort_unstable();
+        numbers.dedup();
+        let mut guards = Vec::with_capacity(numbers.len());
+        for number in numbers {
+            guards.push(self.locks.0[number].lock().await);
+        }
+        guards
+    }
+
+    /// Stores a fact about these masters.
+    pub(super) async fn remember(&self, fact: &str, value: &str) {
+        let field = format!("{fact} {}", self.name);
+        self.own.run(LOG_DB, &[b"HSET", PAIR_KEY, field.as_bytes(), value.as_bytes()]).await;
+    }
+
+    /// What [`Pair::remember`] has stored.
+    pub(super) async fn recall(&self, fact: &str) -> Option<String> {
+        let field = format!("{fact} {}", self.name);
+        self.own.text(&[b"HGET", PAIR_KEY, field.as_bytes()]).await
+    }
+
+    /// When an operator last asked for HUSTDB RESYNC with the other master, if that was not done yet.
+    pub(super) async fn resync_asked(&self) -> Option<String> {
+        let field = format!("resync {}", self.other().address);
+        let asked = self.own.text(&[b"HGET", PAIR_KEY, field.as_bytes()]).await?;
+        (self.recall("resynced").await.as_deref() != Some(&asked)).then_some(asked)
+    }
+
+    /// The term from before the start.
+    pub(super) async fn recall_term(&self) {
+        let term = self.recall("term").await.and_then(|term| parse_u64(term.as_bytes())).unwrap_or(0);
+        self.hear_of(term).await;
+    }
+
+    /// Whether this server led last, as far as it knows.
+    pub(super) async fn led_last(&self) -> bool {
+        self.is_own(self.role.read().await.term)
+    }
+
+    /// How many records there are for the other master.
+    pub(super) async fn record_count(&self) -> u64 {
+        match self.own.run(LOG_DB, &[b"HLEN", &self.log]).await {
+            Some(Value::Integer(count)) => count as u64,
+            // Unknown, so the other master may lack something.
+            _ => u64::MAX,
+        }
+    }
+}
+
+fn lock_number(item: &[u8]) -> usize {
+    let hash = item.iter().fold(0_u64, |hash, byte| hash.wrapping_mul(31).wrapping_add(u64::from(*byte)));
+    // The lower bits alone choose the bucket, and so the pair.
+    (hash ^ hash >> 20) as usize % KEY_LOCKS
+}
+
+/// Runs commands for the server itself, with all rights.
+pub(super) struct Own {
+    pub(super) server: Arc<Server>,
+    pub(super) compat: Arc<Seeds>,
+}
+
+impl Own {
+    /// Runs a command in this database. Returns `None` if it fails.
+    pub(super) async fn run(&self, db: DbId, words: &[&[u8]]) -> Option<Value> {
+        let reply = Executor::maintenance(&self.server, db).query(words).await;
+        reply.inspect_err(|error| tracing::debug!(%error, "a command of hustdb's HA module failed")).ok()
+    }
+
+    async fn text(&self, words: &[&[u8]]) -> Option<String> {
+        match self.run(LOG_DB, words).await? {
+            Value::Bulk(text) => String::from_utf8(text).ok(),
+            _ => None,
+        }
+    }
+
+    /// This server's name. It is made with the first call, and lives as long as the data.
+    pub(super) async fn name(&self) -> String {
+        let random = format!("{:016x}{:016x}", self.server.host().random(), self.server.host().random());
+        self.run(LOG_DB, &[b"HSETNX", PAIR_KEY, b"name", random.as_bytes()]).await;
+        self.text(&[b"HGET", PAIR_KEY, b"name"]).await.unwrap_or(random)
+    }
+
+    /// Waits until all commands that have run survive a crash of this process.
+    pub(super) async fn settle(&self) -> bool {
+        let mut executor = Executor::maintenance(&self.server, LOG_DB);
+        executor.depend_on_all_writes();
+        executor.wait_committed().await.is_ok()
+    }
+
+    pub(super) fn now(&self) -> TimeMs {
+        self.server.now()
+    }
+}
+
+/// What each field of a hash holds.
+pub(super) fn fields(value: Option<Value>) -> HashMap<Vec<u8>, Vec<u8>> {
+    let Some(Value::Array(parts)) = value else { return HashMap::new() };
+    let mut parts = parts.into_iter();
+    let mut found = HashMap::new();
+    while let (Some(Value::Bulk(name)), Some(Value::Bulk(value))) = (parts.next(), parts.next()) {
+        found.insert(name, value);
+    }
+    found
+}

@@ -1,0 +1,434 @@
+//! hustdb's listings: pages of tables and files as JSON, counts, exports and their tasks.
+//!
+//! ```text
+//! [{"key":"base64","val":"base64","ver":3,"ttl":1700000000,"tb":"table","ty":"H"}, …]     in this order, without empty ones
+//! ```
+//!
+//! The `val` of a sorted set's member is its score. `gz` never appears, because values are not stored compressed.
+
+use super::exports::{ExportSource, Items, Subject};
+use super::parameters::Parameters;
+use super::{BAD_REQUEST, NOT_FOUND};
+use crate::apis::Visit;
+use base::base64;
+use base::json::put_string;
+use commands::hustdb::walk::{BUCKET_COUNT, FILE_COUNT, PAGE_BYTES_MAX, PAGE_ITEMS_MAX};
+use config::Port;
+use service::executor::{CallError, readable_keys};
+use std::io::Write;
+use wire::value::{Decoded, Value};
+
+/// Most items in a page.
+const SIZE_MAX: i64 = 1000;
+/// Largest offset of a page, in a live listing or a snapshot.
+const OFFSET_MAX: i64 = 1_000_000;
+const SNAPSHOT_OFFSET_MAX: i64 = 100_000_000;
+/// Capacities are reported in pages of this size.
+const CAPACITY_PAGE_BYTES: i64 = 4096;
+/// The table does not exist.
+const NO_TABLE: u16 = 412;
+
+/// An endpoint for several items.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Listing {
+    /// `keys`.
+    Keys,
+    /// `hkeys`.
+    Hash,
+    /// `smembers`.
+    Set,
+    /// `zrangebyrank`.
+    ByRank,
+    /// `zrangebyscore`.
+    ByScore,
+    /// `stat`.
+    Stat,
+    /// `stat_all`.
+    StatAll,
+    /// `file_count`.
+    FileCount,
+    /// `export`.
+    Export,
+    /// `task_status`.
+    TaskStatus,
+    /// `task_info`.
+    TaskInfo,
+    /// `info`.
+    Info,
+}
+
+impl Listing {
+    /// The endpoint with this name.
+    pub fn find(name: &str) -> Option<Listing> {
+        Some(match name {
+            "keys" => Listing::Keys,
+            "hkeys" => Listing::Hash,
+            "smembers" => Listing::Set,
+            "zrangebyrank" => Listing::ByRank,
+            "zrangebyscore" => Listing::ByScore,
+            "stat" => Listing::Stat,
+            "stat_all" => Listing::StatAll,
+            "file_count" => Listing::FileCount,
+            "export" => Listing::Export,
+            "task_status" => Listing::TaskStatus,
+            "task_info" => Listing::TaskInfo,
+            "info" => Listing::Info,
+            _ => return None,
+        })
+    }
+
+    /// The letter for its type of table; `None` if it lists files.
+    fn letter(self) -> Option<&'static str> {
+        match self {
+            Listing::Hash => Some("H"),
+            Listing::Set => Some("S"),
+            Listing::ByRank | Listing::ByScore => Some("Z"),
+            _ => None,
+        }
+    }
+}
+
+/// Why a request fails.
+enum Failed {
+    /// With this status.
+    Status(u16),
+    /// With the error of a command.
+    Call(CallError),
+}
+
+impl From<u16> for Failed {
+    fn from(status: u16) -> Failed {
+        Failed::Status(status)
+    }
+}
+
+impl From<CallError> for Failed {
+    fn from(error: CallError) -> Failed {
+        Failed::Call(error)
+    }
+}
+
+/// Answers a request.
+///
+/// # Errors
+/// The connection must end.
+pub async fn answer(listing: Listing, visit: &mut Visit<'_>) -> Result<(), CallError> {
+    let answered = match listing {
+        Listing::Keys | Listing::Hash | Listing::Set | Listing::ByRank | Listing::ByScore => page(listing, visit).await,
+        Listing::Stat => stat(visit).await,
+        Listing::StatAll => stat_all(visit).await,
+        Listing::FileCount => {
+            put_text(visit, &FILE_COUNT.to_string());
+            Ok(())
+        }
+        Listing::Export => export(visit).await,
+        Listing::TaskStatus => task_status(visit),
+        Listing::TaskInfo => {
+            let (running, done) = visit.compat.exports.counts();
+            put_text(visit, &format!("{{\"undo\":\"0\",\"doning\":{running},\"done\":{done}}}"));
+            Ok(())
+        }
+        Listing::Info => info(visit).await,
+    };
+    match answered {
+        Ok(()) => {}
+        Err(Failed::Status(status)) => _ = visit.answer.status(status),
+        Err(Failed::Call(error)) => return Err(error),
+    }
+    Ok(())
+}
+
+fn put_text(visit: &mut Visit<'_>, text: &str) {
+    visit.answer.header("Content-Type", "text/plain").body().extend_from_slice(text.as_bytes());
+}
+
+/// Runs the current command. Returns its reply without the status at its start.
+async fn call(visit: &mut Visit<'_>) -> Result<Vec<Value>, Failed> {
+    let reply = visit.execute().await?;
+    let reply = &visit.executor.replies()[reply];
+    let Ok(Decoded::Value { value: Value::Array(mut elements), .. }) = Value::decode(reply) else {
+        return Err(Failed::Status(500));
+    };
+    match elements.first() {
+        Some(Value::Integer(200)) => {
+            elements.remove(0);
+            Ok(elements)
+        }
+        Some(Value::Integer(status)) => Err(Failed::Status(*status as u16)),
+        _ => Err(Failed::Status(500)),
+    }
+}
+
+/// Reads the parameters that define the content, without offset and size.
+fn subject(listing: Listing, visit: &mut Visit<'_>) -> Result<Subject, u16> {
+    let parameters = Parameters(visit.request.query);
+    let required = if listing.letter().is_some() { "tb" } else { "file" };
+    if [required, "offset", "size"].iter().any(|name| parameters.raw(name).is_none()) {
+        return Err(NOT_FOUND);
+    }
+    let source = match listing.letter() {
+        Some(_) => ExportSource::Table(parameters.name("tb")?.unwrap_or_default().to_vec()),
+        None => file(visit)?,
+    };
+    subject_of(source, parameters)
+}
+
+/// The file that a request names, as far as its user may read it.
+fn file(visit: &mut Visit<'_>) -> Result<ExportSource, u16> {
+    let file = Parameters(visit.request.query).bounded("file", 0, i64::from(FILE_COUNT) - 1)?;
+    let listing: [&[u8]; 8] = [b"HUSTDB", b"ITEMS", b"0", b"0", b"0", b"0", b"0", b"NAMES"];
+    Ok(ExportSource::File(file, readable_keys(visit.executor.session(), &listing)))
+}
+
+fn subject_of(source: ExportSource, parameters: Parameters<'_>) -> Result<Subject, u16> {
+    let start = parameters.bounded("start", 0, i64::from(BUCKET_COUNT))?;
+    let end = parameters.bounded("end", i64::from(BUCKET_COUNT), i64::from(BUCKET_COUNT))?;
+    if end <= start {
+        return Err(BAD_REQUEST);
+    }
+    Ok(Subject { source, start, end, noval: parameters.flag("noval", true) })
+}
+
+async fn page(listing: Listing, visit: &mut Visit<'_>) -> Result<(), Failed> {
+    let parameters = Parameters(visit.request.query);
+    let subject = subject(listing, visit)?;
+    let is_async = listing != Listing::ByScore && parameters.flag("async", false);
+    let offset = parameters.bounded("offset", 0, if is_async { SNAPSHOT_OFFSET_MAX } else { OFFSET_MAX })?;
+    let size = parameters.bounded("size", 0, SIZE_MAX)?;
+    let (items, total) = if is_async {
+        // A user who may not list the current items may not read an old snapshot, either.
+        let letter = listing.letter().unwrap_or_default();
+        if let Err(Failed::Call(error)) = list(visit, &subject, letter, (0, 1), None).await {
+            return Err(Failed::Call(error));
+        }
+        let items = visit.compat.exports.find(&subject).ok_or(500)?;
+        let page = items.iter().skip(offset as usize).take(size as usize).cloned().collect();
+        (page, items.len())
+    } else {
+        let bounds = match listing {
+            Listing::ByScore => Some((parameters.number("min", 0), parameters.number("max", 0))),
+            _ => None,
+        };
+        if bounds.is_some_and(|(min, max)| max < min) {
+            return Err(Failed::Status(BAD_REQUEST));
+        }
+        let letter = listing.letter().unwrap_or_default();
+        (list(visit, &subject, letter, (offset, size), bounds).await?.0, 0)
+    };
+    put_page(visit, &items, total);
+    Ok(())
+}
+
+fn put_page(visit: &mut Visit<'_>, items: &Items, total: usize) {
+    visit.answer.header("Content-Type", "text/plain");
+    visit.answer.header("Keys", items.len().to_string());
+    if visit.port != Port::HustdbHa {
+        visit.answer.header("TotalCount", total.to_string());
+    }
+    let out = visit.answer.body();
+    out.push(b'[');
+    out.extend_from_slice(&items.join(&b","[..]));
+    out.push(b']');
+}
+
+/// Lists the items. Returns them as JSON, and the size of their names and values.
+async fn list(
+    visit: &mut Visit<'_>,
+    subject: &Subject,
+    letter: &str,
+    (offset, size): (i64, i64),
+    bounds: Option<(i64, i64)>,
+) -> Result<(Items, usize), Failed> {
+    visit.arguments.begin(b"HUSTDB");
+    match &subject.source {
+        ExportSource::Table(name) => visit.arguments.add(b"ELEMENTS").add(name).add(letter.as_bytes()),
+        ExportSource::File(file, _) => visit.arguments.add(b"ITEMS").add_number(file),
+    };
+    visit.arguments.add_number(offset).add_number(size).add_number(subject.start).add_number(subject.end);
+    visit.arguments.add(if subject.noval { b"NAMES" } else { b"VALUES" });
+    if let Some((min, max)) = bounds {
+        visit.arguments.add_number(min).add_number(max);
+    }
+    let rows = call(visit).await?;
+    let mut bytes = 0;
+    let items = rows.iter().filter_map(|row| {
+        let Value::Array(row) = row else { return None };
+        let bytes_at = |index: usize| row.get(index).and_then(Value::as_bytes);
+        bytes += bytes_at(0).map_or(0, <[u8]>::len) + bytes_at(1).map_or(0, <[u8]>::len);
+        Some(json_of(row, letter == "Z"))
+    });
+    let items: Items = items.collect();
+    Ok((items, bytes))
+}
+
+/// Converts `[name, value, version, expiry, table, kind]` to JSON.
+fn json_of(row: &[Value], is_scored: bool) -> Box<[u8]> {
+    let bytes_at = |index: usize| row.get(index).and_then(Value::as_bytes);
+    let mut out = b"{\"key\":\"".to_vec();
+    base64::encode_into(bytes_at(0).unwrap_or_default(), &mut out);
+    out.push(b'"');
+    if let Some(value) = bytes_at(1) {
+        out.extend_from_slice(b",\"val\":\"");
+        if is_scored || bytes_at(5) == Some(b"Z") {
+            out.extend_from_slice(value);
+        } else {
+            base64::encode_into(value, &mut out);
+        }
+        out.push(b'"');
+    }
+    for (index, name) in [(2, "ver"), (3, "ttl")] {
+        if let Some(Value::Integer(number @ 1..)) = row.get(index) {
+            // Writing to memory cannot fail.
+            let _ = write!(out, ",\"{name}\":{number}");
+        }
+    }
+    for (index, name) in [(4, "tb"), (5, "ty")] {
+        if let Some(text) = bytes_at(index) {
+            let _ = write!(out, ",\"{name}\":");
+            put_string(&mut out, &String::from_utf8_lossy(text));
+        }
+    }
+    out.push(b'}');
+    out.into_boxed_slice()
+}
+
+/// Counts the items of one table, or of all.
+async fn stat(visit: &mut Visit<'_>) -> Result<(), Failed> {
+    let Some(tb) = Parameters(visit.request.query).name("tb")? else {
+        let (totals, _) = totals(visit).await?;
+        put_text(visit, &totals);
+        return Ok(());
+    };
+    visit.arguments.begin(b"HUSTDB").add(b"STAT").add(tb);
+    let row = match call(visit).await {
+        Err(Failed::Status(NO_TABLE)) => return Err(Failed::Status(NOT_FOUND)),
+        row => row?,
+    };
+    let [kind, count, bytes] = &row[..] else { return Err(Failed::Status(500)) };
+    put_text(visit, &table_json(tb, kind, count, bytes));
+    Ok(())
+}
+
+async fn stat_all(visit: &mut Visit<'_>) -> Result<(), Failed> {
+    let (totals, tables) = totals(visit).await?;
+    let all: Vec<String> = std::iter::once(totals).chain(tables).collect();
+    put_text(visit, &format!("[{}]", all.join(",")));
+    Ok(())
+}
+
+async fn totals(visit: &mut Visit<'_>) -> Result<(String, Vec<String>), Failed> {
+    visit.arguments.begin(b"HUSTDB").add(b"TABLES");
+    let rows = call(visit).await?;
+    let [pairs, pairs_bytes, hashed, hashed_bytes, tables @ ..] = &rows[..] else { return Err(Failed::Status(500)) };
+    let totals = format!(
+        "{{\"TOTALIZE\":{{\"KVPAIR\":{{{}}},\"HASHTABLE\":{{{}}}}}}}",
+        counts_json(pairs, pairs_bytes),
+        counts_json(hashed, hashed_bytes)
+    );
+    let tables = tables.iter().filter_map(|row| match row {
+        Value::Array(row) => match &row[..] {
+            [name, kind, count, bytes] => Some(table_json(name.as_bytes()?, kind, count, bytes)),
+            _ => None,
+        },
+        _ => None,
+    });
+    Ok((totals, tables.collect()))
+}
+
+fn number(value: &Value) -> i64 {
+    if let Value::Integer(number) = value { *number } else { 0 }
+}
+
+fn counts_json(count: &Value, bytes: &Value) -> String {
+    let (count, bytes) = (number(count), number(bytes));
+    let capacity = (bytes + CAPACITY_PAGE_BYTES - 1) / CAPACITY_PAGE_BYTES * CAPACITY_PAGE_BYTES;
+    format!("\"count\":{count},\"size\":{bytes},\"capacity\":{capacity}")
+}
+
+fn table_json(name: &[u8], kind: &Value, count: &Value, bytes: &Value) -> String {
+    let mut quoted = Vec::new();
+    put_string(&mut quoted, &String::from_utf8_lossy(name));
+    let (name, kind) = (String::from_utf8_lossy(&quoted), kind.as_bytes().unwrap_or_default());
+    let counts = if kind == b"H" { counts_json(count, bytes) } else { format!("\"count\":{}", number(count)) };
+    format!("{{\"table\":{name},\"type\":\"{}\",{counts}}}", String::from_utf8_lossy(kind))
+}
+
+async fn export(visit: &mut Visit<'_>) -> Result<(), Failed> {
+    let parameters = Parameters(visit.request.query);
+    let source = match (parameters.name("tb")?, parameters.raw("file")) {
+        (Some(tb), _) => ExportSource::Table(tb.to_vec()),
+        (None, Some(_)) => file(visit)?,
+        (None, None) => return Err(Failed::Status(NOT_FOUND)),
+    };
+    let subject = subject_of(source, parameters)?;
+    let offset = parameters.bounded("offset", 0, SNAPSHOT_OFFSET_MAX)?;
+    let size = parameters.bounded("size", 0, PAGE_ITEMS_MAX as i64)?;
+    if 0 < offset && size == 0 {
+        return Err(Failed::Status(BAD_REQUEST));
+    }
+    if !parameters.flag("cover", false) && visit.compat.exports.find(&subject).is_some() {
+        return Err(Failed::Status(NOT_FOUND));
+    }
+    let running = visit.compat.exports.begin().ok_or(NO_TABLE)?;
+    let letter = match &subject.source {
+        ExportSource::Table(name) => letter_of(visit, name).await?,
+        ExportSource::File(..) => String::new(),
+    };
+    let count = if size == 0 { PAGE_ITEMS_MAX as i64 } else { size };
+    let (items, bytes) = list(visit, &subject, &letter, (offset, count), None).await?;
+    // An incomplete list must not become a snapshot.
+    if PAGE_BYTES_MAX <= bytes || (size == 0 && items.len() == PAGE_ITEMS_MAX) {
+        return Err(Failed::Status(500));
+    }
+    let token = running.done(subject, items);
+    put_text(visit, &token.to_string());
+    Ok(())
+}
+
+/// The letter for this table's type.
+async fn letter_of(visit: &mut Visit<'_>, name: &[u8]) -> Result<String, Failed> {
+    visit.arguments.begin(b"HUSTDB").add(b"STAT").add(name);
+    let row = call(visit).await?;
+    let letter = row.first().and_then(Value::as_bytes).ok_or(500)?;
+    Ok(String::from_utf8_lossy(letter).into_owned())
+}
+
+fn task_status(visit: &mut Visit<'_>) -> Result<(), Failed> {
+    let token = Parameters(visit.request.query).name("token")?.ok_or(NOT_FOUND)?;
+    let token = base::number::parse_u64(token);
+    let is_done = token.is_some_and(|token| visit.compat.exports.is_done(token));
+    put_text(visit, if is_done { "2" } else { "3" });
+    Ok(())
+}
+
+/// Returns INFO's section about keys as text.
+async fn info(visit: &mut Visit<'_>) -> Result<(), Failed> {
+    visit.arguments.begin(b"INFO").add(b"memory").add(b"keyspace");
+    let reply = visit.execute().await?;
+    let reply = &visit.executor.replies()[reply];
+    let Ok(Decoded::Value { value, .. }) = Value::decode(reply) else { return Err(Failed::Status(500)) };
+    let text = match &value {
+        Value::Verbatim { text, .. } => &text[..],
+        value => value.as_bytes().ok_or(Failed::Status(500))?,
+    };
+    visit.answer.header("Content-Type", "text/plain").body().extend_from_slice(text);
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn items_are_written_in_order_and_without_what_is_empty() {
+        let bulk = |text: &str| Value::Bulk(text.as_bytes().to_vec());
+        let row = [bulk("k"), bulk("v"), Value::Integer(2), Value::Integer(9), bulk("t"), bulk("H")];
+        let text = |json: Box<[u8]>| String::from_utf8(json.into_vec()).expect("text");
+        assert_eq!(
+            text(json_of(&row, false)),
+            "{\"key\":\"aw==\",\"val\":\"dg==\",\"ver\":2,\"ttl\":9,\"tb\":\"t\",\"ty\":\"H\"}"
+        );
+        let row = [bulk("k"), bulk("15"), Value::Integer(1), Value::Integer(0), Value::Null, Value::Null];
+        assert_eq!(text(json_of(&row, true)), "{\"key\":\"aw==\",\"val\":\"15\",\"ver\":1}");
+    }
+}

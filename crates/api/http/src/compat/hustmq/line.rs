@@ -1,0 +1,128 @@
+//! Clients that wait for messages of a queue without taking them (`evget`). As many wake as there are messages, the first
+//! to come first.
+//!
+//! ```text
+//! evget ─► line of its queue          one task for each line: HUSTMQ WAIT ─► count ─► wakes as many ─► a short pause ─► …
+//! ```
+//!
+//! A client that was woken fetches its message with a second request. The pause gives it time for that; otherwise the same
+//! message would wake the next one.
+//!
+//! Deliberately not here: taking messages, time limits.
+//!
+//! Invariant: a client only waits for queues that its user may read.
+
+use crate::compat::Seeds;
+use base::number::parse_i64;
+use commands::Session;
+use commands::acl::Account;
+use parking_lot::Mutex;
+use service::Server;
+use service::executor::{CallError, Executor, may};
+use std::collections::{HashMap, VecDeque};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::oneshot;
+use wire::value::Value;
+
+/// Time for clients that were woken to fetch their messages: hustmq's `autost_interval`.
+pub const PAUSE: Duration = Duration::from_millis(200);
+
+/// The waiting clients of each queue.
+#[derive(Default)]
+pub struct Lines(Mutex<HashMap<Vec<u8>, VecDeque<Waiting>>>);
+
+struct Waiting {
+    turn: oneshot::Sender<()>,
+    /// The line waits as the user of its first client.
+    session: Session,
+}
+
+/// The command that waits for messages, at most so many milliseconds.
+fn wait_words<'w>(queue: &'w [u8], limit_ms: &'w [u8]) -> [&'w [u8]; 5] {
+    [b"HUSTMQ", b"WAIT", queue, b"-1", limit_ms]
+}
+
+impl Lines {
+    /// Joins the line of a queue. The result is ready when it is this client's turn, and an error if its user may no longer
+    /// read the queue. `None` if the user may not.
+    pub fn join(
+        compat: &Arc<Seeds>,
+        server: &Arc<Server>,
+        session: &Session,
+        queue: &[u8],
+    ) -> Option<oneshot::Receiver<()>> {
+        if !may(session, &wait_words(queue, b"1")) {
+            return None;
+        }
+        let (sender, turn) = oneshot::channel();
+        let waiting = Waiting { turn: sender, session: session.clone() };
+        let mut lines = compat.lines.0.lock();
+        if let Some(line) = lines.get_mut(queue) {
+            line.push_back(waiting);
+        } else {
+            lines.insert(queue.to_vec(), VecDeque::from([waiting]));
+            tokio::spawn(serve(Arc::clone(server), Arc::clone(compat), queue.to_vec()));
+        }
+        Some(turn)
+    }
+
+    /// The session of the first client that waits. If none does, the line ends.
+    fn first(&self, queue: &[u8]) -> Option<Session> {
+        let mut lines = self.0.lock();
+        let line = lines.get_mut(queue)?;
+        line.retain(|client| !client.turn.is_closed());
+        let first = line.front().map(|client| client.session.clone());
+        if first.is_none() {
+            lines.remove(queue);
+        }
+        first
+    }
+
+    /// Sends the clients of a user away.
+    fn refuse(&self, queue: &[u8], user: &Arc<Account>) {
+        if let Some(line) = self.0.lock().get_mut(queue) {
+            line.retain(|client| !Arc::ptr_eq(&client.session.user, user));
+        }
+    }
+
+    /// Wakes up to `count` clients. Returns whether any still wait.
+    fn wake(&self, queue: &[u8], count: usize) -> bool {
+        let mut lines = self.0.lock();
+        let Some(line) = lines.get_mut(queue) else { return false };
+        let mut woken = 0;
+        while woken < count
+            && let Some(client) = line.pop_front()
+        {
+            // One that has gone takes no turn.
+            woken += usize::from(client.turn.send(()).is_ok());
+        }
+        line.retain(|client| !client.turn.is_closed());
+        let waits = !line.is_empty();
+        if !waits {
+            lines.remove(queue);
+        }
+        waits
+    }
+}
+
+async fn serve(server: Arc<Server>, compat: Arc<Seeds>, queue: Vec<u8>) {
+    /// After this time without a message, clients that have gone are forgotten.
+    const ROUND_MS: &[u8] = b"10000";
+    let lines = &compat.lines;
+    while let Some(session) = lines.first(&queue) {
+        let count = match Executor::for_session(&server, &session).query(&wait_words(&queue, ROUND_MS)).await {
+            Ok(reply) => reply.elements().get(1).and_then(Value::as_bytes).and_then(parse_i64).unwrap_or(0),
+            Err(CallError::Reply(_)) => {
+                lines.refuse(&queue, &session.user);
+                continue;
+            }
+            // Another node leads. Its clients are disconnected.
+            Err(CallError::Ended(_)) => i64::MAX,
+        };
+        if !lines.wake(&queue, usize::try_from(count).unwrap_or(usize::MAX)) {
+            return;
+        }
+        tokio::time::sleep(PAUSE).await;
+    }
+}

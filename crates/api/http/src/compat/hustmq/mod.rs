@@ -1,0 +1,333 @@
+//! hustmq's HTTP API, `/hustmq/*`: converts parameters to HUSTMQ commands, and replies to statuses and headers.
+//!
+//! Checks run in hustdb's order: address, password, method, missing parameters (404), invalid parameters (400).
+//!
+//! Deliberately not here: what queues do (`commands::queues::hustmq`). Which workers have asked is only in memory
+//! ([`workers`]). [`ha`] is the API of hustmq's HA module, on a port of its own.
+//!
+//! Source: hustmq's published API.
+
+pub mod ha;
+pub mod line;
+pub mod tasks;
+pub mod workers;
+
+use super::endpoints::{self, GET, GET_POST};
+use super::hustdb::parameters::Parameters;
+use super::hustdb::{BAD_REQUEST, BODY_BYTES_MAX, NOT_FOUND, ensure_address, is_logged_in};
+use crate::apis::{Admitted, Api, Visit};
+use crate::request::Method;
+use base::DbId;
+use base::json::put_string;
+use service::clients;
+use service::executor::{CallError, OrEnded, may};
+use std::io::Write;
+use wire::reply::Protocol;
+use wire::value::Value;
+
+/// How long a message of a stream lives, in seconds, unless it says so; and the longest that it may.
+const TTL_SECONDS: i64 = 900;
+const TTL_SECONDS_MAX: i64 = 7200;
+/// Keys among which queues are looked for at a time.
+const PAGE_KEYS: &[u8] = b"10000";
+const WORKER_BYTES: std::ops::RangeInclusive<usize> = 5..=32;
+
+/// What a path means.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Endpoint {
+    name: &'static str,
+    methods: &'static [Method],
+}
+
+impl endpoints::Endpoint for Endpoint {
+    fn name(&self) -> &'static str {
+        self.name
+    }
+
+    fn methods(&self) -> &'static [Method] {
+        self.methods
+    }
+}
+
+const fn endpoint(name: &'static str, methods: &'static [Method]) -> Endpoint {
+    Endpoint { name, methods }
+}
+
+static ENDPOINTS: &[Endpoint] = &[
+    endpoint("ack", GET),
+    endpoint("get", GET),
+    endpoint("lock", GET),
+    endpoint("max", GET),
+    endpoint("pub", GET_POST),
+    endpoint("purge", GET),
+    endpoint("put", GET_POST),
+    endpoint("stat", GET),
+    endpoint("stat_all", GET),
+    endpoint("sub", GET_POST),
+    endpoint("timeout", GET),
+    endpoint("worker", GET),
+];
+
+/// Decides whether to accept a request.
+///
+/// # Errors
+/// The connection must end.
+pub async fn admit(name: &str, visit: &mut Visit<'_>) -> Result<Admitted, CallError> {
+    ensure_address(visit)?;
+    if !is_logged_in(visit).await? {
+        return Ok(Admitted::No);
+    }
+    let endpoint = match endpoints::find(ENDPOINTS, name, visit.request.method) {
+        Ok(endpoint) => *endpoint,
+        Err(status) => {
+            visit.answer.status(status);
+            return Ok(Admitted::No);
+        }
+    };
+    let session = visit.executor.session();
+    (session.protocol, session.db) = (Protocol::Resp3, DbId(0));
+    Ok(Admitted::Yes { api: Api::Hustmq(endpoint), body_bytes_max: BODY_BYTES_MAX, may_wait: false })
+}
+
+/// Answers a request.
+///
+/// # Errors
+/// The connection must end.
+pub async fn answer(endpoint: Endpoint, visit: &mut Visit<'_>) -> Result<(), CallError> {
+    match endpoint.name {
+        "stat_all" => return all_statistics(visit, &ORDER).await,
+        "stat" => {
+            let Some(queue) = queue(visit) else { return Ok(()) };
+            return statistics(visit, &queue, &ORDER).await;
+        }
+        "worker" => return tell_workers(visit).await,
+        _ => {}
+    }
+    if let Err(status) = put_args(endpoint.name, visit) {
+        visit.answer.status(status);
+        return Ok(());
+    }
+    let Some(Said { status, body, header }) = run(visit).await? else { return Ok(()) };
+    visit.answer.status(status);
+    match endpoint.name {
+        "get" if !Parameters(visit.request.query).flag("ack", true) => _ = visit.answer.header("Ack-Token", header),
+        "sub" if !header.is_empty() => _ = visit.answer.header("Index", header),
+        _ => {}
+    }
+    if let Some(body) = body {
+        *visit.answer.header("Content-Type", "text/plain").body() = body;
+    }
+    Ok(())
+}
+
+/// What HUSTMQ has replied.
+struct Said {
+    status: u16,
+    body: Option<Vec<u8>>,
+    /// The text of a header, or nothing.
+    header: Vec<u8>,
+}
+
+/// Runs the command that was built. `None` if it could not run; the answer says why.
+async fn run(visit: &mut Visit<'_>) -> Result<Option<Said>, CallError> {
+    let reply = visit.execute().await?;
+    let reply = &visit.executor.replies()[reply];
+
+    // No array: nothing came in time.
+    let Value::Array(mut parts) = Value::of_reply(reply) else {
+        return Ok(Some(Said { status: NOT_FOUND, body: None, header: Vec::new() }));
+    };
+    let mut text = || match parts.pop() {
+        Some(Value::Bulk(text)) => Some(text),
+        _ => None,
+    };
+    let (header, body) = (text().unwrap_or_default(), text());
+    let status = parts.pop().as_ref().map_or(500, Value::integer) as u16;
+    Ok(Some(Said { status, body, header }))
+}
+
+/// The name of the queue. If it is missing or no name, answers the request.
+fn queue(visit: &mut Visit<'_>) -> Option<Vec<u8>> {
+    let found = match Parameters(visit.request.query).name("queue") {
+        Ok(Some(queue)) => Ok(queue.to_vec()),
+        Ok(None) => Err(NOT_FOUND),
+        Err(status) => Err(status),
+    };
+    found.map_err(|status| _ = visit.answer.status(status)).ok()
+}
+
+/// Builds the command.
+///
+/// # Errors
+/// The status: a parameter is missing or invalid.
+fn put_args(name: &str, visit: &mut Visit<'_>) -> Result<(), u16> {
+    let parameters = Parameters(visit.request.query);
+    let has_body = !visit.arguments.body().is_empty();
+    let needs_item = matches!(name, "put" | "pub");
+    if visit.request.method == Method::Post && needs_item && !has_body {
+        return Err(NOT_FOUND);
+    }
+    let required = |name: &str| parameters.raw(name).ok_or(NOT_FOUND);
+    required("queue")?;
+    let item = if needs_item && !has_body { required("item")? } else { b"" };
+    let queue = parameters.name("queue")?.ok_or(NOT_FOUND)?;
+    let number = |name: &str| required(name).map(|_| parameters.number(name, 0));
+    let arguments = visit.arguments.begin(b"HUSTMQ");
+    match name {
+        "put" => _ = arguments.add(b"PUT").add(queue).add_number(parameters.bounded("priori", 0, 2)?),
+        "pub" => {
+            let ttl = parameters.bounded("ttl", TTL_SECONDS, TTL_SECONDS_MAX)?.max(1);
+            arguments.add(b"PUB").add(queue).add_number(parameters.number("idx", -1)).add_number(ttl);
+        }
+        "get" => {
+            let worker = required("worker")?;
+            if !WORKER_BYTES.contains(&worker.len()) {
+                return Err(BAD_REQUEST);
+            }
+            let needs_no_ack = parameters.flag("ack", true);
+            arguments.add(b"GET").add(queue).add(worker).add(if needs_no_ack { b"1" } else { b"0" });
+            if may(visit.executor.session(), &[b"HUSTMQ", b"GET", queue, worker, b"1"]) {
+                visit.compat.workers.note(queue, worker, clients::wall_us() / 1_000_000);
+            }
+        }
+        "ack" => _ = arguments.add(b"ACK").add(queue).add(required("token")?),
+        "timeout" => {
+            // The original keeps one byte of it.
+            let minutes = number("minute")? & 0xff;
+            arguments.add(b"SET").add(queue).add(b"TIMEOUT").add_number(minutes);
+        }
+        "max" => _ = arguments.add(b"SET").add(queue).add(b"MAX").add_number(number("num")?),
+        "lock" => {
+            required("on")?;
+            let is_on = parameters.flag("on", false);
+            arguments.add(b"SET").add(queue).add(b"LOCK").add_number(u8::from(is_on));
+        }
+        "purge" => _ = arguments.add(b"PURGE").add(queue).add_number(number("priori")?),
+        "sub" => _ = arguments.add(b"SUB").add(queue).add_number(number("idx")?),
+        name => unreachable!("{name} is answered before"),
+    }
+    match (needs_item, has_body) {
+        (true, true) => _ = visit.arguments.add_body(),
+        (true, false) => _ = visit.arguments.add(item),
+        (false, _) => {}
+    }
+    Ok(())
+}
+
+/// Names of the figures that HUSTMQ STAT returns behind the numbers of ready messages.
+const FIGURES: [&str; 8] = ["unacked", "max", "lock", "type", "timeout", "si", "ci", "tm"];
+/// The order of fields in the answers to `stat` and `stat_all`.
+const ORDER: [&str; 9] = ["ready", "unacked", "max", "lock", "type", "timeout", "si", "ci", "tm"];
+
+/// Appends what is known of a queue. Returns the status.
+async fn put_statistics(visit: &mut Visit<'_>, queue: &[u8], order: &[&str]) -> Result<u16, CallError> {
+    visit.arguments.begin(b"HUSTMQ").add(b"STAT").add(queue);
+    let Ok(reply) = visit.execute().await.or_ended()? else { return Ok(401) };
+    let figures: Vec<i64> = match Value::of_reply(&visit.executor.replies()[reply]) {
+        Value::Array(parts) => match &parts[..] {
+            [Value::Integer(200), Value::Array(figures)] => figures.iter().map(Value::integer).collect(),
+            [Value::Integer(status), _] => return Ok(*status as u16),
+            _ => return Ok(500),
+        },
+        _ => return Ok(401),
+    };
+    let out = visit.answer.body();
+    out.extend_from_slice(b"{\"queue\":");
+    put_string(out, &String::from_utf8_lossy(queue));
+    let (ready, figures) = figures.split_at(figures.len() - FIGURES.len());
+    let ready: Vec<String> = ready.iter().map(i64::to_string).collect();
+    for name in order {
+        let figure = FIGURES.iter().position(|figure| figure == name).map(|index| figures[index]);
+        // Writing to memory cannot fail.
+        let _ = match figure {
+            Some(figure) => write!(out, ",\"{name}\":{figure}"),
+            None => write!(out, ",\"{name}\":[{}]", ready.join(",")),
+        };
+    }
+    out.push(b'}');
+    Ok(200)
+}
+
+async fn statistics(visit: &mut Visit<'_>, queue: &[u8], order: &[&str]) -> Result<(), CallError> {
+    visit.answer.header("Content-Type", "text/plain");
+    let status = put_statistics(visit, queue, order).await?;
+    if status != 200 {
+        visit.answer.status(status);
+    }
+    Ok(())
+}
+
+/// The names of all queues and streams. `None` if they cannot be read; the answer says why.
+async fn names(visit: &mut Visit<'_>) -> Result<Option<Vec<Vec<u8>>>, CallError> {
+    let (mut names, mut cursor) = (Vec::new(), b"0".to_vec());
+    for kind in [&b"queue"[..], b"stream"] {
+        loop {
+            visit.arguments.begin(b"SCAN").add(&cursor).add(b"COUNT").add(PAGE_KEYS).add(b"TYPE").add(kind);
+            let reply = visit.execute().await?;
+            let reply = &visit.executor.replies()[reply];
+
+            let Value::Array(parts) = Value::of_reply(reply) else { return Ok(None) };
+            let [Value::Bulk(next), Value::Array(found)] = &parts[..] else { return Ok(None) };
+            names.extend(found.iter().filter_map(Value::as_bytes).map(<[u8]>::to_vec));
+            cursor.clone_from(next);
+            if cursor == b"0" {
+                break;
+            }
+        }
+    }
+    // A walk may show a key twice.
+    names.sort();
+    names.dedup();
+    Ok(Some(names))
+}
+
+async fn all_statistics(visit: &mut Visit<'_>, order: &[&str]) -> Result<(), CallError> {
+    let Some(names) = names(visit).await? else { return Ok(()) };
+    visit.answer.header("Content-Type", "text/plain").body().push(b'[');
+    let mut is_first = true;
+    for name in &names {
+        let start = visit.answer.body().len();
+        if !is_first {
+            visit.answer.body().push(b',');
+        }
+        // It may have gone since, or it is a stream that other clients have made.
+        if put_statistics(visit, name, order).await? == 200 {
+            is_first = false;
+        } else {
+            visit.answer.body().truncate(start);
+        }
+    }
+    visit.answer.body().push(b']');
+    Ok(())
+}
+
+async fn tell_workers(visit: &mut Visit<'_>) -> Result<(), CallError> {
+    let Some(queue) = queue(visit) else { return Ok(()) };
+    visit.arguments.begin(b"HUSTMQ").add(b"STAT").add(&queue);
+    let reply = visit.execute().await?;
+    if !visit.executor.replies()[reply].starts_with(b"*2\r\n:200\r\n") {
+        visit.answer.status(412);
+        return Ok(());
+    }
+    let seen = visit.compat.workers.seen(&queue, clients::wall_us() / 1_000_000);
+    let out = visit.answer.header("Content-Type", "text/plain").body();
+    out.push(b'[');
+    for (index, (worker, at)) in seen.iter().enumerate() {
+        out.extend_from_slice(if index == 0 { b"{\"w\":" } else { b",{\"w\":" });
+        put_string(out, &String::from_utf8_lossy(worker));
+        // Writing to memory cannot fail.
+        let _ = write!(out, ",\"t\":{at}}}");
+    }
+    out.push(b']');
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn endpoints_are_sorted() {
+        assert!(ENDPOINTS.is_sorted_by(|one, other| one.name < other.name));
+    }
+}

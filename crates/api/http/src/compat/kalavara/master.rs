@@ -1,0 +1,212 @@
+//! kalavara's master: sends each client on to the volume that has its key.
+//!
+//! Our own volume has a value before its key is known, because both are one blob. A foreign volume gets the value from
+//! the client, which the master cannot see. So the key is known as soon as the client was sent there, as in kalavara,
+//! and the volume says whether it has the value. An empty blob that names the volume stands for such a key.
+//!
+//! Deliberately not here: asking volumes. Their addresses come from clients, and our server never calls them.
+
+use super::volumes::{self, Volume, Volumes};
+use super::{BUCKET, Endpoint, NOT_ALLOWED, NOT_FOUND, PREFIX, key_of, say};
+use crate::apis::{Admitted, Api, Uploading, Visit};
+use crate::incoming::{Broken, Incoming};
+use crate::problem::{refuse, unless_absent};
+use crate::request::Method;
+use crate::v1::blobs::{BlobPlace, begin, ensure_bucket};
+use config::SettingId;
+use service::executor::CallError;
+use wire::value::Value;
+
+/// A client sends its value to the master first. So much of it is read, so that the connection can go on.
+const DISCARDED_BYTES_MAX: u64 = 1 << 20;
+const VOLUME_PATH: &str = "add-volume";
+
+/// The field of a blob that stands for a value on a foreign volume.
+const VOLUME_FIELD: &[u8] = b"volume";
+
+/// Where a key is.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Found {
+    Nowhere,
+    /// On our own volume.
+    Here,
+    /// On this foreign one.
+    At(String),
+}
+
+pub(super) fn admit(visit: &mut Visit<'_>) -> Admitted {
+    let path = visit.request.path;
+    let yes =
+        |endpoint, body_bytes_max| Admitted::Yes { api: Api::Kalavara(endpoint), body_bytes_max, may_wait: false };
+    let refusal = match (path.strip_prefix(PREFIX), path.strip_prefix("/admin/"), visit.request.method) {
+        (Some(_), _, Method::Get) => return yes(Endpoint::Find, 0),
+        (Some(_), _, Method::Delete) => return yes(Endpoint::Forget, 0),
+        (Some(_), _, Method::Put | Method::Post) => return Admitted::Streams(Uploading::KalavaraMaster),
+        (_, Some(VOLUME_PATH), Method::Post) => return yes(Endpoint::AddVolume, volumes::URL_BYTES_MAX),
+        (Some(_), ..) | (_, Some(VOLUME_PATH), _) => NOT_ALLOWED,
+        (_, Some(_), _) => NOT_FOUND,
+        _ => (404, "Path not found"),
+    };
+    say(visit, refusal);
+    Admitted::No
+}
+
+/// Looks a key up.
+pub(super) async fn look(visit: &mut Visit<'_>) -> Result<Found, CallError> {
+    begin(BlobPlace::named(BUCKET, key_of(visit.request.path)), visit, b"HEAD");
+    let Some(reply) = unless_absent(visit.execute().await)? else { return Ok(Found::Nowhere) };
+    let Value::Map(facts) = Value::of_reply(&visit.executor.replies()[reply]) else { return Ok(Found::Here) };
+    let fields = facts.iter().find_map(|(name, value)| match value {
+        Value::Map(fields) if name.as_bytes() == Some(b"meta") => Some(fields),
+        _ => None,
+    });
+    let volume = fields.into_iter().flatten().find(|(name, _)| name.as_bytes() == Some(VOLUME_FIELD));
+    Ok(match volume.and_then(|(_, url)| url.as_bytes()) {
+        None => Found::Here,
+        Some(url) => Found::At(String::from_utf8_lossy(url).into_owned()),
+    })
+}
+
+/// The address of our own volume, as the client reaches it. `None` if it has no port.
+fn own_volume(visit: &Visit<'_>) -> Option<String> {
+    let port = visit.executor.server().settings.number(const { SettingId::of("kalavara-volume-port") });
+    (port != 0).then(|| format!("http://{}:{port}", visit.request.host_name()))
+}
+
+fn redirect(visit: &mut Visit<'_>, volume: &str, query: &str) {
+    let key = key_of(visit.request.path);
+    visit.answer.status(307).header("Location", [volume.as_bytes(), b"/", key, query.as_bytes()].concat());
+}
+
+/// GET.
+pub(super) async fn find(visit: &mut Visit<'_>) -> Result<(), CallError> {
+    let volume = match look(visit).await? {
+        Found::Nowhere => None,
+        Found::Here => own_volume(visit),
+        Found::At(volume) => Some(volume),
+    };
+    match volume {
+        Some(volume) => redirect(visit, &volume, ""),
+        None => say(visit, NOT_FOUND),
+    }
+    Ok(())
+}
+
+/// PUT and POST. The value goes to the volume, so what comes of it here is not kept.
+///
+/// # Errors
+/// The connection must end.
+pub async fn receive(visit: &mut Visit<'_>, incoming: &mut Incoming) -> Result<(), CallError> {
+    let volume = match look(visit).await? {
+        Found::Nowhere => choose(visit).await?,
+        Found::Here => own_volume(visit),
+        Found::At(volume) => Some(volume),
+    };
+    let (mut part, mut bytes) = (Vec::new(), 0);
+    while !incoming.awaits_continue() && !incoming.is_done() && bytes <= DISCARDED_BYTES_MAX {
+        match incoming.next(visit.socket, &mut part).await {
+            Ok(()) => bytes += part.len() as u64,
+            Err(Broken::Gone(end)) => return Err(end.into()),
+            Err(Broken::TooSlow | Broken::Syntax) => break,
+        }
+    }
+    match volume {
+        Some(volume) => redirect(visit, &volume, ""),
+        None if visit.answer.has_status(200) => say(visit, (503, "Service unavailable")),
+        None => {}
+    }
+    Ok(())
+}
+
+/// The volume for a new key: a random one, of which those with fewer keys are likelier. `None` if there is none.
+async fn choose(visit: &mut Visit<'_>) -> Result<Option<String>, CallError> {
+    let _turn = visit.compat.kalavara.lock().await;
+    let own = own_volume(visit);
+    let mut volumes = Volumes::read(visit).await?;
+    if volumes.0.is_empty() {
+        return Ok(own);
+    }
+    let foreign_count: u64 = volumes.0.iter().map(|volume| volume.key_count).sum();
+    if let Some(url) = own.clone() {
+        let key_count = bucket_count(visit).await?.saturating_sub(foreign_count);
+        volumes.0.push(Volume { url, key_count });
+    }
+    let mut dice = [0; 8];
+    visit.executor.server().host().fill_secret(&mut dice);
+    let index = volumes.draw(u64::from_le_bytes(dice));
+    let url = volumes.0[index].url.clone();
+    if own.is_some() {
+        let last = volumes.0.pop();
+        if last.is_some_and(|last| last.url == url) {
+            return Ok(own);
+        }
+    }
+    volumes.0[index].key_count += 1;
+    ensure_bucket(visit, BUCKET).await?;
+    begin(BlobPlace::named(BUCKET, key_of(visit.request.path)), visit, b"PUT");
+    visit.arguments.add(b"").add(b"META").add(VOLUME_FIELD).add(url.as_bytes());
+    visit.execute().await?;
+    volumes.write_counts(visit).await?;
+    Ok(Some(url))
+}
+
+async fn bucket_count(visit: &mut Visit<'_>) -> Result<u64, CallError> {
+    visit.arguments.begin(b"BLOB").add(b"STAT").add(BUCKET);
+    let Some(reply) = unless_absent(visit.execute().await)? else { return Ok(0) };
+    let Value::Map(facts) = Value::of_reply(&visit.executor.replies()[reply]) else { return Ok(0) };
+    let count = facts.iter().find(|(name, _)| name.as_bytes() == Some(b"blobs"));
+    Ok(if let Some((_, Value::Integer(count))) = count { *count as u64 } else { 0 })
+}
+
+/// DELETE.
+pub(super) async fn forget(visit: &mut Visit<'_>) -> Result<(), CallError> {
+    let _turn = visit.compat.kalavara.lock().await;
+    let (volume, query) = match look(visit).await? {
+        Found::Nowhere => (None, ""),
+        // Our volume only confirms it.
+        Found::Here => (own_volume(visit), "?gone"),
+        Found::At(volume) => {
+            let mut volumes = Volumes::read(visit).await?;
+            if let Some(known) = volumes.0.iter_mut().find(|known| known.url == volume) {
+                known.key_count = known.key_count.saturating_sub(1);
+                volumes.write_counts(visit).await?;
+            }
+            (Some(volume), "")
+        }
+    };
+    let Some(volume) = volume else {
+        say(visit, NOT_FOUND);
+        return Ok(());
+    };
+    begin(BlobPlace::named(BUCKET, key_of(visit.request.path)), visit, b"DEL");
+    unless_absent(visit.execute().await)?;
+    redirect(visit, &volume, query);
+    Ok(())
+}
+
+/// POST `/admin/add-volume`.
+pub(super) async fn add_volume(visit: &mut Visit<'_>) -> Result<(), CallError> {
+    let url = String::from_utf8_lossy(visit.arguments.body()).trim().trim_end_matches('/').to_owned();
+    let hosts = visit.executor.server().settings.text(const { SettingId::of("kalavara-volume-hosts") });
+    let is_passed_on = ["forwarded", "x-forwarded-for", "via"].iter().any(|name| visit.request.header(name).is_some());
+    let sender = visit.socket.peer().filter(|_| !is_passed_on);
+    if let Err(why) = volumes::ensure_allowed(&url, sender, &hosts) {
+        refuse(visit.answer, 403, why);
+        return Ok(());
+    }
+    let _turn = visit.compat.kalavara.lock().await;
+    let mut volumes = Volumes::read(visit).await?;
+    if own_volume(visit).as_ref() == Some(&url) || volumes.0.iter().any(|known| known.url == url) {
+        say(visit, (200, "Skipping duplicate volume server"));
+        return Ok(());
+    }
+    if volumes::VOLUMES_MAX <= volumes.0.len() {
+        refuse(visit.answer, 403, "there are too many volumes");
+        return Ok(());
+    }
+    volumes.0.push(Volume { url, key_count: 0 });
+    ensure_bucket(visit, volumes::BUCKET).await?;
+    volumes.write(visit).await?;
+    say(visit, (200, "Volume added"));
+    Ok(())
+}

@@ -1,0 +1,559 @@
+//! One HTTP/1.1 connection: it receives requests, has an API answer them, and sends the answers in order.
+//!
+//! ```text
+//! read ─► every whole request in the buffer: head ─► admitted? ─► body ─► API ─► answer ─► gate ─► write ─► read …
+//! ```
+//!
+//! Pipelined requests pass the gate together, and their answers are sent in one write. A body is received directly into
+//! the buffer from which commands take their arguments. Bodies of blobs stream through instead (`incoming.rs`, `outgoing.rs`). If a body is refused (too large, no permission), the connection
+//! closes after the answer. For up to [`LINGER_SECONDS_MAX`], bytes that the client still sends are read and dropped.
+//!
+//! Deliberately not here: the meaning of paths (`apis.rs`), and the syntax of HTTP (`wire::http`).
+//!
+//! Limits:
+//! - A head has at most `wire::http::HEAD_BYTES_MAX` and must arrive within [`HEAD_SECONDS_MAX`].
+//! - The API limits the size of a body. A body must never pause for the grace time of [`PACE`], and after that time it must arrive with
+//!   its minimum rate on average. A client must read answers at the same rate.
+//! - A connection that is idle between two requests is closed after `timeout`, as over RESP.
+
+use crate::Http;
+use crate::answer::{Answer, Date};
+use crate::apis::{self, Admitted, Uploading, Visit};
+use crate::arguments::ARGUMENTS_BYTES;
+use crate::auth::Login;
+use crate::events;
+use crate::foreign_pages::FromProgram;
+use crate::incoming::Incoming;
+use crate::problem::{refuse, refuse_error};
+use crate::request::{Method, Request};
+use crate::request_buffers::RequestBuffers;
+use crate::v1;
+use commands::engine::level::Level;
+use config::Port;
+use service::cluster::{HandOver, forward};
+use service::executor::{CommitError, ErrorReply, Executor, NO_LEADER};
+use service::protocol::Accepted;
+use service::socket::{End, PACE, Pace, Received, Socket};
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::Instant;
+use wire::http::{BodyLength, ChunkError, Chunks, Head, HeadError, HeadReader};
+
+/// Longest time in which a head must arrive, from its first byte on.
+pub const HEAD_SECONDS_MAX: u64 = 10;
+/// Bytes to read at a time: first for a new connection, then once a read has filled the buffer.
+const READ_BYTES: [usize; 2] = [2 << 10, 16 << 10];
+/// Largest part of a body for which memory is allocated before it arrives.
+const BODY_AHEAD_BYTES_MAX: usize = 1 << 20;
+/// Once answers have this many bytes, they are sent, even if further requests are already in the buffer.
+const ANSWERS_BYTES_MAX: usize = 256 << 10;
+/// Larger bodies are sent without being copied.
+const BODY_COPIED_BYTES_MAX: usize = 64 << 10;
+/// Memory that an idle connection keeps for each of its two buffers.
+const IDLE_BUFFER_BYTES_MAX: usize = 64 << 10;
+/// How long the remaining bytes of a refused client are read, so that it can read the answer. It must keep sending
+/// meanwhile.
+pub const LINGER_SECONDS_MAX: u64 = 30;
+const LINGER_PACE: Pace = Pace { grace: Duration::from_secs(1), bytes_per_second_min: 64 << 10 };
+
+/// See the module's text.
+pub struct HttpConnection {
+    http: Arc<Http>,
+    executor: Executor,
+    socket: Socket,
+    port: Port,
+    login: Login,
+    from_program: FromProgram,
+    date: Date,
+    out: Vec<u8>,
+    /// By when the head that has partly arrived must be complete.
+    head_deadline: Option<Instant>,
+}
+
+/// The result of the requests in the buffer.
+struct RequestsRun {
+    /// Bytes of the buffer that are processed.
+    bytes: usize,
+    /// The connection must close.
+    closes: bool,
+    /// The next request must be served by the node that leads the cluster.
+    is_elsewhere: bool,
+}
+
+/// A body that was received.
+struct Body {
+    /// How many of the bytes that had arrived behind the head belong to it.
+    taken: usize,
+    /// All of it had arrived then.
+    is_behind_head: bool,
+}
+
+impl HttpConnection {
+    /// A connection that was just accepted on this port.
+    pub fn new(http: Arc<Http>, accepted: Accepted) -> Self {
+        HttpConnection {
+            http,
+            executor: accepted.executor("http"),
+            socket: accepted.socket,
+            port: accepted.port,
+            login: Login::default(),
+            from_program: FromProgram::default(),
+            date: Date::default(),
+            out: Vec::new(),
+            head_deadline: None,
+        }
+    }
+
+    /// Serves until the connection ends.
+    pub async fn serve(mut self) {
+        // These are local variables because a request borrows them while it is served.
+        let (mut input, mut heads) = (Vec::new(), HeadReader::default());
+        let end = loop {
+            match self.turn(&mut input, &mut heads).await {
+                Ok(()) => {}
+                Err(End::HandedOver) => {
+                    heads = HeadReader::default();
+                    match Box::pin(forward(&mut self.executor, &mut self.socket, self.port, &mut input)).await {
+                        HandOver::Stays => {}
+                        HandOver::Served => break End::HandedOver,
+                        HandOver::Leaderless => break Box::pin(self.tell_leaderless(&mut input)).await,
+                    }
+                }
+                Err(end) => break end,
+            }
+        };
+        tracing::debug!(?end, "HTTP connection closed");
+        self.socket.close().await;
+    }
+
+    /// Answers a request that no leader was there for, and ends the connection.
+    async fn tell_leaderless(&mut self, input: &mut Vec<u8>) -> End {
+        let mut answer = Answer::new();
+        answer.begin(input.starts_with(b"HEAD "));
+        refuse_error(&mut answer, &ErrorReply::new(NO_LEADER));
+        self.executor.begin_turn();
+        self.executor.begin();
+        if let Err(end) = self.finish(&mut answer, true, true).await {
+            return end;
+        }
+        if let Err(end) = self.flush().await {
+            return end;
+        }
+        self.linger(input).await;
+        End::Closed
+    }
+
+    async fn turn(&mut self, input: &mut Vec<u8>, heads: &mut HeadReader) -> Result<(), End> {
+        let mut buffers = RequestBuffers::take();
+        // If this function returns early, the connection ends and the buffers are freed.
+        self.executor.exchange_replies(&mut buffers.replies);
+        let RequestsRun { bytes, closes, is_elsewhere } = self.run_requests(&mut buffers, input, heads).await?;
+        self.executor.exchange_replies(&mut buffers.replies);
+        buffers.give_back();
+        if bytes == input.len() {
+            input.clear();
+        } else {
+            input.drain(..bytes);
+        }
+        self.flush().await?;
+        if is_elsewhere {
+            return Err(End::HandedOver);
+        }
+        if closes {
+            Box::pin(self.linger(input)).await;
+            return Err(End::Closed);
+        }
+        self.read(input).await
+    }
+
+    /// Answers every request that has arrived.
+    async fn run_requests(
+        &mut self,
+        buffers: &mut Box<RequestBuffers>,
+        input: &[u8],
+        heads: &mut HeadReader,
+    ) -> Result<RequestsRun, End> {
+        let mut start = 0;
+        self.executor.begin_turn();
+        while start < input.len() {
+            let (head, headers) = match heads.read(&input[start..]) {
+                Ok(Some(parsed)) => parsed,
+                Ok(None) => return Ok(RequestsRun { bytes: start, closes: false, is_elsewhere: false }),
+                Err(error) => {
+                    self.executor.begin();
+                    buffers.answer.begin(false);
+                    refuse(&mut buffers.answer, status_of(error), &error.to_string());
+                    self.finish(&mut buffers.answer, true, true).await?;
+                    return Ok(RequestsRun { bytes: input.len(), closes: true, is_elsewhere: false });
+                }
+            };
+            self.head_deadline = None;
+            let request = Request::new(&head, headers);
+            if self.executor.server().is_away() && self.needs_leader(&request) {
+                return Ok(RequestsRun { bytes: start, closes: false, is_elsewhere: true });
+            }
+            let behind = start + head.bytes;
+            let (taken, is_whole) = match self.request(buffers, &head, &request, &input[behind..]).await {
+                Err(End::HandedOver) => return Ok(RequestsRun { bytes: start, closes: false, is_elsewhere: true }),
+                served => served?,
+            };
+            let closes = !head.keeps_alive || !is_whole || buffers.answer.closes();
+            self.finish(&mut buffers.answer, closes, head.is_http11).await?;
+            if let Some(events) = buffers.answer.streamed() {
+                self.flush().await?;
+                // The stream has no end, so another connection may use the buffers. Messages that have arrived since it
+                // began are copied.
+                buffers.replies = self.executor.replies().to_vec();
+                self.executor.exchange_replies(&mut buffers.replies);
+                std::mem::take(buffers).give_back();
+                return match Box::pin(events::serve(&mut self.executor, &mut self.socket, events, PACE)).await {
+                    // Another answer would land among the events.
+                    End::HandedOver => Err(End::Killed),
+                    end => Err(end),
+                };
+            }
+            start = behind + taken;
+            if closes {
+                return Ok(RequestsRun { bytes: input.len(), closes, is_elsewhere: false });
+            }
+        }
+        Ok(RequestsRun { bytes: start, closes: false, is_elsewhere: false })
+    }
+
+    /// Answers a request. Returns how many bytes behind its head belong to it, and whether its whole body was received.
+    ///
+    /// # Errors
+    /// `HandedOver`: nothing of it has run, and the node that leads the cluster must answer it.
+    async fn request(
+        &mut self,
+        buffers: &mut RequestBuffers,
+        head: &Head<'_>,
+        request: &Request<'_>,
+        behind: &[u8],
+    ) -> Result<(usize, bool), End> {
+        self.executor.begin();
+        buffers.arguments.begin_request();
+        buffers.answer.begin(request.method == Method::Head);
+        let has_body = head.body != BodyLength::Bytes(0);
+        let admitted = apis::admit(&mut self.visit(buffers, request)).await?;
+        let (api, body_bytes_max, may_wait) = match admitted {
+            Admitted::Yes { api, body_bytes_max, may_wait } => (api, body_bytes_max, may_wait),
+            // Boxed, it costs other requests nothing.
+            Admitted::Streams(to) => return Box::pin(self.receive(buffers, head, request, to, behind)).await,
+            Admitted::No => return Ok((0, !has_body)),
+        };
+        if may_wait {
+            self.flush().await?;
+        }
+        let mut body = Body { taken: 0, is_behind_head: true };
+        if has_body {
+            match self.body(buffers, head, behind, body_bytes_max).await? {
+                Some(received) => body = received,
+                None => return Ok((0, false)),
+            }
+        }
+        let replies_bytes = self.executor.replies().len();
+        let answered = pin!(apis::answer(api, &mut self.visit(buffers, request))).await;
+        match answered {
+            Err(End::HandedOver) => {
+                // Another node would run the whole request, so this is for the client to decide.
+                let detail = match self.executor.replies().len() == replies_bytes {
+                    true if body.is_behind_head => return Err(End::HandedOver),
+                    true => "another node leads now; nothing of the request has run",
+                    false => "another node leads now; only a part of the request has run here",
+                };
+                buffers.answer.begin(request.method == Method::Head);
+                refuse(&mut buffers.answer, 503, detail);
+                Ok((0, false))
+            }
+            answered => answered.map(|()| (body.taken, true)),
+        }
+    }
+
+    /// As [`HttpConnection::request`], for a request that receives its body in parts.
+    async fn receive(
+        &mut self,
+        buffers: &mut RequestBuffers,
+        head: &Head<'_>,
+        request: &Request<'_>,
+        uploading: Uploading,
+        behind: &[u8],
+    ) -> Result<(usize, bool), End> {
+        self.flush().await?;
+        let mut incoming = Incoming::new(head.body, behind, head.expects_continue);
+        match apis::receive(uploading, &mut self.visit(buffers, request), &mut incoming).await {
+            // What was received of the body cannot be sent to the other node.
+            Err(End::HandedOver) if incoming.has_received() => {
+                buffers.answer.begin(request.method == Method::Head);
+                refuse(&mut buffers.answer, 503, "another node leads now; send the request again");
+                Ok((0, false))
+            }
+            answered => answered.map(|()| (incoming.taken(), incoming.is_done())),
+        }
+    }
+
+    /// Whether the leader of the cluster must answer this request. Only the leader hears from all members, so it answers
+    /// `/v1/cluster`, too. Without a leader, any member does. Any member also answers reads at level ONE.
+    fn needs_leader(&self, request: &Request<'_>) -> bool {
+        let server = self.executor.server();
+        let is_at_one = || request.header("larder-level").and_then(Level::named) == Some(Level::One);
+        match request.path {
+            "/v1/cluster" => server.has_leader(),
+            path if is_about_node(path) => false,
+            path => !(is_at_one() && server.is_readable() && v1::only_reads(request.method, path)),
+        }
+    }
+
+    fn visit<'v>(&'v mut self, buffers: &'v mut RequestBuffers, request: &'v Request<'v>) -> Visit<'v> {
+        Visit {
+            request,
+            executor: &mut self.executor,
+            socket: &mut self.socket,
+            compat: &self.http.compat,
+            broker: &self.http.broker,
+            arguments: &mut buffers.arguments,
+            answer: &mut buffers.answer,
+            port: self.port,
+            login: &mut self.login,
+            from_program: &mut self.from_program,
+        }
+    }
+
+    /// Receives the body. Returns `None` if it was refused.
+    async fn body(
+        &mut self,
+        buffers: &mut RequestBuffers,
+        head: &Head<'_>,
+        behind: &[u8],
+        bytes_max: usize,
+    ) -> Result<Option<Body>, End> {
+        let announced = match head.body {
+            BodyLength::Bytes(bytes) => usize::try_from(bytes).unwrap_or(usize::MAX),
+            BodyLength::Chunked => 0,
+        };
+        if bytes_max < announced {
+            return Ok(refuse_body(buffers, 413, &too_large(bytes_max)));
+        }
+        if head.expects_continue && behind.is_empty() {
+            self.out.extend_from_slice(b"HTTP/1.1 100 Continue\r\n\r\n");
+            self.flush().await?;
+        }
+        match head.body {
+            BodyLength::Bytes(_) => self.body_of_length(buffers, announced, behind).await,
+            BodyLength::Chunked => self.body_in_chunks(buffers, behind, bytes_max).await,
+        }
+    }
+
+    async fn body_of_length(
+        &mut self,
+        buffers: &mut RequestBuffers,
+        bytes: usize,
+        behind: &[u8],
+    ) -> Result<Option<Body>, End> {
+        let here = bytes.min(behind.len());
+        let space = buffers.arguments.body_space();
+        // An announced length alone reserves little memory.
+        space.reserve(here.max(bytes.min(BODY_AHEAD_BYTES_MAX)) + ARGUMENTS_BYTES);
+        space.extend_from_slice(&behind[..here]);
+        if here < bytes {
+            self.flush().await?;
+            let begun = Instant::now();
+            loop {
+                let space = buffers.arguments.body_space();
+                let missing = bytes - space.len();
+                // Once an eighth has arrived, all the memory is reserved: growing step by step would copy more.
+                let ahead = if bytes / 8 <= space.len() { missing } else { space.len().max(BODY_AHEAD_BYTES_MAX) };
+                let room = missing.min(ahead) + ARGUMENTS_BYTES;
+                space.reserve_exact(room);
+                let deadline = PACE.deadline(begun, space.len());
+                if self.socket.read_more(space, room, Some(deadline)).await? == Received::TimedOut {
+                    return Ok(refuse_body(buffers, 408, TOO_SLOW));
+                }
+                if bytes <= space.len() {
+                    let next = space.split_off(bytes);
+                    self.socket.give_back(&next);
+                    break;
+                }
+            }
+        }
+        buffers.arguments.end_body();
+        Ok(Some(Body { taken: here, is_behind_head: here == bytes }))
+    }
+
+    async fn body_in_chunks(
+        &mut self,
+        buffers: &mut RequestBuffers,
+        behind: &[u8],
+        bytes_max: usize,
+    ) -> Result<Option<Body>, End> {
+        let mut chunks = Chunks::default();
+        let mut taken = match chunks.decode(behind, buffers.arguments.body_space(), bytes_max) {
+            Ok(taken) => taken,
+            Err(error) => return Ok(refuse_chunk(buffers, error, bytes_max)),
+        };
+        let is_behind_head = chunks.is_done();
+        if !is_behind_head {
+            self.flush().await?;
+            let begun = Instant::now();
+            let mut encoded = behind[taken..].to_vec();
+            taken = behind.len();
+            while !chunks.is_done() {
+                let deadline = PACE.deadline(begun, buffers.arguments.body_space().len());
+                if self.socket.read_more(&mut encoded, READ_BYTES[1], Some(deadline)).await? == Received::TimedOut {
+                    return Ok(refuse_body(buffers, 408, TOO_SLOW));
+                }
+                match chunks.decode(&encoded, buffers.arguments.body_space(), bytes_max) {
+                    Ok(bytes) => _ = encoded.drain(..bytes),
+                    Err(error) => return Ok(refuse_chunk(buffers, error, bytes_max)),
+                }
+            }
+            self.socket.give_back(&encoded);
+        }
+        buffers.arguments.end_body();
+        Ok(Some(Body { taken, is_behind_head }))
+    }
+
+    /// Appends the answer to those that wait to be sent. A large one is sent at once.
+    async fn finish(&mut self, answer: &mut Answer, closes: bool, is_http11: bool) -> Result<(), End> {
+        let date = self.date.at(self.executor.clock_ns());
+        answer.put_head(&mut self.out, date, closes, is_http11);
+        let own = answer.own_part();
+        if own.len() <= BODY_COPIED_BYTES_MAX {
+            self.out.extend_from_slice(own);
+        } else {
+            self.flush().await?;
+            self.socket.send(answer.own_part(), PACE).await?;
+        }
+        if let Some(part) = answer.reply_part() {
+            if part.len() <= BODY_COPIED_BYTES_MAX {
+                self.out.extend_from_slice(&self.executor.replies()[part]);
+            } else {
+                self.flush().await?;
+                self.socket.send(&self.executor.replies()[part], PACE).await?;
+            }
+        }
+        if let Some((bytes, part)) = answer.take_shared_part() {
+            self.flush().await?;
+            self.socket.send(&bytes[part], PACE).await?;
+        }
+        if let Some(blob) = answer.take_blob() {
+            self.flush().await?;
+            Box::pin(blob.send(&mut self.socket, PACE)).await?;
+        }
+        if ANSWERS_BYTES_MAX <= self.out.len() {
+            self.flush().await?;
+        }
+        Ok(())
+    }
+
+    /// Waits for the gate, then sends the answers.
+    async fn flush(&mut self) -> Result<(), End> {
+        if self.out.is_empty() {
+            return Ok(());
+        }
+        if let Err(error) = self.executor.wait_committed().await {
+            // These answers may claim writes that the journal does not hold. None of them may be sent.
+            let mut answer = Answer::new();
+            let detail = match error {
+                CommitError::Journal(error) => {
+                    tracing::error!(%error, "answers dropped: the journal cannot get their writes where they belong");
+                    "the journal cannot be written; the outcome of the last requests is unknown"
+                }
+                CommitError::Deposed => "another node leads now; the outcome of the last requests is unknown",
+            };
+            refuse(&mut answer, 503, detail);
+            self.out.clear();
+            answer.put_head(&mut self.out, self.date.at(self.executor.clock_ns()), true, true);
+            self.out.extend_from_slice(answer.own_part());
+            self.socket.send(&self.out, PACE).await?;
+            return Err(End::Io);
+        }
+        self.socket.send(&self.out, PACE).await?;
+        self.out.clear();
+        self.executor.begin_turn();
+        if IDLE_BUFFER_BYTES_MAX < self.out.capacity() {
+            self.out = Vec::new();
+        }
+        Ok(())
+    }
+
+    /// Reads what has arrived. If part of a head is there, the rest must arrive in time.
+    async fn read(&mut self, input: &mut Vec<u8>) -> Result<(), End> {
+        self.socket.show_buffers(input, self.out.len());
+        if input.is_empty() {
+            if IDLE_BUFFER_BYTES_MAX < input.capacity() {
+                *input = Vec::new();
+            }
+        } else if self.head_deadline.is_none() {
+            self.head_deadline = Some(Instant::now() + Duration::from_secs(HEAD_SECONDS_MAX));
+        }
+        let room = input.capacity() - input.len();
+        let wanted = if room == 0 && !input.is_empty() { READ_BYTES[1] } else { room.max(READ_BYTES[0]) };
+        if self.socket.read_more(input, wanted, self.head_deadline).await? == Received::TimedOut {
+            self.executor.begin();
+            let mut answer = Answer::new();
+            refuse(&mut answer, 408, "the head of the request did not come in time");
+            self.finish(&mut answer, true, true).await?;
+            self.flush().await?;
+            return Err(End::TooSlow);
+        }
+        Ok(())
+    }
+
+    /// Lets a client that is still sending read its answer. If the connection closed at once, the system would drop the
+    /// answer, and the client would only see a broken pipe (RFC 9112, section 9.6).
+    async fn linger(&mut self, input: &mut Vec<u8>) {
+        let begun = Instant::now();
+        let last = begun + Duration::from_secs(LINGER_SECONDS_MAX);
+        if !matches!(tokio::time::timeout_at(last, self.socket.shut()).await, Ok(Ok(()))) {
+            return;
+        }
+        let mut bytes = 0;
+        loop {
+            input.clear();
+            let deadline = LINGER_PACE.deadline(begun, bytes).min(last);
+            match self.socket.read_more(input, READ_BYTES[1], Some(deadline)).await {
+                Ok(Received::Bytes(count)) if Instant::now() < last => bytes += count,
+                Ok(_) | Err(_) => return,
+            }
+        }
+    }
+}
+
+/// Whether a path is about the node itself. Every member of a cluster answers such requests.
+fn is_about_node(path: &str) -> bool {
+    matches!(path, "/" | "/v1" | "/v1/docs" | "/v1/openapi.json" | "/status.html")
+}
+
+fn refuse_body(buffers: &mut RequestBuffers, status: u16, detail: &str) -> Option<Body> {
+    refuse(&mut buffers.answer, status, detail);
+    None
+}
+
+fn refuse_chunk(buffers: &mut RequestBuffers, error: ChunkError, bytes_max: usize) -> Option<Body> {
+    match error {
+        ChunkError::Syntax => refuse_body(buffers, 400, "the chunks of the body are not spelled as HTTP/1.1 has them"),
+        ChunkError::TooLarge => refuse_body(buffers, 413, &too_large(bytes_max)),
+    }
+}
+
+const TOO_SLOW: &str = "the body of the request did not come in time";
+
+fn too_large(bytes_max: usize) -> String {
+    format!("a body has at most {bytes_max} bytes here (proto-max-bulk-len); /v1/blobs takes files of any size")
+}
+
+fn status_of(error: HeadError) -> u16 {
+    match error {
+        HeadError::TooLarge => 431,
+        HeadError::Version => 505,
+        HeadError::Expectation => 417,
+        HeadError::TransferEncoding => 501,
+        HeadError::Syntax
+        | HeadError::BareLineFeed
+        | HeadError::Host
+        | HeadError::ContentLength
+        | HeadError::TwoLengths => 400,
+    }
+}

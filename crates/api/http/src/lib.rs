@@ -1,0 +1,101 @@
+//! HTTP/1.1 APIs. They run the same commands as RESP connections.
+//!
+//! | file                 | what it does                                                            |
+//! |----------------------|-------------------------------------------------------------------------|
+//! | `connection.rs`      | one connection: receives requests, sends answers, enforces limits       |
+//! | `client.rs`          | the client for requests to other servers                                |
+//! | `request.rs`         | a parsed request                                                        |
+//! | `arguments.rs`       | the body of a request, and the arguments of its commands                |
+//! | `answer.rs`          | the answer to a request                                                 |
+//! | `incoming.rs`        | a body that is received in parts, of any size                           |
+//! | `request_buffers.rs` | memory for these, which connections borrow in turn                      |
+//! | `media_type.rs`      | content types of values, and protection against scripts in them         |
+//! | `options.rs`         | headers that change the meaning of a request                            |
+//! | `auth.rs`            | the user of a request                                                   |
+//! | `events.rs`          | server-sent events                                                      |
+//! | `problem.rs`         | error answers, and the status of each error                             |
+//! | `foreign_pages.rs`   | refuses requests of foreign web pages                                   |
+//! | `apis.rs`            | chooses the API for a path                                              |
+//! | `console/`           | the console, a page for people                                          |
+//! | `v1/`                | the native API                                                          |
+//! | `compat/`            | the APIs of hustdb, hustmq, kalavara and others                         |
+//! | `rabbitmq/`           | RabbitMQ's management API, on its own port                              |
+//!
+//! # How to add an API
+//!
+//! 1. Write `async fn admit` and `async fn answer`, which receive an [`apis::Visit`], in a folder of their own. `admit`
+//!    runs before the body is received. It checks path, method and headers, and authenticates the request if necessary. It
+//!    either refuses the request (fills `visit.answer` and returns [`apis::Admitted::No`]) or returns the largest body
+//!    that it accepts. `answer` runs when the body has arrived.
+//! 2. Add a variant to [`apis::Api`], and an arm to [`apis::admit`] and [`apis::answer`]. The variant carries what
+//!    `admit` has found out about the path.
+//! 3. To run a command, call `visit.arguments.begin(b"SET").add(key).add_body()` and then
+//!    `visit.execute().await?`. It returns where the reply is in `visit.executor.replies()`, in
+//!    RESP3; an error reply is an `Err`, which `apis.rs` turns into a response. Decode it with `Value::of_reply`, or call `visit.answer.body_is_reply(part)` to send a part of it without
+//!    copying. `execute_atomic` runs several commands as one transaction. Set database and protocol in
+//!    `visit.executor.session()` for every request.
+//! 4. Fill `visit.answer` with status, headers and body. The connection adds date and length, and handles HEAD,
+//!    keep-alive and the gate.
+//!
+//! The futures are `Send`: do not hold a lock across an `await`.
+//!
+//! Deliberately not here: HTTP/2, which a proxy can provide; TLS, which the listener handles.
+
+pub mod answer;
+pub mod apis;
+pub mod arguments;
+pub mod auth;
+mod client;
+pub mod compat;
+pub mod connection;
+pub mod console;
+pub mod events;
+pub mod foreign_pages;
+pub mod incoming;
+pub mod media_type;
+pub mod options;
+pub mod problem;
+pub mod rabbitmq;
+pub mod request;
+pub mod request_buffers;
+pub mod v1;
+
+use self::compat::{Seeds, hustdb, kalavara};
+use self::connection::HttpConnection;
+use api_amqp::Broker;
+use config::Port;
+use service::Server;
+use service::executor::BoxFuture;
+use service::protocol::{Accepted, Protocol};
+use std::sync::Arc;
+
+/// The state that all HTTP connections share.
+pub struct Http {
+    compat: Arc<Seeds>,
+    /// For RabbitMQ's management API.
+    broker: Arc<Broker>,
+}
+
+impl Http {
+    /// Creates the state and starts the background tasks of the compatibility APIs.
+    ///
+    /// # Errors
+    /// `hustdb-ha-table` is invalid.
+    pub fn start(server: &Arc<Server>, broker: Arc<Broker>) -> Result<Arc<Http>, String> {
+        let compat = Arc::new(Seeds::default());
+        hustdb::ha::begin(server, &compat)?;
+        tokio::spawn(hustdb::binlog::replay(Arc::clone(server), Arc::clone(&compat)));
+        tokio::spawn(kalavara::volume::register(Arc::clone(server)));
+        Ok(Arc::new(Http { compat, broker }))
+    }
+}
+
+impl Protocol for Http {
+    fn serves(&self, port: Port) -> bool {
+        port.is_http()
+    }
+
+    fn serve(self: Arc<Self>, accepted: Accepted) -> BoxFuture<'static, ()> {
+        Box::pin(HttpConnection::new(self, accepted).serve())
+    }
+}

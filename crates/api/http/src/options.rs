@@ -1,0 +1,89 @@
+//! Request headers that change the meaning of a request. An API implements each of them or refuses the request.
+//!
+//! Deliberately not here: headers that HTTP allows a server to ignore because the response shows it, such as `Range`
+//! and `If-Modified-Since` of a read.
+//!
+//! Source: RFC 9110 §13 and §14.5; RFC 1864; RFC 9530.
+
+use crate::apis::Visit;
+use crate::problem::refuse;
+use crate::request::{Method, Request};
+use config::Port;
+
+/// A header that changes the meaning of a request.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum HeaderOption {
+    /// `If-Match`.
+    IfMatch,
+    /// `If-None-Match`.
+    IfNoneMatch,
+    /// `If-Unmodified-Since`.
+    IfUnmodifiedSince,
+    /// `Range`.
+    Range,
+    /// `Content-Range`.
+    ContentRange,
+    /// `Content-MD5`.
+    ContentMd5,
+    /// `Digest`, `Content-Digest` or `Repr-Digest`.
+    Digest,
+    /// Any header that begins with `Larder-`.
+    Larder,
+    /// `Upstash-Encoding` or `Upstash-Response-Format`.
+    Upstash,
+}
+
+impl HeaderOption {
+    /// The option that a header with this name is.
+    #[inline]
+    fn of(name: &[u8]) -> Option<HeaderOption> {
+        let is = |known: &str| name.eq_ignore_ascii_case(known.as_bytes());
+        Some(match name.first()?.to_ascii_lowercase() {
+            b'i' if is("if-match") => HeaderOption::IfMatch,
+            b'i' if is("if-none-match") => HeaderOption::IfNoneMatch,
+            b'i' if is("if-unmodified-since") => HeaderOption::IfUnmodifiedSince,
+            b'r' if is("range") => HeaderOption::Range,
+            b'c' if is("content-range") => HeaderOption::ContentRange,
+            b'c' if is("content-md5") => HeaderOption::ContentMd5,
+            b'c' | b'd' | b'r' if is("digest") || is("content-digest") || is("repr-digest") => HeaderOption::Digest,
+            b'l' if has_prefix(name, "larder-") => HeaderOption::Larder,
+            b'u' if is("upstash-encoding") || is("upstash-response-format") => HeaderOption::Upstash,
+            _ => return None,
+        })
+    }
+}
+
+/// Whether a header name begins with `prefix`, in any case.
+pub fn has_prefix(name: &[u8], prefix: &str) -> bool {
+    name.get(..prefix.len()).is_some_and(|start| start.eq_ignore_ascii_case(prefix.as_bytes()))
+}
+
+/// The options among a request's headers, each with the header's name and value.
+///
+/// # Cost
+/// One look at the first byte and the length of each name.
+#[inline]
+pub fn of<'r>(request: &Request<'r>) -> impl Iterator<Item = (HeaderOption, &'r [u8], &'r [u8])> {
+    request.headers().filter_map(|(name, value)| Some((HeaderOption::of(name)?, name, value)))
+}
+
+/// Refuses a write to a compatibility API that is conditional or partial. These APIs have neither, and would replace
+/// or delete the whole value. Returns whether the request was refused.
+#[inline]
+pub fn refuses_for_compatibility_api(visit: &mut Visit<'_>) -> bool {
+    let request = visit.request;
+    // The APIs of hustdb and hustmq write by GET, too.
+    let is_write = || !matches!(request.method, Method::Get | Method::Head) || crate::apis::changes_by_get(visit);
+    let is_unsupported = |(option, _, value): &(HeaderOption, &[u8], &[u8])| match option {
+        HeaderOption::IfMatch | HeaderOption::IfUnmodifiedSince | HeaderOption::ContentRange => is_write(),
+        // minikeyvalue's master never replaces a value.
+        HeaderOption::IfNoneMatch if visit.port == Port::Minikeyvalue && *value == b"*" => {
+            !matches!(request.method, Method::Put | Method::Post) && is_write()
+        }
+        HeaderOption::IfNoneMatch => is_write(),
+        _ => false,
+    };
+    let Some((_, name, _)) = of(request).find(is_unsupported) else { return false };
+    refuse(visit.answer, 400, &format!("this API does not support {}", String::from_utf8_lossy(name)));
+    true
+}

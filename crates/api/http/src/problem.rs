@@ -1,0 +1,119 @@
+//! Error answers: problem documents (RFC 9457), and the status of each error.
+//!
+//! ```text
+//! {"type":"about:blank","title":"Conflict","status":409,"code":"WRONGTYPE","detail":"Operation against a key …","error":"WRONGTYPE Operation …"}
+//! ```
+//!
+//! `code` is the first word of a command's error, if a command failed. `error` is code and text together, as Redis
+//! sends them: clients of hosted Redis services read it for every kind of error. One function maps codes to
+//! statuses. An API whose clients expect others has a function of its own.
+
+use crate::answer::{Answer, reason};
+use base::json::put_string;
+use service::executor::{CallError, ErrorCode, ErrorReply};
+use std::io::Write;
+
+/// The status for a command's error.
+pub fn status_of(error: &ErrorReply) -> u16 {
+    use ErrorCode as Code;
+    match error.code() {
+        Code::NoAuth | Code::WrongPass => 401,
+        Code::NoPerm => 403,
+        Code::NoBlob | Code::NoBucket | Code::NoGroup | Code::NoJob | Code::NoScript | Code::NoUpload => 404,
+        Code::BucketExists
+        | Code::BusyGroup
+        | Code::BusyKey
+        | Code::ExecAbort
+        | Code::InProgress
+        | Code::NoPart
+        | Code::NotBusy
+        | Code::NotEmpty
+        | Code::Offset
+        | Code::TooLate
+        | Code::Unkillable
+        | Code::WrongType => 409,
+        Code::Precondition => 412,
+        Code::TooLarge => 413,
+        Code::Busy
+        | Code::ClusterDown
+        | Code::Loading
+        | Code::MasterDown
+        | Code::NoRepl
+        | Code::NoReplicas
+        | Code::Paused
+        | Code::ReadOnly
+        | Code::TryAgain
+        | Code::Unblocked => 503,
+        Code::MaxLen | Code::Misconf | Code::Oom => 507,
+        Code::Err | Code::Other if matches!(error.detail(), b"no such key" | b"index out of range") => 404,
+        Code::Err | Code::Other => 400,
+    }
+}
+
+/// Turns NOBLOB and NOBUCKET into `None`.
+pub fn unless_absent<T>(result: Result<T, CallError>) -> Result<Option<T>, CallError> {
+    match result {
+        Err(CallError::Reply(error)) if matches!(error.code(), ErrorCode::NoBlob | ErrorCode::NoBucket) => Ok(None),
+        result => result.map(Some),
+    }
+}
+
+/// Answers with a problem document. This replaces the previous contents of the answer.
+pub fn refuse<'a>(answer: &'a mut Answer, status: u16, detail: &str) -> &'a mut Answer {
+    put(answer, status, None, detail.as_bytes())
+}
+
+/// Answers with a problem document for a command's error.
+pub fn refuse_error<'a>(answer: &'a mut Answer, error: &ErrorReply) -> &'a mut Answer {
+    put(answer, status_of(error), Some(error.code_name()), error.detail())
+}
+
+fn put<'a>(answer: &'a mut Answer, status: u16, code: Option<&str>, detail: &[u8]) -> &'a mut Answer {
+    answer.status(status).header("content-type", "application/problem+json");
+    let body = answer.body();
+    // Writing to memory cannot fail.
+    let _ = write!(body, "{{\"type\":\"about:blank\",\"title\":\"{}\",\"status\":{status}", reason(status));
+    if let Some(code) = code {
+        let _ = write!(body, ",\"code\":\"{code}\"");
+    }
+    body.extend_from_slice(b",\"detail\":");
+    let detail = String::from_utf8_lossy(detail);
+    put_string(body, &detail);
+    body.extend_from_slice(b",\"error\":");
+    put_string(body, &format!("{} {detail}", code.unwrap_or("ERR")));
+    body.extend_from_slice(b"}\n");
+    answer
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn codes_come_to_statuses() {
+        for (error, status) in [
+            ("WRONGTYPE Operation against a key holding the wrong kind of value", 409),
+            ("ERR no such key", 404),
+            ("ERR index out of range", 404),
+            ("ERR syntax error", 400),
+            ("NOPERM no", 403),
+            ("OOM", 400),
+            ("lower case", 400),
+            ("", 400),
+        ] {
+            assert_eq!(status_of(&ErrorReply::new(error)), status, "{error}");
+        }
+    }
+
+    #[test]
+    fn a_problem_names_what_was_wrong() {
+        let mut answer = Answer::new();
+        refuse_error(&mut answer, &ErrorReply::new(b"WRONGTYPE a \"b\""));
+        let body = String::from_utf8(answer.own_part().to_vec()).expect("text");
+        assert_eq!(
+            body,
+            "{\"type\":\"about:blank\",\"title\":\"Conflict\",\"status\":409,\"code\":\"WRONGTYPE\",\"detail\":\"a \\\"b\\\"\",\
+             \"error\":\"WRONGTYPE a \\\"b\\\"\"}\n"
+        );
+    }
+}

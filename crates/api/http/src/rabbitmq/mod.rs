@@ -1,0 +1,404 @@
+//! RabbitMQ's management API, on `amqp-http-port`: what monitoring (Flower, KEDA) and tools for administration use.
+//!
+//! | GET under `/api/` | |
+//! |---|---|
+//! | `overview`, `whoami`, `nodes`, `vhosts`, `cluster-name` | the server |
+//! | `queues[/vhost[/name]]`, `exchanges[/vhost[/name]]`, `bindings[/vhost]` | what was declared |
+//! | `policies[/vhost[/name]]` | what holds for queues by their names |
+//! | `connections`, `consumers[/vhost]` | clients |
+//! | `health/checks/*`, `aliveness-test/vhost` | that it answers |
+//!
+//! Listings and totals include only what the user may see (`amqp/access.rs`). `listing.rs` filters and paginates them.
+//!
+//! Deliberately not here: what changes something (`write.rs`), users, and rates. `message_stats` has totals.
+//!
+//! Source: RabbitMQ's description of its HTTP API, and answers of 3.10.8.
+
+mod listing;
+mod write;
+
+use self::write::Changed;
+use crate::apis::{Admitted, Api, Visit};
+use crate::auth::{LoggedIn, credentials};
+use crate::problem::status_of;
+use crate::request::Method;
+use api_amqp::access::{Access, Permission, resource_of};
+use api_amqp::broker::{Shown, Vhost};
+use api_amqp::login::enter;
+use api_amqp::refusal::{Refusal, Stop};
+use api_amqp::topology::{Binding, Consumer, Exchange, ExchangeKind, Name, Queue, Target};
+use percent_encoding::{percent_decode_str, utf8_percent_encode};
+use serde_json::{Map, Value as Json, json};
+use service::executor::{CallError, OrEnded, may};
+use std::sync::Arc;
+use wire::amqp::{FieldValue, Table};
+use wire::http::ESCAPED;
+use wire::reply::Protocol;
+use wire::value::Value;
+
+/// Largest body of a request.
+const BODY_BYTES_MAX: usize = 1 << 20;
+
+/// Decides whether to accept a request.
+///
+/// # Errors
+/// The connection must end.
+pub async fn admit(visit: &mut Visit<'_>) -> Result<Admitted, CallError> {
+    let header = visit.request.header("authorization");
+    let mut is_known = visit.login.check(visit.executor, header).await? == LoggedIn::Yes;
+    // As over AMQP, `guest` may be the default user.
+    if !is_known && let Some((name, password)) = header.and_then(credentials) {
+        is_known = enter(visit.executor, &name, &password).await?;
+    }
+    if !is_known {
+        say(visit, 401, &json!({"error": "not_authorized", "reason": "Login failed"}));
+        visit.answer.header("WWW-Authenticate", "Basic realm=\"RabbitMQ Management\"");
+        return Ok(Admitted::No);
+    }
+    visit.executor.session().protocol = Protocol::Resp3;
+    Ok(Admitted::Yes { api: Api::Management, body_bytes_max: BODY_BYTES_MAX, may_wait: false })
+}
+
+fn say(visit: &mut Visit<'_>, status: u16, json: &Json) {
+    visit.answer.status(status).header("Content-Type", "application/json");
+    visit.answer.body().extend_from_slice(json.to_string().as_bytes());
+}
+
+/// Answers a request.
+///
+/// # Errors
+/// The connection must end.
+pub async fn answer(visit: &mut Visit<'_>) -> Result<(), CallError> {
+    let path = visit.request.path.strip_prefix("/api/").unwrap_or_default().trim_end_matches('/');
+    let words: Vec<String> =
+        path.split('/').map(|word| percent_decode_str(word).decode_utf8_lossy().into_owned()).collect();
+    let words: Vec<&str> = words.iter().map(String::as_str).collect();
+    if !visit.broker.load().await {
+        say(visit, 503, &json!({"error": "unavailable", "reason": "another node leads"}));
+        return Ok(());
+    }
+    if !matches!(visit.request.method, Method::Get | Method::Head) {
+        return change(visit, &words).await;
+    }
+    let vhosts = visible_vhosts(visit, &words);
+    let found = match words[..] {
+        ["overview"] => Some(overview(visit, &vhosts).await?),
+        ["whoami"] => {
+            let session = visit.executor.session();
+            let tag = if may(session, &[b"ACL", b"SETUSER", b""]) { "administrator" } else { "management" };
+            Some(json!({"name": text(session.user.name()), "tags": [tag]}))
+        }
+        ["nodes"] => {
+            Some(json!([{"name": NODE, "type": "disc", "running": true, "mem_alarm": false, "disk_free_alarm": false}]))
+        }
+        ["cluster-name"] => Some(json!({"name": "larder"})),
+        ["vhosts"] => {
+            Some(vhosts.iter().map(|access| json!({"name": access.vhost().name, "tracing": false})).collect())
+        }
+        ["health", "checks", ..] => Some(json!({"status": "ok"})),
+        ["aliveness-test", _] => vhosts.first().map(|_| json!({"status": "ok"})),
+        ["connections"] => Some(Json::Array(connections(visit))),
+        ["queues" | "exchanges" | "bindings" | "consumers" | "policies", ..] if vhosts.is_empty() => None,
+        ["queues"] | ["queues", _] => {
+            let mut all = Vec::new();
+            for access in &vhosts {
+                all.extend(queues(visit, access, None).await?);
+            }
+            Some(Json::Array(all))
+        }
+        ["queues", _, name] => queues(visit, &vhosts[0], Some(name)).await?.pop(),
+        ["exchanges"] | ["exchanges", _] => Some(vhosts.iter().flat_map(exchanges).collect()),
+        ["exchanges", _, name] => exchanges(&vhosts[0]).into_iter().find(|one| one["name"] == *name),
+        ["bindings"] | ["bindings", _] => Some(vhosts.iter().flat_map(bindings).collect()),
+        ["queues", _, name, "bindings"] => {
+            let is_its = |one: &Json| one["destination"] == *name && one["destination_type"] == "queue";
+            Some(bindings(&vhosts[0]).into_iter().filter(is_its).collect())
+        }
+        ["bindings", _, "e", source, kind @ ("q" | "e"), target] => {
+            let kind = if kind == "q" { "queue" } else { "exchange" };
+            let is_it = |one: &Json| {
+                one["source"] == *source && one["destination_type"] == kind && one["destination"] == *target
+            };
+            Some(bindings(&vhosts[0]).into_iter().filter(is_it).collect())
+        }
+        ["policies"] | ["policies", _] => Some(vhosts.iter().flat_map(policies).collect()),
+        ["policies", _, name] => policies(&vhosts[0]).into_iter().find(|one| one["name"] == *name),
+        ["consumers"] | ["consumers", _] => Some(vhosts.iter().flat_map(consumers).collect()),
+        _ => None,
+    };
+    match found {
+        Some(Json::Array(items)) => match listing::arrange(&visit.request, items) {
+            Ok(listing) => say(visit, 200, &listing),
+            Err(refusal) => say(visit, 400, &json!({"error": "bad_request", "reason": refusal.text})),
+        },
+        Some(found) => say(visit, 200, &found),
+        None => say(visit, 404, &json!({"error": "Object Not Found", "reason": "Not Found"})),
+    }
+    Ok(())
+}
+
+/// The user's permissions in each virtual host that a request is about and that the user may use.
+fn visible_vhosts(visit: &mut Visit<'_>, words: &[&str]) -> Vec<Access> {
+    let server = Arc::clone(visit.executor.server());
+    let vhosts: Vec<&Arc<Vhost>> = match words.get(1) {
+        Some(name) => visit.broker.vhost(name.as_bytes()).into_iter().collect(),
+        // Virtual hosts exist without being used.
+        None => {
+            visit.broker.vhosts().iter().filter(|vhost| vhost.db.0 == 0 || vhost.topology.lock().is_used()).collect()
+        }
+    };
+    let session = visit.executor.session();
+    vhosts.into_iter().map(|vhost| Access::new(&server, session, vhost)).filter(Access::allows_vhost).collect()
+}
+
+/// Answers a request that changes something.
+async fn change(visit: &mut Visit<'_>, words: &[&str]) -> Result<(), CallError> {
+    let changed = if let (Method::Delete, ["connections", name]) = (visit.request.method, words) {
+        let closed = write::close_connection(visit, name);
+        closed.map(|is_closed| Some(if is_closed { Changed::Done } else { Changed::Missing })).map_err(Stop::from)
+    } else {
+        match words.get(1).and_then(|name| visit.broker.vhost(name.as_bytes())) {
+            Some(vhost) => Box::pin(write::change(visit, vhost, words)).await,
+            None => Ok(Some(Changed::Missing)),
+        }
+    };
+    match changed {
+        Ok(Some(Changed::Created)) => _ = visit.answer.status(201),
+        Ok(Some(Changed::Bound(key))) => {
+            _ = visit.answer.status(201).header("Location", utf8_percent_encode(&key, ESCAPED).to_string())
+        }
+        Ok(Some(Changed::Done)) => _ = visit.answer.status(204),
+        Ok(Some(Changed::Missing)) => say(visit, 404, &json!({"error": "Object Not Found", "reason": "Not Found"})),
+        Ok(None) => say(visit, 405, &json!({"error": "method_not_allowed", "reason": "nothing here does this"})),
+        Err(Stop::Refused(Refusal { code: 403, text })) => {
+            say(visit, 403, &json!({"error": "not_authorised", "reason": text}));
+        }
+        Err(Stop::Refused(Refusal { text, .. })) => say(visit, 400, &json!({"error": "bad_request", "reason": text})),
+        Err(Stop::Failed(error)) => {
+            say(visit, status_of(&error), &json!({"error": "failed", "reason": error.to_string()}))
+        }
+        Err(Stop::Ended(end)) => return Err(end.into()),
+    }
+    Ok(())
+}
+
+/// The name of the node that clients see.
+const NODE: &str = "rabbit@larder";
+
+/// The name of a binding in paths. Several bindings between the same two have different ones.
+fn properties_key(binding: &Binding) -> String {
+    let key = text(&binding.key);
+    match (key.is_empty(), binding.arguments.is_empty()) {
+        (true, true) => "~".to_owned(),
+        (false, true) => key,
+        (_, false) => format!("{key}~{:08x}", base::checksum::crc32c(&binding.arguments)),
+    }
+}
+
+fn text(bytes: &[u8]) -> String {
+    String::from_utf8_lossy(bytes).into_owned()
+}
+
+/// A table of the protocol as JSON.
+fn object(table: &[u8]) -> Json {
+    let table = Table::of(table).unwrap_or_default();
+    Json::Object(table.iter().map(|(name, value)| (text(name), json_of(&value))).collect::<Map<_, _>>())
+}
+
+fn json_of(value: &FieldValue<'_>) -> Json {
+    match value {
+        FieldValue::Bool(value) => json!(value),
+        FieldValue::Int(_, value) => json!(value),
+        FieldValue::Float(value) => json!(value),
+        FieldValue::Double(value) => json!(value),
+        FieldValue::Decimal(_, value) => json!(value),
+        FieldValue::Time(value) => json!(value),
+        FieldValue::Text(value) | FieldValue::Bytes(value) => json!(text(value)),
+        FieldValue::Array(_) => value.elements().map(|one| json_of(&one)).collect(),
+        FieldValue::Table(table) => object(table.as_bytes()),
+        FieldValue::Void => Json::Null,
+    }
+}
+
+async fn overview(visit: &mut Visit<'_>, vhosts: &[Access]) -> Result<Json, CallError> {
+    let mut all = Vec::new();
+    for access in vhosts {
+        all.extend(queues(visit, access, None).await?);
+    }
+    let sum = |field: &str| all.iter().filter_map(|queue| queue[field].as_i64()).sum::<i64>();
+    let (ready, unacknowledged) = (sum("messages_ready"), sum("messages_unacknowledged"));
+    // The default exchange is not counted.
+    let exchange_count: usize = vhosts.iter().map(|access| exchanges(access).len() - 1).sum();
+    let connection_count = connections(visit).len();
+    Ok(json!({
+        "management_version": "3.10.8",
+        "rabbitmq_version": "3.10.8",
+        "product_name": "Larder",
+        "product_version": env!("CARGO_PKG_VERSION"),
+        "cluster_name": "larder",
+        "node": NODE,
+        "queue_totals": {
+            "messages": ready + unacknowledged,
+            "messages_ready": ready,
+            "messages_unacknowledged": unacknowledged,
+        },
+        "object_totals": {
+            "connections": connection_count,
+            "exchanges": exchange_count,
+            "queues": all.len(),
+            "consumers": sum("consumers"),
+        },
+    }))
+}
+
+/// The queues of a virtual host, or one of them, that the user may see.
+async fn queues(visit: &mut Visit<'_>, access: &Access, only: Option<&str>) -> Result<Vec<Json>, CallError> {
+    let vhost = access.vhost();
+    let mut declared: Vec<(Name, Queue, Option<String>)> = {
+        let topology = vhost.topology.lock();
+        let wanted = topology.queues.iter().filter(|(name, _)| only.is_none_or(|only| only.as_bytes() == &name[..]));
+        let wanted = wanted.filter(|(name, _)| access.allows_command(&[b"QSTAT", name]));
+        let rule = |queue: &Name| topology.rules.of_queue(queue).map(|(rule, _)| text(rule));
+        wanted.map(|(name, queue)| (Arc::clone(name), queue.clone(), rule(name))).collect()
+    };
+    declared.sort_by(|(one, ..), (other, ..)| one.cmp(other));
+    visit.executor.session().db = vhost.db;
+    let mut all = Vec::with_capacity(declared.len());
+    for (name, queue, rule) in declared {
+        // The user may not read it, or the key is no longer a queue.
+        let Ok(statistics) = visit.executor.query(&[b"QSTAT", &name]).await.or_ended()? else { continue };
+        let number = |name: &str| statistics.field(name).map_or(0, Value::integer);
+        let (ready, leased) = (number("len"), number("leased"));
+        all.push(json!({
+            "name": text(&name),
+            "vhost": vhost.name,
+            "durable": queue.is_durable,
+            "auto_delete": queue.is_auto_delete,
+            "exclusive": queue.owner.is_some(),
+            "arguments": object(&queue.arguments),
+            "policy": rule,
+            "type": if queue.policy.is_quorum { "quorum" } else { "classic" },
+            "state": "running",
+            "node": NODE,
+            "consumers": queue.consumers.len(),
+            "messages": ready + leased,
+            "messages_ready": ready,
+            "messages_unacknowledged": leased,
+            "message_stats": {
+                "publish": number("jobs-in"),
+                "deliver_get": number("jobs-out"),
+                "ack": number("jobs-done"),
+            },
+        }));
+    }
+    Ok(all)
+}
+
+fn exchanges(access: &Access) -> Vec<Json> {
+    let (vhost, topology) = (access.vhost(), access.vhost().topology.lock());
+    let row = |name: &[u8], exchange: &Exchange| {
+        json!({
+            "name": text(name),
+            "vhost": vhost.name,
+            "type": exchange.kind.name(),
+            "durable": exchange.is_durable,
+            "auto_delete": exchange.is_auto_delete,
+            "internal": exchange.is_internal,
+            "arguments": object(&exchange.arguments),
+        })
+    };
+    let default = row(b"", &Exchange::new(ExchangeKind::Direct, b""));
+    let visible = topology.exchanges.iter().filter(|(name, _)| access.allows(Permission::List, name));
+    std::iter::once(default).chain(visible.map(|(name, exchange)| row(name, exchange))).collect()
+}
+
+fn bindings(access: &Access) -> Vec<Json> {
+    let (vhost, topology) = (access.vhost(), access.vhost().topology.lock());
+    let mut all = Vec::new();
+    for queue in topology.queues.keys().filter(|name| access.allows(Permission::List, name)) {
+        let queue = text(queue);
+        all.push(json!({
+            "source": "", "vhost": vhost.name, "destination": queue, "destination_type": "queue",
+            "routing_key": queue, "arguments": {}, "properties_key": queue,
+        }));
+    }
+    for (source, binding) in
+        topology.exchanges.iter().flat_map(|(name, exchange)| exchange.bindings.iter().map(move |one| (name, one)))
+    {
+        if !access.allows(Permission::List, source) || !access.allows(Permission::List, resource_of(&binding.target).1)
+        {
+            continue;
+        }
+        let (kind, target) = match &binding.target {
+            Target::Queue(name) => ("queue", name),
+            Target::Exchange(name) => ("exchange", name),
+        };
+        let key = text(&binding.key);
+        all.push(json!({
+            "source": text(source), "vhost": vhost.name, "destination": text(target), "destination_type": kind,
+            "routing_key": key, "arguments": object(&binding.arguments),
+            "properties_key": properties_key(binding),
+        }));
+    }
+    all
+}
+
+fn policies(access: &Access) -> Vec<Json> {
+    let (vhost, topology) = (access.vhost(), access.vhost().topology.lock());
+    let governs_visible_queue = |rule: &Name| {
+        let mut visible = topology.queues.keys().filter(|queue| access.allows(Permission::List, queue));
+        visible.any(|queue| topology.rules.of_queue(queue).is_some_and(|(name, _)| name == rule))
+    };
+    let rules = topology.rules.0.iter().filter(|(name, _)| access.allows_listing_all() || governs_visible_queue(name));
+    let rules = rules.map(|(name, rule)| {
+        json!({
+            "name": text(name),
+            "vhost": vhost.name,
+            "pattern": rule.pattern,
+            "apply-to": rule.applies_to.name(),
+            "definition": object(&rule.definition),
+            "priority": rule.priority,
+        })
+    });
+    rules.collect()
+}
+
+fn consumers(access: &Access) -> Vec<Json> {
+    let (vhost, topology) = (access.vhost(), access.vhost().topology.lock());
+    let visible = topology.queues.iter().filter(|(name, _)| access.allows(Permission::List, name));
+    let rows = visible.flat_map(|(name, queue)| queue.consumers.iter().map(move |one| (name, one)));
+    let row = |(queue, consumer): (&Name, &Consumer)| {
+        json!({
+            "queue": {"name": text(queue), "vhost": vhost.name},
+            "consumer_tag": text(&consumer.tag),
+            "ack_required": !consumer.no_ack,
+            "exclusive": consumer.is_exclusive,
+            "prefetch_count": consumer.prefetch,
+            "arguments": {"x-priority": consumer.priority},
+            "active": true,
+            "channel_details": {"number": consumer.channel, "connection_name": consumer.client.to_string()},
+        })
+    };
+    rows.map(row).collect()
+}
+
+/// The user's own connections, or all of them if it may run CLIENT LIST.
+fn connections(visit: &mut Visit<'_>) -> Vec<Json> {
+    let mut connections = visit.broker.connections.lock().clone();
+    let session = visit.executor.session();
+    if !may(session, &[b"CLIENT", b"LIST"]) {
+        connections.retain(|_, shown| Arc::ptr_eq(&shown.account, &session.user));
+    }
+    let row = |(id, shown): (u64, Shown)| {
+        json!({
+            "name": shown.address,
+            "pid": id,
+            "user": shown.user,
+            "vhost": shown.vhost,
+            "protocol": "AMQP 0-9-1",
+            "state": "running",
+            "client_properties": object(&shown.properties),
+        })
+    };
+    connections.into_iter().map(row).collect()
+}

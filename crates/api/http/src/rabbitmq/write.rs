@@ -1,0 +1,365 @@
+//! What the management API changes: queues, exchanges, bindings and policies.
+//!
+//! | request under `/api/` | |
+//! |---|---|
+//! | PUT, DELETE `queues/vhost/name`, `exchanges/vhost/name`, `policies/vhost/name` | declares or deletes |
+//! | DELETE `queues/vhost/name/contents` | purges |
+//! | POST `bindings/vhost/e/source/<q\|e>/target`, DELETE the same with `/properties_key` | binds, unbinds |
+//! | DELETE `connections/name` | closes a connection |
+//!
+//! The rules are those for clients of AMQP (`amqp/declared.rs`, `amqp/access.rs`).
+
+use super::listing::flag;
+use super::{properties_key, text};
+use crate::apis::Visit;
+use crate::request::{Method, Request};
+use api_amqp::access::{Access, Permission, Resource};
+use api_amqp::broker::Vhost;
+use api_amqp::changes::{self, Changes};
+use api_amqp::declared::{
+    Declared, add_exchange, add_queue, check_declare, compare_exchange, compare_queue, refuse_reserved,
+    validate_binding,
+};
+use api_amqp::refusal::{Refusal, Stop};
+use api_amqp::rules::{AppliesTo, Rule};
+use api_amqp::topology::{Binding, ExchangeKind, Name, Queue, Target};
+use commands::engine::host::Clients;
+use serde_json::Value as Json;
+use std::sync::Arc;
+use wire::amqp::fields::put_short_text;
+use wire::amqp::{FieldValue, Table};
+
+/// What a change has come to.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Changed {
+    /// Something is there that was not.
+    Created,
+    /// A binding is there, with this name in paths.
+    Bound(String),
+    /// It is as wanted.
+    Done,
+    /// What it is about is not there.
+    Missing,
+}
+
+/// Makes the change that a request asks for. `None` if there is no such request.
+pub async fn change(visit: &mut Visit<'_>, vhost: &Arc<Vhost>, words: &[&str]) -> Result<Option<Changed>, Stop> {
+    let (server, method) = (Arc::clone(visit.executor.server()), visit.request.method);
+    let access = Access::new(&server, visit.executor.session(), vhost);
+    let body = Body::read(visit.arguments.body())?;
+    let mut changes = changes::begin(visit.broker, vhost).await;
+    let changed = match (method, words) {
+        (Method::Put, ["queues", _, name]) => put_queue(&access, &mut changes, &name_of(name), &body).await?,
+        (Method::Delete, ["queues", _, name]) => {
+            let conditions = Conditions::read(&visit.request)?;
+            delete_queue(&access, &mut changes, &name_of(name), conditions).await?
+        }
+        (Method::Delete, ["queues", _, name, "contents"]) => {
+            access.check(Permission::Delete, Resource::Queue, name.as_bytes())?;
+            if consumer_count(vhost, name.as_bytes())?.is_none() {
+                return Ok(Some(Changed::Missing));
+            }
+            changes.purge(name.as_bytes()).await?;
+            Changed::Done
+        }
+        (Method::Put, ["exchanges", _, name]) => put_exchange(&access, &mut changes, name, &body).await?,
+        (Method::Delete, ["exchanges", _, name]) => {
+            refuse_reserved("exchange", name.as_bytes())?;
+            access.check(Permission::Delete, Resource::Exchange, name.as_bytes())?;
+            let conditions = Conditions::read(&visit.request)?;
+            let is_used = match vhost.topology.lock().exchanges.get(name.as_bytes()) {
+                Some(exchange) => !exchange.bindings.is_empty(),
+                None => return Ok(Some(Changed::Missing)),
+            };
+            if is_used && conditions.if_unused {
+                return Err(Refusal::precondition_failed(format_args!("exchange '{name}' in use")).into());
+            }
+            changes.delete_exchange(&name_of(name)).await?;
+            Changed::Done
+        }
+        (Method::Post, ["bindings", _, "e", source, kind @ ("q" | "e"), target]) => {
+            let target = target_of(kind, target);
+            let key = body.text("routing_key")?.unwrap_or_default();
+            let binding = Binding { key: key.as_bytes().into(), target, arguments: body.arguments.clone().into() };
+            let key = properties_key(&binding);
+            if !bind(&access, &mut changes, source, binding).await? {
+                return Ok(Some(Changed::Missing));
+            }
+            Changed::Bound(key)
+        }
+        (Method::Delete, ["bindings", _, "e", source, kind @ ("q" | "e"), target, key]) => {
+            let target = target_of(kind, target);
+            access.check_unbind(source.as_bytes(), &target)?;
+            let binding = {
+                let topology = vhost.topology.lock();
+                let bindings = topology.exchanges.get(source.as_bytes()).into_iter().flat_map(|one| &one.bindings);
+                bindings.into_iter().find(|one| one.target == target && properties_key(one) == *key).cloned()
+            };
+            let Some(binding) = binding else { return Ok(Some(Changed::Missing)) };
+            changes.unbind(&name_of(source), binding).await?;
+            Changed::Done
+        }
+        (Method::Put, ["policies", _, name]) => {
+            // It may concern every queue.
+            access.check_all_keys("policies")?;
+            let was_there = changes.set_rule(&name_of(name), Some(rule_of(&body)?)).await?;
+            if was_there { Changed::Done } else { Changed::Created }
+        }
+        (Method::Delete, ["policies", _, name]) => {
+            access.check_all_keys("policies")?;
+            if changes.set_rule(&name_of(name), None).await? { Changed::Done } else { Changed::Missing }
+        }
+        _ => return Ok(None),
+    };
+    visit.executor.depend_on(changes.token());
+    Ok(Some(changed))
+}
+
+/// Closes a connection. Returns false if it is not there.
+pub fn close_connection(visit: &mut Visit<'_>, name: &str) -> Result<bool, Refusal> {
+    if !service::executor::may(visit.executor.session(), &[b"CLIENT", b"KILL", b"ID", b"0"]) {
+        return Err(Refusal::access_refused("the user may not close connections"));
+    }
+    let server = Arc::clone(visit.executor.server());
+    let connections = visit.broker.connections.lock();
+    let Some(id) = connections.iter().find(|(_, shown)| shown.address == name).map(|(id, _)| *id) else {
+        return Ok(false);
+    };
+    drop(connections);
+    Ok(server.clients.kill(id))
+}
+
+fn name_of(word: &str) -> Name {
+    word.as_bytes().into()
+}
+
+fn target_of(kind: &str, name: &str) -> Target {
+    if kind == "q" { Target::Queue(name_of(name)) } else { Target::Exchange(name_of(name)) }
+}
+
+/// The query parameters that make a deletion conditional.
+#[derive(Clone, Copy)]
+struct Conditions {
+    if_unused: bool,
+    if_empty: bool,
+}
+
+impl Conditions {
+    fn read(request: &Request<'_>) -> Result<Conditions, Refusal> {
+        Ok(Conditions { if_unused: flag(request, "if-unused")?, if_empty: flag(request, "if-empty")? })
+    }
+}
+
+/// The number of a queue's consumers; `None` if it does not exist. Refuses an exclusive queue.
+fn consumer_count(vhost: &Vhost, name: &[u8]) -> Result<Option<usize>, Refusal> {
+    match vhost.topology.lock().queues.get(name) {
+        Some(Queue { owner: Some(_), .. }) => {
+            Err(Refusal::resource_locked(format_args!("queue '{}' belongs to a connection", text(name))))
+        }
+        queue => Ok(queue.map(|queue| queue.consumers.len())),
+    }
+}
+
+async fn put_queue(access: &Access, changes: &mut Changes<'_>, name: &Name, body: &Body) -> Result<Changed, Stop> {
+    check_declare(access, Resource::Queue, name, false)?;
+    let (vhost, wish) = (access.vhost(), body.declared()?);
+    if body.flag("exclusive", false)? {
+        return Err(Refusal::precondition_failed("only an AMQP connection can declare an exclusive queue").into());
+    }
+    {
+        let topology = vhost.topology.lock();
+        if let Some(queue) = topology.queues.get(name) {
+            compare_queue(vhost, name, &wish, queue)?;
+            return Ok(Changed::Done);
+        }
+    }
+    refuse_reserved("queue", name)?;
+    add_queue(access, changes, name, &wish, None).await?;
+    Ok(Changed::Created)
+}
+
+async fn delete_queue(
+    access: &Access,
+    changes: &mut Changes<'_>,
+    name: &Name,
+    conditions: Conditions,
+) -> Result<Changed, Stop> {
+    access.check(Permission::Delete, Resource::Queue, name)?;
+    let Some(consumers) = consumer_count(access.vhost(), name)? else { return Ok(Changed::Missing) };
+    if consumers != 0 && conditions.if_unused {
+        return Err(Refusal::precondition_failed(format_args!("queue '{}' in use", text(name))).into());
+    }
+    if conditions.if_empty && changes.length(name).await?.is_some_and(|length| length != 0) {
+        return Err(Refusal::precondition_failed(format_args!("queue '{}' not empty", text(name))).into());
+    }
+    changes.delete_queue(name).await?;
+    Ok(Changed::Done)
+}
+
+async fn put_exchange(access: &Access, changes: &mut Changes<'_>, name: &str, body: &Body) -> Result<Changed, Stop> {
+    check_declare(access, Resource::Exchange, name.as_bytes(), false)?;
+    let (vhost, kind) = (access.vhost(), body.text("type")?.unwrap_or("direct"));
+    let (wish, is_internal) = (body.declared()?, body.flag("internal", false)?);
+    {
+        let topology = vhost.topology.lock();
+        if let Some(exchange) = topology.exchanges.get(name.as_bytes()) {
+            compare_exchange(vhost, name.as_bytes(), (kind.as_bytes(), is_internal), &wish, exchange)?;
+            return Ok(Changed::Done);
+        }
+    }
+    let unknown = || Refusal::precondition_failed(format_args!("unknown exchange type '{kind}'"));
+    let kind = ExchangeKind::of(kind.as_bytes()).ok_or_else(unknown)?;
+    add_exchange(access, changes, &name_of(name), (kind, is_internal), &wish).await?;
+    Ok(Changed::Created)
+}
+
+/// Adds a binding. Returns false if its source or its destination does not exist.
+async fn bind(access: &Access, changes: &mut Changes<'_>, source: &str, binding: Binding) -> Result<bool, Stop> {
+    access.check_bind(source.as_bytes(), &binding)?;
+    {
+        let topology = access.vhost().topology.lock();
+        let has_target = match &binding.target {
+            Target::Queue(name) => topology.queues.contains_key(name),
+            Target::Exchange(name) => topology.exchanges.contains_key(name),
+        };
+        let Some(exchange) = topology.exchanges.get(source.as_bytes()).filter(|_| has_target) else { return Ok(false) };
+        validate_binding(exchange, &binding)?;
+    }
+    changes.bind(&name_of(source), binding).await?;
+    Ok(true)
+}
+
+fn rule_of(body: &Body) -> Result<Rule, Refusal> {
+    let applies_to = match body.text("apply-to")? {
+        None => AppliesTo::All,
+        Some(name) => AppliesTo::ALL
+            .into_iter()
+            .find(|one| one.name() == name)
+            .ok_or_else(|| Refusal::precondition_failed(format_args!("apply-to: '{name}' is unknown")))?,
+    };
+    let pattern = body.text("pattern")?.ok_or_else(|| Refusal::precondition_failed("a pattern is needed"))?;
+    let priority = match &body.json["priority"] {
+        Json::Null => Some(0),
+        Json::String(digits) => digits.parse().ok(),
+        number => number.as_i64(),
+    };
+    let priority = priority.ok_or_else(|| wrong_type("priority", "an integer"))?;
+    let definition = table_field(&body.json, "definition")?;
+    Rule::new(pattern, applies_to, priority, &Table::of(&definition).unwrap_or_default())
+}
+
+/// The body of a request.
+struct Body {
+    json: Json,
+    /// `arguments`, as the bytes of a table.
+    arguments: Vec<u8>,
+}
+
+impl Body {
+    fn read(bytes: &[u8]) -> Result<Body, Refusal> {
+        let bytes = if bytes.is_empty() { b"{}" } else { bytes };
+        let json: Json =
+            serde_json::from_slice(bytes).map_err(|_| Refusal::precondition_failed("the body is not JSON"))?;
+        if !json.is_object() && !json.is_null() {
+            return Err(wrong_type("the body", "an object"));
+        }
+        let arguments = table_field(&json, "arguments")?;
+        Ok(Body { json, arguments })
+    }
+
+    fn text(&self, name: &str) -> Result<Option<&str>, Refusal> {
+        match &self.json[name] {
+            Json::Null => Ok(None),
+            Json::String(text) => Ok(Some(text)),
+            _ => Err(wrong_type(name, "a string")),
+        }
+    }
+
+    fn flag(&self, name: &str, default: bool) -> Result<bool, Refusal> {
+        let value = match &self.json[name] {
+            Json::Null => Some(default),
+            // rabbitmqadmin sends strings.
+            Json::String(text) => text.parse().ok(),
+            value => value.as_bool(),
+        };
+        value.ok_or_else(|| wrong_type(name, "true or false"))
+    }
+
+    fn declared(&self) -> Result<Declared<'_>, Refusal> {
+        Ok(Declared {
+            is_durable: self.flag("durable", true)?,
+            is_exclusive: false,
+            is_auto_delete: self.flag("auto_delete", false)?,
+            arguments: Table::of(&self.arguments).unwrap_or_default(),
+        })
+    }
+}
+
+fn wrong_type(name: &str, expected: &str) -> Refusal {
+    Refusal::precondition_failed(format_args!("{name} must be {expected}"))
+}
+
+/// A field of the body as a table of the protocol.
+fn table_field(body: &Json, name: &str) -> Result<Vec<u8>, Refusal> {
+    match &body[name] {
+        // PHP encodes an empty map as an array.
+        Json::Array(values) if values.is_empty() => Ok(Vec::new()),
+        value @ (Json::Null | Json::Object(_)) => table_of(value),
+        _ => Err(wrong_type(name, "an object")),
+    }
+}
+
+/// An object as a table of the protocol. Without one, an empty table.
+fn table_of(json: &Json) -> Result<Vec<u8>, Refusal> {
+    let mut bytes = Vec::new();
+    for (name, value) in json.as_object().into_iter().flatten() {
+        put_short_text(&mut bytes, name.as_bytes());
+        put_value(&mut bytes, value);
+    }
+    let is_readable = Table::of(&bytes).is_ok();
+    if is_readable { Ok(bytes) } else { Err(Refusal::precondition_failed("the arguments are nested too deeply")) }
+}
+
+fn put_value(out: &mut Vec<u8>, json: &Json) {
+    match json {
+        Json::Null => FieldValue::Void.encode(out),
+        Json::Bool(value) => FieldValue::Bool(*value).encode(out),
+        Json::Number(number) => match number.as_i64() {
+            Some(number) => FieldValue::Int(b'l', number).encode(out),
+            None => FieldValue::Double(number.as_f64().unwrap_or(0.0)).encode(out),
+        },
+        Json::String(value) => FieldValue::Text(value.as_bytes()).encode(out),
+        Json::Array(values) => {
+            let mut inside = Vec::new();
+            for value in values {
+                put_value(&mut inside, value);
+            }
+            FieldValue::Array(&inside).encode(out);
+        }
+        Json::Object(_) => match table_of(json) {
+            Ok(inside) => FieldValue::Table(Table::of(&inside).unwrap_or_default()).encode(out),
+            // What contains it is too deep as well, and says so.
+            Err(_) => out.push(0),
+        },
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    #[test]
+    fn arguments_become_a_table_unless_they_are_too_deep() {
+        let body = json!({"arguments": {"x-max-length": 5, "a": [true, null, "x", 1.5, {"b": 1}]}}).to_string();
+        let body = Body::read(body.as_bytes()).expect("a body");
+        let table = Table::of(&body.arguments).expect("a table");
+        assert_eq!(table.find(b"x-max-length"), Some(FieldValue::Int(b'l', 5)));
+        let elements: Vec<FieldValue<'_>> = table.find(b"a").expect("it is there").elements().collect();
+        assert_eq!(elements.len(), 5);
+        assert_eq!(elements[2..4], [FieldValue::Text(b"x"), FieldValue::Double(1.5)]);
+        let deep = (0..60).fold(json!({}), |inside, _| json!({"a": inside}));
+        assert!(Body::read(json!({"arguments": deep}).to_string().as_bytes()).is_err());
+        assert!(Body::read(b"{").is_err() && Body::read(b"").is_ok());
+    }
+}

@@ -1,0 +1,101 @@
+//! Which bucket a request addresses.
+//!
+//! | `Host` | bucket |
+//! |---|---|
+//! | `photos.localhost`, or `photos.` and a domain of `s3-domain` | `photos`; the path is the key (virtual-hosted style) |
+//! | `photos.` and another domain, if that bucket exists | refused, because the client probably means that bucket |
+//! | any other | the first segment of the path (path style) |
+
+use crate::api::Api;
+use config::SettingId;
+use hyper::header::HOST;
+use hyper::http::request::Parts;
+use s3s::host::{S3Host, VirtualHost};
+use s3s::path::check_bucket_name;
+use s3s::{S3ErrorCode, S3Result, s3_error};
+use std::net::Ipv4Addr;
+use std::sync::Arc;
+
+/// The target of a request.
+#[derive(Clone, Default)]
+pub struct Address {
+    /// Empty if the request names none.
+    pub bucket: String,
+    /// Whether the host name contains the bucket.
+    pub is_virtual: bool,
+    /// Whether the host name is in `localhost` or in a domain of `s3-domain`.
+    pub is_own_host: bool,
+    /// Whether the request names an object.
+    pub has_key: bool,
+}
+
+/// The host name in lowercase, without its port and final dot. Empty for an IP address.
+fn name_of(host: &str) -> String {
+    let name = host.split(':').next().unwrap_or_default().trim_end_matches('.');
+    if name.starts_with('[') || name.parse::<Ipv4Addr>().is_ok() { String::new() } else { name.to_ascii_lowercase() }
+}
+
+impl Api {
+    /// What precedes the longest domain of this server that contains `name`. `None` if no domain does.
+    fn subdomain<'n>(&self, name: &'n str) -> Option<&'n str> {
+        let domains = self.server.settings.text(const { SettingId::of("s3-domain") });
+        let within = |domain: &str| match name.strip_suffix(domain)? {
+            "" => Some(""),
+            start => start.strip_suffix('.'),
+        };
+        domains.split_whitespace().chain(["localhost"]).filter_map(within).min_by_key(|start| start.len())
+    }
+
+    /// # Errors
+    /// The host name begins with the name of a bucket, but its domain is not configured.
+    pub(super) async fn address_of(&self, parts: &Parts) -> S3Result<Address> {
+        let name = name_of(parts.headers.get(HOST).and_then(|host| host.to_str().ok()).unwrap_or_default());
+        let path = parts.uri.path().strip_prefix('/').unwrap_or_default();
+        let subdomain = self.subdomain(&name);
+        match subdomain {
+            Some(bucket) if check_bucket_name(bucket) => {
+                let (bucket, has_key) = (bucket.to_owned(), !path.is_empty());
+                return Ok(Address { bucket, is_virtual: true, is_own_host: true, has_key });
+            }
+            Some(_) => {}
+            None => self.ensure_no_bucket_in(&name).await?,
+        }
+        let mut decoded = Vec::new();
+        let path = match wire::http::percent_decode(path.as_bytes(), &mut decoded) {
+            Some(()) => String::from_utf8_lossy(&decoded),
+            None => path.into(),
+        };
+        let (bucket, key) = path.split_once('/').unwrap_or((&path, ""));
+        let (bucket, has_key) = (bucket.to_owned(), !key.is_empty());
+        Ok(Address { bucket, is_virtual: false, is_own_host: subdomain.is_some(), has_key })
+    }
+
+    async fn ensure_no_bucket_in(&self, name: &str) -> S3Result<()> {
+        // The name of a bucket may contain dots.
+        for (at, _) in name.match_indices('.').filter(|(at, _)| check_bucket_name(&name[..*at])) {
+            let (bucket, domain) = (&name[..at], &name[at + 1..]);
+            match self.settings(bucket).await {
+                Err(error) if *error.code() == S3ErrorCode::NoSuchBucket => {}
+                Err(error) => return Err(error),
+                Ok(_) => {
+                    return Err(s3_error!(
+                        InvalidRequest,
+                        "the host name begins with the name of the bucket {bucket}; set s3-domain to {domain} for \
+                         virtual-hosted addressing, or to {name} if that is the name of the server"
+                    ));
+                }
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Tells `s3s` the bucket that [`Api::address_of`] found in the host name.
+pub struct Hosts(pub Arc<Api>);
+
+impl S3Host for Hosts {
+    fn parse_host_header<'a>(&'a self, host: &'a str) -> S3Result<VirtualHost<'a>> {
+        let (address, host) = (self.0.address.lock(), VirtualHost::new(host));
+        Ok(if address.is_virtual { host.with_bucket(address.bucket.clone()) } else { host })
+    }
+}

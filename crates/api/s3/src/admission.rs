@@ -1,0 +1,49 @@
+//! The checks between routing and an operation. `s3s` calls them after it has verified the signature.
+//!
+//! Deliberately not here: permissions, which are checked for each command (`access.rs`).
+
+use crate::api::Api;
+use crate::forms::Form;
+use crate::objects::ensure_version;
+use crate::options;
+use crate::query::Query;
+use crate::signature::Signing;
+use s3s::access::{S3Access, S3AccessContext};
+use s3s::{S3Result, s3_error};
+use std::sync::Arc;
+
+const EXPECTED_OWNER: &str = "x-amz-expected-bucket-owner";
+
+/// The checks of a connection, for `s3s`.
+pub struct Admission(pub Arc<Api>);
+
+impl Admission {
+    async fn admit(&self, request: &mut S3AccessContext<'_>) -> S3Result<()> {
+        let (api, form) = (&self.0, request.extensions_mut().get::<Form>().cloned());
+        let (operation, headers, query) = (request.s3_op().name(), request.headers(), Query::of(request.uri())?);
+        if (operation == "PostObject") != form.is_some() {
+            return Err(s3_error!(MalformedPOSTRequest, "the Content-Type of the form cannot be read"));
+        }
+        if request.credentials().is_none() {
+            api.check_page(operation, request.method(), headers).await?;
+        }
+        options::check(operation, request.method(), headers, &query, Signing::of(headers, &query, form.is_some()))?;
+        ensure_version(query.get("versionId"))?;
+        let expected = match &form {
+            Some(form) => {
+                form.check_options()?;
+                Some(form.field(EXPECTED_OWNER).to_owned())
+            }
+            None => headers.get(EXPECTED_OWNER).map(|owner| String::from_utf8_lossy(owner.as_bytes()).into_owned()),
+        };
+        let bucket = api.address.lock().bucket.clone();
+        api.ensure_owner(&bucket, expected.as_deref().filter(|owner| !owner.is_empty())).await
+    }
+}
+
+#[async_trait::async_trait]
+impl S3Access for Admission {
+    async fn check(&self, request: &mut S3AccessContext<'_>) -> S3Result<()> {
+        self.admit(request).await.map_err(|error| self.0.explained(error))
+    }
+}

@@ -1,0 +1,60 @@
+//! Protection against web pages, by the same rules as over HTTP (`service::browser`).
+//!
+//! While the user `default` needs no password, an unsigned request has its permissions. A request that a foreign page sends
+//! through a browser must not have them, so it can only read public objects. A page is not foreign if `http-cors-origins` or a
+//! CORS rule of the bucket allows it. A signed request proves its sender, and is never refused here.
+
+use crate::api::Api;
+use crate::cors::Wish;
+use config::SettingId;
+use hyper::header::{CONTENT_TYPE, HeaderValue};
+use hyper::{HeaderMap, Method, Response, StatusCode};
+use s3s::{Body, S3Result, s3_error};
+use service::browser::{Sandbox, Sender};
+
+impl Api {
+    /// Refuses an unsigned request of a foreign page, or restricts it to public objects.
+    pub(super) async fn check_page(&self, operation: &str, method: &Method, headers: &HeaderMap) -> S3Result<()> {
+        if !self.visitor().has_user() {
+            return Ok(());
+        }
+        let text = |name: &str| headers.get(name).map(|value| String::from_utf8_lossy(value.as_bytes()));
+        let (host, origin) = (text("host").unwrap_or_default(), text("origin"));
+        let address = self.address.lock().clone();
+        let listed = self.server.settings.text(const { SettingId::of("http-cors-origins") });
+        let mut allowed: Vec<&str> = listed.split_whitespace().collect();
+        // The rules of one bucket do not allow a copy, which reads another.
+        if let Some(wish) = Wish::of(method, headers).filter(|_| !headers.contains_key("x-amz-copy-source"))
+            && wish.granted(self, &address.bucket).await.is_some()
+        {
+            allowed.extend(origin.as_deref());
+        }
+        let site = text("sec-fetch-site");
+        let sender = Sender {
+            host: &host,
+            origin: origin.as_deref(),
+            is_other_site: matches!(site.as_deref(), Some("cross-site" | "same-site")),
+            must_use_own_host: self.is_loopback && !address.is_own_host,
+        };
+        let Some(reason) = sender.refusal(&allowed) else { return Ok(()) };
+        let reason = format!("{reason}. Over S3, see also s3-domain and the bucket's CORS rules, or sign the request");
+        if !matches!(operation, "GetObject" | "HeadObject") {
+            return Err(s3_error!(AccessDenied, "{reason}"));
+        }
+        self.visitor.lock().restrict_to_public(reason);
+        Ok(())
+    }
+}
+
+/// Keeps a browser from running the content of a response. Looks at the final headers, so it covers overridden types too.
+pub fn sandbox(response: &mut Response<Body>) {
+    // A cache would apply these headers to the copy that it has.
+    if response.status() == StatusCode::NOT_MODIFIED {
+        return;
+    }
+    let headers = response.headers_mut();
+    let sandbox = Sandbox::of(headers.get(CONTENT_TYPE).map_or(&[], HeaderValue::as_bytes));
+    for (name, value) in sandbox.headers() {
+        headers.insert(*name, HeaderValue::from_static(value));
+    }
+}

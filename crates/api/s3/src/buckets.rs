@@ -1,0 +1,295 @@
+//! Buckets and their settings: who owns them, tags, and whether they are public.
+
+use crate::access::{Need, is_public};
+use crate::api::{Api, Words};
+use crate::listing::owner_named;
+use crate::objects::timestamp;
+use crate::properties::{tagging, tags_text};
+use crate::sums::PART_SUMS_BYTES_MAX;
+use s3s::dto::{
+    AccessControlPolicy, Bucket, BucketCannedACL, CreateBucketInput, CreateBucketOutput, DeleteBucketInput,
+    DeleteBucketOutput, DeleteBucketTaggingInput, DeleteBucketTaggingOutput, DeleteObjectTaggingInput,
+    DeleteObjectTaggingOutput, GetBucketAclInput, GetBucketAclOutput, GetBucketLocationInput, GetBucketLocationOutput,
+    GetBucketTaggingInput, GetBucketTaggingOutput, GetBucketVersioningInput, GetBucketVersioningOutput,
+    GetObjectAclInput, GetObjectAclOutput, GetObjectTaggingInput, GetObjectTaggingOutput, Grant, Grantee,
+    HeadBucketInput, HeadBucketOutput, ListBucketsInput, ListBucketsOutput, ObjectCannedACL, Owner, Permission,
+    PutBucketAclInput, PutBucketAclOutput, PutBucketTaggingInput, PutBucketTaggingOutput, PutObjectAclInput,
+    PutObjectAclOutput, PutObjectTaggingInput, PutObjectTaggingOutput, Type,
+};
+use s3s::{S3ErrorCode, S3Request, S3Response, S3Result, s3_error};
+use service::blob_io::opened::{bytes, number};
+use wire::value::Value;
+
+/// The region that the server reports for every bucket.
+const REGION: &str = "us-east-1";
+const EVERYBODY: &str = "http://acs.amazonaws.com/groups/global/AllUsers";
+const SIGNED: &str = "http://acs.amazonaws.com/groups/global/AuthenticatedUsers";
+
+/// Access rules that a bucket or an object can have. `private` is stored as nothing.
+fn canned(name: &str) -> S3Result<&str> {
+    match name {
+        "private" | "bucket-owner-read" | "bucket-owner-full-control" => Ok(""),
+        "public-read" | "public-read-write" | "authenticated-read" => Ok(name),
+        _ => Err(s3_error!(InvalidArgument, "there is no such canned ACL")),
+    }
+}
+
+/// The canned ACL that these grants amount to.
+fn canned_of(policy: &AccessControlPolicy, owner: &str) -> S3Result<&'static str> {
+    if policy.owner.as_ref().and_then(|said| said.id.as_deref()).is_some_and(|id| !id.is_empty() && id != owner) {
+        return Err(s3_error!(AccessDenied, "an ACL cannot change the owner"));
+    }
+    let (mut reads, mut writes, mut signed_read) = (false, false, false);
+    for grant in policy.grants.iter().flatten() {
+        let Some(grantee) = &grant.grantee else { return Err(s3_error!(MalformedACLError)) };
+        let permission = grant.permission.as_ref().map(Permission::as_str);
+        match (grantee.uri.as_deref(), grantee.id.as_deref(), permission) {
+            (None, Some(id), Some("FULL_CONTROL")) if id == owner => {}
+            (Some(EVERYBODY), _, Some("READ")) => reads = true,
+            (Some(EVERYBODY), _, Some("WRITE")) => writes = true,
+            (Some(SIGNED), _, Some("READ")) => signed_read = true,
+            _ => return Err(s3_error!(NotImplemented, "grants for single users are rules of ACL SETUSER")),
+        }
+    }
+    match (reads, writes, signed_read) {
+        (false, false, false) => Ok(""),
+        (true, false, _) => Ok("public-read"),
+        (true, true, _) => Ok("public-read-write"),
+        (false, false, true) => Ok("authenticated-read"),
+        (false, true, _) => Err(s3_error!(NotImplemented, "who may write may read")),
+    }
+}
+
+/// The canned ACL that a request sets, by its header or by its body.
+fn requested<'r>(header: Option<&'r str>, body: Option<&AccessControlPolicy>, owner: &str) -> S3Result<&'r str> {
+    match (header, body) {
+        (Some(name), None) => canned(name),
+        (None, Some(policy)) => canned_of(policy, owner),
+        (Some(_), Some(_)) => Err(s3_error!(UnexpectedContent, "a request has a canned ACL or grants, not both")),
+        (None, None) => Err(s3_error!(MissingSecurityHeader, "the request has no access rules")),
+    }
+}
+
+/// What these rules are in the words of S3.
+fn grants(acl: Option<&str>, owner: &Owner) -> Vec<Grant> {
+    let grant = |grantee: Grantee, permission| Grant {
+        grantee: Some(grantee),
+        permission: Some(Permission::from_static(permission)),
+    };
+    let nobody = |type_| Grantee {
+        display_name: None,
+        email_address: None,
+        id: None,
+        type_: Type::from_static(type_),
+        uri: None,
+    };
+    let group = |uri: &str| Grantee { uri: Some(uri.to_owned()), ..nobody(Type::GROUP) };
+    let user =
+        Grantee { display_name: owner.display_name.clone(), id: owner.id.clone(), ..nobody(Type::CANONICAL_USER) };
+    let mut grants = Vec::new();
+    if is_public(acl, true) {
+        grants.push(grant(group(EVERYBODY), Permission::READ));
+    }
+    if acl == Some("public-read-write") {
+        grants.push(grant(group(EVERYBODY), Permission::WRITE));
+    }
+    if acl == Some("authenticated-read") {
+        grants.push(grant(group(SIGNED), Permission::READ));
+    }
+    grants.push(grant(user, Permission::FULL_CONTROL));
+    grants
+}
+
+fn of_owner(owner: Option<&String>) -> Owner {
+    owner_named(owner.map_or("default", String::as_str))
+}
+
+pub async fn create(api: &Api, request: S3Request<CreateBucketInput>) -> S3Result<S3Response<CreateBucketOutput>> {
+    let input = request.input;
+    let acl = canned(input.acl.as_ref().map_or("private", BucketCannedACL::as_str))?;
+    // Such a name is no name of a host. One that was created over another API goes on working.
+    let is_odd = input.bucket.contains(".-") || input.bucket.contains("-.");
+    if is_odd && api.settings(&input.bucket).await.is_err() {
+        return Err(s3_error!(InvalidBucketName, "the name has a dot beside a hyphen"));
+    }
+    match api.create_bucket(&input.bucket, acl).await {
+        Ok(()) => {}
+        Err(error) if *error.code() == S3ErrorCode::BucketAlreadyExists => {
+            // To create one's own bucket again changes nothing.
+            let settings = api.settings(&input.bucket).await?;
+            if !api.owns(&settings) || settings.get("acl").map_or("", String::as_str) != acl {
+                return Err(error);
+            }
+        }
+        Err(error) => return Err(error),
+    }
+    Ok(S3Response::new(CreateBucketOutput { location: Some(format!("/{}", input.bucket)) }))
+}
+
+pub async fn delete(api: &Api, request: S3Request<DeleteBucketInput>) -> S3Result<S3Response<DeleteBucketOutput>> {
+    let bucket = request.input.bucket;
+    let removed = api.run(Need::Owner(&bucket), &[b"BLOB", b"DROP", bucket.as_bytes()]).await?;
+    if number(&removed) == 0 {
+        return Err(s3_error!(NoSuchBucket));
+    }
+    Ok(S3Response::with_status(DeleteBucketOutput::default(), hyper::StatusCode::NO_CONTENT))
+}
+
+pub async fn head(api: &Api, request: S3Request<HeadBucketInput>) -> S3Result<S3Response<HeadBucketOutput>> {
+    let bucket = request.input.bucket;
+    api.run(Need::List(&bucket), &[b"BLOB", b"STAT", bucket.as_bytes()]).await?;
+    Ok(S3Response::new(HeadBucketOutput { bucket_region: Some(REGION.to_owned()), ..Default::default() }))
+}
+
+pub async fn location(
+    api: &Api,
+    request: S3Request<GetBucketLocationInput>,
+) -> S3Result<S3Response<GetBucketLocationOutput>> {
+    let bucket = request.input.bucket;
+    api.run(Need::List(&bucket), &[b"BLOB", b"STAT", bucket.as_bytes()]).await?;
+    Ok(S3Response::new(GetBucketLocationOutput { location_constraint: None }))
+}
+
+pub async fn versioning(
+    api: &Api,
+    request: S3Request<GetBucketVersioningInput>,
+) -> S3Result<S3Response<GetBucketVersioningOutput>> {
+    let bucket = request.input.bucket;
+    api.run(Need::List(&bucket), &[b"BLOB", b"STAT", bucket.as_bytes()]).await?;
+    Ok(S3Response::new(GetBucketVersioningOutput::default()))
+}
+
+pub async fn list(api: &Api, request: S3Request<ListBucketsInput>) -> S3Result<S3Response<ListBucketsOutput>> {
+    let input = request.input;
+    let (prefix, after) = (input.prefix.unwrap_or_default(), input.continuation_token.unwrap_or_default());
+    let count_max = input.max_buckets.and_then(|count| usize::try_from(count).ok()).unwrap_or(usize::MAX);
+    let mut names = api.own_buckets().await?;
+    let is_here = input.bucket_region.is_none_or(|region| region == REGION);
+    names.retain(|name| is_here && name.starts_with(&prefix) && after < *name);
+    let next = names.get(count_max.saturating_sub(1)).filter(|_| count_max < names.len()).cloned();
+    names.truncate(count_max);
+    let mut buckets = Vec::new();
+    for name in names {
+        // One that was removed meanwhile is left out.
+        let Ok(stat) = api.run(Need::List(&name), &[b"BLOB", b"STAT", name.as_bytes()]).await else { continue };
+        let created = match &stat {
+            Value::Map(pairs) => pairs.iter().find(|(fact, _)| bytes(fact) == b"time").map(|(_, time)| number(time)),
+            _ => None,
+        };
+        buckets.push(Bucket { bucket_region: None, creation_date: created.map(timestamp), name: Some(name) });
+    }
+    let owner = Some(owner_named(&api.visitor().name()));
+    let prefix = Some(prefix).filter(|prefix| !prefix.is_empty());
+    Ok(S3Response::new(ListBucketsOutput { buckets: Some(buckets), continuation_token: next, owner, prefix }))
+}
+
+impl Api {
+    /// Changes a setting of a bucket.
+    pub(super) async fn set(&self, bucket: &str, name: &str, value: &str) -> S3Result<()> {
+        let words: [&[u8]; 5] = [b"BLOB", b"SET", bucket.as_bytes(), name.as_bytes(), value.as_bytes()];
+        self.run(Need::Owner(bucket), &words).await.map(drop)
+    }
+
+    /// A setting of a bucket, for its owner.
+    pub(super) async fn setting(&self, bucket: &str, name: &str) -> S3Result<Option<String>> {
+        self.run(Need::Owner(bucket), &[b"BLOB", b"SETTINGS", bucket.as_bytes()]).await?;
+        Ok(self.settings(bucket).await?.remove(name))
+    }
+
+    async fn set_field(&self, bucket: &str, key: &str, name: &str, value: &str) -> S3Result<()> {
+        let mut words = Words::blob("FIELD", bucket, key);
+        words.add(name).add(value);
+        self.run(Need::Owner(bucket), &words.slices()).await.map(drop)
+    }
+}
+
+pub async fn acl(api: &Api, request: S3Request<GetBucketAclInput>) -> S3Result<S3Response<GetBucketAclOutput>> {
+    let bucket = request.input.bucket;
+    let acl = api.setting(&bucket, "acl").await?;
+    let owner = api.owner_of(&bucket).await?;
+    Ok(S3Response::new(GetBucketAclOutput { grants: Some(grants(acl.as_deref(), &owner)), owner: Some(owner) }))
+}
+
+pub async fn put_acl(api: &Api, request: S3Request<PutBucketAclInput>) -> S3Result<S3Response<PutBucketAclOutput>> {
+    let input = request.input;
+    let owner = api.owner_of(&input.bucket).await?.id.unwrap_or_default();
+    let acl = requested(input.acl.as_ref().map(BucketCannedACL::as_str), input.access_control_policy.as_ref(), &owner)?;
+    api.set(&input.bucket, "acl", acl).await?;
+    Ok(S3Response::new(PutBucketAclOutput::default()))
+}
+
+pub async fn object_acl(api: &Api, request: S3Request<GetObjectAclInput>) -> S3Result<S3Response<GetObjectAclOutput>> {
+    let GetObjectAclInput { bucket, key, .. } = request.input;
+    let acl = api.open(&bucket, &key).await?.property("acl");
+    let owner = of_owner(api.settings(&bucket).await?.get("owner"));
+    let grants = Some(grants(acl.as_deref(), &owner));
+    Ok(S3Response::new(GetObjectAclOutput { grants, owner: Some(owner), request_charged: None }))
+}
+
+pub async fn put_object_acl(
+    api: &Api,
+    request: S3Request<PutObjectAclInput>,
+) -> S3Result<S3Response<PutObjectAclOutput>> {
+    let input = request.input;
+    let owner = api.owner_of(&input.bucket).await?.id.unwrap_or_default();
+    let acl = requested(input.acl.as_ref().map(ObjectCannedACL::as_str), input.access_control_policy.as_ref(), &owner)?;
+    api.set_field(&input.bucket, &input.key, ":acl", acl).await?;
+    Ok(S3Response::new(PutObjectAclOutput::default()))
+}
+
+pub async fn tags(
+    api: &Api,
+    request: S3Request<GetBucketTaggingInput>,
+) -> S3Result<S3Response<GetBucketTaggingOutput>> {
+    match api.setting(&request.input.bucket, "tags").await? {
+        Some(tags) => Ok(S3Response::new(GetBucketTaggingOutput { tag_set: tagging(Some(&tags)).tag_set })),
+        None => Err(s3_error!(NoSuchTagSet, "the bucket has no tags")),
+    }
+}
+
+pub async fn put_tags(
+    api: &Api,
+    request: S3Request<PutBucketTaggingInput>,
+) -> S3Result<S3Response<PutBucketTaggingOutput>> {
+    api.set(&request.input.bucket, "tags", &tags_text(&request.input.tagging.tag_set)?).await?;
+    Ok(S3Response::with_status(PutBucketTaggingOutput::default(), hyper::StatusCode::NO_CONTENT))
+}
+
+pub async fn delete_tags(
+    api: &Api,
+    request: S3Request<DeleteBucketTaggingInput>,
+) -> S3Result<S3Response<DeleteBucketTaggingOutput>> {
+    api.set(&request.input.bucket, "tags", "").await?;
+    Ok(S3Response::with_status(DeleteBucketTaggingOutput::default(), hyper::StatusCode::NO_CONTENT))
+}
+
+pub async fn object_tags(
+    api: &Api,
+    request: S3Request<GetObjectTaggingInput>,
+) -> S3Result<S3Response<GetObjectTaggingOutput>> {
+    let blob = api.open(&request.input.bucket, &request.input.key).await?;
+    let tag_set = tagging(blob.property("tags").as_deref()).tag_set;
+    Ok(S3Response::new(GetObjectTaggingOutput { tag_set, version_id: None }))
+}
+
+pub async fn put_object_tags(
+    api: &Api,
+    request: S3Request<PutObjectTaggingInput>,
+) -> S3Result<S3Response<PutObjectTaggingOutput>> {
+    let PutObjectTaggingInput { bucket, key, tagging, .. } = request.input;
+    let tags = tags_text(&tagging.tag_set)?;
+    if PART_SUMS_BYTES_MAX < tags.len() {
+        // Both may not fit.
+        api.set_field(&bucket, &key, ":part-checksums", "").await?;
+    }
+    api.set_field(&bucket, &key, ":tags", &tags).await?;
+    Ok(S3Response::new(PutObjectTaggingOutput::default()))
+}
+
+pub async fn delete_object_tags(
+    api: &Api,
+    request: S3Request<DeleteObjectTaggingInput>,
+) -> S3Result<S3Response<DeleteObjectTaggingOutput>> {
+    api.set_field(&request.input.bucket, &request.input.key, ":tags", "").await?;
+    Ok(S3Response::with_status(DeleteObjectTaggingOutput::default(), hyper::StatusCode::NO_CONTENT))
+}

@@ -1,0 +1,249 @@
+//! Serves one connection of the S3 API. `hyper` speaks HTTP/1.1.
+//!
+//! Each request is a task of its own: if the client goes, what it has begun still ends, and no file is left over.
+//!
+//! A member of a cluster that does not lead passes a new connection on to the leader. If another member begins to lead, open
+//! connections end after the present request, and clients connect again.
+//!
+//! Limits: a head has at most [`HEAD_BYTES_MAX`] and must arrive within [`HEAD_SECONDS_MAX`]; XML has at most
+//! [`XML_BYTES_MAX`]. Bodies must arrive, and answers be read, as over other HTTP (`http/connection.rs`).
+
+use crate::access::Keys;
+use crate::address::{Address, Hosts};
+use crate::admission::Admission;
+use crate::api::{Api, wrong};
+use crate::cors::Wish;
+use crate::guard::{self, Chunked};
+use crate::query::Query;
+use crate::signature::{self, Signing};
+use crate::table::Table;
+use crate::{browsers, forms, mend, xml_body};
+use hyper::body::Incoming;
+use hyper::header::{CONNECTION, HeaderName, HeaderValue};
+use hyper::http::request::Parts;
+use hyper::server::conn::http1;
+use hyper::service::service_fn;
+use hyper::{Method, Request, Response, StatusCode};
+use hyper_util::rt::{TokioIo, TokioTimer};
+use s3s::config::{S3Config, StaticConfigProvider};
+use s3s::service::{S3Service, S3ServiceBuilder};
+use s3s::{Body, HttpError, S3Error, S3Result, s3_error};
+use service::clients::Client;
+use service::cluster::{HandOver, forward};
+use service::protocol::Accepted;
+use service::socket::{PACE, Stream};
+use std::io;
+use std::pin::{Pin, pin};
+use std::sync::{Arc, LazyLock};
+use std::task::{Context, Poll, ready};
+use std::time::Duration;
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::time::{Sleep, sleep};
+
+/// Most bytes of a head.
+const HEAD_BYTES_MAX: usize = 64 << 10;
+/// Longest time between two requests, and for the head of one.
+const HEAD_SECONDS_MAX: u64 = 60;
+/// Most bytes of a request in XML.
+const XML_BYTES_MAX: usize = 4 << 20;
+
+/// Settings of `s3s`.
+static CONFIG: LazyLock<Arc<StaticConfigProvider>> = LazyLock::new(|| config(None));
+/// The same for forms. They may be signed long before they are sent: until the end that their policy names.
+static FORM_CONFIG: LazyLock<Arc<StaticConfigProvider>> = LazyLock::new(|| config(Some(u32::MAX)));
+
+fn config(skew_seconds_max: Option<u32>) -> Arc<StaticConfigProvider> {
+    let mut config = S3Config::default();
+    config.xml_max_body_size = XML_BYTES_MAX;
+    config.post_object_max_file_size = forms::FILE_BYTES_MAX;
+    config.presigned_url_max_skew_time_secs = skew_seconds_max.unwrap_or(config.presigned_url_max_skew_time_secs);
+    Arc::new(StaticConfigProvider::new(Arc::new(config)))
+}
+
+/// The client's socket: counts its bytes, and ends if the client is killed or reads too slowly.
+struct Watched {
+    stream: Stream,
+    client: Arc<Client>,
+    /// Runs while the client takes nothing.
+    patience: Option<Pin<Box<Sleep>>>,
+}
+
+fn killed() -> io::Error {
+    io::ErrorKind::ConnectionAborted.into()
+}
+
+impl AsyncRead for Watched {
+    fn poll_read(mut self: Pin<&mut Self>, ctx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+        if self.client.was_killed() {
+            return Poll::Ready(Err(killed()));
+        }
+        let before = buffer.filled().len();
+        match Pin::new(&mut self.stream).poll_read(ctx, buffer) {
+            // If it is killed from here on, this task is woken.
+            Poll::Pending if self.client.is_killed(ctx) => Poll::Ready(Err(killed())),
+            read => {
+                self.client.count_in(buffer.filled().len() - before);
+                read
+            }
+        }
+    }
+}
+
+impl AsyncWrite for Watched {
+    fn poll_write(mut self: Pin<&mut Self>, ctx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+        match Pin::new(&mut self.stream).poll_write(ctx, bytes) {
+            Poll::Pending if self.client.is_killed(ctx) => Poll::Ready(Err(killed())),
+            Poll::Pending => {
+                let patience = || Box::pin(sleep(PACE.grace));
+                ready!(self.patience.get_or_insert_with(patience).as_mut().poll(ctx));
+                Poll::Ready(Err(io::ErrorKind::TimedOut.into()))
+            }
+            Poll::Ready(written) => {
+                self.patience = None;
+                self.client.count_out(*written.as_ref().unwrap_or(&0));
+                Poll::Ready(written)
+            }
+        }
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, ctx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_flush(ctx)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, ctx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_shutdown(ctx)
+    }
+}
+
+/// Serves a client until its connection ends.
+pub async fn serve(accepted: Accepted) {
+    let mut executor = accepted.executor("s3");
+    let Accepted { server, port, mut socket, .. } = accepted;
+    if server.is_away() && forward(&mut executor, &mut socket, port, &mut Vec::new()).await != HandOver::Stays {
+        return;
+    }
+    let api = Arc::new(Api::new(executor, socket.peer().is_some_and(|peer| peer.is_loopback())));
+    let (client, stream) = (Arc::clone(socket.client()), socket.into_stream());
+    let service = service_of(&api, &CONFIG);
+    let answer = service_fn(move |request| {
+        let answer = tokio::spawn(answer(Arc::clone(&api), service.clone(), request));
+        async { answer.await.expect("a request does not panic") }
+    });
+    let stream = TokioIo::new(Watched { stream, client, patience: None });
+    let served = http1::Builder::new()
+        .timer(TokioTimer::new())
+        .header_read_timeout(Duration::from_secs(HEAD_SECONDS_MAX))
+        .max_buf_size(HEAD_BYTES_MAX)
+        .serve_connection(stream, answer);
+    let mut served = pin!(served);
+    let ended = tokio::select! {
+        ended = served.as_mut() => ended,
+        () = server.deposed() => {
+            served.as_mut().graceful_shutdown();
+            served.await
+        }
+    };
+    tracing::debug!(?ended, "S3 connection closed");
+}
+
+fn service_of(api: &Arc<Api>, config: &Arc<StaticConfigProvider>) -> S3Service {
+    let mut builder = S3ServiceBuilder::new(Table(Arc::clone(api)));
+    builder.set_config(config.clone());
+    builder.set_auth(Keys(Arc::clone(api)));
+    builder.set_access(Admission(Arc::clone(api)));
+    builder.set_host(Hosts(Arc::clone(api)));
+    builder.build()
+}
+
+fn refused(error: S3Error) -> Result<Response<Body>, HttpError> {
+    error.to_http_response().map_err(|error| HttpError::new(Box::new(error)))
+}
+
+async fn answer(api: Arc<Api>, service: S3Service, request: Request<Incoming>) -> Result<Response<Body>, HttpError> {
+    let (parts, body) = request.into_parts();
+    api.welcome();
+    let wish = Wish::of(&parts.method, &parts.headers);
+    let mut response = if api.server.is_away() {
+        let mut response = refused(s3_error!(ServiceUnavailable, "another node leads now; connect again"))?;
+        response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
+        response
+    } else {
+        match api.address_of(&parts).await {
+            Err(error) => refused(error)?,
+            Ok(address) => {
+                api.address.lock().clone_from(&address);
+                if parts.method == Method::OPTIONS {
+                    preflight(&api, &address.bucket, wish.as_ref()).await?
+                } else {
+                    call(&api, service, parts, body, &address).await?
+                }
+            }
+        }
+    };
+    browsers::sandbox(&mut response);
+    let bucket = api.address.lock().bucket.clone();
+    if let Some(wish) = &wish
+        && let Some(headers) = wish.granted(&api, &bucket).await
+    {
+        response.headers_mut().extend(headers);
+    }
+    let id = HeaderValue::try_from(api.request_id.lock().clone()).expect("it has letters and digits");
+    response.headers_mut().insert(HeaderName::from_static("x-amz-request-id"), id);
+    Ok(response)
+}
+
+/// Checks the head of a request, and completes it for `s3s`.
+fn prepare(parts: &mut Parts, is_form: bool) -> S3Result<Query> {
+    let query = Query::of(&parts.uri)?;
+    let signing = Signing::of(&parts.headers, &query, is_form);
+    signature::prepare(parts, &query, signing)?;
+    guard::check(&parts.headers, signing)?;
+    mend::request(parts);
+    Ok(query)
+}
+
+/// Lets `s3s` answer a request.
+async fn call(
+    api: &Arc<Api>,
+    mut service: S3Service,
+    mut parts: Parts,
+    body: Incoming,
+    address: &Address,
+) -> Result<Response<Body>, HttpError> {
+    let boundary = forms::boundary_of(&parts);
+    let query = match prepare(&mut parts, boundary.is_some()) {
+        Ok(query) => query,
+        Err(error) => return refused(api.explained(error)),
+    };
+    let mut _turn = None;
+    let body = if guard::is_chunked(&parts.headers) {
+        Body::http_body(Chunked::new(body))
+    } else if let Some(boundary) = boundary {
+        _turn = Some(forms::turn().await);
+        service = service_of(api, &FORM_CONFIG);
+        match forms::receive(&mut parts, body, &boundary, &address.bucket).await {
+            Ok(body) => body,
+            Err(error) => return refused(error),
+        }
+    } else {
+        xml_body::record(&mut parts, body, address, &query)
+    };
+    let asks_for_attributes = parts.method == Method::GET && query.has("attributes");
+    let mut response = service.call(Request::from_parts(parts, body)).await?;
+    if asks_for_attributes {
+        mend::attributes(&mut response);
+    }
+    mend::error(&mut response);
+    Ok(response)
+}
+
+/// Answers the question of a browser whether a page may send a request.
+async fn preflight(api: &Api, bucket: &str, wish: Option<&Wish>) -> Result<Response<Body>, HttpError> {
+    let Some(wish) = wish else { return refused(wrong("BadRequest", "the request has no origin or no method")) };
+    if wish.granted(api, bucket).await.is_none() {
+        return refused(s3_error!(AccessDenied, "no CORS rule of the bucket allows this"));
+    }
+    let mut response = Response::new(Body::empty());
+    *response.status_mut() = StatusCode::OK;
+    Ok(response)
+}

@@ -1,0 +1,255 @@
+//! Copying objects, and parts of uploads from objects.
+//!
+//! Large objects are not copied: both have links to the same files. A range that does not cover whole files is read and
+//! written anew.
+
+use crate::access::Need;
+use crate::api::{Api, Words};
+use crate::objects::{TRIES_MAX, ensure_version, parts_count, put_conditions, put_sum, strong, timestamp};
+use crate::properties::{Properties, properties, sum_of};
+use crate::receive::{requested_algorithm, unwritable};
+use crate::sums::{Algorithm, BodySums, Kept, Wanted};
+use crate::uploads::{Part, put_part};
+use hyper::HeaderMap;
+use s3s::dto::{
+    CopyObjectInput, CopyObjectOutput, CopyObjectResult, CopyPartResult, CopySource, ETagCondition, Timestamp,
+    UploadPartCopyInput, UploadPartCopyOutput,
+};
+use s3s::{S3Request, S3Response, S3Result, s3_error};
+use service::blob_io::opened::{Opened, bytes};
+use service::blob_io::outgoing::Outgoing;
+use service::blob_io::receiving::{self, Receiving, Sums, aside};
+use service::blob_io::{ReadError, Unnamed};
+use std::ops::Range;
+
+fn source_of(source: &CopySource) -> S3Result<(&str, &str)> {
+    match source {
+        CopySource::Bucket { bucket, key, version_id } => {
+            ensure_version(version_id.as_deref())?;
+            Ok((bucket, key))
+        }
+        _ => Err(s3_error!(NotImplemented, "a source is a bucket and a key")),
+    }
+}
+
+/// Conditions on the source.
+struct Conditions<'i> {
+    is: Option<&'i ETagCondition>,
+    is_not: Option<&'i ETagCondition>,
+    modified_since: Option<&'i Timestamp>,
+    unmodified_since: Option<&'i Timestamp>,
+}
+
+macro_rules! conditions {
+    ($input:expr) => {
+        Conditions {
+            is: $input.copy_source_if_match.as_ref(),
+            is_not: $input.copy_source_if_none_match.as_ref(),
+            modified_since: $input.copy_source_if_modified_since.as_ref(),
+            unmodified_since: $input.copy_source_if_unmodified_since.as_ref(),
+        }
+    };
+}
+
+impl Conditions<'_> {
+    fn ensure_fit(&self, blob: &Opened) -> S3Result<()> {
+        let is = |wanted: &ETagCondition| {
+            wanted.is_any() || wanted.as_etag().is_some_and(|etag| etag.value() == blob.etag.trim_matches('"'))
+        };
+        let modified = timestamp(blob.modified_ms.div_euclid(1000) * 1000);
+        let fits = self.is.is_none_or(is)
+            && !self.is_not.is_some_and(is)
+            && self.modified_since.is_none_or(|since| *since < modified)
+            && self.unmodified_since.is_none_or(|since| modified <= *since);
+        if fits { Ok(()) } else { Err(s3_error!(PreconditionFailed)) }
+    }
+}
+
+/// Links to all files of an object. `None` if it was replaced at this moment.
+async fn linked(api: &Api, blob: &Opened) -> S3Result<Option<Vec<Unnamed>>> {
+    match api.server.blob_io().link(&blob.pieces).await {
+        Ok(files) => Ok(Some(files)),
+        Err(ReadError::Absent(_)) => Ok(None),
+        Err(error) => Err(unreadable(&error)),
+    }
+}
+
+fn unreadable(error: &ReadError) -> s3s::S3Error {
+    if let ReadError::Io(error) = error {
+        return unwritable(error);
+    }
+    tracing::error!(%error, "an object cannot be copied");
+    s3_error!(InternalError, "the object cannot be copied; see the server's log")
+}
+
+/// A condition on the target of a copy. `s3s` does not parse these.
+fn condition(headers: &HeaderMap, name: &str) -> S3Result<Option<ETagCondition>> {
+    let mut values = headers.get_all(name).iter().filter(|value| !value.is_empty());
+    let Some(value) = values.next() else { return Ok(None) };
+    match ETagCondition::parse_http_header(value.as_bytes()) {
+        Ok(condition) if values.next().is_none() => Ok(Some(condition)),
+        _ => Err(s3_error!(InvalidArgument, "the header {name} must have one ETag, or *")),
+    }
+}
+
+/// Whether an object has a checksum of all its bytes with this algorithm.
+fn has_sum(blob: &Opened, algorithm: Algorithm) -> bool {
+    sum_of(blob).is_some_and(|sum| sum.algorithm == algorithm && !sum.is_composite)
+}
+
+/// Opens a range of an object that is in files. `None` if it was replaced at this moment.
+async fn reader(api: &Api, blob: &Opened, range: Range<u64>) -> S3Result<Option<Outgoing>> {
+    let pins = api.server.blob_io().pin(&blob.pieces);
+    match api.server.blob_io().read(pins, blob.pieces.clone(), range).await {
+        Ok(source) => Ok(Some(source)),
+        Err(ReadError::Absent(_)) => Ok(None),
+        Err(error) => Err(unreadable(&error)),
+    }
+}
+
+/// Reads an object to compute its checksum. `None` if it was replaced at this moment.
+async fn computed_sum(api: &Api, blob: &Opened, algorithm: Algorithm) -> S3Result<Option<Kept>> {
+    let wanted = Wanted { algorithm: Some(algorithm), ..Wanted::default() };
+    let mut sums = BodySums::new(&wanted);
+    if let Some(body) = &blob.body {
+        sums.update(body);
+    } else {
+        let Some(mut source) = reader(api, blob, 0..blob.bytes).await? else { return Ok(None) };
+        while let Some(block) = source.next().await.map_err(|error| unreadable(&error))? {
+            sums = aside(move || {
+                sums.update(&block);
+                sums
+            })
+            .await;
+        }
+    }
+    Ok(sums.check(&wanted, None)?.1)
+}
+
+pub async fn object(api: &Api, request: S3Request<CopyObjectInput>) -> S3Result<S3Response<CopyObjectOutput>> {
+    let input = request.input;
+    let (bucket, key) = source_of(&input.copy_source)?;
+    let replaces = input.metadata_directive.as_ref().is_some_and(|directive| directive.as_str() == "REPLACE");
+    let replaces_tags = input.tagging_directive.as_ref().is_some_and(|directive| directive.as_str() == "REPLACE");
+    let (if_match, if_none_match) =
+        (condition(&request.headers, "if-match")?, condition(&request.headers, "if-none-match")?);
+    let algorithm = requested_algorithm(&request.headers);
+    let changes = replaces
+        || replaces_tags
+        || algorithm.is_some()
+        || input.storage_class.is_some()
+        || input.website_redirect_location.is_some();
+    if (bucket, key) == (&*input.bucket, &*input.key) && !changes {
+        return Err(s3_error!(InvalidRequest, "an object is copied to itself only to change what is kept with it"));
+    }
+    api.ensure_owner(bucket, input.expected_source_bucket_owner.as_deref()).await?;
+    for _ in 0..TRIES_MAX {
+        let blob = api.open(bucket, key).await?;
+        conditions!(input).ensure_fit(&blob)?;
+        let (said, mut kept) = (properties!(input), Properties::of(&blob));
+        let tagging = if replaces_tags { said.tagging.clone() } else { kept.tagging.take() };
+        let properties = if replaces { said } else { kept.for_copy(said) };
+        let mut options = Words::default();
+        put_conditions(&mut options, if_match.as_ref(), if_none_match.as_ref());
+        Properties { tagging, ..properties }.put(&mut options)?;
+        let mut check = Words::blob("CHECK", &input.bucket, &input.key);
+        match api.run(Need::Write(&input.bucket), &check.append(&options).slices()).await {
+            Err(error) if if_match.is_some() => return Err(api.unfit(&input.bucket, &input.key, error).await),
+            checked => checked?,
+        };
+        let mut sum = sum_of(&blob);
+        if let Some(algorithm) = algorithm.filter(|algorithm| !has_sum(&blob, *algorithm)) {
+            let Some(computed) = computed_sum(api, &blob, algorithm).await? else { continue };
+            sum = Some(computed);
+        }
+        options.meta(":checksum", sum.as_ref().map(Kept::text)).add("ETAG").add(blob.etag.trim_matches('"'));
+        let etag = if let Some(body) = &blob.body {
+            let mut words = Words::blob("PUT", &input.bucket, &input.key);
+            words.add(body).append(&options);
+            bytes(&api.run(Need::Write(&input.bucket), &words.slices()).await?)
+        } else {
+            let Some(files) = linked(api, &blob).await? else { continue };
+            let mut words = Words::blob("COMMIT", &input.bucket, &input.key);
+            api.name(&input.bucket, files, words.append(&options), 4).await?
+        };
+        let mut result = CopyObjectResult {
+            e_tag: Some(strong(&String::from_utf8_lossy(&etag))),
+            last_modified: Some(timestamp(service::clients::wall_us() / 1000)),
+            ..CopyObjectResult::default()
+        };
+        put_sum!(result, &sum);
+        return Ok(S3Response::new(CopyObjectOutput {
+            copy_object_result: Some(result),
+            ..CopyObjectOutput::default()
+        }));
+    }
+    Err(s3_error!(SlowDown, "the source is replaced all the time"))
+}
+
+/// The bytes `first-last` that a header names, both included.
+fn range_of(text: &str, length: u64) -> S3Result<Range<u64>> {
+    let wrong = || s3_error!(InvalidArgument, "the range of a source is bytes=first-last");
+    let (first, last) = text.strip_prefix("bytes=").and_then(|range| range.split_once('-')).ok_or_else(wrong)?;
+    let (first, last): (u64, u64) = (first.parse().map_err(|_| wrong())?, last.parse().map_err(|_| wrong())?);
+    if last < first {
+        return Err(wrong());
+    }
+    if length <= last {
+        return Err(s3_error!(InvalidRange, "the source has {length} bytes"));
+    }
+    Ok(first..last + 1)
+}
+
+/// Copies bytes into a new file.
+async fn copied(api: &Api, blob: &Opened, range: Range<u64>, algorithm: Option<Algorithm>) -> S3Result<Option<Part>> {
+    let wanted = Wanted { algorithm, ..Wanted::default() };
+    let _place = receiving::let_in().await;
+    let unwritable = |error| unwritable(&error);
+    let mut receiving = Receiving::new(&api.server, BodySums::new(&wanted));
+    receiving.begin(Some(range.end - range.start)).await.map_err(unwritable)?;
+    if let Some(body) = &blob.body {
+        receiving.take(&body[range.start as usize..range.end as usize]).await.map_err(unwritable)?;
+    } else {
+        let Some(mut source) = reader(api, blob, range).await? else { return Ok(None) };
+        while let Some(block) = source.next().await.map_err(|error| unreadable(&error))? {
+            receiving.take(&block).await.map_err(unwritable)?;
+        }
+    }
+    receiving.finish().await.map_err(unwritable)?;
+    let (files, sums) = receiving.into_parts();
+    let (md5, sum) = sums.check(&wanted, None)?;
+    Ok(Some(Part { files, md5, sum }))
+}
+
+pub async fn part(api: &Api, request: S3Request<UploadPartCopyInput>) -> S3Result<S3Response<UploadPartCopyOutput>> {
+    let input = request.input;
+    let (bucket, key) = source_of(&input.copy_source)?;
+    let algorithm = api.check_part(&input.bucket, &input.key, &input.upload_id, input.part_number).await?;
+    api.ensure_owner(bucket, input.expected_source_bucket_owner.as_deref()).await?;
+    for _ in 0..TRIES_MAX {
+        let blob = api.open(bucket, key).await?;
+        conditions!(input).ensure_fit(&blob)?;
+        let range = match &input.copy_source_range {
+            Some(range) => range_of(range, blob.bytes)?,
+            None => 0..blob.bytes,
+        };
+        // MD5 of the bytes is known only for an object that was sent at once.
+        let is_whole = range == (0..blob.bytes) && blob.pieces.len() == 1 && parts_count(&blob).is_none();
+        let part = if is_whole && blob.etag.len() == 34 && algorithm.is_none_or(|algorithm| has_sum(&blob, algorithm)) {
+            let md5 = blob.etag.trim_matches('"').to_owned();
+            linked(api, &blob).await?.map(|files| Part { files, md5, sum: sum_of(&blob) })
+        } else {
+            copied(api, &blob, range, algorithm).await?
+        };
+        let Some(part) = part else { continue };
+        let mut result = CopyPartResult {
+            last_modified: Some(timestamp(service::clients::wall_us() / 1000)),
+            ..CopyPartResult::default()
+        };
+        put_sum!(result, &part.sum);
+        let etag = put_part(api, &input.bucket, &input.key, &input.upload_id, input.part_number, part).await?;
+        result.e_tag = Some(strong(&etag));
+        return Ok(S3Response::new(UploadPartCopyOutput { copy_part_result: Some(result), ..Default::default() }));
+    }
+    Err(s3_error!(SlowDown, "the source is replaced all the time"))
+}

@@ -1,0 +1,196 @@
+//! CORS: which web pages may read objects. Rules are kept as text, in the bucket's settings:
+//!
+//! ```text
+//! origin https://*.example.com
+//! method GET
+//! header x-amz-*
+//! expose etag
+//! age 3000
+//! (an empty line, then the next rule)
+//! ```
+
+use crate::api::Api;
+use hyper::header::{
+    ACCESS_CONTROL_ALLOW_HEADERS, ACCESS_CONTROL_ALLOW_METHODS, ACCESS_CONTROL_ALLOW_ORIGIN,
+    ACCESS_CONTROL_EXPOSE_HEADERS, ACCESS_CONTROL_MAX_AGE, ACCESS_CONTROL_REQUEST_HEADERS,
+    ACCESS_CONTROL_REQUEST_METHOD, HeaderMap, HeaderValue, ORIGIN, VARY,
+};
+use s3s::dto::{
+    CORSConfiguration, CORSRule, DeleteBucketCorsInput, DeleteBucketCorsOutput, GetBucketCorsInput,
+    GetBucketCorsOutput, PutBucketCorsInput, PutBucketCorsOutput,
+};
+use s3s::{S3Request, S3Response, S3Result, s3_error};
+use std::fmt::Write;
+
+const METHODS: [&str; 5] = ["GET", "PUT", "HEAD", "POST", "DELETE"];
+
+fn encode(rules: &[CORSRule]) -> S3Result<String> {
+    let mut text = String::new();
+    for rule in rules {
+        if !rule.allowed_methods.iter().all(|method| METHODS.contains(&method.as_str())) {
+            return Err(s3_error!(InvalidRequest, "the methods of a rule are GET, PUT, HEAD, POST and DELETE"));
+        }
+        let none = Vec::new();
+        let lists = [
+            ("origin", &rule.allowed_origins),
+            ("method", &rule.allowed_methods),
+            ("header", rule.allowed_headers.as_ref().unwrap_or(&none)),
+            ("expose", rule.expose_headers.as_ref().unwrap_or(&none)),
+        ];
+        for (name, value) in lists.iter().flat_map(|(name, list)| list.iter().map(move |value| (name, value))) {
+            if value.contains(['\n', '\r']) || 1 < value.matches('*').count() {
+                return Err(s3_error!(InvalidRequest, "a value has at most one * and is on one line"));
+            }
+            writeln!(text, "{name} {value}").expect("a string takes any text");
+        }
+        if let Some(seconds) = rule.max_age_seconds {
+            writeln!(text, "age {seconds}").expect("a string takes any text");
+        }
+        if let Some(id) = rule.id.as_ref().filter(|id| !id.contains(['\n', '\r'])) {
+            writeln!(text, "id {id}").expect("a string takes any text");
+        }
+        text.push('\n');
+    }
+    Ok(text)
+}
+
+fn decode(text: &str) -> Vec<CORSRule> {
+    let rules = text.split("\n\n").filter(|rule| !rule.trim().is_empty());
+    let rule = |text: &str| {
+        let values = |name: &str| -> Vec<String> {
+            let lines = text.lines().filter_map(|line| line.split_once(' '));
+            lines.filter(|(found, _)| *found == name).map(|(_, value)| value.to_owned()).collect()
+        };
+        let some = |name| Some(values(name)).filter(|values| !values.is_empty());
+        CORSRule {
+            allowed_headers: some("header"),
+            allowed_methods: values("method"),
+            allowed_origins: values("origin"),
+            expose_headers: some("expose"),
+            id: values("id").pop(),
+            max_age_seconds: values("age").pop().and_then(|seconds| seconds.parse().ok()),
+        }
+    };
+    rules.map(rule).collect()
+}
+
+pub async fn get(api: &Api, request: S3Request<GetBucketCorsInput>) -> S3Result<S3Response<GetBucketCorsOutput>> {
+    match api.setting(&request.input.bucket, "cors").await? {
+        Some(rules) => Ok(S3Response::new(GetBucketCorsOutput { cors_rules: Some(decode(&rules)) })),
+        None => Err(s3_error!(NoSuchCORSConfiguration, "the bucket has no CORS rules")),
+    }
+}
+
+pub async fn put(api: &Api, request: S3Request<PutBucketCorsInput>) -> S3Result<S3Response<PutBucketCorsOutput>> {
+    let CORSConfiguration { cors_rules } = request.input.cors_configuration;
+    api.set(&request.input.bucket, "cors", &encode(&cors_rules)?).await?;
+    Ok(S3Response::new(PutBucketCorsOutput::default()))
+}
+
+pub async fn delete(
+    api: &Api,
+    request: S3Request<DeleteBucketCorsInput>,
+) -> S3Result<S3Response<DeleteBucketCorsOutput>> {
+    api.set(&request.input.bucket, "cors", "").await?;
+    Ok(S3Response::with_status(DeleteBucketCorsOutput::default(), hyper::StatusCode::NO_CONTENT))
+}
+
+/// Whether a pattern with at most one `*` fits.
+fn fits(pattern: &str, value: &str) -> bool {
+    match pattern.split_once('*') {
+        None => pattern == value,
+        Some((start, end)) => {
+            start.len() + end.len() <= value.len() && value.starts_with(start) && value.ends_with(end)
+        }
+    }
+}
+
+/// What a web page wants to do.
+pub struct Wish {
+    origin: String,
+    method: String,
+    headers: Vec<String>,
+    is_preflight: bool,
+}
+
+impl Wish {
+    /// `None` if the request does not come from a web page, or does not say what the page wants to do.
+    pub fn of(method: &hyper::Method, headers: &HeaderMap) -> Option<Wish> {
+        let text = |name| headers.get(name).and_then(|value: &HeaderValue| value.to_str().ok());
+        let is_preflight = method == hyper::Method::OPTIONS;
+        let wanted = text(ACCESS_CONTROL_REQUEST_METHOD).or(Some(method.as_str()).filter(|_| !is_preflight));
+        let names = text(ACCESS_CONTROL_REQUEST_HEADERS).unwrap_or_default().split(',');
+        Some(Wish {
+            origin: text(ORIGIN)?.to_owned(),
+            method: wanted?.to_owned(),
+            headers: names.map(|name| name.trim().to_ascii_lowercase()).filter(|name| !name.is_empty()).collect(),
+            is_preflight,
+        })
+    }
+
+    fn is_allowed(&self, rule: &CORSRule) -> bool {
+        let allows = |name: &String| {
+            let patterns = rule.allowed_headers.iter().flatten();
+            patterns.into_iter().any(|pattern| fits(&pattern.to_ascii_lowercase(), name))
+        };
+        rule.allowed_origins.iter().any(|pattern| fits(pattern, &self.origin))
+            && rule.allowed_methods.contains(&self.method)
+            && (!self.is_preflight || self.headers.iter().all(allows))
+    }
+
+    /// The headers that let the page read the answer. `None` if no rule of the bucket does.
+    pub async fn granted(&self, api: &Api, bucket: &str) -> Option<HeaderMap> {
+        let rules = decode(api.settings(bucket).await.ok()?.get("cors")?);
+        let rule = rules.iter().find(|rule| self.is_allowed(rule))?;
+        let is_any = rule.allowed_origins.iter().any(|origin| origin == "*");
+        let mut headers = HeaderMap::new();
+        let mut put = |name, value: String| {
+            if let Ok(value) = HeaderValue::try_from(value) {
+                headers.insert(name, value);
+            }
+        };
+        put(ACCESS_CONTROL_ALLOW_ORIGIN, if is_any { "*".to_owned() } else { self.origin.clone() });
+        put(ACCESS_CONTROL_ALLOW_METHODS, rule.allowed_methods.join(", "));
+        put(VARY, "Origin, Access-Control-Request-Headers, Access-Control-Request-Method".to_owned());
+        if !self.headers.is_empty() {
+            put(ACCESS_CONTROL_ALLOW_HEADERS, self.headers.join(", "));
+        }
+        if let Some(exposed) = &rule.expose_headers {
+            put(ACCESS_CONTROL_EXPOSE_HEADERS, exposed.join(", "));
+        }
+        if let Some(seconds) = rule.max_age_seconds {
+            put(ACCESS_CONTROL_MAX_AGE, seconds.to_string());
+        }
+        Some(headers)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn rules_read_back() {
+        let rule = CORSRule {
+            allowed_headers: Some(vec!["x-amz-*".to_owned()]),
+            allowed_methods: vec!["GET".to_owned(), "PUT".to_owned()],
+            allowed_origins: vec!["https://*.example.com".to_owned()],
+            expose_headers: None,
+            id: Some("one two".to_owned()),
+            max_age_seconds: Some(30),
+        };
+        let other = CORSRule { id: None, max_age_seconds: None, ..rule.clone() };
+        let rules = vec![rule, other];
+        assert!(decode(&encode(&rules).expect("good rules")) == rules);
+        assert!(encode(&[CORSRule { allowed_origins: vec!["**".to_owned()], ..rules[0].clone() }]).is_err());
+    }
+
+    #[test]
+    fn a_pattern_has_one_star() {
+        for (pattern, value, expected) in
+            [("*", "x", true), ("a*c", "abc", true), ("a*c", "ac", true), ("ab*b", "ab", false), ("a", "b", false)]
+        {
+            assert_eq!(fits(pattern, value), expected, "{pattern} {value}");
+        }
+    }
+}

@@ -1,0 +1,290 @@
+//! Web forms that store an object: POST to a bucket.
+//!
+//! ```text
+//! body ─► its fields are read here, and written anew ─► s3s: signature, policy ─► `put`
+//! ```
+//!
+//! `s3s` 0.14 reads forms, but differs from S3. So this file
+//!
+//! - puts the name of the file where the key has `${filename}`,
+//! - lets a signed form be sent for as long as its policy says,
+//! - answers 403 if the fields are not what the policy demands,
+//! - uses the fields `acl` and `tagging`, and writes the ETag with its quotes.
+//!
+//! `s3s` keeps the file in memory. So few forms are received at a time, each in good time.
+//!
+//! Invariant: `s3s` sees exactly the fields that are used here. So the policy covers them.
+
+use crate::api::Api;
+use crate::properties::tags_text;
+use crate::{objects, options};
+use http_body_util::BodyExt;
+use hyper::body::{Bytes, Frame, Incoming};
+use hyper::header::{CONTENT_LENGTH, CONTENT_TYPE, ETAG, HeaderValue};
+use hyper::http::request::Parts;
+use s3s::dto::{ETag, ObjectCannedACL, PutObjectInput, PutObjectOutput, Tagging};
+use s3s::post_policy::{PostPolicy, PostPolicyCondition};
+use s3s::xml::{Deserialize, Deserializer};
+use s3s::{Body, S3Request, S3Response, S3Result, StdError, s3_error};
+use service::socket::PACE;
+use std::collections::BTreeMap;
+use std::pin::Pin;
+use std::task::{Context, Poll};
+use std::time::Duration;
+use tokio::sync::{Semaphore, SemaphorePermit};
+use tokio::time::{Instant, Sleep, sleep_until, timeout_at};
+
+/// Most bytes of the file.
+pub const FILE_BYTES_MAX: u64 = 64 << 20;
+/// So many forms are received at a time. Others wait.
+const FORMS_AT_ONCE_MAX: usize = 8;
+/// Most bytes before the file, as in S3.
+const FIELDS_BYTES_MAX: usize = 20 << 10;
+/// Longest time in which they arrive.
+const FIELDS_SECONDS_MAX: u64 = 60;
+
+static FORMS: Semaphore = Semaphore::const_new(FORMS_AT_ONCE_MAX);
+
+/// Waits until a form may be received. It counts until the guard is dropped.
+pub async fn turn() -> SemaphorePermit<'static> {
+    FORMS.acquire().await.expect("it is never closed")
+}
+
+/// The fields before the file. Their names are in small letters.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Form(BTreeMap<String, String>);
+
+/// What separates the parts of a form. `None` if the request is no form.
+pub fn boundary_of(parts: &Parts) -> Option<String> {
+    let kind = parts.headers.get(CONTENT_TYPE).filter(|_| parts.method == hyper::Method::POST)?.to_str().ok()?;
+    let mut words = kind.split(';').map(str::trim);
+    if !words.next()?.eq_ignore_ascii_case("multipart/form-data") {
+        return None;
+    }
+    let boundary = words.find_map(|word| word.strip_prefix("boundary="))?.trim_matches('"');
+    Some(boundary.to_owned()).filter(|boundary| !boundary.is_empty())
+}
+
+/// Where a pattern ends.
+fn end_of(pattern: &str, text: &[u8], from: usize) -> Option<usize> {
+    let found = text[from..].windows(pattern.len()).position(|window| window == pattern.as_bytes())?;
+    Some(from + found + pattern.len())
+}
+
+/// A parameter of a line such as `Content-Disposition: form-data; name="file"; filename="cat.jpg"`.
+fn parameter<'l>(line: &'l str, name: &str) -> Option<&'l str> {
+    Some(line.split_once(&format!(" {name}=\""))?.1.split_once('"')?.0)
+}
+
+impl Form {
+    /// Reads the fields, and where the bytes of the file begin. `None` if that has not arrived yet.
+    fn read(text: &[u8], boundary: &str) -> S3Result<Option<(Form, usize)>> {
+        let wrong = || s3_error!(MalformedPOSTRequest, "the form cannot be read");
+        let (mut form, line) = (Form::default(), format!("\r\n--{boundary}\r\n"));
+        let Some(mut at) = end_of(&line[2..], text, 0) else { return Ok(None) };
+        loop {
+            let Some(value_at) = end_of("\r\n\r\n", text, at) else { return Ok(None) };
+            let head = std::str::from_utf8(&text[at..value_at]).map_err(|_| wrong())?;
+            let is_disposition = |line: &&str| line.to_ascii_lowercase().starts_with("content-disposition:");
+            let disposition = head.split(['\r', '\n']).find(is_disposition).ok_or_else(wrong)?;
+            let name = parameter(disposition, "name").ok_or_else(wrong)?.to_ascii_lowercase();
+            if name == "file" {
+                let path = parameter(disposition, "filename").unwrap_or_default();
+                let file = path.rsplit(['/', '\\']).next().unwrap_or_default();
+                if let Some(key) = form.0.get_mut("key") {
+                    *key = key.replace("${filename}", file);
+                }
+                return Ok(Some((form, value_at)));
+            }
+            let Some(next) = end_of(&line, text, value_at) else { return Ok(None) };
+            // For `s3s`, this value would be empty, and other fields would follow it.
+            if text[value_at..].starts_with(&line.as_bytes()[2..]) {
+                return Err(wrong());
+            }
+            let value = std::str::from_utf8(&text[value_at..next - line.len()]).map_err(|_| wrong())?;
+            form.0.insert(name, value.to_owned());
+            at = next;
+        }
+    }
+
+    /// Writes what comes before the bytes of the file.
+    fn text(&self, boundary: &str) -> Vec<u8> {
+        let part = |name: &str, value| {
+            format!("--{boundary}\r\nContent-Disposition: form-data; name=\"{name}\"\r\n\r\n{value}")
+        };
+        let fields: String = self.0.iter().map(|(name, value)| part(name, value) + "\r\n").collect();
+        (fields + &part("file", &String::new())).into_bytes()
+    }
+
+    /// Refuses fields that stand for unsupported headers. The others belong to the web page.
+    pub fn check_options(&self) -> S3Result<()> {
+        let mut fields = self.0.iter().filter(|(name, _)| name.starts_with("x-amz-"));
+        fields.try_for_each(|(name, value)| options::check_header("PostObject", name, value))?;
+        options::check_one_checksum(self.0.keys().map(String::as_str))?;
+        options::check_header("PostObject", "x-amz-acl", self.field("acl"))
+    }
+
+    /// The value of a field. Empty if there is none.
+    pub fn field(&self, name: &str) -> &str {
+        self.0.get(name).map_or("", String::as_str)
+    }
+
+    /// `s3s` refuses a policy that cannot be read, and a file of a wrong length.
+    fn ensure_allowed(&self, bucket: &str) -> S3Result<()> {
+        let is_signed = self.0.contains_key("x-amz-signature") || self.0.contains_key("signature");
+        if self.0.contains_key("policy") && !is_signed {
+            return Err(s3_error!(InvalidArgument, "a form with a policy has a signature"));
+        }
+        let Ok(policy) = PostPolicy::from_base64(self.field("policy")) else { return Ok(()) };
+        let value = |name: &str| if name == "bucket" { bucket } else { self.field(name) };
+        let holds = |condition: &PostPolicyCondition| match condition {
+            PostPolicyCondition::Eq { field, value: wanted } => value(field) == wanted,
+            PostPolicyCondition::StartsWith { field, prefix } => value(field).starts_with(prefix),
+            PostPolicyCondition::ContentLengthRange { .. } => true,
+        };
+        if policy.conditions.iter().all(holds) {
+            return Ok(());
+        }
+        Err(s3_error!(AccessDenied, "the fields of the form are not what its policy demands"))
+    }
+}
+
+/// A body whose beginning has arrived.
+struct Begun {
+    start: Option<Bytes>,
+    rest: Incoming,
+    since: Instant,
+    bytes: usize,
+    /// Ends when the next bytes are late.
+    patience: Pin<Box<Sleep>>,
+}
+
+impl hyper::body::Body for Begun {
+    type Data = Bytes;
+    type Error = StdError;
+
+    fn poll_frame(mut self: Pin<&mut Self>, ctx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, StdError>>> {
+        match self.start.take() {
+            Some(start) => Poll::Ready(Some(Ok(Frame::data(start)))),
+            None => match Pin::new(&mut self.rest).poll_frame(ctx) {
+                Poll::Pending if self.patience.as_mut().poll(ctx).is_ready() => {
+                    Poll::Ready(Some(Err("the form did not come in time".into())))
+                }
+                Poll::Ready(Some(Ok(frame))) => {
+                    self.bytes += frame.data_ref().map_or(0, Bytes::len);
+                    let deadline = PACE.deadline(self.since, self.bytes);
+                    self.patience.as_mut().reset(deadline);
+                    Poll::Ready(Some(Ok(frame)))
+                }
+                polled => polled.map_err(StdError::from),
+            },
+        }
+    }
+}
+
+/// Receives the fields of a form, and returns its body for `s3s`.
+pub async fn receive(parts: &mut Parts, mut body: Incoming, boundary: &str, bucket: &str) -> S3Result<Body> {
+    let length = parts.headers.get(CONTENT_LENGTH).and_then(|length| length.to_str().ok()?.parse::<u64>().ok());
+    if length.is_some_and(|length| FILE_BYTES_MAX + FIELDS_BYTES_MAX as u64 <= length) {
+        return Err(s3_error!(EntityTooLarge, "a form can send a file of at most {} MiB", FILE_BYTES_MAX >> 20));
+    }
+    let begun = Instant::now();
+    let (mut text, deadline) = (Vec::new(), begun + Duration::from_secs(FIELDS_SECONDS_MAX));
+    let (form, file_at) = loop {
+        if let Some(read) = Form::read(&text, boundary)? {
+            break read;
+        }
+        if FIELDS_BYTES_MAX < text.len() {
+            return Err(s3_error!(MaxPostPreDataLengthExceededError, "the fields before the file are too long"));
+        }
+        match timeout_at(deadline, body.frame()).await {
+            Ok(Some(Ok(frame))) => text.extend_from_slice(&frame.into_data().unwrap_or_default()),
+            Ok(Some(Err(_))) => return Err(s3_error!(IncompleteBody, "the form did not arrive whole")),
+            Ok(None) => return Err(s3_error!(MalformedPOSTRequest, "the form has no file")),
+            Err(_) => return Err(s3_error!(RequestTimeout, "the form did not come in time")),
+        }
+    };
+    form.ensure_allowed(bucket)?;
+    let start = [&form.text(boundary), &text[file_at..]].concat();
+    // `s3s` must split the form at the same boundary.
+    let content_type = HeaderValue::try_from(format!("multipart/form-data; boundary=\"{boundary}\""));
+    parts.headers.insert(CONTENT_TYPE, content_type.map_err(|_| s3_error!(MalformedPOSTRequest))?);
+    parts.extensions.insert(form);
+    let patience = Box::pin(sleep_until(PACE.deadline(begun, 0)));
+    Ok(Body::http_body(Begun { start: Some(start.into()), rest: body, since: begun, bytes: 0, patience }))
+}
+
+/// Stores the object of a PUT, or that of a form, which `s3s` has made a PUT.
+pub async fn put(api: &Api, mut request: S3Request<PutObjectInput>) -> S3Result<S3Response<PutObjectOutput>> {
+    let Some(form) = request.extensions.remove::<Form>() else { return objects::put(api, request).await };
+    if let Some(acl) = form.0.get("acl") {
+        request.input.acl = Some(ObjectCannedACL::from(acl.clone()));
+    }
+    if let Some(algorithm) = form.0.get("x-amz-checksum-algorithm") {
+        request.input.checksum_algorithm = Some(algorithm.clone().into());
+    }
+    if let Some(xml) = form.0.get("tagging") {
+        let tagging = Tagging::deserialize(&mut Deserializer::new(xml.as_bytes()));
+        let tagging = tagging.map_err(|_| s3_error!(MalformedXML, "the tags cannot be read"))?;
+        request.input.tagging = Some(tags_text(&tagging.tag_set)?);
+    }
+    let mut response = objects::put(api, request).await?;
+    if let Some(etag) = response.output.e_tag.take() {
+        let quoted = format!("\"{}\"", etag.value());
+        response.headers.insert(ETAG, HeaderValue::try_from(&quoted).expect("an ETag is text"));
+        // As it is, `s3s` writes it into the address of the next page, or into XML.
+        response.output.e_tag = Some(ETag::Strong(quoted));
+    }
+    Ok(response)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn form(fields: &[(&str, &str)]) -> Form {
+        Form(fields.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect())
+    }
+
+    #[test]
+    fn a_form_is_read_once_its_file_begins() {
+        let text = b"--x\r\nContent-Disposition: form-data; name=\"Key\"\r\n\r\na/${filename}\r\n--x\r\n\
+            Other: form-data; name=\"acl\"\r\ncontent-disposition: form-data; name=\"b\"\r\n\r\n1\r\n2\r\n--x\r\n\
+            Content-Disposition: form-data; name=\"file\"; filename=\"C:\\d\\cat.jpg\"\r\n\r\nbytes\r\n--x--\r\n";
+        let file_at = end_of("cat.jpg\"\r\n\r\n", text, 0).expect("it is there");
+        for cut in 0..file_at {
+            assert_eq!(Form::read(&text[..cut], "x").expect("a good form"), None, "cut at {cut}");
+        }
+        let read = form(&[("key", "a/cat.jpg"), ("b", "1\r\n2")]);
+        assert_eq!(Form::read(text, "x").expect("a good form"), Some((read.clone(), file_at)));
+        let written = read.text("x");
+        assert_eq!(Form::read(&written, "x").expect("a good form"), Some((read, written.len())));
+        assert!(Form::read(b"--x\r\nContent-Type: a\r\n\r\n", "x").is_err());
+    }
+
+    #[test]
+    fn a_field_cannot_hide_others() {
+        let field = |name: &str| format!("--x\r\nContent-Disposition: form-data; name=\"{name}\"\r\n\r\n");
+        let text = format!("{}{}secret\r\n{}", field("submit"), field("policy"), field("file"));
+        assert!(Form::read(text.as_bytes(), "x").is_err());
+    }
+
+    #[test]
+    fn a_policy_demands_fields() {
+        let policy = |conditions: &str| {
+            let json = format!("{{\"expiration\": \"2099-01-01T00:00:00Z\", \"conditions\": [{conditions}]}}");
+            base::base64::encode(json.as_bytes())
+        };
+        for (conditions, expected) in [
+            ("{\"bucket\": \"box\"}, [\"starts-with\", \"$key\", \"a/\"]", true),
+            ("{\"bucket\": \"other\"}", false),
+            ("[\"eq\", \"$key\", \"a\"]", false),
+            ("[\"starts-with\", \"$x-amz-meta-a\", \"b\"]", false),
+        ] {
+            let policy = policy(conditions);
+            let signed = form(&[("key", "a/b"), ("policy", &policy), ("signature", "")]);
+            assert_eq!(signed.ensure_allowed("box").is_ok(), expected, "{conditions}");
+            assert!(form(&[("key", "a/b"), ("policy", &policy)]).ensure_allowed("box").is_err());
+        }
+    }
+}

@@ -1,0 +1,213 @@
+//! Pages of objects: ListObjects, ListObjectsV2 and ListObjectVersions, in which the version of every object is `null`.
+//!
+//! The continuation token is the last name of the page.
+
+use crate::access::Need;
+use crate::api::{Api, Words};
+use crate::objects::{strong, timestamp};
+use percent_encoding::{AsciiSet, utf8_percent_encode};
+use s3s::dto::{
+    CommonPrefix, EncodingType, ListObjectVersionsInput, ListObjectVersionsOutput, ListObjectsInput, ListObjectsOutput,
+    ListObjectsV2Input, ListObjectsV2Output, Object, ObjectStorageClass, ObjectVersion, ObjectVersionStorageClass,
+    Owner,
+};
+use s3s::{S3Request, S3Response, S3Result, s3_error};
+use service::blob_io::opened::{bytes, elements, number};
+use wire::http::ESCAPED;
+
+/// Most entries of a page, as in S3.
+pub const PAGE_COUNT_MAX: i32 = 1000;
+
+/// A page of names, or of uploads, as BLOB LIST and BLOB UPLOADS return it.
+pub struct Page {
+    pub entries: Vec<Vec<wire::value::Value>>,
+    pub prefixes: Vec<String>,
+    /// The last name or prefix, if there are more.
+    pub next: Option<String>,
+}
+
+/// Writes names as the client wants them.
+#[derive(Clone, Copy)]
+pub struct Encoding(bool);
+
+impl Encoding {
+    pub fn of(wanted: Option<&EncodingType>) -> S3Result<Encoding> {
+        match wanted.map(EncodingType::as_str) {
+            None => Ok(Encoding(false)),
+            Some("url") => Ok(Encoding(true)),
+            Some(_) => Err(s3_error!(InvalidArgument, "the encoding type is `url`")),
+        }
+    }
+
+    pub fn name(self, name: &str) -> String {
+        const ESCAPED_IN_NAMES: &AsciiSet = &ESCAPED.remove(b'/');
+        if self.0 { utf8_percent_encode(name, ESCAPED_IN_NAMES).to_string() } else { name.to_owned() }
+    }
+
+    pub fn prefixes(self, prefixes: &[String]) -> Option<Vec<CommonPrefix>> {
+        let prefixes = prefixes.iter().map(|prefix| CommonPrefix { prefix: Some(self.name(prefix)) });
+        Some(prefixes.collect()).filter(|prefixes: &Vec<_>| !prefixes.is_empty())
+    }
+}
+
+/// An empty delimiter is none: restic sends it.
+pub fn delimiter(said: Option<&str>) -> Option<&str> {
+    said.filter(|delimiter| !delimiter.is_empty())
+}
+
+/// How many entries a page may have.
+pub fn count_of(wanted: Option<i32>) -> S3Result<i32> {
+    match wanted {
+        Some(count) if count < 0 => Err(s3_error!(InvalidArgument, "a page has at least 0 entries")),
+        wanted => Ok(wanted.unwrap_or(PAGE_COUNT_MAX).min(PAGE_COUNT_MAX)),
+    }
+}
+
+pub fn text(value: &wire::value::Value) -> String {
+    String::from_utf8_lossy(&bytes(value)).into_owned()
+}
+
+impl Api {
+    /// Runs a command that returns a page.
+    pub(super) async fn page(&self, bucket: &str, words: &mut Words, count: i32) -> S3Result<Page> {
+        // A page of nothing still says whether the bucket is there.
+        words.add("COUNT").add(count.max(1).to_string());
+        let reply = self.run(Need::List(bucket), &words.slices()).await?;
+        let [entries, prefixes, next, ..] = elements(&reply) else { return Err(s3_error!(InternalError)) };
+        if count == 0 {
+            return Ok(Page { entries: Vec::new(), prefixes: Vec::new(), next: None });
+        }
+        Ok(Page {
+            entries: elements(entries).iter().map(|entry| elements(entry).to_vec()).collect(),
+            prefixes: elements(prefixes).iter().map(text).collect(),
+            next: next.as_bytes().map(|name| String::from_utf8_lossy(name).into_owned()),
+        })
+    }
+
+    async fn objects(
+        &self,
+        bucket: &str,
+        prefix: Option<&str>,
+        delimiter: Option<&str>,
+        after: Option<&str>,
+        count: i32,
+    ) -> S3Result<Page> {
+        let mut words = Words::blob("LIST", bucket, prefix.unwrap_or_default());
+        for (word, value) in [("DELIMITER", delimiter), ("AFTER", after.filter(|after| !after.is_empty()))] {
+            if let Some(value) = value {
+                words.add(word).add(value);
+            }
+        }
+        self.page(bucket, &mut words, count).await
+    }
+
+    /// Whom listings name as the owner of all objects.
+    pub(super) async fn owner_of(&self, bucket: &str) -> S3Result<Owner> {
+        let owner = self.settings(bucket).await?.remove("owner");
+        Ok(owner_named(&owner.unwrap_or_else(|| "default".to_owned())))
+    }
+}
+
+/// A user as S3 describes it.
+pub fn owner_named(name: &str) -> Owner {
+    Owner { display_name: Some(name.to_owned()), id: Some(name.to_owned()) }
+}
+
+fn objects_of(page: &Page, encoding: Encoding, owner: Option<&Owner>) -> Vec<Object> {
+    let object = |entry: &Vec<wire::value::Value>| Object {
+        e_tag: Some(strong(&text(&entry[2]))),
+        key: Some(encoding.name(&text(&entry[0]))),
+        last_modified: Some(timestamp(number(&entry[3]))),
+        owner: owner.cloned(),
+        size: Some(number(&entry[1])),
+        storage_class: Some(ObjectStorageClass::from_static(ObjectStorageClass::STANDARD)),
+        ..Object::default()
+    };
+    page.entries.iter().map(object).collect()
+}
+
+pub async fn first(api: &Api, request: S3Request<ListObjectsInput>) -> S3Result<S3Response<ListObjectsOutput>> {
+    let input = request.input;
+    let (encoding, count) = (Encoding::of(input.encoding_type.as_ref())?, count_of(input.max_keys)?);
+    let delimiter = delimiter(input.delimiter.as_deref());
+    let page = api.objects(&input.bucket, input.prefix.as_deref(), delimiter, input.marker.as_deref(), count).await?;
+    let owner = api.owner_of(&input.bucket).await?;
+    Ok(S3Response::new(ListObjectsOutput {
+        contents: Some(objects_of(&page, encoding, Some(&owner))),
+        common_prefixes: encoding.prefixes(&page.prefixes),
+        is_truncated: Some(page.next.is_some()),
+        // Without a delimiter, clients go on behind the last key.
+        next_marker: page.next.as_ref().filter(|_| delimiter.is_some()).map(|next| encoding.name(next)),
+        delimiter: delimiter.map(|delimiter| encoding.name(delimiter)),
+        marker: Some(encoding.name(input.marker.as_deref().unwrap_or_default())),
+        // Clients do not decode this one.
+        prefix: Some(input.prefix.unwrap_or_default()),
+        max_keys: Some(count),
+        name: Some(input.bucket),
+        encoding_type: input.encoding_type,
+        request_charged: None,
+    }))
+}
+
+pub async fn second(api: &Api, request: S3Request<ListObjectsV2Input>) -> S3Result<S3Response<ListObjectsV2Output>> {
+    let input = request.input;
+    let (encoding, count) = (Encoding::of(input.encoding_type.as_ref())?, count_of(input.max_keys)?);
+    let delimiter = delimiter(input.delimiter.as_deref());
+    let token = input.continuation_token.as_deref().filter(|token| !token.is_empty());
+    let after = token.or(input.start_after.as_deref());
+    let page = api.objects(&input.bucket, input.prefix.as_deref(), delimiter, after, count).await?;
+    let owner = if input.fetch_owner == Some(true) { Some(api.owner_of(&input.bucket).await?) } else { None };
+    Ok(S3Response::new(ListObjectsV2Output {
+        key_count: Some((page.entries.len() + page.prefixes.len()) as i32),
+        contents: Some(objects_of(&page, encoding, owner.as_ref())),
+        common_prefixes: encoding.prefixes(&page.prefixes),
+        is_truncated: Some(page.next.is_some()),
+        next_continuation_token: page.next,
+        continuation_token: input.continuation_token,
+        delimiter: delimiter.map(|delimiter| encoding.name(delimiter)),
+        prefix: Some(encoding.name(input.prefix.as_deref().unwrap_or_default())),
+        start_after: input.start_after.map(|after| encoding.name(&after)),
+        max_keys: Some(count),
+        name: Some(input.bucket),
+        encoding_type: input.encoding_type,
+        request_charged: None,
+    }))
+}
+
+pub async fn versions(
+    api: &Api,
+    request: S3Request<ListObjectVersionsInput>,
+) -> S3Result<S3Response<ListObjectVersionsOutput>> {
+    let input = request.input;
+    let (encoding, count) = (Encoding::of(input.encoding_type.as_ref())?, count_of(input.max_keys)?);
+    let delimiter = delimiter(input.delimiter.as_deref());
+    let after = input.key_marker.as_deref();
+    let page = api.objects(&input.bucket, input.prefix.as_deref(), delimiter, after, count).await?;
+    let owner = api.owner_of(&input.bucket).await?;
+    let versions = objects_of(&page, encoding, Some(&owner)).into_iter().map(|object| ObjectVersion {
+        e_tag: object.e_tag,
+        is_latest: Some(true),
+        key: object.key,
+        last_modified: object.last_modified,
+        owner: object.owner,
+        size: object.size,
+        storage_class: Some(ObjectVersionStorageClass::from_static(ObjectVersionStorageClass::STANDARD)),
+        version_id: Some("null".to_owned()),
+        ..ObjectVersion::default()
+    });
+    Ok(S3Response::new(ListObjectVersionsOutput {
+        versions: Some(versions.collect()),
+        common_prefixes: encoding.prefixes(&page.prefixes),
+        is_truncated: Some(page.next.is_some()),
+        next_version_id_marker: page.next.as_ref().map(|_| "null".to_owned()),
+        next_key_marker: page.next.map(|next| encoding.name(&next)),
+        delimiter: delimiter.map(|delimiter| encoding.name(delimiter)),
+        key_marker: Some(encoding.name(after.unwrap_or_default())),
+        prefix: Some(encoding.name(input.prefix.as_deref().unwrap_or_default())),
+        version_id_marker: input.version_id_marker,
+        max_keys: Some(count),
+        name: Some(input.bucket),
+        encoding_type: input.encoding_type,
+        ..ListObjectVersionsOutput::default()
+    }))
+}

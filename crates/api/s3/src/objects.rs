@@ -1,0 +1,405 @@
+//! Storing and reading objects.
+//!
+//! ```text
+//! PUT   ─► BLOB CHECK ─► body ─► files, synced ─► BLOB COMMIT          (short: body ─► BLOB PUT)
+//! GET   ─► BLOB OPEN  ─► files
+//! ```
+//!
+//! Deliberately not here: names and conditions, which the commands check under their lock.
+
+use crate::access::Need;
+use crate::api::{Api, Words};
+use crate::properties::{self, Properties, part_sum_of, properties, sum_of};
+use crate::receive::{Arriving, Received, Stored, algorithm_of_trailer, wanted};
+use crate::send;
+use crate::sums::Kept;
+use hyper::HeaderMap;
+use hyper::header::{ETAG, HeaderValue, IF_RANGE, LAST_MODIFIED};
+use s3s::dto::{
+    Checksum, ETag, ETagCondition, GetObjectAttributesInput, GetObjectAttributesOutput, GetObjectAttributesParts,
+    GetObjectInput, GetObjectOutput, HeadObjectInput, HeadObjectOutput, Metadata, ObjectAttributes, ObjectPart,
+    PutObjectInput, PutObjectOutput, Range, StorageClass, Timestamp,
+};
+use s3s::{S3Error, S3ErrorCode, S3Request, S3Response, S3Result, s3_error};
+use service::blob_io::opened::{Opened, bytes};
+use service::blob_io::outgoing::Outgoing;
+use service::blob_io::{ReadError, Unnamed};
+use std::time::{Duration, SystemTime};
+
+/// How often a GET begins again because the object was replaced at that moment.
+pub const TRIES_MAX: usize = 5;
+
+/// A time of the journal.
+pub fn timestamp(ms: i64) -> Timestamp {
+    Timestamp::from(SystemTime::UNIX_EPOCH + Duration::from_millis(ms.max(0) as u64))
+}
+
+/// An ETag without its quotes.
+pub fn strong(etag: &str) -> ETag {
+    ETag::Strong(etag.trim_matches('"').to_owned())
+}
+
+/// Sets the field of an output that belongs to the algorithm of a checksum.
+macro_rules! put_sum {
+    ($output:expr, $kept:expr) => {
+        if let Some(kept) = $kept {
+            use $crate::sums::Algorithm;
+            let value = Some(kept.value.clone());
+            match kept.algorithm {
+                Algorithm::Crc32 => $output.checksum_crc32 = value,
+                Algorithm::Crc32c => $output.checksum_crc32c = value,
+                Algorithm::Crc64Nvme => $output.checksum_crc64nvme = value,
+                Algorithm::Sha1 => $output.checksum_sha1 = value,
+                Algorithm::Sha256 => $output.checksum_sha256 = value,
+            }
+        }
+    };
+}
+pub(super) use put_sum;
+
+/// Whether a checksum is that of the bytes or that of the parts' checksums.
+pub fn checksum_type(kept: &Kept) -> s3s::dto::ChecksumType {
+    s3s::dto::ChecksumType::from_static(if kept.is_composite { "COMPOSITE" } else { "FULL_OBJECT" })
+}
+
+/// Refuses any version but the only one that there is.
+pub fn ensure_version(version: Option<&str>) -> S3Result<()> {
+    match version {
+        None | Some("" | "null") => Ok(()),
+        Some(_) => Err(s3_error!(NoSuchVersion, "there are no versions")),
+    }
+}
+
+/// Conditions of a request that stores an object.
+pub fn put_conditions(words: &mut Words, if_match: Option<&ETagCondition>, if_none_match: Option<&ETagCondition>) {
+    for (word, condition) in [("IFMATCH", if_match), ("IFNONEMATCH", if_none_match)] {
+        match condition {
+            Some(ETagCondition::Any) => _ = words.add(word).add("*"),
+            Some(ETagCondition::ETag(etag)) => _ = words.add(word).add(etag.value()),
+            None => {}
+        }
+    }
+}
+
+impl Api {
+    /// Runs the command that names these files. If it is refused, they are removed.
+    pub(super) async fn name(
+        &self,
+        bucket: &str,
+        files: Vec<Unnamed>,
+        words: &mut Words,
+        at: usize,
+    ) -> S3Result<Vec<u8>> {
+        let Some(id) = self.server.blob_io().offer(files).await else {
+            return Err(s3_error!(SlowDown, "there are too many uploads"));
+        };
+        words.insert(at, &id);
+        let stored = self.run(Need::Write(bucket), &words.slices()).await;
+        self.server.blob_io().withdraw(&id).await;
+        Ok(bytes(&stored?))
+    }
+
+    /// Stores an object that was received. `words` are what follows its name and its bytes.
+    pub(super) async fn store(&self, bucket: &str, key: &str, received: Received, options: &Words) -> S3Result<String> {
+        let Received { stored, md5, .. } = received;
+        let etag = match stored {
+            Stored::Small(body) => {
+                let mut words = Words::blob("PUT", bucket, key);
+                words.add(&body).append(options).add("ETAG").add(&md5);
+                bytes(&self.run(Need::Write(bucket), &words.slices()).await?)
+            }
+            Stored::Files(files) => {
+                let mut words = Words::blob("COMMIT", bucket, key);
+                words.append(options).add("ETAG").add(&md5);
+                self.name(bucket, files, &mut words, 4).await?
+            }
+        };
+        Ok(String::from_utf8_lossy(&etag).into_owned())
+    }
+}
+
+pub async fn put(api: &Api, request: S3Request<PutObjectInput>) -> S3Result<S3Response<PutObjectOutput>> {
+    let S3Request { input, headers, trailing_headers, .. } = request;
+    let mut options = Words::default();
+    put_conditions(&mut options, input.if_match.as_ref(), input.if_none_match.as_ref());
+    properties!(input).put(&mut options)?;
+    let (bucket, key) = (&input.bucket, &input.key);
+    // Who may not store it, or only on a condition that does not hold, need not send it.
+    let mut check = Words::blob("CHECK", bucket, key);
+    match api.run(Need::Write(bucket), &check.append(&options).slices()).await {
+        Err(error) if input.if_match.is_some() => return Err(api.unfit(bucket, key, error).await),
+        checked => checked?,
+    };
+    let arriving = Arriving {
+        wanted: wanted!(input, &headers),
+        bytes: input.content_length,
+        body: input.body,
+        trailers: trailing_headers,
+        announced: algorithm_of_trailer(&headers),
+    };
+    let received = arriving.receive(api, true).await?;
+    let sum = received.sum.clone();
+    options.meta(":checksum", sum.as_ref().map(Kept::text));
+    let etag = api.store(bucket, key, received, &options).await?;
+    let mut output = PutObjectOutput { e_tag: Some(strong(&etag)), ..PutObjectOutput::default() };
+    output.checksum_type = sum.as_ref().map(checksum_type);
+    put_sum!(output, &sum);
+    Ok(S3Response::new(output))
+}
+
+/// What a GET or HEAD asks for beside the name.
+struct Question {
+    if_match: Option<ETagCondition>,
+    if_none_match: Option<ETagCondition>,
+    if_modified_since: Option<Timestamp>,
+    if_unmodified_since: Option<Timestamp>,
+    part_number: Option<i32>,
+    range: Option<Range>,
+    if_range: Option<HeaderValue>,
+}
+
+macro_rules! question {
+    ($input:expr, $headers:expr) => {
+        Question {
+            if_match: $input.if_match.clone(),
+            if_none_match: $input.if_none_match.clone(),
+            if_modified_since: $input.if_modified_since.clone(),
+            if_unmodified_since: $input.if_unmodified_since.clone(),
+            part_number: $input.part_number,
+            range: $input.range,
+            if_range: $headers.get(IF_RANGE).cloned(),
+        }
+    };
+}
+
+/// Whether the ETag of an object is the one that a condition names.
+pub fn is(condition: &ETagCondition, blob: &Opened) -> bool {
+    condition.is_any() || condition.as_etag().is_some_and(|etag| etag.value() == blob.etag.trim_matches('"'))
+}
+
+/// Headers that a cache needs with 304.
+fn not_modified(blob: &Opened) -> S3Error {
+    let (mut headers, mut error) = (HeaderMap::new(), S3Error::new(S3ErrorCode::NotModified));
+    for (name, value) in
+        [(ETAG, blob.etag.clone()), (LAST_MODIFIED, properties::http_date(&timestamp(blob.modified_ms)))]
+    {
+        headers.insert(name, HeaderValue::try_from(value).expect("ETags and dates are text"));
+    }
+    error.set_headers(headers);
+    error
+}
+
+impl Question {
+    /// Whether the conditions hold, in the order of RFC 9110 §13.2.2.
+    fn ensure_fit(&self, blob: &Opened) -> S3Result<()> {
+        let modified = timestamp(blob.modified_ms.div_euclid(1000) * 1000);
+        match (&self.if_match, &self.if_unmodified_since) {
+            (Some(wanted), _) if !is(wanted, blob) => return Err(s3_error!(PreconditionFailed)),
+            (None, Some(since)) if *since < modified => return Err(s3_error!(PreconditionFailed)),
+            _ => {}
+        }
+        match (&self.if_none_match, &self.if_modified_since) {
+            (Some(known), _) if is(known, blob) => Err(not_modified(blob)),
+            (None, Some(since)) if modified <= *since => Err(not_modified(blob)),
+            _ => Ok(()),
+        }
+    }
+
+    /// The bytes that are asked for, and whether that is only a part.
+    fn part_of(&self, blob: &Opened) -> S3Result<(std::ops::Range<u64>, bool)> {
+        if let Some(number) = self.part_number {
+            if self.range.is_some() {
+                return Err(s3_error!(InvalidRequest, "a request has a range or a part number, not both"));
+            }
+            let count = parts_count(blob).unwrap_or(1);
+            if number < 1 || count < number {
+                return Err(s3_error!(InvalidPart, "the object has {count} parts"));
+            }
+            if count == 1 {
+                return Ok((0..blob.bytes, false));
+            }
+            let sizes = || blob.pieces.iter().map(|(_, bytes)| bytes);
+            let start: u64 = sizes().take(number as usize - 1).sum();
+            return Ok((start..start + sizes().nth(number as usize - 1).copied().unwrap_or_default(), true));
+        }
+        let is_current = |known: &HeaderValue| {
+            *known == *blob.etag || *known == *properties::http_date(&timestamp(blob.modified_ms))
+        };
+        match self.range.as_ref().filter(|_| self.if_range.as_ref().is_none_or(is_current)) {
+            None => Ok((0..blob.bytes, false)),
+            Some(_) if blob.bytes == 0 => Err(s3_error!(InvalidRange)),
+            Some(range) => Ok((range.check(blob.bytes)?, true)),
+        }
+    }
+}
+
+/// The number of parts in which an object was uploaded, each of which is a file.
+pub fn parts_count(blob: &Opened) -> Option<i32> {
+    let count = blob.etag.trim_matches('"').split_once('-')?.1.parse().ok()?;
+    (blob.pieces.len() == count as usize).then_some(count)
+}
+
+/// Fills what answers to GET and HEAD have in common.
+macro_rules! describe {
+    ($output:expr, $blob:expr, $part:expr, $is_part:expr, $question:expr, $wants_sum:expr) => {{
+        let (blob, part) = (&$blob, &$part);
+        let sum = match $question.part_number.filter(|_| parts_count(blob).is_some()) {
+            Some(number) => part_sum_of(blob, number),
+            None => sum_of(blob).filter(|_| !$is_part),
+        };
+        let property = |name: &str| blob.property(name);
+        $output.accept_ranges = Some("bytes".to_owned());
+        $output.cache_control = property("cache-control");
+        $output.content_disposition = property("content-disposition");
+        $output.content_encoding = property("content-encoding");
+        $output.content_language = property("content-language");
+        $output.content_length = Some((part.end - part.start) as i64);
+        $output.content_range =
+            $is_part.then(|| format!("bytes {}-{}/{}", part.start, part.end.saturating_sub(1), blob.bytes));
+        let media_type = String::from_utf8_lossy(&blob.media_type).into_owned();
+        $output.content_type = Some(if media_type.is_empty() { "binary/octet-stream".to_owned() } else { media_type });
+        $output.e_tag = Some(strong(&blob.etag));
+        $output.expires =
+            property("expires").and_then(|date| Timestamp::parse(s3s::dto::TimestampFormat::HttpDate, &date).ok());
+        $output.last_modified = Some(timestamp(blob.modified_ms));
+        $output.metadata = Some(metadata_of(blob));
+        $output.parts_count = $question.part_number.and(parts_count(blob));
+        $output.storage_class = property("storage-class").map(StorageClass::from);
+        $output.website_redirect_location = property("redirect");
+        if $wants_sum {
+            $output.checksum_type = sum.as_ref().map(checksum_type);
+            put_sum!($output, &sum);
+        }
+    }};
+}
+
+fn metadata_of(blob: &Opened) -> Metadata {
+    Properties::of(blob).metadata.unwrap_or_default()
+}
+
+fn ensure_may_override(overrides: bool, is_signed: bool) -> S3Result<()> {
+    if overrides && !is_signed {
+        return Err(s3_error!(InvalidRequest, "only signed requests may change the headers of an answer"));
+    }
+    Ok(())
+}
+
+pub async fn head(api: &Api, request: S3Request<HeadObjectInput>) -> S3Result<S3Response<HeadObjectOutput>> {
+    let input = request.input;
+    let overrides = input.response_content_type.is_some() || input.response_content_disposition.is_some();
+    ensure_may_override(overrides, request.credentials.is_some())?;
+    let (blob, question) = (api.open(&input.bucket, &input.key).await?, question!(input, request.headers));
+    question.ensure_fit(&blob)?;
+    let (part, is_part) = question.part_of(&blob)?;
+    let (mut output, wants_sum) = (HeadObjectOutput::default(), input.checksum_mode.is_some());
+    describe!(output, blob, part, is_part, question, wants_sum);
+    // `s3s` applies these overrides only to GET.
+    output.cache_control = input.response_cache_control.or(output.cache_control);
+    output.content_disposition = input.response_content_disposition.or(output.content_disposition);
+    output.content_encoding = input.response_content_encoding.or(output.content_encoding);
+    output.content_language = input.response_content_language.or(output.content_language);
+    output.content_type = input.response_content_type.or(output.content_type);
+    output.expires = input.response_expires.or(output.expires);
+    let mut response = S3Response::new(output);
+    if is_part {
+        response.status = Some(hyper::StatusCode::PARTIAL_CONTENT);
+    }
+    if let Some(tags) = blob.property("tags") {
+        let count = properties::tags_of(&tags).len();
+        response.headers.insert("x-amz-tagging-count", HeaderValue::from(count));
+    }
+    Ok(response)
+}
+
+pub async fn get(api: &Api, request: S3Request<GetObjectInput>) -> S3Result<S3Response<GetObjectOutput>> {
+    let input = request.input;
+    let overrides = input.response_content_type.is_some() || input.response_content_disposition.is_some();
+    ensure_may_override(overrides, request.credentials.is_some())?;
+    let question = question!(input, request.headers);
+    for _ in 0..TRIES_MAX {
+        let blob = api.open(&input.bucket, &input.key).await?;
+        question.ensure_fit(&blob)?;
+        let (part, is_part) = question.part_of(&blob)?;
+        let (mut output, wants_sum) = (GetObjectOutput::default(), input.checksum_mode.is_some());
+        describe!(output, blob, part, is_part, question, wants_sum);
+        output.tag_count = blob.property("tags").map(|tags| properties::tags_of(&tags).len() as i32);
+        output.body = match &blob.body {
+            Some(body) => Some(send::from_memory(body[part.start as usize..part.end as usize].to_vec())),
+            None => match open_files(api, &input.bucket, &input.key, &blob, part.clone()).await? {
+                Some(outgoing) => Some(send::from_files(outgoing, part.end - part.start)),
+                None => continue,
+            },
+        };
+        return Ok(S3Response::new(output));
+    }
+    Err(s3_error!(InternalError, "the bytes of the object are missing; see the server's log"))
+}
+
+/// Opens the files of an object. `None` if it was replaced at this moment.
+async fn open_files(
+    api: &Api,
+    bucket: &str,
+    key: &str,
+    blob: &Opened,
+    part: std::ops::Range<u64>,
+) -> S3Result<Option<Outgoing>> {
+    let pins = api.server.blob_io().pin(&blob.pieces);
+    // A single file stays readable once it is open. Of several, the later ones might be gone already.
+    if 1 < blob.pieces.len() && api.open(bucket, key).await?.pieces != blob.pieces {
+        return Ok(None);
+    }
+    match api.server.blob_io().read(pins, blob.pieces.clone(), part).await {
+        Ok(outgoing) => Ok(Some(outgoing)),
+        Err(ReadError::Absent(_)) => Ok(None),
+        Err(error) => {
+            tracing::error!(%error, bucket, key, "an object cannot be read");
+            Err(s3_error!(InternalError, "the object is damaged or cannot be read; see the server's log"))
+        }
+    }
+}
+
+pub async fn attributes(
+    api: &Api,
+    request: S3Request<GetObjectAttributesInput>,
+) -> S3Result<S3Response<GetObjectAttributesOutput>> {
+    let input = request.input;
+    let blob = api.open(&input.bucket, &input.key).await?;
+    let wants = |name: &str| {
+        input.object_attributes.iter().any(|wanted| wanted.as_str().split(',').any(|wanted| wanted.trim() == name))
+    };
+    let sum = sum_of(&blob).filter(|_| wants(ObjectAttributes::CHECKSUM));
+    let checksum = sum.as_ref().map(|sum| {
+        let mut checksum = Checksum { checksum_type: Some(checksum_type(sum)), ..Checksum::default() };
+        put_sum!(checksum, &Some(sum));
+        checksum
+    });
+    let parts = parts_count(&blob).filter(|_| wants(ObjectAttributes::OBJECT_PARTS)).map(|count| {
+        let (after, count_max) = (input.part_number_marker.unwrap_or_default(), input.max_parts.unwrap_or(1000));
+        let numbered = (1..).zip(&blob.pieces).skip(after.max(0) as usize).take(count_max.max(0) as usize);
+        let part = |(number, (_, bytes)): (i32, &(base::PieceId, u64))| {
+            let mut part = ObjectPart { part_number: Some(number), size: Some(*bytes as i64), ..ObjectPart::default() };
+            put_sum!(part, &part_sum_of(&blob, number));
+            part
+        };
+        let parts: Vec<ObjectPart> = numbered.map(part).collect();
+        let last = parts.last().and_then(|part| part.part_number).unwrap_or(after);
+        GetObjectAttributesParts {
+            is_truncated: Some(last < count),
+            max_parts: Some(count_max),
+            next_part_number_marker: Some(last),
+            part_number_marker: Some(after),
+            parts: Some(parts),
+            total_parts_count: Some(count),
+        }
+    });
+    let class = blob.property("storage-class").unwrap_or_else(|| "STANDARD".to_owned());
+    Ok(S3Response::new(GetObjectAttributesOutput {
+        checksum,
+        e_tag: Some(strong(&blob.etag)).filter(|_| wants(ObjectAttributes::ETAG)),
+        last_modified: Some(timestamp(blob.modified_ms)),
+        object_parts: parts,
+        object_size: Some(blob.bytes as i64).filter(|_| wants(ObjectAttributes::OBJECT_SIZE)),
+        storage_class: Some(StorageClass::from(class)).filter(|_| wants(ObjectAttributes::STORAGE_CLASS)),
+        ..GetObjectAttributesOutput::default()
+    }))
+}

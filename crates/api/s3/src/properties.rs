@@ -1,0 +1,196 @@
+//! What is kept with an object beside its bytes: its content type, headers that come back with it, metadata, tags, and
+//! whether it is public.
+//!
+//! Metadata are fields of the blob, so that `Larder-Meta-Owner` and `x-amz-meta-owner` are the same. Everything else is a
+//! property, whose name begins with a colon.
+
+use crate::api::Words;
+use crate::sums::Kept;
+use percent_encoding::utf8_percent_encode;
+use s3s::dto::{Metadata, Tag, Tagging, Timestamp, TimestampFormat};
+use s3s::{S3Result, s3_error};
+use service::blob_io::opened::Opened;
+use std::collections::BTreeMap;
+use wire::http::ESCAPED;
+
+/// Most tags of an object, as in S3.
+const TAGS_MAX: usize = 10;
+/// Most bytes of metadata, as in S3.
+const METADATA_BYTES_MAX: usize = 2 << 10;
+
+/// What a request says about a new object.
+#[derive(Clone, Default)]
+pub struct Properties {
+    pub content_type: Option<String>,
+    /// Names without the colon, and values.
+    pub headers: Vec<(&'static str, Option<String>)>,
+    pub metadata: Option<Metadata>,
+    pub tagging: Option<String>,
+    pub acl: Option<String>,
+}
+
+/// Reads [`Properties`] from the input of any request that creates an object.
+macro_rules! properties {
+    ($input:expr) => {{
+        let expires = $input.expires.as_ref().map($crate::properties::http_date);
+        let storage_class = $input.storage_class.as_ref().map(|class| class.as_str().to_owned());
+        $crate::properties::Properties {
+            content_type: $input.content_type.clone(),
+            headers: vec![
+                ("cache-control", $input.cache_control.clone()),
+                ("content-disposition", $input.content_disposition.clone()),
+                ("content-encoding", $crate::properties::encoding($input.content_encoding.as_deref())),
+                ("content-language", $input.content_language.clone()),
+                ("expires", expires),
+                ("redirect", $input.website_redirect_location.clone()),
+                ("storage-class", storage_class.filter(|class| class != "STANDARD")),
+            ],
+            metadata: $input.metadata.clone(),
+            tagging: $input.tagging.clone(),
+            acl: $input.acl.as_ref().map(|acl| acl.as_str().to_owned()),
+        }
+    }};
+}
+pub(super) use properties;
+
+/// `aws-chunked` says how the request was sent, not how the object is encoded.
+pub fn encoding(value: Option<&str>) -> Option<String> {
+    let kept = value?.split(',').map(str::trim).filter(|word| !word.is_empty() && *word != "aws-chunked");
+    Some(kept.collect::<Vec<_>>().join(", ")).filter(|kept| !kept.is_empty())
+}
+
+/// A time as HTTP writes it.
+pub fn http_date(time: &Timestamp) -> String {
+    let mut text = Vec::new();
+    time.format(TimestampFormat::HttpDate, &mut text).expect("a vector takes any text");
+    String::from_utf8(text).expect("a date is text")
+}
+
+impl Properties {
+    /// Adds them to a command that stores an object.
+    ///
+    /// # Errors
+    /// Something is too long or invalid.
+    pub fn put(&self, words: &mut Words) -> S3Result<()> {
+        if let Some(content_type) = &self.content_type {
+            words.add("TYPE").add(content_type);
+        }
+        let mut metadata_bytes = 0;
+        for (name, value) in self.metadata.iter().flatten() {
+            metadata_bytes += name.len() + value.len();
+            words.add("META").add(name).add(value);
+        }
+        if METADATA_BYTES_MAX < metadata_bytes {
+            return Err(s3_error!(MetadataTooLarge, "metadata have at most 2 KiB"));
+        }
+        for (name, value) in &self.headers {
+            words.meta(&format!(":{name}"), value.as_ref());
+        }
+        if let Some(tagging) = &self.tagging {
+            words.meta(":tags", Some(tags_text(&tags_of(tagging))?).filter(|tags| !tags.is_empty()));
+        }
+        words.meta(":acl", self.acl.as_ref().filter(|acl| *acl != "private"));
+        Ok(())
+    }
+
+    /// Takes over what a copy request sets even if it keeps the source's metadata.
+    pub fn for_copy(mut self, said: Properties) -> Properties {
+        for (name, value) in said.headers {
+            if matches!(name, "redirect" | "storage-class") && value.is_some() {
+                self.headers.retain(|(kept, _)| *kept != name);
+                self.headers.push((name, value));
+            }
+        }
+        Properties { acl: said.acl, ..self }
+    }
+
+    /// Those of an existing object, for a copy.
+    pub fn of(blob: &Opened) -> Properties {
+        let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
+        let names =
+            ["cache-control", "content-disposition", "content-encoding", "content-language", "expires", "redirect"];
+        let metadata = blob.fields.iter().filter(|(name, _)| !name.starts_with(b":"));
+        Properties {
+            content_type: Some(text(&blob.media_type)).filter(|value| !value.is_empty()),
+            headers: names.map(|name| (name, blob.property(name))).to_vec(),
+            metadata: Some(metadata.map(|(name, value)| (text(name), text(value))).collect()),
+            tagging: blob.property("tags"),
+            acl: None,
+        }
+    }
+}
+
+/// The checksum that is kept with an object.
+pub fn sum_of(blob: &Opened) -> Option<Kept> {
+    Kept::read(&blob.property("checksum")?)
+}
+
+/// The checksum of a part of an object, if it is kept. Parts are counted from 1.
+pub fn part_sum_of(blob: &Opened, part: i32) -> Option<Kept> {
+    let value = blob.property("part-checksums")?.split(' ').nth(usize::try_from(part - 1).ok()?)?.to_owned();
+    Some(Kept { value, ..sum_of(blob)? })
+}
+
+/// Reads tags as the header `x-amz-tagging` has them.
+pub fn tags_of(text: &str) -> Vec<Tag> {
+    let decoded = |text: &str| {
+        let (mut out, text) = (Vec::new(), text.replace('+', " "));
+        match wire::http::percent_decode(text.as_bytes(), &mut out) {
+            Some(()) => String::from_utf8_lossy(&out).into_owned(),
+            None => text,
+        }
+    };
+    let pairs = text.split('&').filter(|pair| !pair.is_empty()).map(|pair| pair.split_once('=').unwrap_or((pair, "")));
+    pairs.map(|(key, value)| Tag { key: Some(decoded(key)), value: Some(decoded(value)) }).collect()
+}
+
+/// Writes tags as the header `x-amz-tagging` has them.
+///
+/// # Errors
+/// There are too many, or one is too long, or there twice.
+pub fn tags_text(tags: &[Tag]) -> S3Result<String> {
+    if TAGS_MAX < tags.len() {
+        return Err(s3_error!(InvalidTag, "an object has at most {TAGS_MAX} tags"));
+    }
+    let mut pairs = BTreeMap::new();
+    for tag in tags {
+        let (key, value) = (tag.key.as_deref().unwrap_or_default(), tag.value.as_deref().unwrap_or_default());
+        if key.is_empty() || 128 < key.chars().count() || 256 < value.chars().count() {
+            return Err(s3_error!(InvalidTag, "the key of a tag has 1 to 128 characters, its value at most 256"));
+        }
+        if pairs.insert(key, value).is_some() {
+            return Err(s3_error!(InvalidTag, "each key of a tag is there once"));
+        }
+    }
+    let pairs = pairs
+        .iter()
+        .map(|(key, value)| format!("{}={}", utf8_percent_encode(key, ESCAPED), utf8_percent_encode(value, ESCAPED)));
+    Ok(pairs.collect::<Vec<_>>().join("&"))
+}
+
+/// Tags of an object or a bucket, as S3 answers.
+pub fn tagging(text: Option<&str>) -> Tagging {
+    Tagging { tag_set: text.map(tags_of).unwrap_or_default() }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn aws_chunked_is_no_encoding_of_an_object() {
+        for (said, kept) in [("aws-chunked", None), ("gzip,aws-chunked", Some("gzip")), ("aws-chunked, br", Some("br"))]
+        {
+            assert_eq!(encoding(Some(said)).as_deref(), kept);
+        }
+    }
+
+    #[test]
+    fn tags_read_back() {
+        let text = "a%26b=c%20d&e=&e2=";
+        assert_eq!(tags_text(&tags_of(text)).expect("good tags"), text);
+        assert_eq!(tags_of("a=b+c")[0].value.as_deref(), Some("b c"));
+        assert!(tags_text(&tags_of("a=1&a=2")).is_err());
+        assert!(tags_text(&tags_of(&"x".repeat(129))).is_err());
+    }
+}

@@ -1,0 +1,222 @@
+//! Receives the body of an object: small ones into memory, others into files.
+//!
+//! `s3s` has checked the signature of the request, and checks that of each chunk while the body arrives. A checksum that
+//! follows the body is compared here.
+//!
+//! Limits: as for other HTTP, a body must never pause for long, and must arrive with a certain rate on average.
+
+use crate::api::{Api, wrong};
+use crate::sums::{Algorithm, BodySums, Kept, Wanted};
+use commands::blobs::INLINE_BYTES_MAX;
+use http_body_util::BodyExt;
+use hyper::HeaderMap;
+use hyper::body::Bytes;
+use s3s::dto::StreamingBlob;
+use s3s::{Body, S3Error, S3Result, TrailingHeaders, s3_error};
+use service::blob_io::Unnamed;
+use service::blob_io::receiving::{self, Receiving, Sums, aside};
+use service::socket::PACE;
+use std::io;
+use tokio::time::{Instant, timeout_at};
+
+/// Longest body of an object that is sent at once, as in S3.
+const OBJECT_BYTES_MAX: u64 = 5 << 30;
+
+/// The bytes of a body.
+pub enum Stored {
+    /// All of them.
+    Small(Vec<u8>),
+    /// In files without a name.
+    Files(Vec<Unnamed>),
+}
+
+/// A body that was received and is what the client has sent.
+pub struct Received {
+    pub stored: Stored,
+    pub md5: String,
+    pub sum: Option<Kept>,
+}
+
+/// A body that is to be received.
+pub struct Arriving {
+    pub body: Option<StreamingBlob>,
+    pub bytes: Option<i64>,
+    pub wanted: Wanted,
+    pub trailers: Option<TrailingHeaders>,
+    /// The algorithm of the checksum that must follow the body.
+    pub announced: Option<Algorithm>,
+}
+
+/// What the headers say about the checksum. `$input` is the input of any request with a body.
+macro_rules! wanted {
+    ($input:expr, $headers:expr) => {{
+        use $crate::sums::{Algorithm, Wanted};
+        let said = [
+            (Algorithm::Crc32, &$input.checksum_crc32),
+            (Algorithm::Crc32c, &$input.checksum_crc32c),
+            (Algorithm::Crc64Nvme, &$input.checksum_crc64nvme),
+            (Algorithm::Sha1, &$input.checksum_sha1),
+            (Algorithm::Sha256, &$input.checksum_sha256),
+        ];
+        let said = said.into_iter().find_map(|(algorithm, value)| Some((algorithm, value.clone()?)));
+        let named = $input.checksum_algorithm.as_ref().and_then(|name| Algorithm::named(name.as_str()));
+        let named = named.or_else(|| $crate::receive::requested_algorithm($headers));
+        let algorithm = said.as_ref().map(|(algorithm, _)| *algorithm);
+        let algorithm = algorithm.or_else(|| $crate::receive::algorithm_of_trailer($headers)).or(named);
+        Wanted { md5: $input.content_md5.clone(), algorithm, value: said.map(|(_, value)| value) }
+    }};
+}
+pub(super) use wanted;
+
+/// The algorithm with which the client wants a checksum to be computed.
+pub fn requested_algorithm(headers: &HeaderMap) -> Option<Algorithm> {
+    let names = ["x-amz-checksum-algorithm", "x-amz-sdk-checksum-algorithm"];
+    names.into_iter().find_map(|name| Algorithm::named(headers.get(name)?.to_str().ok()?))
+}
+
+/// The algorithm of the checksum that follows the body.
+pub fn algorithm_of_trailer(headers: &HeaderMap) -> Option<Algorithm> {
+    headers.get("x-amz-trailer")?.to_str().ok()?.split(',').find_map(Algorithm::of_header)
+}
+
+/// What goes wrong while a body is read has happened to the client's bytes, or is a wrong signature.
+fn broken(error: &(dyn std::error::Error + Send + Sync)) -> S3Error {
+    let text = error.to_string();
+    if text.contains("Sha256Mismatch") {
+        wrong("XAmzContentSHA256Mismatch", "the body is not the one whose SHA-256 was signed")
+    } else if text.contains("SignatureMismatch") {
+        s3_error!(SignatureDoesNotMatch)
+    } else {
+        s3_error!(IncompleteBody, "the body did not arrive whole")
+    }
+}
+
+/// An object cannot be stored.
+pub fn unwritable(error: &io::Error) -> S3Error {
+    if error.kind() == io::ErrorKind::StorageFull {
+        let mut full = s3_error!(ServiceUnavailable, "the disk has no room for this object");
+        full.set_status_code(hyper::StatusCode::INSUFFICIENT_STORAGE);
+        return full;
+    }
+    if error.kind() == io::ErrorKind::NotConnected {
+        return s3_error!(ServiceUnavailable, "too few members of the cluster could store this object");
+    }
+    tracing::error!(%error, "an object cannot be written");
+    s3_error!(InternalError, "the object cannot be written; see the server's log")
+}
+
+struct Reader {
+    body: Body,
+    /// When the first part was asked for.
+    begun: Option<Instant>,
+    bytes: u64,
+}
+
+impl Reader {
+    async fn next(&mut self) -> S3Result<Option<Bytes>> {
+        loop {
+            let begun = *self.begun.get_or_insert_with(Instant::now);
+            let deadline = PACE.deadline(begun, usize::try_from(self.bytes).unwrap_or(usize::MAX));
+            let Ok(frame) = timeout_at(deadline, self.body.frame()).await else {
+                return Err(s3_error!(RequestTimeout, "the body did not come in time"));
+            };
+            match frame {
+                None => return Ok(None),
+                Some(Err(error)) => return Err(broken(&*error)),
+                Some(Ok(frame)) => {
+                    if let Ok(data) = frame.into_data()
+                        && !data.is_empty()
+                    {
+                        self.bytes += data.len() as u64;
+                        if OBJECT_BYTES_MAX < self.bytes {
+                            return Err(s3_error!(EntityTooLarge, "upload more than 5 GiB in parts"));
+                        }
+                        return Ok(Some(data));
+                    }
+                }
+            }
+        }
+    }
+}
+
+impl Arriving {
+    fn length(&self) -> S3Result<Option<u64>> {
+        match self.bytes.map(u64::try_from) {
+            Some(Ok(bytes)) if bytes <= OBJECT_BYTES_MAX => Ok(Some(bytes)),
+            Some(Ok(_)) => Err(s3_error!(EntityTooLarge, "upload more than 5 GiB in parts")),
+            Some(Err(_)) => Err(s3_error!(InvalidArgument, "the length of a body is not negative")),
+            None => Ok(None),
+        }
+    }
+
+    /// Receives it. A short body stays in memory if `may_be_small`.
+    ///
+    /// # Errors
+    /// It did not arrive as the client says. No file is left.
+    pub async fn receive(self, api: &Api, may_be_small: bool) -> S3Result<Received> {
+        let length = self.length()?;
+        let body = self.body.map_or_else(Body::empty, Body::from);
+        let mut reader = Reader { body, begun: None, bytes: 0 };
+        let sums = BodySums::new(&self.wanted);
+        let (stored, sums) = if may_be_small && length.is_some_and(|bytes| bytes <= INLINE_BYTES_MAX as u64) {
+            small(&mut reader, sums).await?
+        } else {
+            let _place = receiving::let_in().await;
+            let mut receiving = Receiving::new(&api.server, sums);
+            match into_files(&mut reader, &mut receiving, length).await {
+                Ok(()) => {
+                    let (files, sums) = receiving.into_parts();
+                    (Stored::Files(files), sums)
+                }
+                Err(error) => {
+                    aside(move || drop(receiving)).await;
+                    return Err(error);
+                }
+            }
+        };
+        let trailer =
+            self.trailers.as_ref().and_then(|trailers| trailers.read(|all| self.wanted.trailer(all)).flatten());
+        let checked = match length {
+            Some(length) if length != reader.bytes => Err(s3_error!(IncompleteBody, "the body did not arrive whole")),
+            _ if self.announced.is_some() && (trailer.is_none() || self.wanted.value.is_some()) => Err(wrong(
+                "MalformedTrailerError",
+                "the checksum that x-amz-trailer names must follow the body, and only there",
+            )),
+            _ => sums.check(&self.wanted, trailer),
+        };
+        match checked {
+            Ok((md5, sum)) => Ok(Received { stored, md5, sum }),
+            Err(error) => {
+                aside(move || drop(stored)).await;
+                Err(error)
+            }
+        }
+    }
+}
+
+impl Wanted {
+    fn trailer(&self, trailers: &HeaderMap) -> Option<String> {
+        let name = format!("x-amz-checksum-{}", self.algorithm?.name().to_ascii_lowercase());
+        Some(trailers.get(name)?.to_str().ok()?.trim().to_owned())
+    }
+}
+
+async fn small(reader: &mut Reader, mut sums: BodySums) -> S3Result<(Stored, BodySums)> {
+    let mut all = Vec::new();
+    while let Some(part) = reader.next().await? {
+        if INLINE_BYTES_MAX < all.len() + part.len() {
+            return Err(s3_error!(IncompleteBody, "the body is longer than announced"));
+        }
+        all.extend_from_slice(&part);
+    }
+    sums.update(&all);
+    Ok((Stored::Small(all), sums))
+}
+
+async fn into_files(reader: &mut Reader, receiving: &mut Receiving<BodySums>, length: Option<u64>) -> S3Result<()> {
+    receiving.begin(length).await.map_err(|error| unwritable(&error))?;
+    while let Some(part) = reader.next().await? {
+        receiving.take(&part).await.map_err(|error| unwritable(&error))?;
+    }
+    receiving.finish().await.map_err(|error| unwritable(&error))
+}

@@ -1,0 +1,171 @@
+//! What a signature must cover. `s3s` verifies the signature itself, but only over the headers that the client lists.
+//!
+//! - A version 4 signature must cover `Host` and every `x-amz-*` header. A version 2 signature always covers the latter.
+//! - A form signs only its fields, so it cannot have `x-amz-*` headers or query parameters.
+//! - An `x-amz-*` query parameter stands for the header of that name. SDKs move headers there when they presign a URL.
+//! - Version 2 is accepted only in presigned URLs and forms, where boto3 still uses it by default. Such a URL can read, store
+//!   or delete an object, or upload a part.
+//! - A presigned URL is valid for at most 7 days.
+//!
+//! Invariant: the holder of a presigned URL cannot add an `x-amz-*` option to it.
+
+use crate::query::Query;
+use crate::sums::Algorithm;
+use hyper::header::{AUTHORIZATION, HeaderName, HeaderValue};
+use hyper::http::request::Parts;
+use hyper::{HeaderMap, Method};
+use s3s::{S3Result, s3_error};
+
+/// Longest validity of a presigned URL, as in S3.
+const URL_SECONDS_MAX: i64 = 7 * 24 * 3600;
+/// How far the signer's clock may be ahead.
+const SKEW_SECONDS_MAX: i64 = 15 * 60;
+/// The query parameters that hold a signature, of version 2 and of version 4.
+pub const PARAMETERS: [&str; 9] = [
+    "AWSAccessKeyId",
+    "Expires",
+    "Signature",
+    "X-Amz-Algorithm",
+    "X-Amz-Credential",
+    "X-Amz-Date",
+    "X-Amz-Expires",
+    "X-Amz-Signature",
+    "X-Amz-SignedHeaders",
+];
+/// Headers that need not be listed as signed. The first two are part of a signature anyway, and `CloudFront` adds the third.
+const UNSIGNED_HEADERS: [&str; 3] = ["x-amz-content-sha256", "x-amz-date", "x-amz-cf-id"];
+
+/// How a request is signed.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Signing {
+    Unsigned,
+    Form,
+    UrlV2,
+    UrlV4,
+    Header,
+}
+
+impl Signing {
+    /// If a request has several signatures, this is the one that `s3s` verifies.
+    pub fn of(headers: &HeaderMap, query: &Query, is_form: bool) -> Signing {
+        if is_form {
+            Signing::Form
+        } else if query.has("Signature") {
+            Signing::UrlV2
+        } else if query.has("X-Amz-Signature") {
+            Signing::UrlV4
+        } else if headers.contains_key(AUTHORIZATION) {
+            Signing::Header
+        } else {
+            Signing::Unsigned
+        }
+    }
+
+    /// Whether a query parameter stands for a header. boto3 also moves two standard headers into a version 2 URL.
+    pub fn is_header(self, name: &str) -> bool {
+        let is_amz = name.get(..6).is_some_and(|start| start.eq_ignore_ascii_case("x-amz-"));
+        (is_amz && !PARAMETERS.contains(&name))
+            || (self == Signing::UrlV2 && matches!(name, "content-type" | "content-md5"))
+    }
+}
+
+/// Checks what the signature covers, and then copies the query parameters that stand for headers into the headers.
+pub fn prepare(parts: &mut Parts, query: &Query, signing: Signing) -> S3Result<()> {
+    let mut authorizations = parts.headers.get_all(AUTHORIZATION).iter();
+    let authorization = authorizations.next().map(|value| String::from_utf8_lossy(value.as_bytes()).into_owned());
+    let authorization = authorization.unwrap_or_default();
+    if authorizations.next().is_some() || authorization.starts_with("AWS ") {
+        return Err(s3_error!(InvalidRequest, "sign requests with AWS4-HMAC-SHA256, in one Authorization header"));
+    }
+    match signing {
+        Signing::Unsigned => {}
+        Signing::Form => {
+            copy_to_headers(&mut parts.headers, query, signing)?;
+            return ensure_covered(&parts.headers, "host");
+        }
+        Signing::UrlV2 => check_v2_url(&parts.method, query)?,
+        Signing::UrlV4 => {
+            let seconds = query.get("X-Amz-Expires").and_then(|seconds| seconds.parse().ok());
+            if !seconds.is_some_and(|seconds| (1..=URL_SECONDS_MAX).contains(&seconds)) {
+                return Err(s3_error!(AccessDenied, "a presigned URL is valid for 1 second to 7 days"));
+            }
+            ensure_covered(&parts.headers, query.get("X-Amz-SignedHeaders").unwrap_or_default())?;
+        }
+        // `s3s` refuses a header that has no such list.
+        Signing::Header => {
+            if let Some(signed) = signed_headers(&authorization) {
+                ensure_covered(&parts.headers, signed)?;
+            }
+        }
+    }
+    copy_to_headers(&mut parts.headers, query, signing)?;
+    // `s3s` leaves any other value out of the signature.
+    let is_binary = |(name, value): &(&HeaderName, &HeaderValue)| {
+        name.as_str().starts_with("x-amz-") && std::str::from_utf8(value.as_bytes()).is_err()
+    };
+    match parts.headers.iter().find(is_binary) {
+        Some((name, _)) => Err(s3_error!(InvalidArgument, "the header {name} is not UTF-8")),
+        None => Ok(()),
+    }
+}
+
+/// The list in `AWS4-HMAC-SHA256 Credential=…/aws4_request, SignedHeaders=host;x-amz-date, Signature=…`.
+fn signed_headers(authorization: &str) -> Option<&str> {
+    // The credential has four slashes, and may contain any other text.
+    let rest = authorization.split_once("Credential=")?.1.splitn(5, '/').nth(4)?;
+    rest.split_once("SignedHeaders=")?.1.split(',').next()
+}
+
+/// `signed` has the names of the signed headers, separated by semicolons.
+fn ensure_covered(headers: &HeaderMap, signed: &str) -> S3Result<()> {
+    let names = headers.keys().map(HeaderName::as_str);
+    let needed = names.filter(|name| name.starts_with("x-amz-") && !UNSIGNED_HEADERS.contains(name));
+    match needed.chain(["host"]).find(|name| !signed.split(';').any(|signed| signed == *name)) {
+        Some(name) => Err(s3_error!(AccessDenied, "the request has a header that is not signed: {name}")),
+        None => Ok(()),
+    }
+}
+
+fn check_v2_url(method: &Method, query: &Query) -> S3Result<()> {
+    let is_simple = |name: &str| {
+        PARAMETERS.contains(&name) || matches!(name, "partNumber" | "uploadId") || Signing::UrlV2.is_header(name)
+    };
+    let is_accepted = match *method {
+        Method::GET | Method::HEAD => true,
+        Method::PUT | Method::DELETE => query.pairs().all(|(name, _)| is_simple(name)),
+        _ => false,
+    };
+    if !is_accepted {
+        return Err(s3_error!(InvalidRequest, "sign requests with AWS4-HMAC-SHA256"));
+    }
+    let latest = service::clients::wall_us() / 1_000_000 + URL_SECONDS_MAX + SKEW_SECONDS_MAX;
+    if query.get("Expires").and_then(|time| time.parse::<i64>().ok()).is_some_and(|time| latest < time) {
+        return Err(s3_error!(AccessDenied, "a presigned URL is valid for at most 7 days"));
+    }
+    Ok(())
+}
+
+/// Whether a parameter is the checksum that an SDK computed when it presigned the URL without a body. The JavaScript SDK adds
+/// one to every upload URL. It says nothing about the body that is sent later.
+fn is_placeholder(query: &Query, name: &str, value: &str) -> bool {
+    query.has("x-amz-sdk-checksum-algorithm")
+        && Algorithm::of_header(name).is_some_and(|algorithm| algorithm.sum(b"") == value)
+}
+
+fn copy_to_headers(headers: &mut HeaderMap, query: &Query, signing: Signing) -> S3Result<()> {
+    for (name, value) in query.pairs().filter(|(name, _)| signing.is_header(name)) {
+        if is_placeholder(query, name, value) {
+            continue;
+        }
+        let (Ok(header), Ok(value)) = (HeaderName::try_from(name), HeaderValue::from_bytes(value.as_bytes())) else {
+            return Err(s3_error!(InvalidArgument, "the query parameter {name:?} is not valid as a header"));
+        };
+        match headers.get(&header) {
+            None => _ = headers.insert(header, value),
+            // The signature decides about standard headers, and a real hash may replace UNSIGNED-PAYLOAD.
+            Some(sent) if *sent == value || !header.as_str().starts_with("x-amz-") || value == "UNSIGNED-PAYLOAD" => {}
+            Some(_) => return Err(s3_error!(InvalidArgument, "the header {header} differs from the query parameter")),
+        }
+    }
+    Ok(())
+}

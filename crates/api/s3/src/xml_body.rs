@@ -1,0 +1,77 @@
+//! Checks of an XML request body that `s3s` omits: it verifies no checksum, and skips unknown children of the root element.
+//!
+//! `s3s` passes on only the parsed body, so the bytes are recorded while it reads them. Its size limit bounds the copy.
+
+use crate::address::Address;
+use crate::options;
+use crate::query::Query;
+use crate::sums::{Algorithm, BodySums, Wanted};
+use http_body_util::BodyExt;
+use hyper::body::Incoming;
+use hyper::http::request::Parts;
+use hyper::{HeaderMap, Method};
+use parking_lot::Mutex;
+use quick_xml::events::Event;
+use s3s::{Body, S3Request, S3Result, s3_error};
+use service::blob_io::receiving::Sums;
+use std::sync::Arc;
+
+/// The bytes that `s3s` has read.
+#[derive(Clone, Default)]
+struct Recorded(Arc<Mutex<Vec<u8>>>);
+
+/// Returns the body for `s3s`, and records it if it is XML.
+pub fn record(parts: &mut Parts, body: Incoming, address: &Address, query: &Query) -> Body {
+    let is_xml = match parts.method {
+        Method::PUT => !address.has_key || query.has("acl") || query.has("tagging"),
+        Method::POST => query.has("delete") || query.has("uploadId"),
+        _ => false,
+    };
+    if !is_xml {
+        return Body::from(body);
+    }
+    let recorded = Recorded::default();
+    parts.extensions.insert(recorded.clone());
+    Body::http_body(body.map_frame(move |frame| {
+        if let Some(data) = frame.data_ref() {
+            recorded.0.lock().extend_from_slice(data);
+        }
+        frame
+    }))
+}
+
+/// Refuses a recorded body that is damaged or has an unsupported element.
+pub fn check<T>(request: &S3Request<T>, query: &Query) -> S3Result<()> {
+    let Some(recorded) = request.extensions.get::<Recorded>() else { return Ok(()) };
+    let xml = std::mem::take(&mut *recorded.0.lock());
+    // The checksum with which an upload is completed is that of the object.
+    let wanted = wanted_of(&request.headers, !query.has("uploadId"));
+    let mut sums = BodySums::new(&wanted);
+    sums.update(&xml);
+    sums.check(&wanted, None)?;
+    check_elements(&xml)
+}
+
+fn wanted_of(headers: &HeaderMap, has_checksum: bool) -> Wanted {
+    let text = |value: &hyper::header::HeaderValue| String::from_utf8_lossy(value.as_bytes()).into_owned();
+    let mut sums = headers.iter().filter_map(|(name, value)| Some((Algorithm::of_header(name.as_str())?, text(value))));
+    let (algorithm, value) = sums.next().filter(|_| has_checksum).unzip();
+    Wanted { md5: headers.get("content-md5").map(text), algorithm, value }
+}
+
+fn check_elements(xml: &[u8]) -> S3Result<()> {
+    let (mut reader, mut root) = (quick_xml::Reader::from_reader(xml), None::<String>);
+    loop {
+        match reader.read_event().map_err(|_| s3_error!(MalformedXML))? {
+            Event::Start(element) | Event::Empty(element) => {
+                let name = String::from_utf8_lossy(element.name().as_ref()).into_owned();
+                match &root {
+                    Some(root) => options::check_element(root, &name)?,
+                    None => root = Some(name),
+                }
+            }
+            Event::Eof => return Ok(()),
+            _ => {}
+        }
+    }
+}

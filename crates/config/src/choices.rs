@@ -1,0 +1,43 @@
+//! The values of settings that have a few words to choose from.
+//!
+//! Deliberately not here: what they mean for the running server (`readers.rs`).
+
+use crate::kind::Choice;
+
+/// When an acknowledged write is on disk. The order is that of `SYNC_MODES`.
+pub const SYNC: &[Choice] = &[Choice::same("everysec"), Choice::same("always"), Choice { larder: "os", redis: "no" }];
+
+/// What happens at the memory limit. The order is that of `MaxmemoryPolicy`.
+pub const POLICIES: &[Choice] = &[
+    Choice::same("volatile-lru"),
+    Choice::same("volatile-lfu"),
+    Choice::same("volatile-random"),
+    Choice::same("volatile-ttl"),
+    Choice::same("allkeys-lru"),
+    Choice::same("allkeys-lfu"),
+    Choice::same("allkeys-random"),
+    Choice::same("noeviction"),
+    Choice::same("spill"),
+];
+
+/// The lowest level that is logged. The order is that of `LogLevel`.
+pub const LOG_LEVELS: &[Choice] = &[
+    Choice { larder: "trace", redis: "debug" },
+    Choice { larder: "debug", redis: "verbose" },
+    Choice { larder: "info", redis: "notice" },
+    Choice { larder: "warn", redis: "warning" },
+    Choice { larder: "error", redis: "" },
+    Choice { larder: "off", redis: "nothing" },
+];
+
+/// The format of log lines. The order is that of `LogFormat`.
+pub const LOG_FORMATS: &[Choice] = &[Choice::same("text"), Choice::same("json")];
+
+/// Which channels a user may use if no rule mentions channels.
+pub const CHANNEL_DEFAULTS: &[Choice] = &[Choice::same("allchannels"), Choice::same("resetchannels")];
+
+/// Which TLS clients must present a certificate. The order is that of `TlsAuthClients`.
+pub const TLS_AUTH_CLIENTS: &[Choice] = &[Choice::same("no"), Choice::same("yes"), Choice::same("optional")];
+
+/// Which payloads RESTORE accepts.
+pub const RDB_VERSION_CHECKS: &[Choice] = &[Choice::same("strict"), Choice::same("relaxed")];

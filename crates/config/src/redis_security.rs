@@ -1,0 +1,116 @@
+//! Directives of a `redis.conf` that restrict access. Each is applied or prevents the start: with only a warning, the
+//! server would be more open than its file says.
+//!
+//! Deliberately not here: directives that are ordinary settings (`redis_conf.rs`), and those that Larder is at least as
+//! strict without (`redis_advice.rs`).
+
+use crate::load::{ConfigError, Draft};
+use crate::redis_conf::{Directive, last};
+use crate::renamed_commands::SETTING as RENAMES;
+use crate::settings::{HTTP_PORT, Source};
+use crate::{Group, SettingId, nearest_name, redis_advice};
+
+/// Restrictions that Larder cannot apply: the directive, its value that restricts nothing, and the reason.
+const UNSUPPORTED: [(&str, &str, &str); 7] = [
+    ("tls-ciphers", "", CIPHERS),
+    ("tls-ciphersuites", "", CIPHERS),
+    ("tls-auth-clients-user", "off", "certificates do not select users; clients must log in with a password"),
+    ("tls-session-caching", "yes", "TLS sessions can always be resumed"),
+    ("hide-user-data-from-log", "no", "error messages in the log may contain names of keys"),
+    ("bind-source-addr", "", "the system chooses the source address of outgoing connections"),
+    ("socket-mark-id", "0", "sockets are not marked, so firewall rules for the mark would not apply"),
+];
+const CIPHERS: &str = "the ciphers are fixed (AES-GCM and ChaCha20-Poly1305, with ECDHE)";
+
+/// Directives whose effect depends on settings that flags and variables may still change.
+#[derive(Default)]
+pub(super) struct Deferred {
+    /// `enable-debug-command no` or `local`.
+    debug_off: Option<Source>,
+    /// `tls-cluster yes` or `tls-replication yes`.
+    node_tls: Option<(&'static str, Source)>,
+    /// `unixsocket` with a path.
+    unix_socket: Option<Source>,
+}
+
+fn refused(name: &'static str, source: &Source, reason: impl Into<String>) -> ConfigError {
+    ConfigError::ValueRefused { name, source: source.clone(), reason: reason.into() }
+}
+
+impl Draft {
+    /// Applies or refuses the restrictions among `directives`.
+    pub(super) fn take_restrictions(&mut self, directives: &[Directive]) -> Result<(), ConfigError> {
+        let other_than = |name, value| last(directives, name).filter(|found| !found.text().eq_ignore_ascii_case(value));
+        for (name, harmless, reason) in UNSUPPORTED {
+            if let Some(directive) = other_than(name, harmless) {
+                return Err(refused(name, &directive.source, format!("is not supported: {reason}; remove the line")));
+            }
+        }
+        directives.iter().try_for_each(refuse_misspelled)?;
+        for directive in directives.iter().filter(|directive| directive.name == RENAMES.row().name) {
+            match &directive.values[..] {
+                [old, new] if !old.contains(char::is_whitespace) && !new.contains(char::is_whitespace) => {
+                    let text = format!("{}\n{old} {new}", self.entries[RENAMES.index()].value.text);
+                    self.take(RENAMES, &text, directive.source.clone())?;
+                }
+                _ => return Err(refused(RENAMES.row().name, &directive.source, "takes a command and its new name")),
+            }
+        }
+        let source_of = |name, value| other_than(name, value).map(|directive| directive.source.clone());
+        if other_than("enable-debug-command", "yes").is_some_and(|directive| directive.text() == "local") {
+            self.warnings.push("`enable-debug-command local` disables DEBUG for local clients, too".to_owned());
+        }
+        self.deferred = Deferred {
+            debug_off: source_of("enable-debug-command", "yes"),
+            node_tls: ["tls-cluster", "tls-replication"]
+                .into_iter()
+                .find_map(|name| Some((name, source_of(name, "no")?))),
+            unix_socket: source_of("unixsocket", ""),
+        };
+        Ok(())
+    }
+
+    /// Applies or refuses the deferred directives, once all settings are known.
+    pub(super) fn apply_deferred(&mut self) -> Result<(), ConfigError> {
+        let Deferred { debug_off, node_tls, unix_socket } = std::mem::take(&mut self.deferred);
+        if let Some((name, source)) = node_tls.filter(|_| self.has_plaintext_cluster()) {
+            return Err(refused(name, &source, "does not apply to Larder's cluster; set `cluster-tls` on all nodes"));
+        }
+        let (port, http_port) =
+            (&self.entries[const { SettingId::of("port") }.index()], &self.entries[HTTP_PORT.index()]);
+        let opens_only_http =
+            port.value.number == 0 && http_port.source == Source::Default && http_port.value.number != 0;
+        if let Some(source) = unix_socket.filter(|_| opens_only_http) {
+            let reason =
+                "is not supported, and the default HTTP port would bypass its permissions; set `port` or `http-port`";
+            return Err(refused("unixsocket", &source, reason));
+        }
+        if let Some(source) = debug_off {
+            let renames = &self.entries[RENAMES.index()].value.text;
+            let others = renames.lines().filter(|line| line.split(' ').next() != Some("debug"));
+            let text = others.chain(["debug"]).collect::<Vec<_>>().join("\n");
+            self.take(RENAMES, &text, source)?;
+            if let Some((id, _)) = SettingId::find("enable-debug-command") {
+                "no".clone_into(&mut self.entries[id.index()].value.text);
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Refuses an unknown directive that resembles a security setting, such as `requirpass`.
+fn refuse_misspelled(directive: &Directive) -> Result<(), ConfigError> {
+    let name = directive.name.as_str();
+    let is_known = matches!(name, "dir" | "user" | "lua-enable-deprecated-api")
+        || SettingId::find(name).is_some()
+        || redis_advice::of(name) != redis_advice::UNKNOWN;
+    if is_known {
+        return Ok(());
+    }
+    match nearest_name(name).and_then(SettingId::find_own).map(SettingId::row) {
+        Some(row) if row.group == Group::Security => {
+            Err(refused(row.name, &directive.source, format!("is misspelled as `{name}`")))
+        }
+        _ => Ok(()),
+    }
+}

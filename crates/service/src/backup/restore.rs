@@ -1,0 +1,330 @@
+//! `larder restore`: makes a data directory of a backup, optionally with point-in-time recovery.
+//!
+//! ```text
+//! copy the backup ─► add later segments ─► cut the journal at the target ─► write the manifest ─► read everything back
+//!                    └─────────────── only with --until ───────────────┘
+//! ```
+//! Every file is compared with its checksum while it is copied. The sources are only read.
+//!
+//! Invariant: the restore is complete, or it fails, names the file and leaves nothing behind. The one exception is a blob
+//! that was damaged before the backup was taken: no backup has it, so the rest is restored, with the status `Incomplete`.
+
+use super::catalog::{self, Catalog, Plan, Segment, Source, entries_of};
+use super::checksum::{Checksum, Extent};
+use super::destination::Destination;
+use super::error::{At, Error};
+use super::file_list::{FileList, LABEL_PATH, LIST_PATH};
+use super::time::{Until, name_of};
+use super::verify::{self, no_list_notice};
+use super::{LOCK_PATH, archive, newest, read_manifest, second_in_name, write_manifest_of_new_node};
+use crate::data_dir;
+use base::TimeMs;
+use config::exit::Exit;
+use config::shell_word;
+use env::{RealDisk, RealEntropy};
+use journal::{Offline, Position, SegmentId, segment_path};
+use node::OpenError;
+use node::manifest::{Features, MANIFEST_PATH, Manifest};
+use std::fmt::Write as _;
+use std::fs;
+use std::io::Write;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+/// A data directory that was restored.
+#[derive(Debug, Default)]
+struct Restored {
+    /// The state that it has, to complete "The directory is …".
+    state: String,
+    was_member: bool,
+    /// What the operator should know about the result.
+    notices: Vec<String>,
+    /// Blobs that were damaged before the backup was taken.
+    lost_blobs: Vec<String>,
+}
+
+/// Restores into `data_dir`, which must not hold data, and reports the result. `source` is a backup, or a directory with
+/// several, of which the newest is restored. With `until`, it must be such a directory.
+pub fn restore(source: &Path, until: Option<Until>, data_dir: &Path, out: &mut dyn Write) -> Exit {
+    let done = match until {
+        Some(until) => recover(source, until, data_dir),
+        None => restore_backup(source, data_dir),
+    };
+    let restored = match done {
+        Ok(restored) => restored,
+        Err(error) => {
+            eprintln!("larder: nothing was restored: {error}");
+            return error.exit();
+        }
+    };
+    let (dir, mut text) = (shell_word(data_dir), String::new());
+    // Writing to a string cannot fail.
+    for problem in &restored.lost_blobs {
+        let _ = writeln!(text, "PROBLEM {problem}");
+    }
+    let except =
+        if restored.lost_blobs.is_empty() { "" } else { ", except for these blobs, which were damaged before" };
+    let _ = writeln!(text, "{dir} is {}{except}.", restored.state);
+    if restored.was_member {
+        text.push_str("It was a member of a cluster, and is now the only one of a new cluster.\n");
+    }
+    let written = writeln!(out, "{text}Serve it with `larder --data-dir {dir}`.");
+    for notice in &restored.notices {
+        eprintln!("larder: notice: {notice}");
+    }
+    match written {
+        Ok(()) if restored.lost_blobs.is_empty() => Exit::Success,
+        Ok(()) => Exit::Incomplete,
+        Err(_) => Exit::Failed,
+    }
+}
+
+/// Restores the backup `source`, or the newest in that directory, without later writes from an archive.
+///
+/// # Errors
+/// `data_dir` is as it was before then.
+fn restore_backup(source: &Path, data_dir: &Path) -> Result<Restored, Error> {
+    if catalog::is_archive(source) {
+        return Err(not_a_catalog(source));
+    }
+    let no_backup = || Error::Refused(format!("{} has no backup of Larder", source.display()));
+    let backup = if catalog::is_single(source) { source.to_owned() } else { newest(source)?.ok_or_else(no_backup)? };
+    let mut restored = restore_alone(&backup, data_dir)?;
+    match newer_writes_notice(&backup) {
+        Ok(notice) => restored.notices.extend(notice),
+        Err(error) => restored.notices.push(format!("the archive may have newer writes, but cannot be read: {error}")),
+    }
+    Ok(restored)
+}
+
+fn not_a_catalog(source: &Path) -> Error {
+    Error::Refused(format!(
+        "point-in-time recovery needs --until and the directory that contains the backups and `archive`, not {}",
+        source.display()
+    ))
+}
+
+fn restore_alone(backup: &Path, data_dir: &Path) -> Result<Restored, Error> {
+    let mut restored = Restored { state: format!("as {} was", backup.display()), ..Restored::default() };
+    let (destination, has_list) = copy_backup(backup, data_dir, &mut restored)?;
+    let expected = Expected { may_be_torn: verify::may_be_torn(backup, has_list), may_lack_blobs: has_list };
+    finish(destination, read_manifest(backup)?, backup, expected, restored)
+}
+
+/// Point-in-time recovery.
+fn recover(source: &Path, until: Until, data_dir: &Path) -> Result<Restored, Error> {
+    if catalog::is_single(source) {
+        return Err(not_a_catalog(source));
+    }
+    let catalog = Catalog::read(source)?;
+    let plan = catalog.plan(until)?;
+    let mut restored = recover_by(&plan, until, source, data_dir)?;
+    if until == Until::Latest {
+        let reached = plan.base.taken.max(Some(plan.until));
+        if plan.later.is_empty() {
+            restored.notices.push(format!("{} has no archive that continues its newest backup", source.display()));
+        }
+        for other in catalog.archives.iter().filter(|archive| archive.node != plan.base.node && reached < archive.until)
+        {
+            restored.notices.push(format!("{} has later writes of another server", other.dir.display()));
+        }
+    }
+    Ok(restored)
+}
+
+fn recover_by(plan: &Plan<'_>, until: Until, source: &Path, data_dir: &Path) -> Result<Restored, Error> {
+    let base = plan.base;
+    let Some(furthest) = plan.furthest() else { return restore_alone(&base.dir, data_dir) };
+    let manifest = read_manifest(&furthest.dir)?;
+    if manifest.features.has(Features::BLOBS) {
+        let is_backup = match until {
+            Until::Latest => !has_newer_writes(furthest, base)?,
+            Until::Millisecond(time_ms) => Some(time_ms.div_euclid(1000)) == base.taken,
+        };
+        let refused = || Error::Refused(format!("{}; restore a backup without --until", archive::HAS_BLOBS));
+        return if is_backup { restore_backup(&base.dir, data_dir) } else { Err(refused()) };
+    }
+    let (time, state) = match until {
+        Until::Millisecond(time_ms) => (TimeMs(time_ms), format!("as the server was at {until}")),
+        Until::Latest => {
+            let second = base.taken.map_or(plan.until, |taken| taken.max(plan.until));
+            (TimeMs(i64::MAX), format!("as the server was at the end of its archive, {}", name_of(second)))
+        }
+    };
+    let mut restored = Restored { state, ..Restored::default() };
+    let (mut destination, _) = copy_backup(&base.dir, data_dir, &mut restored)?;
+    replay(plan, time, &mut destination, &mut restored)?;
+    finish(destination, manifest, source, Expected { may_be_torn: false, may_lack_blobs: false }, restored)
+}
+
+/// Copies all files of a backup but its manifest. Also returns whether it has a file list.
+fn copy_backup(backup: &Path, data_dir: &Path, restored: &mut Restored) -> Result<(Destination, bool), Error> {
+    if let Some(held) = data_dir::holder(backup) {
+        return Err(Error::Refused(format!("{held}: `larder backup` makes a consistent copy")));
+    }
+    let list = FileList::read(backup)?;
+    read_manifest(backup)?;
+    let mut files = Vec::new();
+    if let Some(list) = &list {
+        // This finds most damage before anything is copied.
+        list.verify_lengths(backup)?;
+        files.extend(list.files.iter().map(|(path, checksum)| (PathBuf::from(path), Some(*checksum))));
+    } else {
+        restored.notices.push(no_list_notice(backup));
+        add_unlisted(backup, Path::new(""), &mut files)?;
+    }
+    let mut destination = Destination::create(data_dir)?;
+    // The journal goes first: it keeps a server from taking an interrupted restore for a new directory.
+    for (path, checksum) in files.into_iter().rev() {
+        let from = backup.join(&path);
+        if path == Path::new(MANIFEST_PATH) {
+            checksum.map_or(Ok(()), |checksum| checksum.verify(&from, Extent::Whole, None))?;
+        } else if [LOCK_PATH, LIST_PATH, LABEL_PATH].iter().all(|name| path != Path::new(name)) {
+            copy_file(&from, checksum, Extent::Whole, &destination.add_file(path)?)?;
+        }
+    }
+    Ok((destination, list.is_some()))
+}
+
+/// Adds the files below `root/dir`, with paths relative to `root`.
+fn add_unlisted(root: &Path, dir: &Path, files: &mut Vec<(PathBuf, Option<Checksum>)>) -> Result<(), Error> {
+    for entry in entries_of(&root.join(dir))? {
+        let path = dir.join(entry.file_name().unwrap_or_default());
+        if entry.is_dir() {
+            add_unlisted(root, &path, files)?;
+        } else {
+            files.push((path, None));
+        }
+    }
+    Ok(())
+}
+
+fn copy_file(from: &Path, checksum: Option<Checksum>, extent: Extent, to: &Path) -> Result<(), Error> {
+    if let Some(checksum) = checksum {
+        return checksum.copy(from, extent, to);
+    }
+    // Not `fs::copy`, which would make the copy of a read-only backup read-only.
+    let (source, mut copy) = (fs::File::open(from).required_at(from)?, fs::File::create(to).at(to)?);
+    Checksum::of_reader(source, from, None, |chunk| copy.write_all(chunk).at(to))?;
+    copy.sync_all().at(to)
+}
+
+/// Continues the backup's journal with later segments, and cuts it after `time`.
+fn replay(plan: &Plan<'_>, time: TimeMs, destination: &mut Destination, restored: &mut Restored) -> Result<(), Error> {
+    let first = plan.base.end().map_or(SegmentId::FIRST.0, |(first, _)| first);
+    let mut add = |number| {
+        let Some((source, segment)) = plan.source_of(number) else { return Ok(()) };
+        let notice = no_list_notice(&source.dir);
+        if !source.has_list && !restored.notices.contains(&notice) {
+            restored.notices.push(notice);
+        }
+        add_segment(source, number, segment, destination)
+    };
+    let added = (first..=plan.last_segment).try_for_each(&mut add);
+    let rewound = journal::rewind::rewind(&*destination.disk, SegmentId(first), time).map_err(OpenError::from)?;
+    if rewound.is_whole {
+        // The journal went on beyond the target, so later damage does not matter.
+        return Ok(());
+    }
+    added?;
+    // Segments after one that does not end with a seal were removed.
+    let last = catalog::segments_in(&destination.dir)?.pop().unwrap_or(first);
+    if last < plan.last_segment {
+        let source = plan.source_of(last).map_or(plan.base, |(source, _)| source);
+        return Err(Error::damaged(&source.segment_path(last), "the segment is truncated or damaged"));
+    }
+    Ok(())
+}
+
+/// Copies a segment, unless the backup has as much of it. After an error, the destination's journal is unchanged.
+fn add_segment(source: &Source, number: u32, segment: Segment, destination: &mut Destination) -> Result<(), Error> {
+    let (from, to) = (source.segment_path(number), destination.add_file(segment_path(SegmentId(number)))?);
+    if to.exists() {
+        let known = Checksum::of_file(&to, None)?;
+        if segment.bytes <= known.bytes {
+            return Ok(());
+        }
+        known.verify(&from, Extent::Prefix, None).map_err(|error| match error {
+            Error::Damaged(what) => Error::Damaged(format!("{what}, so it does not continue the backup's journal")),
+            other => other,
+        })?;
+    }
+    let draft = destination.add_file("segment.tmp")?;
+    let copied =
+        copy_file(&from, segment.checksum, Extent::Prefix, &draft).and_then(|()| fs::rename(&draft, &to).at(&to));
+    copied.and(super::remove_if_exists(&draft))
+}
+
+/// Which findings in the restored directory are no reason to fail.
+#[derive(Clone, Copy)]
+struct Expected {
+    /// The source is a data directory, whose server may have crashed.
+    may_be_torn: bool,
+    /// All files match the file list, so a damaged blob was damaged in the original too.
+    may_lack_blobs: bool,
+}
+
+/// Writes the manifest, without which no server opens the directory, and reads everything back.
+fn finish(
+    mut destination: Destination,
+    manifest: Manifest,
+    source: &Path,
+    expected: Expected,
+    mut restored: Restored,
+) -> Result<Restored, Error> {
+    destination.sync()?;
+    destination.add_file(MANIFEST_PATH)?;
+    write_manifest_of_new_node(manifest, &destination.dir)?;
+    destination.unlock();
+    let content = verify::read_content(&destination.disk, expected.may_be_torn)?;
+    let lost_blob = content.lost_blobs.first().filter(|_| !expected.may_lack_blobs);
+    if let Some(problem) = content.problems.first().or(lost_blob) {
+        return Err(Error::damaged(source, problem));
+    }
+    restored.was_member = node::cluster::files::rescue(&destination.disk, &RealEntropy)?.is_some();
+    restored.lost_blobs = content.lost_blobs;
+    restored.notices.extend(content.orphans);
+    destination.keep();
+    Ok(restored)
+}
+
+/// The notice that an archive next to `backup` has writes that the backup lacks.
+fn newer_writes_notice(backup: &Path) -> Result<Option<String>, Error> {
+    let backup = backup.canonicalize().at(backup)?;
+    let (Some(taken), Some(dir)) = (second_in_name(&backup), backup.parent()) else { return Ok(None) };
+    let (base, archives) = (Source::backup(backup.clone(), taken), catalog::archives_in(dir)?);
+    let Some(archive) = catalog::archive_of(&archives, &base) else { return Ok(None) };
+    if !has_newer_writes(archive, &base)? {
+        return Ok(None);
+    }
+    let advice = if read_manifest(&archive.dir)?.features.has(Features::BLOBS) {
+        format!("They cannot be restored: {}", archive::HAS_BLOBS)
+    } else {
+        format!("To restore them too, run `larder restore {} --until latest` with a new --data-dir", shell_word(dir))
+    };
+    let until = name_of(archive.until.unwrap_or(taken).max(taken));
+    Ok(Some(format!("the archive has newer writes, up to {until}, which were not restored. {advice}")))
+}
+
+/// Whether `archive` has writes after the end of `base`. An idle server appends records too, but they change nothing.
+fn has_newer_writes(archive: &Source, base: &Source) -> Result<bool, Error> {
+    archive.ensure_usable()?;
+    let (Some((first, offset)), Some((last, _))) = (base.end(), archive.end()) else { return Ok(false) };
+    if archive.end() <= base.end() {
+        return Ok(false);
+    }
+    if first + 1 < last {
+        // Reading would take long, and an idle server does not fill a whole segment.
+        return Ok(true);
+    }
+    for number in first..=last {
+        let path = archive.segment_path(number);
+        let segment = archive.segments.get(&number).ok_or_else(|| Error::missing(&path))?;
+        segment.checksum.map_or(Ok(()), |checksum| checksum.verify(&path, Extent::Prefix, None))?;
+    }
+    let journal = Offline::new(Arc::new(RealDisk::open(&archive.dir).at(&archive.dir)?));
+    let (start, mut has_writes) = (Position { segment: SegmentId(first), offset: offset as u32 }, false);
+    let read = journal.records(Some(start), |record| has_writes |= record.head.kind.has_effects());
+    // `Offline` cannot open a read-only archive. Its journal is longer, so assume writes.
+    Ok(has_writes || read.is_err())
+}

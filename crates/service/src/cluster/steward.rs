@@ -1,0 +1,277 @@
+//! Provides what the node needs from the server, and looks after the members: learners become voters, members that are
+//! too far behind receive a copy, and the others learn this node's address.
+
+use super::address::Address;
+use super::copy;
+use super::handshake::Credentials;
+use super::lines::Lines;
+use super::opening::Membership;
+use super::peers::Peers;
+use super::pieces::{self, PieceLines, Spreading};
+use super::port;
+use super::removal;
+use super::view::view;
+use crate::Server;
+use crate::listener::{self, Unavailable};
+use commands::engine::cluster::{MemberState, MemberView};
+use node::Node;
+use node::cluster::{ELECTION, Surroundings, View};
+use replication::{Change, Frame, Member, MemberId, Members, Role};
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+use tokio::runtime::Handle;
+use tokio::sync::mpsc;
+
+/// Pause between two checks of the members.
+const LOOK_EVERY: Duration = Duration::from_millis(500);
+/// After so many checks without a leader, a member asks the others whether it was removed.
+const LEADERLESS_LOOKS_MAX: u32 = 6;
+/// A learner that lacks at most this many entries has caught up.
+const BEHIND_MAX: u64 = 100;
+/// A script that has been running for this long may run on for much longer.
+const LONG_SCRIPT_MS: u64 = 100;
+/// A removed member passes replies on for this long before it stops. One may be the reply to its removal.
+const FAREWELL: Duration = Duration::from_secs(1);
+/// So long it votes on if the others do not hear of its removal.
+const HEARING_TIME_MAX: Duration = Duration::from_mins(1);
+/// With more voters, each write would wait for more disks without any gain.
+const VOTERS_MAX: usize = 7;
+
+/// See the module's text.
+pub(super) struct Steward {
+    pub(super) server: Arc<Server>,
+    pub(super) node: Arc<Node>,
+    pub(super) credentials: Credentials,
+    pub(super) data_dir: PathBuf,
+    /// Locked while a new member or a copy is received.
+    pub(super) joining: tokio::sync::Mutex<()>,
+    own: Address,
+    peers: Peers,
+    pub(super) piece_lines: PieceLines,
+    needy: mpsc::UnboundedSender<MemberId>,
+    /// The runtime that serves clients.
+    pub(super) runtime: Handle,
+    /// The cluster has removed this member, and it is about to stop.
+    is_leaving: AtomicBool,
+}
+
+/// Starts taking part in the cluster. This ends when the returned value is dropped.
+///
+/// # Errors
+/// The address for other nodes cannot be used.
+pub fn begin(server: &Arc<Server>, membership: Membership) -> Result<Lines, Unavailable> {
+    let Membership { credentials, sockets, own, lines } = membership;
+    let Some(cluster) = &server.node.cluster else { return Ok(lines) };
+    let (needy, asked) = mpsc::unbounded_channel();
+    let steward = Arc::new(Steward {
+        server: Arc::clone(server),
+        node: Arc::clone(&server.node),
+        peers: Peers::new(cluster.me(), credentials.clone(), Arc::clone(&server.node.journal), lines.handle().clone()),
+        piece_lines: PieceLines::default(),
+        credentials,
+        data_dir: server.settings.data_dir(),
+        joining: tokio::sync::Mutex::new(()),
+        own,
+        needy,
+        runtime: Handle::current(),
+        is_leaving: AtomicBool::new(false),
+    });
+    for (address, socket) in sockets {
+        let _between_nodes = lines.handle().enter();
+        let refused = |error| Unavailable { setting: "cluster-port", address, error };
+        let listener = listener::listen_on(socket).map_err(refused)?;
+        tracing::info!(%address, "listening for other nodes");
+        tokio::spawn(port::accept(Arc::clone(&steward), listener));
+    }
+    server.node.blobs.store.set_spread(Arc::new(Spreading(Arc::clone(&steward))));
+    server.node.join_in(Arc::clone(&steward) as Arc<dyn Surroundings>);
+    tokio::spawn(pieces::keep(Arc::clone(&steward)));
+    tokio::spawn(give_copies(Arc::clone(&steward), asked));
+    tokio::spawn(async move { steward.keep_members().await });
+    Ok(lines)
+}
+
+impl Surroundings for Steward {
+    fn send(&self, frame: Frame) {
+        self.peers.send(frame);
+    }
+
+    fn members_changed(&self, members: &Members) {
+        self.peers.follow(members);
+    }
+
+    fn offer_files(&self, to: MemberId) {
+        let _ = self.needy.send(to); // Fails only while the server stops.
+    }
+
+    fn begin_serving(&self) {
+        self.server.read_libraries();
+        let server = Arc::clone(&self.server);
+        self.runtime.spawn(async move {
+            if let Some(cluster) = &server.node.cluster
+                && cluster.led().await == cluster.me()
+            {
+                server.notify_leader();
+            }
+        });
+    }
+
+    fn has_long_script(&self) -> bool {
+        self.server.scripts().running().iter().any(|running| LONG_SCRIPT_MS <= running.duration_ms())
+    }
+
+    fn end_scripts(&self, must_end: bool) {
+        self.server.scripts().set_deposed(must_end);
+    }
+
+    fn end_serving(&self) {
+        self.server.clients.close_waiting();
+    }
+
+    fn removed(&self) {
+        let (node, credentials) = (Arc::clone(&self.node), self.credentials.clone());
+        self.leave(async move {
+            let Some(cluster) = &node.cluster else { return };
+            let heard = removal::until_widely_known(cluster, &credentials, cluster.me());
+            // If they are away for longer, they may have been replaced.
+            let _ = tokio::time::timeout(HEARING_TIME_MAX, heard).await;
+        });
+    }
+}
+
+/// Sends copies to members that are too far behind for the log, one after the other.
+async fn give_copies(steward: Arc<Steward>, mut asked: mpsc::UnboundedReceiver<MemberId>) {
+    let mut needy = BTreeSet::new();
+    loop {
+        let next = match needy.pop_first() {
+            Some(next) => next,
+            None => match asked.recv().await {
+                Some(next) => next,
+                None => return,
+            },
+        };
+        let Some(members) = steward.node.cluster.as_ref().map(node::cluster::Cluster::members) else { return };
+        if let Some(member) = members.get(next)
+            && let Err(error) = copy::give_again(&steward, member).await
+        {
+            tracing::debug!(member = next.0, %error, "a member did not get its copy");
+        }
+        // This member was asked for again and again while its copy was on its way. If it still needs one, it will be again.
+        needy.extend(std::iter::from_fn(|| asked.try_recv().ok()).filter(|id| *id != next));
+    }
+}
+
+impl Steward {
+    /// This member was removed: it stops, after this and a farewell.
+    fn leave(&self, first: impl Future<Output = ()> + Send + 'static) {
+        if self.is_leaving.swap(true, Ordering::AcqRel) {
+            return;
+        }
+        tracing::error!("{}; this node stops", removal::ADVICE);
+        let (server, data_dir) = (Arc::clone(&self.server), self.data_dir.clone());
+        self.runtime.spawn(async move {
+            first.await;
+            tokio::time::sleep(FAREWELL).await;
+            if let Err(error) = removal::note(&data_dir) {
+                tracing::error!(%error, "the data directory cannot be marked as that of a removed member");
+            }
+            server.stop(false);
+        });
+    }
+
+    async fn keep_members(&self) {
+        let (mut states, mut leaderless_looks) = (BTreeMap::new(), 0);
+        loop {
+            tokio::time::sleep(LOOK_EVERY).await;
+            self.log_states(&mut states);
+            let Some(cluster) = &self.node.cluster else { return };
+            let Some(view) = tokio::task::block_in_place(|| cluster.view()) else { return };
+            if let Some(member) = caught_up(&view).filter(|_| cluster.serves()) {
+                tracing::info!(member = member.id.0, "a new member has caught up and votes from now on");
+                if let Err(error) = copy::change(self, Change::Set(member)).await {
+                    tracing::warn!(%error, "a member could not be made a voter");
+                }
+            }
+            self.tell_address(cluster, &view).await;
+            leaderless_looks = if view.leader.is_none() { leaderless_looks + 1 } else { 0 };
+            if LEADERLESS_LOOKS_MAX <= leaderless_looks {
+                leaderless_looks = 0;
+                if removal::is_known(cluster, &self.credentials).await {
+                    return self.leave(std::future::ready(()));
+                }
+            }
+        }
+    }
+
+    /// Logs members that fall silent or return. `states` has their last known states.
+    fn log_states(&self, states: &mut BTreeMap<u64, MemberState>) {
+        let Some(view) = view(&self.node, &self.server.settings) else { return };
+        for MemberView { id, host, state, .. } in view.members {
+            if state == MemberState::Unknown {
+                continue;
+            }
+            match (states.insert(id, state), state) {
+                (Some(before), now) if before == now => {}
+                (None, MemberState::Alive) => {}
+                (_, MemberState::Alive) => tracing::info!(member = id, host, "a member is ALIVE again"),
+                (_, now) => tracing::warn!(member = id, host, "a member is silent: it is {}", now.name()),
+            }
+        }
+    }
+
+    /// Sends this node's address to the others if it has changed.
+    async fn tell_address(&self, cluster: &node::cluster::Cluster, view: &View) {
+        let members = cluster.members();
+        let Some(me) = members.get(cluster.me()) else { return };
+        let known: Option<Address> = me.address.parse().ok();
+        let host = match &known {
+            Some(known) if self.own.host.is_empty() => known.host.clone(),
+            _ => self.own.host.clone(),
+        };
+        let own = Address { host, ..self.own.clone() };
+        if known.as_ref() == Some(&own) {
+            return;
+        }
+        let told = if cluster.serves() {
+            let member = Member { address: own.to_string(), ..me.clone() };
+            copy::change(self, Change::Set(member)).await.map_err(std::io::Error::other)
+        } else {
+            let Some(leader) = view.leader.and_then(|leader| members.get(leader)) else { return };
+            copy::tell_address(leader, &self.credentials, cluster.me(), &own).await
+        };
+        if let Err(error) = told {
+            tracing::debug!(%error, "the others have not learned where this node is reached");
+        }
+    }
+
+    /// Learns this machine's host name from the first node that joins, if the settings do not have it.
+    pub(super) async fn learn_host(&self, dialed: &str) {
+        let Some(cluster) = &self.node.cluster else { return };
+        let members = cluster.members();
+        let Some(me) = members.get(cluster.me()) else { return };
+        let Ok(known) = me.address.parse::<Address>() else { return };
+        if known.host.is_empty() {
+            let address = Address { host: dialed.to_owned(), ..known }.to_string();
+            if let Err(error) = copy::change(self, Change::Set(Member { address, ..me.clone() })).await {
+                tracing::warn!(%error, "the name of this machine could not be noted");
+            }
+        }
+    }
+}
+
+/// A learner that has caught up and should become a voter.
+fn caught_up(view: &View) -> Option<Member> {
+    let voter_count = view.members.iter().filter(|one| one.member.role == Role::Voter).count();
+    let is_ready = |one: &&replication::MemberStatus| {
+        one.member.role == Role::Learner
+            && view.last.index <= one.stored + BEHIND_MAX
+            && 0 < one.stored
+            && !one.lacks_pieces
+            && one.silent_ns.is_some_and(|silent| silent < ELECTION.as_nanos() as u64)
+    };
+    let learner = view.members.iter().find(is_ready).filter(|_| voter_count < VOTERS_MAX)?;
+    Some(Member { role: Role::Voter, ..learner.member.clone() })
+}

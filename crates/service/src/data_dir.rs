@@ -1,0 +1,173 @@
+//! Opens the data directory, and explains to the operator why that failed.
+//!
+//! Deliberately not here: the directory's contents (`node`).
+//!
+//! Invariants: only `create` creates anything. Every error says what to do next, if anything can be done.
+
+use crate::open::exit_of;
+use crate::redis_files;
+use config::exit::Exit;
+use config::shell_word;
+use env::{Disk, LockError, RealDisk};
+use node::{OpenError, inspect};
+use std::io::{Error, ErrorKind};
+use std::path::Path;
+use std::sync::Arc;
+
+/// Default data directory, relative to the directory in which the server was started.
+const DEFAULT_NAME: &str = "larder-data";
+
+/// Opens the directory, and creates it if necessary.
+///
+/// # Errors
+/// `Io`: it cannot be created or opened, or it is a file.
+pub fn create(data_dir: &Path) -> Result<Arc<dyn Disk>, OpenError> {
+    match RealDisk::open(data_dir) {
+        Ok(disk) => Ok(Arc::new(disk)),
+        Err(error) => Err(cannot_open(data_dir, error)),
+    }
+}
+
+/// Opens the directory, which must exist.
+///
+/// # Errors
+/// As [`create`]; also if it does not exist.
+pub fn existing(data_dir: &Path) -> Result<Arc<dyn Disk>, OpenError> {
+    std::fs::metadata(data_dir).map_err(|error| cannot_open(data_dir, error))?;
+    create(data_dir)
+}
+
+/// Checks that this process may write files as long as a journal segment.
+///
+/// # Errors
+/// `Io`: `ulimit -f` is too low.
+pub fn ensure_segments_fit(data_dir: &Path, segment_bytes: u32) -> Result<(), OpenError> {
+    match env::file_bytes_max() {
+        Some(bytes_max) if bytes_max < u64::from(segment_bytes) => {
+            let source = Error::other(format!(
+                "`ulimit -f` lets files have {bytes_max} bytes, and a segment of the journal has {segment_bytes}: raise \
+                 the limit, or lower --segment-bytes"
+            ));
+            Err(OpenError::Io { op: "write", file: data_dir.display().to_string(), source })
+        }
+        _ => Ok(()),
+    }
+}
+
+/// The lock error if another process uses the directory; `None` if it is free or missing.
+pub fn holder(data_dir: &Path) -> Option<LockError> {
+    inspect::holder(&*existing(data_dir).ok()?)
+}
+
+/// Why a server must not create a database in this directory: it holds no data of Larder, but files that Redis or
+/// Valkey have saved. The operator probably expects those to be served.
+pub fn foreign(data_dir: &Path) -> Option<String> {
+    if holds_data(data_dir) {
+        return None;
+    }
+    let saved = redis_files::saved_in(data_dir);
+    let (dir, beside) = (shell_word(data_dir), shell_word(Path::new(DEFAULT_NAME)));
+    let commands: Vec<String> =
+        saved.iter().map(|path| format!("`larder import {} --data-dir {beside}`", shell_word(path))).collect();
+    (!saved.is_empty()).then(|| {
+        format!(
+            "{dir} is a data directory of Redis or Valkey, which larder does not serve as it is. Take over what it holds with {}, \
+             then serve --data-dir {beside}",
+            commands.join(" or ")
+        )
+    })
+}
+
+fn cannot_open(data_dir: &Path, source: Error) -> OpenError {
+    let is_file = |path: &&Path| path.exists() && !path.is_dir();
+    let source = match data_dir.ancestors().find(is_file) {
+        Some(file) if file == data_dir => other("it is a file; --data-dir must name a directory".to_owned()),
+        Some(file) => other(format!("{} is a file; --data-dir must name a directory", file.display())),
+        None => source,
+    };
+    OpenError::Io { op: "open", file: data_dir.display().to_string(), source }
+}
+
+fn other(what: String) -> Error {
+    Error::new(ErrorKind::NotADirectory, what)
+}
+
+/// Why the directory could not be opened, and what to do about it.
+pub fn told(error: &OpenError, data_dir: &Path) -> String {
+    match advice(error, data_dir) {
+        Some(advice) => format!("{error}; {advice}"),
+        None => error.to_string(),
+    }
+}
+
+fn advice(error: &OpenError, data_dir: &Path) -> Option<String> {
+    let below = data_dir.join(DEFAULT_NAME);
+    let dir = shell_word(data_dir);
+    match error {
+        OpenError::NoData { .. } if holds_data(&below) => Some(format!("--data-dir {} does", shell_word(&below))),
+        OpenError::NoData { .. } if foreign(data_dir).is_some() => foreign(data_dir),
+        OpenError::NoData { .. } => Some("--data-dir names the directory that does".to_owned()),
+        OpenError::Io { source, .. } if source.kind() == ErrorKind::NotFound => {
+            Some(format!("--data-dir names the data directory, ./{DEFAULT_NAME} where nothing is said"))
+        }
+        OpenError::HasPeers { .. } => Some(
+            "remove the member with `larder cluster remove` and let it join again with an empty directory. If the others are \
+             lost, `larder cluster rescue` comes first"
+                .to_owned(),
+        ),
+        error if exit_of(error) == Exit::DataCorrupt => Some(format!(
+            "nothing was changed; `larder check --data-dir {dir}` names all that is damaged, \
+             `larder repair --data-dir {dir}` says what could be given up to save the rest"
+        )),
+        _ => None,
+    }
+}
+
+/// Whether there is data of Larder.
+pub fn holds_data(data_dir: &Path) -> bool {
+    existing(data_dir).is_ok_and(|disk| inspect::holds_data(&*disk).unwrap_or(false))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn what_redis_has_saved_is_named_and_other_files_are_not() {
+        let dir = tempfile::tempdir().unwrap();
+        let put = |name: &str, bytes: &[u8]| std::fs::write(dir.path().join(name), bytes).unwrap();
+        let told = || foreign(dir.path()).unwrap_or_default();
+        assert_eq!(foreign(&dir.path().join("absent")), None);
+        put("notes.txt", b"REDIS");
+        put("empty.rdb", b"");
+        put("other.rdb", b"a rigid database");
+        assert_eq!(told(), "");
+        put("dump.rdb", b"REDIS0011");
+        assert!(told().contains("/dump.rdb --data-dir larder-data`"), "{}", told());
+        put("appendonly.aof", b"*2\r\n$6\r\nSELECT\r\n$1\r\n0\r\n");
+        assert!(told().contains("/appendonly.aof --data-dir") && told().contains("/dump.rdb --data-dir"), "{}", told());
+        put("appendonly.aof.1.incr.aof", b"");
+        let itself = format!("`larder import {} --data-dir", shell_word(dir.path()));
+        assert!(told().contains(&itself), "{}", told());
+    }
+
+    #[test]
+    fn a_path_is_quoted_where_a_shell_would_take_it_apart() {
+        for (path, word) in
+            [("/srv/larder-1", "/srv/larder-1"), ("/my data", "'/my data'"), ("/it's;rm", r"'/it'\''s;rm'")]
+        {
+            assert_eq!(shell_word(Path::new(path)), word);
+        }
+    }
+
+    #[test]
+    fn damage_names_the_commands_for_it_with_the_directory() {
+        let damaged = OpenError::Corrupt { file: "MANIFEST".into(), offset: 0, what: "it is bent".into() };
+        let text = told(&damaged, Path::new("/my data"));
+        for part in ["it is bent", "`larder check --data-dir '/my data'`", "`larder repair --data-dir '/my data'`"] {
+            assert!(text.contains(part), "{text}");
+        }
+        let later = OpenError::Format { file: "MANIFEST".into(), format: 9 };
+        assert_eq!(told(&later, Path::new("/d")), later.to_string());
+    }
+}

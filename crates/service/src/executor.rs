@@ -1,0 +1,237 @@
+//! The executor: the one place where commands run, whichever protocol they came from.
+//!
+//! ```text
+//! RESP ───────────────► try_execute ─► finished, in nearly all cases
+//! HTTP, S3, AMQP, … ──► execute ─┘  └► wait for the leader, a pause, memory, the disk or a key ─► finished
+//!
+//! replies ─► wait_committed ─► the protocol sends them
+//! ```
+//!
+//! An executor has a session and a buffer of replies, but no socket. Permissions, CLIENT PAUSE, the memory limit,
+//! statistics, the slow log and MONITOR apply to every executor, because all share this code.
+//!
+//! | file | contents |
+//! |---|---|
+//! | `executor/calls.rs` | the API for protocols: one command, or a transaction |
+//! | `executor/blocking.rs` | blocking commands that can be cancelled |
+//! | `executor/error.rs` | typed errors |
+//! | `executor/permissions.rs` | permission checks without running a command |
+//! | `executor/commit.rs` | commit tokens, and the wait before replies are sent |
+//! | `executor/resolve.rs` | looks commands up for other protocols than RESP |
+//! | `executor/run.rs` | runs one command to completion |
+//! | `executor/waits.rs` | waits for keys, a pause, memory and the leader |
+//! | `executor/level.rs` | consistency levels |
+//! | `executor/redirect.rs` | MOVED and REDIRECT |
+//! | `executor/observe.rs` | MONITOR, and statistics of nested commands |
+//! | `executor/pushes.rs` | pub/sub messages for protocols other than RESP |
+//!
+//! Deliberately not here: what commands mean (`commands`), and sockets (`socket.rs`).
+//!
+//! Invariant: a protocol sends nothing that depends on a reply before [`Executor::wait_committed`] has returned.
+
+mod blocking;
+mod calls;
+mod commit;
+mod error;
+mod level;
+mod observe;
+mod permissions;
+mod pushes;
+mod redirect;
+mod resolve;
+mod run;
+mod waits;
+
+pub use self::blocking::{Completed, Pending, Started};
+pub use self::commit::{CommitError, CommitToken};
+pub use self::error::{CallError, ErrorCode, ErrorReply, OrEnded};
+pub(crate) use self::observe::Watching;
+pub use self::permissions::{may, may_with_other_keys, readable_keys};
+pub use self::resolve::renamed_refusal;
+pub(crate) use self::run::Progress;
+pub use self::waits::{NO_LEADER, Transport};
+
+use crate::Server;
+use crate::clients::Client;
+use crate::stats::statistics::Timer;
+use base::DbId;
+use commands::Session;
+use commands::acl::{Account, Users};
+use commands::engine::host::Clients;
+use commands::engine::level::Level;
+use commands::engine::run::{Moment, Scratch};
+use commands::groups::table;
+use journal::Position;
+use node::cluster::LeaderEpoch;
+use std::pin::Pin;
+use std::sync::{Arc, OnceLock};
+use wire::reply::Protocol;
+
+/// A future whose code is compiled once, here, and not again in each crate that awaits it.
+pub type BoxFuture<'f, T> = Pin<Box<dyn Future<Output = T> + Send + 'f>>;
+
+/// Memory that an idle connection keeps for each of its buffers.
+pub(crate) const IDLE_BUFFER_BYTES_MAX: usize = 64 << 10;
+
+/// For whom an executor runs commands.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Origin {
+    /// A RESP client. Earlier replies are sent before a command waits.
+    Resp,
+    /// A client of another protocol, which translates the replies.
+    Protocol,
+    /// A client, but independent of its connection. CLIENT KILL does not stop it.
+    Detached,
+    /// The server itself. As `Detached`, but statistics and MONITOR leave its commands out.
+    Maintenance,
+}
+
+/// Runs commands in one session, and collects their replies.
+pub struct Executor {
+    pub(crate) server: Arc<Server>,
+    pub(crate) client: Arc<Client>,
+    pub(crate) session: Session,
+    /// The replies.
+    pub(crate) out: Vec<u8>,
+    pub(crate) scratch: Scratch,
+    /// Started when the current command could begin.
+    pub(crate) timer: Timer,
+    /// `out` contains pushes.
+    pub(crate) has_pushes: bool,
+    /// How long the last blocking command ran before it began to wait, in nanoseconds.
+    ran_ns: u64,
+    /// The epoch in which the commands began whose replies are not sent yet.
+    epoch: LeaderEpoch,
+    /// What must be in the page cache before the replies are sent, but need not be committed: what replies at level ONE
+    /// reveal, and job leases.
+    written_first: Position,
+    origin: Origin,
+    ignores_memory_limit: bool,
+}
+
+/// A user with all permissions, for commands that the server runs on its own authority.
+pub fn root() -> &'static Arc<Account> {
+    static ROOT: OnceLock<Users> = OnceLock::new();
+    ROOT.get_or_init(|| Users::new(table(), b"")).default()
+}
+
+impl Executor {
+    fn with(server: Arc<Server>, client: Arc<Client>, mut session: Session, origin: Origin) -> Executor {
+        session.takes_slices = true;
+        if origin != Origin::Resp {
+            session.protocol = Protocol::Resp3;
+        }
+        let mut scratch = Scratch::default();
+        scratch.apart.want(origin == Origin::Resp);
+        Executor {
+            timer: server.statistics.timer(),
+            epoch: server.node.leader_epoch(),
+            server,
+            client,
+            session,
+            out: Vec::new(),
+            scratch,
+            has_pushes: false,
+            ran_ns: 0,
+            written_first: Position::ZERO,
+            origin,
+            ignores_memory_limit: false,
+        }
+    }
+
+    /// An executor for a RESP connection.
+    pub(crate) fn for_resp(server: Arc<Server>, client: Arc<Client>) -> Executor {
+        let session = Session::new(client.id(), server.host().users());
+        Executor::with(server, client, session, Origin::Resp)
+    }
+
+    /// An executor for a connection of another protocol. Replies are in RESP3. CLIENT LIST shows `protocol` as `lib-name`.
+    pub fn new(server: Arc<Server>, client: Arc<Client>, protocol: &str) -> Executor {
+        let mut session = Session::new(client.id(), server.host().users());
+        session.lib_name = protocol.as_bytes().to_vec();
+        let executor = Executor::with(server, client, session, Origin::Protocol);
+        executor.update_registry();
+        executor
+    }
+
+    /// An executor with the user and database of `session` that does not depend on that session's connection: it can
+    /// run on another task, or after the client has disconnected.
+    pub fn for_session(server: &Arc<Server>, session: &Session) -> Executor {
+        let mut session = session.clone();
+        (session.transaction, session.level) = (None, Level::Quorum);
+        let client = server.clients.unregistered(session.id);
+        Executor::with(Arc::clone(server), client, session, Origin::Detached)
+    }
+
+    /// As [`Executor::for_session`], for this executor's session.
+    #[must_use]
+    pub fn detached(&self) -> Executor {
+        Executor::for_session(&self.server, &self.session)
+    }
+
+    /// An executor with all permissions, for work that clients cause but need no permission for.
+    pub fn privileged(server: &Arc<Server>, db: DbId) -> Executor {
+        let mut session = Session::new(0, server.host().users());
+        (session.user, session.is_authenticated, session.db) = (Arc::clone(root()), true, db);
+        Executor::with(Arc::clone(server), server.clients.unregistered(0), session, Origin::Detached)
+    }
+
+    /// As [`Executor::privileged`], for work that no client has caused. Statistics and MONITOR leave it out.
+    pub fn maintenance(server: &Arc<Server>, db: DbId) -> Executor {
+        Executor { origin: Origin::Maintenance, ..Executor::privileged(server, db) }
+    }
+
+    /// Lets commands write although `maxmemory` is reached. Use it only for small writes that clients need in order to
+    /// free memory. A full disk still refuses them.
+    #[must_use]
+    pub fn ignoring_memory_limit(self) -> Executor {
+        Executor { ignores_memory_limit: true, ..self }
+    }
+
+    /// The state that all connections share.
+    pub fn server(&self) -> &Arc<Server> {
+        &self.server
+    }
+
+    /// The connection as other connections see it.
+    pub fn client(&self) -> &Arc<Client> {
+        &self.client
+    }
+
+    /// The session: user, database and reply protocol. After changing the user, call [`Executor::update_registry`].
+    pub fn session(&mut self) -> &mut Session {
+        &mut self.session
+    }
+
+    /// Makes CLIENT LIST show the session as it is now.
+    pub fn update_registry(&self) {
+        self.server.clients.update(&self.session);
+    }
+
+    /// Restores the user that new connections have.
+    pub fn log_out(&mut self) {
+        let users = self.server.host().users();
+        let changed = self.session.user.name() != users.default().name();
+        self.session.is_authenticated = self.session.may_skip_login(users);
+        self.session.user = Arc::clone(users.default());
+        if changed {
+            self.update_registry();
+        }
+    }
+
+    /// Whether no connection depends on this executor, so that nothing else notices a change of leader for it.
+    fn is_detached(&self) -> bool {
+        matches!(self.origin, Origin::Detached | Origin::Maintenance)
+    }
+
+    /// The time and the limits for the next command.
+    #[inline]
+    fn moment(&self) -> Moment {
+        let mut moment = self.server.node.moment();
+        if self.ignores_memory_limit {
+            moment.weighs = false;
+            moment.refuse_growth.take_if(|error| ErrorCode::of(error.as_bytes()) == ErrorCode::Oom);
+        }
+        moment
+    }
+}

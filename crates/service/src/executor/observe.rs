@@ -1,0 +1,92 @@
+//! Shows commands to MONITOR, and counts and logs commands that run inside others.
+
+use super::Executor;
+use crate::Server;
+use crate::clients::{self, Client};
+use crate::stats::monitor::{SAMPLE_EVERY, Shown};
+use crate::stats::statistics::{Finished, Timer};
+use base::DbId;
+use commands::engine::hot_keys::{Cost, uses_keys};
+use commands::engine::nested::{Inner, Observer, Origin};
+use commands::engine::run::Resolved;
+use commands::{Flags, Session};
+use std::cell::Cell;
+use std::sync::Arc;
+use wire::args::Args;
+
+impl Executor {
+    /// Shows a command to MONITOR before it runs, so that a blocking one appears when it begins. Commands that are
+    /// refused before AUTH or queued for EXEC are not shown.
+    #[cold]
+    pub(super) fn show(&self, resolved: Resolved, args: &Args<'_>) {
+        let may_run = self.session.is_authenticated || resolved.spec.flags.has(Flags::NO_AUTH);
+        if may_run && !self.session.queues(resolved.spec) {
+            let Session { db, .. } = self.session;
+            let shown = Shown { time_us: clients::wall_us(), db, source: self.client.address(), args };
+            show(&self.server, resolved, &shown);
+        }
+    }
+}
+
+/// Shows a command to all monitors. Administrative commands are not shown.
+fn show(server: &Server, resolved: Resolved, shown: &Shown<'_>) {
+    let flags = resolved.spec.flags;
+    if !server.clients.monitors().any() || flags.has(Flags::ADMIN) || flags.has(Flags::SKIP_MONITOR) {
+        return;
+    }
+    server.clients.monitors().show(shown);
+}
+
+/// Tells HOTKEYS and OBJECT FREQ of the keys of a command that has run, if they want to know.
+#[cold]
+pub(super) fn note_keys(server: &Server, resolved: &Resolved, args: &Args<'_>, db: DbId, cost: Cost) {
+    let (monitors, hot) = (server.clients.monitors(), server.host().hot_keys());
+    if monitors.measures() && !hot.note(resolved, args, cost, clients::wall_us() / 1000) {
+        monitors.measure(false);
+    }
+    // A client that asks for the use of all keys must not take all samples.
+    if uses_keys(resolved) && monitors.take_sample() {
+        hot.sample(resolved, args, db);
+        let clients = Arc::clone(&server.clients);
+        tokio::spawn(async move {
+            tokio::time::sleep(SAMPLE_EVERY).await;
+            clients.monitors().want_sample();
+        });
+    }
+}
+
+/// Counts, logs and shows commands that run inside another one.
+pub(crate) struct Watching<'a> {
+    pub(crate) server: &'a Server,
+    pub(crate) client: &'a Client,
+    /// Started when the current command could begin.
+    pub(crate) timer: Cell<Timer>,
+}
+
+impl Observer for Watching<'_> {
+    fn begins(&self) {
+        self.timer.set(self.server.statistics.timer());
+    }
+
+    fn ran(&self, inner: &Inner<'_>) {
+        let Inner { resolved, args, db, reply, verdict, origin } = inner;
+        let (client, verdict) = (self.client, *verdict);
+        let finished = Finished { resolved, args, client, reply, apart_bytes: 0, verdict, waits: false };
+        let begun = self.timer.replace(self.server.statistics.finish(self.timer.get(), &finished));
+        if self.server.clients.monitors().is_watched() {
+            if *origin == Origin::Queue {
+                let net_bytes = (args.iter().map(<[u8]>::len).sum::<usize>() + reply.len()) as u64;
+                note_keys(self.server, resolved, args, *db, Cost { run_ns: begun.until(self.timer.get()), net_bytes });
+            }
+            let source = match origin {
+                Origin::Client | Origin::Queue => self.client.address(),
+                Origin::Script => "lua",
+            };
+            show(self.server, *resolved, &Shown { time_us: clients::wall_us(), db: *db, source, args });
+        }
+    }
+
+    fn refused(&self, args: &Args<'_>, error: &str) {
+        self.server.statistics.refused(args, error);
+    }
+}

@@ -1,0 +1,44 @@
+//! Messages of subscriptions for a connection of another protocol, such as server-sent events over HTTP.
+//!
+//! ```text
+//! feed ─► wait_for_pushes: appended to the replies ─► translated ─► wait_committed ─► send ─► pushes_are_written
+//! ```
+//!
+//! Deliberately not here: the format in which the client receives messages (`http/events.rs`).
+//!
+//! Invariant: bytes count against the feed's limits until [`Executor::pushes_are_written`] is called.
+
+use super::Executor;
+use crate::socket::{End, Socket};
+use crate::stats::statistics::Counter;
+use std::time::Duration;
+
+impl Executor {
+    /// Waits for messages and appends them to [`Executor::replies`]. Returns false if none arrived within `quiet`.
+    /// Bytes that the client sends meanwhile are dropped.
+    ///
+    /// # Errors
+    /// The connection must end: the client disconnected, it was killed, or too many bytes waited for it.
+    pub async fn wait_for_pushes(&mut self, socket: &mut Socket, quiet: Duration) -> Result<bool, End> {
+        let quiet = std::pin::pin!(tokio::time::sleep(quiet));
+        let is_quiet = self.unless_killed_or_pushed(socket, quiet).await?.is_some();
+        socket.read_ahead.clear();
+        if !is_quiet {
+            self.take_feed();
+        }
+        Ok(!is_quiet)
+    }
+
+    /// The messages have been sent.
+    pub fn pushes_are_written(&mut self) {
+        self.has_pushes = false;
+        self.client.feed.written();
+    }
+
+    /// Counts the connection if it ended because too many bytes waited for it.
+    pub fn count_overrun(&self) {
+        if self.client.feed.has_overrun() {
+            self.server.statistics.count(Counter::OutputLimitReached, 1);
+        }
+    }
+}

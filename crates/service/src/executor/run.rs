@@ -1,0 +1,517 @@
+//! Runs one command to its end.
+//!
+//! ```text
+//! may it run now? ─► run_once ─► finished ─► count, log, wake blocked clients ─► reply in `out`
+//!                       ▲  └─► a value must be read from disk, another node leads, or more of the reply follows
+//!                       └────────── finish_after_waiting
+//! ```
+//!
+//! `try_execute` does all of this for a command that neither waits nor has consequences, as nearly all.
+//! `finish` does what is left of the others.
+//!
+//! Deliberately not here: what commands mean (`commands`), and how the connection waits (`waits.rs`).
+
+use super::observe::{Watching, note_keys};
+use super::{BoxFuture, Origin};
+use super::{Executor, Transport};
+use crate::socket::End;
+use crate::stats::statistics::{Counter, Finished, Timer};
+use base::{DbId, Wait, Waits};
+use commands::engine::hot_keys::Cost;
+use commands::engine::level::Level;
+use commands::engine::run::{self, Engine, Moment, Ran, Resolved, Scratch, Verdict};
+use commands::engine::slices::{Begun, Slice};
+use commands::groups::table;
+use commands::{Await, Flags, Flow, Scope, Session};
+use journal::Position;
+use keyspace::Lookups;
+use std::cell::Cell;
+use std::sync::Arc;
+use std::time::Duration;
+use wire::args::Args;
+use wire::reply::Reply;
+
+/// How often a detached executor checks whether a slow script has ended.
+const BUSY_PAUSE: Duration = Duration::from_millis(20);
+
+/// How far a command has come without waiting.
+pub(crate) enum Progress {
+    /// To its end.
+    Finished,
+    /// It has not begun: it may have to wait first, or is refused.
+    NotBegun,
+    /// It has run, and must wait, or something is to be done after it.
+    Stopped {
+        /// Where its reply begins.
+        start: usize,
+        /// What earlier replies have revealed.
+        revealed: Position,
+        /// `Err` if it must run again.
+        ran: Result<Flow, Ran>,
+    },
+}
+
+impl Executor {
+    /// Runs a command as far as it goes without waiting, which nearly always is to its end: then nothing else has to be
+    /// done, and no future is made. [`Executor::finish`] does the rest.
+    #[inline]
+    pub(crate) fn try_execute(
+        &mut self,
+        args: &Args<'_>,
+        resolved: &Result<Resolved, commands::Error>,
+        moment: &mut Moment,
+    ) -> Progress {
+        let Ok(resolved) = resolved else { return Progress::NotBegun };
+        if self.may_have_to_wait() || self.server.scripts().is_busy() || !self.session.is_replied_to() {
+            return Progress::NotBegun;
+        }
+        self.weigh_again(moment);
+        let (start, revealed) = (self.out.len(), self.session.revealed);
+        match self.try_run(resolved, args, moment) {
+            Ok(Flow::Done) if !self.has_more_to_do() => Progress::Finished,
+            ran => Progress::Stopped { start, revealed, ran },
+        }
+    }
+
+    /// Whether [`Executor::finish`] has anything to do after a command that is done.
+    #[inline]
+    fn has_more_to_do(&self) -> bool {
+        !self.scratch.ready.is_empty()
+            || self.scratch.grown_bytes != 0
+            || self.session.level != Level::Quorum
+            || !self.session.is_replied_to()
+            || self.client.feed.is_waiting()
+            || self.is_over_output_limit()
+    }
+
+    /// Earlier commands may have taken or freed memory since the moment began.
+    #[inline]
+    fn weigh_again(&self, moment: &mut Moment) {
+        if moment.weighs || moment.refuse_growth.is_some() {
+            moment.refuse_growth = self.server.node.refuse_growth();
+        }
+    }
+
+    /// [`Executor::finish`] behind a pointer, which keeps the futures of protocols small.
+    pub(super) fn finish_boxed<'f>(
+        &'f mut self,
+        progress: Progress,
+        args: Args<'f>,
+        resolved: &'f Result<Resolved, commands::Error>,
+        moment: &'f mut Moment,
+        transport: &'f mut dyn Transport,
+    ) -> BoxFuture<'f, Result<Option<End>, End>> {
+        Box::pin(self.finish(progress, args, resolved, moment, transport))
+    }
+
+    /// Continues a command until its handler has returned, and serves the clients that waited for its keys. Returns where
+    /// its reply begins, what earlier replies have revealed, and what the handler asks for; `None` if it had finished.
+    #[inline]
+    pub(super) async fn run_to_flow(
+        &mut self,
+        progress: Progress,
+        args: &Args<'_>,
+        resolved: &Result<Resolved, commands::Error>,
+        moment: &mut Moment,
+        transport: &mut dyn Transport,
+    ) -> Result<Option<(usize, Position, Flow)>, End> {
+        let ran = match progress {
+            Progress::Finished => return Ok(None),
+            Progress::NotBegun => Box::pin(self.execute_in_turn(args, resolved, moment, transport)).await?,
+            Progress::Stopped { start, revealed, ran: Ok(flow) } => (start, revealed, flow),
+            Progress::Stopped { start, revealed, ran: Err(ran) } => {
+                let resolved = resolved.as_ref().expect("only a known command has run");
+                let flow = Box::pin(self.finish_after_waiting(ran, start, resolved, args, moment, transport)).await?;
+                (start, revealed, flow)
+            }
+        };
+        if !self.scratch.ready.is_empty() {
+            Box::pin(self.serve_waiters(moment)).await;
+        }
+        // After blocked clients were served: what they removed needs no memory any more.
+        if self.scratch.grown_bytes != 0 {
+            self.server.node.note_growth(std::mem::take(&mut self.scratch.grown_bytes));
+        }
+        Ok(Some(ran))
+    }
+
+    /// Completes a command that [`Executor::try_execute`] did not finish, and waits if it must. Returns `Some` if the
+    /// connection ends after the reply.
+    pub(crate) async fn finish(
+        &mut self,
+        progress: Progress,
+        args: Args<'_>,
+        resolved: &Result<Resolved, commands::Error>,
+        moment: &mut Moment,
+        transport: &mut dyn Transport,
+    ) -> Result<Option<End>, End> {
+        let Some((mut start, revealed, flow)) = self.run_to_flow(progress, &args, resolved, moment, transport).await?
+        else {
+            return Ok(None);
+        };
+        let mut is_push = false;
+        let end = match flow {
+            Flow::Done => None,
+            Flow::Close => {
+                self.client.close();
+                Some(End::Closed)
+            }
+            Flow::Subscribed => {
+                is_push = true;
+                // Otherwise the messages are published elsewhere.
+                (!self.server.serves_waiting()).then_some(End::Killed)
+            }
+            Flow::Unsubscribed => {
+                is_push = true;
+                self.take_feed_before(start);
+                None
+            }
+            Flow::Await(Await::AtLevel(level)) => return self.execute_at(level, args.skip(2), moment, transport).await,
+            Flow::Await(what) => {
+                let waited = matches!(what, Await::Keys(_));
+                let end = Box::pin(self.await_for(what, transport)).await?;
+                // A RESP connection has sent the replies that were in `out` before the wait.
+                if self.origin == Origin::Resp {
+                    start = 0;
+                }
+                if let Ok(resolved) = resolved
+                    && waited
+                    && self.origin != Origin::Maintenance
+                {
+                    let (client, reply) = (&*self.client, &self.out[start..]);
+                    let verdict = Verdict::of_reply(reply);
+                    let finished =
+                        Finished { resolved, args: &args, client, reply, apart_bytes: 0, verdict, waits: false };
+                    self.server.statistics.finish_waiting(self.ran_ns, &finished);
+                }
+                self.refresh_clock(moment);
+
+                end
+            }
+            Flow::Begun(_) => unreachable!("a reply in slices was completed above"),
+        };
+        if self.session.level != Level::Quorum {
+            Box::pin(self.reach_level(start, revealed)).await?;
+        }
+        if !self.session.end_reply() && !is_push {
+            self.out.truncate(start);
+            self.scratch.apart.truncate(start);
+        }
+        if self.client.feed.is_waiting() {
+            self.take_feed();
+        }
+        self.check_output_limit()?;
+        Ok(end)
+    }
+
+    /// Runs a command, after it has waited until it may run, or refuses it. Returns where its reply begins, and what earlier
+    /// replies have revealed.
+    #[cold]
+    async fn execute_in_turn(
+        &mut self,
+        args: &Args<'_>,
+        resolved: &Result<Resolved, commands::Error>,
+        moment: &mut Moment,
+        transport: &mut dyn Transport,
+    ) -> Result<(usize, Position, Flow), End> {
+        // No client could retry after BUSY, so the command waits for the script.
+        while self.is_detached() && self.server.scripts().is_busy() {
+            tokio::time::sleep(BUSY_PAUSE).await;
+            self.refresh_clock(moment);
+        }
+        let refused = match resolved {
+            Ok(resolved) if self.may_have_to_wait() => self.wait_for_turn(resolved, args, moment, transport).await?,
+            Ok(_) => None,
+            Err(_) if is_http(args.at(0)) => {
+                tracing::warn!(client = self.client.id(), "an HTTP request on the RESP port: connection closed");
+                return Err(End::Protocol);
+            }
+            Err(_) => None,
+        };
+        self.weigh_again(moment);
+        self.session.begin_reply();
+        let (start, revealed) = (self.out.len(), self.session.revealed);
+        let flow = match resolved {
+            Ok(resolved) => match refused.or_else(|| self.busy_error(resolved)) {
+                None => match self.try_run(resolved, args, moment) {
+                    Ok(flow) => flow,
+                    Err(ran) => self.finish_after_waiting(ran, start, resolved, args, moment, transport).await?,
+                },
+                Some(error) => {
+                    let error = self.session.turn_away(resolved.spec, error);
+                    self.refuse(args, error.reply())
+                }
+            },
+            Err(error) => self.refuse(args, error.reply()),
+        };
+        Ok((start, revealed, flow))
+    }
+
+    /// Appends waiting pushes to the replies.
+    #[cold]
+    pub(crate) fn take_feed(&mut self) {
+        let revealed = self.client.feed.take_into(&mut self.out);
+        self.session.revealed = self.session.revealed.max(revealed);
+        self.has_pushes = true;
+    }
+
+    /// As [`Executor::take_feed`], but in front of the replies from `start` on.
+    #[cold]
+    fn take_feed_before(&mut self, start: usize) {
+        let replies = self.out.split_off(start);
+        self.take_feed();
+        self.out.extend_from_slice(&replies);
+    }
+
+    /// The error reply while a slow script blocks other commands.
+    fn busy_error(&self, resolved: &Resolved) -> Option<commands::Error> {
+        let scripts = self.server.scripts();
+        if !scripts.is_busy() || self.is_detached() || resolved.spec.flags.has(Flags::RUNS_WHEN_BUSY) {
+            return None;
+        }
+        scripts.busy_error()
+    }
+
+    /// Replies with an error to a command that cannot run. Before AUTH, a client does not learn which commands exist.
+    #[cold]
+    pub(super) fn refuse(&mut self, args: &Args<'_>, error: &str) -> Flow {
+        let is_open = |row: commands::engine::table::Row| row.spec.flags.has(Flags::NO_AUTH);
+        let may_know = self.session.is_authenticated || table().find(args.at(0)).is_some_and(is_open);
+        let error = if may_know { error } else { "NOAUTH Authentication required." };
+        self.server.statistics.refused(args, error);
+        self.session.refused();
+        self.reply_error(error);
+        Flow::Done
+    }
+
+    /// Runs a command. Returns `Err` if the connection must wait before the command can finish.
+    #[inline]
+    fn try_run(&mut self, resolved: &Resolved, args: &Args<'_>, moment: &Moment) -> Result<Flow, Ran> {
+        if self.is_watched() {
+            return self.try_run_watched(resolved, args, moment);
+        }
+        let (start, ran) = self.run_once(*resolved, *args, moment);
+        self.conclude(ran, start, resolved, args)
+    }
+
+    /// Whether MONITOR, HOTKEYS or OBJECT FREQ wants to see this executor's commands.
+    #[inline]
+    fn is_watched(&self) -> bool {
+        self.server.clients.monitors().is_watched() && self.origin != Origin::Maintenance
+    }
+
+    /// As [`Executor::try_run`], for MONITOR, HOTKEYS and OBJECT FREQ.
+    #[cold]
+    fn try_run_watched(&mut self, resolved: &Resolved, args: &Args<'_>, moment: &Moment) -> Result<Flow, Ran> {
+        // Commands that EXEC runs are shown before EXEC itself.
+        if resolved.spec.scope != Scope::Queued {
+            self.show(*resolved, args);
+        }
+        let (db, begun) = (self.session.db, self.timer);
+        let (start, ran) = self.run_once(*resolved, *args, moment);
+        let is_queued = matches!(ran, Ran::Queued);
+        let flow = self.conclude(ran, start, resolved, args)?;
+        if !is_queued {
+            self.note_use(resolved, args, db, begun, start);
+        }
+        Ok(flow)
+    }
+
+    /// Notes the keys of a command that has run since `begun`, and whose reply begins at `start`.
+    #[cold]
+    fn note_use(&self, resolved: &Resolved, args: &Args<'_>, db: DbId, begun: Timer, start: usize) {
+        let reply_bytes = self.out.len() - start + self.scratch.apart.bytes();
+        let net_bytes = (args.iter().map(<[u8]>::len).sum::<usize>() + reply_bytes) as u64;
+        note_keys(&self.server, resolved, args, db, Cost { run_ns: begun.until(self.timer), net_bytes });
+    }
+
+    /// Continues where [`Executor::try_run`] stopped: waits, and runs the command again, until it has finished.
+    #[cold]
+    async fn finish_after_waiting(
+        &mut self,
+        mut ran: Ran,
+        mut start: usize,
+        resolved: &Resolved,
+        args: &Args<'_>,
+        moment: &mut Moment,
+        transport: &mut dyn Transport,
+    ) -> Result<Flow, End> {
+        let mut waits = Waits::default();
+        loop {
+            let begun_ns = env::monotonic_ns();
+            let again = match ran {
+                Ran::Done { flow: Flow::Begun(begun), .. } => self.finish_slices(begun, moment).await?,
+                Ran::Spilled(wanted) => {
+                    let node = Arc::clone(&self.server.node);
+                    if let Err(error) = node.fetch(wanted).await {
+                        tracing::error!(%error, "a spilled value cannot be read back");
+                        let error = run::unfetched(&mut self.session, *resolved, &error);
+                        return Ok(self.fail(&error));
+                    }
+                    waits += Waits::of(Wait::Disk, env::monotonic_ns().saturating_sub(begun_ns));
+                    *moment = self.moment();
+                    None
+                }
+                Ran::Elsewhere => {
+                    if let Some(error) = self.wait_for_leader(resolved, args, transport).await? {
+                        return Ok(self.fail(&error));
+                    }
+                    waits += Waits::of(Wait::Network, env::monotonic_ns().saturating_sub(begun_ns));
+                    *moment = self.moment();
+                    None
+                }
+                Ran::Done { .. } | Ran::Queued => unreachable!("nothing waits for what has ended"),
+            };
+            // The task may go on another thread, where the slow log looks for them.
+            env::carry_waits(waits);
+            if let Some(last) = again {
+                ran = last;
+            } else {
+                (start, ran) = self.run_once(*resolved, *args, moment);
+            }
+            let begun = self.timer;
+            match self.conclude(ran, start, resolved, args) {
+                Ok(flow) => {
+                    if self.is_watched() {
+                        self.note_use(resolved, args, self.session.db, begun, start);
+                    }
+                    return Ok(flow);
+                }
+                Err(unfinished) => ran = unfinished,
+            }
+        }
+    }
+
+    /// Replies with an error to a command that had begun.
+    fn fail(&mut self, error: &commands::Error) -> Flow {
+        self.reply_error(error.reply());
+        self.session.takes_slices = true;
+        Flow::Done
+    }
+
+    /// Counts a finished command and passes its leftovers on. Returns `Err` if the command has not finished.
+    #[inline]
+    fn conclude(&mut self, ran: Ran, start: usize, resolved: &Resolved, args: &Args<'_>) -> Result<Flow, Ran> {
+        if self.session.transaction.is_some() || self.client.has_transaction() {
+            self.client.set_transaction(self.session.transaction.as_deref());
+        }
+        let server = &self.server;
+        let (flow, revealed, verdict) = match ran {
+            Ran::Done { flow: Flow::Begun(_), .. } | Ran::Spilled(_) | Ran::Elsewhere => return Err(ran),
+            Ran::Done { flow, revealed, wrote, verdict } => {
+                if wrote && revealed < self.session.written {
+                    self.written_first = self.written_first.max(self.session.written);
+                }
+                (flow, revealed, verdict)
+            }
+            Ran::Queued => {
+                self.client.end_command(env::monotonic_ns());
+                return Ok(Flow::Done);
+            }
+        };
+        self.session.revealed = self.session.revealed.max(revealed);
+        if resolved.spec.scope == Scope::Queued && server.clients.monitors().is_watched() {
+            self.show(*resolved, args);
+        }
+        let lookups = std::mem::take(&mut self.scratch.lookups);
+        if self.origin != Origin::Maintenance {
+            let (client, reply) = (&*self.client, &self.out[start..]);
+            let waits = matches!(flow, Flow::Await(Await::Keys(_)));
+            let apart_bytes = self.scratch.apart.bytes();
+            let finished = Finished { resolved, args, client, reply, apart_bytes, verdict, waits };
+            let ended = server.statistics.finish(self.timer, &finished);
+            if waits {
+                self.ran_ns = self.timer.until(ended);
+            }
+            self.timer = ended;
+            server.statistics.count_lookups(lookups);
+        }
+        if !self.scratch.garbage.is_empty() {
+            server.node.discard(std::mem::take(&mut self.scratch.garbage));
+        }
+        self.session.takes_slices = true;
+        Ok(flow)
+    }
+
+    /// Writes the rest of a reply slice by slice. Other tasks run before each slice, and that time does not count as
+    /// the command's. Returns `None` if the key changed: then the command must run again, and takes no slices until it
+    /// has finished.
+    #[cold]
+    async fn finish_slices(&mut self, mut begun: Box<Begun>, moment: &mut Moment) -> Result<Option<Ran>, End> {
+        loop {
+            let stopped = self.server.statistics.timer();
+            tokio::task::yield_now().await;
+            if self.client.was_killed() {
+                return Err(End::Killed);
+            }
+            *moment = self.moment();
+            self.timer = self.timer.without(stopped, self.server.statistics.timer());
+            match self.with_engine(|engine, _, out, scratch| begun.next_slice(engine, moment, out, scratch)) {
+                Slice::More => self.check_output_limit()?,
+                Slice::Last { revealed } => {
+                    self.session.forget_caching();
+                    let (flow, verdict) = (Flow::Done, Verdict::Answered);
+                    return Ok(Some(Ran::Done { flow, revealed, wrote: false, verdict }));
+                }
+                Slice::Changed => {
+                    self.scratch.lookups = Lookups::default();
+                    self.session.takes_slices = false;
+                    return Ok(None);
+                }
+            }
+        }
+    }
+
+    /// Serves clients that wait for keys which the last command made ready.
+    #[cold]
+    async fn serve_waiters(&mut self, moment: &Moment) {
+        self.server.serve_waiters(moment, &mut self.scratch).await;
+    }
+
+    /// Runs a command until it finishes or must wait. Returns where its reply begins.
+    #[inline]
+    fn run_once(&mut self, resolved: Resolved, args: Args<'_>, moment: &Moment) -> (usize, Ran) {
+        self.client.begin_command(resolved.number());
+        let start = self.out.len();
+        let ran = self.with_engine(|engine, session, out, scratch| {
+            run::run(engine, resolved, session, args, moment, out, scratch)
+        });
+        (start, ran)
+    }
+
+    #[inline]
+    fn with_engine<R>(&mut self, work: impl FnOnce(Engine<'_>, &mut Session, &mut Vec<u8>, &mut Scratch) -> R) -> R {
+        let server = &*self.server;
+        let observer = Watching { server, client: &self.client, timer: Cell::new(self.timer) };
+        let (keyspace, journal) = (&server.node.keyspace, &server.node.journal);
+        let engine = Engine { table: table(), keyspace, journal, host: server.host(), observer: &observer };
+        work(engine, &mut self.session, &mut self.out, &mut self.scratch)
+    }
+
+    fn check_output_limit(&self) -> Result<(), End> {
+        if !self.is_over_output_limit() {
+            return Ok(());
+        }
+        self.server.statistics.count(Counter::OutputLimitReached, 1);
+        Err(End::OverLimit)
+    }
+
+    /// Whether replies that were not sent yet are more than client-output-buffer-limit allows.
+    #[inline]
+    fn is_over_output_limit(&self) -> bool {
+        let limit = self.server.output_bytes_max();
+        // Pushes have limits of their own.
+        limit != 0 && limit < self.out.len() + self.scratch.apart.bytes() && !self.has_pushes && !self.is_detached()
+    }
+
+    /// Appends an error to the replies.
+    pub(crate) fn reply_error(&mut self, message: &str) {
+        Reply::new(&mut self.out, self.session.protocol).error(message);
+    }
+}
+
+/// Whether an unknown command is the start of an HTTP request or one of its headers. An attacker can make a browser
+/// send requests to this port, and none of their lines may run as commands (as Redis's `securityWarningCommand`).
+fn is_http(name: &[u8]) -> bool {
+    name.eq_ignore_ascii_case(b"post") || name.eq_ignore_ascii_case(b"host:")
+}

@@ -1,0 +1,400 @@
+//! Waiting: in blocking commands, for the end of CLIENT PAUSE, for memory, for the cluster's leader.
+//!
+//! While a command waits, its [`Transport`] watches for a disconnect. A RESP connection also sends pushes.
+//!
+//! Invariants: once a connection stops waiting for keys, no queue contains it. A connection waits only on a node where
+//! what it waits for can happen: in a cluster, on the leader.
+
+use super::Executor;
+use super::{BoxFuture, Origin};
+use crate::Server;
+use crate::backup;
+use crate::cluster::{self, Changed};
+use crate::socket::{End, Socket};
+use commands::Debugging;
+use commands::engine::host::Unblock;
+use commands::engine::run::{Moment, Resolved};
+use commands::engine::waiting::{Outcome, Waiter};
+use commands::{Await, Flags, Scope};
+use journal::Position;
+use keyspace::Needs;
+use node::Node;
+use std::future::{poll_fn, ready};
+use std::pin::{Pin, pin};
+use std::sync::Arc;
+use std::task::{Context, Poll};
+use std::time::Duration;
+use wire::args::Args;
+use wire::reply::Reply;
+
+/// While memory is far over its limit, each write waits this long.
+const CROWDED_PAUSE: Duration = Duration::from_millis(2);
+/// A command waits this long for a leader. An election usually takes 1 to 3 seconds.
+const LEADER_WAIT_MAX: Duration = Duration::from_secs(10);
+/// The error when no leader was elected in time.
+pub const NO_LEADER: &str =
+    "CLUSTERDOWN no member leads: a majority of the voting members must run and reach each other";
+
+/// What an executor needs from a connection while a command waits.
+pub trait Transport: Send {
+    /// Returns when the client has disconnected.
+    fn poll_disconnect(&mut self, ctx: &mut Context<'_>) -> Poll<End>;
+
+    /// Sends the replies so far. By default the executor keeps them, for the protocol to translate.
+    fn flush<'f>(&'f mut self, _: &'f mut Executor) -> BoxFuture<'f, Result<(), End>> {
+        Box::pin(ready(Ok(())))
+    }
+
+    /// Runs a script under the debugger. Returns `Some` if the connection ends afterwards.
+    fn debug<'f>(
+        &'f mut self,
+        executor: &'f mut Executor,
+        _: &'f Debugging,
+    ) -> BoxFuture<'f, Result<Option<End>, End>> {
+        executor.reply_error("ERR a script is debugged over RESP only");
+        Box::pin(ready(Ok(None)))
+    }
+}
+
+impl Transport for Socket {
+    fn poll_disconnect(&mut self, ctx: &mut Context<'_>) -> Poll<End> {
+        Socket::poll_disconnect(self, ctx)
+    }
+}
+
+/// The transport of commands that wait on although their client disconnects.
+pub(super) struct NoSocket;
+
+impl Transport for NoSocket {
+    fn poll_disconnect(&mut self, _: &mut Context<'_>) -> Poll<End> {
+        Poll::Pending
+    }
+}
+
+impl Executor {
+    /// Whether [`Executor::wait_for_turn`] must be called.
+    #[inline]
+    pub(super) fn may_have_to_wait(&self) -> bool {
+        self.server.clients.is_pausing() || self.server.node.is_crowded() || self.server.node.is_away()
+    }
+
+    /// Waits while this node does not lead, while CLIENT PAUSE holds the command back, and briefly while memory is far
+    /// over its limit. Returns the reply if the command cannot run here.
+    pub(super) async fn wait_for_turn(
+        &mut self,
+        resolved: &Resolved,
+        args: &Args<'_>,
+        moment: &mut Moment,
+        transport: &mut dyn Transport,
+    ) -> Result<Option<commands::Error>, End> {
+        if let Some(cluster) = self.server.node.cluster.as_ref().filter(|cluster| !cluster.serves()) {
+            let may_run = match self.session.needs(resolved.spec.flags) {
+                Needs::AnyNode => cluster.is_readable(),
+                Needs::Leader => self.session.is_about_node(resolved.spec),
+            };
+            if !may_run && let Some(error) = self.wait_for_leader(resolved, args, transport).await? {
+                return Ok(Some(error));
+            }
+        }
+        let flags = self.session.flags_of(resolved.spec);
+        let is_write = flags.has(Flags::WRITE);
+        if self.server.clients.is_pausing() && !resolved.spec.flags.has(Flags::UNPAUSED) {
+            let (scripts, keyspace) = (self.server.scripts(), &self.server.node.keyspace);
+            let is_held = match resolved.spec.scope {
+                Scope::Script => commands::flags_of(scripts, keyspace, resolved.spec, args).is_held(),
+                _ => flags.is_held(),
+            };
+            self.wait_for_unpause(is_held, transport).await?;
+            self.refresh_clock(moment);
+        }
+        if is_write && self.server.node.is_crowded() {
+            transport.flush(self).await?;
+            tokio::time::sleep(CROWDED_PAUSE).await;
+            self.refresh_clock(moment);
+        }
+        Ok(None)
+    }
+
+    /// Reads the clock again, after a command has waited.
+    pub(super) fn refresh_clock(&mut self, moment: &mut Moment) {
+        *moment = self.moment();
+        self.timer = self.server.statistics.timer();
+    }
+
+    /// Returns once this node leads its cluster and can run the command (`None`), or the reply that sends the client to
+    /// the leader or says that there is none.
+    ///
+    /// # Errors
+    /// `HandedOver`: another node leads and must run the command. If a transaction is open here, the connection ends
+    /// instead.
+    #[cold]
+    pub(super) async fn wait_for_leader(
+        &mut self,
+        resolved: &Resolved,
+        args: &Args<'_>,
+        transport: &mut dyn Transport,
+    ) -> Result<Option<commands::Error>, End> {
+        let node = Arc::clone(&self.server.node);
+        let Some(cluster) = &node.cluster else { return Ok(None) };
+        if self.is_detached() {
+            return Err(End::HandedOver);
+        }
+        transport.flush(self).await?;
+        let Ok(leader) = self.unless_killed(transport, tokio::time::timeout(LEADER_WAIT_MAX, cluster.led())).await?
+        else {
+            return Ok(Some(commands::Error::text(NO_LEADER)));
+        };
+        match self.redirect(resolved, args) {
+            _ if leader == cluster.me() => Ok(None),
+            // A request of another protocol has the whole transaction in it.
+            _ if self.session.transaction.is_some() && self.origin == Origin::Resp => Err(End::Killed),
+            Some(redirect) => Ok(Some(redirect)),
+            None => Err(End::HandedOver),
+        }
+    }
+
+    async fn wait_for_unpause(&mut self, is_write: bool, transport: &mut dyn Transport) -> Result<(), End> {
+        if !self.server.clients.is_paused(is_write) {
+            return Ok(());
+        }
+        transport.flush(self).await?;
+        let server = Arc::clone(&self.server);
+        let client = Arc::clone(&self.client);
+        self.unless_killed(transport, server.clients.unpaused(&client, is_write)).await
+    }
+
+    /// Waits for `what`, but ends if the connection is killed or the client disconnects. Pushes are sent meanwhile.
+    pub(super) async fn unless_killed<T>(
+        &mut self,
+        transport: &mut dyn Transport,
+        what: impl Future<Output = T>,
+    ) -> Result<T, End> {
+        let mut what = pin!(what);
+        loop {
+            if let Some(done) = self.unless_killed_or_pushed(transport, what.as_mut()).await? {
+                return Ok(done);
+            }
+            self.take_feed();
+            transport.flush(self).await?;
+        }
+    }
+
+    /// As [`Executor::unless_killed`], but returns `None` when pushes wait to be sent.
+    pub(super) async fn unless_killed_or_pushed<T>(
+        &mut self,
+        transport: &mut dyn Transport,
+        mut what: Pin<&mut impl Future<Output = T>>,
+    ) -> Result<Option<T>, End> {
+        let client = &self.client;
+        poll_fn(|ctx| {
+            if client.is_killed(ctx) {
+                return Poll::Ready(Err(End::Killed));
+            }
+            if let Poll::Ready(done) = what.as_mut().poll(ctx) {
+                return Poll::Ready(Ok(Some(done)));
+            }
+            if client.feed.is_waiting() {
+                return Poll::Ready(Ok(None));
+            }
+            transport.poll_disconnect(ctx).map(Err)
+        })
+        .await
+    }
+
+    /// Waits for `what` as a blocking command does. Returns `None` if it did not come in time, or after CLIENT UNBLOCK.
+    ///
+    /// # Errors
+    /// `HandedOver`: what clients wait for happens on another node.
+    pub async fn wait_for<T>(
+        &mut self,
+        transport: &mut dyn Transport,
+        limit: Duration,
+        what: impl Future<Output = T>,
+    ) -> Result<Option<T>, End> {
+        let (client, server) = (Arc::clone(&self.client), Arc::clone(&self.server));
+        let waited = async {
+            if server.serves_waiting() {
+                Ok(tokio::time::timeout(limit, what).await.ok())
+            } else {
+                Err(End::HandedOver)
+            }
+        };
+        self.unless_killed(transport, client.blocked(waited)).await?.unwrap_or(Ok(None))
+    }
+
+    /// Waits in a blocking command; 0 milliseconds are for ever. Returns false if CLIENT UNBLOCK ended the wait with an
+    /// error, which is then the reply.
+    async fn blocked(
+        &mut self,
+        transport: &mut dyn Transport,
+        timeout_ms: u64,
+        what: impl Future<Output = ()>,
+    ) -> Result<bool, End> {
+        let (client, server) = (Arc::clone(&self.client), Arc::clone(&self.server));
+        let waited = async {
+            let may_wait = 0 < timeout_ms || server.serves_waiting();
+            if may_wait { Ok(within(timeout_ms, what).await) } else { Err(End::Killed) }
+        };
+        match self.unless_killed(transport, client.blocked(waited)).await? {
+            Ok(Err(end)) => Err(end),
+            Ok(Ok(_)) | Err(Unblock::Timeout) => Ok(true),
+            Err(Unblock::Error) => {
+                self.reply_error("UNBLOCKED client unblocked via CLIENT UNBLOCK");
+                Ok(false)
+            }
+        }
+    }
+
+    /// Does what the handler asked for, and writes the command's reply.
+    pub(super) async fn await_for(&mut self, what: Await, transport: &mut dyn Transport) -> Result<Option<End>, End> {
+        let server = Arc::clone(&self.server);
+        let _queued = match &what {
+            Await::Keys(waiter) => Some(Queued { server: &server, waiter }),
+            _ => None,
+        };
+        let written = self.session.written;
+        transport.flush(self).await?;
+        match what {
+            Await::Durable { local_count, replica_count, timeout_ms } => {
+                let node = Arc::clone(&server.node);
+                let wait = async move {
+                    if local_count > 0 {
+                        // If the sync fails, the process stops, and the client notices the closed connection.
+                        drop(node.durable(written).await);
+                    }
+                    replicas(&node, written, replica_count).await;
+                };
+                if self.blocked(transport, timeout_ms, wait).await? {
+                    let local = i64::from(written <= server.node.journal.durable());
+                    let count = replicas(&server.node, written, 0).await;
+                    let mut reply = Reply::new(&mut self.out, self.session.protocol);
+                    reply.array(2);
+                    reply.integer(local);
+                    reply.integer(count);
+                }
+            }
+            Await::Replicas { replica_count, timeout_ms } => {
+                let wait = async { _ = replicas(&server.node, written, replica_count).await };
+                if self.blocked(transport, timeout_ms, wait).await? {
+                    let count = replicas(&server.node, written, 0).await;
+                    Reply::new(&mut self.out, self.session.protocol).integer(count);
+                }
+            }
+            Await::Keys(ref waiter) => self.wait_for_keys(waiter, transport).await?,
+            Await::Checkpoint => {
+                let node = Arc::clone(&server.node);
+                let saved = tokio::task::spawn_blocking(move || node.checkpoint_now()).await;
+                match saved {
+                    Ok(Ok(())) => Reply::new(&mut self.out, self.session.protocol).ok(),
+                    Ok(Err(error)) => self.reply_error(&format!("ERR {error}")),
+                    Err(_) => self.reply_error("ERR the checkpoint was interrupted"),
+                }
+            }
+            Await::Backup(ref target) => {
+                let (server, target) = (Arc::clone(&server), target.clone());
+                let done = tokio::task::spawn_blocking(move || backup::write(&server, &target)).await;
+                match done {
+                    Ok(Ok(written)) => written.tell(&mut Reply::new(&mut self.out, self.session.protocol)),
+                    Ok(Err(why)) => self.reply_error(&format!("ERR {why}")),
+                    Err(_) => self.reply_error("ERR the backup was interrupted"),
+                }
+            }
+            Await::Sleep { duration_ms } => {
+                self.unless_killed(transport, tokio::time::sleep(Duration::from_millis(duration_ms))).await?;
+                Reply::new(&mut self.out, self.session.protocol).ok();
+            }
+            Await::Leader => return Err(End::HandedOver),
+            Await::AtLevel(_) => unreachable!("`execute` runs the command at that level"),
+            Await::Cluster(request) => {
+                let changed = self.unless_killed(transport, cluster::change(&server, request)).await?;
+                // All earlier replies have been sent. This node may no longer lead.
+                self.begin_turn();
+                match changed {
+                    Ok(Changed::Done) => Reply::new(&mut self.out, self.session.protocol).ok(),
+                    Ok(Changed::Elsewhere) => return Err(End::HandedOver),
+                    Err(error) => self.reply_error(&error),
+                }
+            }
+            Await::Debug(ref debugging) => return transport.debug(self, debugging).await,
+            Await::Shutdown { checkpoint } => {
+                server.stop(checkpoint);
+                return Ok(Some(End::Closed));
+            }
+        }
+        Ok(None)
+    }
+
+    /// Waits until the client that changes a key has run the waiting command. Then takes over its reply.
+    ///
+    /// # Errors
+    /// `HandedOver`: keys change on another node, which must run the command.
+    async fn wait_for_keys(&mut self, waiter: &Waiter, transport: &mut dyn Transport) -> Result<(), End> {
+        let (client, server) = (Arc::clone(&self.client), Arc::clone(&self.server));
+        let is_detached = self.is_detached();
+        let served = async {
+            if !server.serves_waiting() {
+                return Err(End::HandedOver);
+            }
+            tokio::select! {
+                biased;
+                outcome = within(waiter.timeout_ms(), waiter.served()) => Ok(outcome),
+                // Registered connections are closed instead.
+                () = server.deposed(), if is_detached => Err(End::HandedOver),
+            }
+        };
+        let ended = self.unless_killed(transport, client.blocked(served)).await?;
+        let (outcome, how) = match ended {
+            Ok(Ok(Some(outcome))) => (Some(outcome), Unblock::Timeout),
+            Ok(Ok(None)) => (waiter.leave().await, Unblock::Timeout),
+            // It may have been served before this node stopped leading.
+            Ok(Err(end)) => (Some(waiter.leave().await.ok_or(end)?), Unblock::Timeout),
+            Err(how) => (waiter.leave().await, how),
+        };
+        match (outcome, how) {
+            (Some(Outcome { reply, revealed, written, refused_by }), _) => {
+                if let Some(number) = refused_by {
+                    self.server.statistics.failed_late(number, &reply);
+                }
+                self.out.extend_from_slice(&reply);
+                self.session.revealed = self.session.revealed.max(revealed);
+                self.session.written = self.session.written.max(written);
+                if revealed < written {
+                    self.written_first = self.written_first.max(written);
+                }
+            }
+            (None, Unblock::Timeout) => Reply::new(&mut self.out, self.session.protocol).null_array(),
+            (None, Unblock::Error) => self.reply_error("UNBLOCKED client unblocked via CLIENT UNBLOCK"),
+        }
+        Ok(())
+    }
+}
+
+/// Removes a waiter from all queues when it is dropped.
+struct Queued<'a> {
+    server: &'a Server,
+    waiter: &'a Waiter,
+}
+
+impl Drop for Queued<'_> {
+    fn drop(&mut self) {
+        self.waiter.withdraw(&self.server.node.keyspace);
+    }
+}
+
+/// Waits until this many other members have everything before `written` on disk. Returns how many have. A single node
+/// has no other members, so any number above 0 waits for ever.
+async fn replicas(node: &Node, written: Position, replica_count: i64) -> i64 {
+    match &node.cluster {
+        Some(cluster) => cluster.copies(written, usize::try_from(replica_count).unwrap_or(0)).await as i64,
+        None if replica_count <= 0 => 0,
+        None => std::future::pending().await,
+    }
+}
+
+/// Waits for `what`, but no longer than `timeout_ms`; 0 is for ever.
+async fn within<T>(timeout_ms: u64, what: impl Future<Output = T>) -> Option<T> {
+    match timeout_ms {
+        0 => Some(what.await),
+        _ => tokio::time::timeout(Duration::from_millis(timeout_ms), what).await.ok(),
+    }
+}

@@ -1,0 +1,42 @@
+//! A running server, apart from its protocols other than RESP.
+//!
+//! | to understand | start at |
+//! |---|---|
+//! | the state that all connections share | [`Server`]; [`open`] and [`live_settings`] set it up |
+//! | how a command runs | [`executor`]; [`host`] has what commands need from the server |
+//! | a connection | [`listener`], [`socket`], [`protocol`], `resp`; [`clients`] lists all of them |
+//! | the bytes of blobs | [`blob_io`] |
+//! | users and TLS | [`users`], [`tls`], [`browser`] |
+//! | the port between nodes, and forwarding to the leader | [`cluster`] |
+//! | backups and point-in-time recovery | [`backup`] |
+//! | INFO, metrics, the slow log | [`stats`] |
+//!
+//! Deliberately not here: data (`keyspace`), what commands do (`commands`), the node's own threads (`node`).
+
+pub mod backup;
+pub mod blob_io;
+pub mod browser;
+pub mod clients;
+pub mod cluster;
+pub mod data_dir;
+pub mod deleted_users;
+pub mod executor;
+pub mod feed;
+pub mod host;
+pub mod idle_uploads;
+pub mod listener;
+pub mod live_settings;
+pub mod open;
+pub mod pause;
+pub mod pem_file;
+pub mod protocol;
+pub mod redis_files;
+mod resp;
+mod server;
+pub mod signals;
+pub mod socket;
+pub mod stats;
+pub mod tls;
+pub mod users;
+
+pub use self::server::Server;

@@ -1,0 +1,392 @@
+//! Ports: accepts connections of every protocol, with and without TLS, refuses them beyond `maxclients`, and closes
+//! idle ones.
+
+use crate::Server;
+use crate::clients::Client;
+use crate::protocol::Accepted;
+use crate::socket::{self, Stream};
+use crate::stats::statistics::Counter;
+use config::{Port, Settings};
+use socket2::{Domain, Protocol, SockRef, Socket, TcpKeepalive, Type};
+use std::fmt;
+use std::future::poll_fn;
+use std::io;
+use std::net::{IpAddr, Shutdown, SocketAddr, UdpSocket};
+use std::sync::Arc;
+use std::task::Poll;
+use std::time::Duration;
+use tokio::io::AsyncWriteExt;
+use tokio::net::{TcpListener, TcpStream};
+use tokio::task::AbortHandle;
+
+/// Connections that the system queues before they are accepted.
+const BACKLOG: i32 = 511;
+/// How often idle and slow connections are closed.
+const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
+/// Pause after a failed accept. The process has no free descriptors, so an immediate retry would fail as well.
+const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
+
+/// The addresses on which `settings` want `port`. Port 0 disables it.
+fn addresses(port: Port, settings: &Settings) -> Vec<SocketAddr> {
+    let ports = match port {
+        Port::MinikeyvalueVolume => settings.minikeyvalue_volume_ports(),
+        _ => vec![settings.number(port.setting()) as u16],
+    };
+    let optional = settings.optional_addresses();
+    let is_there = |address: &IpAddr| !optional.contains(address) || has_address(*address);
+    let addresses: Vec<IpAddr> = settings.bind_addresses().into_iter().filter(is_there).collect();
+    let ports = ports.into_iter().filter(|port| *port != 0);
+    ports.flat_map(|port| addresses.iter().map(move |address| SocketAddr::new(*address, port))).collect()
+}
+
+/// An address that the server listens on.
+pub(crate) struct Listening {
+    port: Port,
+    address: SocketAddr,
+    socket: Arc<TcpListener>,
+    task: AbortHandle,
+}
+
+impl Listening {
+    /// Closes the port at once, so that another socket can listen there next.
+    fn stop(&self) {
+        // The task closes the socket, perhaps later. `shutdown` fails if it no longer listens, which is fine.
+        let _ = SockRef::from(&*self.socket).shutdown(Shutdown::Both);
+        self.task.abort();
+    }
+}
+
+/// An address that the server cannot listen on. `Display` says why, and which setting names another one.
+#[derive(Debug)]
+pub struct Unavailable {
+    /// The setting that holds its port.
+    pub setting: &'static str,
+    /// The address.
+    pub address: SocketAddr,
+    /// The reason.
+    pub error: io::Error,
+}
+
+impl fmt::Display for Unavailable {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Unavailable { setting, address, error } = self;
+        write!(f, "cannot listen on {address}: ")?;
+        match error.kind() {
+            io::ErrorKind::AddrInUse => {
+                // A member of a cluster always needs its port for other nodes.
+                let is_needed = matches!(*setting, "port" | "cluster-port");
+                let without = if is_needed { "" } else { ", 0 does without" };
+                write!(f, "the port is taken, is another server running there? --{setting} names another{without}")
+            }
+            io::ErrorKind::PermissionDenied => {
+                write!(f, "this user may not listen on port {}; --{setting} names another", address.port())
+            }
+            _ if is_missing(error) => {
+                let bind = if *setting == "admin-port" { "admin-bind" } else { "bind" };
+                write!(f, "this machine does not have the address {}; --{bind} names others", address.ip())
+            }
+            _ => error.fmt(f),
+        }
+    }
+}
+
+impl std::error::Error for Unavailable {
+    fn source(&self) -> Option<&(dyn std::error::Error + 'static)> {
+        Some(&self.error)
+    }
+}
+
+/// An address that is bound but not listened on yet: connections are refused, not kept waiting.
+pub struct Reserved {
+    port: Port,
+    address: SocketAddr,
+    socket: Socket,
+}
+
+impl Reserved {
+    fn listen(self) -> Result<(Port, SocketAddr, Arc<TcpListener>), Unavailable> {
+        let Reserved { port, address, socket } = self;
+        let refused = |error| Unavailable { setting: port.setting().row().name, address, error };
+        Ok((port, address, Arc::new(listen_on(socket).map_err(refused)?)))
+    }
+}
+
+/// The HTTP answer when there are too many clients.
+const HTTP_TOO_MANY: &[u8] = b"HTTP/1.1 503 Service Unavailable\r\nconnection: close\r\ncontent-length: 0\r\n\r\n";
+
+/// Binds all addresses on which `settings` want `ports`, except those for which `is_new` is false.
+///
+/// # Errors
+/// The address that cannot be bound. None is bound then.
+pub fn reserve(
+    settings: &Settings,
+    ports: &[Port],
+    is_new: impl Fn(Port, &SocketAddr) -> bool,
+) -> Result<Vec<Reserved>, Unavailable> {
+    let mut reserved = Vec::new();
+    for port in ports {
+        let setting = port.setting().row().name;
+        let refused = |(address, error)| Unavailable { setting, address, error };
+        let bound = bind_each(&addresses(*port, settings), |address| is_new(*port, address), bind).map_err(refused)?;
+        reserved.extend(bound.into_iter().map(|(address, socket)| Reserved { port: *port, address, socket }));
+    }
+    Ok(reserved)
+}
+
+/// Listens on the reserved addresses.
+///
+/// # Errors
+/// The address that another process took in between. Nothing is opened then.
+pub fn open(server: &Arc<Server>, reserved: Vec<Reserved>) -> Result<(), Unavailable> {
+    open_beside(server, &mut server.listeners.lock(), reserved)
+}
+
+fn open_beside(
+    server: &Arc<Server>,
+    listeners: &mut Vec<Listening>,
+    reserved: Vec<Reserved>,
+) -> Result<(), Unavailable> {
+    let added: Vec<_> = reserved.into_iter().map(Reserved::listen).collect::<Result<_, _>>()?;
+    for (port, address, socket) in added {
+        tracing::info!(%address, "listening for {}", port.name());
+        let task = tokio::spawn(accept(Arc::clone(server), Arc::clone(&socket), port)).abort_handle();
+        listeners.push(Listening { port, address, socket, task });
+    }
+    Ok(())
+}
+
+/// Opens `ports` on all addresses in the settings, and closes them on all others. Listeners that stay are not
+/// interrupted.
+///
+/// # Errors
+/// The address that cannot be listened on. The old listeners continue.
+pub fn listen(server: &Arc<Server>, ports: &[Port]) -> Result<(), Unavailable> {
+    let mut listeners = server.listeners.lock();
+    let is_new = |port, address: &SocketAddr| listeners.iter().all(|old| (old.port, old.address) != (port, *address));
+    let reserved = reserve(&server.settings, ports, is_new)?;
+    open_beside(server, &mut listeners, reserved)?;
+    let is_old = |old: &mut Listening| {
+        ports.contains(&old.port) && !addresses(old.port, &server.settings).contains(&old.address)
+    };
+    for old in listeners.extract_if(.., is_old) {
+        old.stop();
+    }
+    Ok(())
+}
+
+/// Binds every address that is `wanted` and for which `is_new` is true. If all IPv4 addresses are bound, IPv6 may be
+/// missing: `*` means whatever exists.
+///
+/// # Errors
+/// The address that cannot be listened on.
+pub fn bind_each<L>(
+    wanted: &[SocketAddr],
+    is_new: impl Fn(&SocketAddr) -> bool,
+    bind: impl Fn(SocketAddr) -> io::Result<L>,
+) -> Result<Vec<(SocketAddr, L)>, (SocketAddr, io::Error)> {
+    let is_all = |address: &SocketAddr| address.ip().is_unspecified();
+    let has_all_ipv4 = wanted.iter().any(|address| address.is_ipv4() && is_all(address));
+    let mut bound = Vec::with_capacity(wanted.len());
+    for address in wanted.iter().filter(|address| is_new(address)) {
+        match bind(*address) {
+            Ok(listener) => bound.push((*address, listener)),
+            Err(error) if has_all_ipv4 && address.is_ipv6() && is_all(address) && is_missing(&error) => {
+                tracing::warn!(%error, "not listening on IPv6, which this machine does not have");
+            }
+            Err(error) => return Err((*address, error)),
+        }
+    }
+    Ok(bound)
+}
+
+/// Whether the error means that the machine lacks this address family, not that the port is taken.
+fn is_missing(error: &io::Error) -> bool {
+    /// Linux's error number for "address family not supported", which has no `ErrorKind`.
+    const EAFNOSUPPORT: i32 = 97;
+    error.kind() == io::ErrorKind::AddrNotAvailable || error.raw_os_error() == Some(EAFNOSUPPORT)
+}
+
+/// Whether this machine has an address, tested by binding any free port.
+fn has_address(address: IpAddr) -> bool {
+    UdpSocket::bind((address, 0)).map_or_else(|error| !is_missing(&error), |_| true)
+}
+
+/// Binds one address. An IPv6 address does not include IPv4.
+pub fn bind(address: SocketAddr) -> io::Result<Socket> {
+    let socket = Socket::new(Domain::for_address(address), Type::STREAM, Some(Protocol::TCP))?;
+    socket.set_reuse_address(true)?;
+    if address.is_ipv6() {
+        socket.set_only_v6(true)?;
+    }
+    socket.set_nonblocking(true)?;
+    socket.bind(&address.into())?;
+    Ok(socket)
+}
+
+/// Listens on a bound socket. Must be called inside the runtime.
+pub fn listen_on(socket: Socket) -> io::Result<TcpListener> {
+    socket.listen(BACKLOG)?;
+    TcpListener::from_std(socket.into())
+}
+
+async fn accept(server: Arc<Server>, listener: Arc<TcpListener>, port: Port) {
+    loop {
+        match listener.accept().await {
+            Ok((stream, peer)) => welcome(&server, stream, peer, port),
+            Err(error) => {
+                tracing::warn!(%error, "cannot accept a connection");
+                tokio::time::sleep(ACCEPT_PAUSE).await;
+            }
+        }
+    }
+}
+
+fn welcome(server: &Arc<Server>, mut stream: TcpStream, peer: SocketAddr, port: Port) {
+    if let Err(error) = tune(server, &stream) {
+        tracing::debug!(%error, "a connection was gone before it was served");
+        return;
+    }
+    let local = stream.local_addr().unwrap_or(peer);
+    let registered = server.clients.register(peer, local, &stream, server.settings.clients_max());
+    let Some(client) = registered else {
+        server.statistics.count(Counter::ConnectionsRejected, 1);
+        let refusal: &[u8] = match port {
+            Port::Resp => b"-ERR max number of clients reached\r\n",
+            _ if port.is_plain_http() => HTTP_TOO_MANY,
+            // Before its handshake the client could not read the reason, and the others would not expect one.
+            _ => return,
+        };
+        tokio::spawn(async move { stream.write_all(refusal).await });
+        return;
+    };
+    server.statistics.count(Counter::Connections, 1);
+    let server = Arc::clone(server);
+    tokio::spawn(async move {
+        let (clients, id) = (Arc::clone(&server.clients), client.id());
+        let stream = if port.is_tls() {
+            Box::pin(accept_tls(&server, &client, stream, peer)).await
+        } else {
+            Some(Stream::Plain(stream))
+        };
+        if let Some(stream) = stream {
+            Accepted { server, port, socket: socket::Socket::new(stream, client), forwarded: None }.serve().await;
+        }
+        clients.unregister(id);
+    });
+}
+
+/// Performs the TLS handshake. The client can be killed meanwhile.
+async fn accept_tls(server: &Server, client: &Client, stream: TcpStream, peer: SocketAddr) -> Option<Stream> {
+    let mut handshake = std::pin::pin!(server.tls.accept(stream, peer));
+    let stream = poll_fn(|ctx| if client.is_killed(ctx) { Poll::Ready(None) } else { handshake.as_mut().poll(ctx) });
+    Some(Stream::Tls(Box::new(stream.await?.into())))
+}
+
+fn tune(server: &Server, stream: &TcpStream) -> io::Result<()> {
+    stream.set_nodelay(true)?;
+    let seconds = server.settings.keepalive_seconds();
+    if seconds > 0 {
+        let keepalive = TcpKeepalive::new()
+            .with_time(Duration::from_secs(seconds))
+            .with_interval(Duration::from_secs((seconds / 3).max(1)))
+            .with_retries(3);
+        SockRef::from(stream).set_tcp_keepalive(&keepalive)?;
+    }
+    Ok(())
+}
+
+/// Once a second, closes connections that have been idle for longer than `timeout`, and those that read too slowly.
+pub async fn sweep(server: Arc<Server>) {
+    loop {
+        tokio::time::sleep(SWEEP_INTERVAL).await;
+        server.clients.close_slow();
+        let seconds_max = server.settings.idle_seconds_max();
+        if seconds_max > 0 {
+            server.clients.close_idle(seconds_max);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn parsed(texts: &[&str]) -> Vec<SocketAddr> {
+        texts.iter().map(|text| text.parse().expect("an address")).collect()
+    }
+
+    #[test]
+    fn what_an_address_is_refused_for_is_said_and_who_else_is_asked_for_only_where_somebody_is() {
+        let said = |setting, kind: io::ErrorKind| {
+            let address = "10.0.0.1:80".parse().expect("an address");
+            Unavailable { setting, address, error: kind.into() }.to_string()
+        };
+        for (setting, kind, expected) in [
+            (
+                "port",
+                io::ErrorKind::AddrInUse,
+                "the port is taken, is another server running there? --port names another",
+            ),
+            (
+                "http-port",
+                io::ErrorKind::AddrInUse,
+                "the port is taken, is another server running there? --http-port names another, 0 does without",
+            ),
+            (
+                "port",
+                io::ErrorKind::AddrNotAvailable,
+                "this machine does not have the address 10.0.0.1; --bind names others",
+            ),
+            (
+                "admin-port",
+                io::ErrorKind::AddrNotAvailable,
+                "this machine does not have the address 10.0.0.1; --admin-bind names others",
+            ),
+            (
+                "cluster-port",
+                io::ErrorKind::AddrInUse,
+                "the port is taken, is another server running there? --cluster-port names another",
+            ),
+            ("port", io::ErrorKind::PermissionDenied, "this user may not listen on port 80; --port names another"),
+        ] {
+            assert_eq!(said(setting, kind), format!("cannot listen on 10.0.0.1:80: {expected}"));
+        }
+    }
+
+    #[test]
+    fn no_door_is_forgotten_where_ports_are_compared() {
+        let is_compared = |port: &Port| config::PORTS.iter().any(|(setting, _)| *setting == port.setting());
+        // The volumes of minikeyvalue have several ports in one setting.
+        assert!(Port::ALL.iter().all(|port| is_compared(port) != (*port == Port::MinikeyvalueVolume)));
+        assert_eq!(config::PORTS.len(), Port::ALL.len() + 1, "and the ports for metrics and for other nodes");
+    }
+
+    /// Simulates a machine without IPv6.
+    fn only_ipv4(address: SocketAddr) -> io::Result<SocketAddr> {
+        if address.is_ipv4() { Ok(address) } else { Err(io::Error::from_raw_os_error(97)) }
+    }
+
+    #[test]
+    fn every_address_means_those_there_are_and_a_named_one_must_be_there() {
+        let every = parsed(&["0.0.0.0:1", "[::]:1"]);
+        assert_eq!(bind_each(&every, |_| true, only_ipv4).expect("IPv4 is enough"), [(every[0], every[0])]);
+        for named in [&["[::]:1"][..], &["0.0.0.0:1", "[::1]:1"], &["127.0.0.1:1", "[::]:1"]] {
+            let named = parsed(named);
+            let refused = bind_each(&named, |_| true, only_ipv4).expect_err("it was asked for");
+            assert_eq!(Some(&refused.0), named.last());
+        }
+        let taken = |_| Err::<(), _>(io::Error::from(io::ErrorKind::AddrInUse));
+        assert!(bind_each(&every[1..], |_| true, taken).is_err() && bind_each(&every, |_| true, taken).is_err());
+    }
+
+    #[tokio::test]
+    async fn both_families_listen_on_one_port_side_by_side() {
+        let listening = |address| bind(address).and_then(listen_on);
+        let first = listening("0.0.0.0:0".parse().expect("an address")).expect("a free port");
+        let port = first.local_addr().expect("it is bound").port();
+        let other = SocketAddr::new("::".parse().expect("an address"), port);
+        if let Err(error) = listening(other) {
+            assert!(is_missing(&error), "{error}");
+        }
+    }
+}

@@ -1,0 +1,193 @@
+//! Settings that take effect while the server runs. Each change is passed to the part that it concerns.
+
+use crate::Server;
+use crate::clients::ClientRegistry;
+use crate::feed::Bounds;
+use crate::listener;
+use crate::tls;
+use config::{ClientClass, MaxmemoryPolicy, OutputLimit, Port, SettingId, Settings};
+use keyspace::events::{CommitReport, Interests, Listener};
+use keyspace::stream::BlockLimits;
+use node::{MemoryLimit, MemoryPolicy};
+use std::sync::Arc;
+
+/// Settings that take effect while the server runs.
+pub fn follow_settings(server: &Arc<Server>) {
+    let settings = &server.settings;
+    for name in [
+        SettingId::of("maxmemory"),
+        SettingId::of("maxmemory-policy"),
+        SettingId::of("maxmemory-samples"),
+        SettingId::of("lfu-log-factor"),
+        SettingId::of("lfu-decay-time"),
+    ] {
+        let (node, weak) = (Arc::clone(&server.node), Arc::downgrade(&server.settings));
+        settings.on_change(name, move |_| {
+            if let Some(settings) = weak.upgrade() {
+                node.set_memory_limit(memory_limit(&settings));
+            }
+            Ok(())
+        });
+    }
+    let (node, weak) = (Arc::clone(&server.node), Arc::downgrade(&server.settings));
+    settings.on_change(SettingId::of("sync"), move |_| {
+        if let Some(settings) = weak.upgrade() {
+            node.journal.set_sync_mode(settings.sync());
+        }
+        Ok(())
+    });
+    follow_pushes(server);
+    server.node.keyspace.set_keeps_expired(settings.import_mode() != 0);
+    let node = Arc::clone(&server.node);
+    settings.on_change(SettingId::of("import-mode"), move |value| {
+        node.keyspace.set_keeps_expired(value.number != 0);
+        Ok(())
+    });
+    server.node.keyspace.set_stream_limits(stream_limits(settings));
+    for name in ["stream-node-max-bytes", "stream-node-max-entries"] {
+        let (node, weak) = (Arc::clone(&server.node), Arc::downgrade(&server.settings));
+        settings.on_change(SettingId::of(name), move |_| {
+            if let Some(settings) = weak.upgrade() {
+                node.keyspace.set_stream_limits(stream_limits(&settings));
+            }
+            Ok(())
+        });
+    }
+    let free_min = SettingId::of("blob-free-min");
+    server.node.blobs.store.set_spare_bytes(settings.number(free_min) as u64);
+    let node = Arc::clone(&server.node);
+    settings.on_change(free_min, move |value| {
+        node.blobs.store.set_spare_bytes(value.number as u64);
+        Ok(())
+    });
+    follow_ports(server);
+}
+
+/// Settings about ports and TLS.
+fn follow_ports(server: &Arc<Server>) {
+    /// Calls `act` whenever a setting changes, while the server exists.
+    fn follow(
+        server: &Arc<Server>,
+        id: SettingId,
+        act: impl Fn(&Arc<Server>) -> Result<(), String> + Send + Sync + 'static,
+    ) {
+        let weak = Arc::downgrade(server);
+        server.settings.on_change(id, move |_| weak.upgrade().map_or(Ok(()), |server| act(&server)));
+    }
+    /// Clients receive Redis's error text, the log receives ours.
+    fn listen(server: &Arc<Server>, ports: &[Port], refusal: &str) -> Result<(), String> {
+        listener::listen(server, ports).map_err(|refused| {
+            tracing::warn!("{refused}");
+            refusal.to_owned()
+        })
+    }
+    fn open(server: &Arc<Server>, port: Port) -> Result<(), String> {
+        listen(server, &[port], "Unable to listen on this port")
+    }
+    fn load_tls(server: &Arc<Server>) -> Result<(), String> {
+        server.tls.load(&server.settings).map_err(|error| {
+            tracing::warn!("{error}");
+            "Unable to update TLS configuration. Check server logs.".to_owned()
+        })
+    }
+    for port in Port::ALL {
+        follow(server, port.setting(), move |server| {
+            if port.is_tls() {
+                load_tls(server)?;
+            }
+            open(server, port)
+        });
+    }
+    follow(server, SettingId::of("bind"), |server| {
+        listen(server, &Port::ALL, "Failed to bind to specified addresses.")
+    });
+    let asked = [SettingId::of("tls-auth-clients"), SettingId::of("tls-protocols")];
+    for id in tls::FILES.into_iter().chain(asked) {
+        follow(server, id, load_tls);
+    }
+}
+
+/// Settings about pushes.
+fn follow_pushes(server: &Arc<Server>) {
+    let settings = &server.settings;
+    let events = SettingId::of("notify-keyspace-events");
+    server.node.keyspace.set_interests(Interests::of_letters(&settings.text(events)));
+    server.node.keyspace.set_listener(Arc::new(EventPublisher { clients: Arc::clone(&server.clients) }));
+    let node = Arc::clone(&server.node);
+    settings.on_change(events, move |value| {
+        node.keyspace.set_interests(Interests::of_letters(&value.text));
+        Ok(())
+    });
+    let node = Arc::clone(&server.node);
+    server.clients.tracking().set_switch(move |reports| node.keyspace.report_changes(reports));
+    let keys_max = SettingId::of("tracking-table-max-keys");
+    set_tracked_keys(&server.clients, settings.number(keys_max));
+    let clients = Arc::clone(&server.clients);
+    settings.on_change(keys_max, move |value| {
+        set_tracked_keys(&clients, value.number);
+        Ok(())
+    });
+    set_feed_limits(&server.clients, settings);
+    let (clients, weak) = (Arc::clone(&server.clients), Arc::downgrade(settings));
+    settings.on_change(SettingId::of("client-output-buffer-limit"), move |_| {
+        if let Some(settings) = weak.upgrade() {
+            set_feed_limits(&clients, &settings);
+        }
+        Ok(())
+    });
+}
+
+/// Sets how many keys can be tracked; 0 is no limit.
+fn set_tracked_keys(clients: &ClientRegistry, keys_max: i64) {
+    let keys_max = usize::try_from(keys_max).ok().filter(|max| *max > 0);
+    clients.tracking().set_keys_max(keys_max.unwrap_or(usize::MAX));
+}
+
+fn set_feed_limits(clients: &ClientRegistry, settings: &Settings) {
+    let bounds = |class| {
+        let OutputLimit { hard_bytes, soft_bytes, soft_seconds } = settings.output_limit(class);
+        Bounds::of_limit(hard_bytes, soft_bytes, soft_seconds)
+    };
+    clients.limits().normal.set(bounds(ClientClass::Normal));
+    clients.limits().pubsub.set(bounds(ClientClass::Pubsub));
+}
+
+fn stream_limits(settings: &Settings) -> BlockLimits {
+    BlockLimits { entry_count_max: settings.stream_block_entries_max(), bytes_max: settings.stream_block_bytes_max() }
+}
+
+/// The memory limit in `settings`.
+pub fn memory_limit(settings: &Settings) -> MemoryLimit {
+    let policy = match settings.maxmemory_policy() {
+        MaxmemoryPolicy::Spill => MemoryPolicy::Spill,
+        MaxmemoryPolicy::NoEviction => MemoryPolicy::NoEviction,
+        MaxmemoryPolicy::AllkeysLru => MemoryPolicy::AllKeysLru,
+        MaxmemoryPolicy::VolatileLru => MemoryPolicy::VolatileLru,
+        MaxmemoryPolicy::AllkeysLfu => MemoryPolicy::AllKeysLfu,
+        MaxmemoryPolicy::VolatileLfu => MemoryPolicy::VolatileLfu,
+        MaxmemoryPolicy::AllkeysRandom => MemoryPolicy::AllKeysRandom,
+        MaxmemoryPolicy::VolatileRandom => MemoryPolicy::VolatileRandom,
+        MaxmemoryPolicy::VolatileTtl => MemoryPolicy::VolatileTtl,
+    };
+    MemoryLimit {
+        bytes_max: settings.memory_bytes_max(),
+        policy,
+        samples: settings.eviction_samples() as u32,
+        lfu_log_factor: settings.lfu_log_factor(),
+        lfu_decay_minutes: settings.lfu_decay_minutes(),
+    }
+}
+
+/// Passes keyspace events on to subscribers and trackers.
+struct EventPublisher {
+    clients: Arc<ClientRegistry>,
+}
+
+impl Listener for EventPublisher {
+    fn on_commit(&self, report: &CommitReport<'_>) {
+        self.clients.channels().announce(report);
+        if report.interests.wants_changes() {
+            self.clients.tracking().invalidate(report);
+        }
+    }
+}

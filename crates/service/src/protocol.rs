@@ -1,0 +1,65 @@
+//! The interface between the server and a protocol such as HTTP or AMQP.
+//!
+//! Each protocol owns its state and is registered at startup. The listener calls it once for each connection.
+//!
+//! Deliberately not here: RESP, which is always present (`resp.rs`).
+
+use crate::Server;
+use crate::cluster::Handed;
+use crate::executor::{BoxFuture, Executor};
+use crate::resp;
+use crate::socket::Socket;
+use config::Port;
+use std::sync::Arc;
+
+pub use node::cluster::LeaderEpoch;
+
+/// A protocol that serves connections on some ports.
+pub trait Protocol: Send + Sync {
+    /// Whether this protocol is spoken on `port`.
+    fn serves(&self, port: Port) -> bool;
+
+    /// Serves a client until its connection ends.
+    fn serve(self: Arc<Self>, accepted: Accepted) -> BoxFuture<'static, ()>;
+
+    /// Called when this node begins to serve writes: at startup on a single node, and after each election that it wins.
+    fn on_leader(self: Arc<Self>) -> BoxFuture<'static, ()> {
+        Box::pin(std::future::ready(()))
+    }
+}
+
+/// A new connection, after its TLS handshake.
+pub struct Accepted {
+    /// The state that all connections share.
+    pub server: Arc<Server>,
+    /// The port that the client connected to, on this node or on the one that forwarded it.
+    pub port: Port,
+    /// The socket. Its first read returns what the client had sent to another node.
+    pub socket: Socket,
+    /// The client's state, if another node forwarded the connection.
+    pub forwarded: Option<Handed>,
+}
+
+impl Accepted {
+    /// An executor for this connection. CLIENT LIST shows `protocol` as `lib-name`.
+    pub fn executor(&self, protocol: &str) -> Executor {
+        let mut executor = Executor::new(Arc::clone(&self.server), Arc::clone(self.socket.client()), protocol);
+        match (&self.forwarded, self.port) {
+            (None, _) => {}
+            (Some(forwarded), Port::Amqp) => forwarded.resume_amqp(executor.session()),
+            (Some(forwarded), _) => forwarded.resume_before_login(executor.session()),
+        }
+        executor
+    }
+
+    /// Serves the connection with the protocol of its port.
+    pub(crate) async fn serve(self) {
+        if matches!(self.port, Port::Resp | Port::Tls) {
+            return resp::serve(self).await;
+        }
+        // There is none once the server stops.
+        if let Some(protocol) = self.server.protocol_of(self.port) {
+            protocol.serve(self).await;
+        }
+    }
+}

@@ -1,0 +1,198 @@
+//! One RESP connection: it receives commands, runs them and sends their replies.
+//!
+//! ```text
+//! read ─► every whole command in the buffer: resolve, run ─► gate ─► write ─► read …
+//! ```
+//!
+//! Each connection is one task. Commands run on that task, under the locks of their partitions; nothing is passed to another
+//! thread. While a client does not read its replies, the connection reads no further commands: at most
+//! `REPLIES_BYTES_MAX` and one more reply wait in memory.
+//!
+//! | file | what it does |
+//! |---|---|
+//! | `resp/batch.rs` | parses several commands at once |
+//! | `resp/input.rs`, `resp/output.rs` | receives bytes, sends replies |
+//! | `resp/forward.rs` | forwards the connection to the leader |
+//! | `resp/debugger.rs` | connects the client to the script debugger |
+//!
+//! Deliberately not here: running commands (`executor.rs`), accepting connections (`listener.rs`).
+//!
+//! Invariants: replies leave in the order of their commands. No reply leaves before it has passed the gate.
+
+mod batch;
+mod debugger;
+mod forward;
+mod input;
+mod output;
+
+use self::batch::Batch;
+use crate::executor::{BoxFuture, Executor, Progress, Transport};
+use crate::protocol::Accepted;
+use crate::socket::{End, Socket};
+use crate::stats::statistics::Counter;
+use commands::Debugging;
+use std::pin::pin;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+use wire::request::{Limits, Login, Parsed, RequestParser};
+
+/// Once replies have this many bytes, they are sent, even if further commands are already in the buffer.
+const REPLIES_BYTES_MAX: usize = 256 << 10;
+
+/// One RESP connection.
+struct Connection {
+    executor: Executor,
+    link: Link,
+    input: Vec<u8>,
+    /// Bytes of `input` that are processed.
+    done: usize,
+    parser: RequestParser,
+}
+
+/// The socket of a RESP connection. Unlike those of other protocols, it takes replies as the executor writes them.
+struct Link(Socket);
+
+impl Transport for Link {
+    fn poll_disconnect(&mut self, ctx: &mut Context<'_>) -> Poll<End> {
+        self.0.poll_disconnect(ctx)
+    }
+
+    fn flush<'f>(&'f mut self, executor: &'f mut Executor) -> BoxFuture<'f, Result<(), End>> {
+        Box::pin(output::flush(executor, &mut self.0))
+    }
+
+    fn debug<'f>(
+        &'f mut self,
+        executor: &'f mut Executor,
+        debugging: &'f Debugging,
+    ) -> BoxFuture<'f, Result<Option<End>, End>> {
+        Box::pin(debugger::debug(executor, &mut self.0, debugging))
+    }
+}
+
+/// What to do when no command in the buffer can run any more.
+enum Next {
+    /// More bytes are needed.
+    NeedsInput {
+        /// At least this many.
+        bytes_missing: usize,
+    },
+    /// Send the replies first.
+    Flush,
+    /// Send the replies, then close.
+    Close(End),
+}
+
+/// Serves a RESP client until its connection ends.
+pub(crate) async fn serve(Accepted { server, mut socket, forwarded, .. }: Accepted) {
+    let mut executor = Executor::for_resp(Arc::clone(&server), Arc::clone(socket.client()));
+    if let Some(forwarded) = forwarded {
+        forwarded.resume(&server, &mut executor.session);
+        executor.update_registry();
+    }
+    let input = std::mem::take(&mut socket.read_ahead);
+    Connection { executor, link: Link(socket), input, done: 0, parser: RequestParser::new() }.serve().await;
+}
+
+impl Connection {
+    async fn serve(mut self) {
+        let mut batch = Batch::default();
+        let end = loop {
+            match self.run_and_reply(&mut batch).await {
+                Ok(()) => {}
+                Err(End::HandedOver) if Box::pin(self.hand_over(&mut batch)).await => {}
+                Err(end) => break end,
+            }
+        };
+        if self.executor.client.feed.has_overrun() {
+            self.executor.server.statistics.count(Counter::OutputLimitReached, 1);
+        }
+        tracing::debug!(client = self.executor.client.id(), ?end, "connection closed");
+        self.link.0.close().await;
+    }
+
+    /// Runs what is in the buffer, sends the replies and reads more.
+    async fn run_and_reply(&mut self, batch: &mut Batch) -> Result<(), End> {
+        let next = self.run_buffered(batch).await?;
+        output::flush(&mut self.executor, &mut self.link.0).await?;
+        match next {
+            Next::Flush => Ok(()),
+            Next::Close(end) => Err(end),
+            Next::NeedsInput { bytes_missing } => self.read(bytes_missing).await,
+        }
+    }
+
+    /// Runs every command that has arrived whole.
+    async fn run_buffered(&mut self, batch: &mut Batch) -> Result<Next, End> {
+        let input = self.lend_input();
+        let next = self.run_batches(&input, batch).await;
+        self.input = self.take_back(input);
+        if self.done == self.input.len() {
+            self.input.clear();
+            self.done = 0;
+        }
+        if self.link.0.read_ahead.is_empty() {
+            return next;
+        }
+        // What arrived while a command waited follows what was there before.
+        self.input.extend_from_slice(&std::mem::take(&mut self.link.0.read_ahead));
+        match next {
+            Ok(Next::NeedsInput { .. }) => Ok(Next::Flush),
+            next => next,
+        }
+    }
+
+    /// Parses and runs the commands in `input`, batch after batch.
+    async fn run_batches(&mut self, input: &[u8], batch: &mut Batch) -> Result<Next, End> {
+        let mut moment = self.executor.server.node.moment();
+        if self.executor.out.is_empty() {
+            self.executor.begin_turn();
+        }
+        loop {
+            let stopped_by = self.parse_batch(input, batch);
+            self.prefetch(input, batch);
+            self.executor.timer = self.executor.server.statistics.timer();
+            for command in &batch.commands[..batch.count] {
+                let args = command.ranges.args(&input[command.start..command.start + command.bytes]);
+                self.done = command.start + command.bytes;
+                let progress = self.executor.try_execute(&args, &command.resolved, &mut moment);
+                if !matches!(progress, Progress::Finished) {
+                    let ended =
+                        pin!(self.executor.finish(progress, args, &command.resolved, &mut moment, &mut self.link))
+                            .await;
+                    match ended {
+                        Ok(None) => {}
+                        Ok(Some(end)) => return Ok(Next::Close(end)),
+                        Err(End::HandedOver) => {
+                            // The node that goes on with this client begins with this command.
+                            self.done = command.start;
+                            return Ok(Next::Close(End::HandedOver));
+                        }
+                        Err(end) => return Err(end),
+                    }
+                }
+                if REPLIES_BYTES_MAX <= self.executor.out.len() + self.executor.scratch.apart.bytes() {
+                    // The commands behind this one are parsed again after the flush.
+                    self.parser = RequestParser::new();
+                    batch.unfinished = 0;
+                    return Ok(Next::Flush);
+                }
+            }
+            self.done = batch.end;
+            match stopped_by {
+                None => {}
+                Some(Ok(Parsed::Incomplete { bytes_missing })) => return Ok(Next::NeedsInput { bytes_missing }),
+                Some(Ok(Parsed::Command { .. } | Parsed::Empty { .. })) => unreachable!("these do not end a batch"),
+                Some(Err(error)) => {
+                    self.executor.reply_error(&format!("ERR {error}"));
+                    return Ok(Next::Close(End::Protocol));
+                }
+            }
+        }
+    }
+
+    fn limits(&self) -> Limits {
+        let login = if self.executor.session.is_authenticated { Login::Done } else { Login::Required };
+        Limits { bulk_bytes_max: self.executor.server.settings.bulk_bytes_max(), ..Limits::standard(login) }
+    }
+}

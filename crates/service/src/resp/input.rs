@@ -1,0 +1,134 @@
+//! Receives bytes: makes room for them, and lets keys share the buffer that holds a large argument.
+//!
+//! ```text
+//! read ─► input ─► shared while its commands run ─► taken back, unless a key now refers to it
+//! ```
+//!
+//! Deliberately not here: parsing (`wire::request`), and reading while a command waits (`socket.rs`).
+//!
+//! Invariant: bytes that a key refers to are never overwritten. Bytes that follow them go to a new buffer.
+
+use super::Connection;
+use crate::executor::IDLE_BUFFER_BYTES_MAX;
+use crate::socket::{End, READ_BYTES, poll_read_into};
+use crate::stats::statistics::Counter;
+use keyspace::SHARED_BYTES_MIN;
+use std::future::poll_fn;
+use std::ops::Deref;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::Poll;
+
+/// Bytes requested after reads that filled the buffer. More commands at a time share a sync.
+const READ_BYTES_MAX: usize = IDLE_BUFFER_BYTES_MAX;
+/// Once one eighth of an announced argument has arrived, there is room for all of it.
+const AHEAD_PART: usize = 8;
+
+/// The input while its commands run.
+pub(super) enum Lent {
+    /// Small input: no key can share it.
+    Own(Vec<u8>),
+    /// Large input: keys may share it.
+    Shared(Arc<Vec<u8>>),
+}
+
+impl Deref for Lent {
+    type Target = [u8];
+
+    #[inline]
+    fn deref(&self) -> &[u8] {
+        match self {
+            Lent::Own(input) => input,
+            Lent::Shared(input) => input,
+        }
+    }
+}
+
+impl Connection {
+    /// Takes the input out before its commands run, and lets keys share it if it may hold a large argument.
+    #[inline]
+    pub(super) fn lend_input(&mut self) -> Lent {
+        let input = std::mem::take(&mut self.input);
+        if input.len() < SHARED_BYTES_MIN {
+            return Lent::Own(input);
+        }
+        let input = Arc::new(input);
+        self.executor.scratch.source = Some(Arc::clone(&input));
+        Lent::Shared(input)
+    }
+
+    /// Puts the input back after its commands have run. If a key shares it now, only the unprocessed rest is copied
+    /// back.
+    #[inline]
+    pub(super) fn take_back(&mut self, input: Lent) -> Vec<u8> {
+        match input {
+            Lent::Own(input) => input,
+            Lent::Shared(input) => {
+                self.executor.scratch.source = None;
+                Arc::try_unwrap(input).unwrap_or_else(|shared| shared[std::mem::take(&mut self.done)..].to_vec())
+            }
+        }
+    }
+
+    /// Reads what has arrived, after making room for `bytes_missing`. Waiting pushes come first.
+    pub(super) async fn read(&mut self, bytes_missing: usize) -> Result<(), End> {
+        self.make_room(bytes_missing);
+        let (query_bytes, free_bytes) = (self.input.len(), self.input.capacity() - self.input.len());
+        self.executor.client.set_buffers(query_bytes, free_bytes, self.executor.out.len());
+        let queued_bytes =
+            self.executor.session.transaction.as_ref().map_or(0, |transaction| transaction.queued_bytes());
+        if self.executor.server.settings.query_bytes_max() < query_bytes + queued_bytes {
+            self.executor.server.statistics.count(Counter::QueryLimitReached, 1);
+            return Err(End::OverLimit);
+        }
+        let (client, stream, input) = (&self.executor.client, &mut self.link.0.stream, &mut self.input);
+        let count = poll_fn(|ctx| {
+            let told = |is_killed: bool| match (is_killed, client.feed.is_waiting()) {
+                (true, _) => Poll::Ready(Err(End::Killed)),
+                (false, true) => Poll::Ready(Ok(None)),
+                (false, false) => Poll::Pending,
+            };
+            if let Poll::Ready(told) = told(client.was_killed()) {
+                return Poll::Ready(told);
+            }
+            match poll_read_into(Pin::new(&mut *stream), ctx, input) {
+                Poll::Ready(read) => Poll::Ready(read.map(Some).map_err(End::from)),
+                // Pushes that arrive from here on wake this task.
+                Poll::Pending => told(client.is_killed(ctx)),
+            }
+        })
+        .await?;
+        let Some(count) = count else {
+            self.executor.take_feed();
+            return Ok(());
+        };
+        if count == 0 {
+            return Err(End::Closed);
+        }
+        self.executor.client.count_in(count);
+        Ok(())
+    }
+
+    /// Moves an unfinished command to the front and grows the buffer. The buffer at most doubles until one eighth of
+    /// the announced bytes has arrived, so that an announcement alone costs no memory. Then it grows to its final size
+    /// at once, because each step copies.
+    fn make_room(&mut self, bytes_missing: usize) {
+        let capacity = self.input.capacity();
+        let is_full = READ_BYTES <= self.input.len() && self.input.len() == capacity;
+        if self.done > 0 {
+            self.input.drain(..self.done);
+            self.done = 0;
+        }
+        if self.input.is_empty() && IDLE_BUFFER_BYTES_MAX < self.input.capacity() {
+            self.input = Vec::new();
+        }
+        let come = self.input.len();
+        let ahead = if bytes_missing / AHEAD_PART <= come { bytes_missing } else { come.max(READ_BYTES) };
+        let wanted = bytes_missing.min(ahead).max(READ_BYTES / 2);
+        if self.input.capacity() - come < wanted {
+            self.input.reserve(wanted.max(READ_BYTES));
+        } else if is_full && capacity < READ_BYTES_MAX {
+            self.input.reserve_exact(READ_BYTES_MAX - come);
+        }
+    }
+}

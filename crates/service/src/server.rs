@@ -1,0 +1,262 @@
+//! The state that all connections share: data, settings, clients, statistics, and how to stop the server.
+
+use crate::clients::ClientRegistry;
+use crate::cluster::Credentials;
+use crate::deleted_users::UserRecord;
+use crate::host::ServerHost;
+use config::Port;
+use crate::listener::Listening;
+use crate::protocol::Protocol;
+use crate::stats::statistics::Statistics;
+use crate::tls::Tls;
+use base::TimeMs;
+use commands::Host;
+use commands::Scripts;
+use commands::engine::run::{Engine, Moment, Scratch};
+use commands::engine::waiting;
+use commands::groups::table;
+use config::{ClientClass, Settings};
+use node::Node;
+use node::cluster::LeaderEpoch;
+use parking_lot::Mutex;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering, fence};
+use tokio::sync::Notify;
+
+/// The state that all connections share.
+pub struct Server {
+    /// The data. Protocols reach it only through an executor.
+    pub(crate) node: Arc<Node>,
+    /// The configuration.
+    pub settings: Arc<Settings>,
+    /// The open connections.
+    pub clients: Arc<ClientRegistry>,
+    /// Counters.
+    pub statistics: Arc<Statistics>,
+    protocols: Mutex<Vec<Arc<dyn Protocol>>>,
+    host: ServerHost,
+    output_bytes_max: OnGeneration,
+    stopping: Notify,
+    stop_checkpoint: Mutex<Option<bool>>,
+    restarts: AtomicBool,
+    cluster_credentials: Option<Credentials>,
+    /// Certificates and keys.
+    pub tls: Arc<Tls>,
+    pub(crate) listeners: Mutex<Vec<Listening>>,
+}
+
+/// A number that is computed from settings, and computed again when a setting changes.
+#[derive(Default)]
+struct OnGeneration {
+    generation_next: AtomicU64,
+    value: AtomicU64,
+}
+
+impl OnGeneration {
+    fn get(&self, settings: &Settings, compute: impl FnOnce() -> u64) -> u64 {
+        let wanted = settings.generation() + 1;
+        if self.generation_next.load(Ordering::Acquire) != wanted {
+            self.value.store(compute(), Ordering::Relaxed);
+            self.generation_next.store(wanted, Ordering::Release);
+        }
+        self.value.load(Ordering::Relaxed)
+    }
+}
+
+impl Server {
+    /// The state of a server that has just opened its data directory.
+    pub fn new(host: ServerHost, tls: Arc<Tls>, cluster_credentials: Option<Credentials>) -> Server {
+        Server {
+            node: Arc::clone(&host.node),
+            settings: Arc::clone(&host.settings),
+            clients: Arc::clone(&host.clients),
+            statistics: Arc::clone(&host.statistics),
+            protocols: Mutex::default(),
+            host,
+            output_bytes_max: OnGeneration::default(),
+            stopping: Notify::new(),
+            stop_checkpoint: Mutex::new(None),
+            restarts: AtomicBool::new(false),
+            cluster_credentials,
+            tls,
+            listeners: Mutex::new(Vec::new()),
+        }
+    }
+
+    /// Adds a protocol. Call it before the ports are opened.
+    pub fn register(&self, protocol: Arc<dyn Protocol>) {
+        self.protocols.lock().push(protocol);
+    }
+
+    /// Removes all protocols. They refer to the server, so neither would be dropped otherwise.
+    pub fn unregister_protocols(&self) {
+        self.protocols.lock().clear();
+    }
+
+    pub(crate) fn protocol_of(&self, port: Port) -> Option<Arc<dyn Protocol>> {
+        self.protocols.lock().iter().find(|protocol| protocol.serves(port)).cloned()
+    }
+
+    /// Tells all protocols that this node serves writes from now on.
+    pub fn notify_leader(&self) {
+        for protocol in self.protocols.lock().iter() {
+            tokio::spawn(Arc::clone(protocol).on_leader());
+        }
+    }
+
+    /// The time by which keys expire.
+    pub fn now(&self) -> TimeMs {
+        self.node.moment().now
+    }
+
+    /// The error that writes get while memory or disk is full.
+    pub fn growth_refusal(&self) -> Option<&'static str> {
+        self.node.refuse_growth()
+    }
+
+    /// Whether this node is a member of a cluster.
+    pub fn is_cluster_member(&self) -> bool {
+        self.node.cluster.is_some()
+    }
+
+    /// Whether commands must run on another node, or wait until there is a leader.
+    #[inline]
+    pub fn is_away(&self) -> bool {
+        self.node.is_away()
+    }
+
+    /// Whether this node knows the leader of its cluster. A single node is its own leader.
+    pub fn has_leader(&self) -> bool {
+        self.node.cluster.as_ref().is_none_or(|cluster| cluster.leader().is_some())
+    }
+
+    /// Whether this node can serve reads at level ONE.
+    pub fn is_readable(&self) -> bool {
+        self.node.cluster.as_ref().is_none_or(node::cluster::Cluster::is_readable)
+    }
+
+    /// A value that changes whenever this node begins or ceases to lead.
+    pub fn leader_epoch(&self) -> LeaderEpoch {
+        self.node.leader_epoch()
+    }
+
+    /// Waits until another node leads. On a single node, it waits forever.
+    pub async fn deposed(&self) {
+        match &self.node.cluster {
+            Some(cluster) => _ = cluster.succeeded(cluster.me()).await,
+            None => std::future::pending().await,
+        }
+    }
+
+    /// Whether the events that clients wait for happen on this node. Call it after the client is marked as waiting: if
+    /// the node stops leading later, [`ClientRegistry::close_waiting`] finds the client.
+    pub fn serves_waiting(&self) -> bool {
+        fence(Ordering::SeqCst);
+        self.node.cluster.is_none() || self.node.leader_epoch().leads()
+    }
+
+    /// The scripts.
+    #[inline]
+    pub fn scripts(&self) -> &Scripts {
+        &self.host.scripts
+    }
+
+    /// The record of stored and deleted users.
+    pub fn user_record(&self) -> &UserRecord {
+        &self.host.user_record
+    }
+
+    /// Takes a sample for INFO HISTORY.
+    pub fn note_history(&self) {
+        self.host.history.add(&self.host);
+    }
+
+    /// The node as commands see it.
+    pub fn host(&self) -> &dyn Host {
+        &self.host
+    }
+
+    /// A normal connection is closed when this many bytes of replies wait for it; 0 is no limit.
+    #[inline]
+    pub fn output_bytes_max(&self) -> usize {
+        let compute = || self.settings.output_limit(ClientClass::Normal).hard_bytes;
+        self.output_bytes_max.get(&self.settings, compute) as usize
+    }
+
+    /// Serves the clients that wait for the keys in `scratch.ready`.
+    pub async fn serve_waiters(&self, moment: &Moment, scratch: &mut Scratch) {
+        loop {
+            let (keyspace, journal) = (&self.node.keyspace, &self.node.journal);
+            let engine = Engine { table: table(), keyspace, journal, host: self.host(), observer: &() };
+            let wanted = waiting::serve(engine, moment, scratch);
+            self.node.discard(std::mem::take(&mut scratch.garbage));
+            let Some(wanted) = wanted else { break };
+            if let Err(error) = self.node.fetch(wanted).await {
+                tracing::error!(%error, "a spilled value that a blocked client waits for cannot be read back");
+                scratch.ready.remove(0);
+            }
+        }
+    }
+
+    /// Serves clients that wait for a key which the node itself removes, for example because it expired. Also keeps the
+    /// node from removing keys while clients are paused.
+    pub fn serve_removed_keys(self: &Arc<Self>) {
+        let clients = Arc::downgrade(&self.clients);
+        self.node.set_keeps_keys(move || clients.upgrade().is_some_and(|clients| clients.keeps_keys()));
+        let (weak, runtime) = (Arc::downgrade(self), tokio::runtime::Handle::current());
+        self.node.set_serve(move |ready| {
+            if let Some(server) = weak.upgrade() {
+                runtime.spawn(async move {
+                    let mut scratch = Scratch::default();
+                    scratch.ready.extend(ready);
+                    server.serve_waiters(&server.node.moment(), &mut scratch).await;
+                });
+            }
+        });
+    }
+
+    /// What this node needs to talk to the others of its cluster; `None` for a single node.
+    pub fn cluster_credentials(&self) -> Option<&Credentials> {
+        self.cluster_credentials.as_ref()
+    }
+
+    /// Loads the function libraries from the data. Another node may have changed them. Returns whether they could be
+    /// read.
+    pub fn read_libraries(&self) -> bool {
+        let refused = |name: &[u8], error: &commands::Error| {
+            let (library, error) = (String::from_utf8_lossy(name), error.reply());
+            tracing::warn!(%library, %error, "a library of functions cannot be loaded; it is kept");
+        };
+        let read = commands::scripts::libraries::open(&self.node.keyspace, &self.node.journal, &self.host, refused);
+        if let Err(error) = &read {
+            tracing::error!(%error, "the libraries of functions cannot be read");
+        }
+        read.is_ok()
+    }
+
+    /// Stops the server and starts it again in the same process.
+    pub fn restart(&self) {
+        self.restarts.store(true, Ordering::Release);
+        self.stop(false);
+    }
+
+    /// Stops the server, with a last checkpoint or without.
+    pub fn stop(&self, checkpoint: bool) {
+        self.stop_checkpoint.lock().get_or_insert(checkpoint);
+        self.stopping.notify_one();
+    }
+    /// Waits until another task calls [`Server::stop`].
+    pub async fn stopped(&self) {
+        self.stopping.notified().await;
+    }
+
+    /// Whether to write a last checkpoint.
+    pub fn wants_checkpoint(&self) -> bool {
+        self.stop_checkpoint.lock().unwrap_or(true)
+    }
+
+    /// Whether to start again after the stop.
+    pub fn wants_restart(&self) -> bool {
+        self.restarts.load(Ordering::Acquire)
+    }
+}

@@ -1,0 +1,183 @@
+//! Loads the users at start: from the file that `aclfile` names, or from the setting `users`.
+//!
+//! Deliberately not here: what users may do (`commands::acl`). Deliberately strict: if a file cannot be read in full,
+//! the server does not start, because it would enforce fewer rules.
+
+use crate::data_dir;
+use commands::acl::{Defaults, NamedUser, Users, foreign_rules, parse_users};
+use commands::groups::table;
+use config::users::as_file;
+use config::{SettingId, Settings, text_file};
+use std::io::ErrorKind;
+use std::os::unix::fs::OpenOptionsExt;
+
+const ACLFILE: SettingId = SettingId::of("aclfile");
+const USERS: SettingId = SettingId::of("users");
+
+/// Loads all users.
+///
+/// # Errors
+/// A sentence that names the wrong line.
+pub fn load(settings: &Settings) -> Result<Users, String> {
+    let password = settings.password().unwrap_or_default();
+    let users = Users::new(table(), password.as_bytes());
+    if let Some(named) = named_users(settings)? {
+        users.begin_with(named, password.as_bytes());
+    }
+    match settings.exposed_address() {
+        Some(address) if users.default_is_open() => Err(format!(
+            "refusing to serve {address} while the user `default` needs no password: other machines can reach it; \
+             give it one or turn it off, or say --allow-unprotected if the network itself keeps strangers out"
+        )),
+        _ => Ok(users),
+    }
+}
+
+fn named_users(settings: &Settings) -> Result<Option<Vec<NamedUser>>, String> {
+    let defaults =
+        Defaults { table: table(), all_channels: settings.text(SettingId::of("acl-pubsub-default")) == "allchannels" };
+    let (file, lines) = (settings.text(ACLFILE), settings.text(USERS));
+    match (file.is_empty(), lines.is_empty()) {
+        (true, true) => Ok(None),
+        (false, false) => Err("name users in the file of `aclfile` or in `users`, not in both".to_owned()),
+        (false, true) => {
+            // With data there, a missing file is a mistake that would open the server.
+            if !data_dir::holds_data(&settings.data_dir()) {
+                create_if_missing(&file)?;
+            }
+            parse_users(&file, &read(&file)?, defaults).map(Some)
+        }
+        (true, false) => {
+            tell_foreign("users", &lines);
+            parse_users("users", &as_file(&lines), defaults).map(Some)
+        }
+    }
+}
+
+/// A server without data begins with an empty file, which ACL SAVE fills. Only this user can read it: it will have hashes of passwords.
+fn create_if_missing(path: &str) -> Result<(), String> {
+    match std::fs::File::options().write(true).create_new(true).mode(0o600).open(path) {
+        Ok(_) => {
+            tracing::warn!("{path} did not exist: it was created, without users");
+            Ok(())
+        }
+        Err(error) if error.kind() == ErrorKind::AlreadyExists => Ok(()),
+        Err(error) => Err(format!("Error loading ACLs, creating file '{path}': {error}")),
+    }
+}
+
+/// Reads the file at `path`. Rules that have no effect here are logged.
+pub fn read(path: &str) -> Result<String, String> {
+    let text = text_file::read(path.as_ref())
+        .map_err(|error| format!("Error loading ACLs, opening file '{path}': {error}"))?;
+    tell_foreign(path, &text);
+    Ok(text)
+}
+
+fn tell_foreign(source: &str, text: &str) {
+    let rules = foreign_rules(table(), text);
+    if !rules.is_empty() {
+        let rules = rules.join(" ");
+        tracing::warn!("{source}: rules about commands that larder does not have are kept and do nothing: {rules}");
+    }
+}
+
+/// The new value of the setting `users` for these users; `None` if the current value means the same.
+pub fn changed_setting(users: &Users, settings: &Settings) -> Option<String> {
+    let password = settings.password().unwrap_or_default();
+    let configured = Users::new(table(), password.as_bytes());
+    if let Ok(Some(named)) = named_users(settings) {
+        configured.begin_with(named, password.as_bytes());
+    }
+    let wanted = as_setting(users, &password);
+    (as_setting(&configured, &password) != wanted).then_some(wanted)
+}
+
+/// Formats users for the setting. The default user is left out if it is as `password` defines it.
+fn as_setting(users: &Users, password: &str) -> String {
+    let plain = commands::acl::User::unlimited(table(), password.as_bytes());
+    let named = users.all().into_iter().filter(|(name, user)| name != b"default" || **user != plain);
+    let lines = named.map(|(name, user)| [&name[..], b" ", &user.describe()].concat());
+    lines.map(|line| String::from_utf8_lossy(&line).into_owned()).collect::<Vec<_>>().join("\n")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use config::{Inputs, load as load_settings};
+
+    fn with_flags(flags: &[(&str, &str)]) -> Settings {
+        let flags = flags.iter().map(|(name, text)| (SettingId::of(name), (*text).to_owned())).collect();
+        load_settings(Inputs { flags, ..Inputs::default() }).expect("settings of a test").settings
+    }
+
+    fn refused(flags: &[(&str, &str)]) -> String {
+        load(&with_flags(flags)).expect_err("an error")
+    }
+
+    #[test]
+    fn users_come_from_the_setting_and_go_back_into_it() {
+        let users = load(&with_flags(&[("users", "bob on >pw +get ~a\n\n alice off"), ("requirepass", "x")]));
+        let users = users.expect("good users");
+        assert!(users.log_in(b"bob", b"pw").is_some() && users.log_in(b"default", b"x").is_some());
+        let text = as_setting(&users, "x");
+        assert!(text.starts_with("alice off resetchannels -@all\nbob on #"), "{text}");
+        let again = load(&with_flags(&[("users", &text)])).expect("what was printed");
+        assert_eq!(as_setting(&again, ""), text);
+        assert!(as_setting(&users, "y").contains("default on #"), "a default user with rules of its own is kept");
+    }
+
+    #[test]
+    fn users_are_written_anew_only_if_they_changed() {
+        let settings = with_flags(&[("users", "bob on >pw +@read ~a\nalice off"), ("requirepass", "x")]);
+        let users = load(&settings).expect("good users");
+        assert_eq!(changed_setting(&users, &settings), None);
+        users.begin_with(
+            parse_users("users", "user bob on >other", Defaults { table: table(), all_channels: false })
+                .expect("a user"),
+            b"x",
+        );
+        let changed = changed_setting(&users, &settings).expect("bob has another password, and alice is gone");
+        assert!(changed.starts_with("bob on #") && !changed.contains("alice"), "{changed}");
+        let none = with_flags(&[]);
+        assert_eq!(changed_setting(&load(&none).expect("nobody"), &none), None);
+    }
+
+    #[test]
+    fn a_bad_file_is_refused_by_its_line() {
+        let dir = tempfile::tempdir().expect("a temporary folder");
+        let path = dir.path().join("users.acl");
+        let path = path.to_str().expect("UTF-8");
+        assert!(refused(&[("aclfile", "/no/such/folder/users.acl")]).contains("creating file"));
+        let (old, new) = (dir.path().join("old"), dir.path().join("new"));
+        std::fs::create_dir_all(old.join("journal")).expect("a folder");
+        std::fs::write(old.join("journal/00000001.seg"), "data").expect("a file");
+        let [old, new] = [old, new].map(|dir| dir.to_str().expect("UTF-8").to_owned());
+        assert!(
+            refused(&[("aclfile", path), ("data-dir", &old)]).contains("opening file"),
+            "a server with data had users"
+        );
+        assert!(load(&with_flags(&[("aclfile", path), ("data-dir", &new)])).expect("a new server").default_is_open());
+        std::fs::write(path, "user a on\nuser b +nosuch\n").expect("a file");
+        let problem = refused(&[("aclfile", path)]);
+        assert!(
+            problem.ends_with(
+                "users.acl:2: Error in applying operation '+nosuch': Unknown command or category name in ACL"
+            ),
+            "{problem}"
+        );
+        std::fs::write(path, "user a on >x +@all -sentinel -ft.search +@json\n").expect("a file");
+        let users = load(&with_flags(&[("aclfile", path)])).expect("a file with rules about commands of others");
+        assert!(as_setting(&users, "").ends_with("+@all -sentinel -ft.search +@json"), "{}", as_setting(&users, ""));
+        std::fs::write(path, "\u{feff}user a on >x\r\n").expect("a file");
+        let users = load(&with_flags(&[("aclfile", path)])).expect("a good file");
+        assert!(users.default_is_open() && users.log_in(b"a", b"x").is_some());
+        assert!(refused(&[("aclfile", path), ("users", "b on")]).contains("not in both"));
+    }
+
+    #[test]
+    fn strangers_are_kept_out_by_rules_as_well_as_by_a_password() {
+        assert!(refused(&[("bind", "*"), ("users", "bob on >pw +@all")]).contains("needs no password"));
+        assert!(load(&with_flags(&[("bind", "*"), ("users", "default off")])).is_ok());
+    }
+}

@@ -1,0 +1,140 @@
+//! `larder keys`: access keys of the S3 API, from the command line. It sends ACCESSKEY commands to a running server.
+
+use crate::remote::{ConnectOptions, Connection, Failure};
+use clap::{Arg, ArgMatches, Command};
+use config::exit::Exit;
+use config::flags::setting;
+use config::{Loaded, SettingId};
+use service::blob_io::opened::{bytes, elements, number};
+use std::fmt::Write as _;
+use std::io::Write;
+use std::time::Duration;
+use wire::value::Value;
+
+const ANSWER_TIME_MAX: Duration = Duration::from_secs(30);
+
+/// What `larder keys` is asked to do.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct KeysRequest {
+    /// How to reach the server.
+    pub server: ConnectOptions,
+    /// What to do.
+    pub task: KeysTask,
+}
+
+/// See [`KeysRequest`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum KeysTask {
+    /// Create one for this user.
+    Add(String),
+    /// Remove the one with this id.
+    Remove(String),
+    /// Show all.
+    List,
+}
+
+impl KeysRequest {
+    /// Defines the subcommand.
+    pub fn command() -> Command {
+        let asks = |name: &'static str, about: &'static str| {
+            ConnectOptions::add_to(Command::new(name).about(about).arg(setting("s3-port")))
+        };
+        let word = |id: &'static str, name: &'static str| Arg::new(id).value_name(name).required(true);
+        Command::new("keys")
+            .about("Create, list and remove access keys of the S3 API")
+            .after_help("If the server has a password, set it in the environment variable LARDER_REQUIREPASS.")
+            .subcommand_required(true)
+            .arg_required_else_help(true)
+            .subcommand(
+                asks("add", "Create an access key, and print it as environment variables")
+                    .arg(word("user", "USER").help("The user whose rights it has; see ACL SETUSER")),
+            )
+            .subcommand(asks("list", "Print all access keys and their users"))
+            .subcommand(asks("remove", "Remove an access key").arg(word("key", "KEY").help("Its id")))
+    }
+
+    /// Reads the arguments of [`Self::command`].
+    pub fn of(matches: &ArgMatches) -> Option<Self> {
+        let (name, sub) = matches.subcommand()?;
+        let text = |name| sub.get_one::<String>(name).cloned();
+        let task = match name {
+            "add" => KeysTask::Add(text("user")?),
+            "remove" => KeysTask::Remove(text("key")?),
+            _ => KeysTask::List,
+        };
+        Some(KeysRequest { server: ConnectOptions::of(sub)?, task })
+    }
+}
+
+fn text(value: &Value) -> String {
+    String::from_utf8_lossy(&bytes(value)).into_owned()
+}
+
+/// Runs `larder keys …`.
+pub fn operate(request: KeysRequest, loaded: Loaded, out: &mut dyn Write) -> Exit {
+    let (settings, server) = (&loaded.settings, &request.server);
+    let asked = server
+        .connect(settings, Some(ANSWER_TIME_MAX))
+        .and_then(|mut connection| ask(&mut connection, &request.task, settings.number(SettingId::of("s3-port"))));
+    match asked {
+        Ok(said) => match out.write_all(said.as_bytes()) {
+            Ok(()) => Exit::Success,
+            Err(_) => Exit::Failed,
+        },
+        Err(failure) => {
+            eprintln!("larder: {}", failure.told(&server.place(settings)));
+            Exit::Failed
+        }
+    }
+}
+
+/// The URL of the S3 API, if the server has one and reports it. `s3_port` is 0 unless the user named it.
+fn endpoint(connection: &mut Connection, s3_port: i64) -> Result<Option<String>, Failure> {
+    let (scheme, port) = match if s3_port == 0 { port_of_server(connection, "s3-port")? } else { s3_port } {
+        0 => ("https", port_of_server(connection, "s3-tls-port")?),
+        port => ("http", port),
+    };
+    Ok((port != 0).then(|| format!("{scheme}://{}:{port}", connection.host())))
+}
+
+/// The server's value of a port setting. 0 if it does not report it.
+fn port_of_server(connection: &mut Connection, name: &str) -> Result<i64, Failure> {
+    match connection.ask(&[b"CONFIG", b"GET", name.as_bytes()]) {
+        Ok(setting) => Ok(elements(&setting).get(1).and_then(|port| text(port).parse().ok()).unwrap_or(0)),
+        Err(Failure::Refused(_)) => Ok(0),
+        Err(failure) => Err(failure),
+    }
+}
+
+fn ask(connection: &mut Connection, task: &KeysTask, s3_port: i64) -> Result<String, Failure> {
+    let mut said = String::new();
+    match task {
+        KeysTask::Add(user) => {
+            // Before the key exists: its secret is told only once.
+            let endpoint = endpoint(connection, s3_port)?;
+            let key = connection.ask(&[b"ACCESSKEY", b"ADD", user.as_bytes()])?;
+            let [id, secret] = elements(&key) else { return Ok(said) };
+            // As a shell and a file of credentials take it.
+            let (id, secret) = (text(id), text(secret));
+            writeln!(said, "export AWS_ACCESS_KEY_ID={id}\nexport AWS_SECRET_ACCESS_KEY={secret}").expect("a string");
+            if let Some(url) = endpoint {
+                writeln!(said, "export AWS_ENDPOINT_URL={url}").expect("a string");
+            } else {
+                let unknown = "the server names no s3-port, so AWS_ENDPOINT_URL is not set: programs would ask Amazon";
+                eprintln!("larder: {unknown}");
+            }
+            writeln!(said, "export AWS_DEFAULT_REGION=us-east-1").expect("a string");
+        }
+        KeysTask::Remove(id) => {
+            if number(&connection.ask(&[b"ACCESSKEY", b"DEL", id.as_bytes()])?) == 0 {
+                return Err(Failure::Refused(format!("there is no access key {id}")));
+            }
+        }
+        KeysTask::List => {
+            for key in elements(&connection.ask(&[b"ACCESSKEY", b"LIST"])?).iter().map(elements) {
+                writeln!(said, "{}  {}", text(&key[0]), text(&key[1])).expect("a string");
+            }
+        }
+    }
+    Ok(said)
+}

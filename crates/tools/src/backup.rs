@@ -1,0 +1,37 @@
+//! `larder backup`: asks a running server for a backup.
+
+use crate::remote::{ConnectOptions, Failure};
+use config::Loaded;
+use config::exit::Exit;
+use config::size::format_bytes;
+use std::io::{self, Write};
+use std::path::Path;
+use wire::value::Value;
+
+/// Has the server write a backup into `target`, and says what it wrote.
+pub fn ask(server: &ConnectOptions, target: &Path, loaded: &Loaded, out: &mut dyn Write) -> Exit {
+    let place = server.place(&loaded.settings);
+    let done = std::path::absolute(target).map_err(Failure::Io).and_then(|target| {
+        let target = target.into_os_string().into_encoded_bytes();
+        server.connect(&loaded.settings, None)?.ask(&[b"BACKUP", &target])
+    });
+    match done {
+        Ok(reply) => written(out, &reply),
+        Err(failure) => {
+            eprintln!("larder: {}", failure.told(&place));
+            Exit::Failed
+        }
+    }
+}
+
+fn written(out: &mut dyn Write, reply: &Value) -> Exit {
+    let Value::Array(parts) = reply else { return Exit::Failed };
+    let text = |at: usize| parts.get(at).and_then(Value::as_bytes).map(String::from_utf8_lossy).unwrap_or_default();
+    let bytes = |at: usize| match parts.get(at) {
+        Some(Value::Integer(bytes)) => format_bytes(*bytes as u64),
+        _ => String::new(),
+    };
+    let told: io::Result<()> =
+        writeln!(out, "{}: {} copied, {} shared with earlier files", text(1), bytes(3), bytes(5));
+    if told.is_ok() { Exit::Success } else { Exit::Failed }
+}

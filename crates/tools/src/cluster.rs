@@ -1,0 +1,254 @@
+//! `larder cluster`: shows and changes a cluster from the command line.
+//!
+//! `rescue` changes the directory of a stopped member. The other subcommands send CLUSTER commands to a running member
+//! over the Redis protocol, as any client can.
+//!
+//! CLUSTER HELP lists the commands.
+
+mod args;
+
+pub use args::{ClusterRequest, ClusterTask};
+
+use crate::remote::{ConnectOptions, Connection, Failure};
+use config::exit::Exit;
+use config::{Loaded, shell_word};
+use env::RealEntropy;
+use service::cluster::address::host_and_port;
+use service::data_dir;
+use service::open::exit_of;
+use std::fmt::Write as _;
+use std::io::{self, Write};
+use std::net::IpAddr;
+use std::path::Path;
+use std::time::Duration;
+use wire::value::Value;
+
+/// Longest wait for a reply. Changes of members or of the leader take less.
+const ANSWER_TIME_MAX: Duration = Duration::from_secs(30);
+/// Attempts to read the state during an election.
+const ATTEMPTS_MAX: u32 = 5;
+/// Pause between two attempts.
+const RETRY: Duration = Duration::from_secs(1);
+/// The reply of a single node to CLUSTER.
+const DISABLED: &str = "This instance has cluster support disabled";
+
+fn open(server: &ConnectOptions, loaded: &Loaded) -> Result<Connection, Failure> {
+    server.connect(&loaded.settings, Some(ANSWER_TIME_MAX))
+}
+
+/// Runs `larder cluster …`.
+pub fn operate(request: ClusterRequest, loaded: Loaded, out: &mut dyn Write) -> Exit {
+    let ClusterRequest { server, task } = request;
+    let Some(server) = server.filter(|_| task != ClusterTask::Rescue) else {
+        return rescue(&loaded.settings.data_dir(), out);
+    };
+    let done = match &task {
+        ClusterTask::Status => status(&server, &loaded),
+        ClusterTask::Add => open(&server, &loaded)
+            .and_then(|mut connection| connection.ask(&[b"CLUSTER", b"INVITE"]))
+            .map(|command| invitation(&command)),
+        ClusterTask::Remove { id, may_lose_blobs } => {
+            let words: [&[u8]; 4] = [b"CLUSTER", b"FORGET", id.as_bytes(), b"LOSEBLOBS"];
+            change(&server, &loaded, if *may_lose_blobs { &words } else { &words[..3] })
+        }
+        ClusterTask::Transfer(None) => change(&server, &loaded, &[b"CLUSTER", b"FAILOVER"]),
+        ClusterTask::Transfer(Some(id)) => change(&server, &loaded, &[b"CLUSTER", b"FAILOVER", b"TO", id.as_bytes()]),
+        ClusterTask::Rescue => unreachable!("it asks no node"),
+    };
+    let place = server.place(&loaded.settings);
+    let single = format!(
+        "{place} is a single node, not a member of a cluster. To form a cluster, restart it with --cluster-port {}; it keeps \
+         its data",
+        service::cluster::address::PORT_DEFAULT
+    );
+    match done {
+        Ok(text) => said(out, &text),
+        Err(Failure::Refused(why)) if why == DISABLED && task == ClusterTask::Status => {
+            said(out, &format!("{single}\n"))
+        }
+        Err(Failure::Refused(why)) if why == DISABLED => failed(&single),
+        Err(Failure::Io(error)) if error.kind() == io::ErrorKind::UnexpectedEof => failed(&format!(
+            "{place} closed the connection before it replied; `larder cluster status` shows the result. A TLS port needs \
+             --tls"
+        )),
+        Err(failure) => failed(&failure.told(&place)),
+    }
+}
+
+fn said(out: &mut dyn Write, text: &str) -> Exit {
+    if out.write_all(text.as_bytes()).is_ok() { Exit::Success } else { Exit::Failed }
+}
+
+fn failed(why: &str) -> Exit {
+    eprintln!("larder: {why}");
+    Exit::Failed
+}
+
+fn invitation(command: &Value) -> String {
+    let command = String::from_utf8_lossy(command.as_bytes().unwrap_or_default()).into_owned();
+    let hint = if joins_loopback(&command) {
+        "\nOther machines cannot reach this address. To add one, first restart this node with --bind '*' and with \
+         --cluster-host, followed by its address for them.\n"
+    } else {
+        ""
+    };
+    format!(
+        "Run this on the new machine, with an empty data directory:\n\n  {command}\n\n\
+         The command contains the cluster's secret. Anybody who has it can read all data.\n{hint}"
+    )
+}
+
+fn joins_loopback(command: &str) -> bool {
+    let place = command.split(' ').skip_while(|word| *word != "--join").nth(1).unwrap_or_default();
+    host_and_port(place).is_ok_and(|(host, _)| host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback()))
+}
+
+fn change(server: &ConnectOptions, loaded: &Loaded, words: &[&[u8]]) -> Result<String, Failure> {
+    let mut connection = open(server, loaded)?;
+    connection.ask(words)?;
+    // The leader serves this connection. A new one could reach a member that was just removed.
+    shown(&mut connection).or_else(|_| status(server, loaded))
+}
+
+/// The members as a table. During an election, the node may ask a leader that is gone. Then this tries again.
+fn status(server: &ConnectOptions, loaded: &Loaded) -> Result<String, Failure> {
+    let mut attempts = 0;
+    loop {
+        attempts += 1;
+        match open(server, loaded).and_then(|mut connection| shown(&mut connection)) {
+            Err(failure) if is_leaderless(&failure) && attempts < ATTEMPTS_MAX => std::thread::sleep(RETRY),
+            shown => return shown,
+        }
+    }
+}
+
+fn is_leaderless(failure: &Failure) -> bool {
+    match failure {
+        Failure::Io(error) => error.kind() == io::ErrorKind::UnexpectedEof,
+        Failure::Refused(why) => why.starts_with("CLUSTERDOWN"),
+    }
+}
+
+fn shown(connection: &mut Connection) -> Result<String, Failure> {
+    let mut text = table(&connection.ask(&[b"CLUSTER", b"MEMBERS"])?);
+    if !text.contains(" leader ") {
+        text.push_str(&leaderless(connection)?);
+    }
+    Ok(text)
+}
+
+/// Explains what to do if no member leads.
+fn leaderless(connection: &mut Connection) -> Result<String, Failure> {
+    let info = connection.ask(&[b"CLUSTER", b"INFO"])?;
+    let info = String::from_utf8_lossy(info.as_bytes().unwrap_or_default()).into_owned();
+    let figure = |name: &str| info.lines().find_map(|line| line.strip_prefix(name)).unwrap_or("?").to_owned();
+    Ok(format!(
+        "\nNo member leads: a majority of the voting members must run and reach each other. Start them again.\nIf they are lost \
+         permanently, choose the member with the longest log, stop it, and run `larder cluster rescue` there.\nThe log of {} \
+         ends with term {}, entry {}. The longest log has the highest term and, within that, the highest entry.\nNever do this if \
+         the other members still serve clients, or if this node was removed: there would be two databases.\n",
+        connection.place,
+        figure("cluster_log_term:"),
+        figure("cluster_log_entry:"),
+    ))
+}
+
+/// The field of a member with this name.
+fn field(member: &Value, name: &str) -> String {
+    let Value::Array(parts) = member else { return String::new() };
+    let found = parts.chunks_exact(2).find(|pair| pair[0].as_bytes() == Some(name.as_bytes()));
+    match found.map(|pair| &pair[1]) {
+        Some(Value::Integer(number)) => number.to_string(),
+        Some(value) => String::from_utf8_lossy(value.as_bytes().unwrap_or(b"-")).into_owned(),
+        None => String::new(),
+    }
+}
+
+fn table(members: &Value) -> String {
+    let Value::Array(members) = members else { return String::new() };
+    let mut text = format!("{:<8}{:<10}{:<9}{:<28}{:>8}\n", "member", "role", "state", "address", "behind");
+    for member in members {
+        let [id, role, state, host, port, behind] =
+            ["member", "role", "state", "host", "port", "entries-behind"].map(|name| field(member, name));
+        // RESP2 has no other way to say yes.
+        let note = if field(member, "lacks-blobs") == "1" { "  fetches blobs" } else { "" };
+        let _ = writeln!(text, "{id:<8}{role:<10}{state:<9}{:<28}{behind:>8}{note}", format!("{host}:{port}"));
+    }
+    text
+}
+
+fn rescue(data_dir: &Path, out: &mut dyn Write) -> Exit {
+    let dir = shell_word(data_dir);
+    if service::cluster::removal::is_noted(data_dir) {
+        return failed(&format!("{dir}: {}", service::cluster::removal::ADVICE));
+    }
+    let rescued = service::backup::adopt(data_dir)
+        .and_then(|_| data_dir::existing(data_dir))
+        .and_then(|disk| node::cluster::files::rescue(&disk, &RealEntropy));
+    match rescued {
+        Ok(None) => failed(&format!("{dir} belongs to a single node, not to a member of a cluster")),
+        Ok(Some((me, members))) => {
+            let others: Vec<String> = members
+                .list()
+                .iter()
+                .filter(|member| member.id != me)
+                .map(|member| format!("member {} ({})", member.id, member.address))
+                .collect();
+            let others = if others.is_empty() { "none".to_owned() } else { others.join(", ") };
+            said(
+                out,
+                &format!(
+                    "Member {me} is now the only member of a new cluster. Removed: {others}.\nStart it as before, and add nodes \
+                     with `larder cluster add`. The removed nodes can only join with an empty data directory.\nNever rescue \
+                     a second member.\n"
+                ),
+            )
+        }
+        Err(error) => {
+            eprintln!("larder: {}", data_dir::told(&error, data_dir));
+            exit_of(&error)
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_address_that_only_this_machine_reaches_is_explained() {
+        for (place, is_explained) in
+            [("127.0.0.1:7379", true), ("[::1]:7379", true), ("10.0.0.1:7379", false), ("db", false)]
+        {
+            let command = format!("larder serve --join {place} --cluster-secret s");
+            let text = invitation(&Value::Bulk(command.into_bytes()));
+            assert_eq!(text.contains("--cluster-host"), is_explained, "{place}");
+        }
+    }
+
+    #[test]
+    fn each_member_has_a_line_in_the_table() {
+        let text = |text: &str| Value::Bulk(text.as_bytes().to_vec());
+        let member = Value::Array(vec![
+            text("member"),
+            Value::Integer(2),
+            text("role"),
+            text("leader"),
+            text("state"),
+            text("ALIVE"),
+            text("host"),
+            text("10.0.0.2"),
+            text("port"),
+            Value::Integer(6379),
+            text("entries-behind"),
+            Value::Null,
+            text("lacks-blobs"),
+            Value::Integer(1),
+        ]);
+        let expected = "\
+member  role      state    address                       behind
+2       leader    ALIVE    10.0.0.2:6379                      -  fetches blobs
+";
+        assert_eq!(table(&Value::Array(vec![member])), expected);
+    }
+}

@@ -1,0 +1,81 @@
+//! `larder backup`, `restore` and `export`: their arguments, and the calls that do the work.
+
+use crate::export;
+use crate::export::ExportRequest;
+use crate::remote::ConnectOptions;
+use clap::{Arg, ArgMatches, Command, value_parser};
+use config::Loaded;
+use config::exit::Exit;
+use config::flags::with_data_dir;
+use service::backup;
+use std::io::Write;
+use std::path::PathBuf;
+
+/// What is copied where.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum CopyRequest {
+    /// A running server writes a backup into this directory.
+    Backup {
+        /// How to reach the server.
+        server: ConnectOptions,
+        /// The directory.
+        target: PathBuf,
+    },
+    /// A backup becomes the data directory that the settings name.
+    Restore {
+        /// The backup, or the directory with several.
+        source: PathBuf,
+        /// The target of a point-in-time recovery.
+        until: Option<backup::Until>,
+    },
+    /// Everything is written to a file that others read.
+    Export(ExportRequest),
+}
+
+impl CopyRequest {
+    /// Defines the three subcommands.
+    pub fn commands() -> [Command; 3] {
+        let path = |name| Arg::new("path").value_name(name).required(true).value_parser(value_parser!(PathBuf));
+        let backup = ConnectOptions::add_to(Command::new("backup"))
+            .about("Have a running server write a backup of this moment")
+            .arg(path("DIR").help("Directory on the server's machine; each backup is a new folder in it"))
+            .after_help(BACKUP_HELP);
+        let until = Arg::new("until").long("until").value_name("TIME").value_parser(backup::Until::parse);
+        let restore = with_data_dir(Command::new("restore"))
+            .about("Make a data directory of a backup")
+            .arg(path("BACKUP").help("A backup, or the directory with several: then the last one"))
+            .arg(until.help(UNTIL_HELP));
+        [backup, restore, ExportRequest::command()]
+    }
+
+    /// Reads the arguments of the subcommand `name`.
+    pub fn of(name: &str, matches: &ArgMatches) -> Option<Self> {
+        let path = matches.get_one::<PathBuf>("path")?.clone();
+        Some(match name {
+            "backup" => CopyRequest::Backup { server: ConnectOptions::of(matches)?, target: path },
+            "restore" => CopyRequest::Restore { source: path, until: matches.get_one("until").copied() },
+            _ => CopyRequest::Export(ExportRequest::of(matches)?),
+        })
+    }
+}
+
+const UNTIL_HELP: &str = "\
+Point-in-time recovery to `latest`, the end of the archive, or to an RFC 3339 time such as 2026-12-23T16:20:07Z. BACKUP must \
+be the directory with the backups";
+
+const BACKUP_HELP: &str = "\
+Each backup is a whole data directory. It shares complete files with the one before, so only what is new takes space.
+Remove old ones with `rm -r`; the others stay whole.
+
+Example:
+  larder backup /var/backups/larder
+  larder restore /var/backups/larder --data-dir /srv/larder";
+
+/// Does what was asked for, and says what was done.
+pub fn copy(request: CopyRequest, loaded: Loaded, out: &mut dyn Write) -> Exit {
+    match request {
+        CopyRequest::Backup { server, target } => crate::backup::ask(&server, &target, &loaded, out),
+        CopyRequest::Restore { source, until } => backup::restore(&source, until, &loaded.settings.data_dir(), out),
+        CopyRequest::Export(request) => export::export(&request, &loaded, out),
+    }
+}

@@ -1,0 +1,269 @@
+//! `larder export`: writes all keys to a file that Redis or Valkey loads, or to lines of JSON.
+//!
+//! ```text
+//! running server ─┐
+//!                 ├─► SCAN, DUMP, PEXPIRETIME ─► RDB file, or a line of JSON for each key ─► summary
+//! data directory ─┘ served by a child process (`offline.rs`)
+//! ```
+//! Deliberately not here: one moment for all keys. Each is written as it was when its turn came. Who needs one moment exports a
+//! backup.
+//!
+//! Invariants: every key that existed all the time is in the file once, or in the summary. So is every attribute that
+//! `output.rs` leaves out. A file that is not complete has no name that another program would load.
+
+mod args;
+mod lines;
+mod offline;
+mod output;
+mod report;
+mod scratch;
+
+pub use args::ExportRequest;
+
+use crate::remote::{Connection, Failure};
+use base::TimeMs;
+use base::number::parse_u64;
+use commands::keys::scan;
+use config::Loaded;
+use config::exit::Exit;
+use offline::Served;
+use output::Output;
+use report::{Loss, Report};
+use std::collections::{HashSet, VecDeque};
+use std::fs::File;
+use std::io::{self, BufWriter, Write};
+use std::path::{Path, PathBuf};
+use wire::value::Value;
+
+/// Names asked for at once.
+const NAMES_COUNT: &[u8] = b"1000";
+/// Values asked for at once: more while together they are smaller than this.
+const VALUES_BYTES: usize = 4 << 20;
+const VALUES_COUNT_MAX: usize = 500;
+const BUFFER_BYTES: usize = 1 << 20;
+/// The reply of PEXPIRETIME for a key that does not expire.
+const NEVER: i64 = -1;
+/// The first byte of the payload of a string.
+const TYPE_STRING: u8 = 0;
+
+/// Writes the file and a summary.
+pub fn export(request: &ExportRequest, loaded: &Loaded, out: &mut dyn Write) -> Exit {
+    match run(request, loaded) {
+        // Standard output may be the export.
+        Ok((told, is_whole)) => {
+            let is_told = if is_standard(&request.file) {
+                eprint!("{told}");
+                true
+            } else {
+                out.write_all(told.as_bytes()).is_ok()
+            };
+            match (is_told, is_whole) {
+                (false, _) => Exit::Failed,
+                (true, true) => Exit::Success,
+                (true, false) => Exit::Incomplete,
+            }
+        }
+        Err(why) => {
+            eprintln!("larder: {why}");
+            Exit::Failed
+        }
+    }
+}
+
+fn is_standard(path: &Path) -> bool {
+    path.as_os_str() == "-"
+}
+
+fn run(request: &ExportRequest, loaded: &Loaded) -> Result<(String, bool), String> {
+    let file = &request.file;
+    let told = |error: io::Error| format!("{}: {error}", file.display());
+    if file.exists() {
+        return Err(format!("{} exists already; name a new file", file.display()));
+    }
+    let work_dir = match file.parent() {
+        Some(parent) if !is_standard(file) => Path::new(".").join(parent),
+        _ => std::env::temp_dir(),
+    };
+    let served = request.is_offline.then(|| Served::start(&loaded.settings, &work_dir)).transpose()?;
+    let connected = served.as_ref().map_or_else(|| request.server.connect(&loaded.settings, None), Served::connect);
+    // The first command shows whether the server accepts the client's certificate and credentials.
+    let (info, mut connection) = connected
+        .and_then(|mut connection| Ok((connection.ask(&[b"INFO", b"keyspace"])?, connection)))
+        .map_err(|failure| failure.told(&request.server.place(&loaded.settings)))?;
+    let info = String::from_utf8_lossy(info.as_bytes().unwrap_or_default());
+
+    let draft = PathBuf::from(format!("{}.part", file.display()));
+    let create = || File::create(&draft).map(|file| BufWriter::with_capacity(BUFFER_BYTES, file)).map_err(told);
+    let mut output = match (request.is_json, is_standard(file)) {
+        (true, true) => Output::Json(Box::new(BufWriter::with_capacity(BUFFER_BYTES, io::stdout()))),
+        (true, false) => Output::Json(Box::new(create()?)),
+        (false, true) => return Err("only `--format json` can be written to standard output".to_owned()),
+        (false, false) => {
+            let writer = Box::new(rdb::FileWriter::new(create()?).map_err(told)?);
+            Output::Rdb { writer, version_max: request.version_max }
+        }
+    };
+    let mut report = Report::default();
+    let done =
+        write_all(&mut connection, &info, &mut output, &mut report).and_then(|count| Ok((count, output.finish()?)));
+    let (count, version) = done.map_err(|failure| {
+        // What is left of the draft is no export.
+        let _ = std::fs::remove_file(&draft);
+        match failure {
+            Failure::Io(error) => told(error),
+            Failure::Refused(why) => why,
+        }
+    })?;
+    if !is_standard(file) {
+        File::open(&draft).and_then(|draft| draft.sync_all()).map_err(told)?;
+        std::fs::rename(&draft, file).map_err(told)?;
+    }
+    Ok((report.summary(file, count, version), report.is_complete()))
+}
+
+/// Writes everything, and returns the number of keys. `info` is the reply to INFO KEYSPACE.
+fn write_all(
+    connection: &mut Connection,
+    info: &str,
+    output: &mut Output,
+    report: &mut Report,
+) -> Result<u64, Failure> {
+    match connection.ask(&[b"FUNCTION", b"DUMP"]) {
+        Ok(libraries) => output.libraries(libraries.as_bytes().unwrap_or_default(), report)?,
+        Err(Failure::Refused(why)) => {
+            let loss = if matches!(output, Output::Json(_)) { Loss::Note } else { Loss::Whole };
+            report.add(loss, &why, b"function libraries, if there are any");
+        }
+        Err(failure) => return Err(failure),
+    }
+    match connection.ask(&[b"BLOB", b"BUCKETS"]) {
+        Ok(Value::Array(buckets)) => {
+            for bucket in buckets.iter().filter_map(Value::as_bytes) {
+                report.add(Loss::Whole, "buckets of blobs; read them over HTTP", bucket);
+            }
+        }
+        Ok(_) => return Err(unexpected()),
+        Err(Failure::Refused(why)) => report.add(Loss::Note, &why, b"buckets of blobs are neither written nor listed"),
+        Err(failure) => return Err(failure),
+    }
+    let mut total = 0;
+    for (db, keys, expiring) in databases(info) {
+        connection.ask(&[b"SELECT", db.to_string().as_bytes()])?;
+        output.database(db, keys, expiring)?;
+        total += write_database(connection, db, output, report)?;
+    }
+    Ok(total)
+}
+
+/// The databases that INFO lists: number, keys, and keys that expire.
+fn databases(info: &str) -> Vec<(u64, u64, u64)> {
+    let line = |line: &str| {
+        let (db, figures) = line.strip_prefix("db")?.split_once(':')?;
+        let figure = |name: &str| {
+            let found = figures.split(',').find_map(|part| part.strip_prefix(name)?.strip_prefix('='))?;
+            found.trim().parse().ok()
+        };
+        Some((db.parse().ok()?, figure("keys")?, figure("expires")?))
+    };
+    info.lines().filter_map(line).collect()
+}
+
+fn write_database(
+    connection: &mut Connection,
+    db: u64,
+    output: &mut Output,
+    report: &mut Report,
+) -> Result<u64, Failure> {
+    let (mut cursor, mut total) = (0, 0);
+    // A name may come twice, and a file with two keys of one name is refused.
+    let mut seen = HashSet::new();
+    let mut values_count = 10;
+    loop {
+        let part = scan::part_of(cursor);
+        let page = connection.ask(&[b"SCAN", cursor.to_string().as_bytes(), b"COUNT", NAMES_COUNT])?;
+        let Value::Array(page) = page else { return Err(unexpected()) };
+        let [next, Value::Array(names)] = &page[..] else { return Err(unexpected()) };
+        cursor = next.as_bytes().and_then(parse_u64).ok_or_else(unexpected)?;
+        let mut names: VecDeque<&[u8]> =
+            names.iter().filter_map(Value::as_bytes).filter(|name| seen.insert(name.to_vec())).collect();
+        while !names.is_empty() {
+            let some: Vec<&[u8]> = names.drain(..values_count.min(names.len())).collect();
+            let (count, bytes) = write_keys(connection, db, &some, output, report)?;
+            total += count;
+            values_count = match bytes {
+                ..VALUES_BYTES => VALUES_COUNT_MAX.min(values_count * 2),
+                _ => (values_count / 4).max(1),
+            };
+        }
+        if scan::part_of(cursor) != part {
+            seen.clear();
+        }
+        if cursor == 0 {
+            return Ok(total);
+        }
+    }
+}
+
+fn unexpected() -> Failure {
+    Failure::Refused("the server gave an answer that is none of Larder's".to_owned())
+}
+
+/// Writes these keys. Returns how many still existed, and the bytes of their values.
+fn write_keys(
+    connection: &mut Connection,
+    db: u64,
+    names: &[&[u8]],
+    output: &mut Output,
+    report: &mut Report,
+) -> Result<(u64, usize), Failure> {
+    let commands: Vec<[&[u8]; 2]> =
+        names.iter().flat_map(|name| [[&b"DUMP"[..], name], [&b"PEXPIRETIME"[..], name]]).collect();
+    let commands: Vec<&[&[u8]]> = commands.iter().map(|words| &words[..]).collect();
+    let mut replies = connection.ask_all(&commands)?.into_iter();
+    let (mut count, mut bytes, mut strings) = (0, 0, Vec::new());
+    for name in names {
+        let (payload, expires) = match (replies.next(), replies.next()) {
+            (Some(Value::Bulk(payload)), Some(Value::Integer(NEVER))) => (payload, None),
+            (Some(Value::Bulk(payload)), Some(Value::Integer(at))) if 0 <= at => (payload, Some(TimeMs(at))),
+            (Some(Value::Error(why)), _) | (_, Some(Value::Error(why))) => {
+                report.add(Loss::Whole, String::from_utf8_lossy(&why).trim_start_matches("ERR "), name);
+                continue;
+            }
+            // The key has gone meanwhile, perhaps between the two commands.
+            _ => continue,
+        };
+        bytes += payload.len();
+        count += u64::from(output.key(db, name, &payload, expires, report)?);
+        if payload.first() == Some(&TYPE_STRING) {
+            strings.push(*name);
+        }
+    }
+    note_media_types(connection, &strings, report)?;
+    Ok((count, bytes))
+}
+
+/// Reports the strings that have a media type, which DUMP does not return.
+fn note_media_types(connection: &mut Connection, names: &[&[u8]], report: &mut Report) -> Result<(), Failure> {
+    let commands: Vec<[&[u8]; 3]> = names.iter().map(|name| [&b"GETVER"[..], name, &b"MEDIATYPE"[..]]).collect();
+    let commands: Vec<&[&[u8]]> = commands.iter().map(|words| &words[..]).collect();
+    for (name, reply) in names.iter().zip(connection.ask_all(&commands)?) {
+        if let Value::Array(parts) = reply
+            && parts.get(2).and_then(Value::as_bytes).is_some_and(|media_type| !media_type.is_empty())
+        {
+            report.add(Loss::Note, "strings without their media type", name);
+        }
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn databases_are_read_from_info() {
+        let info = "# Keyspace\r\ndb0:keys=12,expires=3,avg_ttl=0\r\ndb15:keys=1,expires=0,avg_ttl=0\r\n";
+        assert_eq!(databases(info), [(0, 12, 3), (15, 1, 0)]);
+        assert_eq!(databases(""), []);
+    }
+}

@@ -1,0 +1,98 @@
+//! Serves a backup or an unused data directory to this process alone, so that it can be exported like a running server.
+//!
+//! The server runs on a scratch copy (`scratch.rs`), so the source stays as it is. The copy of a cluster member becomes
+//! a cluster of its own, which contacts no other node.
+
+use super::scratch::Scratch;
+use crate::remote::{Connection, Failure};
+use config::{SettingId, Settings, shell_word};
+use env::{Entropy, RealEntropy};
+use node::inspect;
+use service::backup::verify;
+use service::data_dir;
+use std::io;
+use std::net::{Ipv4Addr, TcpListener};
+use std::path::Path;
+use std::process::{Child, Command, Stdio};
+use std::time::Duration;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
+
+/// A server in a child process. Dropping this value stops it.
+pub(super) struct Served {
+    process: Child,
+    port: u16,
+    password: String,
+    _scratch: Scratch,
+}
+
+impl Served {
+    /// Starts the server and waits until it serves the data. The scratch copy is made in `work_dir`.
+    pub fn start(settings: &Settings, work_dir: &Path) -> Result<Served, String> {
+        let data_dir = settings.data_dir();
+        let disk = data_dir::existing(&data_dir).map_err(|error| data_dir::told(&error, &data_dir))?;
+        if let Some(held) = inspect::holder(&*disk) {
+            return Err(format!("{held}; without --data-dir, `larder export` asks that server"));
+        }
+        let dir = shell_word(&data_dir);
+        if !inspect::holds_data(&*disk).map_err(|error| error.to_string())? {
+            return Err(format!("{dir} holds no data of Larder"));
+        }
+        if let Some(problem) = verify::mismatches(&data_dir).map_err(|error| error.to_string())?.first() {
+            return Err(format!("the backup is damaged: {problem}"));
+        }
+        let scratch = Scratch::copy(&*disk, work_dir)
+            .map_err(|error| format!("cannot make a working copy of {dir} in {}: {error}", work_dir.display()))?;
+        let rescued = data_dir::existing(scratch.path())
+            .and_then(|copy| node::cluster::files::rescue(&copy, &RealEntropy))
+            .map_err(|error| data_dir::told(&error, &data_dir))?;
+        let mut served = Served::spawn(settings, scratch, rescued.is_some()).map_err(|error| error.to_string())?;
+        // A member refuses commands until it has elected itself.
+        while served.connect().and_then(|mut connection| connection.ask(&[b"DBSIZE"])).is_err() {
+            if let Ok(Some(status)) = served.process.try_wait() {
+                return Err(format!("{dir} could not be opened ({status})"));
+            }
+            std::thread::sleep(POLL_INTERVAL);
+        }
+        Ok(served)
+    }
+
+    fn spawn(settings: &Settings, scratch: Scratch, is_member: bool) -> io::Result<Served> {
+        let [port, cluster_port] = free_ports()?;
+        let password = format!("{:016x}{:016x}", RealEntropy.random_u64()?, RealEntropy.random_u64()?);
+        let mut command = Command::new(std::env::current_exe()?);
+        command.args(["serve", "--http-port", "0", "--admin-port", "0", "--log-level", "warn"]);
+        // Nothing expires while it is read.
+        command.args(["--import-mode=yes", "--port", &port.to_string(), "--data-dir"]).arg(scratch.path());
+        command.args(["--maxmemory", &settings.text(SettingId::of("maxmemory"))]);
+        if is_member {
+            command.args(["--cluster-port", &cluster_port.to_string()]);
+        }
+        for (name, _) in std::env::vars_os().filter(|(name, _)| name.as_encoded_bytes().starts_with(b"LARDER_")) {
+            command.env_remove(name);
+        }
+        command.env("LARDER_REQUIREPASS", &password).stdin(Stdio::null()).stdout(Stdio::null());
+        Ok(Served { process: command.spawn()?, port, password, _scratch: scratch })
+    }
+
+    /// Opens an authenticated connection to the server.
+    pub fn connect(&self) -> Result<Connection, Failure> {
+        let mut connection = Connection::open("127.0.0.1", self.port, None, None)?;
+        connection.ask(&[b"AUTH", self.password.as_bytes()])?;
+        Ok(connection)
+    }
+}
+
+impl Drop for Served {
+    fn drop(&mut self) {
+        // It has written only to the scratch copy, which is removed next.
+        let _ = self.process.kill();
+        let _ = self.process.wait();
+    }
+}
+
+fn free_ports() -> io::Result<[u16; 2]> {
+    let bind = || TcpListener::bind((Ipv4Addr::LOCALHOST, 0));
+    let (first, second) = (bind()?, bind()?);
+    Ok([first.local_addr()?.port(), second.local_addr()?.port()])
+}

@@ -1,0 +1,484 @@
+//! Loads a source into a node: each key as a batch of its own, commands through the command table.
+//!
+//! As in Redis, expired keys of an RDB file are left out. If commands follow the file, they are kept, because the
+//! commands were recorded while these keys existed. While commands run, nothing expires.
+//!
+//! How often or how recently keys were used is kept as the `maxmemory-policy` in the settings needs it.
+//!
+//! Deliberately not here: reading the source.
+//!
+//! Invariants: everything that is not imported is listed. Commands that only make sense on a server (CONFIG, SHUTDOWN)
+//! never run.
+
+use super::extras::{LastKey, MemberExpiry};
+use super::summary::{Missing, Read, shown};
+use super::translate::translated;
+use super::walk::{SourceFacts, Visitor};
+use super::{Failure, slots};
+use base::{DB_COUNT, DbId, PartitionId, TimeMs};
+use commands::acl::Users;
+use commands::engine::nested::{Inner, Observer, Origin};
+use commands::engine::run::{self, Engine, Ran, Resolved, Scratch, resolve};
+use commands::engine::session::Session;
+use commands::engine::spec::{Flags, Scope};
+use commands::groups::table;
+use commands::keys::dump::image_of;
+use config::size::format_bytes;
+use config::{MaxmemoryPolicy, Settings};
+use keyspace::access::Frequency;
+use keyspace::{AccessClock, Begin, Kind, STRING_BYTES_MAX, Tx};
+use node::Node;
+use rdb::{Extras, Key, Object, Value};
+use service::clients::ClientRegistry;
+use service::host::ServerHost;
+use service::stats::statistics::Statistics;
+use std::cell::RefCell;
+use std::sync::Arc;
+use std::time::Duration;
+use wire::args::{Args, Ranges};
+
+/// Pause between two checks while memory is over its limit.
+const CROWDED_PAUSE: Duration = Duration::from_millis(1);
+/// Largest key and value image that fit one record.
+const IMAGE_BYTES_MAX: usize = 1 << 30;
+/// From this size on, space in the journal is checked first.
+const LARGE_BYTES: usize = 16 << 10;
+/// With this time nothing has expired.
+const BEGINNING: TimeMs = TimeMs(0);
+
+/// The result of an import.
+pub(super) struct Report {
+    /// What was read.
+    pub read: Read,
+    /// What was not imported.
+    pub missing: Missing,
+}
+
+/// See the module's text.
+pub(super) struct Loader<'l> {
+    node: &'l Arc<Node>,
+    host: ServerHost,
+    /// Reads spilled values that a command needs.
+    runtime: tokio::runtime::Runtime,
+    session: Session,
+    scratch: Scratch,
+    reply: Vec<u8>,
+    effects: Vec<u8>,
+    /// How use counters are kept, if the policy has any.
+    frequency: Option<Frequency>,
+    last_key: LastKey,
+    /// The database of the current keys. Commands use the session's database.
+    db: u64,
+    /// The database of the current commands, if it does not exist here.
+    db_beyond: Option<u64>,
+    keeps_expired: bool,
+    refused: Refused,
+    report: Report,
+}
+
+impl<'l> Loader<'l> {
+    /// Loads into `node`. `found` is what the first pass over the source found. The node's threads start with the first
+    /// key.
+    ///
+    /// # Errors
+    /// Existing data cannot be read back.
+    pub(super) fn new(node: &'l Arc<Node>, settings: Arc<Settings>, found: &SourceFacts) -> Result<Self, Failure> {
+        let statistics = Arc::new(Statistics::new(&settings));
+        let clients = Arc::new(ClientRegistry::new());
+        let keeps_expired = 0 < found.command_count;
+        node.keyspace.set_keeps_expired(keeps_expired);
+        let users = Users::new(table(), b"");
+        let session = session(&users);
+        let frequency = frequency(&settings);
+        let host = ServerHost::new(Arc::clone(node), settings, clients, statistics, users);
+        let refused = |name: &[u8], error: &commands::Error| {
+            let (library, error) = (String::from_utf8_lossy(name), error.reply());
+            tracing::warn!(%library, %error, "a library of functions that is there already cannot be loaded; it is kept");
+        };
+        commands::scripts::libraries::open(&node.keyspace, &node.journal, &host, refused)
+            .map_err(|error| Failure::Target(format!("the libraries of functions cannot be read: {error}")))?;
+        Ok(Loader {
+            node,
+            host,
+            runtime: tokio::runtime::Builder::new_current_thread()
+                .build()
+                .expect("a runtime needs no more than memory"),
+            session,
+            scratch: Scratch::default(),
+            reply: Vec::new(),
+            effects: Vec::new(),
+            frequency,
+            last_key: LastKey::default(),
+            db: 0,
+            db_beyond: None,
+            keeps_expired,
+            refused: Refused::default(),
+            report: Report { read: Read::default(), missing: Missing::default() },
+        })
+    }
+
+    /// Removes all keys.
+    pub(super) fn empty(&mut self) {
+        let ids: Vec<PartitionId> = self.node.keyspace.ids().collect();
+        let mut garbage = Vec::new();
+        let mut tx = begin(self.node, self.frequency, &ids, DbId(0), &mut self.effects);
+        for number in 0..DB_COUNT {
+            tx.set_db(DbId(number as u8));
+            tx.flush_db();
+        }
+        tx.commit(&mut garbage);
+        self.node.discard(garbage);
+    }
+
+    /// Ends the import. From here on keys expire normally.
+    pub(super) fn finish(self) -> Report {
+        self.node.keyspace.set_keeps_expired(false);
+        self.report
+    }
+
+    /// Waits until there is memory. Fails if the disk is full, or if the keys alone need too much memory after all
+    /// values were spilled.
+    fn wait_for_room(&self, bytes: usize) -> Result<(), Failure> {
+        let has_room = || u32::try_from(bytes).is_ok_and(|bytes| self.node.journal.ensure_room(bytes).is_ok());
+        let mut searched_at = None;
+        loop {
+            if self.node.journal.is_full() || (LARGE_BYTES < bytes && !has_room()) {
+                return Err(Failure::NoSpace);
+            }
+            if !self.node.is_crowded() {
+                return Ok(());
+            }
+            if self.node.has_stopped_spilling() {
+                // Nothing else writes now. So if spilling frees nothing, every value has been checked.
+                let (used, _) = self.node.memory_used_bytes();
+                if searched_at.is_some_and(|before| before <= used) {
+                    return Err(self.too_little_memory());
+                }
+                searched_at = Some(used);
+                self.node.search_values_again();
+            }
+            std::thread::sleep(CROWDED_PAUSE);
+        }
+    }
+
+    fn too_little_memory(&self) -> Failure {
+        let limit = format_bytes(self.node.memory_limit().bytes_max);
+        Failure::Refused(format!("--maxmemory {limit} is too little: keys stay in memory, and they alone take more"))
+    }
+
+    fn not_imported(&mut self, key: &[u8], why: &str) {
+        self.report.missing.add(format!("database {}, key {}: {why}", self.db, shown(key)));
+    }
+
+    fn put(&mut self, key: &Key<'_>, db: DbId, object: Object) -> Result<(), Failure> {
+        let expires = key.expires.map(|at| TimeMs(at.0.max(1)));
+        let horizon = if self.keeps_expired { BEGINNING } else { self.node.moment().now };
+        let (kind, image) = match image_of(object, horizon) {
+            Ok(Some(value)) => value,
+            Ok(None) => {
+                self.report.read.ended += 1;
+                return Ok(());
+            }
+            Err(_) => {
+                self.not_imported(key.name, "a value that cannot be one here");
+                return Ok(());
+            }
+        };
+        let bytes = key.name.len() + image.len();
+        if IMAGE_BYTES_MAX < bytes {
+            self.not_imported(key.name, "a value of more than 1 GiB, which no record holds");
+            return Ok(());
+        }
+        self.wait_for_room(bytes)?;
+        let id = self.node.keyspace.partition_of(key.name);
+        let mut tx = begin(self.node, self.frequency, &[id], db, &mut self.effects);
+        if self.keeps_expired {
+            tx.see_expired();
+        }
+        match kind {
+            Kind::String => tx.put_string(key.name, &image, expires),
+            _ => tx.put_image(key.name, kind, &image, expires),
+        }
+        if let Some(access) = access_of(key, tx.clock())
+            && let Some(found) = tx.peek(key.name)
+        {
+            tx.set_access(found, access);
+        }
+        tx.commit(&mut self.scratch.garbage);
+        self.last_key.imported(kind);
+        self.report.read.uncounted += u64::from(key.frequency.is_some() && self.frequency.is_none());
+        self.discard();
+        self.report.read.keys += 1;
+        Ok(())
+    }
+
+    /// Lists facts about a key that are not kept, and sets the expiry of its members.
+    fn put_extras(&mut self, key: &Key<'_>, extras: Extras) -> Result<(), Failure> {
+        if !self.last_key.is_imported() {
+            return Ok(());
+        }
+        for what in &key.attached {
+            self.not_imported(key.name, &format!("imported without {what}"));
+        }
+        if 0 < extras.producer_id_count {
+            let count = extras.producer_id_count;
+            self.not_imported(
+                key.name,
+                &format!("imported without the ids of entries that producers may repeat: {count}"),
+            );
+        }
+        let expiries = extras.member_expiries.into_iter();
+        let expiries: Vec<MemberExpiry> =
+            expiries.filter_map(|(member, at)| self.last_key.expiry(member, at)).collect();
+        expiries.iter().try_for_each(|expiry| self.expire_member(expiry))
+    }
+
+    fn expire_member(&mut self, expiry: &MemberExpiry) -> Result<(), Failure> {
+        let has_expired = !self.keeps_expired && expiry.at <= self.node.moment().now;
+        let Some(command) = expiry.command(has_expired) else {
+            let (member, at) = (shown(&expiry.member), expiry.at.0);
+            self.not_imported(
+                &expiry.key,
+                &format!("member {member} stays, though it was to expire at {at} (Unix time in ms)"),
+            );
+            return Ok(());
+        };
+        let db = std::mem::replace(&mut self.session.db, DbId(self.db as u8));
+        let done = self.run_words(command.iter().map(Vec::as_slice));
+        self.session.db = db;
+        done
+    }
+
+    /// Runs a command that is not from the source.
+    fn run_words<'w>(&mut self, words: impl Iterator<Item = &'w [u8]>) -> Result<(), Failure> {
+        let mut ranges = Ranges::new();
+        ranges.begin_own();
+        words.for_each(|word| ranges.add(word));
+        let resolved = resolve(table(), &ranges.args(b"")).expect("the command is known");
+        self.run(resolved, ranges.args(b""))
+    }
+
+    fn discard(&mut self) {
+        if !self.scratch.garbage.is_empty() {
+            self.node.discard(std::mem::take(&mut self.scratch.garbage));
+        }
+    }
+
+    /// Runs a command of the source. Errors are listed.
+    fn run(&mut self, resolved: Resolved, args: Args<'_>) -> Result<(), Failure> {
+        self.wait_for_room(args.source_bytes())?;
+        loop {
+            self.reply.clear();
+            let Node { keyspace, journal, .. } = &**self.node;
+            let engine = Engine { table: table(), keyspace, journal, host: &self.host, observer: &self.refused };
+            let mut moment = self.node.moment();
+            moment.clock.frequency = self.frequency;
+            match run::run(engine, resolved, &mut self.session, args, &moment, &mut self.reply, &mut self.scratch) {
+                Ran::Done { verdict, .. } if verdict.is_error() => {
+                    let why = String::from_utf8_lossy(&self.reply).trim_start_matches('-').trim_end().to_owned();
+                    self.report.missing.add(told(self.session.db, resolved, &args, &why));
+                }
+                Ran::Done { .. } | Ran::Queued => {}
+                Ran::Elsewhere => unreachable!("a directory that is imported into belongs to no cluster"),
+                Ran::Spilled(wanted) => {
+                    let fetched = self.runtime.block_on(self.node.fetch(wanted));
+                    fetched.map_err(|error| Failure::Target(format!("a value cannot be read back: {error}")))?;
+                    continue;
+                }
+            }
+            self.refused.0.borrow_mut().drain(..).for_each(|line| self.report.missing.add(line));
+            self.discard();
+            return Ok(());
+        }
+    }
+}
+
+fn session(users: &Users) -> Session {
+    let mut session = Session::new(1, users);
+    session.imports = true;
+    session
+}
+
+/// How use counters work under the policy in the settings. The import itself uses the policy `spill`, which has none.
+fn frequency(settings: &Settings) -> Option<Frequency> {
+    let is_counted = matches!(settings.maxmemory_policy(), MaxmemoryPolicy::AllkeysLfu | MaxmemoryPolicy::VolatileLfu);
+    is_counted.then(|| Frequency { log_factor: settings.lfu_log_factor(), decay_minutes: settings.lfu_decay_minutes() })
+}
+
+fn begin<'t>(
+    node: &'t Node,
+    frequency: Option<Frequency>,
+    ids: &[PartitionId],
+    db: DbId,
+    effects: &'t mut Vec<u8>,
+) -> Tx<'t> {
+    let moment = node.moment();
+    let begin = Begin { db, now: moment.now, clock: AccessClock { frequency, ..moment.clock }, no_touch: true };
+    Tx::begin(&node.keyspace, &node.journal, ids, begin, effects)
+}
+
+/// As RESTORE: keeps what the current policy uses.
+fn access_of(key: &Key<'_>, clock: &AccessClock) -> Option<u32> {
+    match clock.frequency {
+        None => key.idle_seconds.map(|seconds| clock.idle_since(seconds)),
+        Some(_) => key.frequency.map(|count| clock.with_frequency(count)),
+    }
+}
+
+/// Errors of commands inside a transaction.
+#[derive(Default)]
+struct Refused(RefCell<Vec<String>>);
+
+impl Observer for Refused {
+    fn ran(&self, inner: &Inner<'_>) {
+        if inner.verdict.is_error() && inner.origin == Origin::Queue {
+            let why = String::from_utf8_lossy(inner.reply);
+            let line = told(inner.db, inner.resolved, &inner.args, why.trim_start_matches('-').trim_end());
+            self.0.borrow_mut().push(line);
+        }
+    }
+}
+
+/// A line for the summary: a command, its first key, and why it was not run.
+fn told(db: DbId, resolved: Resolved, args: &Args<'_>, why: &str) -> String {
+    let mut key = None;
+    resolved.spec.keys.each(args, |index| {
+        key.get_or_insert(index);
+    });
+    let name = resolved.row.spec.name.to_ascii_uppercase();
+    match key.and_then(|index| args.nth(index)) {
+        Some(key) => format!("database {}, command {name}, key {}: {why}", db.0, shown(key)),
+        None => format!("database {}, command {name}: {why}", db.0),
+    }
+}
+
+/// Whether a command can be left out without losing anything. PFCOUNT is recorded only because it cached its result,
+/// and messages have been delivered.
+fn changes_nothing(resolved: Resolved) -> bool {
+    resolved.spec.flags.has(Flags::READONLY) || resolved.spec.flags.has(Flags::PUBSUB)
+}
+
+/// Whether a command changes data and needs no client that waits or watches.
+fn is_for_import(resolved: Resolved) -> bool {
+    let Resolved { row, spec } = resolved;
+    let changes_data = spec.flags.has(Flags::WRITE) || spec.scope == Scope::Script;
+    let is_frame = matches!(row.spec.name, "select" | "multi" | "exec" | "script" | "function");
+    (changes_data || is_frame) && !spec.flags.has(Flags::BLOCKING)
+}
+
+impl Visitor for Loader<'_> {
+    fn file(&mut self) {
+        (self.db, self.db_beyond, self.session) = (0, None, session(&self.host.users));
+    }
+
+    fn database(&mut self, number: u64) {
+        self.db = number;
+    }
+
+    fn note(&mut self, name: &[u8], text: &[u8]) -> Result<(), Failure> {
+        self.last_key.note(name, text).map_or(Ok(()), |expiry| self.expire_member(&expiry))
+    }
+
+    fn key(&mut self, key: &Key<'_>) -> Result<(), Failure> {
+        self.last_key.begin(key.name);
+        let Some(db) = u8::try_from(self.db).ok().filter(|db| usize::from(*db) < DB_COUNT) else {
+            self.report.missing.add_of_database(self.db);
+            return Ok(());
+        };
+        let now = self.node.moment().now;
+        if !self.keeps_expired && key.expires.is_some_and(|at| at <= now) {
+            self.report.read.ended += 1;
+            return Ok(());
+        }
+        match &key.value {
+            Value::Encoded(encoded) => match encoded.object_and_extras() {
+                Ok((object, extras)) => {
+                    self.put(key, DbId(db), object)?;
+                    return self.put_extras(key, extras);
+                }
+                Err(rdb::DumpError::BadFormat(why)) => self.not_imported(key.name, why),
+                Err(error) => self.not_imported(key.name, &error.to_string()),
+            },
+            Value::Module(module) => self.not_imported(key.name, &format!("a value of the module {module}")),
+            Value::Foreign(what) => self.not_imported(key.name, &format!("{what}, a type that is not here")),
+            Value::TooLarge => self.not_imported(key.name, "a value too large to hold in memory"),
+        }
+        Ok(())
+    }
+
+    /// Loads it with the command FUNCTION LOAD.
+    fn library(&mut self, code: &[u8]) -> Result<(), Failure> {
+        self.run_words([&b"FUNCTION"[..], b"LOAD", b"REPLACE", code].into_iter())
+    }
+
+    fn module_note(&mut self, module: &str) {
+        self.report.missing.add(format!("data of the module {module} beside keys"));
+    }
+
+    fn command(&mut self, args: Args<'_>) -> Result<(), Failure> {
+        if let Some(slots) = slots::emptied(&args) {
+            return slots::keys_in(self.node, self.session.db, &slots).iter().try_for_each(|key| self.remove(key));
+        }
+        match translated(&args) {
+            Some(commands) => (0..commands.count()).try_for_each(|at| self.recorded(commands.args(at))),
+            None => self.recorded(args),
+        }
+    }
+
+    fn is_in_transaction(&self) -> bool {
+        self.session.transaction.is_some()
+    }
+}
+
+impl Loader<'_> {
+    fn remove(&mut self, key: &[u8]) -> Result<(), Failure> {
+        let mut words = Ranges::new();
+        words.begin_own();
+        words.add(b"DEL");
+        words.add(key);
+        self.recorded(words.args(b""))
+    }
+
+    /// Runs a recorded command under the name that it has here.
+    fn recorded(&mut self, args: Args<'_>) -> Result<(), Failure> {
+        let resolved = match resolve(table(), &args) {
+            Ok(resolved) => resolved,
+            Err(error) => {
+                self.report.missing.add(format!("database {}: {}", self.session.db.0, error.reply()));
+                return Ok(());
+            }
+        };
+        if changes_nothing(resolved) {
+            return Ok(());
+        }
+        if !is_for_import(resolved) {
+            let why = "not a command that changes data";
+            self.report.missing.add(told(self.session.db, resolved, &args, why));
+            return Ok(());
+        }
+        if args.iter().any(|arg| STRING_BYTES_MAX < arg.len()) {
+            let why = format!("an argument is larger than {}", format_bytes(STRING_BYTES_MAX as u64));
+            self.report.missing.add(told(self.session.db, resolved, &args, &why));
+            return Ok(());
+        }
+        match resolved.row.spec.name {
+            "select" => {
+                let number = args.nth(1).and_then(base::number::parse_u64);
+                self.db_beyond = number.filter(|number| DB_COUNT as u64 <= *number);
+                if self.db_beyond.is_some() {
+                    return Ok(());
+                }
+            }
+            // These concern every database.
+            "multi" | "exec" | "flushall" | "function" => {}
+            _ => {
+                if let Some(number) = self.db_beyond {
+                    self.report.missing.add_of_database(number);
+                    return Ok(());
+                }
+                self.report.read.commands += 1;
+            }
+        }
+        self.run(resolved, args)
+    }
+}

@@ -1,0 +1,164 @@
+//! `larder check` and `larder repair`: report the damage in a data directory, a backup or an archive.
+//!
+//! Deliberately not here: finding and removing damage (`node::inspect`, `backup::verify`).
+
+mod args;
+
+pub use args::{RepairRequest, Salvage};
+
+use commands::blobs::record::files_of;
+use config::exit::Exit;
+use config::shell_word;
+use env::{Entropy, RealEntropy};
+use node::inspect::{self, Report};
+use node::{OpenError, blob_files};
+use service::backup::{self, verify};
+use service::data_dir;
+use service::open::exit_of;
+use std::io::Write;
+use std::path::{Path, PathBuf};
+
+fn tell(out: &mut dyn Write, lines: impl IntoIterator<Item = String>) -> Result<(), Exit> {
+    lines.into_iter().try_for_each(|line| writeln!(out, "{line}")).map_err(|_| Exit::Failed)
+}
+
+fn refused(error: &OpenError, data_dir: &Path) -> Exit {
+    eprintln!("larder: {}", data_dir::told(error, data_dir));
+    exit_of(error)
+}
+
+fn backup_refused(error: &backup::Error, dir: &Path) -> Exit {
+    if let backup::Error::Open(error) = error {
+        return refused(error, dir);
+    }
+    eprintln!("larder: {error}");
+    error.exit()
+}
+
+/// Checks a data directory, a backup, an archive or a directory with backups, and reports what is wrong. Changes nothing.
+pub fn check(dir: PathBuf, out: &mut dyn Write) -> Exit {
+    match verify::check(&dir) {
+        Ok(Some(report)) => report_backups(report, &dir, out),
+        Ok(None) => check_data_dir(&dir, out),
+        Err(error) => backup_refused(&error, &dir),
+    }
+}
+
+fn report_backups(report: verify::Report, dir: &Path, out: &mut dyn Write) -> Exit {
+    let (end, exit) = match report.problems.len() {
+        0 => ("no problem found".to_owned(), Exit::Success),
+        1 => ("1 problem; a restore that needs this file fails".to_owned(), Exit::DataCorrupt),
+        count => (format!("{count} problems; a restore that needs these files fails"), Exit::DataCorrupt),
+    };
+    let notices = report.notices.iter().map(|notice| format!("NOTICE {notice}"));
+    let problems = report.problems.iter().map(|problem| format!("PROBLEM {problem}"));
+    let lines = report.facts.into_iter().chain(notices).chain(problems).chain([format!("{}: {end}", dir.display())]);
+    tell(out, lines).err().unwrap_or(exit)
+}
+
+fn check_data_dir(data_dir: &Path, out: &mut dyn Write) -> Exit {
+    let found = data_dir::existing(data_dir).and_then(|disk| {
+        let report = inspect::check(&disk)?;
+        // Names are in the journal, so that must be sound first.
+        let blobs = if report.problems.is_empty() {
+            blob_files::check(&disk, files_of)?
+        } else {
+            blob_files::Report::default()
+        };
+        Ok((report, blobs))
+    });
+    match found {
+        Ok((report, blobs)) => {
+            let is_sound = report.problems.is_empty() && blobs.problems.is_empty();
+            let exit = if is_sound { Exit::Success } else { Exit::DataCorrupt };
+            report_to(&report, &blobs, data_dir, out).err().unwrap_or(exit)
+        }
+        Err(error) => refused(&error, data_dir),
+    }
+}
+
+fn report_to(report: &Report, blobs: &blob_files::Report, data_dir: &Path, out: &mut dyn Write) -> Result<(), Exit> {
+    tell(out, report.facts.iter().chain(&blobs.facts).cloned())?;
+    tell(out, report.problems.iter().chain(&blobs.problems).map(|problem| format!("PROBLEM {problem}")))?;
+    let dir = data_dir.display();
+    let end = match report.problems.len() {
+        0 if !blobs.problems.is_empty() => format!(
+            "{dir}: everything but {} files of blobs is sound. The server starts. Store those blobs again, or remove them; \
+             a file that no blob has can be removed",
+            blobs.problems.len()
+        ),
+        0 => format!("{dir}: no problem found"),
+        count => {
+            let problems = if count == 1 { "problem" } else { "problems" };
+            let word = shell_word(data_dir);
+            format!("{dir}: {count} {problems}; `larder repair --data-dir {word} --report` says what can be given up")
+        }
+    };
+    tell(out, [end])
+}
+
+/// Reports what can be given up, or gives it up.
+pub fn repair(request: RepairRequest, out: &mut dyn Write) -> Exit {
+    let RepairRequest { data_dir, salvage } = request;
+    let mismatches = match verify::mismatches(&data_dir) {
+        Ok(mismatches) => mismatches,
+        Err(error) => return backup_refused(&error, &data_dir),
+    };
+    let mut lines: Vec<String> = mismatches.iter().map(|problem| format!("PROBLEM {problem}")).collect();
+    let done = data_dir::existing(&data_dir).and_then(|disk| match salvage {
+        None => {
+            lines.extend(proposal(&inspect::check(&disk)?));
+            if !mismatches.is_empty() {
+                lines.push("--salvage would make a data directory of what is left of this backup".to_owned());
+            }
+            Ok(lines)
+        }
+        Some(salvage) => {
+            backup::unshare(&data_dir).map_err(|source| {
+                let file = data_dir.display().to_string();
+                OpenError::Io { op: "copy files that backups share with", file, source }
+            })?;
+            lines.extend(inspect::repair(&disk, words_of(salvage), RealEntropy.random_u64().unwrap_or(1))?);
+            if !mismatches.is_empty() {
+                backup::adopt_unverified(&data_dir)?;
+                lines.push("what is left of this backup is now a data directory; it may lack data".to_owned());
+            }
+            Ok(lines)
+        }
+    });
+    match done {
+        Ok(lines) if lines.is_empty() => written(tell(out, ["nothing is damaged, nothing was given up".to_owned()])),
+        Ok(lines) => written(tell(out, lines)),
+        Err(error) => refused(&error, &data_dir),
+    }
+}
+
+fn written(told: Result<(), Exit>) -> Exit {
+    told.err().unwrap_or(Exit::Success)
+}
+
+fn words_of(salvage: Salvage) -> inspect::Salvage {
+    match salvage {
+        Salvage::Records => inspect::Salvage::Records,
+        Salvage::Tail => inspect::Salvage::Tail,
+    }
+}
+
+fn proposal(report: &Report) -> Vec<String> {
+    let mut lines: Vec<String> = report.problems.iter().map(|problem| format!("PROBLEM {problem}")).collect();
+    let journal = report.losses.iter().map(|loss| format!("--salvage records would give up: {loss}"));
+    lines.extend(journal);
+    if let Some(first) = report.losses.first() {
+        lines.push(format!("--salvage tail would give up: everything from {} on", first.from()));
+    }
+    if let Some(end) = report.ends_early {
+        lines.push(format!("what followed {end} in the journal is gone; restore from a backup"));
+    }
+    for (id, replaceable) in &report.checkpoints {
+        lines.push(match replaceable {
+            true => format!("the checkpoint of partition {} would be rebuilt from the journal", id.0),
+            false => format!("the checkpoint of partition {} cannot be rebuilt; restore from a backup", id.0),
+        });
+    }
+    lines
+}

@@ -1,0 +1,19 @@
+//! The subcommands of `larder` other than `serve`. Each defines its own arguments.
+//!
+//! | subcommand | module |
+//! |---|---|
+//! | `import`, `export` | [`import`], [`export`] |
+//! | `check`, `repair` | [`inspect`] |
+//! | `backup`, `restore` | [`copy`], [`backup`] |
+//! | `keys`, `cluster` | [`access_keys`], [`cluster`] |
+//!
+//! [`remote`] connects to a running server. Offline tools open the data directory themselves.
+
+pub mod access_keys;
+pub mod backup;
+pub mod cluster;
+pub mod copy;
+pub mod export;
+pub mod import;
+pub mod inspect;
+pub mod remote;

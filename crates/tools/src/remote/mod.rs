@@ -1,0 +1,179 @@
+//! A connection of the command line to a running server, over the Redis protocol.
+//!
+//! `options.rs` has the options that all tools share, `tls.rs` their TLS client.
+
+mod options;
+mod tls;
+
+pub use options::ConnectOptions;
+
+use std::collections::VecDeque;
+use std::io::{self, Read, Write};
+use std::net::TcpStream;
+use std::time::Duration;
+use tokio_rustls::rustls::{self, ClientConnection, StreamOwned};
+use wire::reply::{Protocol, Reply};
+use wire::value::{Decoded, Value};
+
+const READ_BYTES: usize = 256 << 10;
+/// Longest wait for the server during the TLS handshake. A port without TLS may never answer.
+const HANDSHAKE_TIME_MAX: Duration = Duration::from_secs(10);
+
+/// Why there is no reply.
+#[derive(Debug)]
+pub enum Failure {
+    /// The server cannot be reached, or the connection broke.
+    Io(io::Error),
+    /// The server refused the command, or an option cannot be used. This is the reason.
+    Refused(String),
+}
+
+impl From<io::Error> for Failure {
+    fn from(error: io::Error) -> Failure {
+        Failure::Io(error)
+    }
+}
+
+impl Failure {
+    /// What to tell the user, who asked the server at `place`.
+    pub fn told(&self, place: &str) -> String {
+        match self {
+            Failure::Refused(why) if why.starts_with("NOAUTH") => format!("{place} requires a password: {CREDENTIALS}"),
+            Failure::Refused(why) if why.starts_with("WRONGPASS") => {
+                format!("{place} refused the password, or the user is unknown or disabled: {CREDENTIALS}")
+            }
+            Failure::Refused(why) => why.clone(),
+            Failure::Io(error) => format!("{place}: {error}; {}", advice(error)),
+        }
+    }
+}
+
+const CREDENTIALS: &str =
+    "set the password in the environment variable LARDER_REQUIREPASS, and name the user with --user";
+
+fn advice(error: &io::Error) -> &'static str {
+    match (error.get_ref().and_then(|inner| inner.downcast_ref::<rustls::Error>()), error.kind()) {
+        (Some(error), _) => tls::advice(error),
+        (None, io::ErrorKind::UnexpectedEof | io::ErrorKind::ConnectionReset | io::ErrorKind::BrokenPipe) => {
+            "the server closed the connection. A TLS port needs --tls, and usually --cert and --key"
+        }
+        (None, _) => "name a running server with --host and --port",
+    }
+}
+
+/// A socket, with or without TLS.
+trait Transport: Read + Write {}
+
+impl<T: Read + Write> Transport for T {}
+
+/// A blocking connection to a server.
+pub struct Connection {
+    stream: Box<dyn Transport>,
+    /// Host and port, for messages.
+    pub place: String,
+    received: Vec<u8>,
+    /// Bytes at the front of `received` that were returned.
+    read_bytes: usize,
+}
+
+impl Connection {
+    /// Connects without authenticating; tools use [`ConnectOptions::connect`]. A reply may take `time_max`.
+    ///
+    /// # Errors
+    /// See [`Failure`].
+    pub fn open(
+        host: &str,
+        port: u16,
+        tls: Option<ClientConnection>,
+        time_max: Option<Duration>,
+    ) -> Result<Connection, Failure> {
+        let place = service::cluster::address::joined(host, port);
+        let mut socket = TcpStream::connect((host, port))?;
+        let tls = tls.map(|client| handshake(client, &mut socket, &place)).transpose()?;
+        socket.set_read_timeout(time_max)?;
+        let stream: Box<dyn Transport> = match tls {
+            Some(client) => Box::new(StreamOwned::new(client, socket)),
+            None => Box::new(socket),
+        };
+        Ok(Connection { stream, place, received: Vec::new(), read_bytes: 0 })
+    }
+
+    /// The host, without the port.
+    pub fn host(&self) -> &str {
+        self.place.rsplit_once(':').map_or(&self.place, |(host, _)| host)
+    }
+
+    /// Sends one command and returns its reply.
+    ///
+    /// # Errors
+    /// See [`Failure`].
+    pub fn ask(&mut self, words: &[&[u8]]) -> Result<Value, Failure> {
+        let mut replies = self.ask_all(&[words])?;
+        match replies.pop_front() {
+            Some(Value::Error(error)) => {
+                let text = String::from_utf8_lossy(&error).into_owned();
+                Err(Failure::Refused(text.strip_prefix("ERR ").map(str::to_owned).unwrap_or(text)))
+            }
+            reply => Ok(reply.unwrap_or(Value::Null)),
+        }
+    }
+
+    /// Sends commands and returns their replies, errors among them. Together they should not take more memory than there
+    /// is for the replies.
+    ///
+    /// # Errors
+    /// `Io`: the connection broke.
+    pub fn ask_all(&mut self, commands: &[&[&[u8]]]) -> Result<VecDeque<Value>, Failure> {
+        let mut request = Vec::new();
+        let mut writer = Reply::new(&mut request, Protocol::Resp2);
+        for words in commands {
+            writer.array(words.len());
+            words.iter().for_each(|word| writer.bulk(word));
+        }
+        self.stream.write_all(&request)?;
+        self.stream.flush()?;
+        (0..commands.len()).map(|_| self.read()).collect()
+    }
+
+    fn read(&mut self) -> Result<Value, Failure> {
+        loop {
+            match Value::decode(&self.received[self.read_bytes..]).map_err(io::Error::other)? {
+                Decoded::Value { value, bytes } => {
+                    self.read_bytes += bytes;
+                    return Ok(value);
+                }
+                Decoded::Incomplete { bytes_missing } => self.receive(bytes_missing)?,
+            }
+        }
+    }
+
+    /// Reads at least `bytes_min` more bytes.
+    fn receive(&mut self, bytes_min: usize) -> io::Result<()> {
+        self.received.drain(..self.read_bytes);
+        self.read_bytes = 0;
+        let wanted = self.received.len() + bytes_min;
+        while self.received.len() < wanted {
+            let start = self.received.len();
+            self.received.resize(start + READ_BYTES.max(wanted - start), 0);
+            let count = self.stream.read(&mut self.received[start..]);
+            self.received.truncate(start + *count.as_ref().unwrap_or(&0));
+            if count? == 0 {
+                return Err(io::ErrorKind::UnexpectedEof.into());
+            }
+        }
+        Ok(())
+    }
+}
+
+fn handshake(mut client: ClientConnection, socket: &mut TcpStream, place: &str) -> Result<ClientConnection, Failure> {
+    socket.set_read_timeout(Some(HANDSHAKE_TIME_MAX))?;
+    // A pipeline is sent as several TLS records, which must not wait for each other's acknowledgment.
+    socket.set_nodelay(true)?;
+    while client.is_handshaking() {
+        client.complete_io(socket).map_err(|error| match error.kind() {
+            io::ErrorKind::InvalidData => Failure::Io(error),
+            _ => Failure::Refused(format!("{place} did not answer the TLS handshake; check that this port uses TLS")),
+        })?;
+    }
+    Ok(client)
+}
