@@ -176,3 +176,21 @@ def test_dump_loses_nothing_and_uses_the_oldest_version_that_can(server, start_s
         if version in versions_read_by(program):
             assert peer.call("RESTORE", key, 0, payload) == b"OK"
             assert value(peer, key) == value(server, key)
+
+
+@pytest.mark.parametrize(
+    "command", ["XSETID stream 10-0 ENTRIESADDED 2", "XGROUP SETID stream group 10-0 ENTRIESREAD 50"]
+)
+def test_a_group_has_not_read_more_entries_than_were_added(server, start_server, tmp_path, command) -> None:
+    for number in range(1, 11):
+        server.call("XADD", "stream", f"{number}-0", "n", number)
+    server.call("XGROUP", "CREATE", "stream", "group", 0)
+    server.call("XREADGROUP", "GROUP", "group", "reader", "STREAMS", "stream", ">")
+    server.call("XTRIM", "stream", "MAXLEN", 2)
+    assert server.call(*command.split()) == b"OK"
+    assert run_larder("export", tmp_path / "dump.rdb", "--port", server.port).returncode == 0
+    # Redis 7.0 shows the count as it is in the file.
+    for target in (server, load(start_server, tmp_path / "dump.rdb", "redis-server")):
+        stream = fields(target.call("XINFO", "STREAM", "stream", "FULL"))
+        for group in map(fields, stream[b"groups"] + target.call("XINFO", "GROUPS", "stream")):
+            assert (group[b"entries-read"], group[b"lag"]) == (stream[b"entries-added"], 0)

@@ -20,13 +20,13 @@ pub(crate) fn dump(out: &mut Vec<u8>, stream: &Stream) {
         last_id: given(last_id),
         max_deleted_id: given(max_deleted_id),
         entries_added,
-        groups: stream.groups().map(|(name, group)| dump_group(name, group)).collect(),
+        groups: stream.groups().map(|(name, group)| dump_group(name, group, entries_added)).collect(),
     };
     let entries = stream.range(StreamId::MIN, StreamId::MAX);
     rdb::dump_stream(out, entries.map(|entry| (given(entry.id), entry.fields())), &state);
 }
 
-fn dump_group(name: &[u8], group: &Group) -> rdb::StreamGroup {
+fn dump_group(name: &[u8], group: &Group, entries_added: u64) -> rdb::StreamGroup {
     let consumers = group.consumers().map(|consumer| {
         let pending = group.pending_with(consumer, StreamId::MIN, StreamId::MAX);
         let pending = pending.map(|Pending { id, delivered_at, delivery_count, .. }| rdb::StreamPending {
@@ -42,6 +42,8 @@ fn dump_group(name: &[u8], group: &Group) -> rdb::StreamGroup {
         }
     });
     let Progress { last_id, entries_read } = group.progress();
+    // XSETID and ENTRIESREAD can leave a higher count, which newer releases of Redis refuse to load.
+    let entries_read = entries_read.map(|count| count.min(entries_added));
     rdb::StreamGroup { name: name.to_vec(), last_id: given(last_id), entries_read, consumers: consumers.collect() }
 }
 
