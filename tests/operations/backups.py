@@ -12,7 +12,7 @@ from tests.harness import ROOT, Server, run_larder, wait_until
 SMALL = "--partitions 2 --segment-bytes 1mb"
 LIST, LABEL = "BACKUP_CHECKSUMS", "BACKUP_LABEL"
 VALUE = b"v" * 10_000
-DATA_CORRUPT = 6
+DATA_CORRUPT, INCOMPLETE = 6, 10
 
 
 def truncate(path: Path) -> None:
@@ -31,6 +31,12 @@ def flip_bit(path: Path) -> None:
 
 
 DAMAGES: list[Callable[[Path], None]] = [Path.unlink, truncate, flip_bit]
+
+
+def remove_list(directory: Path) -> None:
+    """Makes a backup or an archive look like one of an earlier release."""
+    for name in (LIST, LABEL):
+        (directory / name).unlink()
 
 
 def write_keys(server: Server, prefix: str, count: int) -> None:
@@ -66,7 +72,7 @@ def restore(source: Path, data_dir: Path, *flags: object) -> subprocess.Complete
     """Runs `larder restore` into an empty `data_dir`. If it fails, it must leave no directory behind."""
     shutil.rmtree(data_dir, ignore_errors=True)
     result = run_larder("restore", source, "--data-dir", data_dir, *flags)
-    assert data_dir.exists() == (result.returncode in (0, 10)), result
+    assert data_dir.exists() == (result.returncode in (0, INCOMPLETE)), result
     return result
 
 

@@ -8,11 +8,13 @@ from tests.harness import ServerDied, run_larder, wait_until
 from tests.operations.backups import (
     DAMAGES,
     DATA_CORRUPT,
+    INCOMPLETE,
     LABEL,
     LIST,
     SMALL,
     files_in,
     flip_bit,
+    remove_list,
     restore,
     restored_keys,
     take_backup,
@@ -181,7 +183,7 @@ def test_a_blob_that_was_damaged_before_the_backup_makes_the_restore_incomplete(
     server.restart()
     flip_bit(wait_until(server.blob_files)[0])
     result = restore(take_backup(server, tmp_path / "backups"), tmp_path / "restored")
-    assert result.returncode == 10
+    assert result.returncode == INCOMPLETE
     assert "PROBLEM the blob box/a" in result.stdout
 
 
@@ -196,8 +198,7 @@ def test_backups_of_an_earlier_release_restore_with_a_notice(tmp_path, name, fla
 
 @pytest.mark.parametrize("damage", DAMAGES)
 def test_a_backup_without_a_list_is_still_read_back(backup, tmp_path, damage):
-    for name in (LIST, LABEL):
-        (backup / name).unlink()
+    remove_list(backup)
     segment = segment_of(backup)
     damage(segment)
     restored, checked = restore(backup, tmp_path / "restored"), run_larder("check", "--data-dir", backup)
@@ -227,3 +228,58 @@ def test_a_list_that_an_earlier_release_restored_with_the_data_is_ignored(backup
     server.start()
     assert server.call("DBSIZE") == 50
     assert not (server.dir / LIST).exists()
+
+
+def export(directory):
+    return run_larder("export", "-", "--format", "json", "--data-dir", directory)
+
+
+@pytest.mark.parametrize("damage", DAMAGES)
+def test_export_verifies_a_backup_without_a_list(backup, damage):
+    remove_list(backup)
+    exported = export(backup)
+    assert (exported.returncode, len(exported.stdout.splitlines())) == (0, 50)
+    assert "has no file list" in exported.stderr
+    segment = segment_of(backup)
+    damage(segment)
+    exported = export(backup)
+    assert (exported.returncode, exported.stdout) == (1, "")
+    assert segment.name in exported.stderr
+
+
+def test_a_renamed_backup_without_a_list_is_not_restored_silently_in_part(backup, tmp_path):
+    remove_list(backup)
+    copy = backup.rename(tmp_path / "copy")
+    assert restored_keys(copy) == 50
+    segment = segment_of(copy)
+    truncate(segment)
+    restored = restore(copy, tmp_path / "restored")
+    assert restored.returncode == INCOMPLETE
+    assert f"{segment.name}: truncated" in restored.stdout
+    assert f"{segment.name}: truncated" in export(copy).stderr
+    segment.unlink()
+    results = [restore(copy, tmp_path / "restored"), run_larder("check", "--data-dir", copy), export(copy)]
+    assert [result.returncode for result in results] == [DATA_CORRUPT, DATA_CORRUPT, 1]
+    assert all("all segments are missing" in result.stdout + result.stderr for result in results)
+
+
+def test_no_database_is_created_among_backups(backup, start_server, tmp_path):
+    target, dump = backup.parent, tmp_path / "dump.rdb"
+    assert run_larder("export", dump, "--data-dir", backup).returncode == 0
+    before = files_in(target)
+    with pytest.raises(ServerDied, match="contains backups"):
+        start_server("--data-dir", target)
+    for command in (("import", dump), ("restore", backup)):
+        result = run_larder(*command, "--data-dir", target)
+        assert result.returncode != 0
+        assert "contains backups" in result.stderr
+    assert files_in(target) == before
+
+
+def test_a_database_among_backups_does_not_hide_them(backup, start_server):
+    empty = start_server(SMALL)
+    assert empty.stop() == 0
+    target = shutil.copytree(empty.dir, backup.parent, dirs_exist_ok=True)
+    assert restored_keys(target) == restored_keys(target, "--until", backup.name) == 50
+    assert "also contains a database" in run_larder("check", "--data-dir", target).stdout
+    assert start_server(SMALL, "--data-dir", target).call("DBSIZE") == 0

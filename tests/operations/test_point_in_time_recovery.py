@@ -1,5 +1,6 @@
 """`--archive` and `larder restore --until`."""
 
+import re
 import shutil
 from datetime import UTC, datetime, timedelta, timezone
 
@@ -8,11 +9,12 @@ import pytest
 from tests.harness import ServerDied, run_larder, wait_until
 from tests.operations.backups import (
     DATA_CORRUPT,
-    LABEL,
+    INCOMPLETE,
     LIST,
     SMALL,
     backups_in,
     flip_bit,
+    remove_list,
     restore,
     restored_keys,
     take_backup,
@@ -133,8 +135,7 @@ def test_an_archive_without_a_list_is_continued(server, target):
     write_keys(server, "key", 150)
     assert server.stop() == 0
     for directory in (wait_for_archive(target), *backups_in(target)):
-        (directory / LIST).unlink()
-        (directory / LABEL).unlink()
+        remove_list(directory)
     server.start()
     write_keys(server, "more", 100)
     assert server.stop() == 0
@@ -215,3 +216,86 @@ def test_an_archive_is_not_a_data_directory(server, start_server, target, tmp_pa
     with pytest.raises(ServerDied, match="it is an archive"):
         start_server("--data-dir", archive)
     assert run_larder("check", "--data-dir", archive).returncode == 0
+
+
+@pytest.mark.parametrize("has_list", [True, False])
+def test_a_server_does_not_start_on_a_backup_that_an_archive_needs(server, start_server, target, tmp_path, has_list):
+    write_keys(server, "key", 10)
+    assert server.stop() == 0
+    (backup,) = backups_in(target)
+    if not has_list:
+        remove_list(backup)
+    with pytest.raises(ServerDied, match="needs this backup unchanged"):
+        start_server(SMALL, "--data-dir", backup)
+    assert start_server(SMALL, "--data-dir", shutil.copytree(backup, tmp_path / "copy")).call("DBSIZE") == 0
+    assert restored_keys(target, *LATEST) == 10
+
+
+def test_a_backup_that_an_earlier_release_has_served_still_starts(server, start_server, target):
+    (backup,) = backups_in(target)
+    write_keys(server, "key", 10)
+    assert server.stop() == 0
+    remove_list(backup)
+    (target / "archive").rename(target / "hidden")
+    served = start_server(SMALL, "--data-dir", backup)
+    write_keys(served, "other", 1)
+    assert served.stop() == 0
+    (target / "hidden").rename(target / "archive")
+    served.start()
+    assert served.call("DBSIZE") == 1
+
+
+def test_latest_without_an_archive_is_incomplete(server, target, tmp_path):
+    write_keys(server, "key", 10)
+    assert server.stop() == 0
+    shutil.rmtree(target / "archive")
+    result = restore(target, tmp_path / "restored", *LATEST)
+    assert result.returncode == INCOMPLETE
+    assert "no archive continues" in result.stdout
+
+
+def run_another_server(start_server, target):
+    """Runs an empty server with the same archive directory, and writes one key."""
+    newest = backups_in(target)[-1].name
+    wait_until(lambda: newest < datetime.now(UTC).strftime("%Y-%m-%dT%H-%M-%SZ"), "the next second")
+    other = start_server(SMALL, "--archive", target)
+    write_keys(other, "other", 1)
+    assert other.stop() == 0
+    assert "has the history of another server" in other.log()
+
+
+def test_latest_is_refused_if_another_servers_archive_reaches_further(server, start_server, target, tmp_path):
+    run_another_server(start_server, target)
+    second = server.call("TIME")[0]
+    wait_until(lambda: server.call("TIME")[0] != second, "the next second")
+    write_keys(server, "key", 10)
+    assert server.stop() == 0
+    result = restore(target, tmp_path / "restored", *LATEST)
+    assert result.returncode == 2
+    times = re.findall(r"`--until (\S+)`", result.stderr)
+    assert [restored_keys(target, "--until", time) for time in times] == [10, 1]
+    assert run_larder("check", "--data-dir", target).returncode == 0
+    shutil.rmtree(backups_in(target)[0])
+    restored, checked = restore(target, tmp_path / "restored", *LATEST), run_larder("check", "--data-dir", target)
+    assert (restored.returncode, checked.returncode) == (2, DATA_CORRUPT)
+    assert "has no base backup" in restored.stderr
+    assert "has no base backup" in checked.stdout
+
+
+def test_the_histories_of_several_servers_are_always_listed(server, start_server, target, tmp_path):
+    write_keys(server, "key", 10)
+    assert server.stop() == 0
+    assert "another server" not in server.log()
+    archive = wait_for_archive(target)
+    until = (archive / "UNTIL").read_text()
+    wait_until(lambda: until < datetime.now(UTC).strftime("%Y-%m-%dT%H-%M-%SZ"), "the next second")
+    run_another_server(start_server, target)
+    for flags in ((), LATEST, ("--until", until)):
+        result = restore(target, tmp_path / "restored", *flags)
+        assert result.returncode == 0
+        assert "the histories of several servers" in result.stderr
+        (line,) = (line for line in result.stderr.splitlines() if f"server {archive.name}" in line)
+        assert line.endswith(until)
+        assert ("(restored)" in line) == (until in flags)
+    assert restored_keys(target, "--until", until) == 10
+    assert "the histories of several servers" in run_larder("check", "--data-dir", target).stdout

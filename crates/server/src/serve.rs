@@ -20,7 +20,7 @@ use config::exit::Exit;
 use config::{Loaded, LogLevel, Port, SettingId, Settings};
 use node::{Node, OpenError};
 use service::Server;
-use service::backup::Archiver;
+use service::backup::{Archiver, ensure_no_backups_in};
 use service::clients::ClientRegistry;
 use service::cluster::{self, Membership};
 use service::data_dir;
@@ -77,7 +77,8 @@ pub fn serve(loaded: Loaded) -> Exit {
             return Exit::Usage;
         }
     };
-    if let Some(problem) = data_dir::foreign(&settings.data_dir()) {
+    let has_backups = || ensure_no_backups_in(&settings.data_dir()).err().map(|error| error.to_string());
+    if let Some(problem) = data_dir::foreign(&settings.data_dir()).or_else(has_backups) {
         tracing::error!("{problem}");
         return Exit::Usage;
     }

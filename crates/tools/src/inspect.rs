@@ -58,7 +58,10 @@ fn report_backups(report: verify::Report, dir: &Path, out: &mut dyn Write) -> Ex
 
 fn check_data_dir(data_dir: &Path, out: &mut dyn Write) -> Exit {
     let found = data_dir::existing(data_dir).and_then(|disk| {
-        let report = inspect::check(&disk)?;
+        let mut report = inspect::check(&disk)?;
+        if report.problems.is_empty() {
+            report.problems.extend(verify::missing_journal(data_dir));
+        }
         // Names are in the journal, so that must be sound first.
         let blobs = if report.problems.is_empty() {
             blob_files::check(&disk, files_of)?

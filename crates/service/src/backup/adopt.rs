@@ -1,20 +1,26 @@
 //! Turns a backup into a data directory in place, for a server that is started on it or on a copy of it.
 //!
 //! The server will change the files, so this is the last chance to compare them with the file list. Afterwards the list is
-//! removed, and the directory gets a node ID of its own, as after a restore.
+//! removed, and the directory gets a node ID of its own, as after a restore. No archive continues it then, so a backup that
+//! an archive continues is refused.
 
+use super::catalog;
+use super::checksum::{Checksum, Extent};
 use super::error::Error;
 use super::file_list::{FileList, Kind};
-use super::{LOCK_PATH, read_manifest, write_manifest_of_new_node};
+use super::{LOCK_PATH, ensure_no_backups_in, read_manifest, write_manifest_of_new_node};
 use crate::data_dir;
 use node::OpenError;
+use node::manifest::Features;
 use std::path::Path;
 
 /// If `dir` is a backup with a file list, verifies it and makes it a data directory. Returns whether it was one.
 ///
 /// # Errors
-/// The backup is damaged or in use, or `dir` is an archive. Nothing was changed then.
+/// The backup is damaged or in use, or an archive continues it. Or `dir` is an archive, or a directory with backups.
+/// Nothing was changed then.
 pub fn adopt(dir: &Path) -> Result<bool, OpenError> {
+    ensure_no_backups_in(dir).and_then(|()| ensure_no_archive_needs(dir)).map_err(|error| open_error(error, dir))?;
     if !FileList::exists(dir) {
         return Ok(false);
     }
@@ -28,6 +34,32 @@ pub fn adopt(dir: &Path) -> Result<bool, OpenError> {
         Some(_) => Err(Error::Refused("it is an archive; recover from it with `larder restore --until`".to_owned())),
     });
     adopted.map_err(|error| open_error(error, dir))
+}
+
+/// Refuses a backup from which point-in-time recovery starts.
+fn ensure_no_archive_needs(dir: &Path) -> Result<(), Error> {
+    if !dir.is_dir() {
+        return Ok(());
+    }
+    let Some((base, archive)) = catalog::with_archive(dir)? else { return Ok(()) };
+    // With blobs, point-in-time recovery is impossible anyway.
+    if read_manifest(&archive.dir).is_ok_and(|manifest| manifest.features.has(Features::BLOBS)) {
+        return Ok(());
+    }
+    if !FileList::exists(dir) {
+        // Earlier releases served a backup under its node ID. Then its journal is ahead of the archive, or has diverged.
+        let Some((last, _)) = base.end().filter(|end| Some(*end) < archive.end()) else { return Ok(()) };
+        let checksum = Checksum::of_file(&base.segment_path(last), None)?;
+        if checksum.verify(&archive.segment_path(last), Extent::Prefix, None).is_err() {
+            return Ok(());
+        }
+    }
+    Err(Error::Refused(format!(
+        "the archive {} needs this backup unchanged for point-in-time recovery; make a data directory of it with `larder \
+         restore {} --data-dir NEW`",
+        archive.dir.display(),
+        config::shell_word(dir)
+    )))
 }
 
 /// Makes a damaged backup a data directory, after the operator has accepted the loss.

@@ -114,6 +114,7 @@ impl Archive {
 
     /// Archives until `stop` disconnects, and once more after that.
     fn run(mut self, stop: &Receiver<()>) {
+        self.warn_of_other_servers();
         let mut is_failing = false;
         loop {
             self.warn_of_blobs();
@@ -136,6 +137,16 @@ impl Archive {
         self.warn_of_blobs();
         if let Err(error) = self.round(true) {
             tracing::error!(%error, "the archive was not finished: point-in-time recovery lacks the last writes");
+        }
+    }
+
+    fn warn_of_other_servers(&self) {
+        if catalog::nodes_in(&self.target).is_ok_and(|nodes| nodes.iter().any(|node| *node != self.node_id)) {
+            tracing::warn!(
+                dir = %self.target.display(),
+                "the archive directory has the history of another server, and `larder restore` starts from the newest \
+                 backup of any server; give each server its own directory"
+            );
         }
     }
 

@@ -15,10 +15,10 @@ use super::checksum::Checksum;
 use super::error::{At, Error};
 use super::file_list::{FileList, Kind};
 use super::time::{Until, end_of, name_of, second_of};
-use super::{all, node_of, read_manifest};
+use super::{all, node_of, read_manifest, second_in_name};
 use journal::{JOURNAL_DIR, SegmentId, segment_path};
 use node::manifest::MANIFEST_PATH;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
@@ -37,7 +37,7 @@ pub struct Segment {
 }
 
 /// A backup or an archive: a directory with a part of a node's journal.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub struct Source {
     /// The directory.
     pub dir: PathBuf,
@@ -177,19 +177,39 @@ pub fn is_archive(dir: &Path) -> bool {
         || FileList::read(dir).is_ok_and(|list| list.is_some_and(|list| list.kind != Kind::Backup))
 }
 
+/// Whether `dir` contains backups or archives. A server that was started on it may have added a database.
+pub fn is_catalog(dir: &Path) -> bool {
+    nodes_in(dir).is_ok_and(|nodes| !nodes.is_empty())
+}
+
 /// Whether `dir` is a backup, an archive or a data directory, and not a directory with several backups.
 pub fn is_single(dir: &Path) -> bool {
-    dir.join(MANIFEST_PATH).exists() || dir.join(JOURNAL_DIR).exists() || super::is_backup(dir)
+    (dir.join(MANIFEST_PATH).exists() || dir.join(JOURNAL_DIR).exists() || super::is_backup(dir)) && !is_catalog(dir)
+}
+
+/// The nodes that have a backup or an archive in `dir`.
+pub fn nodes_in(dir: &Path) -> Result<BTreeSet<u128>, Error> {
+    let (backups, archives) = (all(dir)?, entries_of(&dir.join(ARCHIVES_DIR)).unwrap_or_default());
+    let of_archives = archives.iter().filter_map(|dir| Some(parse_archive_name(dir)?.0));
+    Ok(backups.iter().filter_map(|(_, dir)| node_of(dir)).chain(of_archives).collect())
+}
+
+/// The backup in the directory `backup`, and the archive next to it that continues it. `None` without such an archive.
+pub fn with_archive(backup: &Path) -> Result<Option<(Source, Source)>, Error> {
+    let backup = backup.canonicalize().at(backup)?;
+    let (Some(taken), Some(dir)) = (second_in_name(&backup), backup.parent()) else { return Ok(None) };
+    let (base, archives) = (Source::backup(backup.clone(), taken), archives_in(dir)?);
+    Ok(archive_of(&archives, &base).cloned().map(|archive| (base, archive)))
 }
 
 /// The archives next to the backups in `dir`.
-pub fn archives_in(dir: &Path) -> Result<Vec<Source>, Error> {
+fn archives_in(dir: &Path) -> Result<Vec<Source>, Error> {
     let dirs = entries_of(&dir.join(ARCHIVES_DIR))?.into_iter();
     Ok(dirs.filter(|dir| parse_archive_name(dir).is_some()).map(Source::archive).collect())
 }
 
 /// The archive that continues the backup `base`: the first of its node that was not closed before it.
-pub fn archive_of<'s>(archives: &'s [Source], base: &Source) -> Option<&'s Source> {
+fn archive_of<'s>(archives: &'s [Source], base: &Source) -> Option<&'s Source> {
     let continues = |archive: &&Source| {
         archive.node == base.node && !base.is_member && archive.closed.is_none_or(|closed| base.taken < Some(closed))
     };
@@ -305,10 +325,58 @@ impl Catalog {
         Plan::new(base, self.backups.iter().filter(continues).chain(archive).collect())
     }
 
+    /// Whether there is a backup from which recovery with `archive` can start.
+    pub fn has_base(&self, archive: &Source) -> bool {
+        self.backups.iter().any(|base| archive_of(&self.archives, base).is_some_and(|found| found.dir == archive.dir))
+    }
+
+    /// Refuses to take `plan` for the latest state if the archive of another server reaches further.
+    pub fn ensure_latest(&self, plan: &Plan<'_>) -> Result<(), Error> {
+        let reached = plan.base.taken.map_or(plan.until, |taken| taken.max(plan.until));
+        let others = self.archives.iter().filter(|archive| archive.node != plan.base.node);
+        let furthest = others.filter_map(|archive| Some((archive.until?, archive))).max_by_key(|(until, _)| *until);
+        let Some((until, other)) = furthest.filter(|(until, _)| reached < *until) else { return Ok(()) };
+        let advice = if self.has_base(other) {
+            format!("To restore that server, use `--until {}`", name_of(until))
+        } else {
+            "That archive has no base backup, so it cannot be restored".to_owned()
+        };
+        Err(Error::Refused(format!(
+            "the newest backup is {}, but {} is of another server and reaches further. {advice}. To restore the server \
+             of the newest backup, use `--until {}`",
+            plan.base.dir.display(),
+            other.dir.display(),
+            name_of(reached)
+        )))
+    }
+
+    /// The notice that the directory has the histories of several servers. It marks the server of `restored`.
+    pub fn servers_notice(&self, restored: Option<&Source>) -> Option<String> {
+        let nodes: BTreeSet<u128> =
+            self.backups.iter().chain(&self.archives).filter_map(|source| source.node).collect();
+        let line = |node: &u128| {
+            let mark = if restored.is_some_and(|base| base.node == Some(*node)) { " (restored)" } else { "" };
+            let times = self.describe_from(self.backups.iter().filter(|base| base.node == Some(*node)));
+            format!("\n  server {node:032x}{mark}: {times}")
+        };
+        (1 < nodes.len()).then(|| {
+            format!(
+                "{} has the histories of several servers. To choose one, name its backup, or give --until a time that \
+                 only it has:{}",
+                self.dir.display(),
+                nodes.iter().map(line).collect::<String>()
+            )
+        })
+    }
+
     /// Says which times can be recovered.
     pub fn describe(&self) -> String {
+        self.describe_from(self.backups.iter())
+    }
+
+    fn describe_from<'c>(&'c self, backups: impl Iterator<Item = &'c Source>) -> String {
         let mut ranges: Vec<(i64, i64)> = Vec::new();
-        for base in &self.backups {
+        for base in backups {
             let (Some(taken), Some(plan)) = (base.taken, self.plan_from(base)) else { continue };
             let until = plan.until.max(taken);
             match ranges.last_mut() {

@@ -30,8 +30,9 @@ impl Destination {
     /// Creates the directory if necessary, and locks it.
     ///
     /// # Errors
-    /// It holds data already, is in use, or cannot be written.
+    /// It holds data or backups already, is in use, or cannot be written.
     pub fn create(dir: &Path) -> Result<Destination, Error> {
+        super::ensure_no_backups_in(dir)?;
         let created_dirs = missing_dirs(dir).collect();
         let disk: Arc<dyn Disk> = Arc::new(RealDisk::open(dir).at(dir)?);
         if inspect::holds_data(&*disk)? || super::FileList::exists(dir) {

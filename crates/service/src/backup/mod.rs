@@ -66,6 +66,20 @@ fn is_backup(dir: &Path) -> bool {
     FileList::exists(dir) || catalog::is_archive(dir) || dir.canonicalize().is_ok_and(has_name)
 }
 
+/// Refuses to create a database in a directory that contains backups.
+///
+/// # Errors
+/// `Refused`: `dir` has backups or archives, and no database yet.
+pub fn ensure_no_backups_in(dir: &Path) -> Result<(), Error> {
+    if dir.join(MANIFEST_PATH).exists() || !catalog::is_catalog(dir) {
+        return Ok(());
+    }
+    Err(Error::Refused(format!(
+        "{} contains backups and is not a data directory; `larder restore` makes one of them, with a new --data-dir",
+        dir.display()
+    )))
+}
+
 fn second_in_name(dir: &Path) -> Option<i64> {
     second_of(dir.file_name()?.to_str()?)
 }
@@ -79,11 +93,6 @@ fn all(target: &Path) -> Result<Vec<(i64, PathBuf)>, Error> {
     }
     found.sort();
     Ok(found)
-}
-
-/// The last backup in `target`.
-fn newest(target: &Path) -> Result<Option<PathBuf>, Error> {
-    Ok(all(target)?.pop().map(|(_, path)| path))
 }
 
 fn read_manifest(dir: &Path) -> Result<Manifest, Error> {
@@ -156,10 +165,11 @@ mod tests {
     #[test]
     fn the_newest_backup_is_the_last_by_name() {
         let home = tempfile::tempdir().unwrap();
-        assert_eq!(newest(home.path()).unwrap(), None);
+        let newest = || all(home.path()).unwrap().pop().map(|(_, path)| path);
+        assert_eq!(newest(), None);
         for name in [name_of(1_000_000_000), name_of(999_999_999), format!("{}{DRAFT}", name_of(2_000_000_000))] {
             std::fs::create_dir(home.path().join(name)).unwrap();
         }
-        assert_eq!(newest(home.path()).unwrap(), Some(home.path().join("2001-09-09T01-46-40Z")));
+        assert_eq!(newest(), Some(home.path().join("2001-09-09T01-46-40Z")));
     }
 }

@@ -6,8 +6,9 @@
 //! ```
 //! Every file is compared with its checksum while it is copied. The sources are only read.
 //!
-//! Invariant: the restore is complete, or it fails, names the file and leaves nothing behind. The one exception is a blob
-//! that was damaged before the backup was taken: no backup has it, so the rest is restored, with the status `Incomplete`.
+//! Invariant: the restore is complete, or it fails, names the file and leaves nothing behind. If the rest is worth
+//! having, it is restored with the status `Incomplete`: a blob was damaged before the backup was taken, `--until latest`
+//! finds no archive, or a directory that may be a crashed data directory has a torn end.
 
 use super::catalog::{self, Catalog, Plan, Segment, Source, entries_of};
 use super::checksum::{Checksum, Extent};
@@ -16,7 +17,7 @@ use super::error::{At, Error};
 use super::file_list::{FileList, LABEL_PATH, LIST_PATH};
 use super::time::{Until, name_of};
 use super::verify::{self, no_list_notice};
-use super::{LOCK_PATH, archive, newest, read_manifest, second_in_name, write_manifest_of_new_node};
+use super::{LOCK_PATH, archive, read_manifest, write_manifest_of_new_node};
 use crate::data_dir;
 use base::TimeMs;
 use config::exit::Exit;
@@ -41,6 +42,8 @@ struct Restored {
     notices: Vec<String>,
     /// Blobs that were damaged before the backup was taken.
     lost_blobs: Vec<String>,
+    /// Why later writes may be missing.
+    gaps: Vec<String>,
 }
 
 /// Restores into `data_dir`, which must not hold data, and reports the result. `source` is a backup, or a directory with
@@ -59,7 +62,7 @@ pub fn restore(source: &Path, until: Option<Until>, data_dir: &Path, out: &mut d
     };
     let (dir, mut text) = (shell_word(data_dir), String::new());
     // Writing to a string cannot fail.
-    for problem in &restored.lost_blobs {
+    for problem in restored.gaps.iter().chain(&restored.lost_blobs) {
         let _ = writeln!(text, "PROBLEM {problem}");
     }
     let except =
@@ -73,7 +76,7 @@ pub fn restore(source: &Path, until: Option<Until>, data_dir: &Path, out: &mut d
         eprintln!("larder: notice: {notice}");
     }
     match written {
-        Ok(()) if restored.lost_blobs.is_empty() => Exit::Success,
+        Ok(()) if restored.lost_blobs.is_empty() && restored.gaps.is_empty() => Exit::Success,
         Ok(()) => Exit::Incomplete,
         Err(_) => Exit::Failed,
     }
@@ -87,10 +90,20 @@ fn restore_backup(source: &Path, data_dir: &Path) -> Result<Restored, Error> {
     if catalog::is_archive(source) {
         return Err(not_a_catalog(source));
     }
+    if catalog::is_single(source) {
+        return restore_named(source, data_dir);
+    }
+    let catalog = Catalog::read(source)?;
     let no_backup = || Error::Refused(format!("{} has no backup of Larder", source.display()));
-    let backup = if catalog::is_single(source) { source.to_owned() } else { newest(source)?.ok_or_else(no_backup)? };
-    let mut restored = restore_alone(&backup, data_dir)?;
-    match newer_writes_notice(&backup) {
+    let newest = catalog.backups.last().ok_or_else(no_backup)?;
+    let mut restored = restore_named(&newest.dir, data_dir)?;
+    restored.notices.extend(catalog.servers_notice(Some(newest)));
+    Ok(restored)
+}
+
+fn restore_named(backup: &Path, data_dir: &Path) -> Result<Restored, Error> {
+    let mut restored = restore_alone(backup, data_dir)?;
+    match newer_writes_notice(backup) {
         Ok(notice) => restored.notices.extend(notice),
         Err(error) => restored.notices.push(format!("the archive may have newer writes, but cannot be read: {error}")),
     }
@@ -118,17 +131,14 @@ fn recover(source: &Path, until: Until, data_dir: &Path) -> Result<Restored, Err
     }
     let catalog = Catalog::read(source)?;
     let plan = catalog.plan(until)?;
-    let mut restored = recover_by(&plan, until, source, data_dir)?;
     if until == Until::Latest {
-        let reached = plan.base.taken.max(Some(plan.until));
-        if plan.later.is_empty() {
-            restored.notices.push(format!("{} has no archive that continues its newest backup", source.display()));
-        }
-        for other in catalog.archives.iter().filter(|archive| archive.node != plan.base.node && reached < archive.until)
-        {
-            restored.notices.push(format!("{} has later writes of another server", other.dir.display()));
-        }
+        catalog.ensure_latest(&plan)?;
     }
+    let mut restored = recover_by(&plan, until, source, data_dir)?;
+    if until == Until::Latest && plan.later.iter().all(|archive| archive.segments.is_empty()) {
+        restored.gaps.push(format!("no archive continues {}, so later writes are missing", plan.base.dir.display()));
+    }
+    restored.notices.extend(catalog.servers_notice(Some(plan.base)));
     Ok(restored)
 }
 
@@ -142,7 +152,7 @@ fn recover_by(plan: &Plan<'_>, until: Until, source: &Path, data_dir: &Path) -> 
             Until::Millisecond(time_ms) => Some(time_ms.div_euclid(1000)) == base.taken,
         };
         let refused = || Error::Refused(format!("{}; restore a backup without --until", archive::HAS_BLOBS));
-        return if is_backup { restore_backup(&base.dir, data_dir) } else { Err(refused()) };
+        return if is_backup { restore_named(&base.dir, data_dir) } else { Err(refused()) };
     }
     let (time, state) = match until {
         Until::Millisecond(time_ms) => (TimeMs(time_ms), format!("as the server was at {until}")),
@@ -283,6 +293,7 @@ fn finish(
     }
     restored.was_member = node::cluster::files::rescue(&destination.disk, &RealEntropy)?.is_some();
     restored.lost_blobs = content.lost_blobs;
+    restored.gaps.extend(content.torn.map(|torn| format!("{}: {torn}", source.display())));
     restored.notices.extend(content.orphans);
     destination.keep();
     Ok(restored)
@@ -290,11 +301,9 @@ fn finish(
 
 /// The notice that an archive next to `backup` has writes that the backup lacks.
 fn newer_writes_notice(backup: &Path) -> Result<Option<String>, Error> {
-    let backup = backup.canonicalize().at(backup)?;
-    let (Some(taken), Some(dir)) = (second_in_name(&backup), backup.parent()) else { return Ok(None) };
-    let (base, archives) = (Source::backup(backup.clone(), taken), catalog::archives_in(dir)?);
-    let Some(archive) = catalog::archive_of(&archives, &base) else { return Ok(None) };
-    if !has_newer_writes(archive, &base)? {
+    let Some((base, archive)) = catalog::with_archive(backup)? else { return Ok(None) };
+    let (Some(taken), Some(dir)) = (base.taken, base.dir.parent()) else { return Ok(None) };
+    if !has_newer_writes(&archive, &base)? {
         return Ok(None);
     }
     let advice = if read_manifest(&archive.dir)?.features.has(Features::BLOBS) {

@@ -12,7 +12,7 @@ use crate::data_dir;
 use commands::blobs::record::files_of;
 use env::Disk;
 use journal::{JOURNAL_DIR, SegmentId, segment_path};
-use node::manifest::Features;
+use node::manifest::{Features, MANIFEST_PATH};
 use node::{blob_files, inspect};
 use replication::{MEMBERS_PATH, Members, VOTE_PATH, Vote};
 use std::fs;
@@ -48,6 +48,8 @@ pub(super) struct Content {
     facts: Vec<String>,
     /// Damage to the manifest, the journal, the checkpoints or the cluster's files.
     pub problems: Vec<String>,
+    /// The torn end of the journal, if a crash can explain it.
+    pub torn: Option<String>,
     /// Blobs whose files are missing or damaged.
     pub lost_blobs: Vec<String>,
     /// Blob files that belong to no blob. They do no harm.
@@ -57,13 +59,23 @@ pub(super) struct Content {
 /// Reads every record, checkpoint and blob. `may_be_torn` is whether the journal may end in the middle of a record, as it
 /// does after a crash. A backup never does, unless it was truncated.
 pub(super) fn read_content(disk: &Arc<dyn Disk>, may_be_torn: bool) -> Result<Content, Error> {
+    let mut content = read_records(disk, may_be_torn)?;
+    // The names of blobs are in the journal, so that must be sound first.
+    if content.problems.is_empty() {
+        let mut blobs = blob_files::check(disk, files_of)?;
+        content.orphans = blobs.problems.split_off(blobs.problems.len() - blobs.orphan_count);
+        content.lost_blobs = blobs.problems;
+        content.facts.extend(blobs.facts);
+    }
+    Ok(content)
+}
+
+/// As [`read_content`], without the blobs.
+fn read_records(disk: &Arc<dyn Disk>, may_be_torn: bool) -> Result<Content, Error> {
     let inspect::Report { facts, mut problems, torn, .. } = inspect::check(disk)?;
-    if let Some(torn) = torn.filter(|_| !may_be_torn) {
-        problems.push(format!("{}: truncated or damaged at byte {}", segment_path(torn.segment), torn.offset));
-    }
-    if !may_be_torn && segments_in(disk.root())?.is_empty() {
-        problems.push(format!("{JOURNAL_DIR}: all segments are missing, such as {}", segment_path(SegmentId::FIRST)));
-    }
+    let mut torn = torn.map(|at| format!("{}: truncated or damaged at byte {}", segment_path(at.segment), at.offset));
+    problems.extend(torn.take_if(|_| !may_be_torn));
+    problems.extend(missing_journal(disk.root()));
     if read_manifest(disk.root()).is_ok_and(|manifest| manifest.features.has(Features::CLUSTER)) {
         let read = |name| fs::read(disk.root().join(name)).unwrap_or_default();
         let valid = [
@@ -74,15 +86,32 @@ pub(super) fn read_content(disk: &Arc<dyn Disk>, may_be_torn: bool) -> Result<Co
             valid.iter().filter(|(_, is_valid)| !is_valid).map(|(name, _)| format!("{name}: missing or damaged")),
         );
     }
-    let mut content = Content { facts, problems, ..Content::default() };
-    // The names of blobs are in the journal, so that must be sound first.
-    if content.problems.is_empty() {
-        let mut blobs = blob_files::check(disk, files_of)?;
-        content.orphans = blobs.problems.split_off(blobs.problems.len() - blobs.orphan_count);
-        content.lost_blobs = blobs.problems;
-        content.facts.extend(blobs.facts);
+    let torn = torn.map(|torn| format!("{torn}. That is normal after a crash, but in a backup it means lost writes"));
+    Ok(Content { facts, problems, torn, ..Content::default() })
+}
+
+/// The problem that `dir` has no segment. Even an empty database has one.
+pub fn missing_journal(dir: &Path) -> Option<String> {
+    let is_missing = segments_in(dir).is_ok_and(|segments| segments.is_empty());
+    is_missing.then(|| format!("{JOURNAL_DIR}: all segments are missing, such as {}", segment_path(SegmentId::FIRST)))
+}
+
+/// If `dir` has no file list, verifies its records as a restore does, and returns the notices. It reads them in `copy`,
+/// because `dir` may be read-only.
+///
+/// # Errors
+/// A file is damaged, cannot be read, or is of a later release.
+pub fn check_unlisted(dir: &Path, copy: &Path) -> Result<Vec<String>, Error> {
+    if FileList::read(dir)?.is_some() {
+        return Ok(Vec::new());
     }
-    Ok(content)
+    let may_be_torn = may_be_torn(dir, false);
+    let content = read_records(&data_dir::existing(copy)?, may_be_torn)?;
+    if let Some(problem) = content.problems.first() {
+        return Err(Error::damaged(dir, problem));
+    }
+    let torn = content.torn.map(|torn| format!("{}: {torn}", dir.display()));
+    Ok(torn.into_iter().chain((!may_be_torn).then(|| no_list_notice(dir))).collect())
 }
 
 /// The notice for a backup or an archive that has no file list.
@@ -105,7 +134,7 @@ pub fn check(dir: &Path) -> Result<Option<Report>, Error> {
     }
     if catalog::is_archive(dir) {
         check_archive(&Source::archive(dir.to_owned()), &mut report)?;
-    } else if super::is_backup(dir) {
+    } else if super::is_backup(dir) && !catalog::is_catalog(dir) {
         check_backup(dir, &mut report)?;
     } else if catalog::is_single(dir) || !check_all(dir, &mut report)? {
         return Ok(None);
@@ -127,6 +156,15 @@ fn check_all(dir: &Path, report: &mut Report) -> Result<bool, Error> {
         report.facts.push(format!("{}: backup with {} segments", backup.dir.display(), backup.segments.len()));
     }
     catalog.archives.iter().try_for_each(|archive| check_archive(archive, report))?;
+    // The server removes a closed archive after its last backup.
+    for archive in catalog.archives.iter().filter(|archive| archive.closed.is_none() && !catalog.has_base(archive)) {
+        let dir = archive.dir.display();
+        report.problems.push(format!("{dir}: the archive has no base backup; put that back, or remove the archive"));
+    }
+    if dir.join(MANIFEST_PATH).exists() {
+        report.notices.push(format!("{} also contains a database, which check and restore ignore", dir.display()));
+    }
+    report.notices.extend(catalog.servers_notice(None));
     match catalog.plan(Until::Latest) {
         Err(Error::Refused(no_backup)) => report.problems.push(no_backup),
         planned => drop(report.note(planned)?),

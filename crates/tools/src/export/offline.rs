@@ -43,6 +43,9 @@ impl Served {
         }
         let scratch = Scratch::copy(&*disk, work_dir)
             .map_err(|error| format!("cannot make a working copy of {dir} in {}: {error}", work_dir.display()))?;
+        for notice in verify::check_unlisted(&data_dir, scratch.path()).map_err(|error| error.to_string())? {
+            eprintln!("larder: notice: {notice}");
+        }
         let rescued = data_dir::existing(scratch.path())
             .and_then(|copy| node::cluster::files::rescue(&copy, &RealEntropy))
             .map_err(|error| data_dir::told(&error, &data_dir))?;
