@@ -136,7 +136,7 @@ impl Node {
     /// The operating system refused.
     pub fn unnamed_blobs(&self, ids: Vec<PieceId>) -> io::Result<Option<Vec<PieceId>>> {
         let Some(cluster) = &self.cluster else { return Ok(None) };
-        let (store, reign) = (&self.blobs.store, cluster.gate.leader_epoch());
+        let (store, epoch) = (&self.blobs.store, cluster.gate.leader_epoch());
         if !cluster.serves() || store.wanted_count().is_none() {
             return Ok(None);
         }
@@ -152,7 +152,7 @@ impl Node {
                 unnamed.push(id);
             }
         }
-        Ok((cluster.gate.leader_epoch() == reign).then_some(unnamed))
+        Ok((cluster.gate.leader_epoch() == epoch).then_some(unnamed))
     }
 
     /// No other member has this file, which is wanted here, and this one has applied all that their logs had. Returns whether a

@@ -338,7 +338,7 @@ impl Node {
         let begun_ns = self.clock.monotonic_ns();
         self.checkpoints.begun_ns.store(begun_ns, Ordering::Relaxed);
         let result = {
-            let _state = self.cluster.as_ref().map(Cluster::keep_state);
+            let _state = self.cluster.as_ref().map(Cluster::lock_state);
             self.checkpoint_cycle(even_when_stopping)
         };
         self.checkpoints.took_ns.store(self.clock.monotonic_ns().saturating_sub(begun_ns), Ordering::Relaxed);

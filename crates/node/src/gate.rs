@@ -6,7 +6,7 @@
 //! Before a connection waits, it yields once, so that every other ready connection runs its commands first. Then one of
 //! them writes the journal's buffer for all (`docs/adr/0003-one-write-for-all-ready-connections.md`).
 
-use crate::cluster::{LeaderEpoch, Unsettled};
+use crate::cluster::{LeaderEpoch, LeadershipLost};
 use crate::node::Node;
 use journal::{Error, Position, SyncMode};
 use std::fmt;
@@ -26,7 +26,7 @@ impl fmt::Display for GateError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             GateError::Journal(error) => error.fmt(f),
-            GateError::Deposed => Unsettled.fmt(f),
+            GateError::Deposed => LeadershipLost.fmt(f),
         }
     }
 }
@@ -48,7 +48,7 @@ impl Node {
 
     /// Whether commands of clients must run on another node of the cluster, or wait until there is a leader.
     #[inline]
-    pub fn is_away(&self) -> bool {
+    pub fn must_forward(&self) -> bool {
         self.cluster.as_ref().is_some_and(|cluster| !cluster.serves())
     }
 
@@ -78,7 +78,7 @@ impl Node {
         if let Some(cluster) = &self.cluster {
             run_other_tasks().await;
             let begun_ns = env::monotonic_ns();
-            cluster.settle(since, revealed).await.map_err(|Unsettled| GateError::Deposed)?;
+            cluster.settle(since, revealed).await.map_err(|LeadershipLost| GateError::Deposed)?;
             return Ok(env::monotonic_ns().saturating_sub(begun_ns));
         }
         if self.is_settled(revealed) {

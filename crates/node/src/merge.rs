@@ -67,7 +67,7 @@ impl Node {
     /// enough space. They write every entry, and the next regular checkpoints would free the space as well. When there
     /// are no writes (`is_quiet`), there are no regular ones, so any empty segment is enough.
     pub fn merge_turn(&self, is_quiet: bool) -> bool {
-        let _state = self.cluster.as_ref().map(Cluster::keep_state);
+        let _state = self.cluster.as_ref().map(Cluster::lock_state);
         let (live, first_tail) = (self.live_bytes(), self.first_tail_segment());
         let segments = self.journal.segments();
         let total_bytes: u64 = segments.iter().map(|segment| segment.bytes).sum();

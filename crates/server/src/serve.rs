@@ -78,7 +78,7 @@ pub fn serve(loaded: Loaded) -> Exit {
         }
     };
     let has_backups = || ensure_no_backups_in(&settings.data_dir()).err().map(|error| error.to_string());
-    if let Some(problem) = data_dir::foreign(&settings.data_dir()).or_else(has_backups) {
+    if let Some(problem) = data_dir::foreign_data_warning(&settings.data_dir()).or_else(has_backups) {
         tracing::error!("{problem}");
         return Exit::Usage;
     }
@@ -105,7 +105,7 @@ pub fn serve(loaded: Loaded) -> Exit {
         Err(refused) => return addresses_refused(&refused, &settings),
     };
     let (node, membership) = match cluster::open(&settings, &runtime, &tls) {
-        Ok(cluster::Opened { node, membership }) => (Arc::new(node), membership),
+        Ok(cluster::OpenedNode { node, membership }) => (Arc::new(node), membership),
         Err(exit) => return exit,
     };
     let archiver = Archiver::start(&node, &settings);
@@ -201,7 +201,7 @@ async fn serve_node(
         tracing::error!("{problem}");
         return failed(Exit::Usage, true);
     }
-    let begun = membership.map(|membership| cluster::begin(&server, membership)).transpose();
+    let begun = membership.map(|membership| cluster::start(&server, membership)).transpose();
     // The other members hear from this one until the end of this function.
     let _lines = match begun.and_then(|lines| listener::open(&server, reserved).map(|()| lines)) {
         Ok(lines) => lines,
@@ -239,7 +239,7 @@ async fn serve_node(
     server.clients.close_all();
     if let Some(cluster) = &node.cluster {
         // The last checkpoint needs that, and is written after the connections to the other members have ended.
-        cluster.hear_commits(COMMITS_TIME_MAX).await;
+        cluster.await_commits(COMMITS_TIME_MAX).await;
     }
     Stopped { exit, checkpoint: server.wants_checkpoint(), scripts, restarts: server.wants_restart() }
 }
@@ -259,7 +259,7 @@ fn register_protocols(server: &Arc<Server>) -> Result<(), String> {
 
 /// If another process uses the data directory, that is reported instead of the port conflicts: it explains more.
 fn addresses_refused(refused: &[Unavailable], settings: &Settings) -> Exit {
-    if let Some(held) = data_dir::holder(&settings.data_dir()) {
+    if let Some(held) = data_dir::lock_holder(&settings.data_dir()) {
         return directory_refused(&OpenError::Lock(held), settings);
     }
     for refused in refused {

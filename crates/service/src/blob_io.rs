@@ -2,22 +2,22 @@
 //!
 //! | file | contents |
 //! |---|---|
-//! | `blob_io/receiving.rs` | writes an upload to files |
-//! | `blob_io/outgoing.rs` | reads files for a download |
-//! | `blob_io/opened.rs` | the reply of BLOB OPEN |
-//! | `blob_io/turns.rs` | keeps transfers from delaying commands |
+//! | `blob_io/upload.rs` | writes an upload to files |
+//! | `blob_io/reader.rs` | reads files for a download |
+//! | `blob_io/blob_info.rs` | the reply of BLOB OPEN |
+//! | `blob_io/throttle.rs` | keeps transfers from delaying commands |
 //!
 //! Deliberately not here: names and permissions, which commands check (`commands::blobs`).
 
-pub mod opened;
-pub mod outgoing;
-pub mod receiving;
-pub mod turns;
+pub mod blob_info;
+pub mod download;
+pub mod throttle;
+pub mod upload;
 
 pub use blobs::{Pins, ReadError, Unnamed};
 
-use self::outgoing::Outgoing;
-use self::receiving::{Sums, aside};
+use self::download::BlobReader;
+use self::upload::{Checksummer, run_blocking};
 use crate::Server;
 use base::PieceId;
 use env::ReadMode;
@@ -48,8 +48,13 @@ impl BlobIo<'_> {
     ///
     /// # Errors
     /// `Absent` if the blob was deleted or replaced meanwhile.
-    pub async fn read(self, pins: Pins, pieces: Vec<(PieceId, u64)>, range: Range<u64>) -> Result<Outgoing, ReadError> {
-        Outgoing::open(&self.0.node.blobs.store, pins, pieces, range.start, range.end).await
+    pub async fn read(
+        self,
+        pins: Pins,
+        pieces: Vec<(PieceId, u64)>,
+        range: Range<u64>,
+    ) -> Result<BlobReader, ReadError> {
+        BlobReader::open(&self.0.node.blobs.store, pins, pieces, range.start, range.end).await
     }
 
     /// Makes links to the files of a blob, for a copy.
@@ -59,13 +64,17 @@ impl BlobIo<'_> {
     pub async fn link(self, pieces: &[(PieceId, u64)]) -> Result<Vec<Unnamed>, ReadError> {
         let (server, pieces) = (Arc::clone(self.0), pieces.to_vec());
         let link = move |(source, _): (PieceId, u64)| server.node.blobs.store.copy(source, random_id(&server));
-        aside(move || pieces.into_iter().map(link).collect()).await
+        run_blocking(move || pieces.into_iter().map(link).collect()).await
     }
 
-    /// Copies files into as few files as possible, and computes `sums` over their bytes.
-    pub async fn concatenate<S: Sums>(self, files: Vec<Unnamed>, mut sums: S) -> Result<(Vec<Unnamed>, S), ReadError> {
+    /// Copies files into as few files as possible, and computes `checksums` over their bytes.
+    pub async fn concatenate<S: Checksummer>(
+        self,
+        files: Vec<Unnamed>,
+        mut checksums: S,
+    ) -> Result<(Vec<Unnamed>, S), ReadError> {
         let server = Arc::clone(self.0);
-        aside(move || concatenate(&server, &files, &mut sums).map(|joined| (joined, sums))).await
+        run_blocking(move || concatenate(&server, &files, &mut checksums).map(|joined| (joined, checksums))).await
     }
 
     /// Makes files available to a command that names them. Returns the id by which BLOB COMMIT and BLOB PART take them.
@@ -77,7 +86,7 @@ impl BlobIo<'_> {
         match self.0.node.blobs.uploads.offer(&id, files, now_ns) {
             Ok(()) => Some(id),
             Err(files) => {
-                aside(move || drop(files)).await;
+                run_blocking(move || drop(files)).await;
                 None
             }
         }
@@ -86,7 +95,7 @@ impl BlobIo<'_> {
     /// Removes offered files unless a command has taken them.
     pub async fn withdraw(self, id: &[u8]) {
         if let Some(files) = self.0.node.blobs.uploads.take(id) {
-            aside(move || drop(files)).await;
+            run_blocking(move || drop(files)).await;
         }
     }
 }
@@ -98,7 +107,7 @@ pub fn random_id(server: &Server) -> PieceId {
     PieceId(id)
 }
 
-fn concatenate(server: &Server, files: &[Unnamed], sums: &mut dyn Sums) -> Result<Vec<Unnamed>, ReadError> {
+fn concatenate(server: &Server, files: &[Unnamed], checksums: &mut dyn Checksummer) -> Result<Vec<Unnamed>, ReadError> {
     let store = &server.node.blobs.store;
     let bytes = files.iter().map(Unnamed::bytes).sum();
     let (mut writer, mut joined) = (store.begin(random_id(server), Some(bytes))?, Vec::new());
@@ -107,7 +116,7 @@ fn concatenate(server: &Server, files: &[Unnamed], sums: &mut dyn Sums) -> Resul
         let piece = store.open(file.id())?;
         for index in 0..piece.block_count() {
             piece.read_block(index, &mut block, ReadMode::Wait)?;
-            sums.update(&block);
+            checksums.update(&block);
             let mut rest = &block[..];
             while !rest.is_empty() {
                 if writer.is_full() {

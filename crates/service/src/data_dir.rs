@@ -55,13 +55,13 @@ pub fn ensure_segments_fit(data_dir: &Path, segment_bytes: u32) -> Result<(), Op
 }
 
 /// The lock error if another process uses the directory; `None` if it is free or missing.
-pub fn holder(data_dir: &Path) -> Option<LockError> {
+pub fn lock_holder(data_dir: &Path) -> Option<LockError> {
     inspect::holder(&*existing(data_dir).ok()?)
 }
 
 /// Why a server must not create a database in this directory: it holds no data of Larder, but files that Redis or
 /// Valkey have saved. The operator probably expects those to be served.
-pub fn foreign(data_dir: &Path) -> Option<String> {
+pub fn foreign_data_warning(data_dir: &Path) -> Option<String> {
     if holds_data(data_dir) {
         return None;
     }
@@ -93,7 +93,7 @@ fn other(what: String) -> Error {
 }
 
 /// Why the directory could not be opened, and what to do about it.
-pub fn told(error: &OpenError, data_dir: &Path) -> String {
+pub fn describe_error(error: &OpenError, data_dir: &Path) -> String {
     match advice(error, data_dir) {
         Some(advice) => format!("{error}; {advice}"),
         None => error.to_string(),
@@ -105,7 +105,7 @@ fn advice(error: &OpenError, data_dir: &Path) -> Option<String> {
     let dir = shell_word(data_dir);
     match error {
         OpenError::NoData { .. } if holds_data(&below) => Some(format!("--data-dir {} does", shell_word(&below))),
-        OpenError::NoData { .. } if foreign(data_dir).is_some() => foreign(data_dir),
+        OpenError::NoData { .. } if foreign_data_warning(data_dir).is_some() => foreign_data_warning(data_dir),
         OpenError::NoData { .. } => Some("--data-dir names the directory that does".to_owned()),
         OpenError::Io { source, .. } if source.kind() == ErrorKind::NotFound => {
             Some(format!("--data-dir names the data directory, ./{DEFAULT_NAME} where nothing is said"))
@@ -136,19 +136,24 @@ mod tests {
     fn what_redis_has_saved_is_named_and_other_files_are_not() {
         let dir = tempfile::tempdir().unwrap();
         let put = |name: &str, bytes: &[u8]| std::fs::write(dir.path().join(name), bytes).unwrap();
-        let told = || foreign(dir.path()).unwrap_or_default();
-        assert_eq!(foreign(&dir.path().join("absent")), None);
+        let describe_error = || foreign_data_warning(dir.path()).unwrap_or_default();
+        assert_eq!(foreign_data_warning(&dir.path().join("absent")), None);
         put("notes.txt", b"REDIS");
         put("empty.rdb", b"");
         put("other.rdb", b"a rigid database");
-        assert_eq!(told(), "");
+        assert_eq!(describe_error(), "");
         put("dump.rdb", b"REDIS0011");
-        assert!(told().contains("/dump.rdb --data-dir larder-data`"), "{}", told());
+        assert!(describe_error().contains("/dump.rdb --data-dir larder-data`"), "{}", describe_error());
         put("appendonly.aof", b"*2\r\n$6\r\nSELECT\r\n$1\r\n0\r\n");
-        assert!(told().contains("/appendonly.aof --data-dir") && told().contains("/dump.rdb --data-dir"), "{}", told());
+        assert!(
+            describe_error().contains("/appendonly.aof --data-dir")
+                && describe_error().contains("/dump.rdb --data-dir"),
+            "{}",
+            describe_error()
+        );
         put("appendonly.aof.1.incr.aof", b"");
         let itself = format!("`larder import {} --data-dir", shell_word(dir.path()));
-        assert!(told().contains(&itself), "{}", told());
+        assert!(describe_error().contains(&itself), "{}", describe_error());
     }
 
     #[test]
@@ -163,11 +168,11 @@ mod tests {
     #[test]
     fn damage_names_the_commands_for_it_with_the_directory() {
         let damaged = OpenError::Corrupt { file: "MANIFEST".into(), offset: 0, what: "it is bent".into() };
-        let text = told(&damaged, Path::new("/my data"));
+        let text = describe_error(&damaged, Path::new("/my data"));
         for part in ["it is bent", "`larder check --data-dir '/my data'`", "`larder repair --data-dir '/my data'`"] {
             assert!(text.contains(part), "{text}");
         }
         let later = OpenError::Format { file: "MANIFEST".into(), format: 9 };
-        assert_eq!(told(&later, Path::new("/d")), later.to_string());
+        assert_eq!(describe_error(&later, Path::new("/d")), later.to_string());
     }
 }

@@ -13,7 +13,7 @@
 //! Deliberately not here: which keys a deletion revokes (`commands::acl::Deletions`).
 
 use crate::Server;
-use crate::blob_io::opened::{bytes, elements, number};
+use crate::blob_io::blob_info::{bytes, elements, number};
 use crate::executor::{CallError, Executor};
 use base::number::parse_i64;
 use base::{DbId, TimeMs};

@@ -19,7 +19,7 @@ pub async fn follow(server: Weak<Server>) {
         tokio::time::sleep(LOOK_EVERY).await;
         let Some(server) = server.upgrade() else { return };
         // In a cluster, the leader does it.
-        if !server.is_away()
+        if !server.must_forward()
             && let Err(error) = sweep(&server, wall_us() / 1_000 - UPLOAD_IDLE_MS_MAX).await
         {
             tracing::warn!(%error, "idle uploads were not removed; the next sweep tries again");

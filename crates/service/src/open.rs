@@ -109,6 +109,6 @@ fn exit_of_journal(error: &journal::Error) -> Exit {
 
 /// Logs why the data directory cannot be opened, and returns the exit status for that.
 pub fn directory_refused(error: &OpenError, settings: &Settings) -> Exit {
-    tracing::error!("{}", data_dir::told(error, &settings.data_dir()));
+    tracing::error!("{}", data_dir::describe_error(error, &settings.data_dir()));
     exit_of(error)
 }

@@ -21,7 +21,7 @@ const DASHES: &[u8] = b"-----";
 const MARK: &[u8] = "\u{feff}".as_bytes();
 
 /// Puts the first line of every section on a line of its own, and renames outdated labels.
-pub fn straightened(contents: &[u8]) -> Vec<u8> {
+pub fn normalize(contents: &[u8]) -> Vec<u8> {
     let is_utf16 = contents.iter().take(2).any(|byte| [0, 0xfe, 0xff].contains(byte));
     let decoded = is_utf16.then(|| text_file::decode(contents).ok()).flatten();
     let contents = decoded.as_deref().map_or(contents, str::as_bytes);
@@ -55,13 +55,13 @@ fn renamed(text: &[u8], old: &[u8], new: &[u8]) -> Vec<u8> {
     out
 }
 
-/// Counts the sections of `straightened` text that are labelled as certificates.
-pub fn certificate_count(straightened: &[u8]) -> usize {
+/// Counts the sections of `normalize` text that are labelled as certificates.
+pub fn certificate_count(normalize: &[u8]) -> usize {
     let is_certificate = |line: &&[u8]| {
         let label = line.strip_prefix(BEGIN).map(<[u8]>::trim_ascii_end).and_then(|rest| rest.strip_suffix(DASHES));
         label.is_some_and(|label| label.ends_with(b"CERTIFICATE"))
     };
-    straightened.split(|byte| b"\r\n".contains(byte)).filter(is_certificate).count()
+    normalize.split(|byte| b"\r\n".contains(byte)).filter(is_certificate).count()
 }
 
 #[cfg(test)]
@@ -87,7 +87,7 @@ mod tests {
             ([b"subject=K\xe4se\n", ONE.replace("CERT", "X509 CERT").as_bytes()].concat(), 1),
         ];
         for (contents, count) in cases {
-            let text = straightened(&contents);
+            let text = normalize(&contents);
             assert_eq!(certificate_count(&text), count, "{}", String::from_utf8_lossy(&contents));
             let begins = text.split(|byte| b"\r\n".contains(byte)).filter(|line| line.starts_with(BEGIN)).count();
             assert_eq!(begins, count);

@@ -5,7 +5,7 @@
 //! Deliberately not here: RESP, which is always present (`resp.rs`).
 
 use crate::Server;
-use crate::cluster::Handed;
+use crate::cluster::ForwardedClient;
 use crate::executor::{BoxFuture, Executor};
 use crate::resp;
 use crate::socket::Socket;
@@ -37,7 +37,7 @@ pub struct Accepted {
     /// The socket. Its first read returns what the client had sent to another node.
     pub socket: Socket,
     /// The client's state, if another node forwarded the connection.
-    pub forwarded: Option<Handed>,
+    pub forwarded: Option<ForwardedClient>,
 }
 
 impl Accepted {

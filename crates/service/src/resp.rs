@@ -100,7 +100,7 @@ impl Connection {
         let end = loop {
             match self.run_and_reply(&mut batch).await {
                 Ok(()) => {}
-                Err(End::HandedOver) if Box::pin(self.hand_over(&mut batch)).await => {}
+                Err(End::Forwarded) if Box::pin(self.forward(&mut batch)).await => {}
                 Err(end) => break end,
             }
         };
@@ -163,10 +163,10 @@ impl Connection {
                     match ended {
                         Ok(None) => {}
                         Ok(Some(end)) => return Ok(Next::Close(end)),
-                        Err(End::HandedOver) => {
+                        Err(End::Forwarded) => {
                             // The node that goes on with this client begins with this command.
                             self.done = command.start;
-                            return Ok(Next::Close(End::HandedOver));
+                            return Ok(Next::Close(End::Forwarded));
                         }
                         Err(end) => return Err(end),
                     }

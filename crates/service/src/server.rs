@@ -121,8 +121,8 @@ impl Server {
 
     /// Whether commands must run on another node, or wait until there is a leader.
     #[inline]
-    pub fn is_away(&self) -> bool {
-        self.node.is_away()
+    pub fn must_forward(&self) -> bool {
+        self.node.must_forward()
     }
 
     /// Whether this node knows the leader of its cluster. A single node is its own leader.
@@ -141,16 +141,16 @@ impl Server {
     }
 
     /// Waits until another node leads. On a single node, it waits forever.
-    pub async fn deposed(&self) {
+    pub async fn await_leadership_loss(&self) {
         match &self.node.cluster {
-            Some(cluster) => _ = cluster.succeeded(cluster.me()).await,
+            Some(cluster) => _ = cluster.await_new_leader(cluster.me()).await,
             None => std::future::pending().await,
         }
     }
 
     /// Whether the events that clients wait for happen on this node. Call it after the client is marked as waiting: if
     /// the node stops leading later, [`ClientRegistry::close_waiting`] finds the client.
-    pub fn serves_waiting(&self) -> bool {
+    pub fn can_serve_waiters(&self) -> bool {
         fence(Ordering::SeqCst);
         self.node.cluster.is_none() || self.node.leader_epoch().leads()
     }
@@ -167,7 +167,7 @@ impl Server {
     }
 
     /// Takes a sample for INFO HISTORY.
-    pub fn note_history(&self) {
+    pub fn record_history(&self) {
         self.host.history.add(&self.host);
     }
 

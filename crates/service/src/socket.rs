@@ -14,7 +14,7 @@ mod stream;
 
 pub use self::duplex::Unsent;
 pub(crate) use self::send::TURN_BYTES_MAX;
-pub use self::send::{PACE, Pace};
+pub use self::send::{CLIENT_MIN_RATE, MinRate};
 pub use self::stream::Stream;
 
 use crate::clients::Client;
@@ -51,7 +51,7 @@ pub enum End {
     /// The network failed.
     Io,
     /// Another node of the cluster serves the client now.
-    HandedOver,
+    Forwarded,
 }
 
 impl From<io::Error> for End {
@@ -144,7 +144,7 @@ impl Socket {
     }
 
     /// Takes back bytes that follow a request's body. The next read returns them again.
-    pub fn give_back(&mut self, bytes: &[u8]) {
+    pub fn unread(&mut self, bytes: &[u8]) {
         let late = std::mem::take(&mut self.read_ahead);
         self.read_ahead.extend_from_slice(bytes);
         self.read_ahead.extend_from_slice(&late);
@@ -162,13 +162,13 @@ impl Socket {
     /// Sends bytes of a response, after `Executor::wait_committed`.
     ///
     /// # Errors
-    /// As [`Socket::read_more`]. Also if the client reads more slowly than `pace` allows.
-    pub async fn send(&mut self, bytes: &[u8], pace: Pace) -> Result<(), End> {
-        send::send_bytes(&self.client, &mut self.stream, bytes, pace).await
+    /// As [`Socket::read_more`]. Also if the client reads more slowly than `min_rate` allows.
+    pub async fn send(&mut self, bytes: &[u8], min_rate: MinRate) -> Result<(), End> {
+        send::send_bytes(&self.client, &mut self.stream, bytes, min_rate).await
     }
 
     /// Sets the buffer sizes that CLIENT LIST shows.
-    pub fn show_buffers(&self, input: &Vec<u8>, output_bytes: usize) {
+    pub fn report_buffers(&self, input: &Vec<u8>, output_bytes: usize) {
         self.client.set_buffers(input.len(), input.capacity() - input.len(), output_bytes);
     }
 

@@ -355,7 +355,7 @@ impl NamedFile {
             return Err(TlsError::Unnamed { setting, needed_by });
         }
         match std::fs::read(&path) {
-            Ok(contents) => Ok(NamedFile { setting, path, contents: pem_file::straightened(&contents) }),
+            Ok(contents) => Ok(NamedFile { setting, path, contents: pem_file::normalize(&contents) }),
             Err(source) => Err(TlsError::Unreadable { setting, path, source }),
         }
     }

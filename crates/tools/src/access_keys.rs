@@ -5,7 +5,7 @@ use clap::{Arg, ArgMatches, Command};
 use config::exit::Exit;
 use config::flags::setting;
 use config::{Loaded, SettingId};
-use service::blob_io::opened::{bytes, elements, number};
+use service::blob_io::blob_info::{bytes, elements, number};
 use std::fmt::Write as _;
 use std::io::Write;
 use std::time::Duration;

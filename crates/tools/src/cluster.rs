@@ -179,7 +179,7 @@ fn table(members: &Value) -> String {
 
 fn rescue(data_dir: &Path, out: &mut dyn Write) -> Exit {
     let dir = shell_word(data_dir);
-    if service::cluster::removal::is_noted(data_dir) {
+    if service::cluster::removal::is_marked(data_dir) {
         return failed(&format!("{dir}: {}", service::cluster::removal::ADVICE));
     }
     let rescued = service::backup::adopt(data_dir)
@@ -205,7 +205,7 @@ fn rescue(data_dir: &Path, out: &mut dyn Write) -> Exit {
             )
         }
         Err(error) => {
-            eprintln!("larder: {}", data_dir::told(&error, data_dir));
+            eprintln!("larder: {}", data_dir::describe_error(&error, data_dir));
             exit_of(&error)
         }
     }

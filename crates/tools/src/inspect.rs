@@ -23,7 +23,7 @@ fn tell(out: &mut dyn Write, lines: impl IntoIterator<Item = String>) -> Result<
 }
 
 fn refused(error: &OpenError, data_dir: &Path) -> Exit {
-    eprintln!("larder: {}", data_dir::told(error, data_dir));
+    eprintln!("larder: {}", data_dir::describe_error(error, data_dir));
     exit_of(error)
 }
 

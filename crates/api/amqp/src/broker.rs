@@ -331,7 +331,7 @@ impl Broker {
 async fn keep_time(broker: Arc<Broker>) {
     loop {
         match broker.next_due() {
-            Ok(_) if broker.server.is_away() => {}
+            Ok(_) if broker.server.must_forward() => {}
             Ok((db, queue)) => look(&broker, &broker.vhosts[usize::from(db)], &queue).await,
             Err(None) => broker.timer_set.notified().await,
             Err(Some(at)) => _ = tokio::time::timeout_at(at.into(), broker.timer_set.notified()).await,

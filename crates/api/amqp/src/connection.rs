@@ -21,7 +21,7 @@ use crate::changes;
 use crate::channel::{Channel, Incoming};
 use crate::refusal::{Refusal, logged};
 use config::Port;
-use service::cluster::{HandOver, forward};
+use service::cluster::{ForwardResult, forward};
 use service::executor::{CallError, Completed, ErrorCode, Executor, root};
 use service::protocol::{Accepted, LeaderEpoch};
 use service::socket::{End, Socket, Unsent};
@@ -168,9 +168,9 @@ impl AmqpConnection {
         let end = loop {
             match self.turn(&mut input).await {
                 Ok(()) => {}
-                Err(End::HandedOver) if self.stage == Stage::Start => {
-                    if Box::pin(self.hand_over(&mut input)).await != HandOver::Stays {
-                        break End::HandedOver;
+                Err(End::Forwarded) if self.stage == Stage::Start => {
+                    if Box::pin(self.hand_over(&mut input)).await != ForwardResult::BecameLeader {
+                        break End::Forwarded;
                     }
                 }
                 Err(end) => break end,
@@ -183,9 +183,9 @@ impl AmqpConnection {
 
     /// Forwards a client that has logged in here. The leader receives the opening from its beginning, and checks the
     /// login, too.
-    async fn hand_over(&mut self, input: &mut Vec<u8>) -> HandOver {
+    async fn hand_over(&mut self, input: &mut Vec<u8>) -> ForwardResult {
         if self.flush().await.is_err() {
-            return HandOver::Served;
+            return ForwardResult::Served;
         }
         if !input.starts_with(amqp::PROTOCOL_HEADER) {
             input.splice(..0, amqp::PROTOCOL_HEADER.iter().copied());
@@ -477,7 +477,7 @@ impl AmqpConnection {
             return Ok(());
         }
         let listening = async {
-            if !is_new && (!server.serves_waiting() || reign.is_some_and(|reign| reign != server.leader_epoch())) {
+            if !is_new && (!server.can_serve_waiters() || reign.is_some_and(|reign| reign != server.leader_epoch())) {
                 return Err(End::Killed);
             }
             let messages = poll_fn(|ctx| {

@@ -26,7 +26,7 @@
 //! | `broker.rs` | what connections share: virtual hosts, mailboxes, the clock |
 //! | `message.rs`, `names.rs`, `refusal.rs` | bytes kept with a message; names; errors |
 //!
-//! Only the node that leads a cluster serves these clients; the others pass them on (`cluster/handed.rs`). If another node
+//! Only the node that leads a cluster serves these clients; the others pass them on (`cluster/forwarding.rs`). If another node
 //! leads later, their connections are closed, and they connect again.
 //!
 //! Different from RabbitMQ on purpose: `docs/compatibility.md`.

@@ -94,8 +94,8 @@ impl AmqpConnection {
                 self.hears_blocked = understands(b"connection.blocked");
                 self.hears_cancel = understands(b"consumer_cancel_notify");
                 self.user = login::log_in(&mut self.executor, mechanism, response.0).await?;
-                if self.executor.server().is_away() {
-                    return Err(End::HandedOver.into());
+                if self.executor.server().must_forward() {
+                    return Err(End::Forwarded.into());
                 }
                 let (channel_max, frame_max, heartbeat) = (CHANNEL_MAX, FRAME_BYTES_MAX, HEARTBEAT_SECONDS);
                 self.say(0, &Method::Tune { channel_max, frame_max, heartbeat });

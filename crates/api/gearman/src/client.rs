@@ -173,7 +173,7 @@ impl GearmanConnection {
     /// worker has them.
     pub(super) async fn give_up_waiting(&mut self, end: &End) {
         let unwanted = self.hub.leave(&self.mailbox);
-        if matches!(end, End::Killed | End::HandedOver) {
+        if matches!(end, End::Killed | End::Forwarded) {
             return;
         }
         let mut executor = self.executor.detached();

@@ -11,10 +11,10 @@
 use crate::hub::{Gearman, Mailbox};
 use crate::worker::Duties;
 use config::Port;
-use service::cluster::{HandOver, forward};
+use service::cluster::{ForwardResult, forward};
 use service::executor::{Completed, ErrorReply, Executor, OrEnded, may};
 use service::protocol::Accepted;
-use service::socket::{End, PACE, Received, Socket};
+use service::socket::{CLIENT_MIN_RATE, End, Received, Socket};
 use std::future::pending;
 use std::sync::Arc;
 use tokio::time::sleep_until;
@@ -66,11 +66,11 @@ impl GearmanConnection {
         let end = loop {
             match self.turn(&mut input).await {
                 Ok(()) => {}
-                Err(End::HandedOver) if !self.has_begun => {
+                Err(End::Forwarded) if !self.has_begun => {
                     if Box::pin(forward(&mut self.executor, &mut self.socket, Port::Gearman, &mut input)).await
-                        != HandOver::Stays
+                        != ForwardResult::BecameLeader
                     {
-                        break End::HandedOver;
+                        break End::Forwarded;
                     }
                 }
                 Err(end) => break end,
@@ -104,8 +104,8 @@ impl GearmanConnection {
                     return Err(End::Protocol);
                 }
             };
-            if !self.has_begun && self.executor.server().is_away() {
-                return Err(End::HandedOver);
+            if !self.has_begun && self.executor.server().must_forward() {
+                return Err(End::Forwarded);
             }
             match request {
                 Request::Packet(kind, data) => Box::pin(self.answer(kind, data)).await?,
@@ -188,7 +188,7 @@ impl GearmanConnection {
         }
         // Otherwise the client cannot know what has happened, and connects again.
         self.executor.wait_committed().await.map_err(|_| End::Io)?;
-        self.socket.send(&self.out, PACE).await?;
+        self.socket.send(&self.out, CLIENT_MIN_RATE).await?;
         self.out.clear();
         if IDLE_BUFFER_BYTES_MAX < self.out.capacity() {
             self.out = Vec::new();
@@ -205,7 +205,7 @@ impl GearmanConnection {
         let waits = self.duties.has_any() || mailbox.awaits_jobs();
         let (socket, sleep) = (&mut self.socket, self.duties.sleep.as_ref());
         let listening = async {
-            if waits && !server.serves_waiting() {
+            if waits && !server.can_serve_waiters() {
                 return Err(End::Killed);
             }
             let job = async {

@@ -17,7 +17,7 @@
 //! | `hub.rs` | which clients wait for which jobs, and what workers can do |
 //! | `handle.rs` | handles of jobs |
 //!
-//! Only the node that leads a cluster serves these clients; the others pass them on (`cluster/handed.rs`). If another node
+//! Only the node that leads a cluster serves these clients; the others pass them on (`cluster/forwarding.rs`). If another node
 //! leads later, their connections are closed, and they connect again.
 //!
 //! Not done: SUBMIT_JOB_SCHED and reducers, which are refused. The protocol has no passwords, so a server whose default

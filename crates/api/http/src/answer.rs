@@ -4,13 +4,13 @@
 //! commands' replies, so that a large value is not copied again.
 //!
 //! An answer is complete before its first byte is sent (the gate). There are two exceptions, of which this file only has the
-//! head: `events.rs` sends events, and `outgoing.rs` a body that is in files.
+//! head: `events.rs` sends events, and `blob_io/download.rs` a body that is in files.
 
 use crate::events::Events;
 use base::SharedBytes;
 use jiff::Timestamp;
 use jiff::fmt::rfc2822::DateTimePrinter;
-use service::blob_io::outgoing::Outgoing;
+use service::blob_io::download::BlobReader;
 use service::browser::Sandbox;
 use service::clients;
 use std::io::Write;
@@ -82,7 +82,7 @@ pub struct Answer {
     stream: Option<Events>,
     /// The length of a body that is elsewhere.
     announced_bytes: Option<u64>,
-    blob: Option<Box<Outgoing>>,
+    blob: Option<Box<BlobReader>>,
 }
 
 /// Memory that is kept from one answer to the next.
@@ -217,14 +217,14 @@ impl Answer {
     }
 
     /// The body is sent from files. Its length must be announced.
-    pub fn stream_blob(&mut self, blob: Outgoing) -> &mut Self {
+    pub fn stream_blob(&mut self, blob: BlobReader) -> &mut Self {
         self.blob = Some(Box::new(blob));
         self
     }
 
     /// Takes the body that is sent from files.
     #[inline]
-    pub(super) fn take_blob(&mut self) -> Option<Box<Outgoing>> {
+    pub(super) fn take_blob(&mut self) -> Option<Box<BlobReader>> {
         self.blob.take()
     }
 

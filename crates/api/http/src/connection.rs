@@ -5,14 +5,14 @@
 //! ```
 //!
 //! Pipelined requests pass the gate together, and their answers are sent in one write. A body is received directly into
-//! the buffer from which commands take their arguments. Bodies of blobs stream through instead (`incoming.rs`, `outgoing.rs`). If a body is refused (too large, no permission), the connection
+//! the buffer from which commands take their arguments. Bodies of blobs stream through instead (`incoming.rs`, `blob_io/download.rs`). If a body is refused (too large, no permission), the connection
 //! closes after the answer. For up to [`LINGER_SECONDS_MAX`], bytes that the client still sends are read and dropped.
 //!
 //! Deliberately not here: the meaning of paths (`apis.rs`), and the syntax of HTTP (`wire::http`).
 //!
 //! Limits:
 //! - A head has at most `wire::http::HEAD_BYTES_MAX` and must arrive within [`HEAD_SECONDS_MAX`].
-//! - The API limits the size of a body. A body must never pause for the grace time of [`PACE`], and after that time it must arrive with
+//! - The API limits the size of a body. A body must never pause for the grace time of [`CLIENT_MIN_RATE`], and after that time it must arrive with
 //!   its minimum rate on average. A client must read answers at the same rate.
 //! - A connection that is idle between two requests is closed after `timeout`, as over RESP.
 
@@ -30,10 +30,10 @@ use crate::request_buffers::RequestBuffers;
 use crate::v1;
 use commands::engine::level::Level;
 use config::Port;
-use service::cluster::{HandOver, forward};
+use service::cluster::{ForwardResult, forward};
 use service::executor::{CommitError, ErrorReply, Executor, NO_LEADER};
 use service::protocol::Accepted;
-use service::socket::{End, PACE, Pace, Received, Socket};
+use service::socket::{CLIENT_MIN_RATE, End, MinRate, Received, Socket};
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -55,7 +55,7 @@ const IDLE_BUFFER_BYTES_MAX: usize = 64 << 10;
 /// How long the remaining bytes of a refused client are read, so that it can read the answer. It must keep sending
 /// meanwhile.
 pub const LINGER_SECONDS_MAX: u64 = 30;
-const LINGER_PACE: Pace = Pace { grace: Duration::from_secs(1), bytes_per_second_min: 64 << 10 };
+const LINGER_PACE: MinRate = MinRate { grace: Duration::from_secs(1), bytes_per_second_min: 64 << 10 };
 
 /// See the module's text.
 pub struct HttpConnection {
@@ -112,12 +112,12 @@ impl HttpConnection {
         let end = loop {
             match self.turn(&mut input, &mut heads).await {
                 Ok(()) => {}
-                Err(End::HandedOver) => {
+                Err(End::Forwarded) => {
                     heads = HeadReader::default();
                     match Box::pin(forward(&mut self.executor, &mut self.socket, self.port, &mut input)).await {
-                        HandOver::Stays => {}
-                        HandOver::Served => break End::HandedOver,
-                        HandOver::Leaderless => break Box::pin(self.tell_leaderless(&mut input)).await,
+                        ForwardResult::BecameLeader => {}
+                        ForwardResult::Served => break End::Forwarded,
+                        ForwardResult::NoLeader => break Box::pin(self.tell_leaderless(&mut input)).await,
                     }
                 }
                 Err(end) => break end,
@@ -158,7 +158,7 @@ impl HttpConnection {
         }
         self.flush().await?;
         if is_elsewhere {
-            return Err(End::HandedOver);
+            return Err(End::Forwarded);
         }
         if closes {
             Box::pin(self.linger(input)).await;
@@ -190,12 +190,12 @@ impl HttpConnection {
             };
             self.head_deadline = None;
             let request = Request::new(&head, headers);
-            if self.executor.server().is_away() && self.needs_leader(&request) {
+            if self.executor.server().must_forward() && self.needs_leader(&request) {
                 return Ok(RequestsRun { bytes: start, closes: false, is_elsewhere: true });
             }
             let behind = start + head.bytes;
             let (taken, is_whole) = match self.request(buffers, &head, &request, &input[behind..]).await {
-                Err(End::HandedOver) => return Ok(RequestsRun { bytes: start, closes: false, is_elsewhere: true }),
+                Err(End::Forwarded) => return Ok(RequestsRun { bytes: start, closes: false, is_elsewhere: true }),
                 served => served?,
             };
             let closes = !head.keeps_alive || !is_whole || buffers.answer.closes();
@@ -207,9 +207,11 @@ impl HttpConnection {
                 buffers.replies = self.executor.replies().to_vec();
                 self.executor.exchange_replies(&mut buffers.replies);
                 std::mem::take(buffers).give_back();
-                return match Box::pin(events::serve(&mut self.executor, &mut self.socket, events, PACE)).await {
+                return match Box::pin(events::serve(&mut self.executor, &mut self.socket, events, CLIENT_MIN_RATE))
+                    .await
+                {
                     // Another answer would land among the events.
-                    End::HandedOver => Err(End::Killed),
+                    End::Forwarded => Err(End::Killed),
                     end => Err(end),
                 };
             }
@@ -224,7 +226,7 @@ impl HttpConnection {
     /// Answers a request. Returns how many bytes behind its head belong to it, and whether its whole body was received.
     ///
     /// # Errors
-    /// `HandedOver`: nothing of it has run, and the node that leads the cluster must answer it.
+    /// `Forwarded`: nothing of it has run, and the node that leads the cluster must answer it.
     async fn request(
         &mut self,
         buffers: &mut RequestBuffers,
@@ -256,10 +258,10 @@ impl HttpConnection {
         let replies_bytes = self.executor.replies().len();
         let answered = pin!(apis::answer(api, &mut self.visit(buffers, request))).await;
         match answered {
-            Err(End::HandedOver) => {
+            Err(End::Forwarded) => {
                 // Another node would run the whole request, so this is for the client to decide.
                 let detail = match self.executor.replies().len() == replies_bytes {
-                    true if body.is_behind_head => return Err(End::HandedOver),
+                    true if body.is_behind_head => return Err(End::Forwarded),
                     true => "another node leads now; nothing of the request has run",
                     false => "another node leads now; only a part of the request has run here",
                 };
@@ -284,7 +286,7 @@ impl HttpConnection {
         let mut incoming = Incoming::new(head.body, behind, head.expects_continue);
         match apis::receive(uploading, &mut self.visit(buffers, request), &mut incoming).await {
             // What was received of the body cannot be sent to the other node.
-            Err(End::HandedOver) if incoming.has_received() => {
+            Err(End::Forwarded) if incoming.has_received() => {
                 buffers.answer.begin(request.method == Method::Head);
                 refuse(&mut buffers.answer, 503, "another node leads now; send the request again");
                 Ok((0, false))
@@ -366,13 +368,13 @@ impl HttpConnection {
                 let ahead = if bytes / 8 <= space.len() { missing } else { space.len().max(BODY_AHEAD_BYTES_MAX) };
                 let room = missing.min(ahead) + ARGUMENTS_BYTES;
                 space.reserve_exact(room);
-                let deadline = PACE.deadline(begun, space.len());
+                let deadline = CLIENT_MIN_RATE.deadline(begun, space.len());
                 if self.socket.read_more(space, room, Some(deadline)).await? == Received::TimedOut {
                     return Ok(refuse_body(buffers, 408, TOO_SLOW));
                 }
                 if bytes <= space.len() {
                     let next = space.split_off(bytes);
-                    self.socket.give_back(&next);
+                    self.socket.unread(&next);
                     break;
                 }
             }
@@ -399,7 +401,7 @@ impl HttpConnection {
             let mut encoded = behind[taken..].to_vec();
             taken = behind.len();
             while !chunks.is_done() {
-                let deadline = PACE.deadline(begun, buffers.arguments.body_space().len());
+                let deadline = CLIENT_MIN_RATE.deadline(begun, buffers.arguments.body_space().len());
                 if self.socket.read_more(&mut encoded, READ_BYTES[1], Some(deadline)).await? == Received::TimedOut {
                     return Ok(refuse_body(buffers, 408, TOO_SLOW));
                 }
@@ -408,7 +410,7 @@ impl HttpConnection {
                     Err(error) => return Ok(refuse_chunk(buffers, error, bytes_max)),
                 }
             }
-            self.socket.give_back(&encoded);
+            self.socket.unread(&encoded);
         }
         buffers.arguments.end_body();
         Ok(Some(Body { taken, is_behind_head }))
@@ -423,23 +425,23 @@ impl HttpConnection {
             self.out.extend_from_slice(own);
         } else {
             self.flush().await?;
-            self.socket.send(answer.own_part(), PACE).await?;
+            self.socket.send(answer.own_part(), CLIENT_MIN_RATE).await?;
         }
         if let Some(part) = answer.reply_part() {
             if part.len() <= BODY_COPIED_BYTES_MAX {
                 self.out.extend_from_slice(&self.executor.replies()[part]);
             } else {
                 self.flush().await?;
-                self.socket.send(&self.executor.replies()[part], PACE).await?;
+                self.socket.send(&self.executor.replies()[part], CLIENT_MIN_RATE).await?;
             }
         }
         if let Some((bytes, part)) = answer.take_shared_part() {
             self.flush().await?;
-            self.socket.send(&bytes[part], PACE).await?;
+            self.socket.send(&bytes[part], CLIENT_MIN_RATE).await?;
         }
         if let Some(blob) = answer.take_blob() {
             self.flush().await?;
-            Box::pin(blob.send(&mut self.socket, PACE)).await?;
+            Box::pin(blob.send(&mut self.socket, CLIENT_MIN_RATE)).await?;
         }
         if ANSWERS_BYTES_MAX <= self.out.len() {
             self.flush().await?;
@@ -466,10 +468,10 @@ impl HttpConnection {
             self.out.clear();
             answer.put_head(&mut self.out, self.date.at(self.executor.clock_ns()), true, true);
             self.out.extend_from_slice(answer.own_part());
-            self.socket.send(&self.out, PACE).await?;
+            self.socket.send(&self.out, CLIENT_MIN_RATE).await?;
             return Err(End::Io);
         }
-        self.socket.send(&self.out, PACE).await?;
+        self.socket.send(&self.out, CLIENT_MIN_RATE).await?;
         self.out.clear();
         self.executor.begin_turn();
         if IDLE_BUFFER_BYTES_MAX < self.out.capacity() {
@@ -480,7 +482,7 @@ impl HttpConnection {
 
     /// Reads what has arrived. If part of a head is there, the rest must arrive in time.
     async fn read(&mut self, input: &mut Vec<u8>) -> Result<(), End> {
-        self.socket.show_buffers(input, self.out.len());
+        self.socket.report_buffers(input, self.out.len());
         if input.is_empty() {
             if IDLE_BUFFER_BYTES_MAX < input.capacity() {
                 *input = Vec::new();

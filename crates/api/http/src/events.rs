@@ -22,7 +22,7 @@ use crate::v1::job_stream::{self, JobStream};
 use crate::v1::reply::{Bytes, put_json};
 use base::json::put_string;
 use service::executor::Executor;
-use service::socket::{End, Pace, Socket};
+use service::socket::{End, MinRate, Socket};
 use std::io::Write;
 use std::sync::Arc;
 use std::time::Duration;
@@ -45,7 +45,7 @@ pub enum Events {
 }
 
 /// Sends events until the connection ends. The connection has subscribed, and the head of the answer has been sent.
-pub async fn serve(executor: &mut Executor, socket: &mut Socket, events: Events, pace: Pace) -> End {
+pub async fn serve(executor: &mut Executor, socket: &mut Socket, events: Events, pace: MinRate) -> End {
     if let Events::Jobs(jobs) = &events {
         return job_stream::serve(executor, socket, jobs, pace).await;
     }
@@ -61,7 +61,7 @@ async fn stream(
     executor: &mut Executor,
     socket: &mut Socket,
     events: &Events,
-    pace: Pace,
+    pace: MinRate,
 ) -> Result<std::convert::Infallible, End> {
     let (mut out, mut count) = (Vec::new(), 0);
     loop {

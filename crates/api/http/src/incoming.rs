@@ -11,8 +11,8 @@
 
 use md5::{Digest, Md5};
 use service::blob_io::PART_BYTES_MAX;
-use service::blob_io::turns::in_turn;
-use service::socket::{End, PACE, Received, Socket};
+use service::blob_io::throttle::throttled;
+use service::socket::{CLIENT_MIN_RATE, End, Received, Socket};
 use tokio::time::Instant;
 use wire::http::{BodyLength, Chunks};
 
@@ -159,7 +159,7 @@ impl Incoming {
         let begun = *self.begun.get_or_insert_with(Instant::now);
         while self.part.is_empty() && !self.is_done() {
             if std::mem::take(&mut self.awaits_continue) {
-                socket.send(b"HTTP/1.1 100 Continue\r\n\r\n", PACE).await?;
+                socket.send(b"HTTP/1.1 100 Continue\r\n\r\n", CLIENT_MIN_RATE).await?;
             }
             self.has_received = true;
             match self.left {
@@ -176,7 +176,7 @@ impl Incoming {
         let wanted = usize::try_from(left).unwrap_or(usize::MAX).min(PART_BYTES_MAX);
         read(socket, &mut self.part, wanted, begun, self.received_bytes).await?;
         if left < self.part.len() as u64 {
-            socket.give_back(&self.part.split_off(left as usize));
+            socket.unread(&self.part.split_off(left as usize));
         }
         self.left = Some(left - self.part.len() as u64);
         Ok(())
@@ -187,7 +187,7 @@ impl Incoming {
         self.encoded.drain(..decoded);
         if self.chunks.is_done() {
             // What had arrived behind the head was taken whole.
-            socket.give_back(&std::mem::take(&mut self.encoded));
+            socket.unread(&std::mem::take(&mut self.encoded));
         } else if self.part.is_empty() {
             read(socket, &mut self.encoded, PART_BYTES_MAX, begun, self.received_bytes).await?;
         }
@@ -203,8 +203,8 @@ async fn read(
     received_bytes: u64,
 ) -> Result<(), Broken> {
     let received = usize::try_from(received_bytes).unwrap_or(usize::MAX);
-    let part = async { socket.read_more(input, wanted, Some(PACE.deadline(begun, received))).await };
-    match in_turn(part).await? {
+    let part = async { socket.read_more(input, wanted, Some(CLIENT_MIN_RATE.deadline(begun, received))).await };
+    match throttled(part).await? {
         Received::Bytes(_) => Ok(()),
         Received::TimedOut => Err(Broken::TooSlow),
     }

@@ -17,7 +17,7 @@ use commands::Session;
 use commands::acl::Account;
 use s3s::auth::{S3Auth, SecretKey};
 use s3s::{S3Error, S3ErrorCode, S3Result, s3_error};
-use service::blob_io::opened::{Opened, bytes, elements};
+use service::blob_io::blob_info::{BlobInfo, bytes, elements};
 use service::blob_io::random_id;
 use service::executor::{self, root};
 use std::collections::HashMap;
@@ -212,10 +212,10 @@ impl Api {
     }
 
     /// Looks at an object that the visitor may read.
-    pub(super) async fn open(&self, bucket: &str, key: &str) -> S3Result<Opened> {
+    pub(super) async fn open(&self, bucket: &str, key: &str) -> S3Result<BlobInfo> {
         let (visitor, words) = (self.visitor(), [&b"BLOB"[..], b"OPEN", bucket.as_bytes(), key.as_bytes()]);
         if let Some(account) = visitor.account.as_ref().filter(|account| self.may(account, &words)) {
-            return Ok(Opened::of(&self.call_as(account, &words).await?));
+            return Ok(BlobInfo::of(&self.call_as(account, &words).await?));
         }
         if !self.may_if_public(&visitor, &words) {
             return Err(self.denial(&words).await);
@@ -223,7 +223,7 @@ impl Api {
         let settings = self.settings(bucket).await?;
         let is_owner = self.owner_may(&settings, &words);
         let may_list = is_owner || is_public(settings.get("acl").map(String::as_str), !visitor.is_signed);
-        match self.call_as(root(), &words).await.map(|reply| Opened::of(&reply)) {
+        match self.call_as(root(), &words).await.map(|reply| BlobInfo::of(&reply)) {
             Ok(found) if is_owner || is_public(found.property("acl").as_deref(), !visitor.is_signed) => Ok(found),
             // Only a client that may list the bucket learns that there is no such object.
             Err(error) if may_list || *error.code() != S3ErrorCode::NoSuchKey => Err(error),

@@ -17,7 +17,7 @@ use s3s::dto::{
     PutObjectAclOutput, PutObjectTaggingInput, PutObjectTaggingOutput, Type,
 };
 use s3s::{S3ErrorCode, S3Request, S3Response, S3Result, s3_error};
-use service::blob_io::opened::{bytes, number};
+use service::blob_io::blob_info::{bytes, number};
 use wire::value::Value;
 
 /// The region that the server reports for every bucket.

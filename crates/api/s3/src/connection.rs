@@ -29,9 +29,9 @@ use s3s::config::{S3Config, StaticConfigProvider};
 use s3s::service::{S3Service, S3ServiceBuilder};
 use s3s::{Body, HttpError, S3Error, S3Result, s3_error};
 use service::clients::Client;
-use service::cluster::{HandOver, forward};
+use service::cluster::{ForwardResult, forward};
 use service::protocol::Accepted;
-use service::socket::{PACE, Stream};
+use service::socket::{CLIENT_MIN_RATE, Stream};
 use std::io;
 use std::pin::{Pin, pin};
 use std::sync::{Arc, LazyLock};
@@ -94,7 +94,7 @@ impl AsyncWrite for Watched {
         match Pin::new(&mut self.stream).poll_write(ctx, bytes) {
             Poll::Pending if self.client.is_killed(ctx) => Poll::Ready(Err(killed())),
             Poll::Pending => {
-                let patience = || Box::pin(sleep(PACE.grace));
+                let patience = || Box::pin(sleep(CLIENT_MIN_RATE.grace));
                 ready!(self.patience.get_or_insert_with(patience).as_mut().poll(ctx));
                 Poll::Ready(Err(io::ErrorKind::TimedOut.into()))
             }
@@ -119,7 +119,9 @@ impl AsyncWrite for Watched {
 pub async fn serve(accepted: Accepted) {
     let mut executor = accepted.executor("s3");
     let Accepted { server, port, mut socket, .. } = accepted;
-    if server.is_away() && forward(&mut executor, &mut socket, port, &mut Vec::new()).await != HandOver::Stays {
+    if server.must_forward()
+        && forward(&mut executor, &mut socket, port, &mut Vec::new()).await != ForwardResult::BecameLeader
+    {
         return;
     }
     let api = Arc::new(Api::new(executor, socket.peer().is_some_and(|peer| peer.is_loopback())));
@@ -138,7 +140,7 @@ pub async fn serve(accepted: Accepted) {
     let mut served = pin!(served);
     let ended = tokio::select! {
         ended = served.as_mut() => ended,
-        () = server.deposed() => {
+        () = server.await_leadership_loss() => {
             served.as_mut().graceful_shutdown();
             served.await
         }
@@ -163,7 +165,7 @@ async fn answer(api: Arc<Api>, service: S3Service, request: Request<Incoming>) -
     let (parts, body) = request.into_parts();
     api.welcome();
     let wish = Wish::of(&parts.method, &parts.headers);
-    let mut response = if api.server.is_away() {
+    let mut response = if api.server.must_forward() {
         let mut response = refused(s3_error!(ServiceUnavailable, "another node leads now; connect again"))?;
         response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
         response

@@ -16,9 +16,9 @@ use s3s::dto::{
     UploadPartCopyInput, UploadPartCopyOutput,
 };
 use s3s::{S3Request, S3Response, S3Result, s3_error};
-use service::blob_io::opened::{Opened, bytes};
-use service::blob_io::outgoing::Outgoing;
-use service::blob_io::receiving::{self, Receiving, Sums, aside};
+use service::blob_io::blob_info::{BlobInfo, bytes};
+use service::blob_io::download::BlobReader;
+use service::blob_io::upload::{self, BlobWriter, Checksummer, run_blocking};
 use service::blob_io::{ReadError, Unnamed};
 use std::ops::Range;
 
@@ -52,7 +52,7 @@ macro_rules! conditions {
 }
 
 impl Conditions<'_> {
-    fn ensure_fit(&self, blob: &Opened) -> S3Result<()> {
+    fn ensure_fit(&self, blob: &BlobInfo) -> S3Result<()> {
         let is = |wanted: &ETagCondition| {
             wanted.is_any() || wanted.as_etag().is_some_and(|etag| etag.value() == blob.etag.trim_matches('"'))
         };
@@ -66,7 +66,7 @@ impl Conditions<'_> {
 }
 
 /// Links to all files of an object. `None` if it was replaced at this moment.
-async fn linked(api: &Api, blob: &Opened) -> S3Result<Option<Vec<Unnamed>>> {
+async fn linked(api: &Api, blob: &BlobInfo) -> S3Result<Option<Vec<Unnamed>>> {
     match api.server.blob_io().link(&blob.pieces).await {
         Ok(files) => Ok(Some(files)),
         Err(ReadError::Absent(_)) => Ok(None),
@@ -93,12 +93,12 @@ fn condition(headers: &HeaderMap, name: &str) -> S3Result<Option<ETagCondition>>
 }
 
 /// Whether an object has a checksum of all its bytes with this algorithm.
-fn has_sum(blob: &Opened, algorithm: Algorithm) -> bool {
+fn has_sum(blob: &BlobInfo, algorithm: Algorithm) -> bool {
     sum_of(blob).is_some_and(|sum| sum.algorithm == algorithm && !sum.is_composite)
 }
 
 /// Opens a range of an object that is in files. `None` if it was replaced at this moment.
-async fn reader(api: &Api, blob: &Opened, range: Range<u64>) -> S3Result<Option<Outgoing>> {
+async fn reader(api: &Api, blob: &BlobInfo, range: Range<u64>) -> S3Result<Option<BlobReader>> {
     let pins = api.server.blob_io().pin(&blob.pieces);
     match api.server.blob_io().read(pins, blob.pieces.clone(), range).await {
         Ok(source) => Ok(Some(source)),
@@ -108,7 +108,7 @@ async fn reader(api: &Api, blob: &Opened, range: Range<u64>) -> S3Result<Option<
 }
 
 /// Reads an object to compute its checksum. `None` if it was replaced at this moment.
-async fn computed_sum(api: &Api, blob: &Opened, algorithm: Algorithm) -> S3Result<Option<Kept>> {
+async fn computed_sum(api: &Api, blob: &BlobInfo, algorithm: Algorithm) -> S3Result<Option<Kept>> {
     let wanted = Wanted { algorithm: Some(algorithm), ..Wanted::default() };
     let mut sums = BodySums::new(&wanted);
     if let Some(body) = &blob.body {
@@ -116,7 +116,7 @@ async fn computed_sum(api: &Api, blob: &Opened, algorithm: Algorithm) -> S3Resul
     } else {
         let Some(mut source) = reader(api, blob, 0..blob.bytes).await? else { return Ok(None) };
         while let Some(block) = source.next().await.map_err(|error| unreadable(&error))? {
-            sums = aside(move || {
+            sums = run_blocking(move || {
                 sums.update(&block);
                 sums
             })
@@ -201,11 +201,11 @@ fn range_of(text: &str, length: u64) -> S3Result<Range<u64>> {
 }
 
 /// Copies bytes into a new file.
-async fn copied(api: &Api, blob: &Opened, range: Range<u64>, algorithm: Option<Algorithm>) -> S3Result<Option<Part>> {
+async fn copied(api: &Api, blob: &BlobInfo, range: Range<u64>, algorithm: Option<Algorithm>) -> S3Result<Option<Part>> {
     let wanted = Wanted { algorithm, ..Wanted::default() };
-    let _place = receiving::let_in().await;
+    let _place = upload::acquire_upload_permit().await;
     let unwritable = |error| unwritable(&error);
-    let mut receiving = Receiving::new(&api.server, BodySums::new(&wanted));
+    let mut receiving = BlobWriter::new(&api.server, BodySums::new(&wanted));
     receiving.begin(Some(range.end - range.start)).await.map_err(unwritable)?;
     if let Some(body) = &blob.body {
         receiving.take(&body[range.start as usize..range.end as usize]).await.map_err(unwritable)?;

@@ -26,7 +26,7 @@ use s3s::dto::{ETag, ObjectCannedACL, PutObjectInput, PutObjectOutput, Tagging};
 use s3s::post_policy::{PostPolicy, PostPolicyCondition};
 use s3s::xml::{Deserialize, Deserializer};
 use s3s::{Body, S3Request, S3Response, S3Result, StdError, s3_error};
-use service::socket::PACE;
+use service::socket::CLIENT_MIN_RATE;
 use std::collections::BTreeMap;
 use std::pin::Pin;
 use std::task::{Context, Poll};
@@ -172,7 +172,7 @@ impl hyper::body::Body for Begun {
                 }
                 Poll::Ready(Some(Ok(frame))) => {
                     self.bytes += frame.data_ref().map_or(0, Bytes::len);
-                    let deadline = PACE.deadline(self.since, self.bytes);
+                    let deadline = CLIENT_MIN_RATE.deadline(self.since, self.bytes);
                     self.patience.as_mut().reset(deadline);
                     Poll::Ready(Some(Ok(frame)))
                 }
@@ -210,7 +210,7 @@ pub async fn receive(parts: &mut Parts, mut body: Incoming, boundary: &str, buck
     let content_type = HeaderValue::try_from(format!("multipart/form-data; boundary=\"{boundary}\""));
     parts.headers.insert(CONTENT_TYPE, content_type.map_err(|_| s3_error!(MalformedPOSTRequest))?);
     parts.extensions.insert(form);
-    let patience = Box::pin(sleep_until(PACE.deadline(begun, 0)));
+    let patience = Box::pin(sleep_until(CLIENT_MIN_RATE.deadline(begun, 0)));
     Ok(Body::http_body(Begun { start: Some(start.into()), rest: body, since: begun, bytes: 0, patience }))
 }
 

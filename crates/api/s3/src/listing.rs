@@ -12,7 +12,7 @@ use s3s::dto::{
     Owner,
 };
 use s3s::{S3Request, S3Response, S3Result, s3_error};
-use service::blob_io::opened::{bytes, elements, number};
+use service::blob_io::blob_info::{bytes, elements, number};
 use wire::http::ESCAPED;
 
 /// Most entries of a page, as in S3.

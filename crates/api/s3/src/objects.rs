@@ -21,8 +21,8 @@ use s3s::dto::{
     PutObjectInput, PutObjectOutput, Range, StorageClass, Timestamp,
 };
 use s3s::{S3Error, S3ErrorCode, S3Request, S3Response, S3Result, s3_error};
-use service::blob_io::opened::{Opened, bytes};
-use service::blob_io::outgoing::Outgoing;
+use service::blob_io::blob_info::{BlobInfo, bytes};
+use service::blob_io::download::BlobReader;
 use service::blob_io::{ReadError, Unnamed};
 use std::time::{Duration, SystemTime};
 
@@ -173,12 +173,12 @@ macro_rules! question {
 }
 
 /// Whether the ETag of an object is the one that a condition names.
-pub fn is(condition: &ETagCondition, blob: &Opened) -> bool {
+pub fn is(condition: &ETagCondition, blob: &BlobInfo) -> bool {
     condition.is_any() || condition.as_etag().is_some_and(|etag| etag.value() == blob.etag.trim_matches('"'))
 }
 
 /// Headers that a cache needs with 304.
-fn not_modified(blob: &Opened) -> S3Error {
+fn not_modified(blob: &BlobInfo) -> S3Error {
     let (mut headers, mut error) = (HeaderMap::new(), S3Error::new(S3ErrorCode::NotModified));
     for (name, value) in
         [(ETAG, blob.etag.clone()), (LAST_MODIFIED, properties::http_date(&timestamp(blob.modified_ms)))]
@@ -191,7 +191,7 @@ fn not_modified(blob: &Opened) -> S3Error {
 
 impl Question {
     /// Whether the conditions hold, in the order of RFC 9110 §13.2.2.
-    fn ensure_fit(&self, blob: &Opened) -> S3Result<()> {
+    fn ensure_fit(&self, blob: &BlobInfo) -> S3Result<()> {
         let modified = timestamp(blob.modified_ms.div_euclid(1000) * 1000);
         match (&self.if_match, &self.if_unmodified_since) {
             (Some(wanted), _) if !is(wanted, blob) => return Err(s3_error!(PreconditionFailed)),
@@ -206,7 +206,7 @@ impl Question {
     }
 
     /// The bytes that are asked for, and whether that is only a part.
-    fn part_of(&self, blob: &Opened) -> S3Result<(std::ops::Range<u64>, bool)> {
+    fn part_of(&self, blob: &BlobInfo) -> S3Result<(std::ops::Range<u64>, bool)> {
         if let Some(number) = self.part_number {
             if self.range.is_some() {
                 return Err(s3_error!(InvalidRequest, "a request has a range or a part number, not both"));
@@ -234,7 +234,7 @@ impl Question {
 }
 
 /// The number of parts in which an object was uploaded, each of which is a file.
-pub fn parts_count(blob: &Opened) -> Option<i32> {
+pub fn parts_count(blob: &BlobInfo) -> Option<i32> {
     let count = blob.etag.trim_matches('"').split_once('-')?.1.parse().ok()?;
     (blob.pieces.len() == count as usize).then_some(count)
 }
@@ -273,7 +273,7 @@ macro_rules! describe {
     }};
 }
 
-fn metadata_of(blob: &Opened) -> Metadata {
+fn metadata_of(blob: &BlobInfo) -> Metadata {
     Properties::of(blob).metadata.unwrap_or_default()
 }
 
@@ -340,9 +340,9 @@ async fn open_files(
     api: &Api,
     bucket: &str,
     key: &str,
-    blob: &Opened,
+    blob: &BlobInfo,
     part: std::ops::Range<u64>,
-) -> S3Result<Option<Outgoing>> {
+) -> S3Result<Option<BlobReader>> {
     let pins = api.server.blob_io().pin(&blob.pieces);
     // A single file stays readable once it is open. Of several, the later ones might be gone already.
     if 1 < blob.pieces.len() && api.open(bucket, key).await?.pieces != blob.pieces {

@@ -9,7 +9,7 @@ use crate::sums::Kept;
 use percent_encoding::utf8_percent_encode;
 use s3s::dto::{Metadata, Tag, Tagging, Timestamp, TimestampFormat};
 use s3s::{S3Result, s3_error};
-use service::blob_io::opened::Opened;
+use service::blob_io::blob_info::BlobInfo;
 use std::collections::BTreeMap;
 use wire::http::ESCAPED;
 
@@ -105,7 +105,7 @@ impl Properties {
     }
 
     /// Those of an existing object, for a copy.
-    pub fn of(blob: &Opened) -> Properties {
+    pub fn of(blob: &BlobInfo) -> Properties {
         let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
         let names =
             ["cache-control", "content-disposition", "content-encoding", "content-language", "expires", "redirect"];
@@ -121,12 +121,12 @@ impl Properties {
 }
 
 /// The checksum that is kept with an object.
-pub fn sum_of(blob: &Opened) -> Option<Kept> {
+pub fn sum_of(blob: &BlobInfo) -> Option<Kept> {
     Kept::read(&blob.property("checksum")?)
 }
 
 /// The checksum of a part of an object, if it is kept. Parts are counted from 1.
-pub fn part_sum_of(blob: &Opened, part: i32) -> Option<Kept> {
+pub fn part_sum_of(blob: &BlobInfo, part: i32) -> Option<Kept> {
     let value = blob.property("part-checksums")?.split(' ').nth(usize::try_from(part - 1).ok()?)?.to_owned();
     Some(Kept { value, ..sum_of(blob)? })
 }

@@ -14,8 +14,8 @@ use hyper::body::Bytes;
 use s3s::dto::StreamingBlob;
 use s3s::{Body, S3Error, S3Result, TrailingHeaders, s3_error};
 use service::blob_io::Unnamed;
-use service::blob_io::receiving::{self, Receiving, Sums, aside};
-use service::socket::PACE;
+use service::blob_io::upload::{self, BlobWriter, Checksummer, run_blocking};
+use service::socket::CLIENT_MIN_RATE;
 use std::io;
 use tokio::time::{Instant, timeout_at};
 
@@ -116,7 +116,7 @@ impl Reader {
     async fn next(&mut self) -> S3Result<Option<Bytes>> {
         loop {
             let begun = *self.begun.get_or_insert_with(Instant::now);
-            let deadline = PACE.deadline(begun, usize::try_from(self.bytes).unwrap_or(usize::MAX));
+            let deadline = CLIENT_MIN_RATE.deadline(begun, usize::try_from(self.bytes).unwrap_or(usize::MAX));
             let Ok(frame) = timeout_at(deadline, self.body.frame()).await else {
                 return Err(s3_error!(RequestTimeout, "the body did not come in time"));
             };
@@ -161,15 +161,15 @@ impl Arriving {
         let (stored, sums) = if may_be_small && length.is_some_and(|bytes| bytes <= INLINE_BYTES_MAX as u64) {
             small(&mut reader, sums).await?
         } else {
-            let _place = receiving::let_in().await;
-            let mut receiving = Receiving::new(&api.server, sums);
+            let _place = upload::acquire_upload_permit().await;
+            let mut receiving = BlobWriter::new(&api.server, sums);
             match into_files(&mut reader, &mut receiving, length).await {
                 Ok(()) => {
                     let (files, sums) = receiving.into_parts();
                     (Stored::Files(files), sums)
                 }
                 Err(error) => {
-                    aside(move || drop(receiving)).await;
+                    run_blocking(move || drop(receiving)).await;
                     return Err(error);
                 }
             }
@@ -187,7 +187,7 @@ impl Arriving {
         match checked {
             Ok((md5, sum)) => Ok(Received { stored, md5, sum }),
             Err(error) => {
-                aside(move || drop(stored)).await;
+                run_blocking(move || drop(stored)).await;
                 Err(error)
             }
         }
@@ -213,7 +213,7 @@ async fn small(reader: &mut Reader, mut sums: BodySums) -> S3Result<(Stored, Bod
     Ok((Stored::Small(all), sums))
 }
 
-async fn into_files(reader: &mut Reader, receiving: &mut Receiving<BodySums>, length: Option<u64>) -> S3Result<()> {
+async fn into_files(reader: &mut Reader, receiving: &mut BlobWriter<BodySums>, length: Option<u64>) -> S3Result<()> {
     receiving.begin(length).await.map_err(|error| unwritable(&error))?;
     while let Some(part) = reader.next().await? {
         receiving.take(&part).await.map_err(|error| unwritable(&error))?;

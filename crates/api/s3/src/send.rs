@@ -9,7 +9,7 @@
 use hyper::body::{Body, Bytes, Frame, SizeHint};
 use s3s::StdError;
 use s3s::dto::StreamingBlob;
-use service::blob_io::outgoing::Outgoing;
+use service::blob_io::download::BlobReader;
 use std::pin::Pin;
 use std::task::{Context, Poll};
 use tokio::sync::mpsc;
@@ -46,7 +46,7 @@ impl Body for Sending {
 }
 
 /// A body of so many bytes from files.
-pub fn from_files(mut outgoing: Outgoing, bytes: u64) -> StreamingBlob {
+pub fn from_files(mut outgoing: BlobReader, bytes: u64) -> StreamingBlob {
     let (sender, blocks) = mpsc::channel(BLOCKS_WAITING_MAX);
     tokio::spawn(async move {
         loop {

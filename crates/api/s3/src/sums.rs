@@ -10,7 +10,7 @@ use s3s::checksum::ChecksumHasher;
 use s3s::crypto::{Checksum as _, Crc32, Crc32c, Crc64Nvme, Sha1, Sha256};
 use s3s::dto::Checksum;
 use s3s::{S3Result, s3_error};
-use service::blob_io::receiving::Sums;
+use service::blob_io::upload::Checksummer;
 
 /// Most bytes of the checksums of parts that an object keeps: those of 45 parts with SHA-256, or of 227 with CRC-32. The
 /// other properties need room, too.
@@ -121,7 +121,7 @@ pub struct BodySums {
     chosen: Option<(Algorithm, ChecksumHasher)>,
 }
 
-impl Sums for BodySums {
+impl Checksummer for BodySums {
     fn update(&mut self, bytes: &[u8]) {
         Digest::update(&mut self.md5, bytes);
         if let Some((_, hasher)) = &mut self.chosen {

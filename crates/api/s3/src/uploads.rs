@@ -23,7 +23,7 @@ use s3s::dto::{
 };
 use s3s::{S3Request, S3Response, S3Result, s3_error};
 use service::blob_io::Unnamed;
-use service::blob_io::opened::{elements, number, pairs};
+use service::blob_io::blob_info::{elements, number, pairs};
 use service::executor::root;
 use wire::value::Value;
 

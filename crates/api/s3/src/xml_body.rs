@@ -13,7 +13,7 @@ use hyper::{HeaderMap, Method};
 use parking_lot::Mutex;
 use quick_xml::events::Event;
 use s3s::{Body, S3Request, S3Result, s3_error};
-use service::blob_io::receiving::Sums;
+use service::blob_io::upload::Checksummer;
 use std::sync::Arc;
 
 /// The bytes that `s3s` has read.

@@ -24,8 +24,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// How long a backup waits for files of blobs that this member lacks, and how often it looks.
-const LOOK_EVERY: Duration = Duration::from_millis(20);
-const LOOKS_MAX: u32 = 1_500;
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
+const POLLS_MAX: u32 = 1_500;
 
 /// One file of a copy.
 pub struct CopiedFile {
@@ -74,7 +74,7 @@ impl Node {
         let view = || cluster.view().ok_or_else(|| io::Error::other("the node is stopping"));
         let last = view()?.last.index;
         let mut wanted = None;
-        for _ in 0..LOOKS_MAX {
+        for _ in 0..POLLS_MAX {
             // What is not applied may name further files.
             if last <= view()?.applied {
                 self.settle_blobs()?;
@@ -86,7 +86,7 @@ impl Node {
                     }
                 }
             }
-            std::thread::sleep(LOOK_EVERY);
+            std::thread::sleep(POLL_INTERVAL);
         }
         Err(io::Error::other("this member still fetches files of blobs; try again later, or ask another member"))
     }
@@ -171,7 +171,7 @@ pub fn rescue(disk: &Arc<dyn Disk>, entropy: &dyn Entropy) -> Result<Option<(Mem
 ///
 /// # Errors
 /// A file cannot be written.
-pub fn name_member(
+pub fn write_member_identity(
     disk: &dyn Disk,
     dir: &str,
     me: MemberId,

@@ -11,7 +11,7 @@
 //! - What a follower shows is committed: its replies need not wait.
 //! - A read of a leader is answered only if it still led *after* the command ran: by its lease, or by asking a majority.
 
-use super::{Cluster, Told};
+use super::{Cluster, Message};
 use journal::Position;
 use parking_lot::Mutex;
 use replication::Event;
@@ -35,24 +35,24 @@ impl LeaderEpoch {
 
 /// A reply that must not leave: this node stopped leading, and what became of its writes is not known here.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Unsettled;
+pub struct LeadershipLost;
 
-impl fmt::Display for Unsettled {
+impl fmt::Display for LeadershipLost {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("another node leads now; the outcome of the last commands is unknown")
     }
 }
 
-impl std::error::Error for Unsettled {}
+impl std::error::Error for LeadershipLost {}
 
 /// See the module's text.
 #[derive(Default)]
 pub(crate) struct Gate {
-    reign: AtomicU64,
+    epoch: AtomicU64,
     /// Of this reign, or else of the last one.
     committed: AtomicU64,
     /// A reign whose reads need no lease any more: it was handed over while the lease held.
-    vouched: AtomicU64,
+    lease_held_epoch: AtomicU64,
     /// Until when the lease would have held that a transfer has ended; 0 when it did not hold.
     transfer_ns: AtomicU64,
     waiting: Mutex<Waiting>,
@@ -69,9 +69,9 @@ struct Waiting {
 }
 
 /// What a look at the gate tells.
-enum Look {
+enum Verdict {
     Passes,
-    Unsettled,
+    LeadershipLost,
     NotCommitted,
     NotConfirmed,
 }
@@ -79,24 +79,24 @@ enum Look {
 impl Gate {
     #[inline]
     pub(crate) fn leader_epoch(&self) -> LeaderEpoch {
-        LeaderEpoch(self.reign.load(Ordering::Acquire))
+        LeaderEpoch(self.epoch.load(Ordering::Acquire))
     }
 
     /// This node leads from now on.
-    pub(super) fn begin_reign(&self) {
+    pub(super) fn begin_epoch(&self) {
         assert!(!self.leader_epoch().leads(), "a reign begins when there is none");
-        self.reign.fetch_add(1, Ordering::AcqRel);
+        self.epoch.fetch_add(1, Ordering::AcqRel);
     }
 
     /// This node no longer leads. The partitions are closed.
-    pub(super) fn end_reign(&self) {
+    pub(super) fn end_epoch(&self) {
         assert!(self.leader_epoch().leads(), "a reign ends once");
-        self.reign.fetch_add(1, Ordering::AcqRel);
+        self.epoch.fetch_add(1, Ordering::AcqRel);
         self.wake_all();
     }
 
     /// A transfer begins, before which the lease held until `leased_ns`, or not (0).
-    pub(super) fn note_transfer(&self, leased_ns: u64) {
+    pub(super) fn record_transfer(&self, leased_ns: u64) {
         self.transfer_ns.store(leased_ns, Ordering::Release);
     }
 
@@ -106,14 +106,14 @@ impl Gate {
     }
 
     /// No command runs any more, and all that ran did so while the lease held.
-    pub(super) fn vouch(&self) {
-        self.vouched.store(self.leader_epoch().0, Ordering::Release);
+    pub(super) fn mark_lease_held(&self) {
+        self.lease_held_epoch.store(self.leader_epoch().0, Ordering::Release);
         self.wake_all();
     }
 
     /// Commands may run again in the same reign: nobody took over. The lease counts again.
     pub(super) fn resume(&self) {
-        self.vouched.store(0, Ordering::Release);
+        self.lease_held_epoch.store(0, Ordering::Release);
     }
 
     fn wake_all(&self) {
@@ -150,33 +150,33 @@ impl Gate {
         }
     }
 
-    fn look(&self, since: LeaderEpoch, revealed: Position, is_leased: impl FnOnce() -> bool) -> Look {
+    fn check(&self, since: LeaderEpoch, revealed: Position, is_leased: impl FnOnce() -> bool) -> Verdict {
         let now = self.leader_epoch();
-        let is_vouched = || self.vouched.load(Ordering::Acquire) == since.0;
+        let lease_was_held = || self.lease_held_epoch.load(Ordering::Acquire) == since.0;
         match now.0 - since.0 {
-            0 if !now.leads() => Look::Passes,
+            0 if !now.leads() => Verdict::Passes,
             // It began to lead while the commands ran: some may have run since.
-            1 if now.leads() => self.look_at_commit(revealed, is_leased),
-            0 => self.look_at_commit(revealed, || is_vouched() || is_leased()),
-            1 if is_vouched() && revealed <= self.committed() => Look::Passes,
-            _ => Look::Unsettled,
+            1 if now.leads() => self.check_commit(revealed, is_leased),
+            0 => self.check_commit(revealed, || lease_was_held() || is_leased()),
+            1 if lease_was_held() && revealed <= self.committed() => Verdict::Passes,
+            _ => Verdict::LeadershipLost,
         }
     }
 
-    fn look_at_commit(&self, revealed: Position, is_leased: impl FnOnce() -> bool) -> Look {
+    fn check_commit(&self, revealed: Position, is_leased: impl FnOnce() -> bool) -> Verdict {
         if self.committed() < revealed {
-            Look::NotCommitted
+            Verdict::NotCommitted
         } else if is_leased() {
-            Look::Passes
+            Verdict::Passes
         } else {
-            Look::NotConfirmed
+            Verdict::NotConfirmed
         }
     }
 }
 
 impl Cluster {
-    fn look(&self, since: LeaderEpoch, revealed: Position) -> Look {
-        self.gate.look(since, revealed, || self.lease.holds(env::monotonic_ns()))
+    fn check(&self, since: LeaderEpoch, revealed: Position) -> Verdict {
+        self.gate.check(since, revealed, || self.lease.holds(env::monotonic_ns()))
     }
 
     /// Waits until a reply may leave that reveals everything before `revealed` and whose commands began in the reign
@@ -184,14 +184,14 @@ impl Cluster {
     ///
     /// # Errors
     /// Leadership ended first.
-    pub async fn settle(&self, since: LeaderEpoch, revealed: Position) -> Result<(), Unsettled> {
+    pub async fn settle(&self, since: LeaderEpoch, revealed: Position) -> Result<(), LeadershipLost> {
         loop {
-            match self.look(since, revealed) {
-                Look::Passes => return Ok(()),
-                Look::Unsettled => return Err(Unsettled),
-                Look::NotCommitted => self.committed(since, revealed).await,
-                Look::NotConfirmed => {
-                    if self.confirmed(|| matches!(self.look(since, Position::ZERO), Look::NotConfirmed)).await {
+            match self.check(since, revealed) {
+                Verdict::Passes => return Ok(()),
+                Verdict::LeadershipLost => return Err(LeadershipLost),
+                Verdict::NotCommitted => self.committed(since, revealed).await,
+                Verdict::NotConfirmed => {
+                    if self.confirmed(|| matches!(self.check(since, Position::ZERO), Verdict::NotConfirmed)).await {
                         return Ok(());
                     }
                 }
@@ -201,11 +201,11 @@ impl Cluster {
 
     /// Returns when something before `revealed` may have been committed, or leadership has ended.
     async fn committed(&self, since: LeaderEpoch, revealed: Position) {
-        self.tell_growth();
+        self.notify_growth();
         poll_fn(|ctx| {
             let mut waiting = self.gate.waiting.lock();
             // Under the lock that `commit` takes after the frontier has moved, so that no call is missed.
-            if !matches!(self.look(since, revealed), Look::NotCommitted) {
+            if !matches!(self.check(since, revealed), Verdict::NotCommitted) {
                 return Poll::Ready(());
             }
             waiting.commits.insert((revealed.to_raw(), ctx.waker().data().addr()), ctx.waker().clone());
@@ -218,10 +218,10 @@ impl Cluster {
     ///
     /// # Errors
     /// Leadership ended first.
-    pub async fn confirm_leadership(&self) -> Result<(), Unsettled> {
+    pub async fn confirm_leadership(&self) -> Result<(), LeadershipLost> {
         let since = self.gate.leader_epoch();
         let leads = since.leads() && self.confirmed(|| self.gate.leader_epoch() == since).await;
-        if leads { Ok(()) } else { Err(Unsettled) }
+        if leads { Ok(()) } else { Err(LeadershipLost) }
     }
 
     /// Asks a majority whether this node still leads. Returns false if the question is no longer `open`.
@@ -245,7 +245,7 @@ impl Cluster {
                 waiting.reads.insert(read, ctx.waker().clone());
             }
             if !std::mem::replace(&mut is_asked, true) {
-                self.tell(Told::Happened(Event::Confirm { read }));
+                self.send(Message::Event(Event::Confirm { read }));
             }
             Poll::Pending
         })
@@ -263,7 +263,7 @@ mod tests {
     }
 
     fn passes(gate: &Gate, since: LeaderEpoch, revealed: Position, is_leased: bool) -> bool {
-        matches!(gate.look(since, revealed, || is_leased), Look::Passes)
+        matches!(gate.check(since, revealed, || is_leased), Verdict::Passes)
     }
 
     #[test]
@@ -271,16 +271,16 @@ mod tests {
         let gate = Gate::default();
         let followed = gate.leader_epoch();
         assert!(passes(&gate, followed, at(999), false), "a follower shows only what is committed");
-        gate.begin_reign();
+        gate.begin_epoch();
         let led = gate.leader_epoch();
         gate.commit(at(100));
         assert!(passes(&gate, led, at(100), true));
         assert!(!passes(&gate, led, at(101), true), "it is not committed");
         assert!(!passes(&gate, led, at(100), false), "another may lead by now");
         assert!(!passes(&gate, followed, at(101), true), "a command may have run since this node leads");
-        gate.end_reign();
+        gate.end_epoch();
         assert!(!passes(&gate, led, at(50), true));
-        gate.begin_reign();
+        gate.begin_epoch();
         gate.commit(at(500));
         assert!(!passes(&gate, led, at(50), true), "positions of another reign say nothing");
         assert!(!passes(&gate, followed, at(50), true));
@@ -289,11 +289,11 @@ mod tests {
     #[test]
     fn what_was_committed_before_leadership_was_handed_over_still_passes() {
         let gate = Gate::default();
-        gate.begin_reign();
+        gate.begin_epoch();
         let led = gate.leader_epoch();
-        gate.vouch();
+        gate.mark_lease_held();
         gate.commit(at(100));
-        gate.end_reign();
+        gate.end_epoch();
         assert!(passes(&gate, led, at(100), false));
         assert!(!passes(&gate, led, at(101), false));
     }
@@ -301,10 +301,10 @@ mod tests {
     #[test]
     fn after_a_handover_that_nobody_took_up_reads_need_the_lease_again() {
         let gate = Gate::default();
-        gate.begin_reign();
+        gate.begin_epoch();
         let led = gate.leader_epoch();
         gate.commit(at(100));
-        gate.vouch();
+        gate.mark_lease_held();
         assert!(passes(&gate, led, at(100), false));
         gate.resume();
         assert!(!passes(&gate, led, at(100), false), "another may lead by now");

@@ -10,35 +10,34 @@
 //! | file      | what it holds                                                              |
 //! |-----------|----------------------------------------------------------------------------|
 //! | `gate`    | replies wait until what they reveal is committed                           |
-//! | `driving` | the driver's thread: events in, actions out                                |
-//! | `applying`| the applier's thread                                                       |
+//! | `driver` | the driver's thread: events in, actions out                                |
+//! | `applier`| the applier's thread                                                       |
 //! | `files`   | forming a cluster, and copying a directory to another member               |
-//! | `room`    | a leader with a full device hands over                                     |
-//! | `watching`| shows the state of the members, and counts copies of writes                |
+//! | `disk_full`    | a leader with a full device hands over                                     |
+//! | `status`| shows the state of the members, and counts copies of writes                |
 //!
 //! # Invariants
 //! - Commands run only while the partitions are open, and those are open only while this node serves as the leader.
-//! - A checkpoint cycle or a merge and loading the live state exclude each other (`house`).
+//! - A checkpoint cycle or a merge and loading the live state exclude each other (`maintenance`).
 //!
-//! Deliberately not here: sockets. Frames leave through [`Surroundings`].
+//! Deliberately not here: sockets. Frames leave through [`ClusterHooks`].
 
-mod applying;
-mod doubt;
-mod driving;
+mod applier;
+mod disk_full;
+mod driver;
 pub mod files;
 mod gate;
-mod room;
+mod status;
 #[cfg(test)]
 mod tests;
-mod watching;
+mod uncommitted_tail;
 
 use crate::cluster::gate::Gate;
 use crate::node::Node;
 use crate::open::{self, OpenError, OpenedMember};
-use applying::Job;
+use applier::Job;
 use bytes::Bytes;
-use doubt::Doubt;
-use driving::Told;
+use driver::Message;
 use journal::Position;
 use keyspace::Keyspace;
 use parking_lot::{Condvar, Mutex, MutexGuard};
@@ -48,8 +47,9 @@ use std::sync::{Arc, OnceLock, mpsc};
 use std::thread::JoinHandle;
 use std::time::Duration;
 use tokio::sync::watch;
+use uncommitted_tail::UncommittedTail;
 
-pub use gate::{LeaderEpoch, Unsettled};
+pub use gate::{LeaderEpoch, LeadershipLost};
 
 /// How long a member waits for a leader's heartbeat before it tries to lead: long enough for a machine of two busy cores.
 pub const ELECTION: Duration = Duration::from_secs(1);
@@ -57,7 +57,7 @@ pub const ELECTION: Duration = Duration::from_secs(1);
 const LOG_KEEP_BYTES: u64 = 1 << 30;
 
 /// What a member needs from the process around it. Called on the node's own threads; must not wait for long.
-pub trait Surroundings: Send + Sync {
+pub trait ClusterHooks: Send + Sync {
     /// Sends a frame to another member. It may be lost.
     fn send(&self, frame: Frame);
     /// These are the members from now on.
@@ -96,30 +96,30 @@ pub struct Cluster {
     me: MemberId,
     pub(crate) gate: Gate,
     lease: Lease,
-    told: mpsc::Sender<Told>,
+    messages: mpsc::Sender<Message>,
     /// The driver has yet to hear that the journal has grown.
     has_grown: AtomicBool,
     jobs: mpsc::Sender<Job>,
     /// Until the threads start.
     start: Mutex<Option<Start>>,
     threads: Mutex<Vec<JoinHandle<()>>>,
-    surroundings: OnceLock<Arc<dyn Surroundings>>,
+    hooks: OnceLock<Arc<dyn ClusterHooks>>,
     members: Mutex<Members>,
     leader: watch::Sender<Option<MemberId>>,
-    seen: Mutex<Arc<View>>,
+    cached_view: Mutex<Arc<View>>,
     /// Commands may run here.
     is_open: AtomicBool,
     /// How often the live state was to be loaded, and how often it was.
     loads_wanted: AtomicU64,
     loads_done: AtomicU64,
     /// This node stopped leading, and what its state shows may not be committed.
-    doubt: Doubt,
+    uncommitted_tail: UncommittedTail,
     /// The device is full, and no other member can lead instead.
     refuses_growth: AtomicBool,
     /// Where a checkpoint begins unless this node serves.
     applied_end: AtomicU64,
     /// Held by a checkpoint cycle, a merge, or who loads the live state.
-    house: Mutex<()>,
+    maintenance: Mutex<()>,
     drafts: Mutex<Drafts>,
     drafts_changed: Condvar,
     /// Segments that the log needs begin here.
@@ -129,7 +129,7 @@ pub struct Cluster {
 /// What the threads start with.
 struct Start {
     driver: Driver,
-    told: mpsc::Receiver<Told>,
+    messages: mpsc::Receiver<Message>,
     jobs: mpsc::Receiver<Job>,
 }
 
@@ -144,29 +144,29 @@ struct Drafts {
 
 impl Cluster {
     pub(crate) fn new(driver: Driver, members: Members, me: MemberId) -> Cluster {
-        let (told, told_receiver) = mpsc::channel();
+        let (messages, messages_receiver) = mpsc::channel();
         let (jobs, jobs_receiver) = mpsc::channel();
-        let seen = View { leader: None, members: driver.status(), last: driver.last(), applied: 0 };
+        let cached_view = View { leader: None, members: driver.status(), last: driver.last(), applied: 0 };
         Cluster {
             me,
             gate: Gate::default(),
             lease: driver.lease(),
-            told,
+            messages,
             has_grown: AtomicBool::new(false),
             jobs,
-            start: Mutex::new(Some(Start { driver, told: told_receiver, jobs: jobs_receiver })),
+            start: Mutex::new(Some(Start { driver, messages: messages_receiver, jobs: jobs_receiver })),
             threads: Mutex::default(),
-            surroundings: OnceLock::new(),
+            hooks: OnceLock::new(),
             members: Mutex::new(members),
             leader: watch::Sender::new(None),
-            seen: Mutex::new(Arc::new(seen)),
+            cached_view: Mutex::new(Arc::new(cached_view)),
             is_open: AtomicBool::new(false),
             loads_wanted: AtomicU64::new(0),
             loads_done: AtomicU64::new(0),
-            doubt: Doubt::default(),
+            uncommitted_tail: UncommittedTail::default(),
             refuses_growth: AtomicBool::new(false),
             applied_end: AtomicU64::new(Position::ZERO.to_raw()),
-            house: Mutex::default(),
+            maintenance: Mutex::default(),
             drafts: Mutex::default(),
             drafts_changed: Condvar::new(),
             log_start: AtomicU64::new(Position::ZERO.to_raw()),
@@ -197,30 +197,30 @@ impl Cluster {
     /// Whether this node, which follows, has a state that may be read (READONLY): everything in it is committed.
     pub fn is_readable(&self) -> bool {
         let is_loaded = self.loads_wanted.load(Ordering::Acquire) == self.loads_done.load(Ordering::Acquire);
-        is_loaded && 0 < self.loads_done.load(Ordering::Acquire) && !self.doubt.exists()
+        is_loaded && 0 < self.loads_done.load(Ordering::Acquire) && !self.uncommitted_tail.exists()
     }
 
     /// Changes of names of blobs before this are committed. Those that this node made while it led are known by their place; once
     /// it follows and nothing is in doubt, everything is that its live state shows.
     pub(crate) fn settled_end(&self) -> Position {
         // In this order: doubts are noted before the reign ends.
-        let shows_committed = !self.gate.leader_epoch().leads() && !self.doubt.exists();
+        let shows_committed = !self.gate.leader_epoch().leads() && !self.uncommitted_tail.exists();
         if shows_committed { Position::from_raw(u64::MAX) } else { self.gate.committed() }
     }
 
     /// Waits until somebody leads: this node and serves, or another one.
-    pub async fn led(&self) -> MemberId {
+    pub async fn await_leader(&self) -> MemberId {
         self.leader_where(|id| id != self.me || self.serves()).await
     }
 
     /// Waits until another member than `former` leads.
-    pub async fn succeeded(&self, former: MemberId) -> MemberId {
+    pub async fn await_new_leader(&self, former: MemberId) -> MemberId {
         self.leader_where(|id| id != former).await
     }
 
-    async fn leader_where(&self, is_so: impl Fn(MemberId) -> bool) -> MemberId {
+    async fn leader_where(&self, matches: impl Fn(MemberId) -> bool) -> MemberId {
         let mut leaders = self.leader.subscribe();
-        let found = leaders.wait_for(|leader| leader.is_some_and(&is_so)).await;
+        let found = leaders.wait_for(|leader| leader.is_some_and(&matches)).await;
         found.expect("the sender is not dropped meanwhile").expect("there is one")
     }
 
@@ -231,14 +231,14 @@ impl Cluster {
 
     /// What is known of the cluster now. `None` when the node is stopping.
     pub fn view(&self) -> Option<View> {
-        let (sender, answer) = mpsc::sync_channel(1);
-        self.tell(Told::Look(sender));
-        answer.recv().ok()
+        let (sender, reply) = mpsc::sync_channel(1);
+        self.send(Message::View(sender));
+        reply.recv().ok()
     }
 
     /// Bytes that another member sent, as [`Frame::write`] made them.
     pub fn receive(&self, frame: Bytes) {
-        self.tell(Told::Happened(Event::Frame(frame)));
+        self.send(Message::Event(Event::Frame(frame)));
     }
 
     /// Adds, promotes or removes a member. On the leader only. Returns when the change has begun, not when it is done.
@@ -246,27 +246,27 @@ impl Cluster {
     /// # Errors
     /// See [`Refused`]; `None` when the node is stopping.
     pub fn change(&self, change: Change) -> Result<(), Option<Refused>> {
-        self.ask(Event::Change(change))
+        self.request(Event::Change(change))
     }
 
     /// Gives leadership to another voter without losing a write: to `to`, or to the one that is best suited, if there is any.
-    /// Returns when another member leads or `patience` is over.
+    /// Returns when another member leads or `timeout` is over.
     ///
     /// # Errors
     /// As [`Cluster::change`]. While a script or another slow command runs, this waits for its end.
-    pub async fn hand_over(&self, to: Option<MemberId>, patience: Duration) -> Result<(), Option<Refused>> {
-        const LOOK_EVERY: Duration = Duration::from_millis(5);
+    pub async fn hand_over(&self, to: Option<MemberId>, timeout: Duration) -> Result<(), Option<Refused>> {
+        const POLL_INTERVAL: Duration = Duration::from_millis(5);
         let begun = tokio::time::Instant::now();
         while to.is_some() || self.leader() == Some(self.me) {
-            let heir = to.or_else(|| self.view().and_then(|view| Some(view.heir(self.me)?.member.id)));
-            let Some(to) = heir else { return Ok(()) };
-            match self.ask(Event::Transfer { to }) {
-                Err(Some(Refused::Busy)) if begun.elapsed() < patience => tokio::time::sleep(LOOK_EVERY * 10).await,
+            let successor = to.or_else(|| self.view().and_then(|view| Some(view.successor(self.me)?.member.id)));
+            let Some(to) = successor else { return Ok(()) };
+            match self.request(Event::Transfer { to }) {
+                Err(Some(Refused::Busy)) if begun.elapsed() < timeout => tokio::time::sleep(POLL_INTERVAL * 10).await,
                 Err(refused) => return Err(refused),
                 Ok(()) => {
-                    tracing::info!(member = to.0, "another member is to lead: waiting up to {patience:?} for it");
-                    while self.leader().is_none_or(|leader| leader == self.me) && begun.elapsed() < patience {
-                        tokio::time::sleep(LOOK_EVERY).await;
+                    tracing::info!(member = to.0, "another member is to lead: waiting up to {timeout:?} for it");
+                    while self.leader().is_none_or(|leader| leader == self.me) && begun.elapsed() < timeout {
+                        tokio::time::sleep(POLL_INTERVAL).await;
                     }
                     return Ok(());
                 }
@@ -275,51 +275,51 @@ impl Cluster {
         Ok(()) // This node does not lead. Without a majority, a wait for another leader would be in vain.
     }
 
-    /// Waits until this member knows that its whole log is committed, for up to `patience`. Only a leader can say so: without one,
+    /// Waits until this member knows that its whole log is committed, for up to `timeout`. Only a leader can say so: without one,
     /// this returns at once.
-    pub async fn hear_commits(&self, patience: Duration) {
-        const LOOK_EVERY: Duration = Duration::from_millis(1);
+    pub async fn await_commits(&self, timeout: Duration) {
+        const POLL_INTERVAL: Duration = Duration::from_millis(1);
         let begun = tokio::time::Instant::now();
         let follows = || self.leader().is_some_and(|leader| leader != self.me);
         let is_behind = || self.view().is_some_and(|view| view.applied < view.last.index);
-        while begun.elapsed() < patience && follows() && is_behind() {
-            tokio::time::sleep(LOOK_EVERY).await;
+        while begun.elapsed() < timeout && follows() && is_behind() {
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 
     /// Ends this member's part in the cluster until the node is opened again: from now on it acknowledges nothing and votes for
     /// nobody. Returns the end of its log, which is everything that others may rely on. `None` when the node is stopping.
-    pub fn leave_off(&self) -> Option<LogEnd> {
-        let (sender, answer) = mpsc::sync_channel(1);
-        self.tell(Told::Leave(sender));
-        answer.recv().ok()
+    pub fn withdraw(&self) -> Option<LogEnd> {
+        let (sender, reply) = mpsc::sync_channel(1);
+        self.send(Message::Withdraw(sender));
+        reply.recv().ok()
     }
 
-    fn ask(&self, event: Event) -> Result<(), Option<Refused>> {
-        let (sender, answer) = mpsc::sync_channel(1);
-        self.tell(Told::Asked(event, sender));
-        answer.recv().map_err(|_| None)?.map_err(Some)
+    fn request(&self, event: Event) -> Result<(), Option<Refused>> {
+        let (sender, reply) = mpsc::sync_channel(1);
+        self.send(Message::Request(event, sender));
+        reply.recv().map_err(|_| None)?.map_err(Some)
     }
 
-    fn tell(&self, told: Told) {
+    fn send(&self, message: Message) {
         // Nobody listens once the node is stopping.
-        drop(self.told.send(told));
+        drop(self.messages.send(message));
     }
 
     /// The driver is to hear that the journal has grown: somebody waits for it to be committed.
-    fn tell_growth(&self) {
+    fn notify_growth(&self) {
         if !self.has_grown.swap(true, Ordering::AcqRel) {
-            self.tell(Told::Grown);
+            self.send(Message::JournalGrew);
         }
     }
 
-    fn around(&self) -> &dyn Surroundings {
-        &**self.surroundings.get().expect("threads start with what surrounds them")
+    fn hooks(&self) -> &dyn ClusterHooks {
+        &**self.hooks.get().expect("threads start with what surrounds them")
     }
 
     /// Keeps the live state from being loaded anew while the guard lives.
-    pub(crate) fn keep_state(&self) -> MutexGuard<'_, ()> {
-        self.house.lock()
+    pub(crate) fn lock_state(&self) -> MutexGuard<'_, ()> {
+        self.maintenance.lock()
     }
 
     /// Whether commands that need room are refused while the device is full. Until that is decided, they use what room there is.
@@ -339,17 +339,17 @@ impl Cluster {
     /// Waits until the drafts of a checkpoint, begun after `loads`, may take effect. Returns false when they are void, or
     /// `is_stopping` and no majority answers.
     pub(crate) fn await_checkpoint(&self, loads: u64, shown: Position, is_stopping: impl Fn() -> bool) -> bool {
-        const USUAL: Duration = Duration::from_millis(200);
-        const STOPPING_PATIENCE: Duration = Duration::from_secs(2);
+        const QUIET_WAIT: Duration = Duration::from_millis(200);
+        const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(2);
         self.drafts.lock().may_take = false;
-        self.tell(Told::Happened(Event::Drafted { shown }));
+        self.send(Message::Event(Event::Drafted { shown }));
         let is_awaited = |drafts: &mut Drafts| !drafts.may_take && drafts.loads == loads;
         let mut drafts = self.drafts.lock();
         let mut waits = |time| self.drafts_changed.wait_while_for(&mut drafts, is_awaited, time).timed_out();
-        if waits(USUAL) && is_stopping() {
+        if waits(QUIET_WAIT) && is_stopping() {
             tracing::info!("waiting up to 2 seconds to hear that a majority of the members has the last writes");
         }
-        while waits(STOPPING_PATIENCE) {
+        while waits(SHUTDOWN_TIMEOUT) {
             if is_stopping() {
                 return false;
             }
@@ -360,7 +360,7 @@ impl Cluster {
     /// A checkpoint took effect. Waits until the log has forgotten what it does not need any more.
     pub(crate) fn checkpoint_taken(&self, start: Position, keep: Position) {
         self.drafts.lock().may_forget = false;
-        self.tell(Told::Happened(Event::CheckpointTaken { start, keep }));
+        self.send(Message::Event(Event::CheckpointTaken { start, keep }));
         let mut drafts = self.drafts.lock();
         while !drafts.may_forget {
             if self.drafts_changed.wait_for(&mut drafts, ELECTION).timed_out() {
@@ -374,14 +374,14 @@ impl Cluster {
         Position::from_raw(self.log_start.load(Ordering::Acquire))
     }
 
-    fn note_drafts(&self, note: impl FnOnce(&mut Drafts)) {
+    fn update_drafts(&self, note: impl FnOnce(&mut Drafts)) {
         note(&mut self.drafts.lock());
         self.drafts_changed.notify_all();
     }
 
     /// Ends the threads. What was journaled is synced by who closes the journal.
     pub(crate) fn stop(&self) {
-        self.tell(Told::Stop);
+        self.send(Message::Stop);
         drop(self.jobs.send(Job::Stop));
         let threads = std::mem::take(&mut *self.threads.lock());
         for thread in threads {
@@ -395,20 +395,20 @@ impl Node {
     ///
     /// # Panics
     /// When called twice, or when the system gives no threads.
-    pub fn join_in(self: &Arc<Self>, surroundings: Arc<dyn Surroundings>) {
+    pub fn start_cluster(self: &Arc<Self>, hooks: Arc<dyn ClusterHooks>) {
         let Some(cluster) = &self.cluster else { return };
-        let Start { driver, told, jobs } = cluster.start.lock().take().expect("a member begins once");
-        surroundings.members_changed(driver.members());
-        assert!(cluster.surroundings.set(surroundings).is_ok(), "a member begins once");
+        let Start { driver, messages, jobs } = cluster.start.lock().take().expect("a member begins once");
+        hooks.members_changed(driver.members());
+        assert!(cluster.hooks.set(hooks).is_ok(), "a member begins once");
         let (syncs, synced) = mpsc::channel();
         let [one, two, three] = [(); 3].map(|()| Arc::clone(self));
         let spawn = |name: &str, work: Box<dyn FnOnce() + Send>| {
             std::thread::Builder::new().name(name.to_owned()).spawn(work).expect("a thread for each duty")
         };
         cluster.threads.lock().extend([
-            spawn("driver", Box::new(move || driving::run(&one, driver, &told, syncs))),
-            spawn("applier", Box::new(move || applying::run(&two, &jobs))),
-            spawn("syncer", Box::new(move || driving::sync(&three, &synced))),
+            spawn("driver", Box::new(move || driver::run(&one, driver, &messages, syncs))),
+            spawn("applier", Box::new(move || applier::run(&two, &jobs))),
+            spawn("syncer", Box::new(move || driver::sync(&three, &synced))),
         ]);
     }
 

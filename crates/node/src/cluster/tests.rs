@@ -12,9 +12,9 @@ use replication::{Member, Role};
 use sim::{Fault, SimDisk};
 
 /// Nobody else is there.
-struct Alone;
+struct NoPeers;
 
-impl Surroundings for Alone {
+impl ClusterHooks for NoPeers {
     fn send(&self, _: Frame) {}
     fn members_changed(&self, _: &Members) {}
     fn offer_files(&self, _: MemberId) {}
@@ -55,7 +55,7 @@ fn leader() -> Arc<Node> {
 fn leader_on(disk: &SimDisk) -> Arc<Node> {
     open(disk).form_cluster("", &RealEntropy).expect("the disk has room");
     let node = open(disk);
-    node.join_in(Arc::new(Alone));
+    node.start_cluster(Arc::new(NoPeers));
     while !node.cluster.as_ref().expect("it is a member").serves() {
         std::thread::yield_now();
     }
@@ -72,7 +72,7 @@ fn put(node: &Node, key: &[u8]) {
 }
 
 #[test]
-fn a_checkpoint_that_begins_while_the_doors_close_does_not_begin_where_the_reign_did() {
+fn a_checkpoint_during_step_down_does_not_begin_at_the_start_of_the_epoch() {
     let node = leader();
     let cluster = node.cluster.as_ref().expect("it is a member");
     let begun = cluster.applied_end();
@@ -82,7 +82,7 @@ fn a_checkpoint_that_begins_while_the_doors_close_does_not_begin_where_the_reign
     std::thread::scope(|scope| {
         // As a slow script does.
         let held = node.keyspace.lock(base::PartitionId(3));
-        let closing = scope.spawn(|| driving::close(&node));
+        let closing = scope.spawn(|| driver::close(&node));
         while cluster.serves() {
             std::thread::yield_now();
         }
@@ -94,14 +94,14 @@ fn a_checkpoint_that_begins_while_the_doors_close_does_not_begin_where_the_reign
 }
 
 #[test]
-fn a_member_that_left_off_tells_all_that_it_acknowledged_and_acknowledges_nothing_more() {
+fn a_withdrawn_member_reports_its_log_end_and_acknowledges_nothing_more() {
     let node = leader();
     let cluster = node.cluster.as_ref().expect("it is a member");
     let before = cluster.view().expect("it takes part").last;
-    assert!(cluster.leave_off().is_some_and(|last| before <= last));
+    assert!(cluster.withdraw().is_some_and(|last| before <= last));
     put(&node, b"key");
-    cluster.tell_growth();
-    assert_eq!((cluster.view(), cluster.leave_off()), (None, None));
+    cluster.notify_growth();
+    assert_eq!((cluster.view(), cluster.withdraw()), (None, None));
     cluster.stop();
 }
 
@@ -115,7 +115,7 @@ fn a_member_without_file_descriptors_waits_for_them() {
     let moved = Member { id: cluster.me(), role: Role::Voter, address: "elsewhere".to_owned() };
     cluster.change(Change::Set(moved.clone())).expect("it leads");
     let mut tries = 0;
-    let read = applying::with_descriptors(&node, env::is_out_of_descriptors, || {
+    let read = applier::retry_without_descriptors(&node, env::is_out_of_descriptors, || {
         tries += 1;
         if tries == 3 {
             disk.heal(Fault::Descriptors);
@@ -126,14 +126,14 @@ fn a_member_without_file_descriptors_waits_for_them() {
     while cluster.members().get(cluster.me()) != Some(&moved) {
         std::thread::yield_now();
     }
-    let refused = applying::with_descriptors(&node, env::is_out_of_descriptors, || disk.open("none").map(drop));
+    let refused = applier::retry_without_descriptors(&node, env::is_out_of_descriptors, || disk.open("none").map(drop));
     assert!(refused.is_err(), "only descriptors are waited for");
     cluster.stop();
 }
 
 #[test]
 fn a_member_that_stops_while_nobody_leads_does_not_wait_for_a_leader() {
-    const PATIENCE: Duration = Duration::from_secs(5);
+    const TIMEOUT: Duration = Duration::from_secs(5);
     let disk = SimDisk::new();
     open(&disk).form_cluster("", &RealEntropy).expect("the disk has room");
     // It does not take part yet.
@@ -141,6 +141,6 @@ fn a_member_that_stops_while_nobody_leads_does_not_wait_for_a_leader() {
     let cluster = node.cluster.as_ref().expect("it is a member");
     let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build().expect("a runtime");
     let begun = std::time::Instant::now();
-    assert_eq!(runtime.block_on(cluster.hand_over(None, PATIENCE)), Ok(()));
-    assert!(begun.elapsed() < PATIENCE);
+    assert_eq!(runtime.block_on(cluster.hand_over(None, TIMEOUT)), Ok(()));
+    assert!(begun.elapsed() < TIMEOUT);
 }

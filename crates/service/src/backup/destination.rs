@@ -39,7 +39,7 @@ impl Destination {
             let dir = shell_word(dir);
             return Err(Error::Refused(format!("{dir} holds data already; name a new directory with --data-dir")));
         }
-        if let Some(held) = data_dir::holder(dir) {
+        if let Some(held) = data_dir::lock_holder(dir) {
             return Err(OpenError::Lock(held).into());
         }
         let mut destination = Destination { dir: dir.to_owned(), disk, lock: None, files: Vec::new(), created_dirs };

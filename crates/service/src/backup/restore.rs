@@ -169,7 +169,7 @@ fn recover_by(plan: &Plan<'_>, until: Until, source: &Path, data_dir: &Path) -> 
 
 /// Copies all files of a backup but its manifest. Also returns whether it has a file list.
 fn copy_backup(backup: &Path, data_dir: &Path, restored: &mut Restored) -> Result<(Destination, bool), Error> {
-    if let Some(held) = data_dir::holder(backup) {
+    if let Some(held) = data_dir::lock_holder(backup) {
         return Err(Error::Refused(format!("{held}: `larder backup` makes a consistent copy")));
     }
     let list = FileList::read(backup)?;

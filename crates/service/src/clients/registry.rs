@@ -189,9 +189,10 @@ impl ClientRegistry {
     /// subscribers stay open.
     pub fn close_idle(&self, seconds_max: u64) {
         let now_ns = env::monotonic_ns();
-        let is_told = |client: &Client| client.modes.lock().monitors || client.is_subscriber.load(Ordering::Relaxed);
+        let receives_pushes =
+            |client: &Client| client.modes.lock().monitors || client.is_subscriber.load(Ordering::Relaxed);
         let is_own = |client: &Client| client.is_own.load(Ordering::Relaxed);
-        let waits = |client: &Client| !client.is(Waiting::Not) || is_told(client) || is_own(client);
+        let waits = |client: &Client| !client.is(Waiting::Not) || receives_pushes(client) || is_own(client);
         let is_idle = |client: &&Arc<Client>| !waits(client) && seconds_max < client.idle_seconds(now_ns);
         for client in self.connected.lock().clients.values().filter(is_idle) {
             client.kill();
@@ -211,14 +212,14 @@ impl ClientRegistry {
         // Those that are marked from now on see that this node does not lead.
         fence(Ordering::SeqCst);
         for client in self.connected.lock().clients.values() {
-            if self.is_told(client) || !client.is(Waiting::Not) {
+            if self.receives_pushes(client) || !client.is(Waiting::Not) {
                 client.kill();
             }
         }
     }
 
     /// Whether a connection is told what happens in channels or to keys.
-    pub fn is_told(&self, client: &Client) -> bool {
+    pub fn receives_pushes(&self, client: &Client) -> bool {
         client.is_subscriber.load(Ordering::Relaxed) || self.tracking.view(client.id).is_some()
     }
 

@@ -26,22 +26,22 @@ pub struct Address {
 
 /// Text that is not an address. `Display` explains the format.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct NoAddress(String);
+pub struct InvalidAddress(String);
 
-impl fmt::Display for NoAddress {
+impl fmt::Display for InvalidAddress {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "`{}` is no address of a node: write host or host:port, an IPv6 address in brackets", self.0)
     }
 }
 
-impl std::error::Error for NoAddress {}
+impl std::error::Error for InvalidAddress {}
 
 /// Parses `host` or `host:port`.
 ///
 /// # Errors
 /// The port is not a number from 1 to 65535, or the host is missing.
-pub fn host_and_port(text: &str) -> Result<(String, u16), NoAddress> {
-    let refused = || NoAddress(text.to_owned());
+pub fn host_and_port(text: &str) -> Result<(String, u16), InvalidAddress> {
+    let refused = || InvalidAddress(text.to_owned());
     let (host, port) = match text.rsplit_once(':') {
         Some((host, _)) if host.contains(':') && !host.ends_with(']') => (text, None),
         Some((host, port)) if !text.ends_with(']') => (host, Some(port)),
@@ -68,13 +68,13 @@ impl fmt::Display for Address {
 }
 
 impl FromStr for Address {
-    type Err = NoAddress;
+    type Err = InvalidAddress;
 
-    fn from_str(text: &str) -> Result<Self, NoAddress> {
+    fn from_str(text: &str) -> Result<Self, InvalidAddress> {
         let mut words = text.split(' ');
         let place = words.next().unwrap_or_default();
         let (host, port) = match place.strip_prefix(':') {
-            Some(port) => (String::new(), port.parse().map_err(|_| NoAddress(text.to_owned()))?),
+            Some(port) => (String::new(), port.parse().map_err(|_| InvalidAddress(text.to_owned()))?),
             None => host_and_port(place)?,
         };
         let mut address = Address { host, port, resp: 0, http: 0 };
@@ -103,7 +103,7 @@ mod tests {
     }
 
     #[test]
-    fn the_port_may_be_left_out_and_what_is_no_address_is_refused() {
+    fn the_port_is_optional_and_invalid_addresses_are_refused() {
         for (text, host, port) in [("db", "db", 7379), ("db:5", "db", 5), ("::1", "::1", 7379), ("[::1]:5", "::1", 5)] {
             assert_eq!(host_and_port(text), Ok((host.to_owned(), port)), "{text}");
         }

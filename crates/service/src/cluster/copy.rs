@@ -1,18 +1,18 @@
-//! Sends a copy of the data directory to another node: to a new member (`joining`), or to one that is so far behind that the
+//! Sends a copy of the data directory to another node: to a new member (`join`), or to one that is so far behind that the
 //! log no longer has what it needs.
 //!
 //! ```text
 //! files ─► (path_bytes:u16 path bytes:u64 content)* 0:u16   numbers are big-endian
 //! ```
 //! The receiver writes all files below `incoming`, and a last file marks the copy as complete. At its next start it
-//! installs the copy ([`take_over`]) before it opens anything. So an interrupted copy changes nothing.
+//! installs the copy ([`install`]) before it opens anything. So an interrupted copy changes nothing.
 //!
 //! Invariants: only file names that belong to a copy are written. A member never accepts files from a node that has
 //! less data than itself.
 
 use super::address::{Address, joined};
+use super::coordinator::Coordinator;
 use super::handshake::{self, Credentials, Purpose};
-use super::steward::Steward;
 use crate::socket::Stream;
 use env::ReadMode;
 use node::cluster::Cluster;
@@ -26,7 +26,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 pub(super) const INCOMING: &str = "incoming";
 const WHOLE: &str = "WHOLE";
-pub(super) const TAKEN: u8 = 0;
+pub(super) const ACCEPTED: u8 = 0;
 pub(super) const REFUSED: u8 = 2;
 const TEXT_BYTES_MAX: u16 = 4096;
 /// Bytes read and sent at a time.
@@ -34,14 +34,14 @@ const PIECE_BYTES: usize = 1 << 20;
 /// Longest time for a change of members.
 const CHANGE_TIME_MAX: Duration = Duration::from_secs(10);
 /// Longest time without progress while a copy is sent. The receiver syncs each file before it reads on.
-const STILL_TIME_MAX: Duration = if cfg!(test) { Duration::from_millis(100) } else { Duration::from_mins(2) };
+const STALL_TIME_MAX: Duration = if cfg!(test) { Duration::from_millis(100) } else { Duration::from_mins(2) };
 
 /// Waits for a step of a copy. If the other machine has vanished, it never ends, and no other copy could begin.
-pub(super) async fn step<T>(what: impl Future<Output = io::Result<T>>) -> io::Result<T> {
-    tokio::time::timeout(STILL_TIME_MAX, what).await.map_err(|_| io::Error::from(io::ErrorKind::TimedOut))?
+pub(super) async fn with_stall_timeout<T>(what: impl Future<Output = io::Result<T>>) -> io::Result<T> {
+    tokio::time::timeout(STALL_TIME_MAX, what).await.map_err(|_| io::Error::from(io::ErrorKind::TimedOut))?
 }
 
-pub(super) async fn put_text(stream: &mut Stream, text: &str) -> io::Result<()> {
+pub(super) async fn write_text(stream: &mut Stream, text: &str) -> io::Result<()> {
     let bytes = u16::try_from(text.len()).map_err(|_| io::ErrorKind::InvalidInput)?;
     stream.write_u16(bytes).await?;
     stream.write_all(text.as_bytes()).await
@@ -60,8 +60,8 @@ pub(super) async fn read_text(stream: &mut Stream) -> io::Result<String> {
 pub(super) async fn send_files(stream: &mut Stream, files: Vec<CopiedFile>) -> io::Result<()> {
     let mut piece = vec![0; PIECE_BYTES];
     for CopiedFile { path, bytes, file } in files {
-        step(put_text(stream, &path)).await?;
-        step(stream.write_u64(bytes)).await?;
+        with_stall_timeout(write_text(stream, &path)).await?;
+        with_stall_timeout(stream.write_u64(bytes)).await?;
         let mut offset = 0;
         while offset < bytes {
             let wanted = usize::try_from(bytes - offset).unwrap_or(PIECE_BYTES).min(PIECE_BYTES);
@@ -69,14 +69,14 @@ pub(super) async fn send_files(stream: &mut Stream, files: Vec<CopiedFile>) -> i
             if read == 0 {
                 return Err(io::Error::new(io::ErrorKind::UnexpectedEof, format!("{path} is shorter than it was")));
             }
-            step(stream.write_all(&piece[..read])).await?;
+            with_stall_timeout(stream.write_all(&piece[..read])).await?;
             offset += read as u64;
         }
     }
-    step(stream.write_u16(0)).await?;
-    step(stream.flush()).await?;
+    with_stall_timeout(stream.write_u16(0)).await?;
+    with_stall_timeout(stream.flush()).await?;
     // The receiver has everything on disk.
-    step(stream.read_u8()).await.map(drop)
+    with_stall_timeout(stream.read_u8()).await.map(drop)
 }
 
 /// Whether a file of this name belongs to a copy. Nothing else is written, whatever the other node sends.
@@ -113,18 +113,18 @@ pub(super) async fn receive_files(stream: &mut Stream, data_dir: &Path) -> io::R
     }
     let (mut piece, mut total_bytes) = (vec![0; PIECE_BYTES], 0u64);
     loop {
-        let path = step(read_text(stream)).await?;
+        let path = with_stall_timeout(read_text(stream)).await?;
         if path.is_empty() {
             break;
         }
         if !is_copied(&path) {
             return Err(io::Error::new(io::ErrorKind::InvalidData, format!("a copy has no file {path}")));
         }
-        let mut left = step(stream.read_u64()).await?;
+        let mut left = with_stall_timeout(stream.read_u64()).await?;
         let mut file = fs::File::create(incoming.join(&path))?;
         while 0 < left {
             let wanted = usize::try_from(left).unwrap_or(PIECE_BYTES).min(PIECE_BYTES);
-            let read = step(stream.read(&mut piece[..wanted])).await?;
+            let read = with_stall_timeout(stream.read(&mut piece[..wanted])).await?;
             if read == 0 {
                 return Err(io::ErrorKind::UnexpectedEof.into());
             }
@@ -141,7 +141,7 @@ pub(super) async fn receive_files(stream: &mut Stream, data_dir: &Path) -> io::R
     Ok(())
 }
 
-pub(super) fn mark_whole(data_dir: &Path) -> io::Result<()> {
+pub(super) fn mark_complete(data_dir: &Path) -> io::Result<()> {
     let incoming = data_dir.join(INCOMING);
     fs::File::create(incoming.join(WHOLE))?.sync_all()?;
     fs::File::open(&incoming)?.sync_all()?;
@@ -150,7 +150,7 @@ pub(super) fn mark_whole(data_dir: &Path) -> io::Result<()> {
 
 /// Replaces the directory's contents with a complete copy. The directory must not be in use. If this is interrupted by
 /// a crash, the next call completes it. Removes a copy that is not complete. Returns whether there was a complete one.
-pub(super) fn take_over(data_dir: &Path) -> io::Result<bool> {
+pub(super) fn install(data_dir: &Path) -> io::Result<bool> {
     let incoming = data_dir.join(INCOMING);
     if !incoming.join(WHOLE).exists() {
         return discard(&incoming).map(|()| false);
@@ -179,8 +179,8 @@ pub(super) fn take_over(data_dir: &Path) -> io::Result<bool> {
 }
 
 /// Changes the members, and waits until the change is committed.
-pub(super) async fn change(steward: &Steward, change: Change) -> Result<(), String> {
-    match &steward.node.cluster {
+pub(super) async fn change(coordinator: &Coordinator, change: Change) -> Result<(), String> {
+    match &coordinator.node.cluster {
         Some(cluster) => change_members(cluster, change).await,
         None => Err("this node does not belong to a cluster".into()),
     }
@@ -212,18 +212,18 @@ pub(super) async fn change_members(cluster: &Cluster, change: Change) -> Result<
 }
 
 /// Sends a copy to a member that is too far behind for the log.
-pub(super) async fn give_again(steward: &Steward, to: &Member) -> io::Result<()> {
-    let Some(cluster) = &steward.node.cluster else { return Ok(()) };
+pub(super) async fn send_snapshot(coordinator: &Coordinator, to: &Member) -> io::Result<()> {
+    let Some(cluster) = &coordinator.node.cluster else { return Ok(()) };
     let address: Address = to.address.parse().map_err(io::Error::other)?;
     let last = cluster.view().ok_or(io::ErrorKind::Interrupted)?.last;
-    let mut stream = handshake::dial(&address.host, address.port, &steward.credentials, Purpose::Copy).await?;
+    let mut stream = handshake::dial(&address.host, address.port, &coordinator.credentials, Purpose::Copy).await?;
     stream.write_u64(last.term).await?;
     stream.write_u64(last.index).await?;
-    if step(stream.read_u8()).await? != TAKEN {
+    if with_stall_timeout(stream.read_u8()).await? != ACCEPTED {
         return Ok(());
     }
     tracing::info!(member = to.id.0, "a member is too far behind for the log; it gets a copy of the data");
-    let files = tokio::task::block_in_place(|| steward.node.copy_files())?;
+    let files = tokio::task::block_in_place(|| coordinator.node.copy_files())?;
     send_files(&mut stream, files).await
 }
 
@@ -231,23 +231,23 @@ pub(super) async fn give_again(steward: &Steward, to: &Member) -> io::Result<()>
 ///
 /// Meanwhile this node goes on taking part. If it then has more than the copy, it restarts without it: another leader may
 /// have committed entries with this node's vote.
-pub(super) async fn receive_again(steward: &Steward, mut stream: Stream) -> io::Result<()> {
-    let Some(cluster) = &steward.node.cluster else { return Ok(()) };
+pub(super) async fn receive_snapshot(coordinator: &Coordinator, mut stream: Stream) -> io::Result<()> {
+    let Some(cluster) = &coordinator.node.cluster else { return Ok(()) };
     let theirs = LogEnd { term: stream.read_u64().await?, index: stream.read_u64().await? };
     let own = cluster.view().ok_or(io::ErrorKind::Interrupted)?.last;
     if theirs < own {
         return stream.write_u8(REFUSED).await;
     }
-    let Ok(one) = steward.joining.try_lock() else { return stream.write_u8(REFUSED).await };
-    stream.write_u8(TAKEN).await?;
-    receive_files(&mut stream, &steward.data_dir).await?;
-    let own = tokio::task::block_in_place(|| cluster.leave_off()).ok_or(io::ErrorKind::Interrupted)?;
+    let Ok(one) = coordinator.join_lock.try_lock() else { return stream.write_u8(REFUSED).await };
+    stream.write_u8(ACCEPTED).await?;
+    receive_files(&mut stream, &coordinator.data_dir).await?;
+    let own = tokio::task::block_in_place(|| cluster.withdraw()).ok_or(io::ErrorKind::Interrupted)?;
     let marked =
-        if own <= theirs { mark_whole(&steward.data_dir) } else { Err(io::Error::other("this node has more")) };
+        if own <= theirs { mark_complete(&coordinator.data_dir) } else { Err(io::Error::other("this node has more")) };
     let answer = match marked {
         Ok(()) => {
             tracing::info!("this node starts anew with the copy that it got");
-            TAKEN
+            ACCEPTED
         }
         Err(error) => {
             tracing::warn!(%error, "this node starts anew without the copy that it got");
@@ -257,12 +257,12 @@ pub(super) async fn receive_again(steward: &Steward, mut stream: Stream) -> io::
     // No other copy may take the place of this one before the restart.
     std::mem::forget(one);
     let told = stream.write_u8(answer).await;
-    steward.server.restart();
+    coordinator.server.restart();
     told
 }
 
 /// Sends this node's current address to the leader.
-pub(super) async fn tell_address(
+pub(super) async fn announce_address(
     leader: &Member,
     credentials: &Credentials,
     me: MemberId,
@@ -271,23 +271,23 @@ pub(super) async fn tell_address(
     let address: Address = leader.address.parse().map_err(io::Error::other)?;
     let mut stream = handshake::dial(&address.host, address.port, credentials, Purpose::Address).await?;
     stream.write_u64(me.0).await?;
-    put_text(&mut stream, &own.to_string()).await?;
+    write_text(&mut stream, &own.to_string()).await?;
     match stream.read_u8().await? {
-        TAKEN => Ok(()),
+        ACCEPTED => Ok(()),
         _ => Err(io::Error::other(format!("{} does not lead any more", joined(&address.host, address.port)))),
     }
 }
 
 /// Records the address that a member reports.
-pub(super) async fn note_address(steward: &Steward, mut stream: Stream) -> io::Result<()> {
-    let Some(cluster) = &steward.node.cluster else { return Ok(()) };
+pub(super) async fn record_address(coordinator: &Coordinator, mut stream: Stream) -> io::Result<()> {
+    let Some(cluster) = &coordinator.node.cluster else { return Ok(()) };
     let (id, address) = (MemberId(stream.read_u64().await?), read_text(&mut stream).await?);
     let known = cluster.members().get(id).cloned();
     let changed = match known {
-        Some(member) if cluster.serves() => change(steward, Change::Set(Member { address, ..member })).await,
+        Some(member) if cluster.serves() => change(coordinator, Change::Set(Member { address, ..member })).await,
         _ => Err(String::new()),
     };
-    stream.write_u8(if changed.is_ok() { TAKEN } else { REFUSED }).await
+    stream.write_u8(if changed.is_ok() { ACCEPTED } else { REFUSED }).await
 }
 
 #[cfg(test)]
@@ -311,16 +311,16 @@ mod tests {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let mut sender = Stream::Plain(TcpStream::connect(listener.local_addr().unwrap()).await.unwrap());
         let mut receiver = Stream::Plain(listener.accept().await.unwrap().0);
-        put_text(&mut sender, MEMBERS_PATH).await.unwrap();
+        write_text(&mut sender, MEMBERS_PATH).await.unwrap();
         sender.write_u64(100).await.unwrap();
         sender.write_all(b"a part").await.unwrap();
         let received = receive_files(&mut receiver, home.path()).await;
         assert_eq!(received.unwrap_err().kind(), io::ErrorKind::TimedOut);
-        assert!(!take_over(home.path()).unwrap());
+        assert!(!install(home.path()).unwrap());
     }
 
     #[test]
-    fn a_copy_takes_effect_once_it_is_whole_and_a_crash_in_the_middle_is_made_up_for() {
+    fn a_complete_copy_is_installed_even_after_a_crash() {
         let home = tempfile::tempdir().unwrap();
         let (dir, incoming) = (home.path(), home.path().join(INCOMING));
         let write = |path: &Path, text: &str| {
@@ -331,15 +331,15 @@ mod tests {
         write(&dir.join("journal/2"), "old");
         write(&dir.join("VOTE"), "mine");
         write(&incoming.join("journal/3"), "a part");
-        assert!(!take_over(dir).unwrap() && !incoming.exists(), "what is not whole is removed");
+        assert!(!install(dir).unwrap() && !incoming.exists(), "what is not whole is removed");
         write(&incoming.join("journal/1"), "new");
         write(&incoming.join("MEMBERS"), "new");
-        mark_whole(dir).unwrap();
+        mark_complete(dir).unwrap();
         // As after a crash that happened when one of two files was moved.
         fs::rename(incoming.join("MEMBERS"), dir.join("MEMBERS")).unwrap();
-        assert!(take_over(dir).unwrap());
+        assert!(install(dir).unwrap());
         let read = |path: &str| fs::read_to_string(dir.join(path)).unwrap_or_default();
         assert_eq!(["journal/1", "journal/2", "MEMBERS", "VOTE"].map(read), ["new", "", "new", "mine"]);
-        assert!(!incoming.exists() && !take_over(dir).unwrap());
+        assert!(!incoming.exists() && !install(dir).unwrap());
     }
 }

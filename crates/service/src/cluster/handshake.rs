@@ -83,7 +83,7 @@ impl Credentials {
     }
 
     /// Does the TLS handshake with a node that has connected, if `cluster-tls` is on. Returns `None` if it failed.
-    pub(super) async fn secured(&self, stream: TcpStream, peer: SocketAddr) -> Option<Stream> {
+    pub(super) async fn accept_tls(&self, stream: TcpStream, peer: SocketAddr) -> Option<Stream> {
         match &self.tls {
             None => Some(Stream::Plain(stream)),
             Some(tls) => tls.accept(stream, peer).await.map(|stream| Stream::Tls(Box::new(stream.into()))),
@@ -100,7 +100,7 @@ impl Credentials {
     }
 
     /// Compares in constant time, so that the time does not reveal how many bytes are right.
-    fn holds(&self, proof: &[u8], side: &[u8], nonces: &[[u8; NONCE_BYTES]; 2], purpose: u8) -> bool {
+    fn verify(&self, proof: &[u8], side: &[u8], nonces: &[[u8; NONCE_BYTES]; 2], purpose: u8) -> bool {
         hmac::verify(&self.secret, &Self::message(side, nonces, purpose), proof).is_ok()
     }
 }
@@ -120,7 +120,7 @@ fn refused(why: &str) -> io::Error {
 ///
 /// Those for frames fail within seconds, also if the other node reads nothing for that long. The others may wait for a client or a
 /// disk, and there may be many: they fail within a minute, and only if the machine does not answer.
-fn notice_silence(stream: &TcpStream, purpose: Purpose) -> io::Result<()> {
+fn set_keepalive(stream: &TcpStream, purpose: Purpose) -> io::Result<()> {
     let socket = SockRef::from(stream);
     let has_frames = matches!(purpose, Purpose::Urgent | Purpose::Bulk);
     let pause = Duration::from_secs(if has_frames { 1 } else { 15 });
@@ -140,7 +140,7 @@ pub(super) async fn dial(host: &str, port: u16, credentials: &Credentials, purpo
     let dialed = async {
         let stream = TcpStream::connect((host, port)).await?;
         stream.set_nodelay(true)?;
-        notice_silence(&stream, purpose)?;
+        set_keepalive(&stream, purpose)?;
         let mut stream = match &credentials.tls {
             None => Stream::Plain(stream),
             Some(tls) => Stream::Tls(Box::new(tls.connect(stream, host).await?.into())),
@@ -157,7 +157,7 @@ pub(super) async fn dial(host: &str, port: u16, credentials: &Credentials, purpo
         stream.write_all(&own).await?;
         let mut proof = [0; PROOF_BYTES];
         let read = stream.read_exact(&mut proof).await;
-        if read.is_err() || !credentials.holds(&proof, b"accepts", &nonces, purpose) {
+        if read.is_err() || !credentials.verify(&proof, b"accepts", &nonces, purpose) {
             return Err(refused("the node there has another secret"));
         }
         Ok(stream)
@@ -183,13 +183,13 @@ pub(super) async fn accept(stream: &mut Stream, credentials: &Credentials) -> io
         let purpose = stream.read_u8().await?;
         let mut proof = [0; PROOF_BYTES];
         stream.read_exact(&mut proof).await?;
-        if !credentials.holds(&proof, b"dials", &nonces, purpose) {
+        if !credentials.verify(&proof, b"dials", &nonces, purpose) {
             return Err(refused("it does not have the cluster's secret"));
         }
         let known = Purpose::decode(purpose).ok_or_else(|| refused("it asks for what only a later release knows"))?;
         stream.write_all(&credentials.proof(b"accepts", &nonces, purpose)).await?;
         stream.flush().await?;
-        notice_silence(stream.tcp(), known)?;
+        set_keepalive(stream.tcp(), known)?;
         Ok(known)
     };
     tokio::time::timeout(TIME_MAX, accepted).await.map_err(|_| io::Error::from(io::ErrorKind::TimedOut))?
@@ -214,7 +214,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn only_who_has_the_secret_is_listened_to_and_listens() {
+    async fn both_sides_must_know_the_secret() {
         let (dialed, accepted) = meet("one", "one", Purpose::Bulk).await;
         assert!(dialed.is_ok());
         assert_eq!(accepted.unwrap().0, Purpose::Bulk);
@@ -225,7 +225,7 @@ mod tests {
 
     #[cfg(target_os = "linux")]
     #[tokio::test]
-    async fn both_ends_notice_a_broken_line_within_seconds_if_it_has_frames_and_else_within_a_minute() {
+    async fn both_ends_detect_a_broken_connection_within_seconds_for_frames_and_else_within_a_minute() {
         for purpose in (1..=8).filter_map(Purpose::decode) {
             let has_frames = matches!(purpose, Purpose::Urgent | Purpose::Bulk);
             let (dialed, accepted) = meet("one", "one", purpose).await;

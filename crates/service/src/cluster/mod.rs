@@ -10,41 +10,41 @@
 //! |-------------|--------------------------------------------------------------------------|
 //! | `address`   | the address of a member, for nodes and for clients                       |
 //! | `handshake` | admits only nodes that know the cluster's secret                         |
-//! | `lines`     | a thread of its own for frames, so that heartbeats never wait for clients |
+//! | `runtime`     | a thread of its own for frames, so that heartbeats never wait for clients |
 //! | `peers`     | sends frames to the other members                                        |
 //! | `pieces`    | files of blobs                                                           |
-//! | `comparison` | finds out which of them a member lacks                                  |
+//! | `blob_check` | finds out which of them a member lacks                                  |
 //! | `port`      | accepts connections of other nodes                                       |
 //! | `copy`      | sends a copy of a directory, and installs it at the next start           |
-//! | `joining`   | takes in a new member                                                    |
-//! | `opening`   | forms a cluster, joins one, or opens a member's directory                |
-//! | `handed`    | passes clients to the leader                                             |
+//! | `join`   | takes in a new member                                                    |
+//! | `startup`   | forms a cluster, joins one, or opens a member's directory                |
+//! | `forwarding`    | passes clients to the leader                                             |
 //! | `removal`   | finds out who has heard of a removal                                     |
-//! | `steward`   | provides what the node needs from the server; makes learners voters      |
+//! | `coordinator`   | provides what the node needs from the server; makes learners voters      |
 //! | `view`      | shows the members; removes one, or has another one lead                  |
 //!
 //! Deliberately not here: elections and commits (`replication`, `node::cluster`).
 
 pub mod address;
-mod comparison;
+mod blob_check;
+mod coordinator;
 mod copy;
-mod handed;
+mod forwarding;
 mod handshake;
-mod joining;
-mod lines;
-mod opening;
+mod join;
 mod peers;
 mod pieces;
 mod port;
 pub mod removal;
-mod steward;
+mod runtime;
+mod startup;
 mod view;
 
-pub(crate) use handed::{ClientProtocol, serve_elsewhere};
-pub use handed::{HandOver, Handed, forward};
+pub use coordinator::start;
+pub(crate) use forwarding::{ClientProtocol, forward_to_leader};
+pub use forwarding::{ForwardResult, ForwardedClient, forward};
 pub use handshake::Credentials;
-pub use lines::Lines;
-pub use opening::{Membership, Opened, open};
-pub use port::STRANGERS_MAX;
-pub use steward::begin;
+pub use port::PENDING_HANDSHAKES_MAX;
+pub use runtime::PeerRuntime;
+pub use startup::{Membership, OpenedNode, open};
 pub use view::{Changed, change, has_cluster_mode, invitation, view};

@@ -22,7 +22,7 @@ use tokio::time::Instant;
 /// Frames that can wait for one connection. Raft sends at most 64 frames with entries ahead.
 const WAITING_MAX: usize = 128;
 /// Pause between two attempts to connect.
-const RETRY: Duration = Duration::from_millis(200);
+const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 /// A member that cannot be reached for longer is logged.
 const SILENT_TIME_MAX: Duration = Duration::from_secs(2);
 /// Memory that a connection keeps for its next frame.
@@ -34,11 +34,11 @@ pub(super) struct Peers {
     credentials: Credentials,
     journal: Arc<Journal>,
     runtime: Handle,
-    lines: Mutex<BTreeMap<MemberId, PeerLine>>,
+    connections: Mutex<BTreeMap<MemberId, PeerConnections>>,
 }
 
 /// The two connections to one member. They close when this is dropped.
-struct PeerLine {
+struct PeerConnections {
     address: String,
     urgent: mpsc::Sender<Frame>,
     bulk: mpsc::Sender<Frame>,
@@ -47,27 +47,27 @@ struct PeerLine {
 impl Peers {
     /// The connections run on `runtime`.
     pub(super) fn new(me: MemberId, credentials: Credentials, journal: Arc<Journal>, runtime: Handle) -> Peers {
-        Peers { me, credentials, journal, runtime, lines: Mutex::default() }
+        Peers { me, credentials, journal, runtime, connections: Mutex::default() }
     }
 
     /// Sends a frame, or drops it if the connection is busy.
     pub(super) fn send(&self, frame: Frame) {
-        let lines = self.lines.lock();
-        let Some(line) = lines.get(&frame.to) else { return };
-        let sender = if frame.is_urgent() { &line.urgent } else { &line.bulk };
+        let connections = self.connections.lock();
+        let Some(peer) = connections.get(&frame.to) else { return };
+        let sender = if frame.is_urgent() { &peer.urgent } else { &peer.bulk };
         drop(sender.try_send(frame));
     }
 
     /// Connects to exactly these members from now on.
     pub(super) fn follow(&self, members: &Members) {
-        let mut lines = self.lines.lock();
-        lines.retain(|id, line| members.get(*id).is_some_and(|member| member.address == line.address));
+        let mut connections = self.connections.lock();
+        connections.retain(|id, peer| members.get(*id).is_some_and(|member| member.address == peer.address));
         for member in members.list().iter().filter(|member| member.id != self.me) {
-            lines.entry(member.id).or_insert_with(|| self.line(member));
+            connections.entry(member.id).or_insert_with(|| self.connect(member));
         }
     }
 
-    fn line(&self, member: &Member) -> PeerLine {
+    fn connect(&self, member: &Member) -> PeerConnections {
         let open = |purpose| {
             let (sender, frames) = mpsc::channel(WAITING_MAX);
             let (credentials, journal) = (self.credentials.clone(), Arc::clone(&self.journal));
@@ -77,7 +77,7 @@ impl Peers {
             }
             sender
         };
-        PeerLine { address: member.address.clone(), urgent: open(Purpose::Urgent), bulk: open(Purpose::Bulk) }
+        PeerConnections { address: member.address.clone(), urgent: open(Purpose::Urgent), bulk: open(Purpose::Bulk) }
     }
 }
 
@@ -90,13 +90,13 @@ async fn run(
 ) {
     // The other connection to this member fails for the same reasons.
     let is_logged = purpose == Purpose::Urgent;
-    let (mut down_since, mut is_told) = (None, false);
+    let (mut down_since, mut was_logged) = (None, false);
     loop {
         let begun = Instant::now();
         match handshake::dial(&address.host, address.port, &credentials, purpose).await {
             Ok(mut stream) => {
                 down_since = None;
-                if std::mem::take(&mut is_told) {
+                if std::mem::take(&mut was_logged) {
                     tracing::info!(%address, "connected to a member again");
                 }
                 match send_all(&mut stream, &journal, &mut frames).await {
@@ -107,7 +107,7 @@ async fn run(
             Err(error) => {
                 let since = *down_since.get_or_insert(begun);
                 // One that joins is not there yet, and one that restarts is there soon.
-                if is_logged && SILENT_TIME_MAX < since.elapsed() && !std::mem::replace(&mut is_told, true) {
+                if is_logged && SILENT_TIME_MAX < since.elapsed() && !std::mem::replace(&mut was_logged, true) {
                     tracing::warn!(%address, %error, "a member cannot be reached");
                 }
             }
@@ -117,7 +117,7 @@ async fn run(
         if frames.is_closed() {
             return;
         }
-        tokio::time::sleep(RETRY).await;
+        tokio::time::sleep(RETRY_INTERVAL).await;
     }
 }
 

@@ -17,11 +17,11 @@
 //! Not done: a budget for fetching, except that few files are fetched at a time.
 
 use super::address::Address;
-use super::comparison;
-use super::copy::step;
+use super::blob_check;
+use super::coordinator::Coordinator;
+use super::copy::with_stall_timeout;
 use super::handshake::{self, Purpose};
-use super::steward::Steward;
-use crate::blob_io::receiving::aside;
+use crate::blob_io::upload::run_blocking;
 use crate::socket::Stream;
 use base::PieceId;
 use blobs::{BLOCK_BYTES, Copying, Piece, ReadError, Spread, Writer};
@@ -50,14 +50,14 @@ const ABSENT: u8 = 3;
 const SENT_AT_ONCE_MAX: usize = 1024;
 /// How often a file is sent to a member that does not take it, and the pause between. It may just have begun to follow this leader.
 const TRIES_MAX: u32 = 20;
-const RETRY: Duration = Duration::from_millis(250);
+const RETRY_INTERVAL: Duration = Duration::from_millis(250);
 /// How often a member looks whether it lacks files, and whether it has files without a name.
-const LOOK_EVERY: Duration = Duration::from_millis(200);
-const CLEAN_EVERY: Duration = Duration::from_secs(5);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+const CLEANUP_INTERVAL: Duration = Duration::from_secs(5);
 /// Files that are fetched at a time, beside those that clients wait for.
 const FETCHED_AT_ONCE_MAX: usize = 8;
 /// How often the log says that files cannot be fetched.
-const COMPLAIN_EVERY: Duration = Duration::from_mins(1);
+const WARNING_INTERVAL: Duration = Duration::from_mins(1);
 /// Most files in a list: a directory of a store with a hundred million files has fewer.
 const IDS_MAX: u32 = 1 << 20;
 /// Longest time until a member begins to send a file that it is asked for. Another one may have it on a disk that works.
@@ -69,24 +69,24 @@ const IDLE_MAX: usize = 32;
 
 /// The connections to each member.
 #[derive(Default)]
-pub(super) struct PieceLines(Mutex<BTreeMap<MemberId, Line>>);
+pub(super) struct PiecePools(Mutex<BTreeMap<MemberId, Pool>>);
 
 #[derive(Default)]
-struct Line {
+struct Pool {
     /// Nothing is sent over these now.
     idle: Vec<Stream>,
     /// Files that are being sent.
     sent_count: usize,
 }
 
-impl PieceLines {
+impl PiecePools {
     fn take(&self, member: MemberId) -> Option<Stream> {
         self.0.lock().entry(member).or_default().idle.pop()
     }
 
-    fn keep(&self, member: MemberId, stream: Stream) {
-        let mut lines = self.0.lock();
-        let idle = &mut lines.entry(member).or_default().idle;
+    fn put_back(&self, member: MemberId, stream: Stream) {
+        let mut pools = self.0.lock();
+        let idle = &mut pools.entry(member).or_default().idle;
         if idle.len() < IDLE_MAX {
             idle.push(stream);
         }
@@ -98,36 +98,36 @@ impl PieceLines {
     }
 
     /// Counts a file that is sent, until the result is dropped. `None`: there are too many.
-    fn turn(&self, member: MemberId) -> Option<Turn<'_>> {
-        let mut lines = self.0.lock();
-        let sent_count = &mut lines.entry(member).or_default().sent_count;
+    fn try_acquire(&self, member: MemberId) -> Option<SendPermit<'_>> {
+        let mut pools = self.0.lock();
+        let sent_count = &mut pools.entry(member).or_default().sent_count;
         if SENT_AT_ONCE_MAX <= *sent_count {
             return None;
         }
         *sent_count += 1;
-        Some(Turn { lines: self, member })
+        Some(SendPermit { pools: self, member })
     }
 }
 
-struct Turn<'l> {
-    lines: &'l PieceLines,
+struct SendPermit<'l> {
+    pools: &'l PiecePools,
     member: MemberId,
 }
 
-impl Drop for Turn<'_> {
+impl Drop for SendPermit<'_> {
     fn drop(&mut self) {
-        self.lines.0.lock().entry(self.member).or_default().sent_count -= 1;
+        self.pools.0.lock().entry(self.member).or_default().sent_count -= 1;
     }
 }
 
 /// Sends files to the other members before they get a name.
-pub(super) struct Spreading(pub(super) Arc<Steward>);
+pub(super) struct PieceReplicator(pub(super) Arc<Coordinator>);
 
-impl Spread for Spreading {
+impl Spread for PieceReplicator {
     fn begin(&self, id: PieceId, source: PieceId, file: Arc<dyn File>) -> Box<dyn Copying> {
-        let (steward, written) = (Arc::clone(&self.0), watch::Sender::default());
-        let sending = Sending { steward, id, source, file, written, is_settled: AtomicBool::new(false) };
-        let mut copies = Copies { sending: Arc::new(sending), asked: BTreeSet::new(), sent: JoinSet::new() };
+        let (coordinator, written) = (Arc::clone(&self.0), watch::Sender::default());
+        let outgoing = OutgoingPiece { coordinator, id, source, file, written, is_settled: AtomicBool::new(false) };
+        let mut copies = Copies { outgoing: Arc::new(outgoing), asked: BTreeSet::new(), sent: JoinSet::new() };
         if let Some(cluster) = &self.0.node.cluster {
             copies.send(&cluster.members());
         }
@@ -139,8 +139,8 @@ impl Spread for Spreading {
 type Written = (u64, Option<u64>);
 
 /// A file that this node writes.
-struct Sending {
-    steward: Arc<Steward>,
+struct OutgoingPiece {
+    coordinator: Arc<Coordinator>,
     id: PieceId,
     source: PieceId,
     file: Arc<dyn File>,
@@ -151,7 +151,7 @@ struct Sending {
 
 /// Its copies.
 struct Copies {
-    sending: Arc<Sending>,
+    outgoing: Arc<OutgoingPiece>,
     /// The members that it is sent to. Each task ends with the number of one that has it.
     asked: BTreeSet<MemberId>,
     sent: JoinSet<io::Result<MemberId>>,
@@ -159,11 +159,11 @@ struct Copies {
 
 impl Copying for Copies {
     fn written(&self, bytes: u64, crc64: Option<u64>) {
-        self.sending.written.send_replace((bytes, crc64));
+        self.outgoing.written.send_replace((bytes, crc64));
     }
 
     fn settle(self: Box<Self>) -> io::Result<()> {
-        let runtime = self.sending.steward.runtime.clone();
+        let runtime = self.outgoing.coordinator.runtime.clone();
         runtime.block_on(self.settled())
     }
 }
@@ -171,19 +171,19 @@ impl Copying for Copies {
 impl Copies {
     /// Begins to send it to those that it was not sent to yet.
     fn send(&mut self, members: &Members) {
-        let me = self.sending.steward.node.cluster.as_ref().map(Cluster::me);
-        let runtime = self.sending.steward.runtime.clone();
+        let me = self.outgoing.coordinator.node.cluster.as_ref().map(Cluster::me);
+        let runtime = self.outgoing.coordinator.runtime.clone();
         for member in members.list().iter().filter(|member| Some(member.id) != me) {
             if self.asked.insert(member.id) {
-                let (sending, member) = (Arc::clone(&self.sending), member.clone());
-                self.sent.spawn_on(async move { sending.send(&member).await }, &runtime);
+                let (outgoing, member) = (Arc::clone(&self.outgoing), member.clone());
+                self.sent.spawn_on(async move { outgoing.send(&member).await }, &runtime);
             }
         }
     }
 
     async fn settled(mut self) -> io::Result<()> {
-        let steward = Arc::clone(&self.sending.steward);
-        let Some(cluster) = &steward.node.cluster else { return Ok(()) };
+        let coordinator = Arc::clone(&self.outgoing.coordinator);
+        let Some(cluster) = &coordinator.node.cluster else { return Ok(()) };
         let mut holders = BTreeSet::from([cluster.me()]);
         loop {
             // They may have changed since the upload began.
@@ -191,14 +191,14 @@ impl Copies {
             self.send(&members);
             let voters: Vec<&Member> = members.list().iter().filter(|member| member.role == Role::Voter).collect();
             if voters.len() / 2 < voters.iter().filter(|voter| holders.contains(&voter.id)).count() {
-                self.sending.is_settled.store(true, Ordering::Release);
+                self.outgoing.is_settled.store(true, Ordering::Release);
                 self.sent.detach_all();
                 return Ok(());
             }
             match self.sent.join_next().await {
                 Some(Ok(Ok(holder))) => _ = holders.insert(holder),
                 Some(Ok(Err(error))) => {
-                    tracing::debug!(id = %self.sending.id, %error, "a member has not taken a file of a blob");
+                    tracing::debug!(id = %self.outgoing.id, %error, "a member has not taken a file of a blob");
                 }
                 Some(Err(_)) => {}
                 None => return Err(io::ErrorKind::NotConnected.into()),
@@ -207,10 +207,10 @@ impl Copies {
     }
 }
 
-impl Sending {
+impl OutgoingPiece {
     /// Sends it to a member, if need be several times.
     async fn send(&self, member: &Member) -> io::Result<MemberId> {
-        let _turn = self.steward.piece_lines.turn(member.id).ok_or(io::ErrorKind::ResourceBusy)?;
+        let _permit = self.coordinator.piece_pools.try_acquire(member.id).ok_or(io::ErrorKind::ResourceBusy)?;
         let mut tries = 1;
         loop {
             match self.send_once(member).await {
@@ -218,22 +218,22 @@ impl Sending {
                 Err(error) if tries == TRIES_MAX || self.is_settled.load(Ordering::Acquire) => return Err(error),
                 Err(_) => tries += 1,
             }
-            tokio::time::sleep(RETRY).await;
+            tokio::time::sleep(RETRY_INTERVAL).await;
         }
     }
 
     async fn send_once(&self, member: &Member) -> io::Result<()> {
-        let me = self.steward.node.cluster.as_ref().map_or(0, |cluster| cluster.me().0);
+        let me = self.coordinator.node.cluster.as_ref().map_or(0, |cluster| cluster.me().0);
         let request = [&[PUT][..], &me.to_be_bytes(), &self.id.0, &self.source.0].concat();
-        let (mut stream, mut answer) = ask(&self.steward, member, &request).await?;
-        if answer == SEND {
+        let (mut stream, mut reply) = send_request(&self.coordinator, member, &request).await?;
+        if reply == SEND {
             self.send_data(&mut stream).await?;
-            answer = step(stream.read_u8()).await?;
+            reply = with_stall_timeout(stream.read_u8()).await?;
         }
-        if answer != DONE {
+        if reply != DONE {
             return Err(io::ErrorKind::ConnectionRefused.into());
         }
-        self.steward.piece_lines.keep(member.id, stream);
+        self.coordinator.piece_pools.put_back(member.id, stream);
         Ok(())
     }
 
@@ -270,40 +270,40 @@ fn read(file: &dyn File, offset: u64, part: &mut [u8]) -> io::Result<()> {
 }
 
 async fn send_part(stream: &mut Stream, part: &[u8]) -> io::Result<()> {
-    step(stream.write_all(&(part.len() as u32).to_be_bytes())).await?;
-    step(stream.write_all(part)).await
+    with_stall_timeout(stream.write_all(&(part.len() as u32).to_be_bytes())).await?;
+    with_stall_timeout(stream.write_all(part)).await
 }
 
 async fn send_end(stream: &mut Stream, crc64: u64) -> io::Result<()> {
-    step(stream.write_all(&[&[0; 4][..], &crc64.to_be_bytes()].concat())).await?;
-    step(stream.flush()).await
+    with_stall_timeout(stream.write_all(&[&[0; 4][..], &crc64.to_be_bytes()].concat())).await?;
+    with_stall_timeout(stream.flush()).await
 }
 
-pub(super) async fn dial(steward: &Steward, member: &Member) -> io::Result<Stream> {
-    let cluster = steward.node.cluster.as_ref().ok_or(io::ErrorKind::NotConnected)?;
+pub(super) async fn dial(coordinator: &Coordinator, member: &Member) -> io::Result<Stream> {
+    let cluster = coordinator.node.cluster.as_ref().ok_or(io::ErrorKind::NotConnected)?;
     let address: Address = member.address.parse().map_err(io::Error::other)?;
-    let mut stream = handshake::dial(&address.host, address.port, &steward.credentials, Purpose::Pieces).await?;
+    let mut stream = handshake::dial(&address.host, address.port, &coordinator.credentials, Purpose::Pieces).await?;
     stream.write_all(&cluster.members().cluster.0).await?;
     Ok(stream)
 }
 
 /// Sends a request. Returns the connection, and the first byte of the answer.
-async fn ask(steward: &Steward, member: &Member, request: &[u8]) -> io::Result<(Stream, u8)> {
-    async fn answer(stream: &mut Stream, request: &[u8]) -> io::Result<u8> {
-        step(stream.write_all(request)).await?;
-        step(stream.flush()).await?;
-        step(stream.read_u8()).await
+async fn send_request(coordinator: &Coordinator, member: &Member, request: &[u8]) -> io::Result<(Stream, u8)> {
+    async fn reply(stream: &mut Stream, request: &[u8]) -> io::Result<u8> {
+        with_stall_timeout(stream.write_all(request)).await?;
+        with_stall_timeout(stream.flush()).await?;
+        with_stall_timeout(stream.read_u8()).await
     }
-    if let Some(mut stream) = steward.piece_lines.take(member.id) {
+    if let Some(mut stream) = coordinator.piece_pools.take(member.id) {
         // The other side may have closed it long ago.
-        match answer(&mut stream, request).await {
-            Ok(answer) => return Ok((stream, answer)),
-            Err(_) => steward.piece_lines.forget(member.id),
+        match reply(&mut stream, request).await {
+            Ok(reply) => return Ok((stream, reply)),
+            Err(_) => coordinator.piece_pools.forget(member.id),
         }
     }
-    let mut stream = dial(steward, member).await?;
-    let answer = answer(&mut stream, request).await?;
-    Ok((stream, answer))
+    let mut stream = dial(coordinator, member).await?;
+    let reply = reply(&mut stream, request).await?;
+    Ok((stream, reply))
 }
 
 async fn send_piece(stream: &mut Stream, piece: &Piece) -> io::Result<()> {
@@ -320,11 +320,11 @@ async fn send_piece(stream: &mut Stream, piece: &Piece) -> io::Result<()> {
 }
 
 /// Receives a file, and keeps it.
-async fn receive(steward: &Steward, stream: &mut Stream, id: PieceId, bytes: Option<u64>) -> io::Result<()> {
-    let (store, mut part) = (&steward.node.blobs.store, Vec::new());
+async fn receive(coordinator: &Coordinator, stream: &mut Stream, id: PieceId, bytes: Option<u64>) -> io::Result<()> {
+    let (store, mut part) = (&coordinator.node.blobs.store, Vec::new());
     let mut writer = block_in_place(|| store.receive(id, bytes))?;
     loop {
-        let count = step(stream.read_u32()).await? as usize;
+        let count = with_stall_timeout(stream.read_u32()).await? as usize;
         if count == 0 {
             break;
         }
@@ -332,7 +332,7 @@ async fn receive(steward: &Steward, stream: &mut Stream, id: PieceId, bytes: Opt
             return Err(io::ErrorKind::InvalidData.into());
         }
         part.resize(count, 0);
-        step(stream.read_exact(&mut part)).await?;
+        with_stall_timeout(stream.read_exact(&mut part)).await?;
         let mut rest = &part[..];
         while !rest.is_empty() {
             if writer.is_full() {
@@ -340,28 +340,28 @@ async fn receive(steward: &Steward, stream: &mut Stream, id: PieceId, bytes: Opt
             }
             rest = &rest[writer.take(rest)..];
             if writer.must_flush() {
-                writer = flush(steward, writer).await?;
+                writer = flush(coordinator, writer).await?;
             }
         }
     }
-    let crc64 = step(stream.read_u64()).await?;
+    let crc64 = with_stall_timeout(stream.read_u64()).await?;
     let store = Arc::clone(store);
-    aside(move || store.take_in(writer.finish_received(crc64)?)).await
+    run_blocking(move || store.take_in(writer.finish_received(crc64)?)).await
 }
 
-async fn flush(steward: &Steward, mut writer: Writer) -> io::Result<Writer> {
-    steward.node.blobs.writers.run(move || writer.flush().map(|()| writer)).await
+async fn flush(coordinator: &Coordinator, mut writer: Writer) -> io::Result<Writer> {
+    coordinator.node.blobs.writers.run(move || writer.flush().map(|()| writer)).await
 }
 
-async fn put_ids(stream: &mut Stream, ids: &[PieceId]) -> io::Result<()> {
+async fn write_ids(stream: &mut Stream, ids: &[PieceId]) -> io::Result<()> {
     let mut bytes = (ids.len() as u32).to_be_bytes().to_vec();
     bytes.extend(ids.iter().flat_map(|id| id.0));
-    step(stream.write_all(&bytes)).await?;
-    step(stream.flush()).await
+    with_stall_timeout(stream.write_all(&bytes)).await?;
+    with_stall_timeout(stream.flush()).await
 }
 
 pub(super) async fn read_ids(stream: &mut Stream) -> io::Result<Vec<PieceId>> {
-    let count = step(stream.read_u32()).await?;
+    let count = with_stall_timeout(stream.read_u32()).await?;
     if IDS_MAX < count {
         return Err(io::ErrorKind::InvalidData.into());
     }
@@ -374,13 +374,13 @@ pub(super) async fn read_ids(stream: &mut Stream) -> io::Result<Vec<PieceId>> {
 
 async fn read_id(stream: &mut Stream) -> io::Result<PieceId> {
     let mut id = [0; 16];
-    step(stream.read_exact(&mut id)).await?;
+    with_stall_timeout(stream.read_exact(&mut id)).await?;
     Ok(PieceId(id))
 }
 
 /// Answers another member until it disconnects.
-pub(super) async fn serve(steward: &Steward, mut stream: Stream) -> io::Result<()> {
-    let Some(cluster) = &steward.node.cluster else { return Ok(()) };
+pub(super) async fn serve(coordinator: &Coordinator, mut stream: Stream) -> io::Result<()> {
+    let Some(cluster) = &coordinator.node.cluster else { return Ok(()) };
     let mut id = [0; 16];
     stream.read_exact(&mut id).await?;
     if cluster.members().cluster != ClusterId(id) {
@@ -392,17 +392,18 @@ pub(super) async fn serve(steward: &Steward, mut stream: Stream) -> io::Result<(
             request => request?,
         };
         match request {
-            PUT => serve_put(steward, cluster, &mut stream).await?,
-            GET => serve_get(steward, cluster, &mut stream).await?,
+            PUT => serve_put(coordinator, cluster, &mut stream).await?,
+            GET => serve_get(coordinator, cluster, &mut stream).await?,
             UNNAMED => {
                 let ids = read_ids(&mut stream).await?;
-                let unnamed = block_in_place(|| steward.node.unnamed_blobs(ids))?;
-                answer_ids(&mut stream, unnamed).await?;
+                let unnamed = block_in_place(|| coordinator.node.unnamed_blobs(ids))?;
+                reply_with_ids(&mut stream, unnamed).await?;
             }
             NAMED => {
-                let (first, entry) = (step(stream.read_u8()).await?, step(stream.read_u64()).await?);
-                let named = named(steward, cluster, first, entry).await?;
-                answer_ids(&mut stream, named).await?;
+                let (first, entry) =
+                    (with_stall_timeout(stream.read_u8()).await?, with_stall_timeout(stream.read_u64()).await?);
+                let named = named(coordinator, cluster, first, entry).await?;
+                reply_with_ids(&mut stream, named).await?;
             }
             _ => return Err(io::ErrorKind::InvalidData.into()),
         }
@@ -410,57 +411,62 @@ pub(super) async fn serve(steward: &Steward, mut stream: Stream) -> io::Result<(
     }
 }
 
-async fn answer_ids(stream: &mut Stream, ids: Option<Vec<PieceId>>) -> io::Result<()> {
+async fn reply_with_ids(stream: &mut Stream, ids: Option<Vec<PieceId>>) -> io::Result<()> {
     match ids {
-        None => step(stream.write_u8(REFUSED)).await,
+        None => with_stall_timeout(stream.write_u8(REFUSED)).await,
         Some(ids) => {
-            step(stream.write_u8(DONE)).await?;
-            put_ids(stream, &ids).await
+            with_stall_timeout(stream.write_u8(DONE)).await?;
+            write_ids(stream, &ids).await
         }
     }
 }
 
-async fn serve_put(steward: &Steward, cluster: &Cluster, stream: &mut Stream) -> io::Result<()> {
-    let sender = MemberId(step(stream.read_u64()).await?);
+async fn serve_put(coordinator: &Coordinator, cluster: &Cluster, stream: &mut Stream) -> io::Result<()> {
+    let sender = MemberId(with_stall_timeout(stream.read_u64()).await?);
     let (id, source) = (read_id(stream).await?, read_id(stream).await?);
     if cluster.leader() != Some(sender) {
-        return step(stream.write_u8(REFUSED)).await;
+        return with_stall_timeout(stream.write_u8(REFUSED)).await;
     }
-    let store = &steward.node.blobs.store;
+    let store = &coordinator.node.blobs.store;
     let is_copied = || source != id && store.receive_copy(source, id).is_ok();
     if block_in_place(|| store.has(id).map(|is_there| is_there || is_copied()))? {
-        return step(stream.write_u8(DONE)).await;
+        return with_stall_timeout(stream.write_u8(DONE)).await;
     }
-    step(stream.write_u8(SEND)).await?;
-    step(stream.flush()).await?;
-    receive(steward, stream, id, None).await?;
-    step(stream.write_u8(DONE)).await
+    with_stall_timeout(stream.write_u8(SEND)).await?;
+    with_stall_timeout(stream.flush()).await?;
+    receive(coordinator, stream, id, None).await?;
+    with_stall_timeout(stream.write_u8(DONE)).await
 }
 
-async fn serve_get(steward: &Steward, cluster: &Cluster, stream: &mut Stream) -> io::Result<()> {
-    let (id, store) = (read_id(stream).await?, &steward.node.blobs.store);
+async fn serve_get(coordinator: &Coordinator, cluster: &Cluster, stream: &mut Stream) -> io::Result<()> {
+    let (id, store) = (read_id(stream).await?, &coordinator.node.blobs.store);
     match block_in_place(|| store.open_here(id)) {
         Ok(piece) => {
-            step(stream.write_u8(DONE)).await?;
-            step(stream.write_u64(piece.data_bytes())).await?;
+            with_stall_timeout(stream.write_u8(DONE)).await?;
+            with_stall_timeout(stream.write_u64(piece.data_bytes())).await?;
             send_piece(stream, &piece).await
         }
         Err(ReadError::Absent(_)) => {
             // Read after the search: if it was removed, the log says why.
             let last = block_in_place(|| cluster.view()).ok_or(io::ErrorKind::Interrupted)?.last;
-            step(stream.write_u8(ABSENT)).await?;
-            step(stream.write_u64(last.index)).await
+            with_stall_timeout(stream.write_u8(ABSENT)).await?;
+            with_stall_timeout(stream.write_u64(last.index)).await
         }
-        Err(_) => step(stream.write_u8(REFUSED)).await,
+        Err(_) => with_stall_timeout(stream.write_u8(REFUSED)).await,
     }
 }
 
 /// The files with a name, once this member shows what the other one does. `None`: it does not, or may lack files itself.
-async fn named(steward: &Steward, cluster: &Cluster, first: u8, entry: u64) -> io::Result<Option<Vec<PieceId>>> {
+async fn named(
+    coordinator: &Coordinator,
+    cluster: &Cluster,
+    first: u8,
+    entry: u64,
+) -> io::Result<Option<Vec<PieceId>>> {
     let begun = Instant::now();
-    while steward.node.blobs.store.wanted_count().is_some() && begun.elapsed() < APPLY_TIME_MAX {
+    while coordinator.node.blobs.store.wanted_count().is_some() && begun.elapsed() < APPLY_TIME_MAX {
         let found = block_in_place(|| match cluster.view() {
-            Some(view) if entry <= view.applied => steward.node.named_blobs(first),
+            Some(view) if entry <= view.applied => coordinator.node.named_blobs(first),
             _ => Ok(None),
         })?;
         if found.is_some() {
@@ -472,39 +478,39 @@ async fn named(steward: &Steward, cluster: &Cluster, first: u8, entry: u64) -> i
 }
 
 /// Fetches what this member lacks, and removes what has no name, for as long as the server runs.
-pub(super) async fn keep(steward: Arc<Steward>) {
-    tokio::spawn(fetch_wanted(Arc::clone(&steward)));
+pub(super) async fn maintain(coordinator: Arc<Coordinator>) {
+    tokio::spawn(fetch_wanted(Arc::clone(&coordinator)));
     let mut cleaned = Instant::now();
     loop {
-        tokio::time::sleep(LOOK_EVERY).await;
-        if steward.node.blobs.store.wanted_count().is_none()
-            && let Err(error) = comparison::compare(&steward).await
+        tokio::time::sleep(POLL_INTERVAL).await;
+        if coordinator.node.blobs.store.wanted_count().is_none()
+            && let Err(error) = blob_check::compare(&coordinator).await
         {
             tracing::debug!(%error, "the files of blobs are not compared with those of another member yet");
         }
-        if CLEAN_EVERY <= cleaned.elapsed() {
+        if CLEANUP_INTERVAL <= cleaned.elapsed() {
             cleaned = Instant::now();
-            if let Err(error) = clean(&steward).await {
+            if let Err(error) = remove_orphans(&coordinator).await {
                 tracing::debug!(%error, "files without a name cannot be removed yet");
             }
         }
     }
 }
 
-async fn fetch_wanted(steward: Arc<Steward>) {
-    let store = &steward.node.blobs.store;
-    let (mut fetched, mut under_way, mut complained) = (JoinSet::new(), BTreeSet::new(), None);
+async fn fetch_wanted(coordinator: Arc<Coordinator>) {
+    let store = &coordinator.node.blobs.store;
+    let (mut fetched, mut in_flight, mut warned) = (JoinSet::new(), BTreeSet::new(), None);
     loop {
-        let room = FETCHED_AT_ONCE_MAX.saturating_sub(under_way.len());
+        let room = FETCHED_AT_ONCE_MAX.saturating_sub(in_flight.len());
         // Those under way may come first again.
         let next = if 0 < room { store.wanted(room) } else { Vec::new() };
         for id in store.urgent().into_iter().chain(next) {
-            if under_way.insert(id) {
-                let steward = Arc::clone(&steward);
+            if in_flight.insert(id) {
+                let coordinator = Arc::clone(&coordinator);
                 fetched.spawn(async move {
-                    let done = fetch(&steward, id).await;
+                    let done = fetch(&coordinator, id).await;
                     if done.is_err() {
-                        tokio::time::sleep(RETRY).await;
+                        tokio::time::sleep(RETRY_INTERVAL).await;
                     }
                     (id, done)
                 });
@@ -512,18 +518,18 @@ async fn fetch_wanted(steward: Arc<Steward>) {
         }
         tokio::select! {
             Some(Ok((id, done))) = fetched.join_next() => {
-                under_way.remove(&id);
-                let is_silent = complained.is_none_or(|complained: Instant| COMPLAIN_EVERY <= complained.elapsed());
+                in_flight.remove(&id);
+                let is_silent = warned.is_none_or(|warned: Instant| WARNING_INTERVAL <= warned.elapsed());
                 if let Err(error) = done
                     && error.kind() != io::ErrorKind::WouldBlock
                     && is_silent
                 {
-                    complained = Some(Instant::now());
+                    warned = Some(Instant::now());
                     let count = store.wanted_count().unwrap_or_default();
                     tracing::warn!(%id, %error, count, "files of blobs cannot be fetched from other members yet");
                 }
             }
-            () = tokio::time::sleep(LOOK_EVERY) => {}
+            () = tokio::time::sleep(POLL_INTERVAL) => {}
         }
     }
 }
@@ -540,15 +546,15 @@ pub(super) fn others(cluster: &Cluster) -> Vec<Member> {
 ///
 /// # Errors
 /// `WouldBlock`: nobody has it, but its blob may have been removed since.
-async fn fetch(steward: &Steward, id: PieceId) -> io::Result<()> {
-    let Some(cluster) = &steward.node.cluster else { return Ok(()) };
-    let store = &steward.node.blobs.store;
+async fn fetch(coordinator: &Coordinator, id: PieceId) -> io::Result<()> {
+    let Some(cluster) = &coordinator.node.cluster else { return Ok(()) };
+    let store = &coordinator.node.blobs.store;
     if block_in_place(|| store.place(id))? {
         return Ok(());
     }
     let (mut refused, mut last) = (None, 0);
     for member in others(cluster) {
-        match fetch_from(steward, &member, id).await {
+        match fetch_from(coordinator, &member, id).await {
             Ok(None) => return Ok(()),
             Ok(Some(entry)) => last = last.max(entry),
             Err(error) => refused = Some(error),
@@ -560,35 +566,35 @@ async fn fetch(steward: &Steward, id: PieceId) -> io::Result<()> {
     if block_in_place(|| cluster.view()).is_none_or(|view| view.applied < last) {
         return Err(io::ErrorKind::WouldBlock.into());
     }
-    if block_in_place(|| steward.node.give_up_blob(id))? {
+    if block_in_place(|| coordinator.node.give_up_blob(id))? {
         tracing::error!(%id, "a file of a blob is lost: no member has it; `larder check` names the blob");
     }
     Ok(())
 }
 
 /// `Some` if that member does not have it: the last entry of its log then.
-async fn fetch_from(steward: &Steward, member: &Member, id: PieceId) -> io::Result<Option<u64>> {
+async fn fetch_from(coordinator: &Coordinator, member: &Member, id: PieceId) -> io::Result<Option<u64>> {
     let request = [&[GET][..], &id.0].concat();
-    let asked = tokio::time::timeout(FIRST_BYTE_TIME_MAX, ask(steward, member, &request)).await;
-    let (mut stream, answer) = asked.unwrap_or_else(|_| {
-        steward.piece_lines.forget(member.id);
+    let asked = tokio::time::timeout(FIRST_BYTE_TIME_MAX, send_request(coordinator, member, &request)).await;
+    let (mut stream, reply) = asked.unwrap_or_else(|_| {
+        coordinator.piece_pools.forget(member.id);
         Err(io::ErrorKind::TimedOut.into())
     })?;
-    let absent_at = match answer {
+    let absent_at = match reply {
         DONE => {
-            let bytes = step(stream.read_u64()).await?;
-            receive(steward, &mut stream, id, Some(bytes)).await?;
+            let bytes = with_stall_timeout(stream.read_u64()).await?;
+            receive(coordinator, &mut stream, id, Some(bytes)).await?;
             None
         }
-        ABSENT => Some(step(stream.read_u64()).await?),
+        ABSENT => Some(with_stall_timeout(stream.read_u64()).await?),
         _ => return Err(io::ErrorKind::ConnectionRefused.into()),
     };
-    steward.piece_lines.keep(member.id, stream);
+    coordinator.piece_pools.put_back(member.id, stream);
     Ok(absent_at)
 }
 
-async fn clean(steward: &Steward) -> io::Result<()> {
-    let (node, store) = (&steward.node, &steward.node.blobs.store);
+async fn remove_orphans(coordinator: &Coordinator) -> io::Result<()> {
+    let (node, store) = (&coordinator.node, &coordinator.node.blobs.store);
     let Some(cluster) = &node.cluster else { return Ok(()) };
     let ids = block_in_place(|| store.unnamed())?;
     if ids.is_empty() {
@@ -600,10 +606,10 @@ async fn clean(steward: &Steward) -> io::Result<()> {
         None => None,
         Some(leader) if leader.id == cluster.me() => block_in_place(|| node.unnamed_blobs(ids))?,
         Some(leader) => {
-            let mut stream = dial(steward, leader).await?;
-            step(stream.write_u8(UNNAMED)).await?;
-            put_ids(&mut stream, &ids).await?;
-            if step(stream.read_u8()).await? == DONE { Some(read_ids(&mut stream).await?) } else { None }
+            let mut stream = dial(coordinator, leader).await?;
+            with_stall_timeout(stream.write_u8(UNNAMED)).await?;
+            write_ids(&mut stream, &ids).await?;
+            if with_stall_timeout(stream.read_u8()).await? == DONE { Some(read_ids(&mut stream).await?) } else { None }
         }
     };
     block_in_place(|| store.remove_unnamed(&unnamed.unwrap_or_default()))

@@ -1,13 +1,13 @@
 //! The port for other nodes: accepts connections and starts what each of them is for. Frames are received on the thread that
 //! accepts ([`super::lines`]). Everything else runs on the server's threads.
 
+use super::coordinator::Coordinator;
 use super::copy;
-use super::handed;
+use super::forwarding;
 use super::handshake::{self, Purpose};
-use super::joining;
+use super::join;
 use super::pieces;
 use super::removal;
-use super::steward::Steward;
 use crate::socket::Stream;
 use bytes::Bytes;
 use std::collections::VecDeque;
@@ -26,35 +26,35 @@ const _: () = assert!(journal::SEGMENT_BYTES_MAX + journal::BODY_BYTES_MAX < FRA
 /// Memory that is allocated for a frame before its bytes arrive.
 const AHEAD_BYTES_MAX: usize = 1 << 20;
 /// Connections to one address that may be in their handshake at a time.
-pub const STRANGERS_MAX: usize = 64;
+pub const PENDING_HANDSHAKES_MAX: usize = 64;
 /// Pause after a failed accept, when the process has no free descriptors.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 
 /// Connections that have not proved yet that they know the secret, by their age.
 ///
-/// There are at most [`STRANGERS_MAX`]: beyond that the oldest one ends. So they cannot use up the process's descriptors, and a
+/// There are at most [`PENDING_HANDSHAKES_MAX`]: beyond that the oldest one ends. So they cannot use up the process's descriptors, and a
 /// member, which proves itself at once, still gets in.
 #[derive(Default)]
-struct Strangers(VecDeque<AbortHandle>);
+struct PendingHandshakes(VecDeque<AbortHandle>);
 
-impl Strangers {
-    fn admit(&mut self, stranger: &JoinHandle<()>) {
+impl PendingHandshakes {
+    fn admit(&mut self, task: &JoinHandle<()>) {
         self.0.retain(|one| !one.is_finished());
-        if self.0.len() == STRANGERS_MAX
+        if self.0.len() == PENDING_HANDSHAKES_MAX
             && let Some(oldest) = self.0.pop_front()
         {
             oldest.abort();
         }
-        self.0.push_back(stranger.abort_handle());
+        self.0.push_back(task.abort_handle());
     }
 }
 
 /// Accepts other nodes for ever.
-pub(super) async fn accept(steward: Arc<Steward>, listener: TcpListener) {
-    let mut strangers = Strangers::default();
+pub(super) async fn accept(coordinator: Arc<Coordinator>, listener: TcpListener) {
+    let mut handshakes = PendingHandshakes::default();
     loop {
         match listener.accept().await {
-            Ok((stream, peer)) => strangers.admit(&tokio::spawn(greet(Arc::clone(&steward), stream, peer))),
+            Ok((stream, peer)) => handshakes.admit(&tokio::spawn(greet(Arc::clone(&coordinator), stream, peer))),
             Err(error) => {
                 tracing::warn!(%error, "cannot accept a connection of another node");
                 tokio::time::sleep(ACCEPT_PAUSE).await;
@@ -63,13 +63,13 @@ pub(super) async fn accept(steward: Arc<Steward>, listener: TcpListener) {
     }
 }
 
-async fn greet(steward: Arc<Steward>, stream: TcpStream, peer: SocketAddr) {
-    let Some(mut stream) = steward.credentials.secured(stream, peer).await else { return };
-    match handshake::accept(&mut stream, &steward.credentials).await {
+async fn greet(coordinator: Arc<Coordinator>, stream: TcpStream, peer: SocketAddr) {
+    let Some(mut stream) = coordinator.credentials.accept_tls(stream, peer).await else { return };
+    match handshake::accept(&mut stream, &coordinator.credentials).await {
         Ok(purpose) => {
             let has_frames = matches!(purpose, Purpose::Urgent | Purpose::Bulk);
-            let runtime = if has_frames { Handle::current() } else { steward.runtime.clone() };
-            runtime.spawn(serve(steward, stream, peer, purpose));
+            let runtime = if has_frames { Handle::current() } else { coordinator.runtime.clone() };
+            runtime.spawn(serve(coordinator, stream, peer, purpose));
         }
         Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {
             tracing::warn!(%peer, "a connection to the port for other nodes is refused: {error}");
@@ -78,17 +78,17 @@ async fn greet(steward: Arc<Steward>, stream: TcpStream, peer: SocketAddr) {
     }
 }
 
-async fn serve(steward: Arc<Steward>, stream: Stream, peer: SocketAddr, purpose: Purpose) {
+async fn serve(coordinator: Arc<Coordinator>, stream: Stream, peer: SocketAddr, purpose: Purpose) {
     let served = async {
         let stream = stream.taken_over()?;
         match purpose {
-            Purpose::Urgent | Purpose::Bulk => receive(&steward, stream).await,
-            Purpose::Join => joining::take_in(&steward, stream).await,
-            Purpose::Copy => copy::receive_again(&steward, stream).await,
-            Purpose::Client => handed::serve(&steward, stream).await,
-            Purpose::Address => copy::note_address(&steward, stream).await,
-            Purpose::Pieces => pieces::serve(&steward, stream).await,
-            Purpose::Removal => removal::answer(&steward, stream).await,
+            Purpose::Urgent | Purpose::Bulk => receive(&coordinator, stream).await,
+            Purpose::Join => join::serve(&coordinator, stream).await,
+            Purpose::Copy => copy::receive_snapshot(&coordinator, stream).await,
+            Purpose::Client => forwarding::serve(&coordinator, stream).await,
+            Purpose::Address => copy::record_address(&coordinator, stream).await,
+            Purpose::Pieces => pieces::serve(&coordinator, stream).await,
+            Purpose::Removal => removal::serve(&coordinator, stream).await,
         }
     };
     if let Err(error) = served.await {
@@ -97,8 +97,8 @@ async fn serve(steward: Arc<Steward>, stream: Stream, peer: SocketAddr, purpose:
 }
 
 /// Passes frames to the driver until the other node disconnects.
-async fn receive(steward: &Steward, mut stream: Stream) -> io::Result<()> {
-    let Some(cluster) = &steward.node.cluster else { return Ok(()) };
+async fn receive(coordinator: &Coordinator, mut stream: Stream) -> io::Result<()> {
+    let Some(cluster) = &coordinator.node.cluster else { return Ok(()) };
     loop {
         let bytes = stream.read_u32_le().await?;
         if FRAME_BYTES_MAX < bytes {
@@ -118,15 +118,15 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn one_stranger_too_many_ends_the_oldest_and_those_who_are_known_do_not_count() {
-        let mut strangers = Strangers::default();
+    async fn the_oldest_pending_handshake_is_aborted_at_the_limit() {
+        let mut handshakes = PendingHandshakes::default();
         let known = tokio::spawn(async {});
-        strangers.admit(&known);
+        handshakes.admit(&known);
         known.await.unwrap();
         let mut waiting = VecDeque::new();
-        for _ in 0..=STRANGERS_MAX {
+        for _ in 0..=PENDING_HANDSHAKES_MAX {
             waiting.push_back(tokio::spawn(std::future::pending()));
-            strangers.admit(waiting.back().unwrap());
+            handshakes.admit(waiting.back().unwrap());
         }
         assert!(waiting.pop_front().unwrap().await.unwrap_err().is_cancelled());
         tokio::task::yield_now().await;

@@ -8,15 +8,15 @@
 //!
 //! Others may still count on a removed member, and elect nobody without it if the leader is lost for ever. So it votes on until a
 //! majority of them has heard of its removal: of these, one is left, and tells the rest when it asks for their votes. The reply to
-//! a removal waits for that, too. At the end the file [`NOTE`] in the data directory keeps the member from starting again, and from
+//! a removal waits for that, too. At the end the file [`MARKER_FILE`] in the data directory keeps the member from starting again, and from
 //! being rescued.
 //!
 //! Invariant: only a member of the same cluster can say this. `larder cluster rescue` makes a new cluster, so a node that was
 //! rescued by mistake cannot stop the others.
 
 use super::address::Address;
+use super::coordinator::Coordinator;
 use super::handshake::{self, Credentials, Purpose};
-use super::steward::Steward;
 use crate::socket::Stream;
 use node::cluster::Cluster;
 use replication::{ClusterId, Member, MemberId, Role};
@@ -27,36 +27,36 @@ use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::task::JoinSet;
 
-const NOTE: &str = "REMOVED";
+const MARKER_FILE: &str = "REMOVED";
 /// What a user reads.
 pub const ADVICE: &str = "this member was removed from its cluster, which goes on without it; to use the machine again, \
      join with an empty data directory";
 /// Pause before the others are asked again.
-const ASK_EVERY: Duration = Duration::from_millis(50);
+const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 /// Longest wait for an answer.
-const ANSWER_TIME_MAX: Duration = Duration::from_secs(5);
+const REPLY_TIME_MAX: Duration = Duration::from_secs(5);
 
 /// What a node asks others: have you heard that this member of this cluster was removed?
 #[derive(Clone, Copy)]
-struct Question {
+struct RemovalQuery {
     cluster: ClusterId,
     gone: MemberId,
 }
 
-async fn ask(other: Member, credentials: Credentials, question: Question) -> io::Result<bool> {
+async fn ask(other: Member, credentials: Credentials, query: RemovalQuery) -> io::Result<bool> {
     let address: Address = other.address.parse().map_err(io::Error::other)?;
     let mut stream = handshake::dial(&address.host, address.port, &credentials, Purpose::Removal).await?;
-    stream.write_all(&question.cluster.0).await?;
-    stream.write_u64(question.gone.0).await?;
-    Ok(tokio::time::timeout(ANSWER_TIME_MAX, stream.read_u8()).await?? == 1)
+    stream.write_all(&query.cluster.0).await?;
+    stream.write_u64(query.gone.0).await?;
+    Ok(tokio::time::timeout(REPLY_TIME_MAX, stream.read_u8()).await?? == 1)
 }
 
 /// Whether another member has heard that the cluster removed this one.
 pub(super) async fn is_known(cluster: &Cluster, credentials: &Credentials) -> bool {
     let (members, me) = (cluster.members(), cluster.me());
-    let question = Question { cluster: members.cluster, gone: me };
+    let query = RemovalQuery { cluster: members.cluster, gone: me };
     let others = members.list().iter().filter(|member| member.id != me).cloned();
-    let mut asked: JoinSet<_> = others.map(|other| ask(other, credentials.clone(), question)).collect();
+    let mut asked: JoinSet<_> = others.map(|other| ask(other, credentials.clone(), query)).collect();
     while let Some(answer) = asked.join_next().await {
         if matches!(answer, Ok(Ok(true))) {
             return true;
@@ -66,9 +66,9 @@ pub(super) async fn is_known(cluster: &Cluster, credentials: &Credentials) -> bo
 }
 
 /// Waits until a majority of the voters has heard that the cluster removed the member `gone`.
-pub(super) async fn until_widely_known(cluster: &Cluster, credentials: &Credentials, gone: MemberId) {
+pub(super) async fn await_majority_ack(cluster: &Cluster, credentials: &Credentials, gone: MemberId) {
     let (members, me) = (cluster.members(), cluster.me());
-    let question = Question { cluster: members.cluster, gone };
+    let query = RemovalQuery { cluster: members.cluster, gone };
     let mut others: Vec<Member> =
         members.list().iter().filter(|one| one.role == Role::Voter && one.id != gone).cloned().collect();
     let majority = others.len() / 2 + 1;
@@ -77,8 +77,8 @@ pub(super) async fn until_widely_known(cluster: &Cluster, credentials: &Credenti
     let until_heard = |other: Member| {
         let credentials = credentials.clone();
         async move {
-            while !ask(other.clone(), credentials.clone(), question).await.is_ok_and(|has_heard| has_heard) {
-                tokio::time::sleep(ASK_EVERY).await;
+            while !ask(other.clone(), credentials.clone(), query).await.is_ok_and(|has_heard| has_heard) {
+                tokio::time::sleep(RETRY_INTERVAL).await;
             }
         }
     };
@@ -90,8 +90,8 @@ pub(super) async fn until_widely_known(cluster: &Cluster, credentials: &Credenti
 }
 
 /// Answers a member that asks.
-pub(super) async fn answer(steward: &Steward, mut stream: Stream) -> io::Result<()> {
-    let Some(cluster) = &steward.node.cluster else { return Ok(()) };
+pub(super) async fn serve(coordinator: &Coordinator, mut stream: Stream) -> io::Result<()> {
+    let Some(cluster) = &coordinator.node.cluster else { return Ok(()) };
     let mut asked = [0; 16];
     stream.read_exact(&mut asked).await?;
     let id = MemberId(stream.read_u64().await?);
@@ -102,11 +102,11 @@ pub(super) async fn answer(steward: &Steward, mut stream: Stream) -> io::Result<
 }
 
 /// Notes in the data directory that its member was removed.
-pub(super) fn note(data_dir: &Path) -> io::Result<()> {
-    fs::File::create(data_dir.join(NOTE))?.sync_all()
+pub(super) fn write_marker(data_dir: &Path) -> io::Result<()> {
+    fs::File::create(data_dir.join(MARKER_FILE))?.sync_all()
 }
 
 /// Whether the member with this data directory was removed.
-pub fn is_noted(data_dir: &Path) -> bool {
-    data_dir.join(NOTE).exists()
+pub fn is_marked(data_dir: &Path) -> bool {
+    data_dir.join(MARKER_FILE).exists()
 }

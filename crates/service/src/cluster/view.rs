@@ -4,8 +4,8 @@
 
 use super::address::Address;
 use super::copy;
-use super::opening::{SECRET_FILE, join_command};
 use super::removal;
+use super::startup::{SECRET_FILE, join_command};
 use crate::Server;
 use commands::engine::cluster::{ClusterChange, ClusterView, MemberState, MemberView};
 use config::{SettingId, Settings};
@@ -22,9 +22,9 @@ const DEAD_AFTER: Duration = ELECTION.saturating_mul(10);
 /// Longest time for a change of the leader.
 const HANDOVER_TIME_MAX: Duration = Duration::from_secs(5);
 /// Longest time until a majority of the members has heard of a removal.
-const HEARING_TIME_MAX: Duration = Duration::from_secs(5);
+const REMOVAL_ACK_TIME_MAX: Duration = Duration::from_secs(5);
 /// Pause between two looks at the cluster while something is awaited.
-const LOOK_EVERY: Duration = Duration::from_millis(5);
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
 const CLUSTER_ENABLED: SettingId = SettingId::of("cluster-enabled");
 
 /// Whether this node speaks the protocol of Redis Cluster.
@@ -35,7 +35,7 @@ pub fn has_cluster_mode(settings: &Settings) -> bool {
 /// The cluster as this node knows it; `None` for a single node. Does not wait.
 pub fn view(node: &Node, settings: &Settings) -> Option<ClusterView> {
     let cluster = node.cluster.as_ref()?;
-    let (seen, members) = (cluster.seen(), cluster.members());
+    let (seen, members) = (cluster.cached_view(), cluster.members());
     let leader = cluster.leader().or(seen.leader).filter(|leader| members.get(*leader).is_some());
     Some(ClusterView {
         id: members.cluster.0,
@@ -43,13 +43,13 @@ pub fn view(node: &Node, settings: &Settings) -> Option<ClusterView> {
         leader: leader.map(|leader| leader.0),
         term: seen.last.term,
         last: seen.last.index,
-        members: members.list().iter().map(|member| shown(member, &seen.members)).collect(),
+        members: members.list().iter().map(|member| member_view(member, &seen.members)).collect(),
         has_cluster_mode: has_cluster_mode(settings),
     })
 }
 
 /// `seen` may be older than the last change of members.
-fn shown(member: &Member, seen: &[MemberStatus]) -> MemberView {
+fn member_view(member: &Member, seen: &[MemberStatus]) -> MemberView {
     let status = seen.iter().find(|status| status.member.id == member.id);
     let silent_ns = status.and_then(|status| status.silent_ns);
     // Later releases only add to the end of an address.
@@ -111,11 +111,11 @@ pub async fn change(server: &Server, change: ClusterChange) -> Result<Changed, S
     };
     match change {
         ClusterChange::Remove { id, may_lose_blobs } => {
-            let view = judged(node, settings).await;
+            let view = await_member_states(node, settings).await;
             let Some(view) = view.filter(ClusterView::leads) else { return Ok(Changed::Elsewhere) };
-            let has_heirs = leaves_majority(&view.members, id)?;
+            let has_heirs = check_majority_remains(&view.members, id)?;
             if !may_lose_blobs {
-                leaves_pieces(cluster, MemberId(id)).await?;
+                check_pieces_remain(cluster, MemberId(id)).await?;
             }
             if id == view.me && has_heirs {
                 hand_over(cluster, None).await?;
@@ -125,8 +125,8 @@ pub async fn change(server: &Server, change: ClusterChange) -> Result<Changed, S
             let done = copy::change_members(cluster, Change::Remove(gone)).await;
             done.map_err(|error| format!("ERR {error}"))?;
             tracing::info!(member = id, "a member is removed");
-            let heard = removal::until_widely_known(cluster, credentials, gone);
-            tokio::time::timeout(HEARING_TIME_MAX, heard).await.map_err(|_| {
+            let heard = removal::await_majority_ack(cluster, credentials, gone);
+            tokio::time::timeout(REMOVAL_ACK_TIME_MAX, heard).await.map_err(|_| {
                 format!(
                     "ERR member {id} is removed, but most of the others have not heard of it yet. If it is running, leave it \
                      on until it stops by itself"
@@ -139,20 +139,20 @@ pub async fn change(server: &Server, change: ClusterChange) -> Result<Changed, S
 }
 
 /// The cluster, once its leader knows which of the voting members are alive. After an election, that takes up to a second.
-async fn judged(node: &Node, settings: &Settings) -> Option<ClusterView> {
+async fn await_member_states(node: &Node, settings: &Settings) -> Option<ClusterView> {
     loop {
         let view = view(node, settings)?;
         let is_open = |member: &MemberView| member.votes && member.state == MemberState::Unknown;
         if !view.leads() || !view.members.iter().any(is_open) {
             return Some(view);
         }
-        tokio::time::sleep(LOOK_EVERY).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
 /// Refuses to remove a member if no majority of the remaining voters is alive: the cluster could not even undo that.
 /// Returns whether any voter remains.
-fn leaves_majority(members: &[MemberView], id: u64) -> Result<bool, String> {
+fn check_majority_remains(members: &[MemberView], id: u64) -> Result<bool, String> {
     let left: Vec<&MemberView> = members.iter().filter(|member| member.votes && member.id != id).collect();
     let alive_count = left.iter().filter(|member| member.state == MemberState::Alive).count();
     if left.is_empty() || left.len() / 2 < alive_count {
@@ -166,11 +166,11 @@ fn leaves_majority(members: &[MemberView], id: u64) -> Result<bool, String> {
 }
 
 /// Refuses to remove a member while another one still fetches files of blobs: this one may have the last copy.
-async fn leaves_pieces(cluster: &Cluster, gone: MemberId) -> Result<(), String> {
+async fn check_pieces_remain(cluster: &Cluster, gone: MemberId) -> Result<(), String> {
     let begun = tokio::time::Instant::now();
     let is_alive = |status: &MemberStatus| status.silent_ns.is_some_and(|ns| Duration::from_nanos(ns) < SUSPECT_AFTER);
     loop {
-        let seen = cluster.seen();
+        let seen = cluster.cached_view();
         let lacking = seen.members.iter().find(|one| one.member.id != gone && one.lacks_pieces && is_alive(one));
         match lacking {
             None => return Ok(()),
@@ -181,7 +181,7 @@ async fn leaves_pieces(cluster: &Cluster, gone: MemberId) -> Result<(), String> 
                     one.member.id
                 ));
             }
-            Some(_) => tokio::time::sleep(LOOK_EVERY).await,
+            Some(_) => tokio::time::sleep(POLL_INTERVAL).await,
         }
     }
 }
@@ -223,7 +223,7 @@ mod tests {
     }
 
     fn may_forget(id: u64, members: Vec<MemberView>) -> bool {
-        leaves_majority(&members, id).is_ok()
+        check_majority_remains(&members, id).is_ok()
     }
 
     #[test]

@@ -47,10 +47,10 @@ impl Executor {
     ///
     /// # Errors
     /// The connection must end, or another node leads.
-    pub fn start_blocking<'f>(&'f mut self, words: &'f [&[u8]]) -> BoxFuture<'f, Result<Started, End>> {
+    pub fn start_blocking<'f>(&'f mut self, args: &'f [&[u8]]) -> BoxFuture<'f, Result<Started, End>> {
         Box::pin(async move {
             self.begin();
-            let ranges = ranges_of(words);
+            let ranges = ranges_of(args);
             let args = ranges.args(&[]);
             let (resolved, mut moment) = (resolve_composed(&self.session, &args), self.moment());
             self.timer = self.server.statistics.timer();
@@ -75,7 +75,7 @@ impl Pending {
         tokio::select! {
             biased;
             outcome = self.waiter.served() => Some(self.complete(outcome)),
-            () = self.server.deposed() => self.cancel().await,
+            () = self.server.await_leadership_loss() => self.cancel().await,
         }
     }
 

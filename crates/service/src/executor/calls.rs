@@ -23,10 +23,10 @@ use std::sync::Arc;
 use wire::args::{Args, ArgsQueue, Ranges};
 use wire::value::Value;
 
-pub(super) fn ranges_of(words: &[&[u8]]) -> Ranges {
+pub(super) fn ranges_of(args: &[&[u8]]) -> Ranges {
     let mut ranges = Ranges::new();
     ranges.begin_own();
-    for word in words {
+    for word in args {
         ranges.add(word);
     }
     ranges
@@ -38,7 +38,7 @@ impl Executor {
     pub fn begin(&mut self) {
         self.timer = Timer::default();
         self.out.clear();
-        self.keep_apart(false);
+        self.share_large_replies(false);
         self.scratch.source = None;
         self.session.level = Level::Quorum;
         if IDLE_BUFFER_BYTES_MAX < self.out.capacity() {
@@ -71,15 +71,15 @@ impl Executor {
         self.scratch.source = source.map(Arc::clone);
     }
 
-    /// Sets whether large strings are left out of the following replies, for [`Executor::take_apart`].
+    /// Sets whether large strings are left out of the following replies, for [`Executor::take_shared_reply`].
     #[inline]
-    pub fn keep_apart(&mut self, keeps: bool) {
+    pub fn share_large_replies(&mut self, keeps: bool) {
         self.scratch.apart.want(keeps);
         self.scratch.apart.truncate(0);
     }
 
     /// The first large string that was left out of [`Executor::replies`].
-    pub fn take_apart(&mut self) -> Option<SharedBytes> {
+    pub fn take_shared_reply(&mut self) -> Option<SharedBytes> {
         self.scratch.apart.take().into_iter().next().map(|(_, bytes)| bytes)
     }
 
@@ -134,11 +134,11 @@ impl Executor {
     /// does.
     pub fn execute_own<'f>(
         &'f mut self,
-        words: &'f [&[u8]],
+        args: &'f [&[u8]],
         transport: &'f mut dyn Transport,
     ) -> BoxFuture<'f, Result<Range<usize>, CallError>> {
         Box::pin(async move {
-            let ranges = ranges_of(words);
+            let ranges = ranges_of(args);
             let args = ranges.args(&[]);
             let resolved = resolve_composed(&self.session, &args).map_err(|error| self.reject(&args, error.reply()))?;
             self.execute_resolved(args, resolved, transport).await
@@ -146,15 +146,15 @@ impl Executor {
     }
 
     /// Runs a command that the server has put together, as a request of its own. Returns the reply in RESP3.
-    pub async fn call(&mut self, words: &[&[u8]]) -> Result<&[u8], CallError> {
+    pub async fn call(&mut self, args: &[&[u8]]) -> Result<&[u8], CallError> {
         self.begin();
-        let reply = self.execute_own(words, &mut NoSocket).await?;
+        let reply = self.execute_own(args, &mut NoSocket).await?;
         Ok(&self.out[reply])
     }
 
     /// As [`Executor::call`], but decodes the reply.
-    pub async fn query(&mut self, words: &[&[u8]]) -> Result<Value, CallError> {
-        self.call(words).await.map(Value::of_reply)
+    pub async fn query(&mut self, args: &[&[u8]]) -> Result<Value, CallError> {
+        self.call(args).await.map(Value::of_reply)
     }
 
     /// Runs commands as one transaction. Returns where the reply is: an array with one element for each command.
@@ -171,7 +171,7 @@ impl Executor {
         // The user may be allowed MULTI but not EXEC or DISCARD. The next request may come from another user.
         self.session.transaction = None;
         self.client.set_transaction(None);
-        if matches!(reply, Err(CallError::Ended(End::HandedOver))) {
+        if matches!(reply, Err(CallError::Ended(End::Forwarded))) {
             // No command has run, though some were queued.
             self.out.truncate(start);
         }

@@ -7,15 +7,15 @@ use commands::engine::run;
 use commands::groups::table;
 
 /// Whether the session's user may run a command. No user may if the command is renamed or disabled.
-pub fn may(session: &Session, words: &[&[u8]]) -> bool {
-    let ranges = ranges_of(words);
+pub fn may(session: &Session, args: &[&[u8]]) -> bool {
+    let ranges = ranges_of(args);
     let args = ranges.args(&[]);
     run::resolve(table(), &args).is_ok_and(|resolved| may_run(session, resolved, &args))
 }
 
 /// Whether the session's user could run a command if its key patterns matched.
-pub fn may_with_other_keys(session: &Session, words: &[&[u8]]) -> bool {
-    let ranges = ranges_of(words);
+pub fn may_with_other_keys(session: &Session, args: &[&[u8]]) -> bool {
+    let ranges = ranges_of(args);
     let args = ranges.args(&[]);
     run::resolve(table(), &args).is_ok_and(|resolved| may_run_with_other_keys(session, resolved, &args))
 }
@@ -24,8 +24,8 @@ pub fn may_with_other_keys(session: &Session, words: &[&[u8]]) -> bool {
 ///
 /// # Panics
 /// If there is no such command.
-pub fn readable_keys(session: &Session, words: &[&[u8]]) -> ReadableKeys {
-    let ranges = ranges_of(words);
+pub fn readable_keys(session: &Session, args: &[&[u8]]) -> ReadableKeys {
+    let ranges = ranges_of(args);
     let args = ranges.args(&[]);
     ReadableKeys::of(
         session,

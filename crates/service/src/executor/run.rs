@@ -159,7 +159,7 @@ impl Executor {
             Flow::Subscribed => {
                 is_push = true;
                 // Otherwise the messages are published elsewhere.
-                (!self.server.serves_waiting()).then_some(End::Killed)
+                (!self.server.can_serve_waiters()).then_some(End::Killed)
             }
             Flow::Unsubscribed => {
                 is_push = true;

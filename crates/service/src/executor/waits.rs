@@ -75,7 +75,7 @@ impl Executor {
     /// Whether [`Executor::wait_for_turn`] must be called.
     #[inline]
     pub(super) fn may_have_to_wait(&self) -> bool {
-        self.server.clients.is_pausing() || self.server.node.is_crowded() || self.server.node.is_away()
+        self.server.clients.is_pausing() || self.server.node.is_crowded() || self.server.node.must_forward()
     }
 
     /// Waits while this node does not lead, while CLIENT PAUSE holds the command back, and briefly while memory is far
@@ -125,7 +125,7 @@ impl Executor {
     /// the leader or says that there is none.
     ///
     /// # Errors
-    /// `HandedOver`: another node leads and must run the command. If a transaction is open here, the connection ends
+    /// `Forwarded`: another node leads and must run the command. If a transaction is open here, the connection ends
     /// instead.
     #[cold]
     pub(super) async fn wait_for_leader(
@@ -137,10 +137,11 @@ impl Executor {
         let node = Arc::clone(&self.server.node);
         let Some(cluster) = &node.cluster else { return Ok(None) };
         if self.is_detached() {
-            return Err(End::HandedOver);
+            return Err(End::Forwarded);
         }
         transport.flush(self).await?;
-        let Ok(leader) = self.unless_killed(transport, tokio::time::timeout(LEADER_WAIT_MAX, cluster.led())).await?
+        let Ok(leader) =
+            self.unless_killed(transport, tokio::time::timeout(LEADER_WAIT_MAX, cluster.await_leader())).await?
         else {
             return Ok(Some(commands::Error::text(NO_LEADER)));
         };
@@ -149,7 +150,7 @@ impl Executor {
             // A request of another protocol has the whole transaction in it.
             _ if self.session.transaction.is_some() && self.origin == Origin::Resp => Err(End::Killed),
             Some(redirect) => Ok(Some(redirect)),
-            None => Err(End::HandedOver),
+            None => Err(End::Forwarded),
         }
     }
 
@@ -204,7 +205,7 @@ impl Executor {
     /// Waits for `what` as a blocking command does. Returns `None` if it did not come in time, or after CLIENT UNBLOCK.
     ///
     /// # Errors
-    /// `HandedOver`: what clients wait for happens on another node.
+    /// `Forwarded`: what clients wait for happens on another node.
     pub async fn wait_for<T>(
         &mut self,
         transport: &mut dyn Transport,
@@ -213,10 +214,10 @@ impl Executor {
     ) -> Result<Option<T>, End> {
         let (client, server) = (Arc::clone(&self.client), Arc::clone(&self.server));
         let waited = async {
-            if server.serves_waiting() {
+            if server.can_serve_waiters() {
                 Ok(tokio::time::timeout(limit, what).await.ok())
             } else {
-                Err(End::HandedOver)
+                Err(End::Forwarded)
             }
         };
         self.unless_killed(transport, client.blocked(waited)).await?.unwrap_or(Ok(None))
@@ -232,7 +233,7 @@ impl Executor {
     ) -> Result<bool, End> {
         let (client, server) = (Arc::clone(&self.client), Arc::clone(&self.server));
         let waited = async {
-            let may_wait = 0 < timeout_ms || server.serves_waiting();
+            let may_wait = 0 < timeout_ms || server.can_serve_waiters();
             if may_wait { Ok(within(timeout_ms, what).await) } else { Err(End::Killed) }
         };
         match self.unless_killed(transport, client.blocked(waited)).await? {
@@ -303,7 +304,7 @@ impl Executor {
                 self.unless_killed(transport, tokio::time::sleep(Duration::from_millis(duration_ms))).await?;
                 Reply::new(&mut self.out, self.session.protocol).ok();
             }
-            Await::Leader => return Err(End::HandedOver),
+            Await::Leader => return Err(End::Forwarded),
             Await::AtLevel(_) => unreachable!("`execute` runs the command at that level"),
             Await::Cluster(request) => {
                 let changed = self.unless_killed(transport, cluster::change(&server, request)).await?;
@@ -311,7 +312,7 @@ impl Executor {
                 self.begin_turn();
                 match changed {
                     Ok(Changed::Done) => Reply::new(&mut self.out, self.session.protocol).ok(),
-                    Ok(Changed::Elsewhere) => return Err(End::HandedOver),
+                    Ok(Changed::Elsewhere) => return Err(End::Forwarded),
                     Err(error) => self.reply_error(&error),
                 }
             }
@@ -327,19 +328,19 @@ impl Executor {
     /// Waits until the client that changes a key has run the waiting command. Then takes over its reply.
     ///
     /// # Errors
-    /// `HandedOver`: keys change on another node, which must run the command.
+    /// `Forwarded`: keys change on another node, which must run the command.
     async fn wait_for_keys(&mut self, waiter: &Waiter, transport: &mut dyn Transport) -> Result<(), End> {
         let (client, server) = (Arc::clone(&self.client), Arc::clone(&self.server));
         let is_detached = self.is_detached();
         let served = async {
-            if !server.serves_waiting() {
-                return Err(End::HandedOver);
+            if !server.can_serve_waiters() {
+                return Err(End::Forwarded);
             }
             tokio::select! {
                 biased;
                 outcome = within(waiter.timeout_ms(), waiter.served()) => Ok(outcome),
                 // Registered connections are closed instead.
-                () = server.deposed(), if is_detached => Err(End::HandedOver),
+                () = server.await_leadership_loss(), if is_detached => Err(End::Forwarded),
             }
         };
         let ended = self.unless_killed(transport, client.blocked(served)).await?;

@@ -13,18 +13,18 @@ use tokio::time::Instant;
 pub(crate) const TURN_BYTES_MAX: usize = 256 << 10;
 
 /// How slowly an HTTP or S3 client may send and receive.
-pub const PACE: Pace = Pace { grace: Duration::from_secs(30), bytes_per_second_min: 4 << 10 };
+pub const CLIENT_MIN_RATE: MinRate = MinRate { grace: Duration::from_secs(30), bytes_per_second_min: 4 << 10 };
 
 /// How slowly a client may send or receive.
 #[derive(Clone, Copy, Debug)]
-pub struct Pace {
+pub struct MinRate {
     /// Time before the rate counts, and the longest time without any byte.
     pub grace: Duration,
     /// The lowest average rate after that time, in bytes per second.
     pub bytes_per_second_min: u64,
 }
 
-impl Pace {
+impl MinRate {
     /// By when a transfer that began at `begun` and has reached `bytes` must continue. A fast start, for example into
     /// the system's buffers, does not allow a longer pause later.
     pub fn deadline(self, begun: Instant, bytes: usize) -> Instant {
@@ -37,7 +37,7 @@ pub(super) async fn send_bytes(
     client: &Client,
     stream: &mut (impl AsyncWrite + Unpin),
     bytes: &[u8],
-    pace: Pace,
+    min_rate: MinRate,
 ) -> Result<(), End> {
     let (mut sent, mut is_flushed) = (0, false);
     let mut turn_end = TURN_BYTES_MAX;
@@ -67,7 +67,7 @@ pub(super) async fn send_bytes(
                     }
                 }
             }
-            Some(begun) => match tokio::time::timeout_at(pace.deadline(begun, sent), writing).await {
+            Some(begun) => match tokio::time::timeout_at(min_rate.deadline(begun, sent), writing).await {
                 Ok(written) => written,
                 Err(_) => return Err(End::TooSlow),
             },
@@ -147,7 +147,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_killed_client_ends_a_blocked_send() {
-        let pace = Pace { grace: Duration::from_hours(1), bytes_per_second_min: 1 };
+        let min_rate = MinRate { grace: Duration::from_hours(1), bytes_per_second_min: 1 };
         // Either everything was taken but held back, or only a part was taken.
         for room in [3, 2] {
             let registry = ClientRegistry::new();
@@ -155,7 +155,7 @@ mod tests {
             let (mut stream, woken) = (HoldsBack(room), Arc::new(Woken::default()));
             let waker = Waker::from(Arc::clone(&woken));
             let mut ctx = Context::from_waker(&waker);
-            let mut sending = pin!(send_bytes(&client, &mut stream, b"abc", pace));
+            let mut sending = pin!(send_bytes(&client, &mut stream, b"abc", min_rate));
             assert!(sending.as_mut().poll(&mut ctx).is_pending());
             assert!(!woken.0.load(Ordering::SeqCst) && client.kill() && woken.0.load(Ordering::SeqCst), "{room}");
             assert!(matches!(sending.as_mut().poll(&mut ctx), Poll::Ready(Err(End::Killed))), "{room}");
@@ -166,11 +166,11 @@ mod tests {
 
     #[test]
     fn a_fast_start_allows_no_longer_pause() {
-        let pace = Pace { grace: Duration::from_secs(30), bytes_per_second_min: 4096 };
+        let min_rate = MinRate { grace: Duration::from_secs(30), bytes_per_second_min: 4096 };
         let begun = Instant::now();
-        let still = pace.deadline(begun, 64 << 20);
-        assert!(still <= Instant::now() + pace.grace && begun + pace.grace <= still);
+        let still = min_rate.deadline(begun, 64 << 20);
+        assert!(still <= Instant::now() + min_rate.grace && begun + min_rate.grace <= still);
         let long_ago = begun.checked_sub(Duration::from_mins(1)).expect("the machine runs for that long");
-        assert_eq!(pace.deadline(long_ago, 31 * 4096), long_ago + Duration::from_secs(61));
+        assert_eq!(min_rate.deadline(long_ago, 31 * 4096), long_ago + Duration::from_secs(61));
     }
 }

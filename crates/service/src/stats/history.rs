@@ -84,7 +84,7 @@ fn rates(before: &Counted, now: &Counted) -> String {
 /// Takes samples for as long as the server runs.
 pub async fn record(server: Arc<Server>) {
     loop {
-        server.note_history();
+        server.record_history();
         tokio::time::sleep(INTERVAL).await;
     }
 }

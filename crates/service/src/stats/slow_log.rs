@@ -41,17 +41,17 @@ pub struct Figures {
 
 /// See the module's text.
 #[derive(Debug, Default)]
-pub struct RemarkableLog {
+pub struct SlowLog {
     entries: Mutex<Entries>,
 }
 
-impl RemarkableLog {
+impl SlowLog {
     /// Adds a command, and removes the oldest entries beyond `entries_max`.
     pub fn note(&self, figures: Figures, args: &Args<'_>, client: &Client, entries_max: usize) {
         self.note_as(figures, shortened(args), client, entries_max);
     }
 
-    /// As [`RemarkableLog::note`], with `args` as the log shows them.
+    /// As [`SlowLog::note`], with `args` as the log shows them.
     pub fn note_as(&self, figures: Figures, args: Vec<Vec<u8>>, client: &Client, entries_max: usize) {
         let Figures { measure, time_seconds, waits } = figures;
         let (address, name) = (client.address().to_owned(), client.name());
@@ -85,7 +85,7 @@ fn shortened_arg(args: &Args<'_>, index: usize, secrets: Secrets) -> Vec<u8> {
     [&arg[..ARG_BYTES_MAX], left_out.as_bytes()].concat()
 }
 
-impl CommandLog for RemarkableLog {
+impl CommandLog for SlowLog {
     fn entries(&self, count: Option<usize>) -> Vec<LogEntry> {
         self.entries.lock().list.iter().take(count.unwrap_or(usize::MAX)).cloned().collect()
     }
@@ -107,7 +107,7 @@ mod tests {
     use wire::args::Ranges;
     use wire::request::{Limits, Login, Parsed, RequestParser};
 
-    fn note(log: &RemarkableLog, command: &[&[u8]], entries_max: usize) {
+    fn note(log: &SlowLog, command: &[&[u8]], entries_max: usize) {
         let mut bytes = format!("*{}\r\n", command.len()).into_bytes();
         for arg in command {
             bytes.extend(format!("${}\r\n", arg.len()).into_bytes());
@@ -123,13 +123,13 @@ mod tests {
         log.note(figures, &ranges.args(&bytes), &client, entries_max);
     }
 
-    fn newest(log: &RemarkableLog) -> Vec<Vec<u8>> {
+    fn newest(log: &SlowLog) -> Vec<Vec<u8>> {
         log.entries(Some(1)).remove(0).args
     }
 
     #[test]
     fn the_newest_entries_stay_and_numbers_grow_even_when_cleared() {
-        let log = RemarkableLog::default();
+        let log = SlowLog::default();
         for _ in 0..5 {
             note(&log, &[b"ping"], 3);
         }
@@ -144,7 +144,7 @@ mod tests {
 
     #[test]
     fn long_commands_are_shortened_as_redis_does() {
-        let log = RemarkableLog::default();
+        let log = SlowLog::default();
         note(&log, &[&b"mget"[..]; 32], 9);
         assert_eq!(newest(&log).len(), 32);
         note(&log, &[&b"mget"[..]; 33], 9);
@@ -157,7 +157,7 @@ mod tests {
 
     #[test]
     fn passwords_do_not_enter_a_log() {
-        let log = RemarkableLog::default();
+        let log = SlowLog::default();
         note(&log, &[b"CONFIG", b"SET", b"maxmemory", b"1", b"requirepass", b"hush"], 9);
         assert_eq!(newest(&log)[3..], [&b"1"[..], b"requirepass", b"(redacted)"]);
         note(&log, &[b"ACL", b"SETUSER", b"bob", b"on", b">hush"], 9);

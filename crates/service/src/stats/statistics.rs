@@ -21,7 +21,7 @@ use self::queues::QueueCounts;
 use crate::clients::{self, Client};
 use crate::stats::distribution::bucket_of;
 use crate::stats::latency_monitor::LatencyMonitor;
-use crate::stats::slow_log::{Figures, RemarkableLog};
+use crate::stats::slow_log::{Figures, SlowLog};
 use base::{Wait, Waits};
 use commands::Flags;
 use commands::engine::host::LogKind;
@@ -98,7 +98,7 @@ pub struct Statistics {
     shards: [OnceLock<Shard>; SHARD_COUNT],
     errors: Mutex<BTreeMap<String, u64>>,
     baseline: Mutex<Totals>,
-    logs: [RemarkableLog; LOG_COUNT],
+    logs: [SlowLog; LOG_COUNT],
     spikes: LatencyMonitor,
     /// What happened to jobs.
     pub queues: QueueCounts,
@@ -138,7 +138,7 @@ impl Statistics {
             shards: std::array::from_fn(|_| OnceLock::new()),
             errors: Mutex::new(BTreeMap::new()),
             baseline: Mutex::new(Totals::zero()),
-            logs: std::array::from_fn(|_| RemarkableLog::default()),
+            logs: std::array::from_fn(|_| SlowLog::default()),
             spikes: LatencyMonitor::default(),
             queues: QueueCounts::default(),
             settings: Arc::clone(settings),
@@ -319,7 +319,7 @@ impl Statistics {
     }
 
     /// One of the logs of slow and large commands.
-    pub fn log(&self, kind: LogKind) -> &RemarkableLog {
+    pub fn log(&self, kind: LogKind) -> &SlowLog {
         &self.logs[kind as usize]
     }
 

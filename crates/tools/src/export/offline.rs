@@ -30,7 +30,7 @@ impl Served {
     /// Starts the server and waits until it serves the data. The scratch copy is made in `work_dir`.
     pub fn start(settings: &Settings, work_dir: &Path) -> Result<Served, String> {
         let data_dir = settings.data_dir();
-        let disk = data_dir::existing(&data_dir).map_err(|error| data_dir::told(&error, &data_dir))?;
+        let disk = data_dir::existing(&data_dir).map_err(|error| data_dir::describe_error(&error, &data_dir))?;
         if let Some(held) = inspect::holder(&*disk) {
             return Err(format!("{held}; without --data-dir, `larder export` asks that server"));
         }
@@ -48,7 +48,7 @@ impl Served {
         }
         let rescued = data_dir::existing(scratch.path())
             .and_then(|copy| node::cluster::files::rescue(&copy, &RealEntropy))
-            .map_err(|error| data_dir::told(&error, &data_dir))?;
+            .map_err(|error| data_dir::describe_error(&error, &data_dir))?;
         let mut served = Served::spawn(settings, scratch, rescued.is_some()).map_err(|error| error.to_string())?;
         // A member refuses commands until it has elected itself.
         while served.connect().and_then(|mut connection| connection.ask(&[b"DBSIZE"])).is_err() {

@@ -75,7 +75,7 @@ impl fmt::Display for Failure {
         match self {
             Failure::Source { path, what } => write!(f, "{} {what}", path.display()),
             Failure::Refused(why) | Failure::Target(why) => f.write_str(why),
-            Failure::Open { data_dir, error } => f.write_str(&data_dir::told(error, data_dir)),
+            Failure::Open { data_dir, error } => f.write_str(&data_dir::describe_error(error, data_dir)),
             Failure::NoSpace => f.write_str("the data directory's device is full"),
         }
     }

@@ -71,7 +71,7 @@ fn unusable(path: &Path, why: impl Display) -> String {
 }
 
 fn read(path: &Path) -> Result<Vec<u8>, String> {
-    std::fs::read(path).map(|contents| pem_file::straightened(&contents)).map_err(|error| unusable(path, error))
+    std::fs::read(path).map(|contents| pem_file::normalize(&contents)).map_err(|error| unusable(path, error))
 }
 
 fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, String> {

@@ -30,8 +30,8 @@ use base::number::parse_u64;
 use commands::blobs::INLINE_BYTES_MAX;
 use commands::blobs::record::is_property;
 use md5::{Digest, Md5};
-use service::blob_io::opened::{Opened, elements, number};
-use service::blob_io::receiving::{self, Receiving, aside};
+use service::blob_io::blob_info::{BlobInfo, elements, number};
+use service::blob_io::upload::{self, BlobWriter, run_blocking};
 use service::blob_io::{ReadError, Unnamed};
 use service::executor::{CallError, ErrorCode, OrEnded};
 use std::io;
@@ -136,7 +136,7 @@ fn put_options(place: BlobPlace<'_>, visit: &mut Visit<'_>) {
 }
 
 /// As [`put_options`]. Without any properties in the headers, the copy has those of its source.
-fn put_options_of_copy(place: BlobPlace<'_>, visit: &mut Visit<'_>, source: &Opened) {
+fn put_options_of_copy(place: BlobPlace<'_>, visit: &mut Visit<'_>, source: &BlobInfo) {
     put_conditions(place, visit);
     if place.is_native && put_properties(visit) {
         return;
@@ -245,9 +245,9 @@ async fn receive(
     keeps: bool,
 ) -> Result<(Vec<Unnamed>, Option<Broken>), Failed> {
     let wanted = md5_wanted(visit)?;
-    let _place = receiving::let_in().await;
+    let _place = upload::acquire_upload_permit().await;
     incoming.begin_anew();
-    let mut receiving = Receiving::new(visit.executor.server(), wanted.map(|_| Md5::new()));
+    let mut receiving = BlobWriter::new(visit.executor.server(), wanted.map(|_| Md5::new()));
     if let Err(error) = receiving.begin(incoming.length()).await {
         return Err(unwritable(visit, &error));
     }
@@ -260,7 +260,7 @@ async fn receive(
             Err(stopped @ (Broken::Gone(_) | Broken::TooSlow)) if keeps => end = Some(stopped),
             Err(other) => {
                 let failed = broken(visit, other);
-                aside(move || drop(receiving)).await;
+                run_blocking(move || drop(receiving)).await;
                 return Err(failed);
             }
         }
@@ -272,13 +272,13 @@ async fn receive(
         Ok(()) => {
             let (pieces, md5) = receiving.into_parts();
             if end.is_none() && md5.map(|md5| <[u8; 16]>::from(md5.finalize())) != wanted {
-                aside(move || drop(pieces)).await;
+                run_blocking(move || drop(pieces)).await;
                 return Err(fail(visit, 400, WRONG_MD5));
             }
             Ok((pieces, end))
         }
         Err(error) => {
-            aside(move || drop(receiving)).await;
+            run_blocking(move || drop(receiving)).await;
             Err(unwritable(visit, &error))
         }
     }
@@ -402,7 +402,7 @@ async fn name(
     place: BlobPlace<'_>,
     visit: &mut Visit<'_>,
     pieces: Vec<Unnamed>,
-    source: Option<&Opened>,
+    source: Option<&BlobInfo>,
 ) -> Result<(), Failed> {
     let Some(id) = visit.executor.server().blob_io().offer(pieces).await else {
         return Err(fail(visit, 503, TOO_MANY));
@@ -433,7 +433,7 @@ async fn commit(
     place: BlobPlace<'_>,
     visit: &mut Visit<'_>,
     upload: &[u8],
-    source: Option<&Opened>,
+    source: Option<&BlobInfo>,
 ) -> Result<(), CallError> {
     if !begin(place, visit, b"COMMIT") {
         return Ok(());
@@ -481,7 +481,7 @@ async fn put_part(
     let sender = PartSender::of(upload);
     let (pieces, mut end) = receive(visit, incoming, &[], true).await?;
     if let Some(end) = end.take_if(|_| !sender.is_alone()) {
-        aside(move || drop(pieces)).await;
+        run_blocking(move || drop(pieces)).await;
         return Err(broken(visit, end));
     }
     let pieces: Vec<Unnamed> = pieces.into_iter().filter(|piece| piece.bytes() > 0).collect();
@@ -587,7 +587,7 @@ async fn delete_upload(place: BlobPlace<'_>, visit: &mut Visit<'_>, upload: &[u8
 }
 
 /// Writes the headers of an answer with this blob.
-fn put_headers(visit: &mut Visit<'_>, blob: &Opened) {
+fn put_headers(visit: &mut Visit<'_>, blob: &BlobInfo) {
     let mut modified = Vec::new();
     put_date(blob.modified_ms.div_euclid(1_000), &mut modified);
     visit.answer.header("etag", &blob.etag).header("last-modified", modified).lines("accept-ranges: bytes\r\n");
@@ -659,18 +659,18 @@ async fn send(place: BlobPlace<'_>, visit: &mut Visit<'_>) -> Result<(), CallErr
     Ok(())
 }
 
-async fn open(place: BlobPlace<'_>, visit: &mut Visit<'_>) -> Result<Option<Opened>, CallError> {
+async fn open(place: BlobPlace<'_>, visit: &mut Visit<'_>) -> Result<Option<BlobInfo>, CallError> {
     if begin(place, visit, b"OPEN") { opened(visit).await } else { Ok(None) }
 }
 
 /// Runs the BLOB OPEN that was begun.
-async fn opened(visit: &mut Visit<'_>) -> Result<Option<Opened>, CallError> {
+async fn opened(visit: &mut Visit<'_>) -> Result<Option<BlobInfo>, CallError> {
     let reply = visit.execute().await?;
-    Ok(Some(Opened::of(&Value::of_reply(&visit.executor.replies()[reply]))))
+    Ok(Some(BlobInfo::of(&Value::of_reply(&visit.executor.replies()[reply]))))
 }
 
 /// The part of a blob that the request wants. `None` if there is no such part; the answer says so.
-fn part_of(visit: &mut Visit<'_>, blob: &Opened) -> Option<Range<u64>> {
+fn part_of(visit: &mut Visit<'_>, blob: &BlobInfo) -> Option<Range<u64>> {
     let is_current = visit.request.header("if-range").is_none_or(|known| known == blob.etag.as_bytes());
     let has_ranges = visit.request.method == Method::Get && is_current;
     let Some(range) = visit.request.header("range").filter(|_| has_ranges).and_then(range_of) else {

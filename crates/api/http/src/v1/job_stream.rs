@@ -26,7 +26,7 @@ use base::number::parse_i64;
 use commands::queues::NOTE_BYTES_MAX;
 use keyspace::queue::JobNumber;
 use service::executor::{CallError, Executor, OrEnded, may};
-use service::socket::{End, Pace, Socket};
+use service::socket::{End, MinRate, Socket};
 use std::collections::BTreeSet;
 use std::convert::Infallible;
 use std::future::pending;
@@ -107,7 +107,7 @@ fn read(found: RouteMatch, visit: &mut Visit<'_>) -> Result<JobStream, Wrong> {
 }
 
 /// Sends jobs until the connection ends. The head of the answer has been sent.
-pub async fn serve(executor: &mut Executor, socket: &mut Socket, stream: &JobStream, pace: Pace) -> End {
+pub async fn serve(executor: &mut Executor, socket: &mut Socket, stream: &JobStream, pace: MinRate) -> End {
     let mut given = Given { jobs: Vec::new(), ended: JoinSet::new(), looked_at: Instant::now() };
     match give(executor, socket, stream, &mut given, pace).await {
         Ok(never) => match never {},
@@ -130,7 +130,7 @@ async fn give(
     socket: &mut Socket,
     stream: &JobStream,
     given: &mut Given,
-    pace: Pace,
+    pace: MinRate,
 ) -> Result<Infallible, End> {
     let mut jobs = given.resume(executor, socket, stream).await?;
     let mut sent_at = Instant::now();

@@ -83,9 +83,9 @@ pub async fn get(found: RouteMatch, visit: &mut Visit<'_>) -> Result<(), CallErr
         return Err(ErrorReply::new(renamed_refusal(b"GETVER").reply()).into());
     };
     visit.arguments.add(b"MEDIATYPE");
-    visit.executor.keep_apart(true);
+    visit.executor.share_large_replies(true);
     let reply = pin!(visit.executor.execute_resolved(visit.arguments.args(), getver, visit.socket)).await?;
-    let apart = visit.executor.take_apart();
+    let apart = visit.executor.take_shared_reply();
     match versioned(visit.executor.replies(), reply, apart) {
         Some(found) => answer(visit, found),
         None => _ = refuse(visit.answer, 404, "there is no such key"),

@@ -10,7 +10,7 @@ use crate::incoming::Incoming;
 use crate::v1::blobs::{self, BlobPlace};
 use md5::{Digest, Md5};
 use parking_lot::Mutex;
-use service::blob_io::receiving::aside;
+use service::blob_io::upload::run_blocking;
 use service::blob_io::{Unnamed, random_id};
 use service::executor::CallError;
 use std::collections::BTreeMap;
@@ -81,7 +81,7 @@ pub(super) async fn put(key: &[u8], visit: &mut Visit<'_>, incoming: &mut Incomi
             None => Some(files),
         }
     };
-    aside(move || drop(replaced)).await;
+    run_blocking(move || drop(replaced)).await;
     visit.answer.status(200);
     Ok(())
 }

@@ -39,7 +39,7 @@ pub async fn replay(server: Arc<Server>, compat: Arc<Seeds>) {
     loop {
         compat.binlog.left.notified().await;
         // In a cluster only the leader does this.
-        let passed = if server.is_away() { Ok(Replayed::Partly) } else { replay_once(&server, &compat).await };
+        let passed = if server.must_forward() { Ok(Replayed::Partly) } else { replay_once(&server, &compat).await };
         if let Err(end) = &passed {
             tracing::warn!(?end, "hustdb's binlog was left half-way; it is gone over again");
         }

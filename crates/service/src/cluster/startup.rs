@@ -11,9 +11,9 @@
 use super::address::{Address, PORT_DEFAULT, host_and_port, joined};
 use super::copy;
 use super::handshake::Credentials;
-use super::joining::{self, Newcomer};
-use super::lines::Lines;
+use super::join::{self, JoinRequest};
 use super::removal;
+use super::runtime::PeerRuntime;
 use crate::data_dir;
 use crate::listener::{self, Unavailable};
 use crate::live_settings::memory_limit;
@@ -49,7 +49,7 @@ pub struct Membership {
     pub(super) sockets: Vec<(SocketAddr, Socket)>,
     /// The address of this node.
     pub(super) own: Address,
-    pub(super) lines: Lines,
+    pub(super) peer_runtime: PeerRuntime,
 }
 
 impl Membership {
@@ -60,7 +60,7 @@ impl Membership {
 }
 
 /// A node ready to serve.
-pub struct Opened {
+pub struct OpenedNode {
     /// The node.
     pub node: Node,
     /// `None` for a single node.
@@ -71,16 +71,16 @@ pub struct Opened {
 ///
 /// # Errors
 /// The exit status. The log says why.
-pub fn open(settings: &Settings, runtime: &Runtime, tls: &Arc<Tls>) -> Result<Opened, Exit> {
+pub fn open(settings: &Settings, runtime: &Runtime, tls: &Arc<Tls>) -> Result<OpenedNode, Exit> {
     let tls = tls::is_between_nodes(settings).then(|| Arc::clone(tls));
     let data_dir = settings.data_dir();
     let refused = |error: &node::OpenError| directory_refused(error, settings);
     data_dir::create(&data_dir).map_err(|error| refused(&error))?;
-    if let Some(held) = data_dir::holder(&data_dir) {
+    if let Some(held) = data_dir::lock_holder(&data_dir) {
         return Err(refused(&node::OpenError::Lock(held)));
     }
-    copy::take_over(&data_dir).map_err(|error| failed(&error))?;
-    if removal::is_noted(&data_dir) {
+    copy::install(&data_dir).map_err(|error| failed(&error))?;
+    if removal::is_marked(&data_dir) {
         tracing::error!("{}: {}", data_dir.display(), removal::ADVICE);
         return Err(Exit::Usage);
     }
@@ -88,7 +88,7 @@ pub fn open(settings: &Settings, runtime: &Runtime, tls: &Arc<Tls>) -> Result<Op
     let (port, join) = (settings.number(PORT) as u16, settings.text(JOIN));
     if known.is_none() && port == 0 && join.is_empty() {
         let node = open_node(settings, memory_limit(settings)).map_err(|error| refused(&error))?;
-        return Ok(Opened { node, membership: None });
+        return Ok(OpenedNode { node, membership: None });
     }
     let own = own_address(settings, port, known.as_ref());
     if ADDRESS_BYTES_MAX < own.to_string().len() {
@@ -116,9 +116,9 @@ pub fn open(settings: &Settings, runtime: &Runtime, tls: &Arc<Tls>) -> Result<Op
     // The secret gives access to all data, and more people read the log than may have that.
     let command = join_command(settings, &own.host, own.port, "SECRET");
     tracing::info!("to add a node: {command} (`larder cluster add` prints it with the secret)");
-    let lines = Lines::start().map_err(|error| failed(&error))?;
-    let membership = Membership { credentials: Credentials::new(&secret, tls), sockets, own, lines };
-    Ok(Opened { node, membership: Some(membership) })
+    let peer_runtime = PeerRuntime::start().map_err(|error| failed(&error))?;
+    let membership = Membership { credentials: Credentials::new(&secret, tls), sockets, own, peer_runtime };
+    Ok(OpenedNode { node, membership: Some(membership) })
 }
 
 /// The command that starts a new member. Words in capitals are for the user to replace. If `host` is empty, it has the name
@@ -204,15 +204,15 @@ fn join_cluster(
             "`join` needs the cluster's secret in `cluster-secret`: `larder cluster add` on {host} prints the whole command"
         )));
     }
-    keep_secret(data_dir, &secret).map_err(|error| failed(&error))?;
-    let newcomer = Newcomer { host: Some(own.host.clone()).filter(|host| !host.is_empty()), ports: own };
+    save_secret(data_dir, &secret).map_err(|error| failed(&error))?;
+    let request = JoinRequest { host: Some(own.host.clone()).filter(|host| !host.is_empty()), ports: own };
     let credentials = Credentials::new(&secret, tls);
-    let joining = joining::join(data_dir, &credentials, (&host, port), &newcomer);
+    let joining = join::join(data_dir, &credentials, (&host, port), &request);
     runtime.block_on(joining).map_err(|error| {
         tracing::error!("cannot join the cluster of {}: {error}", joined(&host, port));
         Exit::Failed
     })?;
-    copy::take_over(data_dir).map_err(|error| failed(&error)).map(drop)
+    copy::install(data_dir).map_err(|error| failed(&error)).map(drop)
 }
 
 /// The secret in the settings or in the directory. If there is none, a new one is made.
@@ -233,12 +233,12 @@ fn secret(settings: &Settings, data_dir: &Path) -> io::Result<String> {
         }
     };
     if secret != kept {
-        keep_secret(data_dir, &secret)?;
+        save_secret(data_dir, &secret)?;
     }
     Ok(secret)
 }
 
-fn keep_secret(data_dir: &Path, secret: &str) -> io::Result<()> {
+fn save_secret(data_dir: &Path, secret: &str) -> io::Result<()> {
     let path = data_dir.join(SECRET_FILE);
     let mut file = fs::OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(path)?;
     writeln!(file, "{secret}")?;

@@ -5,7 +5,7 @@
 //! time, and after each part everything else that is ready comes first.
 //!
 //! Deliberately not here: the first part of a download, which is all that most blobs have; uploads over S3, whose bytes `hyper` copies;
-//! bodies that are arguments of commands; and checksums of uploads, which have threads of their own (`receiving.rs`).
+//! bodies that are arguments of commands; and checksums of uploads, which have threads of their own (`upload.rs`).
 
 use std::future::poll_fn;
 use std::pin::pin;
@@ -22,7 +22,7 @@ static TURNS: LazyLock<Turns> =
 const WAIT_MAX: Duration = Duration::from_millis(100);
 
 /// Runs `work`, which copies a part of a body, and waits for it. A transfer that waits for its client or for the disk has no turn.
-pub async fn in_turn<R>(work: impl Future<Output = R>) -> R {
+pub async fn throttled<R>(work: impl Future<Output = R>) -> R {
     TURNS.run(work).await
 }
 

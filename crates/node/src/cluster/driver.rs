@@ -2,9 +2,9 @@
 //!
 //! Deliberately not on this thread: syncing, applying and sending, which may take long. Heartbeats must not wait for them.
 
-use super::applying::Job;
-use super::room::Room;
-use super::watching::{Asked, Watch};
+use super::applier::Job;
+use super::disk_full::DiskFullWatch;
+use super::status::{CopiesRequest, StatusPublisher};
 use super::{Cluster, View};
 use crate::node::Node;
 use base::Version;
@@ -23,98 +23,103 @@ const HANDOVER_NS_MAX: u64 = 100_000_000;
 const COMMANDS_TIME_MAX: Duration = Duration::from_nanos(HANDOVER_NS_MAX / 2);
 
 /// What the driver's thread is told.
-pub(super) enum Told {
-    Happened(Event),
+pub(super) enum Message {
+    Event(Event),
     /// The journal has grown, and somebody waits for it to be committed.
-    Grown,
+    JournalGrew,
     /// Something asked for by a person, who wants to know whether it was refused.
-    Asked(Event, mpsc::SyncSender<Result<(), Refused>>),
-    Look(mpsc::SyncSender<View>),
+    Request(Event, mpsc::SyncSender<Result<(), Refused>>),
+    View(mpsc::SyncSender<View>),
     /// A client waits until other members have a write.
-    Copies(Asked),
+    AwaitCopies(CopiesRequest),
     /// This node takes no further part until it is opened again. The answer is the end of its log.
-    Leave(mpsc::SyncSender<LogEnd>),
+    Withdraw(mpsc::SyncSender<LogEnd>),
     Stop,
 }
 
 /// See the module's text.
-pub(super) fn run(node: &Arc<Node>, mut driver: Driver, told: &mpsc::Receiver<Told>, syncs: mpsc::Sender<Position>) {
+pub(super) fn run(
+    node: &Arc<Node>,
+    mut driver: Driver,
+    messages: &mpsc::Receiver<Message>,
+    syncs: mpsc::Sender<Position>,
+) {
     let cluster = node.cluster.as_ref().expect("only members have a driver");
-    let driving = Driving { node, cluster, syncs, is_held_up: Cell::new(false) };
+    let thread = DriverThread { node, cluster, syncs, is_transfer_blocked: Cell::new(false) };
     let tick = Duration::from_nanos(driver.tick_ns());
     // Before the others hear from this node.
     let mut lacks_pieces = node.blobs.store.wanted_count() != Some(0);
     drop(driver.step(env::monotonic_ns(), Event::Pieces { lacks: lacks_pieces }));
-    if driving.act(&mut driver).is_err() {
+    if thread.perform_all(&mut driver).is_err() {
         return;
     }
-    let (mut looked, mut room) = (Instant::now(), Room::default());
-    let mut watch = Watch::new(env::monotonic_ns());
+    let (mut last_tick, mut disk_full) = (Instant::now(), DiskFullWatch::default());
+    let mut publisher = StatusPublisher::new(env::monotonic_ns());
     loop {
-        watch.look(cluster, &driver, env::monotonic_ns());
-        if tick <= looked.elapsed() {
-            looked = Instant::now();
+        publisher.update(cluster, &driver, env::monotonic_ns());
+        if tick <= last_tick.elapsed() {
+            last_tick = Instant::now();
             // Writers that nobody waits for (CLIENT REPLY OFF) are replicated at the next tick, whatever else happens.
             if cluster.serves() {
-                cluster.tell_growth();
+                cluster.notify_growth();
             }
             let lacks = node.blobs.store.wanted_count() != Some(0);
             let changed = (lacks != lacks_pieces).then_some(Event::Pieces { lacks });
             lacks_pieces = lacks;
-            if let Some(event) = changed.or_else(|| room.look(node, || view(&driver))) {
-                driving.note_transfer(&event);
+            if let Some(event) = changed.or_else(|| disk_full.poll(node, || view(&driver))) {
+                thread.record_transfer(&event);
                 if let Err(refused) = driver.step(env::monotonic_ns(), event) {
                     tracing::warn!(%refused, "cluster");
                 }
-                if driving.act(&mut driver).is_err() {
+                if thread.perform_all(&mut driver).is_err() {
                     return;
                 }
-                driving.is_held_up.set(false);
+                thread.is_transfer_blocked.set(false);
             }
         }
-        let event = match told.recv_timeout(tick) {
-            Ok(Told::Happened(event)) => event,
-            Ok(Told::Grown) => {
+        let event = match messages.recv_timeout(tick) {
+            Ok(Message::Event(event)) => event,
+            Ok(Message::JournalGrew) => {
                 // Before the journal's end is read, so that who appends from now on tells again.
                 cluster.has_grown.store(false, Ordering::Release);
                 Event::Journaled { end: node.journal.effects_end() }
             }
-            Ok(Told::Asked(Event::Transfer { .. }, answer)) if cluster.around().has_long_script() => {
-                let _ = answer.send(Err(Refused::Busy)); // Who asked may have given up.
+            Ok(Message::Request(Event::Transfer { .. }, reply)) if cluster.hooks().has_long_script() => {
+                let _ = reply.send(Err(Refused::Busy)); // Who asked may have given up.
                 continue;
             }
-            Ok(Told::Asked(event, answer)) => {
-                driving.note_transfer(&event);
+            Ok(Message::Request(event, reply)) => {
+                thread.record_transfer(&event);
                 let result = driver.step(env::monotonic_ns(), event);
-                let acted = driving.act(&mut driver);
-                let result = if driving.is_held_up.take() { Err(Refused::Busy) } else { result };
+                let performed = thread.perform_all(&mut driver);
+                let result = if thread.is_transfer_blocked.take() { Err(Refused::Busy) } else { result };
                 // Who asked may have given up.
-                drop(answer.send(result));
-                if acted.is_err() {
+                drop(reply.send(result));
+                if performed.is_err() {
                     return;
                 }
                 continue;
             }
-            Ok(Told::Look(answer)) => {
-                drop(answer.send(view(&driver)));
+            Ok(Message::View(reply)) => {
+                drop(reply.send(view(&driver)));
                 continue;
             }
-            Ok(Told::Copies(asked)) => {
-                watch.ask(asked);
+            Ok(Message::AwaitCopies(request)) => {
+                publisher.add_request(request);
                 continue;
             }
-            Ok(Told::Leave(answer)) => {
+            Ok(Message::Withdraw(reply)) => {
                 // What was synced since is not acknowledged any more.
-                let _ = answer.send(driver.last()); // Who asked waits for it.
+                let _ = reply.send(driver.last()); // Who asked waits for it.
                 return;
             }
             Err(mpsc::RecvTimeoutError::Timeout) => Event::Time,
-            Ok(Told::Stop) | Err(mpsc::RecvTimeoutError::Disconnected) => return,
+            Ok(Message::Stop) | Err(mpsc::RecvTimeoutError::Disconnected) => return,
         };
         if let Err(refused) = driver.step(env::monotonic_ns(), event) {
             tracing::warn!(%refused, "cluster");
         }
-        if driving.act(&mut driver).is_err() {
+        if thread.perform_all(&mut driver).is_err() {
             return;
         }
     }
@@ -125,10 +130,10 @@ fn view(driver: &Driver) -> View {
 }
 
 /// The syncer's thread.
-pub(super) fn sync(node: &Node, asked: &mpsc::Receiver<Position>) {
+pub(super) fn sync(node: &Node, requests: &mpsc::Receiver<Position>) {
     let cluster = node.cluster.as_ref().expect("only members sync for others");
-    while let Ok(mut end) = asked.recv() {
-        while let Ok(later) = asked.try_recv() {
+    while let Ok(mut end) = requests.recv() {
+        while let Ok(later) = requests.try_recv() {
             end = end.max(later);
         }
         while node.journal.durable() < end {
@@ -140,7 +145,7 @@ pub(super) fn sync(node: &Node, asked: &mpsc::Receiver<Position>) {
                 std::thread::sleep(Duration::from_millis(journal::RETRY_MS));
             }
         }
-        cluster.tell(Told::Happened(Event::Synced { end: node.journal.durable() }));
+        cluster.send(Message::Event(Event::Synced { end: node.journal.durable() }));
     }
 }
 
@@ -153,24 +158,24 @@ impl From<journal::Error> for Stopped {
     }
 }
 
-struct Driving<'n> {
+struct DriverThread<'n> {
     node: &'n Arc<Node>,
     cluster: &'n Cluster,
     syncs: mpsc::Sender<Position>,
     /// A transfer was given up because a command did not end soon.
-    is_held_up: Cell<bool>,
+    is_transfer_blocked: Cell<bool>,
 }
 
 /// Closes the doors, as at the end of leadership.
 #[cfg(test)]
 pub(super) fn close(node: &Arc<Node>) {
     let cluster = node.cluster.as_ref().expect("only members have doors");
-    Driving { node, cluster, syncs: mpsc::channel().0, is_held_up: Cell::new(false) }.set_closed(true);
+    DriverThread { node, cluster, syncs: mpsc::channel().0, is_transfer_blocked: Cell::new(false) }.set_closed(true);
 }
 
-impl Driving<'_> {
+impl DriverThread<'_> {
     /// Does all that the driver asks for.
-    fn act(&self, driver: &mut Driver) -> Result<(), Stopped> {
+    fn perform_all(&self, driver: &mut Driver) -> Result<(), Stopped> {
         while let Some(action) = driver.next_action() {
             self.perform(driver, action)?;
         }
@@ -183,61 +188,61 @@ impl Driving<'_> {
             Action::SaveVote(vote) => self.save(VOTE_PATH, &vote.encode())?,
             Action::SaveMembers(members) => {
                 self.save(MEMBERS_PATH, &members.encode())?;
-                cluster.around().members_changed(&members);
+                cluster.hooks().members_changed(&members);
                 *cluster.members.lock() = members;
             }
             Action::Append(append) => driver.appended(append.write(&node.journal, node.clock.wall_ms())?),
             Action::Sync { end } => drop(self.syncs.send(end)),
-            Action::Send(frame) => cluster.around().send(frame),
+            Action::Send(frame) => cluster.hooks().send(frame),
             Action::Serve { term, raise } => self.serve(term, raise)?,
-            Action::Hold if !self.close_soon() => {
-                self.is_held_up.set(true);
+            Action::Hold if !self.try_close() => {
+                self.is_transfer_blocked.set(true);
                 driver.not_held();
             }
             Action::Hold => {
                 if cluster.gate.is_transfer_leased(env::monotonic_ns()) {
-                    cluster.gate.vouch();
+                    cluster.gate.mark_lease_held();
                 }
                 driver.stopped(node.journal.effects_end());
             }
             Action::Stop => {
-                cluster.around().end_scripts(true);
+                cluster.hooks().end_scripts(true);
                 self.set_closed(true);
-                cluster.around().end_scripts(false);
+                cluster.hooks().end_scripts(false);
                 // What is not committed yet may never be. An entry behind it decides it, or the state is loaded.
-                cluster.doubt.begin(cluster.gate.committed(), node.journal.effects_end());
+                cluster.uncommitted_tail.begin(cluster.gate.committed(), node.journal.effects_end());
                 node.blobs.store.end_era();
-                cluster.gate.end_reign();
-                cluster.around().end_serving();
+                cluster.gate.end_epoch();
+                cluster.hooks().end_serving();
                 tracing::info!("this node no longer leads");
                 driver.stopped(node.journal.effects_end());
             }
             Action::Follow { leader } => cluster.follow(leader),
             Action::Load { job, entries } => {
                 cluster.loads_wanted.fetch_add(1, Ordering::AcqRel);
-                cluster.note_drafts(|drafts| drafts.loads += 1);
+                cluster.update_drafts(|drafts| drafts.loads += 1);
                 drop(cluster.jobs.send(Job::Load { job, entries }));
             }
             Action::Apply { job, entries } => drop(cluster.jobs.send(Job::Apply { job, entries })),
             Action::Committed { end } => cluster.gate.commit(end),
             Action::Confirmed { read } => cluster.gate.confirm(read),
-            Action::GiveFiles { to } => cluster.around().offer_files(to),
-            Action::TakeCheckpoint => cluster.note_drafts(|drafts| drafts.may_take = true),
+            Action::GiveFiles { to } => cluster.hooks().offer_files(to),
+            Action::TakeCheckpoint => cluster.update_drafts(|drafts| drafts.may_take = true),
             Action::ForgetBefore { start } => {
                 cluster.log_start.store(start.to_raw(), Ordering::Release);
-                cluster.note_drafts(|drafts| drafts.may_forget = true);
+                cluster.update_drafts(|drafts| drafts.may_forget = true);
             }
-            Action::Removed => cluster.around().removed(),
+            Action::Removed => cluster.hooks().removed(),
         }
         Ok(())
     }
 
     /// Notes whether the lease will hold for as long as commands may run after a transfer has begun, which ends it.
-    fn note_transfer(&self, event: &Event) {
+    fn record_transfer(&self, event: &Event) {
         if matches!(event, Event::Transfer { .. }) {
             let now_ns = env::monotonic_ns();
             let is_leased = self.cluster.lease.holds(now_ns + HANDOVER_NS_MAX);
-            self.cluster.gate.note_transfer(if is_leased { now_ns + HANDOVER_NS_MAX } else { 0 });
+            self.cluster.gate.record_transfer(if is_leased { now_ns + HANDOVER_NS_MAX } else { 0 });
         }
     }
 
@@ -263,7 +268,7 @@ impl Driving<'_> {
 
     /// Closes all partitions at one moment, in which no command runs. Returns false if that does not come soon: then nothing has
     /// changed.
-    fn close_soon(&self) -> bool {
+    fn try_close(&self) -> bool {
         let (node, cluster, begun) = (self.node, self.cluster, Instant::now());
         let lock = |id| node.keyspace.lock_within(id, COMMANDS_TIME_MAX.saturating_sub(begun.elapsed()));
         let partitions: Option<Vec<_>> = node.keyspace.ids().map(lock).collect();
@@ -305,15 +310,15 @@ impl Driving<'_> {
             node.keyspace.follow_annotations();
         }
         if !cluster.gate.leader_epoch().leads() {
-            cluster.gate.begin_reign();
+            cluster.gate.begin_epoch();
         }
-        cluster.around().begin_serving();
+        cluster.hooks().begin_serving();
         cluster.gate.resume();
         self.set_closed(false);
         tracing::info!(term, "this node leads");
         // Who waited for a leader has one now.
         cluster.follow(Some(cluster.me));
-        cluster.tell_growth();
+        cluster.notify_growth();
         Ok(())
     }
 

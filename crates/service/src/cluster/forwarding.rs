@@ -17,8 +17,8 @@
 //! - A client that has not logged in is served only if both nodes allow that.
 
 use super::address::Address;
+use super::coordinator::Coordinator;
 use super::handshake::{self, Purpose};
-use super::steward::Steward;
 use crate::Server;
 use crate::executor::Executor;
 use crate::protocol::Accepted;
@@ -45,8 +45,8 @@ use wire::reply::Protocol;
 const HOPS_MAX: u8 = 4;
 const PART_BYTES_MAX: u32 = 1 << 30;
 /// How long a client waits for a reachable leader.
-const PATIENCE: Duration = Duration::from_secs(10);
-const RETRY: Duration = Duration::from_millis(50);
+const LEADER_WAIT_MAX: Duration = Duration::from_secs(10);
+const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 /// How long a former leader may be silent before its clients are disconnected, so that they reach the new one.
 const SILENCE_MAX: Duration = Duration::from_secs(1);
 
@@ -155,7 +155,7 @@ fn reply_mode(number: u8) -> Option<ReplyMode> {
 
 /// The state of a client that is passed on.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Handed {
+pub struct ForwardedClient {
     hops: u8,
     flags: u8,
     db: u8,
@@ -165,9 +165,9 @@ pub struct Handed {
     parts: [Vec<u8>; 6],
 }
 
-impl Handed {
+impl ForwardedClient {
     /// The state of a client that has sent `input` and has this `session`.
-    pub fn new(session: &Session, address: &str, input: &[u8]) -> Handed {
+    pub fn new(session: &Session, address: &str, input: &[u8]) -> ForwardedClient {
         let flags = [
             (AUTHENTICATED, session.is_authenticated),
             (NO_EVICT, session.no_evict),
@@ -176,7 +176,7 @@ impl Handed {
             (IMPORTS, session.imports),
         ];
         let is_anonymous = session.user.name() == DEFAULT_USER && session.user.user().is_open();
-        Handed {
+        ForwardedClient {
             hops: session.hops,
             flags: flags.into_iter().filter(|(_, is_set)| *is_set).map(|(flag, _)| flag).sum::<u8>()
                 | (session.level as u8) << LEVEL_SHIFT,
@@ -194,17 +194,18 @@ impl Handed {
         }
     }
 
-    /// As [`Handed::new`], for protocols whose credentials come with each request, or which have none. The client counts
+    /// As [`ForwardedClient::new`], for protocols whose credentials come with each request, or which have none. The client counts
     /// as authenticated if this node would serve it without credentials.
-    pub fn before_login(server: &Server, session: &Session, address: &str, input: &[u8]) -> Handed {
+    pub fn before_login(server: &Server, session: &Session, address: &str, input: &[u8]) -> ForwardedClient {
         let mut session = session.clone();
         session.reset(server.host().users());
-        Handed::new(&session, address, input)
+        ForwardedClient::new(&session, address, input)
     }
 
-    fn encode(&self, speaks: ClientProtocol) -> Vec<u8> {
+    fn encode(&self, client_protocol: ClientProtocol) -> Vec<u8> {
         let protocol = if self.is_resp3 { 3 } else { 2 };
-        let mut out = vec![self.hops + 1, speaks as u8, self.flags, self.db, protocol, number_of(self.replies)];
+        let mut out =
+            vec![self.hops + 1, client_protocol as u8, self.flags, self.db, protocol, number_of(self.replies)];
         for part in &self.parts {
             out.extend_from_slice(&(part.len() as u32).to_be_bytes());
             out.extend_from_slice(part);
@@ -212,13 +213,13 @@ impl Handed {
         out
     }
 
-    async fn read(stream: &mut (impl AsyncRead + Unpin)) -> io::Result<(Handed, Port)> {
-        let [hops, speaks, flags, db, protocol, replies] = {
+    async fn read(stream: &mut (impl AsyncRead + Unpin)) -> io::Result<(ForwardedClient, Port)> {
+        let [hops, client_protocol, flags, db, protocol, replies] = {
             let mut head = [0; 6];
             stream.read_exact(&mut head).await?;
             head
         };
-        let (_, speaks) = ClientProtocol::decode(speaks).ok_or(io::ErrorKind::InvalidData)?;
+        let (_, client_protocol) = ClientProtocol::decode(client_protocol).ok_or(io::ErrorKind::InvalidData)?;
         let mut parts: [Vec<u8>; 6] = Default::default();
         for part in &mut parts {
             let bytes = stream.read_u32().await?;
@@ -234,7 +235,7 @@ impl Handed {
             return Err(io::ErrorKind::InvalidData.into());
         }
         let replies = reply_mode(replies).ok_or(io::ErrorKind::InvalidData)?;
-        Ok((Handed { hops, flags, db, is_resp3: protocol == 3, replies, parts }, speaks))
+        Ok((ForwardedClient { hops, flags, db, is_resp3: protocol == 3, replies, parts }, client_protocol))
     }
 
     /// Prepares the session of a client whose credentials, if it has any, are in the forwarded bytes.
@@ -245,7 +246,7 @@ impl Handed {
         }
     }
 
-    /// As [`Handed::resume_before_login`]. AMQP maps unknown names to a default user without a password, which must not
+    /// As [`ForwardedClient::resume_before_login`]. AMQP maps unknown names to a default user without a password, which must not
     /// happen to a user of the other node.
     pub fn resume_amqp(&self, session: &mut Session) {
         self.resume_before_login(session);
@@ -296,45 +297,45 @@ async fn skip_amqp_start(upstream: &mut Stream) -> io::Result<()> {
 
 /// How passing a client on ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum HandOver {
+pub enum ForwardResult {
     /// The client or the other node has disconnected.
     Served,
     /// This node leads by now and must continue itself.
-    Stays,
+    BecameLeader,
     /// No leader could be reached in time.
-    Leaderless,
+    NoLeader,
 }
 
 /// Forwards a client of a protocol other than RESP to the leader. `input` is what the client has sent and has no response
 /// to yet.
-pub async fn forward(executor: &mut Executor, socket: &mut Socket, port: Port, input: &mut Vec<u8>) -> HandOver {
+pub async fn forward(executor: &mut Executor, socket: &mut Socket, port: Port, input: &mut Vec<u8>) -> ForwardResult {
     input.append(&mut socket.read_ahead);
-    let (speaks, address) = (ClientProtocol::of(port), socket.client.address());
-    let handed = match speaks {
-        ClientProtocol::Amqp => Handed::new(&executor.session, address, input),
-        _ => Handed::before_login(&executor.server, &executor.session, address, input),
+    let (client_protocol, address) = (ClientProtocol::of(port), socket.client.address());
+    let forwarded = match client_protocol {
+        ClientProtocol::Amqp => ForwardedClient::new(&executor.session, address, input),
+        _ => ForwardedClient::before_login(&executor.server, &executor.session, address, input),
     };
-    serve_elsewhere(&executor.server, socket, speaks, &handed).await
+    forward_to_leader(&executor.server, socket, client_protocol, &forwarded).await
 }
 
 /// Lets the leader serve a client, until one of them disconnects.
-pub(crate) async fn serve_elsewhere(
+pub(crate) async fn forward_to_leader(
     server: &Server,
     socket: &mut Socket,
-    speaks: ClientProtocol,
-    handed: &Handed,
-) -> HandOver {
+    client_protocol: ClientProtocol,
+    forwarded: &ForwardedClient,
+) -> ForwardResult {
     let Socket { stream, client, .. } = socket;
     let (Some(cluster), Some(credentials)) = (&server.node.cluster, server.cluster_credentials()) else {
-        return HandOver::Served;
+        return ForwardResult::Served;
     };
-    if HOPS_MAX <= handed.hops {
+    if HOPS_MAX <= forwarded.hops {
         tracing::debug!(client = client.id(), "a client was handed on too often; its connection ends");
-        return HandOver::Served;
+        return ForwardResult::Served;
     }
     let reached = async {
         loop {
-            let leader = cluster.led().await;
+            let leader = cluster.await_leader().await;
             if leader == cluster.me() {
                 return None;
             }
@@ -342,9 +343,9 @@ pub(crate) async fn serve_elsewhere(
                 let members = cluster.members();
                 let Address { host, port, .. } = members.get(leader)?.address.parse().ok()?;
                 let mut upstream = handshake::dial(&host, port, credentials, Purpose::Client).await.ok()?;
-                upstream.write_all(&handed.encode(speaks)).await.ok()?;
+                upstream.write_all(&forwarded.encode(client_protocol)).await.ok()?;
                 upstream.flush().await.ok()?;
-                if speaks == ClientProtocol::Amqp {
+                if client_protocol == ClientProtocol::Amqp {
                     skip_amqp_start(&mut upstream).await.ok()?;
                 }
                 Some(upstream)
@@ -353,36 +354,36 @@ pub(crate) async fn serve_elsewhere(
                 dialed = dialed => if let Some(upstream) = dialed {
                     return Some((leader, upstream));
                 },
-                _ = cluster.succeeded(leader) => {}
+                _ = cluster.await_new_leader(leader) => {}
             }
             // The leader may have just stopped, and another one may be elected soon.
-            tokio::time::sleep(RETRY).await;
+            tokio::time::sleep(RETRY_INTERVAL).await;
         }
     };
-    match tokio::time::timeout(PATIENCE, reached).await {
-        Ok(None) => HandOver::Stays,
-        Err(_) => HandOver::Leaderless,
+    match tokio::time::timeout(LEADER_WAIT_MAX, reached).await {
+        Ok(None) => ForwardResult::BecameLeader,
+        Err(_) => ForwardResult::NoLeader,
         Ok(Some((leader, upstream))) => {
             let killed = poll_fn(|ctx| if client.is_killed(ctx) { Poll::Ready(()) } else { Poll::Pending });
-            let heard = AtomicU64::new(0);
-            let mut upstream = Upstream { stream: upstream, heard: &heard };
+            let reads_count = AtomicU64::new(0);
+            let mut upstream = Upstream { stream: upstream, reads_count: &reads_count };
             tokio::select! {
                 _ = tokio::io::copy_bidirectional(stream, &mut upstream) => {}
                 () = killed => {}
-                () = abandoned(cluster, leader, &heard) => {}
+                () = await_silent_ex_leader(cluster, leader, &reads_count) => {}
             }
-            HandOver::Served
+            ForwardResult::Served
         }
     }
 }
 
 /// Returns when another member leads and `leader` says nothing any more. It may have vanished without a word, and many clients
 /// would wait for it for ever. If it is alive, it passes its clients on itself.
-async fn abandoned(cluster: &Cluster, leader: MemberId, heard: &AtomicU64) {
-    cluster.succeeded(leader).await;
+async fn await_silent_ex_leader(cluster: &Cluster, leader: MemberId, reads_count: &AtomicU64) {
+    cluster.await_new_leader(leader).await;
     let mut before = None;
     loop {
-        let now = heard.load(Ordering::Relaxed);
+        let now = reads_count.load(Ordering::Relaxed);
         if before.replace(now) == Some(now) {
             return;
         }
@@ -393,13 +394,13 @@ async fn abandoned(cluster: &Cluster, leader: MemberId, heard: &AtomicU64) {
 /// A connection to the leader that counts what comes from there.
 struct Upstream<'h> {
     stream: Stream,
-    heard: &'h AtomicU64,
+    reads_count: &'h AtomicU64,
 }
 
 impl AsyncRead for Upstream<'_> {
     fn poll_read(mut self: Pin<&mut Self>, ctx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         let read = Pin::new(&mut self.stream).poll_read(ctx, buf);
-        self.heard.fetch_add(u64::from(read.is_ready()), Ordering::Relaxed);
+        self.reads_count.fetch_add(u64::from(read.is_ready()), Ordering::Relaxed);
         read
     }
 }
@@ -419,18 +420,18 @@ impl AsyncWrite for Upstream<'_> {
 }
 
 /// Serves a client that another node passed on.
-pub(super) async fn serve(steward: &Steward, mut stream: Stream) -> io::Result<()> {
-    let server = Arc::clone(&steward.server);
-    let (mut handed, port) = Handed::read(&mut stream).await?;
-    let address = String::from_utf8_lossy(&handed.parts[0]).into_owned();
+pub(super) async fn serve(coordinator: &Coordinator, mut stream: Stream) -> io::Result<()> {
+    let server = Arc::clone(&coordinator.server);
+    let (mut forwarded, port) = ForwardedClient::read(&mut stream).await?;
+    let address = String::from_utf8_lossy(&forwarded.parts[0]).into_owned();
     let local = stream.tcp().local_addr()?;
     let peer: SocketAddr = address.parse().unwrap_or(stream.tcp().peer_addr()?);
     let registered = server.clients.register(peer, local, stream.tcp(), server.settings.clients_max());
     let Some(client) = registered else { return Ok(()) };
     let (clients, id) = (Arc::clone(&server.clients), client.id());
     let mut socket = Socket::new(stream, client);
-    socket.read_ahead = std::mem::take(&mut handed.parts[5]);
-    Accepted { server, port, socket, forwarded: Some(handed) }.serve().await;
+    socket.read_ahead = std::mem::take(&mut forwarded.parts[5]);
+    Accepted { server, port, socket, forwarded: Some(forwarded) }.serve().await;
     clients.unregister(id);
     Ok(())
 }
@@ -441,11 +442,11 @@ mod tests {
     use tokio::net::{TcpListener, TcpStream};
 
     #[tokio::test]
-    async fn what_is_known_of_a_client_travels_whole() {
+    async fn a_forwarded_client_round_trips() {
         let parts =
             [&b"10.0.0.9:4000"[..], b"ann", b"", b"redis-py", b"6.1", b"*1\r\n$4\r\nPING\r\n"].map(<[u8]>::to_vec);
         let flags = AUTHENTICATED | READONLY;
-        let handed = Handed { hops: 1, flags, db: 3, is_resp3: true, replies: ReplyMode::Off, parts };
+        let forwarded = ForwardedClient { hops: 1, flags, db: 3, is_resp3: true, replies: ReplyMode::Off, parts };
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let mut sender = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
         let (mut receiver, _) = listener.accept().await.unwrap();
@@ -455,10 +456,10 @@ mod tests {
             (ReplyMode::SkipNext, ReplyMode::SkipNext),
             (ReplyMode::Skipping, ReplyMode::SkipNext),
         ] {
-            let handed = Handed { replies, ..handed.clone() };
-            sender.write_all(&handed.encode(ClientProtocol::Hustdb)).await.unwrap();
-            let received = Handed::read(&mut receiver).await.unwrap();
-            assert_eq!(received, (Handed { hops: 2, replies: expected, ..handed }, Port::Hustdb));
+            let forwarded = ForwardedClient { replies, ..forwarded.clone() };
+            sender.write_all(&forwarded.encode(ClientProtocol::Hustdb)).await.unwrap();
+            let received = ForwardedClient::read(&mut receiver).await.unwrap();
+            assert_eq!(received, (ForwardedClient { hops: 2, replies: expected, ..forwarded }, Port::Hustdb));
         }
     }
 }

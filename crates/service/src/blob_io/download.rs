@@ -10,8 +10,8 @@
 //!
 //! Deliberately not here: `sendfile`. It cannot check what it sends.
 
-use super::turns::in_turn;
-use crate::socket::{End, Pace, Socket};
+use super::throttle::throttled;
+use crate::socket::{End, MinRate, Socket};
 use base::PieceId;
 use blobs::{BLOCK_BYTES, LOOK_EVERY, Piece, Pins, ReadError, Store};
 use env::ReadMode;
@@ -23,7 +23,7 @@ use std::sync::Arc;
 const BLOCKS_AT_ONCE: u64 = 2;
 
 /// See the module's text.
-pub struct Outgoing {
+pub struct BlobReader {
     store: Arc<Store>,
     /// Keeps the files until everything is sent.
     _pins: Pins,
@@ -42,13 +42,13 @@ pub struct Outgoing {
     waits: u32,
 }
 
-impl fmt::Debug for Outgoing {
+impl fmt::Debug for BlobReader {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "Outgoing({}..{})", self.at, self.end)
     }
 }
 
-impl Outgoing {
+impl BlobReader {
     /// The bytes from `at` to `end` of the blob in these files. Reads the first of them.
     ///
     /// # Errors
@@ -59,36 +59,36 @@ impl Outgoing {
         pieces: Vec<(PieceId, u64)>,
         at: u64,
         end: u64,
-    ) -> Result<Outgoing, ReadError> {
+    ) -> Result<BlobReader, ReadError> {
         let (store, blocks) = (Arc::clone(store), Vec::new());
-        let mut outgoing = Outgoing { store, _pins: pins, pieces, at, end, open: None, blocks, unsent: 0..0, waits: 0 };
-        outgoing.read().await?;
-        Ok(outgoing)
+        let mut reader = BlobReader { store, _pins: pins, pieces, at, end, open: None, blocks, unsent: 0..0, waits: 0 };
+        reader.read().await?;
+        Ok(reader)
     }
 
     /// Sends everything.
     ///
     /// # Errors
     /// The connection must end.
-    pub async fn send(mut self, socket: &mut Socket, pace: Pace) -> Result<(), End> {
+    pub async fn send(mut self, socket: &mut Socket, min_rate: MinRate) -> Result<(), End> {
         // Most blobs have no more than this part.
         if self.at < self.end {
-            self.send_next(socket, pace).await?;
+            self.send_next(socket, min_rate).await?;
         }
         while self.at < self.end {
-            in_turn(self.send_next(socket, pace)).await?;
+            throttled(self.send_next(socket, min_rate)).await?;
         }
         Ok(())
     }
 
-    async fn send_next(&mut self, socket: &mut Socket, pace: Pace) -> Result<(), End> {
+    async fn send_next(&mut self, socket: &mut Socket, min_rate: MinRate) -> Result<(), End> {
         if self.unsent.is_empty()
             && let Err(error) = self.read().await
         {
             tracing::error!(%error, "a blob cannot be sent whole; its connection ends");
             return Err(End::Io);
         }
-        socket.send(&self.blocks[self.unsent.clone()], pace).await?;
+        socket.send(&self.blocks[self.unsent.clone()], min_rate).await?;
         self.at += self.unsent.len() as u64;
         self.unsent = 0..0;
         Ok(())
@@ -100,7 +100,7 @@ impl Outgoing {
     /// See [`ReadError`]. What was returned so far is not everything.
     pub async fn next(&mut self) -> Result<Option<Vec<u8>>, ReadError> {
         if self.unsent.is_empty() && self.at < self.end {
-            in_turn(self.read()).await?;
+            throttled(self.read()).await?;
         }
         let (mut blocks, unsent) = (std::mem::take(&mut self.blocks), std::mem::take(&mut self.unsent));
         blocks.truncate(unsent.end);
@@ -109,7 +109,7 @@ impl Outgoing {
         Ok(Some(blocks).filter(|blocks| !blocks.is_empty()))
     }
 
-    /// As [`Outgoing::read_once`]. On a member of a cluster, a damaged file is replaced first.
+    /// As [`BlobReader::read_once`]. On a member of a cluster, a damaged file is replaced first.
     async fn read(&mut self) -> Result<(), ReadError> {
         match self.read_once().await {
             Err(ReadError::Damaged { id, .. }) if self.store.is_member() => {
@@ -126,9 +126,10 @@ impl Outgoing {
 
     async fn replace(&mut self, id: PieceId, error: ReadError) -> Result<(), ReadError> {
         let store = Arc::clone(&self.store);
-        let aside = tokio::task::spawn_blocking(move || store.set_aside(id)).await.expect("renaming does not panic")?;
+        let run_blocking =
+            tokio::task::spawn_blocking(move || store.set_aside(id)).await.expect("renaming does not panic")?;
         // Without a name, it is nowhere else either.
-        let Some(path) = aside else { return Err(error) };
+        let Some(path) = run_blocking else { return Err(error) };
         tracing::error!(%error, path, "a file of a blob is damaged, and is fetched anew from another member");
         self.open = None;
         self.read_once().await

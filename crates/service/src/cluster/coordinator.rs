@@ -4,18 +4,18 @@
 use super::address::Address;
 use super::copy;
 use super::handshake::Credentials;
-use super::lines::Lines;
-use super::opening::Membership;
 use super::peers::Peers;
-use super::pieces::{self, PieceLines, Spreading};
+use super::pieces::{self, PiecePools, PieceReplicator};
 use super::port;
 use super::removal;
+use super::runtime::PeerRuntime;
+use super::startup::Membership;
 use super::view::view;
 use crate::Server;
 use crate::listener::{self, Unavailable};
 use commands::engine::cluster::{MemberState, MemberView};
 use node::Node;
-use node::cluster::{ELECTION, Surroundings, View};
+use node::cluster::{ClusterHooks, ELECTION, View};
 use replication::{Change, Frame, Member, MemberId, Members, Role};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -26,32 +26,32 @@ use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 
 /// Pause between two checks of the members.
-const LOOK_EVERY: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// After so many checks without a leader, a member asks the others whether it was removed.
-const LEADERLESS_LOOKS_MAX: u32 = 6;
+const LEADERLESS_POLLS_MAX: u32 = 6;
 /// A learner that lacks at most this many entries has caught up.
-const BEHIND_MAX: u64 = 100;
+const LAG_ENTRIES_MAX: u64 = 100;
 /// A script that has been running for this long may run on for much longer.
 const LONG_SCRIPT_MS: u64 = 100;
 /// A removed member passes replies on for this long before it stops. One may be the reply to its removal.
-const FAREWELL: Duration = Duration::from_secs(1);
+const SHUTDOWN_DELAY: Duration = Duration::from_secs(1);
 /// So long it votes on if the others do not hear of its removal.
-const HEARING_TIME_MAX: Duration = Duration::from_mins(1);
+const REMOVAL_ACK_TIME_MAX: Duration = Duration::from_mins(1);
 /// With more voters, each write would wait for more disks without any gain.
 const VOTERS_MAX: usize = 7;
 
 /// See the module's text.
-pub(super) struct Steward {
+pub(super) struct Coordinator {
     pub(super) server: Arc<Server>,
     pub(super) node: Arc<Node>,
     pub(super) credentials: Credentials,
     pub(super) data_dir: PathBuf,
     /// Locked while a new member or a copy is received.
-    pub(super) joining: tokio::sync::Mutex<()>,
+    pub(super) join_lock: tokio::sync::Mutex<()>,
     own: Address,
     peers: Peers,
-    pub(super) piece_lines: PieceLines,
-    needy: mpsc::UnboundedSender<MemberId>,
+    pub(super) piece_pools: PiecePools,
+    lagging: mpsc::UnboundedSender<MemberId>,
     /// The runtime that serves clients.
     pub(super) runtime: Handle,
     /// The cluster has removed this member, and it is about to stop.
@@ -62,39 +62,44 @@ pub(super) struct Steward {
 ///
 /// # Errors
 /// The address for other nodes cannot be used.
-pub fn begin(server: &Arc<Server>, membership: Membership) -> Result<Lines, Unavailable> {
-    let Membership { credentials, sockets, own, lines } = membership;
-    let Some(cluster) = &server.node.cluster else { return Ok(lines) };
-    let (needy, asked) = mpsc::unbounded_channel();
-    let steward = Arc::new(Steward {
+pub fn start(server: &Arc<Server>, membership: Membership) -> Result<PeerRuntime, Unavailable> {
+    let Membership { credentials, sockets, own, peer_runtime } = membership;
+    let Some(cluster) = &server.node.cluster else { return Ok(peer_runtime) };
+    let (lagging, requests) = mpsc::unbounded_channel();
+    let coordinator = Arc::new(Coordinator {
         server: Arc::clone(server),
         node: Arc::clone(&server.node),
-        peers: Peers::new(cluster.me(), credentials.clone(), Arc::clone(&server.node.journal), lines.handle().clone()),
-        piece_lines: PieceLines::default(),
+        peers: Peers::new(
+            cluster.me(),
+            credentials.clone(),
+            Arc::clone(&server.node.journal),
+            peer_runtime.handle().clone(),
+        ),
+        piece_pools: PiecePools::default(),
         credentials,
         data_dir: server.settings.data_dir(),
-        joining: tokio::sync::Mutex::new(()),
+        join_lock: tokio::sync::Mutex::new(()),
         own,
-        needy,
+        lagging,
         runtime: Handle::current(),
         is_leaving: AtomicBool::new(false),
     });
     for (address, socket) in sockets {
-        let _between_nodes = lines.handle().enter();
+        let _between_nodes = peer_runtime.handle().enter();
         let refused = |error| Unavailable { setting: "cluster-port", address, error };
         let listener = listener::listen_on(socket).map_err(refused)?;
         tracing::info!(%address, "listening for other nodes");
-        tokio::spawn(port::accept(Arc::clone(&steward), listener));
+        tokio::spawn(port::accept(Arc::clone(&coordinator), listener));
     }
-    server.node.blobs.store.set_spread(Arc::new(Spreading(Arc::clone(&steward))));
-    server.node.join_in(Arc::clone(&steward) as Arc<dyn Surroundings>);
-    tokio::spawn(pieces::keep(Arc::clone(&steward)));
-    tokio::spawn(give_copies(Arc::clone(&steward), asked));
-    tokio::spawn(async move { steward.keep_members().await });
-    Ok(lines)
+    server.node.blobs.store.set_spread(Arc::new(PieceReplicator(Arc::clone(&coordinator))));
+    server.node.start_cluster(Arc::clone(&coordinator) as Arc<dyn ClusterHooks>);
+    tokio::spawn(pieces::maintain(Arc::clone(&coordinator)));
+    tokio::spawn(send_snapshots(Arc::clone(&coordinator), requests));
+    tokio::spawn(async move { coordinator.maintain_members().await });
+    Ok(peer_runtime)
 }
 
-impl Surroundings for Steward {
+impl ClusterHooks for Coordinator {
     fn send(&self, frame: Frame) {
         self.peers.send(frame);
     }
@@ -104,7 +109,7 @@ impl Surroundings for Steward {
     }
 
     fn offer_files(&self, to: MemberId) {
-        let _ = self.needy.send(to); // Fails only while the server stops.
+        let _ = self.lagging.send(to); // Fails only while the server stops.
     }
 
     fn begin_serving(&self) {
@@ -112,7 +117,7 @@ impl Surroundings for Steward {
         let server = Arc::clone(&self.server);
         self.runtime.spawn(async move {
             if let Some(cluster) = &server.node.cluster
-                && cluster.led().await == cluster.me()
+                && cluster.await_leader().await == cluster.me()
             {
                 server.notify_leader();
             }
@@ -135,36 +140,36 @@ impl Surroundings for Steward {
         let (node, credentials) = (Arc::clone(&self.node), self.credentials.clone());
         self.leave(async move {
             let Some(cluster) = &node.cluster else { return };
-            let heard = removal::until_widely_known(cluster, &credentials, cluster.me());
+            let acknowledged = removal::await_majority_ack(cluster, &credentials, cluster.me());
             // If they are away for longer, they may have been replaced.
-            let _ = tokio::time::timeout(HEARING_TIME_MAX, heard).await;
+            let _ = tokio::time::timeout(REMOVAL_ACK_TIME_MAX, acknowledged).await;
         });
     }
 }
 
 /// Sends copies to members that are too far behind for the log, one after the other.
-async fn give_copies(steward: Arc<Steward>, mut asked: mpsc::UnboundedReceiver<MemberId>) {
-    let mut needy = BTreeSet::new();
+async fn send_snapshots(coordinator: Arc<Coordinator>, mut requests: mpsc::UnboundedReceiver<MemberId>) {
+    let mut lagging = BTreeSet::new();
     loop {
-        let next = match needy.pop_first() {
+        let next = match lagging.pop_first() {
             Some(next) => next,
-            None => match asked.recv().await {
+            None => match requests.recv().await {
                 Some(next) => next,
                 None => return,
             },
         };
-        let Some(members) = steward.node.cluster.as_ref().map(node::cluster::Cluster::members) else { return };
+        let Some(members) = coordinator.node.cluster.as_ref().map(node::cluster::Cluster::members) else { return };
         if let Some(member) = members.get(next)
-            && let Err(error) = copy::give_again(&steward, member).await
+            && let Err(error) = copy::send_snapshot(&coordinator, member).await
         {
             tracing::debug!(member = next.0, %error, "a member did not get its copy");
         }
         // This member was asked for again and again while its copy was on its way. If it still needs one, it will be again.
-        needy.extend(std::iter::from_fn(|| asked.try_recv().ok()).filter(|id| *id != next));
+        lagging.extend(std::iter::from_fn(|| requests.try_recv().ok()).filter(|id| *id != next));
     }
 }
 
-impl Steward {
+impl Coordinator {
     /// This member was removed: it stops, after this and a farewell.
     fn leave(&self, first: impl Future<Output = ()> + Send + 'static) {
         if self.is_leaving.swap(true, Ordering::AcqRel) {
@@ -174,18 +179,18 @@ impl Steward {
         let (server, data_dir) = (Arc::clone(&self.server), self.data_dir.clone());
         self.runtime.spawn(async move {
             first.await;
-            tokio::time::sleep(FAREWELL).await;
-            if let Err(error) = removal::note(&data_dir) {
+            tokio::time::sleep(SHUTDOWN_DELAY).await;
+            if let Err(error) = removal::write_marker(&data_dir) {
                 tracing::error!(%error, "the data directory cannot be marked as that of a removed member");
             }
             server.stop(false);
         });
     }
 
-    async fn keep_members(&self) {
-        let (mut states, mut leaderless_looks) = (BTreeMap::new(), 0);
+    async fn maintain_members(&self) {
+        let (mut states, mut leaderless_polls) = (BTreeMap::new(), 0);
         loop {
-            tokio::time::sleep(LOOK_EVERY).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
             self.log_states(&mut states);
             let Some(cluster) = &self.node.cluster else { return };
             let Some(view) = tokio::task::block_in_place(|| cluster.view()) else { return };
@@ -195,10 +200,10 @@ impl Steward {
                     tracing::warn!(%error, "a member could not be made a voter");
                 }
             }
-            self.tell_address(cluster, &view).await;
-            leaderless_looks = if view.leader.is_none() { leaderless_looks + 1 } else { 0 };
-            if LEADERLESS_LOOKS_MAX <= leaderless_looks {
-                leaderless_looks = 0;
+            self.announce_address(cluster, &view).await;
+            leaderless_polls = if view.leader.is_none() { leaderless_polls + 1 } else { 0 };
+            if LEADERLESS_POLLS_MAX <= leaderless_polls {
+                leaderless_polls = 0;
                 if removal::is_known(cluster, &self.credentials).await {
                     return self.leave(std::future::ready(()));
                 }
@@ -223,7 +228,7 @@ impl Steward {
     }
 
     /// Sends this node's address to the others if it has changed.
-    async fn tell_address(&self, cluster: &node::cluster::Cluster, view: &View) {
+    async fn announce_address(&self, cluster: &node::cluster::Cluster, view: &View) {
         let members = cluster.members();
         let Some(me) = members.get(cluster.me()) else { return };
         let known: Option<Address> = me.address.parse().ok();
@@ -235,14 +240,14 @@ impl Steward {
         if known.as_ref() == Some(&own) {
             return;
         }
-        let told = if cluster.serves() {
+        let announced = if cluster.serves() {
             let member = Member { address: own.to_string(), ..me.clone() };
             copy::change(self, Change::Set(member)).await.map_err(std::io::Error::other)
         } else {
             let Some(leader) = view.leader.and_then(|leader| members.get(leader)) else { return };
-            copy::tell_address(leader, &self.credentials, cluster.me(), &own).await
+            copy::announce_address(leader, &self.credentials, cluster.me(), &own).await
         };
-        if let Err(error) = told {
+        if let Err(error) = announced {
             tracing::debug!(%error, "the others have not learned where this node is reached");
         }
     }
@@ -267,7 +272,7 @@ fn caught_up(view: &View) -> Option<Member> {
     let voter_count = view.members.iter().filter(|one| one.member.role == Role::Voter).count();
     let is_ready = |one: &&replication::MemberStatus| {
         one.member.role == Role::Learner
-            && view.last.index <= one.stored + BEHIND_MAX
+            && view.last.index <= one.stored + LAG_ENTRIES_MAX
             && 0 < one.stored
             && !one.lacks_pieces
             && one.silent_ns.is_some_and(|silent| silent < ELECTION.as_nanos() as u64)

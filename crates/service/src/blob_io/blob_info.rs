@@ -4,7 +4,7 @@ use base::PieceId;
 use wire::value::Value;
 
 /// See the module's text.
-pub struct Opened {
+pub struct BlobInfo {
     /// Its length.
     pub bytes: u64,
     /// Its ETag, in quotes.
@@ -41,16 +41,16 @@ pub fn pairs(value: &Value) -> Vec<(Vec<u8>, Vec<u8>)> {
     elements(value).chunks(2).map(|pair| (bytes(&pair[0]), bytes(&pair[1]))).collect()
 }
 
-impl Opened {
+impl BlobInfo {
     /// Reads the reply to BLOB OPEN.
     ///
     /// # Panics
     /// If it is an error.
-    pub fn of(reply: &Value) -> Opened {
+    pub fn of(reply: &Value) -> BlobInfo {
         let parts = elements(reply);
         let pieces = elements(&parts[6]).chunks(2);
         let pieces = pieces.filter_map(|pair| Some((PieceId::parse(pair[0].as_bytes()?)?, number(&pair[1]) as u64)));
-        Opened {
+        BlobInfo {
             bytes: number(&parts[0]) as u64,
             etag: format!("\"{}\"", String::from_utf8_lossy(&bytes(&parts[1]))),
             modified_ms: number(&parts[2]),

@@ -10,9 +10,9 @@
 //!
 //! Files are compared in parts, by the first bytes of their ids. So the ids of all files need not fit into memory.
 
-use super::copy::step;
+use super::coordinator::Coordinator;
+use super::copy::with_stall_timeout;
 use super::pieces::{DONE, NAMED, dial, others, read_ids};
-use super::steward::Steward;
 use crate::executor::{CallError, ErrorCode, Executor};
 use base::DbId;
 use base::PieceId;
@@ -32,17 +32,17 @@ const IDS_MAX: usize = 4_000_000;
 ///
 /// # Errors
 /// No member knows its files yet, or another one leads.
-pub(super) async fn compare(steward: &Steward) -> io::Result<()> {
-    let Some(cluster) = &steward.node.cluster else { return Ok(()) };
-    let store = &steward.node.blobs.store;
+pub(super) async fn compare(coordinator: &Coordinator) -> io::Result<()> {
+    let Some(cluster) = &coordinator.node.cluster else { return Ok(()) };
+    let store = &coordinator.node.blobs.store;
     store.begin_comparison();
     if cluster.serves() {
-        compare_with_names(steward).await?;
+        compare_with_names(coordinator).await?;
         return block_in_place(|| store.end_comparison());
     }
     let mut last = io::Error::from(io::ErrorKind::NotConnected);
     for member in others(cluster) {
-        match compare_with(steward, cluster, &member).await {
+        match compare_with(coordinator, cluster, &member).await {
             Ok(()) => return block_in_place(|| store.end_comparison()),
             Err(error) => last = error,
         }
@@ -50,16 +50,16 @@ pub(super) async fn compare(steward: &Steward) -> io::Result<()> {
     Err(last)
 }
 
-async fn compare_with(steward: &Steward, cluster: &Cluster, member: &Member) -> io::Result<()> {
-    let store = &steward.node.blobs.store;
-    let mut stream = dial(steward, member).await?;
+async fn compare_with(coordinator: &Coordinator, cluster: &Cluster, member: &Member) -> io::Result<()> {
+    let store = &coordinator.node.blobs.store;
+    let mut stream = dial(coordinator, member).await?;
     for first in 0..=u8::MAX {
         let mine = block_in_place(|| store.named(first))?;
         // What is in the list above is in the log by now. So the other member knows at least as much.
         let entry = block_in_place(|| cluster.view()).ok_or(io::ErrorKind::Interrupted)?.last.index;
-        step(stream.write_all(&[&[NAMED, first][..], &entry.to_be_bytes()].concat())).await?;
-        step(stream.flush()).await?;
-        if step(stream.read_u8()).await? != DONE {
+        with_stall_timeout(stream.write_all(&[&[NAMED, first][..], &entry.to_be_bytes()].concat())).await?;
+        with_stall_timeout(stream.flush()).await?;
+        if with_stall_timeout(stream.read_u8()).await? != DONE {
             return Err(io::ErrorKind::WouldBlock.into());
         }
         let theirs = read_ids(&mut stream).await?;
@@ -68,9 +68,9 @@ async fn compare_with(steward: &Steward, cluster: &Cluster, member: &Member) -> 
     Ok(())
 }
 
-async fn compare_with_names(steward: &Steward) -> io::Result<()> {
-    let (node, store) = (&steward.node, &steward.node.blobs.store);
-    let reign = node.leader_epoch();
+async fn compare_with_names(coordinator: &Coordinator) -> io::Result<()> {
+    let (node, store) = (&coordinator.node, &coordinator.node.blobs.store);
+    let epoch = node.leader_epoch();
     let mut next = Some(0);
     while let Some(first) = next {
         // A file that gets its name from now on is not among these, and keeps it.
@@ -79,8 +79,8 @@ async fn compare_with_names(steward: &Steward) -> io::Result<()> {
             last += 1;
             mine.extend(block_in_place(|| store.named(last))?);
         }
-        let named = named_files(steward, first..=last).await.ok_or(io::ErrorKind::Interrupted)?;
-        node.settle(reign, named.revealed).await.map_err(io::Error::other)?;
+        let named = named_files(coordinator, first..=last).await.ok_or(io::ErrorKind::Interrupted)?;
+        node.settle(epoch, named.revealed).await.map_err(io::Error::other)?;
         mine.retain(|id| id.0[0] <= named.last);
         block_in_place(|| store.compare(&mine, &named.files))?;
         next = named.last.checked_add(1);
@@ -98,8 +98,8 @@ struct NamedFiles {
 }
 
 /// The files whose ids begin with one of these bytes. If those are too many, only the lower bytes count.
-async fn named_files(steward: &Steward, firsts: RangeInclusive<u8>) -> Option<NamedFiles> {
-    let mut executor = Executor::maintenance(&steward.server, DbId(0));
+async fn named_files(coordinator: &Coordinator, firsts: RangeInclusive<u8>) -> Option<NamedFiles> {
+    let mut executor = Executor::maintenance(&coordinator.server, DbId(0));
     // After an error, here or below, files would seem to have no name.
     let buckets = executor.query(&[b"BLOB", b"BUCKETS"]).await.ok()?;
     let (first, mut last) = firsts.into_inner();

@@ -7,7 +7,7 @@
 //! Invariant: a follower shows nothing that is not committed.
 
 use super::Cluster;
-use super::driving::Told;
+use super::driver::Message;
 use crate::node::Node;
 use crate::open::{self, OpenError};
 use journal::{BoxError, Position, ReadMode, Record};
@@ -29,27 +29,27 @@ pub(super) enum Job {
 /// See the module's text.
 pub(super) fn run(node: &Arc<Node>, jobs: &mpsc::Receiver<Job>) {
     let cluster = node.cluster.as_ref().expect("only members apply entries");
-    let mut applying = Applying { node, cluster, start: Position::ZERO, is_fresh: true, garbage: Vec::new() };
+    let mut applier = Applier { node, cluster, start: Position::ZERO, is_fresh: true, garbage: Vec::new() };
     while let Ok(job) = jobs.recv() {
         // Everything before what was just applied is committed, too.
         let (done, certain, result) = match job {
-            Job::Load { job, entries } => (job, Position::from_raw(u64::MAX), applying.load(&entries)),
+            Job::Load { job, entries } => (job, Position::from_raw(u64::MAX), applier.load(&entries)),
             Job::Apply { job, entries } => {
-                (job, entries.last().map_or(Position::ZERO, |entry| entry.end), applying.apply(&entries))
+                (job, entries.last().map_or(Position::ZERO, |entry| entry.end), applier.apply(&entries))
             }
             Job::Stop => return,
         };
-        cluster.doubt.decide(certain);
+        cluster.uncommitted_tail.resolve(certain);
         if let Err(error) = result {
             // A member that skips an entry has left the cluster without saying so.
             node.journal.stop(error);
             return;
         }
-        cluster.tell(Told::Happened(Event::Applied { job: done }));
+        cluster.send(Message::Event(Event::Applied { job: done }));
     }
 }
 
-struct Applying<'n> {
+struct Applier<'n> {
     node: &'n Arc<Node>,
     cluster: &'n Cluster,
     /// Where the checkpoints begin that were loaded last: what lies before is in them.
@@ -59,10 +59,10 @@ struct Applying<'n> {
     garbage: Vec<Garbage>,
 }
 
-impl Applying<'_> {
+impl Applier<'_> {
     fn load(&mut self, entries: &[Entry]) -> Result<(), journal::Error> {
         let (node, cluster) = (self.node, self.cluster);
-        let house = cluster.keep_state();
+        let maintenance = cluster.lock_state();
         node.blobs.forget_unsettled(&node.keyspace);
         if !std::mem::replace(&mut self.is_fresh, false) {
             tracing::info!("loading the live state anew: this node led, and some of its writes were not committed");
@@ -73,7 +73,7 @@ impl Applying<'_> {
         self.apply(entries)?;
         finish_restart(&node.keyspace, cluster.applied_end(), false);
         cluster.loads_done.fetch_add(1, Ordering::AcqRel);
-        drop(house);
+        drop(maintenance);
         Ok(())
     }
 
@@ -88,7 +88,7 @@ impl Applying<'_> {
     fn apply_entry(&mut self, entry: &Entry) -> Result<(), journal::Error> {
         let (node, start) = (self.node, self.start);
         let mut applied = None;
-        with_descriptors(node, journal::Error::is_out_of_descriptors, || {
+        retry_without_descriptors(node, journal::Error::is_out_of_descriptors, || {
             entry.each_record(&node.journal, start, &mut |at, record| {
                 if applied < Some(at) {
                     self.apply_record(at, record)?;
@@ -102,9 +102,11 @@ impl Applying<'_> {
     fn apply_record(&mut self, at: Position, record: &Record<'_>) -> Result<(), BoxError> {
         let node = self.node;
         let mut fetch = |wanted: &Spilled| -> Result<base::SharedBytes, ReadError> {
-            let is_want =
+            let is_out_of_descriptors =
                 |error: &ReadError| matches!(error, ReadError::Journal(error) if error.is_out_of_descriptors());
-            let read = with_descriptors(node, is_want, || fetch::read(&node.journal, wanted, ReadMode::Wait))?;
+            let read = retry_without_descriptors(node, is_out_of_descriptors, || {
+                fetch::read(&node.journal, wanted, ReadMode::Wait)
+            })?;
             Ok(read.expect("a read that waits does not give up"))
         };
         replay_record(&node.keyspace, at, record, Order::Replicated, &mut fetch, &mut self.garbage)?;
@@ -118,14 +120,14 @@ impl Applying<'_> {
 }
 
 /// Tries again while file descriptors are missing. A member that stopped for that could take the majority with it.
-pub(super) fn with_descriptors<T, E>(
+pub(super) fn retry_without_descriptors<T, E>(
     node: &Node,
-    is_want: impl Fn(&E) -> bool,
+    is_out_of_descriptors: impl Fn(&E) -> bool,
     mut work: impl FnMut() -> Result<T, E>,
 ) -> Result<T, E> {
     loop {
         match work() {
-            Err(error) if is_want(&error) && !node.is_stopping() => {
+            Err(error) if is_out_of_descriptors(&error) && !node.is_stopping() => {
                 std::thread::sleep(Duration::from_millis(journal::RETRY_MS));
             }
             done => return done,

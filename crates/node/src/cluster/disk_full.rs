@@ -10,26 +10,30 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 /// Pause between two attempts to hand over. During each, clients wait.
-const RETRY: Duration = Duration::from_secs(10);
+const RETRY_INTERVAL: Duration = Duration::from_secs(10);
 
 /// What the driver's thread remembers.
 #[derive(Default)]
-pub(super) struct Room {
+pub(super) struct DiskFullWatch {
     is_full: bool,
     tried: Option<Instant>,
 }
 
-impl Room {
+impl DiskFullWatch {
     /// The event that the driver is to hear of, if any. Call it at every tick; `view` is only made when it is needed.
-    pub(super) fn look(&mut self, node: &Node, view: impl FnOnce() -> View) -> Option<Event> {
+    pub(super) fn poll(&mut self, node: &Node, view: impl FnOnce() -> View) -> Option<Event> {
         let is_full = node.journal.is_full();
         if is_full != self.is_full {
             self.is_full = is_full;
             return Some(Event::Room { is_full });
         }
         let cluster = node.cluster.as_ref()?;
-        let may_try = is_full && cluster.serves() && self.tried.is_none_or(|tried| RETRY <= tried.elapsed());
-        let to = if may_try && !cluster.around().has_long_script() { view().relief(cluster.me()) } else { None };
+        let may_try = is_full && cluster.serves() && self.tried.is_none_or(|tried| RETRY_INTERVAL <= tried.elapsed());
+        let to = if may_try && !cluster.hooks().has_long_script() {
+            view().successor_with_space(cluster.me())
+        } else {
+            None
+        };
         cluster.refuses_growth.store(is_full && to.is_none(), Ordering::Relaxed);
         let to = to?;
         self.tried = Some(Instant::now());
@@ -41,22 +45,23 @@ impl Room {
 impl View {
     /// Who is best suited to lead instead of `me`: a voter heard of lately, with room and all files of blobs if there is one, and
     /// with the most entries.
-    pub(super) fn heir(&self, me: MemberId) -> Option<&MemberStatus> {
-        self.heard_voters(me).max_by_key(|one| (!one.is_full, !one.lacks_pieces, one.stored))
+    pub(super) fn successor(&self, me: MemberId) -> Option<&MemberStatus> {
+        self.reachable_voters(me).max_by_key(|one| (!one.is_full, !one.lacks_pieces, one.stored))
     }
 
     /// Who is to lead instead of `me`, whose device is full. `None` if writes would not go on then either: they need room on a
     /// majority.
-    fn relief(&self, me: MemberId) -> Option<MemberId> {
+    fn successor_with_space(&self, me: MemberId) -> Option<MemberId> {
         let voter_count = self.members.iter().filter(|one| one.member.role == Role::Voter).count();
-        let is_enough = voter_count / 2 < self.heard_voters(me).filter(|one| !one.is_full).count();
-        self.heir(me).filter(|_| is_enough).map(|heir| heir.member.id)
+        let is_enough = voter_count / 2 < self.reachable_voters(me).filter(|one| !one.is_full).count();
+        self.successor(me).filter(|_| is_enough).map(|successor| successor.member.id)
     }
 
-    fn heard_voters(&self, me: MemberId) -> impl Iterator<Item = &MemberStatus> {
-        let is_heard = |one: &&MemberStatus| one.silent_ns.is_some_and(|silent| silent < ELECTION.as_nanos() as u64);
+    fn reachable_voters(&self, me: MemberId) -> impl Iterator<Item = &MemberStatus> {
+        let is_reachable =
+            |one: &&MemberStatus| one.silent_ns.is_some_and(|silent| silent < ELECTION.as_nanos() as u64);
         let others = self.members.iter().filter(move |one| one.member.id != me && one.member.role == Role::Voter);
-        others.filter(is_heard)
+        others.filter(is_reachable)
     }
 }
 
@@ -82,13 +87,13 @@ mod tests {
             member(5, Role::Voter, 9, None, false),
         ];
         let mut view = View { leader: Some(MemberId(1)), members, last: LogEnd { term: 1, index: 9 }, applied: 9 };
-        assert_eq!(view.heir(MemberId(1)).map(|heir| heir.member.id), Some(MemberId(3)));
-        assert_eq!(view.relief(MemberId(1)), None, "one of four voters has room");
+        assert_eq!(view.successor(MemberId(1)).map(|successor| successor.member.id), Some(MemberId(3)));
+        assert_eq!(view.successor_with_space(MemberId(1)), None, "one of four voters has room");
         view.members.pop();
-        assert_eq!(view.relief(MemberId(1)), None, "one of three voters has room");
+        assert_eq!(view.successor_with_space(MemberId(1)), None, "one of three voters has room");
         view.members[1].is_full = false;
-        assert_eq!(view.relief(MemberId(1)), Some(MemberId(2)));
+        assert_eq!(view.successor_with_space(MemberId(1)), Some(MemberId(2)));
         view.members.remove(2);
-        assert_eq!(view.heir(MemberId(1)).map(|heir| heir.member.id), Some(MemberId(2)));
+        assert_eq!(view.successor(MemberId(1)).map(|successor| successor.member.id), Some(MemberId(2)));
     }
 }

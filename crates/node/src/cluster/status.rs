@@ -5,74 +5,76 @@
 //! Invariant: the silence of a member is counted only while this node would hear from it. A follower hears only from the
 //! leader. The count begins again when the leader changes.
 
-use super::{Cluster, ELECTION, Told, View};
+use super::{Cluster, ELECTION, Message, View};
 use journal::Position;
 use replication::{Driver, MemberId, MemberStatus, Role};
 use std::sync::Arc;
 use tokio::sync::oneshot;
 
 /// A client that waits until `wanted` members have a write.
-pub(super) struct Asked {
+pub(super) struct CopiesRequest {
     end: Position,
     wanted: usize,
-    answer: oneshot::Sender<usize>,
+    reply: oneshot::Sender<usize>,
 }
 
 /// The driver's thread has one.
-pub(super) struct Watch {
+pub(super) struct StatusPublisher {
     leader: Option<MemberId>,
     since_ns: u64,
-    shown_ns: u64,
-    asked: Vec<Asked>,
+    published_ns: u64,
+    requests: Vec<CopiesRequest>,
 }
 
-impl Watch {
-    pub(super) fn new(now_ns: u64) -> Watch {
-        Watch { leader: None, since_ns: now_ns, shown_ns: 0, asked: Vec::new() }
+impl StatusPublisher {
+    pub(super) fn new(now_ns: u64) -> StatusPublisher {
+        StatusPublisher { leader: None, since_ns: now_ns, published_ns: 0, requests: Vec::new() }
     }
 
     /// To be called after each event.
-    pub(super) fn look(&mut self, cluster: &Cluster, driver: &Driver, now_ns: u64) {
+    pub(super) fn update(&mut self, cluster: &Cluster, driver: &Driver, now_ns: u64) {
         let leader = driver.leader();
         let is_changed = leader != self.leader;
         if is_changed {
             (self.leader, self.since_ns) = (leader, now_ns);
         }
-        if is_changed || self.shown_ns + driver.tick_ns() <= now_ns {
-            self.shown_ns = now_ns;
-            let members = driver.status().into_iter().map(|status| self.heard(cluster.me, status, now_ns)).collect();
-            *cluster.seen.lock() = Arc::new(View { leader, members, last: driver.last(), applied: driver.applied() });
+        if is_changed || self.published_ns + driver.tick_ns() <= now_ns {
+            self.published_ns = now_ns;
+            let members =
+                driver.status().into_iter().map(|status| self.with_silence(cluster.me, status, now_ns)).collect();
+            *cluster.cached_view.lock() =
+                Arc::new(View { leader, members, last: driver.last(), applied: driver.applied() });
         }
-        if !self.asked.is_empty() {
-            self.answer(cluster.me, driver);
+        if !self.requests.is_empty() {
+            self.reply_to_requests(cluster.me, driver);
         }
     }
 
-    fn heard(&self, me: MemberId, status: MemberStatus, now_ns: u64) -> MemberStatus {
+    fn with_silence(&self, me: MemberId, status: MemberStatus, now_ns: u64) -> MemberStatus {
         let id = status.member.id;
-        let is_heard = id == me || self.leader.is_none_or(|leader| leader == me || leader == id);
+        let is_reachable = id == me || self.leader.is_none_or(|leader| leader == me || leader == id);
         let listened_ns = now_ns - self.since_ns;
         let silent_ns = match status.silent_ns {
             Some(silent_ns) if silent_ns <= listened_ns => Some(silent_ns),
             // It was last heard before the leader changed. It may be dead, or about to answer.
             _ => Some(listened_ns).filter(|listened_ns| ELECTION.as_nanos() as u64 <= *listened_ns),
         };
-        MemberStatus { silent_ns: silent_ns.filter(|_| is_heard), ..status }
+        MemberStatus { silent_ns: silent_ns.filter(|_| is_reachable), ..status }
     }
 
-    pub(super) fn ask(&mut self, asked: Asked) {
-        self.asked.push(asked);
+    pub(super) fn add_request(&mut self, request: CopiesRequest) {
+        self.requests.push(request);
     }
 
-    fn answer(&mut self, me: MemberId, driver: &Driver) {
+    fn reply_to_requests(&mut self, me: MemberId, driver: &Driver) {
         let members = driver.status();
-        for asked in std::mem::take(&mut self.asked) {
-            let count = copies(&members, me, driver.covering(asked.end));
-            if asked.wanted <= count {
+        for request in std::mem::take(&mut self.requests) {
+            let count = copies(&members, me, driver.covering(request.end));
+            if request.wanted <= count {
                 // The client may have disconnected.
-                let _ = asked.answer.send(count);
-            } else if !asked.answer.is_closed() {
-                self.asked.push(asked);
+                let _ = request.reply.send(count);
+            } else if !request.reply.is_closed() {
+                self.requests.push(request);
             }
         }
     }
@@ -90,8 +92,8 @@ fn copies(members: &[MemberStatus], me: MemberId, index: Option<u64>) -> usize {
 impl Cluster {
     /// The state of the cluster at the driver's last turn. Does not wait. `silent_ns` is `None` for members that this node
     /// does not hear from.
-    pub fn seen(&self) -> Arc<View> {
-        Arc::clone(&self.seen.lock())
+    pub fn cached_view(&self) -> Arc<View> {
+        Arc::clone(&self.cached_view.lock())
     }
 
     /// The end of the committed part of the journal, while this node leads.
@@ -102,9 +104,9 @@ impl Cluster {
     /// Waits until `wanted` other voters have everything before `end` on disk. Returns how many have. On a node that does
     /// not lead, it waits for ever.
     pub async fn copies(&self, end: Position, wanted: usize) -> usize {
-        let (answer, counted) = oneshot::channel();
-        self.tell_growth();
-        self.tell(Told::Copies(Asked { end, wanted, answer }));
+        let (reply, counted) = oneshot::channel();
+        self.notify_growth();
+        self.send(Message::AwaitCopies(CopiesRequest { end, wanted, reply }));
         counted.await.unwrap_or(0)
     }
 }

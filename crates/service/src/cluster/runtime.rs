@@ -9,14 +9,14 @@ use std::io;
 use tokio::runtime::{Builder, Handle, Runtime};
 
 /// See the module's text. The connections end when this is dropped.
-pub struct Lines(Option<Runtime>);
+pub struct PeerRuntime(Option<Runtime>);
 
-impl Lines {
+impl PeerRuntime {
     /// Starts the thread.
     ///
     /// # Errors
     /// The system has no thread or no file descriptor left.
-    pub(super) fn start() -> io::Result<Lines> {
+    pub(super) fn start() -> io::Result<PeerRuntime> {
         Builder::new_multi_thread()
             .worker_threads(1)
             .thread_name("between-nodes")
@@ -24,7 +24,7 @@ impl Lines {
             .on_thread_start(|| env::take_slices(env::Slices::Short))
             .build()
             .map(Some)
-            .map(Lines)
+            .map(PeerRuntime)
     }
 
     /// Spawns tasks on the thread.
@@ -33,7 +33,7 @@ impl Lines {
     }
 }
 
-impl Drop for Lines {
+impl Drop for PeerRuntime {
     fn drop(&mut self) {
         // A runtime that is dropped waits for its tasks, which an asynchronous task must not do.
         if let Some(runtime) = self.0.take() {

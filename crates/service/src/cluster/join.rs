@@ -10,12 +10,12 @@
 //! Numbers are big-endian.
 
 use super::address::Address;
-use super::copy::{self, INCOMING, REFUSED, TAKEN, put_text, read_text};
+use super::coordinator::Coordinator;
+use super::copy::{self, ACCEPTED, INCOMING, REFUSED, read_text, write_text};
 use super::handshake::{self, Credentials, Purpose};
-use super::steward::Steward;
 use crate::socket::Stream;
 use env::{Disk, RealClock, RealDisk, RealEntropy};
-use node::cluster::files::name_member;
+use node::cluster::files::write_member_identity;
 use replication::{Change, MEMBERS_PATH, Member, MemberId, Members, Role};
 use std::fs;
 use std::io;
@@ -24,98 +24,104 @@ use std::path::Path;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-const ELSEWHERE: u8 = 1;
-const LATER: u8 = 3;
+const REDIRECT: u8 = 1;
+const RETRY_LATER: u8 = 3;
 /// So long a new node waits for a leader.
 const LEADER_TIME_MAX: Duration = Duration::from_secs(30);
 /// Pause before it asks again.
-const ASK_EVERY: Duration = Duration::from_millis(500);
+const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
 /// What a new node reports about itself.
-pub(super) struct Newcomer<'n> {
+pub(super) struct JoinRequest<'n> {
     pub(super) host: Option<String>,
     pub(super) ports: &'n Address,
 }
 
 /// What a member answers a node that wants to join.
-enum Answer {
-    Taken(Stream),
+enum JoinReply {
+    Accepted(Stream),
     /// The leader decides.
-    Elsewhere(Address),
+    Redirect(Address),
     /// There is no leader, for this reason.
-    Later(String),
+    RetryLater(String),
 }
 
 /// Joins the cluster of the node at `host:port`, with an empty data directory: asks to become a member, and receives a
-/// copy. [`copy::take_over`] installs it. If the cluster has no leader, it waits for one.
+/// copy. [`copy::install`] installs it. If the cluster has no leader, it waits for one.
 pub(super) async fn join(
     data_dir: &Path,
     credentials: &Credentials,
     (host, port): (&str, u16),
-    newcomer: &Newcomer<'_>,
+    request: &JoinRequest<'_>,
 ) -> io::Result<()> {
     const HOPS_MAX: u32 = 5;
     let begun = tokio::time::Instant::now();
-    let (mut leader, mut hops, mut said) = (None, 0, String::new());
+    let (mut leader, mut hops, mut logged) = (None, 0, String::new());
     loop {
         let (asked_host, asked_port) =
             leader.as_ref().map_or((host, port), |(host, port): &(String, u16)| (host, *port));
-        let why = match ask(credentials, (asked_host, asked_port), newcomer).await {
-            Ok(Answer::Taken(mut stream)) => return settle_in(&mut stream, data_dir).await,
-            Ok(Answer::Elsewhere(address)) if hops < HOPS_MAX => {
+        let why = match request_join(credentials, (asked_host, asked_port), request).await {
+            Ok(JoinReply::Accepted(mut stream)) => return receive_initial_copy(&mut stream, data_dir).await,
+            Ok(JoinReply::Redirect(address)) if hops < HOPS_MAX => {
                 tracing::info!(leader = %address, "the leader is asked instead");
                 let next = if address.host.is_empty() { asked_host.to_owned() } else { address.host };
                 (leader, hops) = (Some((next, address.port)), hops + 1);
                 continue;
             }
-            Ok(Answer::Elsewhere(_)) => "it changes its leader again and again".to_owned(),
-            Ok(Answer::Later(why)) => why,
+            Ok(JoinReply::Redirect(_)) => "it changes its leader again and again".to_owned(),
+            Ok(JoinReply::RetryLater(why)) => why,
             // The others may not know yet that it is dead.
-            Err(error) if leader.is_some() && is_absence(&error) => format!("its leader cannot be reached: {error}"),
+            Err(error) if leader.is_some() && is_unreachable(&error) => {
+                format!("its leader cannot be reached: {error}")
+            }
             Err(error) => return Err(error),
         };
         if LEADER_TIME_MAX <= begun.elapsed() {
             return Err(io::Error::other(why));
         }
-        if said != why {
+        if logged != why {
             let seconds = LEADER_TIME_MAX.as_secs();
             tracing::info!(
                 "the cluster cannot take this node in yet: {why}; it is asked again for up to {seconds} seconds"
             );
-            said = why;
+            logged = why;
         }
-        tokio::time::sleep(ASK_EVERY).await;
+        tokio::time::sleep(RETRY_INTERVAL).await;
         (leader, hops) = (None, 0);
     }
 }
 
 /// Whether nobody listened.
-fn is_absence(error: &io::Error) -> bool {
+fn is_unreachable(error: &io::Error) -> bool {
     use io::ErrorKind::{ConnectionRefused, HostUnreachable, NetworkUnreachable, TimedOut};
     matches!(error.kind(), ConnectionRefused | HostUnreachable | NetworkUnreachable | TimedOut)
 }
 
 /// Asks one member.
-async fn ask(credentials: &Credentials, (host, port): (&str, u16), newcomer: &Newcomer<'_>) -> io::Result<Answer> {
+async fn request_join(
+    credentials: &Credentials,
+    (host, port): (&str, u16),
+    request: &JoinRequest<'_>,
+) -> io::Result<JoinReply> {
     let mut stream = handshake::dial(host, port, credentials, Purpose::Join).await?;
     let local = stream.tcp().local_addr()?.ip();
-    let own_host = newcomer.host.clone().unwrap_or_else(|| local.to_string());
+    let own_host = request.host.clone().unwrap_or_else(|| local.to_string());
     if !local.is_loopback() && own_host.parse().is_ok_and(|own: IpAddr| own.is_loopback()) {
         return Err(io::Error::other(
             "the other nodes cannot reach this one: it listens only on this machine; set --bind",
         ));
     }
-    put_text(&mut stream, &Address { host: own_host, ..newcomer.ports.clone() }.to_string()).await?;
-    put_text(&mut stream, host).await?;
+    write_text(&mut stream, &Address { host: own_host, ..request.ports.clone() }.to_string()).await?;
+    write_text(&mut stream, host).await?;
     match stream.read_u8().await? {
-        TAKEN => Ok(Answer::Taken(stream)),
-        ELSEWHERE => read_text(&mut stream).await?.parse().map(Answer::Elsewhere).map_err(io::Error::other),
-        LATER => read_text(&mut stream).await.map(Answer::Later),
+        ACCEPTED => Ok(JoinReply::Accepted(stream)),
+        REDIRECT => read_text(&mut stream).await?.parse().map(JoinReply::Redirect).map_err(io::Error::other),
+        RETRY_LATER => read_text(&mut stream).await.map(JoinReply::RetryLater),
         _ => Err(io::Error::other(read_text(&mut stream).await?)),
     }
 }
 
-async fn settle_in(stream: &mut Stream, data_dir: &Path) -> io::Result<()> {
+async fn receive_initial_copy(stream: &mut Stream, data_dir: &Path) -> io::Result<()> {
     let (me, partition_count) = (MemberId(stream.read_u64().await?), stream.read_u16().await?);
     tracing::info!(member = me.0, "this node is taken in; a copy of the data is on its way");
     copy::receive_files(stream, data_dir).await?;
@@ -123,48 +129,48 @@ async fn settle_in(stream: &mut Stream, data_dir: &Path) -> io::Result<()> {
     let members = Members::decode(&members).map_err(io::Error::other)?;
     let disk = RealDisk::open(data_dir)?;
     let now = env::Clock::wall_ms(&RealClock::new());
-    name_member(&disk as &dyn Disk, INCOMING, me, &members, partition_count, now, &RealEntropy)?;
-    copy::mark_whole(data_dir)?;
-    stream.write_u8(TAKEN).await
+    write_member_identity(&disk as &dyn Disk, INCOMING, me, &members, partition_count, now, &RealEntropy)?;
+    copy::mark_complete(data_dir)?;
+    stream.write_u8(ACCEPTED).await
 }
 
 /// Handles a node that wants to join.
-pub(super) async fn take_in(steward: &Steward, mut stream: Stream) -> io::Result<()> {
-    let Some(cluster) = &steward.node.cluster else { return Ok(()) };
+pub(super) async fn serve(coordinator: &Coordinator, mut stream: Stream) -> io::Result<()> {
+    let Some(cluster) = &coordinator.node.cluster else { return Ok(()) };
     let address: Address = read_text(&mut stream).await?.parse().map_err(io::Error::other)?;
     let dialed = read_text(&mut stream).await?;
     if !cluster.serves() {
         let leader = cluster.leader().filter(|leader| *leader != cluster.me());
         let members = cluster.members();
         let Some(leader) = leader.and_then(|leader| members.get(leader)) else {
-            stream.write_u8(LATER).await?;
-            return put_text(&mut stream, "it has no leader at the moment").await;
+            stream.write_u8(RETRY_LATER).await?;
+            return write_text(&mut stream, "it has no leader at the moment").await;
         };
-        stream.write_u8(ELSEWHERE).await?;
-        return put_text(&mut stream, &leader.address).await;
+        stream.write_u8(REDIRECT).await?;
+        return write_text(&mut stream, &leader.address).await;
     }
-    steward.learn_host(&dialed).await;
+    coordinator.learn_host(&dialed).await;
     let me = {
         // Two nodes that join at the same time would get the same number.
-        let _one = steward.joining.lock().await;
+        let _one = coordinator.join_lock.lock().await;
         let member = Member { id: cluster.members().next_id(), role: Role::Learner, address: address.to_string() };
         let id = member.id;
-        if let Err(why) = copy::change(steward, Change::Set(member)).await {
+        if let Err(why) = copy::change(coordinator, Change::Set(member)).await {
             return refuse(&mut stream, &why).await;
         }
         id
     };
     tracing::info!(member = me.0, %address, "a node joins; it gets a copy of the data");
     let copied = async {
-        stream.write_u8(TAKEN).await?;
+        stream.write_u8(ACCEPTED).await?;
         stream.write_u64(me.0).await?;
-        stream.write_u16(steward.node.manifest.partition_count).await?;
-        let files = tokio::task::block_in_place(|| steward.node.copy_files())?;
+        stream.write_u16(coordinator.node.manifest.partition_count).await?;
+        let files = tokio::task::block_in_place(|| coordinator.node.copy_files())?;
         copy::send_files(&mut stream, files).await
     };
     if let Err(error) = copied.await {
         tracing::warn!(member = me.0, %error, "a node that was to join has gone before it had the data; it is removed");
-        drop(copy::change(steward, Change::Remove(me)).await);
+        drop(copy::change(coordinator, Change::Remove(me)).await);
         return Err(error);
     }
     Ok(())
@@ -172,5 +178,5 @@ pub(super) async fn take_in(steward: &Steward, mut stream: Stream) -> io::Result
 
 async fn refuse(stream: &mut Stream, why: &str) -> io::Result<()> {
     stream.write_u8(REFUSED).await?;
-    put_text(stream, why).await
+    write_text(stream, why).await
 }
