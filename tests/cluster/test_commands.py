@@ -268,7 +268,7 @@ def test_a_member_that_is_too_far_behind_gets_a_snapshot(cluster):
         node.start()
         eventually(lambda: cluster.leader().call("SET", "behind", "x") == b"OK", "a leader")
     behind.start()
-    eventually(lambda: "starts anew with the copy" in behind.log(), "it gets a copy")
+    eventually(lambda: "restarting to install the snapshot" in behind.log(), "it gets a copy")
 
     def has_all() -> bool:
         connection = behind.connect()
@@ -277,8 +277,8 @@ def test_a_member_that_is_too_far_behind_gets_a_snapshot(cluster):
 
     eventually(has_all, "it has what it missed")
     eventually(lambda: cluster.leader().call("LEVEL", "ALL", "SET", "behind", "y") == b"OK", "all have it")
-    copies = sum(node.log().count("too far behind for the log; it gets a copy") for node in cluster.nodes)
-    assert (copies, behind.log().count("starts anew with")) == (1, 1)
+    copies = sum(node.log().count("too far behind for the log; sending it a snapshot") for node in cluster.nodes)
+    assert (copies, behind.log().count("restarting ")) == (1, 1)
 
 
 def offer_snapshot(cluster: Cluster, node: Node) -> socket.socket:
@@ -390,7 +390,7 @@ def test_a_joining_node_waits_for_a_leader(cluster):
         other.kill()
     eventually(lambda: "No member leads" in cluster.nodes[0].cli("status").stdout, "nobody leads")
     node.spawn()
-    eventually(lambda: "it is asked again" in node.log(), "it says what it waits for")
+    eventually(lambda: "retrying for up to" in node.log(), "it says what it waits for")
     for other in others:
         other.start()
     cluster.wait_until_voting(node)
@@ -405,7 +405,7 @@ def test_a_dead_member_is_shown_and_removed(cluster):
     other = cluster.leader()
     for state in (b"SUSPECT", b"DEAD"):
         eventually(lambda state=state: cluster.follower().members()[number][b"state"] == state, state.decode())
-    is_logged = "a member is silent: it is DEAD"
+    is_logged = "a member is not responding: it is DEAD"
     eventually(lambda: any(is_logged in node.log() for node in cluster.running()), "the log says so")
     follower = cluster.follower()
     assert "no majority" in other.cli("remove", str(cluster.member_id(follower))).stderr

@@ -234,7 +234,7 @@ def test_backup_contains_the_blobs_of_its_time(server: Server, tmp_path: pathlib
     files[0].unlink()
     files[1].rename(files[1].parent / ("0" * 32))
     output = larder("check", "--data-dir", server.dir, status=6).stdout
-    assert "the blob box/a" in output and "the blob box/c" in output and "no blob has this file" in output, output
+    assert "the blob box/a" in output and "the blob box/c" in output and "no blob refers to it" in output, output
 
 
 def test_check_finds_the_files_of_a_blob_with_many_parts(server: Server, tmp_path: pathlib.Path):

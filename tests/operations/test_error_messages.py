@@ -74,7 +74,7 @@ def test_invalid_data_directory(larder: Larder):
     empty = larder.home / "empty"
     for command in ("check", "repair"):
         done = larder.run(command, "--data-dir", "empty")
-        assert_output(done, UNUSABLE, f"{empty} holds no data of Larder; --data-dir")
+        assert_output(done, UNUSABLE, f"{empty} holds no data of Larder; specify the data directory with --data-dir")
         assert not list(empty.iterdir())
         done = larder.run(command, "--data-dir", "nowhere")
         assert_output(done, UNUSABLE, "--data-dir names the data directory")
@@ -82,7 +82,7 @@ def test_invalid_data_directory(larder: Larder):
 
 def test_unusable_addresses_and_ports(larder: Larder):
     new = larder.home / "new"
-    question = "is another server running there?"
+    question = "is another server running?"
     with socket.socket() as taken:
         taken.bind(("127.0.0.1", 0))
         taken.listen()
@@ -130,7 +130,7 @@ def test_torn_and_damaged_journal(larder: Larder):
 
     segment.write_bytes(whole[:end] + b"\xff" * 48 + whole[end + 48 :])
     with larder.served(data) as (_, log):
-        line = next((line for line in log().splitlines() if "not written whole" in line), "")
+        line = next((line for line in log().splitlines() if "torn write" in line), "")
         assert "48 bytes from byte" in line and "Torn" not in line, log()
 
     damaged = bytearray(segment.read_bytes())

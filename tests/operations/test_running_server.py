@@ -68,7 +68,7 @@ def test_low_file_size_limit_is_reported_at_startup(start_server: StartServer):
     command = ["sh", "-c", 'ulimit -f 100; exec "$@"', "sh", *server.command()]
     done = run_program(*command, status=8, timeout=STOP_SECONDS_MAX)
     log = done.stdout + done.stderr
-    assert "`ulimit -f` lets files have" in log and "--segment-bytes" in log, log
+    assert "`ulimit -f` limits files to" in log and "--segment-bytes" in log, log
 
 
 @pytest.mark.serial

@@ -161,7 +161,7 @@ def test_redis_cli(tls: TlsSetup):
 
 
 def test_bad_client_certificates_are_refused_and_logged(tls: TlsSetup):
-    assert_refused(tls, None, "the client showed no certificate, which tls-auth-clients asks for")
+    assert_refused(tls, None, "the client sent no certificate, but tls-auth-clients requires one")
     assert_refused(tls, tls.expired, "the client's certificate is refused: certificate expired")
     assert_refused(tls, tls.foreign, "the client's certificate is refused: ")
     assert tls.client(tls.good).ping() is True
@@ -187,7 +187,7 @@ def test_tls_auth_clients_setting(tls: TlsSetup):
     settings.config_set("tls-auth-clients", "no")
     assert tls.client(tls.expired).ping() is True
     settings.config_set("tls-auth-clients", "yes")
-    assert_refused(tls, None, "the client showed no certificate")
+    assert_refused(tls, None, "the client sent no certificate")
 
 
 def test_failed_handshakes_are_logged(tls: TlsSetup):
@@ -229,7 +229,7 @@ def test_invalid_files_leave_the_configuration_unchanged(tls: TlsSetup):
     assert tls.served_certificate() == pem(tls.second[0])
     settings.config_set("tls-cert-file", str(tls.served[0]), "tls-key-file", str(tls.served[1]))
     tls.served[1].write_text("nonsense")
-    tls.logged(f"the old ones stay: `tls-key-file`: {tls.served[1]} holds no private key")
+    tls.logged(f"keeping the previous ones: `tls-key-file`: {tls.served[1]} contains no private key")
     assert tls.served_certificate() == pem(tls.first[0])
     tls.put(tls.second)
     tls.logged("new connections get the new certificate")
@@ -274,7 +274,7 @@ def test_handshake_can_be_killed_and_times_out(tls: TlsSetup):
         slow.settimeout(2 * HANDSHAKE_SECONDS)
         assert slow.recv(1) == b""
         assert HANDSHAKE_SECONDS - 1 < time.monotonic() - begun, "too early"
-        tls.logged("it took too long")
+        tls.logged("TLS handshake failed: timed out")
 
 
 def test_admin_port(tls: TlsSetup, start_server: StartServer):
@@ -321,8 +321,8 @@ def test_invalid_configuration_stops_startup(tls: TlsSetup):
             f"{tls.flags(key_file=tls.second[1])} --tls-port {port}",
             f"{tls.second[1]} is not the key of the certificate in",
         ),
-        (f"--tls-port {port}", "`tls-cert-file` names no file"),
-        (f"--http-tls-port {port}", "`tls-cert-file` names no file"),
+        (f"--tls-port {port}", "`tls-cert-file` is not set"),
+        (f"--http-tls-port {port}", "`tls-cert-file` is not set"),
         (f"{tls.flags()} --tls-port {port}", "refusing to serve 0.0.0.0 without a password"),
     ]
     for flags, text in cases:
@@ -372,7 +372,7 @@ def test_https_sends_close_notify(tls: TlsSetup):
 
 
 def test_https_requires_client_certificates(tls: TlsSetup):
-    for pair, text in (None, "the client showed no certificate"), (tls.expired, "certificate expired"):
+    for pair, text in (None, "the client sent no certificate"), (tls.expired, "certificate expired"):
         time.sleep(LOG_EVERY_SECONDS)
         with pytest.raises((ssl.SSLError, ConnectionResetError, http.client.RemoteDisconnected)):
             status_and_body(tls.https(pair), "GET", "/v1/kv/k")

@@ -1,4 +1,4 @@
-//! The part of `larder check` that is about blobs: each name must have its bytes, and each file a name.
+//! The part of `larder check` that is about blobs: every blob must have its files, and no file may be orphaned.
 //!
 //! ```text
 //! checkpoints, end of the journal ─► names with their files ─► read every file ─► list all files: one without a name?
@@ -56,7 +56,7 @@ struct Named {
     bytes: Option<u64>,
 }
 
-/// Reads all files of blobs in a directory whose journal and checkpoints are sound.
+/// Reads all blob files in a directory whose journal and checkpoints are sound.
 ///
 /// # Cost
 /// Reads every file. Keeps 16 bytes for each in memory.
@@ -205,7 +205,7 @@ impl Check {
         let listed = self.store.each_at_home(|id, path| {
             // The next start removes what the journal's end has dropped.
             if !lacks_any && named.binary_search(&id).is_err() && !dropped.contains(&id) {
-                problems.push(format!("{path}: no blob has this file"));
+                problems.push(format!("{path}: orphaned file, no blob refers to it"));
             }
         });
         listed.map_err(|error| io_error("list", "blobs", error))?;
@@ -213,7 +213,7 @@ impl Check {
         let read_count = self.named.len() as u64 - self.missing_count;
         self.report.facts.push(format!("blobs: {read_count} files, {} bytes read back", self.bytes));
         if 0 < self.missing_count {
-            let fact = format!("blobs: {} files are still to be fetched from other members", self.missing_count);
+            let fact = format!("blobs: {} files have not been fetched from other members yet", self.missing_count);
             self.report.facts.push(fact);
         }
         Ok(())
@@ -262,7 +262,11 @@ fn put_files(out: &mut Vec<(PieceId, Named)>, key: &[u8], name: &[u8], files: Op
 pub fn read(store: &Store, id: PieceId, bytes: Option<u64>) -> Result<u64, ReadError> {
     let piece = store.open(id)?;
     if bytes.is_some_and(|bytes| bytes != piece.data_bytes()) {
-        return Err(ReadError::Damaged { id, offset: piece.data_bytes(), what: "the blob has another length" });
+        return Err(ReadError::Damaged {
+            id,
+            offset: piece.data_bytes(),
+            what: "the length does not match the blob's",
+        });
     }
     let mut block = Vec::new();
     (0..piece.block_count()).try_for_each(|index| piece.read_block(index, &mut block, ReadMode::Wait))?;

@@ -1,4 +1,4 @@
-//! The files of blobs, and what keeps them together with the names in the journal.
+//! Keeps the blob files consistent with the blob names in the journal.
 //!
 //! ```text
 //! upload: file written and synced ─► BLOB COMMIT: name journaled ─► durable ─► file moved to its place, the old one removed
@@ -35,7 +35,7 @@ const UPLOAD_IDLE_MAX: Duration = Duration::from_hours(1);
 /// Most uploads whose files wait for a command.
 const UPLOADS_MAX: usize = 10_000;
 
-/// See the module's text.
+/// The node's blob files, and the uploads and name changes that are not settled yet.
 pub struct Blobs {
     /// The files.
     pub store: Arc<Store>,
@@ -169,7 +169,7 @@ impl Node {
     /// What the housekeeper does for blobs between checkpoints.
     pub(crate) fn blobs_turn(&self) {
         if let Err(error) = self.settle_blobs() {
-            tracing::warn!(%error, "files of blobs cannot be moved yet");
+            tracing::warn!(%error, "cannot move blob files; will retry");
         }
         self.blobs.uploads.give_up_idle(self.clock.monotonic_ns());
         self.scrub_turn();

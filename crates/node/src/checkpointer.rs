@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! for each partition: note version and position ─► buckets, a few per lock, large values in pieces ─► file.tmp, synced
-//! journal synced ─► files of blobs in their places ─► all files renamed ─► directory synced ─► unneeded segments removed
+//! journal synced ─► blob files in their places ─► all files renamed ─► directory synced ─► unneeded segments removed
 //! ```
 //!
 //! A segment is removed when it is before the start of every checkpoint, no checkpoint may point into it, and no entry
@@ -319,7 +319,7 @@ impl Node {
         match self.checkpoint_all(false) {
             Ok(()) | Err(CheckpointError::Stopping | CheckpointError::Void) => {}
             Err(error) => {
-                tracing::warn!(%error, "checkpoint failed; the previous ones stay in force");
+                tracing::warn!(%error, "checkpoint failed; the previous checkpoint remains valid");
                 std::thread::sleep(LOOK_INTERVAL);
             }
         }
@@ -375,7 +375,7 @@ impl Node {
         {
             return Err(CheckpointError::Void);
         }
-        // A restart will not read what earlier batches say about files of blobs.
+        // A restart will not read what earlier batches say about blob files.
         self.settle_blobs_before(shown)?;
         self.blobs.store.sync_moves().map_err(|error| self.sync_refused("blobs", error))?;
         self.name_checkpoints()?;
@@ -433,7 +433,7 @@ impl Node {
         for id in self.keyspace.ids() {
             match self.disk.remove(&draft_path(id)) {
                 Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
-                    tracing::warn!(%error, "the draft of a checkpoint that failed cannot be removed");
+                    tracing::warn!(%error, "cannot remove the temporary file of a failed checkpoint");
                 }
                 _ => {}
             }

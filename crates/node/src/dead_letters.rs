@@ -1,4 +1,4 @@
-//! Moving dead jobs to the queues that they name for this.
+//! Moves dead jobs to their dead-letter queues.
 //!
 //! A job that has failed for the last time is marked as leaving, by whichever command or timer finds that. That batch may
 //! have locked its queue's partition only, so the job is moved here, in a batch of its own over both queues.

@@ -1,4 +1,4 @@
-//! Noting in the manifest which features the data uses, once they are used.
+//! Records a feature in the manifest when the data first uses it.
 //!
 //! Until that is written, a release without the feature refuses the directory as damaged, not as newer. Nothing is lost by
 //! that.
@@ -34,7 +34,7 @@ impl Node {
         let manifest = Manifest { features: used, ..self.manifest };
         match env::write_whole(&*self.disk, MANIFEST_PATH, &manifest.encode()) {
             Ok(()) => *self.noted_features.lock() = used,
-            Err(error) => tracing::debug!(%error, "the manifest cannot be written yet"),
+            Err(error) => tracing::debug!(%error, "cannot write the manifest; will retry"),
         }
     }
 }

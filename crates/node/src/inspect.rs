@@ -1,8 +1,8 @@
-//! `larder check` and `larder repair`: inspecting a data directory that no server uses, and giving up what the operator
+//! `larder check` and `larder repair`: inspecting a data directory that no server uses, and discarding what the operator
 //! names.
 //!
-//! `check` reads everything and changes nothing. `repair` gives up damaged records of the journal, and checkpoints that
-//! the journal can replace. It leaves a file `SALVAGED` that says what was given up. Because of that file, the next
+//! `check` reads everything and changes nothing. `repair` discards damaged records of the journal, and checkpoints that
+//! the journal can replace. It leaves a file `SALVAGED` that says what was discarded. Because of that file, the next
 //! opening accepts gaps in versions. The next complete checkpoint removes it.
 //!
 //! Deliberately not here: guessing. Damage that cannot be repaired from what is left is reported and not changed.
@@ -100,7 +100,7 @@ pub(crate) fn lock(disk: &Arc<dyn Disk>) -> Result<DirLock, OpenError> {
 fn look(disk: &Arc<dyn Disk>, is_known: &dyn Fn(SegmentId) -> bool) -> Result<Report, OpenError> {
     let mut report = Report::default();
     let Some(bytes) = read_file(&**disk, MANIFEST_PATH)? else {
-        report.problems.push(format!("{MANIFEST_PATH}: missing, though there is data"));
+        report.problems.push(format!("{MANIFEST_PATH}: missing, but the directory contains data"));
         return Ok(report);
     };
     let manifest = match Manifest::decode(&bytes) {
@@ -147,7 +147,7 @@ fn look(disk: &Arc<dyn Disk>, is_known: &dyn Fn(SegmentId) -> bool) -> Result<Re
     let is_salvaged = read_file(&**disk, SALVAGED_PATH)?.is_some();
     if let Some(end) = found.end.filter(|end| !is_salvaged && *end < seen.end) {
         let (file, offset) = (journal::segment_path(end.segment), end.offset);
-        report.problems.push(format!("{file}: ends at byte {offset}, but checkpoints speak of what followed"));
+        report.problems.push(format!("{file}: ends at byte {offset}, but checkpoints refer to later records"));
         report.ends_early = Some(end);
     }
     Ok(report)
@@ -252,7 +252,7 @@ pub fn repair(disk: &Arc<dyn Disk>, salvage: Salvage, salt: u64) -> Result<Vec<S
         _ => report.losses.clone(),
     };
     if let (Some(end), true) = (report.ends_early, plan.is_empty()) {
-        let what = "the journal ends here, but checkpoints speak of what followed; restore the directory from a backup";
+        let what = "the journal ends here, but checkpoints refer to later records; restore the directory from a backup";
         let (file, offset) = (journal::segment_path(end.segment), u64::from(end.offset));
         return Err(OpenError::Corrupt { file, offset, what: what.to_owned() });
     }
@@ -260,7 +260,7 @@ pub fn repair(disk: &Arc<dyn Disk>, salvage: Salvage, salt: u64) -> Result<Vec<S
     for (id, _) in &report.checkpoints {
         done.push(format!("{}: removed; the journal is replayed from its beginning instead", checkpoint_path(*id)));
     }
-    done.extend(plan.iter().map(|give_up| format!("journal: gave up {give_up}")));
+    done.extend(plan.iter().map(|give_up| format!("journal: discarded {give_up}")));
     if done.is_empty() {
         return Ok(done);
     }

@@ -13,12 +13,12 @@
 //! | [`expiry`]       | removes expired keys and fields                                       |
 //! | [`checkpointer`] | writes checkpoints, and removes journal segments afterwards           |
 //! | [`merge`]        | moves live values out of mostly dead segments                         |
-//! | [`blobs`]        | the files of blobs, and uploads without a name                        |
-//! | [`blob_files`]   | `larder check` reads the files of blobs                                |
+//! | [`blobs`]        | blob files, and uploads without a name                                |
+//! | [`blob_files`]   | `larder check` verifies the blob files                                |
 //! | [`cluster`]      | takes part in a cluster                                               |
 //! | [`inspect`]      | `larder check` and `larder repair`                                    |
 //! | [`memory`]       | the memory limit: spilling and eviction                               |
-//! | [`scrub`]        | reads all files of blobs once in 30 days                              |
+//! | [`scrub`]        | verifies all blob files once in 30 days                               |
 //! | [`writers`]      | the threads that write uploads                                        |
 //! | `sweep`          | finds the last values to spill                                        |
 

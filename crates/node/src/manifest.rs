@@ -48,7 +48,7 @@ impl Features {
     }
 }
 
-/// See the module's text.
+/// The contents of `MANIFEST`: the identity, partition count and features of a data directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Manifest {
     /// Partitions, fixed for the life of the directory.

@@ -7,7 +7,7 @@
 //! freed nothing, it rests until memory has grown (`sweep.rs`).
 //!
 //! A queue stays in memory, except for the bodies of its jobs: they are moved into strings, the oldest first, and these are
-//! spilled. The next jobs in line stay.
+//! spilled. The jobs at the head of the queue stay.
 //!
 //! A thread checks the limit every few milliseconds, so most commands pay nothing for it. Meanwhile memory may exceed
 //! the limit by what arrives in between. Under policies that evict or refuse, each command reports by how much it has

@@ -1,7 +1,7 @@
-//! Merging: moving live values out of segments that are mostly dead, so that these can be removed.
+//! Merging (compaction): moves live values out of segments that are mostly dead, so that these can be removed.
 //!
 //! The segment with the fewest live bytes is read from front to back. Each value that still belongs to a key is
-//! appended again, and becomes the key's new home. The segment is removed with the next checkpoints. A moved value
+//! appended again, and the key then points to the new record. The segment is removed with the next checkpoints. A moved value
 //! keeps its key's version.
 //!
 //! Deliberately not here: when a segment may be removed (`checkpointer.rs`).
@@ -90,7 +90,7 @@ impl Node {
             return is_quiet && !empty.is_empty();
         };
         if let Err(error) = self.merge_segment(segment.id) {
-            tracing::warn!(%error, segment = segment.id.0, "merge failed; the segment is left alone until a restart");
+            tracing::warn!(%error, segment = segment.id.0, "compaction failed; the segment is skipped until the next restart");
             self.unmergeable.lock().insert(segment.id);
         }
         false
@@ -123,7 +123,7 @@ impl Node {
             return Ok(());
         }
         let batches = batch::batches(&record.head, record.body);
-        for Batch { partition, version, effects } in batches.map_err(|_| "a record's body is not what its kind says")? {
+        for Batch { partition, version, effects } in batches.map_err(|_| "a record's body does not match its kind")? {
             for ((db, key), (kind, image)) in last_puts(effects) {
                 self.merge_value(partition, &Image { db, key, version, kind, image }, home, pace)?;
             }
@@ -141,7 +141,7 @@ impl Node {
         let moved = self.keyspace.lock(id).move_home(image, home, &self.journal, self.clock.wall_ms());
         let Some(bytes) = moved else {
             pace.gave_up = true;
-            return Err("the journal has no room".into());
+            return Err("no disk space for the journal".into());
         };
         pace.copied_bytes += bytes;
         pace.since_pause_bytes += bytes;

@@ -73,7 +73,7 @@ pub struct Counters {
 /// Serves commands that are blocked for keys that the node itself changed.
 type Serve = Box<dyn Fn(Vec<Ready>) + Send + Sync>;
 
-/// See the module's text.
+/// An open data directory: its journal, keyspace and blob files, and the state of their maintenance.
 pub struct Node {
     /// The keys.
     pub keyspace: Keyspace,
@@ -91,9 +91,9 @@ pub struct Node {
     pub manifest: crate::manifest::Manifest,
     /// What the manifest names since it was last written, if it was since the start.
     pub(crate) noted_features: Mutex<Features>,
-    /// The files of blobs.
+    /// The blob files.
     pub blobs: Blobs,
-    /// What a member of a cluster has; `None` for a node alone.
+    /// What a member of a cluster has; `None` for a single node.
     pub cluster: Option<Cluster>,
     /// The first segment that must stay, even if no checkpoint needs it; see [`Node::keep_segments_from`].
     pub(crate) kept_from: AtomicU32,

@@ -9,7 +9,7 @@
 //! 3. Replay the journal from where the earliest checkpoint began. `journal/src/recover.rs` finds the end of the
 //!    journal and cuts off a torn record; [`keyspace::replay`] applies each record.
 //! 4. Check that the position of every value is in an existing segment.
-//! 5. Remove files of blobs that have no name. A member of a cluster asks the leader later.
+//! 5. Remove blob files that have no name. A member of a cluster asks the leader later.
 //!
 //! So the cost depends on the number of keys and the length of that part of the journal. A clean stop writes a
 //! checkpoint, so little remains to replay; after a crash the same steps replay more.
@@ -111,13 +111,16 @@ impl fmt::Display for OpenError {
                 write!(f, "{file} has format {format}, which a later release of Larder wrote")
             }
             OpenError::Features { features } => {
-                write!(f, "{MANIFEST_PATH} names features ({features:#06x}) that only a later release of Larder knows")
+                write!(
+                    f,
+                    "{MANIFEST_PATH} requires features ({features:#06x}) that only a later release of Larder supports"
+                )
             }
             OpenError::NoData { dir } => write!(f, "{} holds no data of Larder", dir.display()),
             OpenError::HasPeers { count } => write!(
                 f,
-                "this is a member of a cluster with {count} others. They rely on everything that it has stored, so nothing here \
-                 can be given up"
+                "this is a member of a cluster with {count} others. They rely on everything that it has \
+                 stored, so nothing here can be discarded"
             ),
             OpenError::Journal(error) => error.fmt(f),
             OpenError::Io { op, file, source } => write!(f, "cannot {op} {file}: {source}"),
@@ -174,7 +177,7 @@ pub struct Opened {
     pub pinned: Vec<Vec<u32>>,
     /// Entries in all checkpoints.
     pub checkpoint_entries: u64,
-    /// The files of blobs.
+    /// The blob files.
     pub blobs: Arc<Store>,
     /// What a member of a cluster goes on with. Its live state shows the checkpoints only, until the cluster says what is
     /// committed.
@@ -277,7 +280,7 @@ pub(crate) fn read_member(disk: &dyn Disk) -> Result<OpenedMember, OpenError> {
     })
 }
 
-/// The seed of hashes that all members of a cluster share; `None` for a node alone.
+/// The seed of hashes that all members of a cluster share; `None` for a single node.
 pub(crate) fn shared_hash_seed(disk: &dyn Disk) -> Option<u64> {
     let bytes = read_file(disk, MEMBERS_PATH).ok()??;
     Members::decode(&bytes).ok().map(|members| members.hash_seed)
@@ -303,7 +306,7 @@ fn read_or_create_manifest(
         Some(bytes) => Manifest::decode(&bytes).map_err(|refusal| match refusal {
             Refusal::Format(format) => OpenError::Format { file: MANIFEST_PATH.to_owned(), format },
             Refusal::Features(features) => OpenError::Features { features },
-            Refusal::Damaged => corrupt(MANIFEST_PATH, 0, "the manifest is not as it was written"),
+            Refusal::Damaged => corrupt(MANIFEST_PATH, 0, "the manifest is corrupt"),
         }),
         None => create_manifest(disk, clock, entropy, partition_count),
     }

@@ -1,4 +1,4 @@
-//! Reads every file of blobs once in 30 days, so that damage is found while a backup still has the bytes.
+//! The scrubber: reads every blob file once in 30 days, so that damage is found while a backup still has the bytes.
 //!
 //! ```text
 //! 30 days = 256 turns, one for each directory:   blobs/00   blobs/01   …   blobs/ff   blobs/00   …
@@ -6,8 +6,8 @@
 //! The time alone says which directory is due, so nothing must be remembered over a restart. A server that does not run
 //! when a directory is due reads it 30 days later.
 //!
-//! A damaged file moves to `blobs/bad`. A member of a cluster fetches it anew. On a node alone, its blob is then refused from
-//! the first byte on, and the file is the operator's.
+//! A damaged file moves to `blobs/bad`. A member of a cluster fetches it again. On a single node, every read of its blob
+//! then fails, and the operator decides what to do with the file.
 //!
 //! Deliberately not here: the journal, which is read whole when the server starts, and `larder check`, which reads
 //! everything at once.
@@ -30,7 +30,7 @@ const BYTES_PER_SECOND_MAX: u64 = 20_000_000;
 const TURN_TIME: Duration = Duration::from_millis(100);
 const TURN_BYTES_MAX: u64 = BYTES_PER_SECOND_MAX * TURN_TIME.as_millis() as u64 / 1_000;
 
-/// See the module's text.
+/// The state of the scrubber, which verifies the checksums of all blob files periodically.
 #[derive(Default)]
 pub struct Scrub {
     state: Mutex<State>,
@@ -64,7 +64,7 @@ impl Node {
                 Ok(true) => left -= 1,
                 Ok(false) => return,
                 Err(error) => {
-                    tracing::warn!(%error, "files of blobs cannot be read through");
+                    tracing::warn!(%error, "cannot scrub blob files");
                     return;
                 }
             }
@@ -112,9 +112,9 @@ impl Node {
             ReadError::Damaged { .. } => {
                 let Some(path) = self.blobs.store.set_aside(id)? else { return Ok(()) };
                 if self.blobs.store.is_member() {
-                    tracing::error!(%error, path, "a file of a blob is damaged, and is fetched anew from another member");
+                    tracing::error!(%error, path, "a blob file is damaged; fetching it from another member");
                 } else {
-                    tracing::error!(%error, path, "a file of a blob is damaged, and was put aside; `larder check` names the blob");
+                    tracing::error!(%error, path, "a blob file is damaged and was quarantined in blobs/bad; `larder check` names the blob");
                 }
                 Ok(())
             }

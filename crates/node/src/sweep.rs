@@ -1,4 +1,4 @@
-//! The position of the walk through all tables that looks for values to spill when random keys have none.
+//! The cursor of the scan that finds values to spill when random sampling finds none.
 //!
 //! Deliberately not here: locks, tables, spilling; see `memory.rs`.
 //!
@@ -14,7 +14,7 @@ const GROWTH_BYTES: u64 = 256 << 10;
 /// Databases of a partition.
 const STEP_COUNT: u8 = 2 * DB_COUNT as u8;
 
-/// See the module's text.
+/// The cursor of the scan for values to spill.
 #[derive(Default)]
 pub(crate) struct Sweep {
     partition: u16,

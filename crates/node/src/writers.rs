@@ -1,10 +1,10 @@
 //! The threads that checksum and write what uploads send.
 //!
-//! Two hundred uploads have as many buffers to write at a time. On threads of their own, these would leave a client of
-//! RESP a hundredth of a processor. So there are few threads, whose priority is low, and uploads wait for them in line.
+//! Two hundred uploads have as many buffers to write at a time. On threads of their own, these would leave a RESP
+//! client 1 % of a CPU. So there are only a few low-priority threads, and uploads queue for them.
 //! Waiting uploads do not read their sockets, which slows their clients down.
 //!
-//! Deliberately not here: syncs. They wait for the device and take no processor.
+//! Deliberately not here: syncs. They wait for the device and take no CPU time.
 
 use parking_lot::Mutex;
 use std::sync::mpsc::{Receiver, Sender, channel};
@@ -17,7 +17,7 @@ const PRIORITY: i32 = 10;
 
 type Job = Box<dyn FnOnce() + Send>;
 
-/// See the module's text. The threads begin with the first job, and end with this value.
+/// The thread pool that writes uploads. The threads begin with the first job, and end with this value.
 #[derive(Default)]
 pub struct Writers(OnceLock<Sender<Job>>);
 
@@ -50,7 +50,7 @@ fn serve(queue: &Mutex<Receiver<Job>>) {
     env::take_slices(env::Slices::Usual);
     // Without an id, Linux takes the calling thread.
     if let Err(error) = rustix::process::setpriority_process(None, PRIORITY) {
-        tracing::debug!(%error, "uploads have the priority of everything else");
+        tracing::debug!(%error, "cannot lower the priority of the upload threads");
     }
     loop {
         let job = queue.lock().recv();

@@ -1,9 +1,9 @@
-//! The bytes of blobs, for HTTP and S3: files are written and read outside the journal, and commands only name them.
+//! Blob I/O for HTTP and S3: files are written and read outside the journal, and commands only name them.
 //!
 //! | file | contents |
 //! |---|---|
 //! | `blob_io/upload.rs` | writes an upload to files |
-//! | `blob_io/reader.rs` | reads files for a download |
+//! | `blob_io/download.rs` | reads files for a download |
 //! | `blob_io/blob_info.rs` | the reply of BLOB OPEN |
 //! | `blob_io/throttle.rs` | keeps transfers from delaying commands |
 //!
@@ -27,12 +27,12 @@ use std::sync::Arc;
 /// Most bytes of an upload that a protocol reads at a time.
 pub const PART_BYTES_MAX: usize = 128 << 10;
 
-/// The files of blobs on this node. Protocols reach them only through this type.
+/// The blob files on this node. Protocols reach them only through this type.
 #[derive(Clone, Copy)]
 pub struct BlobIo<'s>(&'s Arc<Server>);
 
 impl Server {
-    /// The files of blobs.
+    /// The blob files.
     pub fn blob_io(self: &Arc<Server>) -> BlobIo<'_> {
         BlobIo(self)
     }

@@ -45,8 +45,8 @@ pub fn ensure_segments_fit(data_dir: &Path, segment_bytes: u32) -> Result<(), Op
     match env::file_bytes_max() {
         Some(bytes_max) if bytes_max < u64::from(segment_bytes) => {
             let source = Error::other(format!(
-                "`ulimit -f` lets files have {bytes_max} bytes, and a segment of the journal has {segment_bytes}: raise \
-                 the limit, or lower --segment-bytes"
+                "`ulimit -f` limits files to {bytes_max} bytes, but a journal segment has {segment_bytes}: \
+                 raise the limit, or lower --segment-bytes"
             ));
             Err(OpenError::Io { op: "write", file: data_dir.display().to_string(), source })
         }
@@ -71,8 +71,8 @@ pub fn foreign_data_warning(data_dir: &Path) -> Option<String> {
         saved.iter().map(|path| format!("`larder import {} --data-dir {beside}`", shell_word(path))).collect();
     (!saved.is_empty()).then(|| {
         format!(
-            "{dir} is a data directory of Redis or Valkey, which larder does not serve as it is. Take over what it holds with {}, \
-             then serve --data-dir {beside}",
+            "{dir} is a data directory of Redis or Valkey, which larder cannot serve directly. Import it with \
+             {}, then serve --data-dir {beside}",
             commands.join(" or ")
         )
     })
@@ -104,20 +104,20 @@ fn advice(error: &OpenError, data_dir: &Path) -> Option<String> {
     let below = data_dir.join(DEFAULT_NAME);
     let dir = shell_word(data_dir);
     match error {
-        OpenError::NoData { .. } if holds_data(&below) => Some(format!("--data-dir {} does", shell_word(&below))),
+        OpenError::NoData { .. } if holds_data(&below) => Some(format!("try --data-dir {}", shell_word(&below))),
         OpenError::NoData { .. } if foreign_data_warning(data_dir).is_some() => foreign_data_warning(data_dir),
-        OpenError::NoData { .. } => Some("--data-dir names the directory that does".to_owned()),
+        OpenError::NoData { .. } => Some("specify the data directory with --data-dir".to_owned()),
         OpenError::Io { source, .. } if source.kind() == ErrorKind::NotFound => {
-            Some(format!("--data-dir names the data directory, ./{DEFAULT_NAME} where nothing is said"))
+            Some(format!("--data-dir names the data directory, ./{DEFAULT_NAME} by default"))
         }
         OpenError::HasPeers { .. } => Some(
-            "remove the member with `larder cluster remove` and let it join again with an empty directory. If the others are \
-             lost, `larder cluster rescue` comes first"
+            "remove the member with `larder cluster remove` and let it join again with an empty directory. If \
+             the other members are lost, run `larder cluster rescue` first"
                 .to_owned(),
         ),
         error if exit_of(error) == Exit::DataCorrupt => Some(format!(
-            "nothing was changed; `larder check --data-dir {dir}` names all that is damaged, \
-             `larder repair --data-dir {dir}` says what could be given up to save the rest"
+            "nothing was changed; `larder check --data-dir {dir}` lists all damage, `larder repair --data-dir \
+             {dir}` shows what can be discarded to save the rest"
         )),
         _ => None,
     }
@@ -136,24 +136,23 @@ mod tests {
     fn what_redis_has_saved_is_named_and_other_files_are_not() {
         let dir = tempfile::tempdir().unwrap();
         let put = |name: &str, bytes: &[u8]| std::fs::write(dir.path().join(name), bytes).unwrap();
-        let describe_error = || foreign_data_warning(dir.path()).unwrap_or_default();
+        let warning = || foreign_data_warning(dir.path()).unwrap_or_default();
         assert_eq!(foreign_data_warning(&dir.path().join("absent")), None);
         put("notes.txt", b"REDIS");
         put("empty.rdb", b"");
         put("other.rdb", b"a rigid database");
-        assert_eq!(describe_error(), "");
+        assert_eq!(warning(), "");
         put("dump.rdb", b"REDIS0011");
-        assert!(describe_error().contains("/dump.rdb --data-dir larder-data`"), "{}", describe_error());
+        assert!(warning().contains("/dump.rdb --data-dir larder-data`"), "{}", warning());
         put("appendonly.aof", b"*2\r\n$6\r\nSELECT\r\n$1\r\n0\r\n");
         assert!(
-            describe_error().contains("/appendonly.aof --data-dir")
-                && describe_error().contains("/dump.rdb --data-dir"),
+            warning().contains("/appendonly.aof --data-dir") && warning().contains("/dump.rdb --data-dir"),
             "{}",
-            describe_error()
+            warning()
         );
         put("appendonly.aof.1.incr.aof", b"");
         let itself = format!("`larder import {} --data-dir", shell_word(dir.path()));
-        assert!(describe_error().contains(&itself), "{}", describe_error());
+        assert!(warning().contains(&itself), "{}", warning());
     }
 
     #[test]

@@ -67,7 +67,7 @@ impl UserRecord {
         if text != state.written {
             match write(&path, &text) {
                 Ok(()) => state.written = text,
-                Err(error) => tracing::error!(%error, path = %path.display(), "deleted users could not be recorded"),
+                Err(error) => tracing::error!(%error, path = %path.display(), "cannot record deleted users"),
             }
         }
         if !deletions.is_empty() {

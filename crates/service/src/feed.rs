@@ -134,7 +134,7 @@ impl FeedState {
     }
 }
 
-/// See the module's text.
+/// The bounded buffer of pushes that wait to be sent to one connection.
 #[derive(Debug, Default)]
 #[repr(C)]
 pub struct Feed {

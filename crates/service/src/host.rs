@@ -1,6 +1,6 @@
 //! The node as commands see it: implements `Host` with the server's settings, connections, statistics and data.
 //!
-//! Deliberately not here: INFO's text (`info.rs`), counting (`statistics.rs`), connections (`clients.rs`).
+//! Deliberately not here: INFO's text (`stats/info.rs`), counting (`stats/statistics.rs`), connections (`clients.rs`).
 
 use crate::clients::{self, ClientRegistry};
 use crate::cluster;
@@ -49,7 +49,7 @@ pub struct NodeCounts {
     pub fetched: u64,
 }
 
-/// See the module's text.
+/// The server's implementation of [`Host`], through which commands reach settings, clients and statistics.
 pub struct ServerHost {
     pub(crate) node: Arc<Node>,
     pub(crate) settings: Arc<Settings>,
@@ -177,7 +177,7 @@ impl Host for ServerHost {
     fn write_users_file(&self, text: &[u8]) -> Result<(), UsersFileKept> {
         let path = self.settings.text(SettingId::of("aclfile"));
         replace_file(path.as_ref(), text).map_err(|error| {
-            tracing::warn!(%error, path, "the users could not be saved");
+            tracing::warn!(%error, path, "cannot save the users");
             UsersFileKept
         })?;
         self.user_record.update(&self.users, true);

@@ -1,6 +1,6 @@
-//! Removes uploads of blobs that nobody has continued for [`UPLOAD_IDLE_MS_MAX`], with their files.
+//! Removes multipart uploads that have been idle for [`UPLOAD_IDLE_MS_MAX`], with their files.
 //!
-//! Deliberately not a setting: S3 clients abort what they give up, and a week is long enough for any other.
+//! Deliberately not a setting: S3 clients abort the uploads that they abandon, and a week is long enough for any other.
 
 use crate::Server;
 use crate::clients::wall_us;
@@ -22,7 +22,7 @@ pub async fn follow(server: Weak<Server>) {
         if !server.must_forward()
             && let Err(error) = sweep(&server, wall_us() / 1_000 - UPLOAD_IDLE_MS_MAX).await
         {
-            tracing::warn!(%error, "idle uploads were not removed; the next sweep tries again");
+            tracing::warn!(%error, "cannot remove idle uploads; will retry");
         }
     }
 }

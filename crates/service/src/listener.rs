@@ -75,15 +75,15 @@ impl fmt::Display for Unavailable {
             io::ErrorKind::AddrInUse => {
                 // A member of a cluster always needs its port for other nodes.
                 let is_needed = matches!(*setting, "port" | "cluster-port");
-                let without = if is_needed { "" } else { ", 0 does without" };
-                write!(f, "the port is taken, is another server running there? --{setting} names another{without}")
+                let without = if is_needed { "" } else { ", 0 disables it" };
+                write!(f, "the port is in use; is another server running? --{setting} sets another port{without}")
             }
             io::ErrorKind::PermissionDenied => {
-                write!(f, "this user may not listen on port {}; --{setting} names another", address.port())
+                write!(f, "this user may not listen on port {}; --{setting} sets another port", address.port())
             }
             _ if is_missing(error) => {
                 let bind = if *setting == "admin-port" { "admin-bind" } else { "bind" };
-                write!(f, "this machine does not have the address {}; --{bind} names others", address.ip())
+                write!(f, "this machine does not have the address {}; --{bind} sets other addresses", address.ip())
             }
             _ => error.fmt(f),
         }
@@ -191,7 +191,7 @@ pub fn bind_each<L>(
         match bind(*address) {
             Ok(listener) => bound.push((*address, listener)),
             Err(error) if has_all_ipv4 && address.is_ipv6() && is_all(address) && is_missing(&error) => {
-                tracing::warn!(%error, "not listening on IPv6, which this machine does not have");
+                tracing::warn!(%error, "not listening on IPv6, which is unavailable on this machine");
             }
             Err(error) => return Err((*address, error)),
         }
@@ -243,7 +243,7 @@ async fn accept(server: Arc<Server>, listener: Arc<TcpListener>, port: Port) {
 
 fn welcome(server: &Arc<Server>, mut stream: TcpStream, peer: SocketAddr, port: Port) {
     if let Err(error) = tune(server, &stream) {
-        tracing::debug!(%error, "a connection was gone before it was served");
+        tracing::debug!(%error, "a client disconnected before it was served");
         return;
     }
     let local = stream.local_addr().unwrap_or(peer);
@@ -325,29 +325,29 @@ mod tests {
             (
                 "port",
                 io::ErrorKind::AddrInUse,
-                "the port is taken, is another server running there? --port names another",
+                "the port is in use; is another server running? --port sets another port",
             ),
             (
                 "http-port",
                 io::ErrorKind::AddrInUse,
-                "the port is taken, is another server running there? --http-port names another, 0 does without",
+                "the port is in use; is another server running? --http-port sets another port, 0 disables it",
             ),
             (
                 "port",
                 io::ErrorKind::AddrNotAvailable,
-                "this machine does not have the address 10.0.0.1; --bind names others",
+                "this machine does not have the address 10.0.0.1; --bind sets other addresses",
             ),
             (
                 "admin-port",
                 io::ErrorKind::AddrNotAvailable,
-                "this machine does not have the address 10.0.0.1; --admin-bind names others",
+                "this machine does not have the address 10.0.0.1; --admin-bind sets other addresses",
             ),
             (
                 "cluster-port",
                 io::ErrorKind::AddrInUse,
-                "the port is taken, is another server running there? --cluster-port names another",
+                "the port is in use; is another server running? --cluster-port sets another port",
             ),
-            ("port", io::ErrorKind::PermissionDenied, "this user may not listen on port 80; --port names another"),
+            ("port", io::ErrorKind::PermissionDenied, "this user may not listen on port 80; --port sets another port"),
         ] {
             assert_eq!(said(setting, kind), format!("cannot listen on 10.0.0.1:80: {expected}"));
         }

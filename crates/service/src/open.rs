@@ -28,7 +28,8 @@ pub fn open_node(settings: &Settings, memory: MemoryLimit) -> Result<Node, OpenE
     if let Ok(false) = env::sync_dir(&data_dir) {
         tracing::warn!(
             dir = %data_dir.display(),
-            "the file system cannot sync directories: a loss of power may cost new files, and what was acknowledged with them"
+            "the file system cannot sync directories: a power failure may lose new files, including \
+             acknowledged writes"
         );
     }
     let options = Options {
@@ -44,12 +45,12 @@ pub fn open_node(settings: &Settings, memory: MemoryLimit) -> Result<Node, OpenE
     let log = OpeningLog { last: Mutex::new(started) };
     let node = Node::open(disk, Arc::new(RealClock::new()), &RealEntropy, options, &log)?;
     if let Some(torn) = &node.recovered.torn {
-        tracing::warn!("the journal's end was not written whole, as after a crash: {torn} were cut off");
+        tracing::warn!("the journal ends with a torn write, as after a crash: {torn} were truncated");
     }
     let (asked, found) = (settings.partition_count(), node.keyspace.partition_count());
     if asked != found && settings.entry(SettingId::of("partitions")).source != Source::Default {
         tracing::warn!(
-            "the data directory has {found} partitions, and keeps them: --partitions {asked} is for a new one"
+            "the data directory has {found} partitions; --partitions {asked} applies only to a new directory"
         );
     }
     let milliseconds = started.elapsed().as_millis() as u64;

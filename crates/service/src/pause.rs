@@ -39,7 +39,7 @@ struct Current {
     session_count: u32,
 }
 
-/// See the module's text.
+/// The current CLIENT PAUSE, and the signal that wakes paused commands.
 #[derive(Debug, Default)]
 pub struct Pauses {
     /// Whether `current` has anything, so that commands need no lock when there is no pause.

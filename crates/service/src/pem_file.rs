@@ -8,7 +8,7 @@
 //!                                                              MIIB…
 //! ```
 //! A parser finds a section only if its first line starts a line. Otherwise it silently misses a certificate of the
-//! chain or an authority. Deliberately not here: the contents of a section. Deliberately left alone: lines with other
+//! chain or a CA. Deliberately not here: the contents of a section. Deliberately left alone: lines with other
 //! text in front of a section's mark, because that text comments it out.
 //!
 //! Source: RFC 7468; labels of OpenSSL's `pem.h`.

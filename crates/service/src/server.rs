@@ -192,7 +192,7 @@ impl Server {
             self.node.discard(std::mem::take(&mut scratch.garbage));
             let Some(wanted) = wanted else { break };
             if let Err(error) = self.node.fetch(wanted).await {
-                tracing::error!(%error, "a spilled value that a blocked client waits for cannot be read back");
+                tracing::error!(%error, "cannot read a spilled value for a blocked client");
                 scratch.ready.remove(0);
             }
         }
@@ -225,11 +225,11 @@ impl Server {
     pub fn read_libraries(&self) -> bool {
         let refused = |name: &[u8], error: &commands::Error| {
             let (library, error) = (String::from_utf8_lossy(name), error.reply());
-            tracing::warn!(%library, %error, "a library of functions cannot be loaded; it is kept");
+            tracing::warn!(%library, %error, "cannot load a function library; it remains stored");
         };
         let read = commands::scripts::libraries::open(&self.node.keyspace, &self.node.journal, &self.host, refused);
         if let Err(error) = &read {
-            tracing::error!(%error, "the libraries of functions cannot be read");
+            tracing::error!(%error, "cannot read the function libraries");
         }
         read.is_ok()
     }

@@ -1,6 +1,6 @@
-//! Signals that would silently end the process, but must not.
+//! Ignores the signals whose default action would silently terminate the process.
 //!
-//! Deliberately not here: the signals that stop a server (`serve.rs`).
+//! Deliberately not here: the signals that stop a server (`server/src/serve.rs`).
 
 use std::io;
 use tokio::runtime::Builder;

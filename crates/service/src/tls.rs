@@ -5,14 +5,14 @@
 //! TcpStream ─► accept: handshake ─► TlsStream  a stream like any other, for every port
 //! ```
 //!
-//! Deliberately not here: the ports (`listener.rs`, `admin.rs`); cryptography (rustls, ADR 0014).
+//! Deliberately not here: the ports (`listener.rs`, `server/src/admin.rs`); cryptography (rustls, ADR 0014).
 //!
 //! Not done, and why: keys with a passphrase, because the passphrase would have to be stored beside them; lists of
 //! ciphers, because rustls has only sound ones; revocation lists and users by certificate, because nobody has asked for
 //! them yet.
 //!
 //! Invariants:
-//! - Certificate, key and authorities are replaced together, and only if they fit together. Until then the old ones stay in force.
+//! - Certificate, key and CA certificates are replaced together, and only if they match. Until then the old ones stay in use.
 //! - A connection keeps the certificate with which it began.
 //! - No handshake takes longer than `HANDSHAKE_SECONDS_MAX`.
 
@@ -91,7 +91,7 @@ pub enum TlsError {
 impl fmt::Display for TlsError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            TlsError::Unnamed { setting, needed_by } => write!(f, "`{setting}` names no file: {needed_by}"),
+            TlsError::Unnamed { setting, needed_by } => write!(f, "`{setting}` is not set: {needed_by}"),
             TlsError::Unreadable { setting, path, source } => write!(f, "`{setting}`: cannot read {path}: {source}"),
             TlsError::Unusable { setting, path, reason } => write!(f, "`{setting}`: {path} {reason}"),
         }
@@ -164,8 +164,10 @@ impl Tls {
         }
         *stamps = found;
         match self.put_in_force(settings) {
-            Ok(()) => tracing::info!("the files of TLS have changed; new connections get the new certificate"),
-            Err(error) => tracing::warn!("the files of TLS have changed and are no good, the old ones stay: {error}"),
+            Ok(()) => tracing::info!("the TLS files have changed; new connections get the new certificate"),
+            Err(error) => {
+                tracing::warn!("the TLS files have changed but are invalid; keeping the previous ones: {error}")
+            }
         }
     }
 
@@ -177,7 +179,7 @@ impl Tls {
         let why = match tokio::time::timeout(Duration::from_secs(HANDSHAKE_SECONDS_MAX), handshake).await {
             Ok(Ok(stream)) => return Some(stream),
             Ok(Err(error)) => why_failed(&error),
-            Err(_) => Some("it took too long".to_owned()),
+            Err(_) => Some("timed out".to_owned()),
         };
         if let Some(why) = why {
             self.failures.lock().log(peer, &why);
@@ -195,7 +197,7 @@ impl Tls {
         connector.connect(name, stream).await
     }
 
-    /// Reloads files when they change. Runs for ever: drop the future to stop.
+    /// Reloads files when they change. Runs forever: drop the future to stop.
     pub async fn follow(self: Arc<Self>, settings: Arc<Settings>) {
         loop {
             tokio::time::sleep(LOOK_EVERY).await;
@@ -240,7 +242,7 @@ fn why_failed(error: &io::Error) -> Option<String> {
     Some(match error {
         Error::InvalidMessage(InvalidMessage::InvalidContentType) => "the client does not speak TLS".to_owned(),
         Error::NoCertificatesPresented => {
-            "the client showed no certificate, which tls-auth-clients asks for".to_owned()
+            "the client sent no certificate, but tls-auth-clients requires one".to_owned()
         }
         Error::InvalidCertificate(reason) => format!("the client's certificate is refused: {}", words_of(reason)),
         Error::AlertReceived(alert) => format!("the client refused this server: {alert:?}"),
@@ -251,7 +253,7 @@ fn why_failed(error: &io::Error) -> Option<String> {
 /// What is wrong with a certificate.
 fn words_of(error: &CertificateError) -> String {
     let words = error.to_string();
-    if words.contains("UnsupportedCertVersion") { "it is not of version 3 of X.509".to_owned() } else { words }
+    if words.contains("UnsupportedCertVersion") { "it is not an X.509 version 3 certificate".to_owned() } else { words }
 }
 
 fn stamps_of(settings: &Settings) -> [Stamp; FILES.len()] {
@@ -265,7 +267,7 @@ fn stamps_of(settings: &Settings) -> [Stamp; FILES.len()] {
 /// A node shows the same certificate when it connects and when it is connected to.
 fn connector(settings: &Settings) -> Result<TlsConnector, TlsError> {
     let (certificates, key) = certificate_and_key(settings)?;
-    let roots = authorities(settings, "`cluster-tls` needs the authorities of the nodes' certificates")?;
+    let roots = authorities(settings, "`cluster-tls` needs the certificate authority (CA) of the nodes' certificates")?;
     let config = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()))
         .with_protocol_versions(&versions(settings))
         .expect("every version has ciphers in this provider")
@@ -309,8 +311,8 @@ fn verifier(settings: &Settings, provider: &Arc<CryptoProvider>) -> Result<Arc<d
     if asked == TlsAuthClients::No {
         return Ok(WebPkiClientVerifier::no_client_auth());
     }
-    let needed_by = "`tls-auth-clients` asks clients for certificates, which it would judge by; \
-                     say `tls-auth-clients no` to ask for none";
+    let needed_by = "`tls-auth-clients` needs a certificate authority (CA) to verify client certificates; set \
+     `tls-auth-clients no` to require none";
     let roots = authorities(settings, needed_by)?;
     let builder = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), Arc::clone(provider));
     let builder = if asked == TlsAuthClients::Optional { builder.allow_unauthenticated() } else { builder };
@@ -372,11 +374,12 @@ impl NamedFile {
         if begun_count != found.len() {
             let (count, path) = (found.len(), &self.path);
             return Err(self.unusable(format!(
-                "holds {begun_count} certificates, of which {count} can be read; `openssl x509 -in {path}` writes the first one anew"
+                "contains {begun_count} certificates, of which {count} can be read; `openssl x509 -in {path}` \
+                 rewrites the first one"
             )));
         }
         if found.is_empty() {
-            return Err(self.unusable("holds no certificate in PEM form".to_owned()));
+            return Err(self.unusable("contains no certificate in PEM format".to_owned()));
         }
         Ok(found)
     }
@@ -384,10 +387,10 @@ impl NamedFile {
     fn private_key(&self) -> Result<PrivateKeyDer<'static>, TlsError> {
         const ENCRYPTED: &[u8] = b"ENCRYPTED";
         if self.contents.windows(ENCRYPTED.len()).any(|window| window == ENCRYPTED) {
-            return Err(self.unusable("is behind a passphrase; `openssl pkey` takes that away".to_owned()));
+            return Err(self.unusable("is encrypted with a passphrase; remove it with `openssl pkey`".to_owned()));
         }
         PrivateKeyDer::from_pem_slice(&self.contents).map_err(|error| match error {
-            pem::Error::NoItemsFound => self.unusable("holds no private key in PEM form".to_owned()),
+            pem::Error::NoItemsFound => self.unusable("contains no private key in PEM format".to_owned()),
             error => self.unusable(format!("is not PEM: {error}")),
         })
     }
@@ -430,14 +433,14 @@ mod tests {
             std::fs::write(path(name), contents).unwrap();
         }
         let cases = [
-            ("", "key", "no", "`tls-cert-file` names no file: a TLS port needs a certificate".to_owned()),
-            ("cert", "", "no", "`tls-key-file` names no file: a TLS port needs the key of its certificate".to_owned()),
-            ("words", "key", "no", format!("`tls-cert-file`: {} holds no certificate in PEM form", path("words"))),
+            ("", "key", "no", "`tls-cert-file` is not set: a TLS port needs a certificate".to_owned()),
+            ("cert", "", "no", "`tls-key-file` is not set: a TLS port needs the key of its certificate".to_owned()),
+            ("words", "key", "no", format!("`tls-cert-file`: {} contains no certificate in PEM format", path("words"))),
             ("broken", "key", "no", format!("`tls-cert-file`: {} is not PEM: base64", path("broken"))),
-            ("cert", "cert", "no", format!("`tls-key-file`: {} holds no private key in PEM form", path("cert"))),
-            ("cert", "locked", "no", format!("`tls-key-file`: {} is behind a passphrase", path("locked"))),
+            ("cert", "cert", "no", format!("`tls-key-file`: {} contains no private key in PEM format", path("cert"))),
+            ("cert", "locked", "no", format!("`tls-key-file`: {} is encrypted with a passphrase", path("locked"))),
             ("cert", "key", "no", format!("`tls-key-file`: {} cannot be used: ", path("key"))),
-            ("cert", "key", "yes", "`tls-ca-cert-file` names no file: `tls-auth-clients` asks".to_owned()),
+            ("cert", "key", "yes", "`tls-ca-cert-file` is not set: `tls-auth-clients` needs".to_owned()),
         ];
         for (cert, key, auth, words) in cases {
             let named = |name: &str| if name.is_empty() { String::new() } else { path(name) };

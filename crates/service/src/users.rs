@@ -26,8 +26,8 @@ pub fn load(settings: &Settings) -> Result<Users, String> {
     }
     match settings.exposed_address() {
         Some(address) if users.default_is_open() => Err(format!(
-            "refusing to serve {address} while the user `default` needs no password: other machines can reach it; \
-             give it one or turn it off, or say --allow-unprotected if the network itself keeps strangers out"
+            "refusing to serve {address} while the user `default` needs no password: other machines can reach \
+             it; set a password or disable the user, or pass --allow-unprotected if the network is trusted"
         )),
         _ => Ok(users),
     }
@@ -39,7 +39,7 @@ fn named_users(settings: &Settings) -> Result<Option<Vec<NamedUser>>, String> {
     let (file, lines) = (settings.text(ACLFILE), settings.text(USERS));
     match (file.is_empty(), lines.is_empty()) {
         (true, true) => Ok(None),
-        (false, false) => Err("name users in the file of `aclfile` or in `users`, not in both".to_owned()),
+        (false, false) => Err("define users in `aclfile` or in `users`, not in both".to_owned()),
         (false, true) => {
             // With data there, a missing file is a mistake that would open the server.
             if !data_dir::holds_data(&settings.data_dir()) {
@@ -78,7 +78,7 @@ fn tell_foreign(source: &str, text: &str) {
     let rules = foreign_rules(table(), text);
     if !rules.is_empty() {
         let rules = rules.join(" ");
-        tracing::warn!("{source}: rules about commands that larder does not have are kept and do nothing: {rules}");
+        tracing::warn!("{source}: rules for commands that larder does not have are kept but have no effect: {rules}");
     }
 }
 

@@ -19,14 +19,14 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
-/// What the applier is told.
+/// A message to the applier thread.
 pub(super) enum Job {
     Load { job: u64, entries: Vec<Entry> },
     Apply { job: u64, entries: Vec<Entry> },
     Stop,
 }
 
-/// See the module's text.
+/// Runs the applier thread: loads checkpoints and applies committed entries until the node stops.
 pub(super) fn run(node: &Arc<Node>, jobs: &mpsc::Receiver<Job>) {
     let cluster = node.cluster.as_ref().expect("only members apply entries");
     let mut applier = Applier { node, cluster, start: Position::ZERO, is_fresh: true, garbage: Vec::new() };
@@ -54,7 +54,7 @@ struct Applier<'n> {
     cluster: &'n Cluster,
     /// Where the checkpoints begin that were loaded last: what lies before is in them.
     start: Position,
-    /// The checkpoints are loaded, by who opened the directory.
+    /// The checkpoints were loaded when the directory was opened.
     is_fresh: bool,
     garbage: Vec<Garbage>,
 }
@@ -65,7 +65,7 @@ impl Applier<'_> {
         let maintenance = cluster.lock_state();
         node.blobs.forget_unsettled(&node.keyspace);
         if !std::mem::replace(&mut self.is_fresh, false) {
-            tracing::info!("loading the live state anew: this node led, and some of its writes were not committed");
+            tracing::info!("reloading the data: this node was the leader, and some of its writes were not committed");
             open::reload_checkpoints(&node.disk, &node.keyspace).map_err(unloadable)?;
         }
         self.start = node.checkpoints_start();

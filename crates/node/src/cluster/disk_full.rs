@@ -1,7 +1,8 @@
-//! A full device in a cluster: the others learn of it, and a leader hands over to a member that has room.
+//! A full disk in a cluster: the node reports it to the other members, and a leader transfers leadership to a member with
+//! free space.
 //!
-//! It does so as soon as there is no room for the next segment. Writes still fit into the active one, so that none is refused
-//! meanwhile. Only if handing over does not help, the leader refuses writes at once, as a node alone does.
+//! The transfer starts as soon as the next segment cannot be allocated. Writes still fit into the active segment, so none is
+//! refused meanwhile. If a transfer would not help, the leader refuses writes at once, as a single node does.
 
 use super::{ELECTION, View};
 use crate::node::Node;
@@ -12,7 +13,7 @@ use std::time::{Duration, Instant};
 /// Pause between two attempts to hand over. During each, clients wait.
 const RETRY_INTERVAL: Duration = Duration::from_secs(10);
 
-/// What the driver's thread remembers.
+/// Watches for a full disk on the driver thread.
 #[derive(Default)]
 pub(super) struct DiskFullWatch {
     is_full: bool,
@@ -37,19 +38,19 @@ impl DiskFullWatch {
         cluster.refuses_growth.store(is_full && to.is_none(), Ordering::Relaxed);
         let to = to?;
         self.tried = Some(Instant::now());
-        tracing::warn!(member = to.0, "the disk is full: this node hands leadership to one that has room");
+        tracing::warn!(member = to.0, "the disk is full; transferring leadership to a member with free space");
         Some(Event::Transfer { to })
     }
 }
 
 impl View {
-    /// Who is best suited to lead instead of `me`: a voter heard of lately, with room and all files of blobs if there is one, and
+    /// The best successor of `me`: a voter heard of lately, with room and all blob files if there is one, and
     /// with the most entries.
     pub(super) fn successor(&self, me: MemberId) -> Option<&MemberStatus> {
         self.reachable_voters(me).max_by_key(|one| (!one.is_full, !one.lacks_pieces, one.stored))
     }
 
-    /// Who is to lead instead of `me`, whose device is full. `None` if writes would not go on then either: they need room on a
+    /// The successor of `me`, whose disk is full. `None` if writes would not go on then either: they need room on a
     /// majority.
     fn successor_with_space(&self, me: MemberId) -> Option<MemberId> {
         let voter_count = self.members.iter().filter(|one| one.member.role == Role::Voter).count();

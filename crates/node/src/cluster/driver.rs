@@ -1,4 +1,4 @@
-//! The driver's thread: events go in, and what the driver asks for is done, one action after the other.
+//! The driver thread: passes events to the replication driver, and performs its actions in order.
 //!
 //! Deliberately not on this thread: syncing, applying and sending, which may take long. Heartbeats must not wait for them.
 
@@ -22,12 +22,12 @@ const HANDOVER_NS_MAX: u64 = 100_000_000;
 /// So long a transfer waits for the commands that run. The other members hear nothing from this node meanwhile.
 const COMMANDS_TIME_MAX: Duration = Duration::from_nanos(HANDOVER_NS_MAX / 2);
 
-/// What the driver's thread is told.
+/// A message to the driver thread.
 pub(super) enum Message {
     Event(Event),
     /// The journal has grown, and somebody waits for it to be committed.
     JournalGrew,
-    /// Something asked for by a person, who wants to know whether it was refused.
+    /// An operator's request. The reply says whether it was refused.
     Request(Event, mpsc::SyncSender<Result<(), Refused>>),
     View(mpsc::SyncSender<View>),
     /// A client waits until other members have a write.
@@ -37,7 +37,7 @@ pub(super) enum Message {
     Stop,
 }
 
-/// See the module's text.
+/// Runs the driver thread: passes each message to the driver and performs its actions until the node stops.
 pub(super) fn run(
     node: &Arc<Node>,
     mut driver: Driver,
@@ -80,12 +80,12 @@ pub(super) fn run(
         let event = match messages.recv_timeout(tick) {
             Ok(Message::Event(event)) => event,
             Ok(Message::JournalGrew) => {
-                // Before the journal's end is read, so that who appends from now on tells again.
+                // Before the journal's end is read, so that the next append notifies the driver again.
                 cluster.has_grown.store(false, Ordering::Release);
                 Event::Journaled { end: node.journal.effects_end() }
             }
             Ok(Message::Request(Event::Transfer { .. }, reply)) if cluster.hooks().has_long_script() => {
-                let _ = reply.send(Err(Refused::Busy)); // Who asked may have given up.
+                let _ = reply.send(Err(Refused::Busy)); // The requester may have timed out.
                 continue;
             }
             Ok(Message::Request(event, reply)) => {
@@ -93,7 +93,7 @@ pub(super) fn run(
                 let result = driver.step(env::monotonic_ns(), event);
                 let performed = thread.perform_all(&mut driver);
                 let result = if thread.is_transfer_blocked.take() { Err(Refused::Busy) } else { result };
-                // Who asked may have given up.
+                // The requester may have timed out.
                 drop(reply.send(result));
                 if performed.is_err() {
                     return;
@@ -110,7 +110,7 @@ pub(super) fn run(
             }
             Ok(Message::Withdraw(reply)) => {
                 // What was synced since is not acknowledged any more.
-                let _ = reply.send(driver.last()); // Who asked waits for it.
+                let _ = reply.send(driver.last()); // The requester waits for it.
                 return;
             }
             Err(mpsc::RecvTimeoutError::Timeout) => Event::Time,
@@ -166,10 +166,10 @@ struct DriverThread<'n> {
     is_transfer_blocked: Cell<bool>,
 }
 
-/// Closes the doors, as at the end of leadership.
+/// Closes the partitions, as at the end of leadership.
 #[cfg(test)]
 pub(super) fn close(node: &Arc<Node>) {
-    let cluster = node.cluster.as_ref().expect("only members have doors");
+    let cluster = node.cluster.as_ref().expect("only members close partitions");
     DriverThread { node, cluster, syncs: mpsc::channel().0, is_transfer_blocked: Cell::new(false) }.set_closed(true);
 }
 
@@ -214,7 +214,7 @@ impl DriverThread<'_> {
                 node.blobs.store.end_era();
                 cluster.gate.end_epoch();
                 cluster.hooks().end_serving();
-                tracing::info!("this node no longer leads");
+                tracing::info!("this node is no longer the leader");
                 driver.stopped(node.journal.effects_end());
             }
             Action::Follow { leader } => cluster.follow(leader),
@@ -260,7 +260,7 @@ impl DriverThread<'_> {
                 return Err(Stopped);
             }
             if !std::mem::replace(&mut has_waited, true) {
-                tracing::error!(file = path, %source, "this node takes no part in the cluster until it can write again");
+                tracing::error!(file = path, %source, "cannot write the cluster state; this node neither votes nor replicates until the write succeeds");
             }
             std::thread::sleep(Duration::from_millis(journal::RETRY_MS));
         }
@@ -290,7 +290,7 @@ impl DriverThread<'_> {
                 cluster.applied_end.fetch_max(node.journal.effects_end().to_raw(), Ordering::AcqRel);
             }
         };
-        // Once the doors are closed, checkpoints begin there. Segments before may be gone, so this cannot wait for a slow script.
+        // Once the partitions are closed, checkpoints begin there. Segments before may be gone, so this cannot wait for a slow script.
         note_end();
         cluster.is_open.store(false, Ordering::Release);
         for id in node.keyspace.ids() {
@@ -315,8 +315,8 @@ impl DriverThread<'_> {
         cluster.hooks().begin_serving();
         cluster.gate.resume();
         self.set_closed(false);
-        tracing::info!(term, "this node leads");
-        // Who waited for a leader has one now.
+        tracing::info!(term, "this node is now the leader");
+        // Wakes the commands that wait for a leader.
         cluster.follow(Some(cluster.me));
         cluster.notify_growth();
         Ok(())

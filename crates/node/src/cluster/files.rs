@@ -1,8 +1,9 @@
-//! Directories of a cluster: the first member's, made from a node that was alone, copies for others, and the last survivor's.
+//! The data directories of a cluster: forming a cluster from a single node, snapshots for other members, and the rescue of
+//! the last surviving member.
 //!
-//! A copy is what a crash would leave: checkpoints, and the journal as far as it is written. Whoever gets it opens it as
-//! after a crash. Sealed segments never change, and files stay readable after their names have gone, so nobody is held up
-//! while it is sent.
+//! A snapshot is what a crash would leave: the checkpoints, and the journal as far as it is written. The receiver opens it
+//! with crash recovery. Sealed segments never change, and open files stay readable after they are unlinked, so sending a
+//! snapshot blocks nothing.
 //!
 //! Deliberately not here: sending it.
 
@@ -23,7 +24,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// How long a backup waits for files of blobs that this member lacks, and how often it looks.
+/// How long a backup waits for blob files that this member lacks, and how often it looks.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 const POLLS_MAX: u32 = 1_500;
 
@@ -51,7 +52,7 @@ impl Node {
         self.named_files()
     }
 
-    /// As [`Node::copy_files`], and the files of blobs of the same moment. A member of a cluster waits for those that it lacks.
+    /// As [`Node::copy_files`], and the blob files of the same moment. A member of a cluster waits for those that it lacks.
     ///
     /// # Errors
     /// As [`Node::copy_files`]. Also if the missing files do not come in time.

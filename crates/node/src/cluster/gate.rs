@@ -1,15 +1,15 @@
-//! The gate of a cluster: no reply leaves before what it reveals is committed.
+//! The gate of a cluster: no reply is sent before the writes that it reveals are committed.
 //!
 //! ```text
-//! reign    0 follows   1 leads   2 follows   3 leads …       grows by one when this node begins or ends to serve
+//! epoch    0 follower   1 leader   2 follower   3 leader …     incremented when this node starts or stops leading
 //! ```
-//! A connection notes the reign before it runs commands, and settles its replies with it. Positions grow on followers, too,
-//! so "it lies before what is committed" says something only within one reign.
+//! A connection records the epoch before it runs commands, and checks its replies against it. Journal positions also
+//! grow on followers, so a position can be compared with the commit position only within one epoch.
 //!
 //! # Invariants
-//! - A reign begins before the partitions open, and ends after they are closed.
-//! - What a follower shows is committed: its replies need not wait.
-//! - A read of a leader is answered only if it still led *after* the command ran: by its lease, or by asking a majority.
+//! - A leader's epoch begins before the partitions open, and ends after they are closed.
+//! - A follower shows only committed data, so its replies need not wait.
+//! - A leader answers a read only if it was still the leader *after* the command ran. Its lease or a majority confirms that.
 
 use super::{Cluster, Message};
 use journal::Position;
@@ -21,7 +21,7 @@ use std::future::poll_fn;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::task::{Poll, Waker};
 
-/// A stretch of time in which this node leads, or does not.
+/// A period in which this node is continuously the leader, or continuously a follower.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct LeaderEpoch(u64);
 
@@ -45,13 +45,13 @@ impl fmt::Display for LeadershipLost {
 
 impl std::error::Error for LeadershipLost {}
 
-/// See the module's text.
+/// Holds replies back until their writes are committed and this node's leadership is confirmed.
 #[derive(Default)]
 pub(crate) struct Gate {
     epoch: AtomicU64,
-    /// Of this reign, or else of the last one.
+    /// Of this epoch, or else of the last one.
     committed: AtomicU64,
-    /// A reign whose reads need no lease any more: it was handed over while the lease held.
+    /// An epoch whose reads need no lease any more: it was handed over while the lease held.
     lease_held_epoch: AtomicU64,
     /// Until when the lease would have held that a transfer has ended; 0 when it did not hold.
     transfer_ns: AtomicU64,
@@ -68,7 +68,7 @@ struct Waiting {
     last_read: u64,
 }
 
-/// What a look at the gate tells.
+/// The result of checking a reply at the gate.
 enum Verdict {
     Passes,
     LeadershipLost,
@@ -84,13 +84,13 @@ impl Gate {
 
     /// This node leads from now on.
     pub(super) fn begin_epoch(&self) {
-        assert!(!self.leader_epoch().leads(), "a reign begins when there is none");
+        assert!(!self.leader_epoch().leads(), "only a follower becomes the leader");
         self.epoch.fetch_add(1, Ordering::AcqRel);
     }
 
     /// This node no longer leads. The partitions are closed.
     pub(super) fn end_epoch(&self) {
-        assert!(self.leader_epoch().leads(), "a reign ends once");
+        assert!(self.leader_epoch().leads(), "only a leader steps down");
         self.epoch.fetch_add(1, Ordering::AcqRel);
         self.wake_all();
     }
@@ -111,7 +111,7 @@ impl Gate {
         self.wake_all();
     }
 
-    /// Commands may run again in the same reign: nobody took over. The lease counts again.
+    /// Commands may run again in the same epoch: nobody took over. The lease counts again.
     pub(super) fn resume(&self) {
         self.lease_held_epoch.store(0, Ordering::Release);
     }
@@ -179,7 +179,7 @@ impl Cluster {
         self.gate.check(since, revealed, || self.lease.holds(env::monotonic_ns()))
     }
 
-    /// Waits until a reply may leave that reveals everything before `revealed` and whose commands began in the reign
+    /// Waits until a reply may leave that reveals everything before `revealed` and whose commands began in the epoch
     /// `since`.
     ///
     /// # Errors
@@ -282,7 +282,7 @@ mod tests {
         assert!(!passes(&gate, led, at(50), true));
         gate.begin_epoch();
         gate.commit(at(500));
-        assert!(!passes(&gate, led, at(50), true), "positions of another reign say nothing");
+        assert!(!passes(&gate, led, at(50), true), "positions of another epoch say nothing");
         assert!(!passes(&gate, followed, at(50), true));
     }
 

@@ -1,26 +1,27 @@
-//! A member of a cluster: the threads around [`replication::Driver`], and what the rest of the node asks them.
+//! A member of a cluster: the threads around [`replication::Driver`], and their interface to the rest of the node.
 //!
 //! ```text
 //! peers' frames ──► driver ──► applier   loads the live state and applies committed entries
-//! clients' writes ─►   │  └───► syncer    syncs the journal for what is acknowledged
-//! housekeeper ◄────────┘                  checkpoints take effect when the driver says so
+//! clients' writes ─►   │  └───► syncer    syncs the journal before entries are acknowledged
+//! housekeeper ◄────────┘                  checkpoints take effect when the driver allows it
 //! ```
-//! A node alone has none of this: [`Node::cluster`](crate::Node::cluster) is `None`.
+//! A single node has none of this: [`Node::cluster`](crate::Node::cluster) is `None`.
 //!
-//! | file      | what it holds                                                              |
-//! |-----------|----------------------------------------------------------------------------|
-//! | `gate`    | replies wait until what they reveal is committed                           |
-//! | `driver` | the driver's thread: events in, actions out                                |
-//! | `applier`| the applier's thread                                                       |
-//! | `files`   | forming a cluster, and copying a directory to another member               |
-//! | `disk_full`    | a leader with a full device hands over                                     |
-//! | `status`| shows the state of the members, and counts copies of writes                |
+//! | file | contents |
+//! |---|---|
+//! | `gate` | holds replies back until the writes that they reveal are committed |
+//! | `driver` | the driver thread: events in, actions out |
+//! | `applier` | the applier thread |
+//! | `uncommitted_tail` | the writes of a former leader that may never be committed |
+//! | `files` | forms a cluster, and lists the files of a snapshot |
+//! | `disk_full` | a leader with a full disk transfers leadership |
+//! | `status` | publishes the state of the members, and counts the replicas of a write |
 //!
 //! # Invariants
 //! - Commands run only while the partitions are open, and those are open only while this node serves as the leader.
-//! - A checkpoint cycle or a merge and loading the live state exclude each other (`maintenance`).
+//! - The live state is never loaded during a checkpoint cycle or a merge (`maintenance`).
 //!
-//! Deliberately not here: sockets. Frames leave through [`ClusterHooks`].
+//! Deliberately not here: sockets. Frames are sent through [`ClusterHooks`].
 
 mod applier;
 mod disk_full;
@@ -81,9 +82,9 @@ pub trait ClusterHooks: Send + Sync {
 /// What is known of the cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct View {
-    /// Who leads.
+    /// The leader.
     pub leader: Option<MemberId>,
-    /// Everybody, ascending by number.
+    /// All members, ordered by ID.
     pub members: Vec<MemberStatus>,
     /// The end of this node's log.
     pub last: LogEnd,
@@ -91,7 +92,7 @@ pub struct View {
     pub applied: u64,
 }
 
-/// See the module's text.
+/// This node's membership in a cluster: its replication threads and the state that they share.
 pub struct Cluster {
     me: MemberId,
     pub(crate) gate: Gate,
@@ -118,7 +119,7 @@ pub struct Cluster {
     refuses_growth: AtomicBool,
     /// Where a checkpoint begins unless this node serves.
     applied_end: AtomicU64,
-    /// Held by a checkpoint cycle, a merge, or who loads the live state.
+    /// Held by a checkpoint cycle, a merge, or the applier while it loads the live state.
     maintenance: Mutex<()>,
     drafts: Mutex<Drafts>,
     drafts_changed: Condvar,
@@ -133,7 +134,7 @@ struct Start {
     jobs: mpsc::Receiver<Job>,
 }
 
-/// How far a checkpoint has got that waits for the driver's word.
+/// How far a checkpoint has got that waits for the driver.
 #[derive(Debug, Default)]
 struct Drafts {
     /// How often the live state was loaded: a draft that was begun before is void.
@@ -178,7 +179,7 @@ impl Cluster {
         self.me
     }
 
-    /// Who leads, as far as this node knows.
+    /// The leader, as far as this node knows.
     pub fn leader(&self) -> Option<MemberId> {
         *self.leader.borrow()
     }
@@ -201,14 +202,14 @@ impl Cluster {
     }
 
     /// Changes of names of blobs before this are committed. Those that this node made while it led are known by their place; once
-    /// it follows and nothing is in doubt, everything is that its live state shows.
+    /// it is a follower without an uncommitted tail, its whole live state is committed.
     pub(crate) fn settled_end(&self) -> Position {
-        // In this order: doubts are noted before the reign ends.
+        // In this order: the uncommitted tail is recorded before the epoch ends.
         let shows_committed = !self.gate.leader_epoch().leads() && !self.uncommitted_tail.exists();
         if shows_committed { Position::from_raw(u64::MAX) } else { self.gate.committed() }
     }
 
-    /// Waits until somebody leads: this node and serves, or another one.
+    /// Waits until another node is the leader, or this node is the leader and serves.
     pub async fn await_leader(&self) -> MemberId {
         self.leader_where(|id| id != self.me || self.serves()).await
     }
@@ -264,7 +265,10 @@ impl Cluster {
                 Err(Some(Refused::Busy)) if begun.elapsed() < timeout => tokio::time::sleep(POLL_INTERVAL * 10).await,
                 Err(refused) => return Err(refused),
                 Ok(()) => {
-                    tracing::info!(member = to.0, "another member is to lead: waiting up to {timeout:?} for it");
+                    tracing::info!(
+                        member = to.0,
+                        "transferring leadership; waiting up to {timeout:?} for the new leader"
+                    );
                     while self.leader().is_none_or(|leader| leader == self.me) && begun.elapsed() < timeout {
                         tokio::time::sleep(POLL_INTERVAL).await;
                     }
@@ -314,7 +318,7 @@ impl Cluster {
     }
 
     fn hooks(&self) -> &dyn ClusterHooks {
-        &**self.hooks.get().expect("threads start with what surrounds them")
+        &**self.hooks.get().expect("the hooks are set before the threads start")
     }
 
     /// Keeps the live state from being loaded anew while the guard lives.
@@ -347,7 +351,7 @@ impl Cluster {
         let mut drafts = self.drafts.lock();
         let mut waits = |time| self.drafts_changed.wait_while_for(&mut drafts, is_awaited, time).timed_out();
         if waits(QUIET_WAIT) && is_stopping() {
-            tracing::info!("waiting up to 2 seconds to hear that a majority of the members has the last writes");
+            tracing::info!("waiting up to 2 seconds for a majority of the members to acknowledge the last writes");
         }
         while waits(SHUTDOWN_TIMEOUT) {
             if is_stopping() {
@@ -379,7 +383,7 @@ impl Cluster {
         self.drafts_changed.notify_all();
     }
 
-    /// Ends the threads. What was journaled is synced by who closes the journal.
+    /// Ends the threads. What was journaled is synced when the journal is closed.
     pub(crate) fn stop(&self) {
         self.send(Message::Stop);
         drop(self.jobs.send(Job::Stop));

@@ -1,9 +1,9 @@
-//! Shows other threads what the driver knows: the state of the members, and how many members have a write on disk.
+//! Publishes the driver's state to other threads: the state of the members, and how many of them have a write on disk.
 //!
-//! Deliberately not here: how long a member is silent before it counts as dead (`server`).
+//! Deliberately not here: the timeouts after which a member counts as suspect or dead (`service::cluster`).
 //!
-//! Invariant: the silence of a member is counted only while this node would hear from it. A follower hears only from the
-//! leader. The count begins again when the leader changes.
+//! Invariant: a member's silence is measured only while this node expects messages from it. A follower receives messages
+//! only from the leader. The measurement restarts when the leader changes.
 
 use super::{Cluster, ELECTION, Message, View};
 use journal::Position;
@@ -18,7 +18,7 @@ pub(super) struct CopiesRequest {
     reply: oneshot::Sender<usize>,
 }
 
-/// The driver's thread has one.
+/// Publishes the driver's state. The driver thread owns it.
 pub(super) struct StatusPublisher {
     leader: Option<MemberId>,
     since_ns: u64,
@@ -102,7 +102,7 @@ impl Cluster {
     }
 
     /// Waits until `wanted` other voters have everything before `end` on disk. Returns how many have. On a node that does
-    /// not lead, it waits for ever.
+    /// not lead, it waits forever.
     pub async fn copies(&self, end: Position, wanted: usize) -> usize {
         let (reply, counted) = oneshot::channel();
         self.notify_growth();

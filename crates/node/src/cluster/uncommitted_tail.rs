@@ -1,16 +1,16 @@
-//! Whether the live state of a member that led shows writes that may never be committed.
+//! Tracks whether the live state of a former leader contains writes that may never be committed.
 //!
-//! Invariant: it is in doubt from the end of its leadership until everything that it shows is known to be committed, or until it
-//! was loaded anew. An applied entry says nothing about writes behind it: a member that is removed applies its removal, although
-//! its last writes are in no entry.
+//! Invariant: the tail exists from the end of leadership until all visible writes are known to be committed, or until the
+//! live state is reloaded. An applied entry says nothing about later writes: a removed member applies its own removal,
+//! although its last writes are in no entry.
 
 use journal::Position;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// See the module's text.
+/// The writes of a former leader that are visible in its live state but not known to be committed.
 #[derive(Default)]
 pub(super) struct UncommittedTail {
-    /// Behind the last of these writes. 0 without doubt.
+    /// The position after the last of these writes, or 0 if there are none.
     end: AtomicU64,
 }
 
@@ -23,7 +23,7 @@ impl UncommittedTail {
     /// What is shown up to `certain` is committed.
     pub(super) fn resolve(&self, certain: Position) {
         let is_over = |end: u64| (end <= certain.to_raw()).then_some(0);
-        // It stays in doubt if this fails.
+        // If this fails, the tail remains.
         let _ = self.end.fetch_update(Ordering::AcqRel, Ordering::Acquire, is_over);
     }
 

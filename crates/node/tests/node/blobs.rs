@@ -174,7 +174,7 @@ fn a_check_names_blobs_without_bytes_and_files_without_blobs() {
             format!("the blob photos/a: the piece {} is damaged at byte 0: the checksum does not match", id_of(1)),
             format!("the blob photos/b: the piece {} is missing", id_of(2)),
             format!("the blob photos/c: the piece {} is missing", id_of(3)),
-            format!("{}: no blob has this file", path(9)),
+            format!("{}: orphaned file, no blob refers to it", path(9)),
         ];
         assert_eq!(problems(&disk), wanted);
     }

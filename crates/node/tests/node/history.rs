@@ -16,7 +16,7 @@ struct Promise {
     state: usize,
 }
 
-/// See the module's text.
+/// The states of a run, and when each was acknowledged.
 pub struct History {
     /// The canonical text of each partition at each of its versions.
     texts: BTreeMap<(usize, u64), String>,

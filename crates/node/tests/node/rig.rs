@@ -47,7 +47,7 @@ impl Entropy for Dice {
     }
 }
 
-/// See the module's text.
+/// A node on a simulated disk, whose background work the test runs by hand.
 pub struct Rig {
     pub disk: SimDisk,
     pub clock: Arc<SimClock>,

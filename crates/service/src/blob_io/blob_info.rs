@@ -1,9 +1,9 @@
-//! A blob as BLOB OPEN returns it: what is known about it, and where its bytes are.
+//! A blob as BLOB OPEN returns it: its metadata and its files.
 
 use base::PieceId;
 use wire::value::Value;
 
-/// See the module's text.
+/// The metadata and the file list of a blob, decoded from the reply of BLOB OPEN.
 pub struct BlobInfo {
     /// Its length.
     pub bytes: u64,

@@ -1,10 +1,10 @@
-//! The body of an answer that is read from files while it is sent, so that its size does not matter.
+//! Streams a blob from its files to a client, so that memory use does not depend on its size.
 //!
 //! ```text
 //! for each 128 KiB: page cache, or else the disk on another thread ─► checksums ─► socket
 //! ```
 //!
-//! The first 128 KiB are read before the head of the answer is written, so damage there is a 500. After that, damage ends the
+//! The first 128 KiB are read before the response header is written, so damage there is a 500. After that, damage ends the
 //! connection before the announced length: a client never takes a damaged body for a complete one. A member of a cluster
 //! fetches a damaged file from another member instead, and goes on.
 //!
@@ -22,7 +22,7 @@ use std::sync::Arc;
 /// Blocks that are read, checked and sent together. A system call for each would cost more.
 const BLOCKS_AT_ONCE: u64 = 2;
 
-/// See the module's text.
+/// Reads a byte range of a blob from its files, and verifies their checksums.
 pub struct BlobReader {
     store: Arc<Store>,
     /// Keeps the files until everything is sent.
@@ -85,7 +85,7 @@ impl BlobReader {
         if self.unsent.is_empty()
             && let Err(error) = self.read().await
         {
-            tracing::error!(%error, "a blob cannot be sent whole; its connection ends");
+            tracing::error!(%error, "cannot send the rest of a blob; closing the connection");
             return Err(End::Io);
         }
         socket.send(&self.blocks[self.unsent.clone()], min_rate).await?;
@@ -130,7 +130,7 @@ impl BlobReader {
             tokio::task::spawn_blocking(move || store.set_aside(id)).await.expect("renaming does not panic")?;
         // Without a name, it is nowhere else either.
         let Some(path) = run_blocking else { return Err(error) };
-        tracing::error!(%error, path, "a file of a blob is damaged, and is fetched anew from another member");
+        tracing::error!(%error, path, "a blob file is damaged; fetching it from another member");
         self.open = None;
         self.read_once().await
     }

@@ -1,11 +1,11 @@
-//! Keeps the bytes of many transfers from holding up commands.
+//! Throttles blob transfers, so that they do not delay commands.
 //!
-//! A thread of the runtime goes through all connections that are ready, one after the other. Copying a part of a body takes as long as
-//! dozens of commands. With a hundred transfers ready, a command would wait for a hundred parts. So only some transfers copy at a
-//! time, and after each part everything else that is ready comes first.
+//! A runtime thread serves its ready connections one after the other. Copying one chunk of a body takes as long as dozens of
+//! commands, so with a hundred ready transfers a command would wait for a hundred chunks. Therefore only a few transfers
+//! copy at a time, and each yields after every chunk.
 //!
-//! Deliberately not here: the first part of a download, which is all that most blobs have; uploads over S3, whose bytes `hyper` copies;
-//! bodies that are arguments of commands; and checksums of uploads, which have threads of their own (`upload.rs`).
+//! Not throttled: the first chunk of a download, which is the whole of most blobs; S3 uploads, whose bytes `hyper` copies;
+//! bodies that are command arguments; and upload checksums, which run on their own threads (`upload.rs`).
 
 use std::future::poll_fn;
 use std::pin::pin;

@@ -4,11 +4,11 @@
 //! part of the body ─► buffer of 256 KiB ─► checksums, file ─► … ─► synced
 //! ```
 //!
-//! The disk and the checksums are another thread's work, so no other client waits for them.
+//! Another thread writes the files and computes the checksums, so no other client waits for that.
 //!
 //! Deliberately not here: names, and how bytes arrive.
 //!
-//! Limits: [`acquire_upload_permit`] lets so many uploads in that their buffers take at most 64 MiB. Others wait.
+//! Limits: [`acquire_upload_permit`] limits concurrent uploads, so that their buffers take at most 64 MiB. Others wait.
 
 use super::{PART_BYTES_MAX, random_id};
 use crate::Server;
@@ -52,7 +52,7 @@ impl<S: Checksummer> Checksummer for Option<S> {
     }
 }
 
-/// See the module's text.
+/// Writes an upload to blob files, and computes its checksums.
 pub struct BlobWriter<S> {
     server: Arc<Server>,
     /// Whole files.

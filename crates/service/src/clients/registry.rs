@@ -70,7 +70,7 @@ struct Connected {
     id_last: u64,
 }
 
-/// See the module's text.
+/// All open connections, and the state that they share: pauses, monitors, channels and tracking.
 pub struct ClientRegistry {
     connected: Mutex<Connected>,
     pauses: Pauses,

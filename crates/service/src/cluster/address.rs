@@ -11,7 +11,7 @@ use std::str::FromStr;
 /// Default port between nodes.
 pub const PORT_DEFAULT: u16 = 7379;
 
-/// See the module's text.
+/// The host of a cluster member, its cluster port and its client ports.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Address {
     /// A name or an IP address. If empty, the node learns it from the first node that joins.
@@ -30,7 +30,7 @@ pub struct InvalidAddress(String);
 
 impl fmt::Display for InvalidAddress {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "`{}` is no address of a node: write host or host:port, an IPv6 address in brackets", self.0)
+        write!(f, "`{}` is not a valid node address: use host or host:port, with an IPv6 address in brackets", self.0)
     }
 }
 

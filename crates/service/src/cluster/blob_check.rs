@@ -1,14 +1,13 @@
-//! Finds out which files of blobs a member lacks, after a copy of the directory has come.
+//! Finds the blob files that a member lacks after it has installed a snapshot.
 //!
 //! ```text
-//! leader   files here ─► BLOB FILES of all buckets ─► once that is committed: fetch what is missing, remove what has no name
-//! others   files here ─► those of a member that knows its own ─► the same
+//! leader   local files ─► BLOB FILES of all buckets ─► once that is committed: fetch missing files, remove orphans
+//! others   local files ─► the list of a member that has finished its own check ─► the same
 //! ```
+//! The leader compares with its own keyspace, because no member may have a complete list: each may have received a snapshot
+//! from another one, and the last one with a list may have lost its disk.
 //!
-//! The leader reads its own names, because it may be that no member knows its files: each got a copy from the next one, and
-//! the last that knew has lost its disk.
-//!
-//! Files are compared in parts, by the first bytes of their ids. So the ids of all files need not fit into memory.
+//! Files are compared in ranges of the first byte of their IDs, so that all IDs need not fit into memory at once.
 
 use super::coordinator::Coordinator;
 use super::copy::with_stall_timeout;

@@ -1,5 +1,5 @@
-//! Provides what the node needs from the server, and looks after the members: learners become voters, members that are
-//! too far behind receive a copy, and the others learn this node's address.
+//! Implements the node's [`ClusterHooks`] and maintains the membership: promotes learners to voters, sends snapshots to
+//! lagging members, and announces this node's address.
 
 use super::address::Address;
 use super::copy;
@@ -33,14 +33,14 @@ const LEADERLESS_POLLS_MAX: u32 = 6;
 const LAG_ENTRIES_MAX: u64 = 100;
 /// A script that has been running for this long may run on for much longer.
 const LONG_SCRIPT_MS: u64 = 100;
-/// A removed member passes replies on for this long before it stops. One may be the reply to its removal.
+/// A removed member forwards replies for this long before it stops. One may be the reply to its removal.
 const SHUTDOWN_DELAY: Duration = Duration::from_secs(1);
-/// So long it votes on if the others do not hear of its removal.
+/// How long a removed member keeps voting if the others do not acknowledge its removal.
 const REMOVAL_ACK_TIME_MAX: Duration = Duration::from_mins(1);
 /// With more voters, each write would wait for more disks without any gain.
 const VOTERS_MAX: usize = 7;
 
-/// See the module's text.
+/// The state that the cluster tasks of a server share. Implements [`ClusterHooks`] for the node.
 pub(super) struct Coordinator {
     pub(super) server: Arc<Server>,
     pub(super) node: Arc<Node>,
@@ -147,7 +147,7 @@ impl ClusterHooks for Coordinator {
     }
 }
 
-/// Sends copies to members that are too far behind for the log, one after the other.
+/// Sends snapshots to members that are too far behind for the log, one after the other.
 async fn send_snapshots(coordinator: Arc<Coordinator>, mut requests: mpsc::UnboundedReceiver<MemberId>) {
     let mut lagging = BTreeSet::new();
     loop {
@@ -162,7 +162,7 @@ async fn send_snapshots(coordinator: Arc<Coordinator>, mut requests: mpsc::Unbou
         if let Some(member) = members.get(next)
             && let Err(error) = copy::send_snapshot(&coordinator, member).await
         {
-            tracing::debug!(member = next.0, %error, "a member did not get its copy");
+            tracing::debug!(member = next.0, %error, "cannot send a snapshot to a member");
         }
         // This member was asked for again and again while its copy was on its way. If it still needs one, it will be again.
         lagging.extend(std::iter::from_fn(|| requests.try_recv().ok()).filter(|id| *id != next));
@@ -170,7 +170,7 @@ async fn send_snapshots(coordinator: Arc<Coordinator>, mut requests: mpsc::Unbou
 }
 
 impl Coordinator {
-    /// This member was removed: it stops, after this and a farewell.
+    /// This member was removed: it stops after `first` and [`SHUTDOWN_DELAY`].
     fn leave(&self, first: impl Future<Output = ()> + Send + 'static) {
         if self.is_leaving.swap(true, Ordering::AcqRel) {
             return;
@@ -181,7 +181,7 @@ impl Coordinator {
             first.await;
             tokio::time::sleep(SHUTDOWN_DELAY).await;
             if let Err(error) = removal::write_marker(&data_dir) {
-                tracing::error!(%error, "the data directory cannot be marked as that of a removed member");
+                tracing::error!(%error, "cannot mark the data directory as removed from the cluster");
             }
             server.stop(false);
         });
@@ -195,9 +195,9 @@ impl Coordinator {
             let Some(cluster) = &self.node.cluster else { return };
             let Some(view) = tokio::task::block_in_place(|| cluster.view()) else { return };
             if let Some(member) = caught_up(&view).filter(|_| cluster.serves()) {
-                tracing::info!(member = member.id.0, "a new member has caught up and votes from now on");
+                tracing::info!(member = member.id.0, "a new member has caught up; promoting it to voter");
                 if let Err(error) = copy::change(self, Change::Set(member)).await {
-                    tracing::warn!(%error, "a member could not be made a voter");
+                    tracing::warn!(%error, "cannot promote a member to voter");
                 }
             }
             self.announce_address(cluster, &view).await;
@@ -222,7 +222,7 @@ impl Coordinator {
                 (Some(before), now) if before == now => {}
                 (None, MemberState::Alive) => {}
                 (_, MemberState::Alive) => tracing::info!(member = id, host, "a member is ALIVE again"),
-                (_, now) => tracing::warn!(member = id, host, "a member is silent: it is {}", now.name()),
+                (_, now) => tracing::warn!(member = id, host, "a member is not responding: it is {}", now.name()),
             }
         }
     }
@@ -248,7 +248,7 @@ impl Coordinator {
             copy::announce_address(leader, &self.credentials, cluster.me(), &own).await
         };
         if let Err(error) = announced {
-            tracing::debug!(%error, "the others have not learned where this node is reached");
+            tracing::debug!(%error, "cannot announce this node's address to the cluster");
         }
     }
 
@@ -261,7 +261,7 @@ impl Coordinator {
         if known.host.is_empty() {
             let address = Address { host: dialed.to_owned(), ..known }.to_string();
             if let Err(error) = copy::change(self, Change::Set(Member { address, ..me.clone() })).await {
-                tracing::warn!(%error, "the name of this machine could not be noted");
+                tracing::warn!(%error, "cannot record this node's host name");
             }
         }
     }

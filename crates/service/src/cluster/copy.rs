@@ -1,4 +1,4 @@
-//! Sends a copy of the data directory to another node: to a new member (`join`), or to one that is so far behind that the
+//! Sends a snapshot, a copy of the data directory, to a new member (`join`), or to one that is so far behind that the
 //! log no longer has what it needs.
 //!
 //! ```text
@@ -67,7 +67,10 @@ pub(super) async fn send_files(stream: &mut Stream, files: Vec<CopiedFile>) -> i
             let wanted = usize::try_from(bytes - offset).unwrap_or(PIECE_BYTES).min(PIECE_BYTES);
             let read = tokio::task::block_in_place(|| file.read_at(offset, &mut piece[..wanted], ReadMode::Wait))?;
             if read == 0 {
-                return Err(io::Error::new(io::ErrorKind::UnexpectedEof, format!("{path} is shorter than it was")));
+                return Err(io::Error::new(
+                    io::ErrorKind::UnexpectedEof,
+                    format!("{path} was truncated while it was being sent"),
+                ));
             }
             with_stall_timeout(stream.write_all(&piece[..read])).await?;
             offset += read as u64;
@@ -118,7 +121,7 @@ pub(super) async fn receive_files(stream: &mut Stream, data_dir: &Path) -> io::R
             break;
         }
         if !is_copied(&path) {
-            return Err(io::Error::new(io::ErrorKind::InvalidData, format!("a copy has no file {path}")));
+            return Err(io::Error::new(io::ErrorKind::InvalidData, format!("unexpected file in a snapshot: {path}")));
         }
         let mut left = with_stall_timeout(stream.read_u64()).await?;
         let mut file = fs::File::create(incoming.join(&path))?;
@@ -137,7 +140,7 @@ pub(super) async fn receive_files(stream: &mut Stream, data_dir: &Path) -> io::R
     for dir in COPIED_DIRS {
         fs::File::open(incoming.join(dir))?.sync_all()?;
     }
-    tracing::info!(bytes = total_bytes, "a copy of the data has come");
+    tracing::info!(bytes = total_bytes, "received a snapshot");
     Ok(())
 }
 
@@ -166,7 +169,7 @@ pub(super) fn install(data_dir: &Path) -> io::Result<bool> {
         }
         fs::rename(incoming.join(&name), target)?;
     }
-    // Files of blobs are not part of a copy: the member fetches those that it lacks.
+    // Blob files are not part of a copy: the member fetches those that it lacks.
     let note = data_dir.join(blobs::LACKS_ANY_PATH);
     if let Some(dir) = note.parent() {
         fs::create_dir_all(dir)?;
@@ -222,7 +225,7 @@ pub(super) async fn send_snapshot(coordinator: &Coordinator, to: &Member) -> io:
     if with_stall_timeout(stream.read_u8()).await? != ACCEPTED {
         return Ok(());
     }
-    tracing::info!(member = to.id.0, "a member is too far behind for the log; it gets a copy of the data");
+    tracing::info!(member = to.id.0, "a member is too far behind for the log; sending it a snapshot");
     let files = tokio::task::block_in_place(|| coordinator.node.copy_files())?;
     send_files(&mut stream, files).await
 }
@@ -242,15 +245,18 @@ pub(super) async fn receive_snapshot(coordinator: &Coordinator, mut stream: Stre
     stream.write_u8(ACCEPTED).await?;
     receive_files(&mut stream, &coordinator.data_dir).await?;
     let own = tokio::task::block_in_place(|| cluster.withdraw()).ok_or(io::ErrorKind::Interrupted)?;
-    let marked =
-        if own <= theirs { mark_complete(&coordinator.data_dir) } else { Err(io::Error::other("this node has more")) };
+    let marked = if own <= theirs {
+        mark_complete(&coordinator.data_dir)
+    } else {
+        Err(io::Error::other("this node's log is ahead of the snapshot"))
+    };
     let answer = match marked {
         Ok(()) => {
-            tracing::info!("this node starts anew with the copy that it got");
+            tracing::info!("restarting to install the snapshot");
             ACCEPTED
         }
         Err(error) => {
-            tracing::warn!(%error, "this node starts anew without the copy that it got");
+            tracing::warn!(%error, "restarting without the snapshot");
             REFUSED
         }
     };
@@ -274,7 +280,7 @@ pub(super) async fn announce_address(
     write_text(&mut stream, &own.to_string()).await?;
     match stream.read_u8().await? {
         ACCEPTED => Ok(()),
-        _ => Err(io::Error::other(format!("{} does not lead any more", joined(&address.host, address.port)))),
+        _ => Err(io::Error::other(format!("{} is no longer the leader", joined(&address.host, address.port)))),
     }
 }
 

@@ -1,4 +1,4 @@
-//! Clients of followers: a member that does not lead passes the connection to the leader, with the client's session and
+//! Request forwarding: a follower forwards a client connection to the leader, with the client's session and
 //! the bytes it has sent so far. Afterwards it only forwards bytes.
 //!
 //! Transactions, blocking commands, subscriptions and scripts therefore need no special support: they run on the
@@ -12,7 +12,7 @@
 //! Users belong to each node. A forwarded client has the permissions that the leader gives to its user.
 //!
 //! Invariants:
-//! - A client is passed on at most [`HOPS_MAX`] times.
+//! - A client is forwarded at most [`HOPS_MAX`] times.
 //! - Forwarding never turns one user into another.
 //! - A client that has not logged in is served only if both nodes allow that.
 
@@ -41,7 +41,7 @@ use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadBuf};
 use wire::reply::Protocol;
 
-/// How many times a client may be passed on. The leader may change on the way.
+/// How many times a client may be forwarded. The leader may change on the way.
 const HOPS_MAX: u8 = 4;
 const PART_BYTES_MAX: u32 = 1 << 30;
 /// How long a client waits for a reachable leader.
@@ -144,7 +144,7 @@ fn number_of(replies: ReplyMode) -> u8 {
     match replies {
         ReplyMode::On => 0,
         ReplyMode::Off => 1,
-        // The client is passed on before the command whose reply is skipped.
+        // The client is forwarded before the command whose reply is skipped.
         ReplyMode::SkipNext | ReplyMode::Skipping => 2,
     }
 }
@@ -153,7 +153,7 @@ fn reply_mode(number: u8) -> Option<ReplyMode> {
     [ReplyMode::On, ReplyMode::Off, ReplyMode::SkipNext].get(usize::from(number)).copied()
 }
 
-/// The state of a client that is passed on.
+/// The state of a client that is forwarded.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ForwardedClient {
     hops: u8,
@@ -295,7 +295,7 @@ async fn skip_amqp_start(upstream: &mut Stream) -> io::Result<()> {
     tokio::io::copy(&mut upstream.take(rest_bytes), &mut tokio::io::sink()).await.map(drop)
 }
 
-/// How passing a client on ended.
+/// The result of forwarding a client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ForwardResult {
     /// The client or the other node has disconnected.
@@ -330,7 +330,7 @@ pub(crate) async fn forward_to_leader(
         return ForwardResult::Served;
     };
     if HOPS_MAX <= forwarded.hops {
-        tracing::debug!(client = client.id(), "a client was handed on too often; its connection ends");
+        tracing::debug!(client = client.id(), "a client was forwarded too many times; closing its connection");
         return ForwardResult::Served;
     }
     let reached = async {
@@ -377,8 +377,8 @@ pub(crate) async fn forward_to_leader(
     }
 }
 
-/// Returns when another member leads and `leader` says nothing any more. It may have vanished without a word, and many clients
-/// would wait for it for ever. If it is alive, it passes its clients on itself.
+/// Returns when another member leads and `leader` has stopped sending. It may have crashed, and many clients would
+/// wait for it forever. If it is alive, it forwards its clients itself.
 async fn await_silent_ex_leader(cluster: &Cluster, leader: MemberId, reads_count: &AtomicU64) {
     cluster.await_new_leader(leader).await;
     let mut before = None;
@@ -419,7 +419,7 @@ impl AsyncWrite for Upstream<'_> {
     }
 }
 
-/// Serves a client that another node passed on.
+/// Serves a client that another node has forwarded.
 pub(super) async fn serve(coordinator: &Coordinator, mut stream: Stream) -> io::Result<()> {
     let server = Arc::clone(&coordinator.server);
     let (mut forwarded, port) = ForwardedClient::read(&mut stream).await?;

@@ -49,7 +49,7 @@ pub(super) enum Purpose {
     Address = 6,
     /// Asks whether a member was removed.
     Removal = 7,
-    /// Files of blobs.
+    /// Blob files.
     Pieces = 8,
 }
 
@@ -148,7 +148,7 @@ pub(super) async fn dial(host: &str, port: u16, credentials: &Credentials, purpo
         let mut greeting = [0; GREETING.len()];
         stream.read_exact(&mut greeting).await?;
         if greeting != *GREETING {
-            return Err(refused("what listens there is no node of Larder, or not its port for other nodes"));
+            return Err(refused("the peer is not a Larder node, or this is not its `cluster-port`"));
         }
         let mut nonces = [[0; NONCE_BYTES], nonce()?];
         stream.read_exact(&mut nonces[0]).await?;
@@ -158,14 +158,15 @@ pub(super) async fn dial(host: &str, port: u16, credentials: &Credentials, purpo
         let mut proof = [0; PROOF_BYTES];
         let read = stream.read_exact(&mut proof).await;
         if read.is_err() || !credentials.verify(&proof, b"accepts", &nonces, purpose) {
-            return Err(refused("the node there has another secret"));
+            return Err(refused("the peer has a different cluster secret"));
         }
         Ok(stream)
     };
     tokio::time::timeout(TIME_MAX, dialed).await.map_err(|_| {
         io::Error::new(
             io::ErrorKind::TimedOut,
-            "no answer in time; it must be the port for other nodes (`cluster-port`), with the same `cluster-tls`",
+            "the handshake timed out; check that this is the peer's `cluster-port`, and that both nodes have \
+             the same `cluster-tls`",
         )
     })?
 }
@@ -184,9 +185,9 @@ pub(super) async fn accept(stream: &mut Stream, credentials: &Credentials) -> io
         let mut proof = [0; PROOF_BYTES];
         stream.read_exact(&mut proof).await?;
         if !credentials.verify(&proof, b"dials", &nonces, purpose) {
-            return Err(refused("it does not have the cluster's secret"));
+            return Err(refused("the peer does not have the cluster's secret"));
         }
-        let known = Purpose::decode(purpose).ok_or_else(|| refused("it asks for what only a later release knows"))?;
+        let known = Purpose::decode(purpose).ok_or_else(|| refused("the peer's request needs a later release"))?;
         stream.write_all(&credentials.proof(b"accepts", &nonces, purpose)).await?;
         stream.flush().await?;
         set_keepalive(stream.tcp(), known)?;
@@ -220,7 +221,7 @@ mod tests {
         assert_eq!(accepted.unwrap().0, Purpose::Bulk);
         let (dialed, accepted) = meet("one", "other", Purpose::Bulk).await;
         assert_eq!(accepted.unwrap_err().kind(), io::ErrorKind::PermissionDenied);
-        assert!(dialed.unwrap_err().to_string().contains("another secret"));
+        assert!(dialed.unwrap_err().to_string().contains("different cluster secret"));
     }
 
     #[cfg(target_os = "linux")]

@@ -63,12 +63,12 @@ pub(super) async fn join(
         let why = match request_join(credentials, (asked_host, asked_port), request).await {
             Ok(JoinReply::Accepted(mut stream)) => return receive_initial_copy(&mut stream, data_dir).await,
             Ok(JoinReply::Redirect(address)) if hops < HOPS_MAX => {
-                tracing::info!(leader = %address, "the leader is asked instead");
+                tracing::info!(leader = %address, "redirected to the leader");
                 let next = if address.host.is_empty() { asked_host.to_owned() } else { address.host };
                 (leader, hops) = (Some((next, address.port)), hops + 1);
                 continue;
             }
-            Ok(JoinReply::Redirect(_)) => "it changes its leader again and again".to_owned(),
+            Ok(JoinReply::Redirect(_)) => "its leader keeps changing".to_owned(),
             Ok(JoinReply::RetryLater(why)) => why,
             // The others may not know yet that it is dead.
             Err(error) if leader.is_some() && is_unreachable(&error) => {
@@ -81,9 +81,7 @@ pub(super) async fn join(
         }
         if logged != why {
             let seconds = LEADER_TIME_MAX.as_secs();
-            tracing::info!(
-                "the cluster cannot take this node in yet: {why}; it is asked again for up to {seconds} seconds"
-            );
+            tracing::info!("cannot join the cluster yet: {why}; retrying for up to {seconds} seconds");
             logged = why;
         }
         tokio::time::sleep(RETRY_INTERVAL).await;
@@ -123,7 +121,7 @@ async fn request_join(
 
 async fn receive_initial_copy(stream: &mut Stream, data_dir: &Path) -> io::Result<()> {
     let (me, partition_count) = (MemberId(stream.read_u64().await?), stream.read_u16().await?);
-    tracing::info!(member = me.0, "this node is taken in; a copy of the data is on its way");
+    tracing::info!(member = me.0, "joined the cluster; receiving a snapshot");
     copy::receive_files(stream, data_dir).await?;
     let members = fs::read(data_dir.join(INCOMING).join(MEMBERS_PATH))?;
     let members = Members::decode(&members).map_err(io::Error::other)?;
@@ -160,7 +158,7 @@ pub(super) async fn serve(coordinator: &Coordinator, mut stream: Stream) -> io::
         }
         id
     };
-    tracing::info!(member = me.0, %address, "a node joins; it gets a copy of the data");
+    tracing::info!(member = me.0, %address, "a node is joining; sending it a snapshot");
     let copied = async {
         stream.write_u8(ACCEPTED).await?;
         stream.write_u64(me.0).await?;
@@ -169,7 +167,7 @@ pub(super) async fn serve(coordinator: &Coordinator, mut stream: Stream) -> io::
         copy::send_files(&mut stream, files).await
     };
     if let Err(error) = copied.await {
-        tracing::warn!(member = me.0, %error, "a node that was to join has gone before it had the data; it is removed");
+        tracing::warn!(member = me.0, %error, "a joining node disconnected before it had the snapshot; removing it");
         drop(copy::change(coordinator, Change::Remove(me)).await);
         return Err(error);
     }

@@ -1,27 +1,27 @@
-//! The server's part of a cluster: the port between nodes, and everything that is sent over it.
+//! The server's part of a cluster: the cluster port, and everything that is sent over it.
 //!
 //! ```text
 //! driver ─► Peers ─► frames; urgent ones have their own connection ─► port of another node ─► its driver
 //! client of a follower ─► its connection, forwarded ─► port of the leader ─► served there like any other
-//! new or lagging member ◄─ copy of the directory ◄─ leader
+//! new or lagging member ◄─ snapshot: a copy of the data directory ◄─ leader
 //! ```
 //!
-//! | file        | what it does                                                             |
-//! |-------------|--------------------------------------------------------------------------|
-//! | `address`   | the address of a member, for nodes and for clients                       |
-//! | `handshake` | admits only nodes that know the cluster's secret                         |
-//! | `runtime`     | a thread of its own for frames, so that heartbeats never wait for clients |
-//! | `peers`     | sends frames to the other members                                        |
-//! | `pieces`    | files of blobs                                                           |
-//! | `blob_check` | finds out which of them a member lacks                                  |
-//! | `port`      | accepts connections of other nodes                                       |
-//! | `copy`      | sends a copy of a directory, and installs it at the next start           |
-//! | `join`   | takes in a new member                                                    |
-//! | `startup`   | forms a cluster, joins one, or opens a member's directory                |
-//! | `forwarding`    | passes clients to the leader                                             |
-//! | `removal`   | finds out who has heard of a removal                                     |
-//! | `coordinator`   | provides what the node needs from the server; makes learners voters      |
-//! | `view`      | shows the members; removes one, or has another one lead                  |
+//! | file | contents |
+//! |---|---|
+//! | `address` | the address of a member, for nodes and for clients |
+//! | `handshake` | admits only nodes that know the cluster's secret |
+//! | `runtime` | a dedicated thread for frames, so that heartbeats never wait for clients |
+//! | `peers` | sends frames to the other members |
+//! | `pieces` | replicates blob files |
+//! | `blob_check` | finds the blob files that a member lacks |
+//! | `port` | accepts connections from other nodes |
+//! | `copy` | sends a snapshot, and installs it at the next start |
+//! | `join` | adds a new member |
+//! | `startup` | forms a cluster, joins one, or opens a member's directory |
+//! | `forwarding` | forwards clients to the leader |
+//! | `removal` | checks which members know of a removal |
+//! | `coordinator` | implements the node's hooks; promotes learners to voters |
+//! | `view` | lists the members; removes one, or transfers leadership |
 //!
 //! Deliberately not here: elections and commits (`replication`, `node::cluster`).
 

@@ -28,7 +28,7 @@ const SILENT_TIME_MAX: Duration = Duration::from_secs(2);
 /// Memory that a connection keeps for its next frame.
 const BUFFER_KEPT_BYTES_MAX: usize = 1 << 20;
 
-/// See the module's text.
+/// The outgoing connections for frames to all other members.
 pub(super) struct Peers {
     me: MemberId,
     credentials: Credentials,
@@ -97,11 +97,11 @@ async fn run(
             Ok(mut stream) => {
                 down_since = None;
                 if std::mem::take(&mut was_logged) {
-                    tracing::info!(%address, "connected to a member again");
+                    tracing::info!(%address, "reconnected to a member");
                 }
                 match send_all(&mut stream, &journal, &mut frames).await {
                     Ok(()) => return,
-                    Err(error) => tracing::debug!(%address, %error, "the connection to a member has ended"),
+                    Err(error) => tracing::debug!(%address, %error, "lost the connection to a member"),
                 }
             }
             Err(error) => {
@@ -132,7 +132,7 @@ async fn send_all(stream: &mut Stream, journal: &Journal, frames: &mut mpsc::Rec
         let mut write = || frame.write(journal, &mut out);
         let written = if frame.is_short() { write() } else { tokio::task::block_in_place(write) };
         if let Err(error) = written {
-            tracing::debug!(%error, "a frame is not sent: its entries are no longer in the journal");
+            tracing::debug!(%error, "dropped a frame: its entries are no longer in the journal");
             continue;
         }
         let Ok(bytes) = u32::try_from(out.len() - 4) else { continue };

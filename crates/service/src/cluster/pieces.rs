@@ -1,4 +1,4 @@
-//! The files of blobs on their way between members. `blobs::members` has the rules.
+//! Replicates blob files between members. `blobs::members` has the rules.
 //!
 //! ```text
 //! all        cluster:16, then requests                 numbers are big-endian
@@ -9,10 +9,11 @@
 //! refused                                              ─► 1
 //! data       (count:u32 bytes)* 0:u32 crc64:u64
 //! ```
-//! An `entry` is the last one in the sender's log. `source` is a file with the same bytes, or the file itself. A leader sends a file while it writes it. A member takes files only
-//! from the leader that it follows: it asks that one, or a later one, whether they may be removed.
+//! An `entry` is the last one in the sender's log. `source` is a file with the same bytes, or the file itself.
+//! A leader sends a file while it writes it. A member accepts files only from its current leader, and asks that leader or a
+//! later one whether they may be removed.
 //!
-//! Connections are used again, because many files are small.
+//! Connections are reused, because many files are small.
 //!
 //! Not done: a budget for fetching, except that few files are fetched at a time.
 
@@ -198,7 +199,7 @@ impl Copies {
             match self.sent.join_next().await {
                 Some(Ok(Ok(holder))) => _ = holders.insert(holder),
                 Some(Ok(Err(error))) => {
-                    tracing::debug!(id = %self.outgoing.id, %error, "a member has not taken a file of a blob");
+                    tracing::debug!(id = %self.outgoing.id, %error, "cannot replicate a blob file to a member");
                 }
                 Some(Err(_)) => {}
                 None => return Err(io::ErrorKind::NotConnected.into()),
@@ -486,12 +487,12 @@ pub(super) async fn maintain(coordinator: Arc<Coordinator>) {
         if coordinator.node.blobs.store.wanted_count().is_none()
             && let Err(error) = blob_check::compare(&coordinator).await
         {
-            tracing::debug!(%error, "the files of blobs are not compared with those of another member yet");
+            tracing::debug!(%error, "cannot compare blob files with another member; will retry");
         }
         if CLEANUP_INTERVAL <= cleaned.elapsed() {
             cleaned = Instant::now();
             if let Err(error) = remove_orphans(&coordinator).await {
-                tracing::debug!(%error, "files without a name cannot be removed yet");
+                tracing::debug!(%error, "cannot remove orphaned blob files; will retry");
             }
         }
     }
@@ -526,7 +527,7 @@ async fn fetch_wanted(coordinator: Arc<Coordinator>) {
                 {
                     warned = Some(Instant::now());
                     let count = store.wanted_count().unwrap_or_default();
-                    tracing::warn!(%id, %error, count, "files of blobs cannot be fetched from other members yet");
+                    tracing::warn!(%id, %error, count, "cannot fetch blob files from other members; will retry");
                 }
             }
             () = tokio::time::sleep(POLL_INTERVAL) => {}
@@ -567,7 +568,7 @@ async fn fetch(coordinator: &Coordinator, id: PieceId) -> io::Result<()> {
         return Err(io::ErrorKind::WouldBlock.into());
     }
     if block_in_place(|| coordinator.node.give_up_blob(id))? {
-        tracing::error!(%id, "a file of a blob is lost: no member has it; `larder check` names the blob");
+        tracing::error!(%id, "a blob file is lost: no member has it; `larder check` names the blob");
     }
     Ok(())
 }

@@ -1,5 +1,5 @@
-//! The port for other nodes: accepts connections and starts what each of them is for. Frames are received on the thread that
-//! accepts ([`super::lines`]). Everything else runs on the server's threads.
+//! The cluster port: accepts connections from other nodes and dispatches them by purpose. Frames are received on the
+//! accepting thread ([`super::runtime`]). Everything else runs on the server's threads.
 
 use super::coordinator::Coordinator;
 use super::copy;
@@ -49,14 +49,14 @@ impl PendingHandshakes {
     }
 }
 
-/// Accepts other nodes for ever.
+/// Accepts other nodes forever.
 pub(super) async fn accept(coordinator: Arc<Coordinator>, listener: TcpListener) {
     let mut handshakes = PendingHandshakes::default();
     loop {
         match listener.accept().await {
             Ok((stream, peer)) => handshakes.admit(&tokio::spawn(greet(Arc::clone(&coordinator), stream, peer))),
             Err(error) => {
-                tracing::warn!(%error, "cannot accept a connection of another node");
+                tracing::warn!(%error, "cannot accept a connection on the cluster port");
                 tokio::time::sleep(ACCEPT_PAUSE).await;
             }
         }
@@ -72,7 +72,7 @@ async fn greet(coordinator: Arc<Coordinator>, stream: TcpStream, peer: SocketAdd
             runtime.spawn(serve(coordinator, stream, peer, purpose));
         }
         Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {
-            tracing::warn!(%peer, "a connection to the port for other nodes is refused: {error}");
+            tracing::warn!(%peer, "refused a connection on the cluster port: {error}");
         }
         Err(_) => {}
     }
@@ -92,7 +92,7 @@ async fn serve(coordinator: Arc<Coordinator>, stream: Stream, peer: SocketAddr, 
         }
     };
     if let Err(error) = served.await {
-        tracing::debug!(%peer, ?purpose, %error, "the connection of another node has ended");
+        tracing::debug!(%peer, ?purpose, %error, "a connection from another node was closed");
     }
 }
 

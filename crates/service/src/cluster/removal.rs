@@ -1,18 +1,18 @@
-//! Who has heard that a member was removed?
+//! Checks which members know that a member was removed.
 //!
 //! ```text
-//! a node asks      ─► cluster:16 number:u64
-//! another answers  ─► 1 if it has heard that the cluster removed this member, else 0
+//! request  ─► cluster:16 number:u64
+//! reply    ─► 1 if the receiver knows that the cluster removed this member, else 0
 //! ```
-//! A member that is stopped while the others remove it does not hear of that. So a member without a leader asks them.
+//! A member that is stopped while it is removed does not learn of that. So a member without a leader asks the others.
 //!
-//! Others may still count on a removed member, and elect nobody without it if the leader is lost for ever. So it votes on until a
-//! majority of them has heard of its removal: of these, one is left, and tells the rest when it asks for their votes. The reply to
-//! a removal waits for that, too. At the end the file [`MARKER_FILE`] in the data directory keeps the member from starting again, and from
-//! being rescued.
+//! Other members may still count a removed member as a voter. If the leader is lost, they cannot elect a new one without it.
+//! So it keeps voting until a majority knows of its removal; at least one of that majority survives and informs the rest
+//! during the election. The reply to the removal waits for that, too. Finally, the file [`MARKER_FILE`] in the data directory
+//! prevents the member from starting again and from being rescued.
 //!
-//! Invariant: only a member of the same cluster can say this. `larder cluster rescue` makes a new cluster, so a node that was
-//! rescued by mistake cannot stop the others.
+//! Invariant: only a member of the same cluster can report a removal. `larder cluster rescue` creates a new cluster, so a
+//! node that was rescued by mistake cannot stop the others.
 
 use super::address::Address;
 use super::coordinator::Coordinator;
@@ -29,8 +29,8 @@ use tokio::task::JoinSet;
 
 const MARKER_FILE: &str = "REMOVED";
 /// What a user reads.
-pub const ADVICE: &str = "this member was removed from its cluster, which goes on without it; to use the machine again, \
-     join with an empty data directory";
+pub const ADVICE: &str =
+    "this member was removed from its cluster; to use the machine again, join with an empty data directory";
 /// Pause before the others are asked again.
 const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 /// Longest wait for an answer.

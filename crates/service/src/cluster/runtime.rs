@@ -1,14 +1,14 @@
-//! A thread of its own for the connections between nodes.
+//! A dedicated thread for the connections between nodes.
 //!
 //! Commands run on the threads that serve clients. A long script, and clients that wait for its keys, can keep all of these
 //! threads busy. If heartbeats had to wait for them, the other members would elect a new leader.
 //!
-//! Deliberately not here: clients that another node passes on, and copies of the data. The server's threads serve these.
+//! Deliberately not here: forwarded clients and snapshots. The server's threads serve these.
 
 use std::io;
 use tokio::runtime::{Builder, Handle, Runtime};
 
-/// See the module's text. The connections end when this is dropped.
+/// The single-threaded runtime for connections between nodes. The connections end when this is dropped.
 pub struct PeerRuntime(Option<Runtime>);
 
 impl PeerRuntime {

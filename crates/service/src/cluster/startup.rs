@@ -100,14 +100,14 @@ pub fn open(settings: &Settings, runtime: &Runtime, tls: &Arc<Tls>) -> Result<Op
         Exit::AddressUnavailable
     })?;
     if known.is_some() && !join.is_empty() {
-        tracing::info!("`join` has no effect: this data directory belongs to a member already");
+        tracing::info!("`join` has no effect: this data directory already belongs to a cluster member");
     }
     if known.is_none() && !join.is_empty() {
         join_cluster(settings, runtime, tls.clone(), &join, &own)?;
     }
     let mut node = open_node(settings, memory_limit(settings)).map_err(|error| refused(&error))?;
     if node.cluster.is_none() {
-        tracing::info!("forming a new cluster, of which this node is the first member");
+        tracing::info!("forming a new cluster with this node as its first member");
         node.form_cluster(&own.to_string(), &RealEntropy).map_err(|error| failed(&error))?;
         drop(node);
         node = open_node(settings, memory_limit(settings)).map_err(|error| refused(&error))?;
@@ -194,7 +194,8 @@ fn join_cluster(
     let (host, port) = host_and_port(join).map_err(|error| usage(format!("`join`: {error}")))?;
     if data_dir.join(MANIFEST_PATH).exists() {
         return Err(usage(format!(
-            "`join`: {} holds data of its own, and a node that joins gets the cluster's; name an empty directory with --data-dir",
+            "`join`: {} already contains data, and a joining node receives the cluster's data; specify an \
+             empty directory with --data-dir",
             data_dir.display()
         )));
     }

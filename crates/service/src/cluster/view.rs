@@ -124,7 +124,7 @@ pub async fn change(server: &Server, change: ClusterChange) -> Result<Changed, S
             let gone = MemberId(id);
             let done = copy::change_members(cluster, Change::Remove(gone)).await;
             done.map_err(|error| format!("ERR {error}"))?;
-            tracing::info!(member = id, "a member is removed");
+            tracing::info!(member = id, "removed a member");
             let heard = removal::await_majority_ack(cluster, credentials, gone);
             tokio::time::timeout(REMOVAL_ACK_TIME_MAX, heard).await.map_err(|_| {
                 format!(
@@ -165,7 +165,7 @@ fn check_majority_remains(members: &[MemberView], id: u64) -> Result<bool, Strin
     ))
 }
 
-/// Refuses to remove a member while another one still fetches files of blobs: this one may have the last copy.
+/// Refuses to remove a member while another one still fetches blob files: this one may have the last copy.
 async fn check_pieces_remain(cluster: &Cluster, gone: MemberId) -> Result<(), String> {
     let begun = tokio::time::Instant::now();
     let is_alive = |status: &MemberStatus| status.silent_ns.is_some_and(|ns| Duration::from_nanos(ns) < SUSPECT_AFTER);

@@ -1,4 +1,4 @@
-//! Levels: what a reply promises in a cluster (LEVEL, `Larder-Level`).
+//! Consistency levels: what a reply promises in a cluster (LEVEL, `Larder-Level`).
 //!
 //! ```text
 //! QUORUM   the gate waits until what the reply reveals is committed

@@ -1,10 +1,10 @@
-//! Messages of subscriptions for a connection of another protocol, such as server-sent events over HTTP.
+//! Pub/sub messages for a connection of another protocol, such as server-sent events over HTTP.
 //!
 //! ```text
 //! feed ─► wait_for_pushes: appended to the replies ─► translated ─► wait_committed ─► send ─► pushes_are_written
 //! ```
 //!
-//! Deliberately not here: the format in which the client receives messages (`http/events.rs`).
+//! Deliberately not here: the format in which the client receives messages (`api/http/src/events.rs`).
 //!
 //! Invariant: bytes count against the feed's limits until [`Executor::pushes_are_written`] is called.
 

@@ -1,4 +1,4 @@
-//! Clients that want to know which member leads. Other clients are passed on to the leader (`resp/forward.rs`).
+//! Redirects cluster-aware clients to the leader. Other clients are forwarded to the leader (`resp/forward.rs`).
 //!
 //! ```text
 //! cluster-enabled yes      -MOVED slot host:port     for commands with keys

@@ -1,4 +1,4 @@
-//! Runs one command to its end.
+//! Runs one command to completion.
 //!
 //! ```text
 //! may it run now? ─► run_once ─► finished ─► count, log, wake blocked clients ─► reply in `out`
@@ -6,8 +6,8 @@
 //!                       └────────── finish_after_waiting
 //! ```
 //!
-//! `try_execute` does all of this for a command that neither waits nor has consequences, as nearly all.
-//! `finish` does what is left of the others.
+//! `try_execute` is the fast path: it completes a command that needs no waiting and no follow-up work, which is true of
+//! nearly all commands. `finish` completes the others.
 //!
 //! Deliberately not here: what commands mean (`commands`), and how the connection waits (`waits.rs`).
 
@@ -344,7 +344,7 @@ impl Executor {
                 Ran::Spilled(wanted) => {
                     let node = Arc::clone(&self.server.node);
                     if let Err(error) = node.fetch(wanted).await {
-                        tracing::error!(%error, "a spilled value cannot be read back");
+                        tracing::error!(%error, "cannot read a spilled value from disk");
                         let error = run::unfetched(&mut self.session, *resolved, &error);
                         return Ok(self.fail(&error));
                     }

@@ -223,7 +223,7 @@ impl Executor {
         self.unless_killed(transport, client.blocked(waited)).await?.unwrap_or(Ok(None))
     }
 
-    /// Waits in a blocking command; 0 milliseconds are for ever. Returns false if CLIENT UNBLOCK ended the wait with an
+    /// Waits in a blocking command; 0 milliseconds are forever. Returns false if CLIENT UNBLOCK ended the wait with an
     /// error, which is then the reply.
     async fn blocked(
         &mut self,
@@ -383,7 +383,7 @@ impl Drop for Queued<'_> {
 }
 
 /// Waits until this many other members have everything before `written` on disk. Returns how many have. A single node
-/// has no other members, so any number above 0 waits for ever.
+/// has no other members, so any number above 0 waits forever.
 async fn replicas(node: &Node, written: Position, replica_count: i64) -> i64 {
     match &node.cluster {
         Some(cluster) => cluster.copies(written, usize::try_from(replica_count).unwrap_or(0)).await as i64,
@@ -392,7 +392,7 @@ async fn replicas(node: &Node, written: Position, replica_count: i64) -> i64 {
     }
 }
 
-/// Waits for `what`, but no longer than `timeout_ms`; 0 is for ever.
+/// Waits for `what`, but no longer than `timeout_ms`; 0 is forever.
 async fn within<T>(timeout_ms: u64, what: impl Future<Output = T>) -> Option<T> {
     match timeout_ms {
         0 => Some(what.await),

@@ -100,7 +100,7 @@ fn run(
     line: ScriptLine,
     alone: Option<Alone>,
 ) {
-    tracing::info!(client = client.id(), mode = ?debugging.mode, "a script is debugged");
+    tracing::info!(client = client.id(), mode = ?debugging.mode, "script debugging session started");
     let to_client = line.to_client.clone();
     let observer = Watching { server, client, timer: Cell::new(server.statistics.timer()) };
     let (keyspace, journal) = (&server.node.keyspace, &server.node.journal);
@@ -109,7 +109,7 @@ fn run(
     drop(alone);
     server.node.discard(std::mem::take(&mut debugged.scratch.garbage));
     server.node.let_serve(std::mem::take(&mut debugged.scratch.ready));
-    tracing::info!(client = client.id(), "a debugged script has ended");
+    tracing::info!(client = client.id(), "script debugging session ended");
     drop(to_client.blocking_send(ScriptOutput { bytes: debugged.reply, revealed: debugged.revealed }));
 }
 
@@ -137,7 +137,7 @@ pub(super) async fn debug(
         drop(counted);
     });
     if let Err(error) = thread {
-        tracing::error!(%error, "no thread for a debugged script");
+        tracing::error!(%error, "cannot start a thread for the script debugger");
         executor.reply_error("ERR there is no thread for a debugged script");
         return Ok(None);
     }

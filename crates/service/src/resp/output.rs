@@ -78,7 +78,7 @@ pub(super) async fn flush(executor: &mut Executor, socket: &mut Socket) -> Resul
         executor.scratch.apart.truncate(0);
         let text = match error {
             GateError::Journal(error) => {
-                tracing::error!(%error, "replies dropped: the journal cannot get their writes where they belong");
+                tracing::error!(%error, "replies dropped: their writes could not be committed");
                 "MISCONF the journal cannot be written; the outcome of the last commands is unknown"
             }
             // Clients retry when a connection ends, but treat an error as final.

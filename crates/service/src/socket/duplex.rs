@@ -1,4 +1,4 @@
-//! Sends and receives at the same time, for protocols in which the server speaks without being asked.
+//! Sends and receives at the same time, for protocols in which the server sends unsolicited messages.
 //!
 //! ```text
 //! answers, messages ─► gate ─► Unsent ─► as much as the client takes
@@ -8,7 +8,7 @@
 //! A client may send much before it reads anything. If the server waited until the client has read, both would wait for
 //! ever.
 //!
-//! Deliberately not here: how much may be unsent. The owner sees [`Unsent::len`], and stops to add or to read.
+//! Deliberately not here: how much may be unsent. The owner sees [`Unsent::len`], and stops adding or reading.
 
 use super::send::{TURN_BYTES_MAX, poll_send};
 use super::{End, Socket, Stream, poll_read_into};

@@ -1,6 +1,6 @@
 //! What the server did in the last ten minutes: a sample every few seconds, for INFO HISTORY.
 //!
-//! The console draws it, so a person who opens it sees what happened before. One line is one sample:
+//! The console draws it, so its charts are filled as soon as it opens. One line is one sample:
 //!
 //! ```text
 //! sample_1798055964871:commands=712.4,p50=3.072,p99=49.152,memory=1012736,disk=32768,clients=3
@@ -24,7 +24,7 @@ const INTERVAL: Duration = Duration::from_secs(5);
 /// Samples that are kept: ten minutes.
 const SAMPLES_MAX: usize = 120;
 
-/// See the module's text.
+/// The most recent samples of the server's load, for INFO HISTORY.
 #[derive(Default)]
 pub struct History(Mutex<Samples>);
 

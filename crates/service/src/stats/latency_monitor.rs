@@ -36,7 +36,7 @@ impl Series {
     }
 }
 
-/// See the module's text.
+/// The recent latency spikes of each event, for the LATENCY command.
 #[derive(Debug, Default)]
 pub struct LatencyMonitor(Mutex<BTreeMap<&'static str, Series>>);
 

@@ -110,52 +110,53 @@ const fn by(label: &'static str, family: Family) -> Family {
 /// Every metric once, in the order of `Metric`.
 pub static FAMILIES: &[Family] = &[
     gauge(Metric::UptimeSeconds, "uptime_seconds", "Seconds since the process started"),
-    gauge(Metric::Connections, "connections", "Client connections open now"),
+    gauge(Metric::Connections, "connections", "Open client connections"),
     gauge(Metric::ConnectionsBlocked, "connections_blocked", "Clients waiting in a blocking command"),
     counter(Metric::ConnectionsAccepted, "connections_accepted", "Client connections accepted"),
-    counter(Metric::ConnectionsRejected, "connections_rejected", "Client connections turned away at maxclients"),
+    counter(Metric::ConnectionsRejected, "connections_rejected", "Client connections rejected because of maxclients"),
     counter(Metric::NetworkInputBytes, "network_input_bytes", "Bytes received from clients"),
     counter(Metric::NetworkOutputBytes, "network_output_bytes", "Bytes sent to clients"),
     by("command", counter(Metric::Commands, "commands", "Commands executed")),
     by("command", counter(Metric::CommandErrors, "command_errors", "Commands answered with an error")),
     by("command", histogram(Metric::CommandSeconds, "command_seconds", "Time to execute a command")),
     by("db", gauge(Metric::Keys, "keys", "Keys held")),
-    by("db", gauge(Metric::KeysWithExpiry, "keys_with_expiry", "Keys that will expire")),
+    by("db", gauge(Metric::KeysWithExpiry, "keys_with_expiry", "Keys with an expiry time")),
     gauge(Metric::KeysSpilled, "keys_spilled", "Keys whose value is on disk only"),
-    counter(Metric::KeysExpired, "keys_expired", "Keys removed because their time had come"),
-    counter(Metric::KeysEvicted, "keys_evicted", "Keys removed because memory was short"),
+    counter(Metric::KeysExpired, "keys_expired", "Keys removed because they expired"),
+    counter(Metric::KeysEvicted, "keys_evicted", "Keys evicted because of the memory limit"),
     counter(Metric::KeyspaceHits, "keyspace_hits", "Lookups of keys that exist"),
     counter(Metric::KeyspaceMisses, "keyspace_misses", "Lookups of keys that do not exist"),
-    gauge(Metric::MemoryUsedBytes, "memory_used_bytes", "Memory that keys and values take"),
-    gauge(Metric::MemoryLimitBytes, "memory_limit_bytes", "The limit of memory_used_bytes; 0 is none"),
+    gauge(Metric::MemoryUsedBytes, "memory_used_bytes", "Memory used by keys and values"),
+    gauge(Metric::MemoryLimitBytes, "memory_limit_bytes", "Limit of memory_used_bytes; 0 means no limit"),
     gauge(Metric::MemoryProcessBytes, "memory_process_bytes", "Resident memory of the process"),
     gauge(Metric::JournalBytes, "journal_bytes", "Size of all journal segments"),
     gauge(Metric::JournalLiveBytes, "journal_live_bytes", "Bytes of journal_bytes that are still needed"),
     gauge(Metric::JournalSegments, "journal_segments", "Journal segment files"),
-    counter(Metric::JournalSyncs, "journal_syncs", "Times the journal was made durable"),
-    histogram(Metric::JournalSyncSeconds, "journal_sync_seconds", "Time to make the journal durable"),
+    counter(Metric::JournalSyncs, "journal_syncs", "Journal fsync calls"),
+    histogram(Metric::JournalSyncSeconds, "journal_sync_seconds", "Duration of a journal fsync"),
     counter(Metric::Checkpoints, "checkpoints", "Partition checkpoints written"),
-    counter(Metric::BlobFilesDamaged, "blob_files_damaged", "Damaged files of blobs found and put aside"),
+    counter(Metric::BlobFilesDamaged, "blob_files_damaged", "Damaged blob files found and quarantined"),
     gauge(
         Metric::CheckpointTimestampSeconds,
         "checkpoint_timestamp_seconds",
         "Unix time of the oldest partition's last checkpoint",
     ),
-    counter(Metric::MergedBytes, "merged_bytes", "Bytes of live values moved out of dead segments"),
-    by(
-        "state",
-        gauge(Metric::ClusterMembers, "cluster_members", "Members of the cluster, as this node hears from them"),
+    counter(Metric::MergedBytes, "merged_bytes", "Bytes of live values rewritten by compaction"),
+    by("state", gauge(Metric::ClusterMembers, "cluster_members", "Cluster members by state, as seen by this node")),
+    gauge(Metric::ClusterLeads, "cluster_leads", "1 on the cluster leader, 0 on other members"),
+    gauge(
+        Metric::BlobFilesWanted,
+        "blob_files_wanted",
+        "Blob files that this member has yet to fetch from other members",
     ),
-    gauge(Metric::ClusterLeads, "cluster_leads", "1 on the member that leads the cluster, 0 on the others"),
-    gauge(Metric::BlobFilesWanted, "blob_files_wanted", "Files of blobs that this member has yet to fetch from others"),
-    by("queue", gauge(Metric::QueueJobs, "queue_jobs", "Jobs that wait in line")),
-    by("queue", gauge(Metric::QueueJobsLeased, "queue_jobs_leased", "Jobs that workers have")),
-    by("queue", gauge(Metric::QueueJobsDead, "queue_jobs_dead", "Jobs that have failed too often")),
+    by("queue", gauge(Metric::QueueJobs, "queue_jobs", "Jobs ready for delivery")),
+    by("queue", gauge(Metric::QueueJobsLeased, "queue_jobs_leased", "Jobs leased to workers")),
+    by("queue", gauge(Metric::QueueJobsDead, "queue_jobs_dead", "Dead jobs, which have exceeded their retry limit")),
     by("queue", gauge(Metric::QueueOldestSeconds, "queue_oldest_seconds", "Time since the oldest job was added")),
-    by("queue", counter(Metric::QueueAdded, "queue_jobs_added", "Jobs that producers added")),
-    by("queue", counter(Metric::QueueDelivered, "queue_jobs_delivered", "Jobs given to workers, each time")),
-    by("queue", counter(Metric::QueueDone, "queue_jobs_done", "Jobs that workers have done")),
-    by("queue", counter(Metric::QueueFailed, "queue_jobs_failed", "Jobs that workers returned")),
+    by("queue", counter(Metric::QueueAdded, "queue_jobs_added", "Jobs added by producers")),
+    by("queue", counter(Metric::QueueDelivered, "queue_jobs_delivered", "Job deliveries, including redeliveries")),
+    by("queue", counter(Metric::QueueDone, "queue_jobs_done", "Jobs acknowledged by workers")),
+    by("queue", counter(Metric::QueueFailed, "queue_jobs_failed", "Jobs returned by workers (NACK)")),
 ];
 
 /// A distribution at one moment.
@@ -340,14 +341,14 @@ pub(crate) mod tests {
     fn the_text_has_a_family_for_what_was_read_and_nothing_else() {
         let source: Arc<dyn MetricsSource> = Arc::new(Sample(Health::Ready));
         let expected = "\
-# HELP larder_connections Client connections open now
+# HELP larder_connections Open client connections
 # TYPE larder_connections gauge
 larder_connections 2.0
 # HELP larder_commands Commands executed
 # TYPE larder_commands counter
 larder_commands_total{command=\"get\"} 5.0
 larder_commands_total{command=\"set\"} 7.0
-# HELP larder_journal_sync_seconds Time to make the journal durable
+# HELP larder_journal_sync_seconds Duration of a journal fsync
 # TYPE larder_journal_sync_seconds histogram
 larder_journal_sync_seconds_sum 0.5
 larder_journal_sync_seconds_count 4

@@ -24,7 +24,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 /// Histogram buckets for Prometheus: one for each power of two, from 1 microsecond to 1 second.
 const OCTAVES: std::ops::RangeInclusive<usize> = 0..=20;
 
-/// See the module's text.
+/// The source of all metrics of a running server.
 pub struct NodeMetrics {
     node: Arc<Node>,
     settings: Arc<Settings>,

@@ -1,4 +1,4 @@
-//! The logs of remarkable commands: slow ones, large requests, large replies. Each keeps the newest few.
+//! The logs of slow commands, large requests and large replies. Each keeps only its newest entries.
 //!
 //! Deliberately not persistent and not a full history: a log answers "what was slow just now".
 //!
@@ -39,7 +39,7 @@ pub struct Figures {
     pub waits: Waits,
 }
 
-/// See the module's text.
+/// A bounded log of slow commands, large requests or large replies.
 #[derive(Debug, Default)]
 pub struct SlowLog {
     entries: Mutex<Entries>,

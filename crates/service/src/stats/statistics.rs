@@ -93,7 +93,7 @@ pub struct Finished<'a> {
     pub waits: bool,
 }
 
-/// See the module's text.
+/// The server's counters, slow logs and latency monitor.
 pub struct Statistics {
     shards: [OnceLock<Shard>; SHARD_COUNT],
     errors: Mutex<BTreeMap<String, u64>>,

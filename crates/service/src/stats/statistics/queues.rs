@@ -1,11 +1,11 @@
-//! What happened to the jobs of each queue, and which queues there are, for metrics.
+//! Job counters for each queue, and the list of queues, for metrics.
 //!
 //! ```text
-//! ADDJOB, GETJOB, ACKJOB, NACK ─► counts by queue        each time Prometheus asks ─► the walk over all keys goes on
+//! ADDJOB, GETJOB, ACKJOB, NACK ─► counts by queue        each scrape ─► the scan of all keys continues
 //! ```
 //!
 //! A queue that becomes empty is deleted, and its own counters with it. So these are kept here, for as long as the process
-//! runs. After a start, nobody may ask for a queue whose jobs wait; the walk finds it.
+//! runs. After a restart, the scan finds the queues that no command has used yet.
 //!
 //! Deliberately not here: the names of metrics (`metrics.rs`).
 //!
@@ -34,7 +34,7 @@ const EVENT_COUNT: usize = 4;
 type Counts = [AtomicU64; EVENT_COUNT];
 type Name = (DbId, Box<[u8]>);
 
-/// See the module's text.
+/// The job counters of each queue, for metrics.
 #[derive(Default)]
 pub struct QueueCounts {
     counts: RwLock<BTreeMap<Name, Counts>>,
