@@ -1,16 +1,16 @@
 //! Chooses the API that answers a request. `http/mod.rs` describes how to add one.
 
-use crate::answer::Answer;
 use crate::arguments::Arguments;
 use crate::auth::Login;
-use crate::compat::{Seeds, hustcache, hustdb, hustmq, json_store, kalavara, minikeyvalue};
+use crate::compat::{CompatState, hustcache, hustdb, hustmq, json_store, kalavara, minikeyvalue};
 use crate::console;
-use crate::foreign_pages::FromProgram;
+use crate::cross_site::NonBrowser;
 use crate::incoming::Incoming;
 use crate::problem::{refuse, refuse_error};
 use crate::request::Request;
+use crate::response::Response;
 use crate::v1;
-use crate::{foreign_pages, options, rabbitmq};
+use crate::{cross_site, options, rabbitmq};
 use api_amqp::Broker;
 use config::Port;
 use service::executor::{CallError, Executor, OrEnded};
@@ -20,7 +20,7 @@ use std::pin::pin;
 use std::sync::Arc;
 
 /// A request and everything that an API needs to answer it.
-pub struct Visit<'v> {
+pub struct RequestContext<'v> {
     /// The request.
     pub request: &'v Request<'v>,
     /// Runs commands.
@@ -28,22 +28,22 @@ pub struct Visit<'v> {
     /// The connection.
     pub socket: &'v mut Socket,
     /// The state of the compatibility APIs.
-    pub compat: &'v Arc<Seeds>,
+    pub compat: &'v Arc<CompatState>,
     /// The state of AMQP, for the management API.
     pub broker: &'v Arc<Broker>,
     /// The body, and the arguments of commands.
     pub arguments: &'v mut Arguments,
     /// The answer, for the API to fill.
-    pub answer: &'v mut Answer,
+    pub response: &'v mut Response,
     /// The port at which the request arrived.
     pub port: Port,
     /// The login that this connection has checked last.
     pub login: &'v mut Login,
     /// What is known about the headers of the previous request on this connection.
-    pub from_program: &'v mut FromProgram,
+    pub non_browser: &'v mut NonBrowser,
 }
 
-impl Visit<'_> {
+impl RequestContext<'_> {
     /// Runs the command in `arguments`. Returns where its reply is in the executor's replies.
     #[inline]
     pub fn execute(&mut self) -> impl Future<Output = Result<Range<usize>, CallError>> {
@@ -80,7 +80,7 @@ pub enum Api {
 
 /// Who receives a body that is not an argument of commands.
 #[derive(Clone, Copy, Debug)]
-pub enum Uploading {
+pub enum StreamingApi {
     /// The native API.
     V1(v1::RouteMatch),
     /// kalavara's master.
@@ -93,7 +93,7 @@ pub enum Uploading {
 
 /// Whether a request is accepted.
 #[derive(Clone, Copy, Debug)]
-pub enum Admitted {
+pub enum Admission {
     /// It is accepted.
     Yes {
         /// The API that answers it.
@@ -104,7 +104,7 @@ pub enum Admitted {
         may_wait: bool,
     },
     /// It is accepted, and receives its body itself.
-    Streams(Uploading),
+    Streams(StreamingApi),
     /// It is refused. The answer says why.
     No,
 }
@@ -114,75 +114,75 @@ pub enum Admitted {
 /// # Errors
 /// The connection must end.
 #[inline]
-pub async fn admit(visit: &mut Visit<'_>) -> Result<Admitted, End> {
-    let admitted = pin!(choose(visit)).await.or_ended()?;
+pub async fn admit(ctx: &mut RequestContext<'_>) -> Result<Admission, End> {
+    let admitted = pin!(choose(ctx)).await.or_ended()?;
     Ok(admitted.unwrap_or_else(|error| {
-        refuse_error(visit.answer, &error);
-        Admitted::No
+        refuse_error(ctx.response, &error);
+        Admission::No
     }))
 }
 
 #[inline]
-async fn choose(visit: &mut Visit<'_>) -> Result<Admitted, CallError> {
-    if foreign_pages::refuses(visit) {
-        return Ok(Admitted::No);
+async fn choose(ctx: &mut RequestContext<'_>) -> Result<Admission, CallError> {
+    if cross_site::refuses(ctx) {
+        return Ok(Admission::No);
     }
-    let path = visit.request.path;
-    if (path.starts_with("/v1/") || path == "/v1") && has_v1(visit.port) {
-        return v1::admit(visit).await;
+    let path = ctx.request.path;
+    if (path.starts_with("/v1/") || path == "/v1") && has_v1(ctx.port) {
+        return v1::admit(ctx).await;
     }
-    if options::refuses_for_compatibility_api(visit) {
-        return Ok(Admitted::No);
+    if options::refuses_for_compatibility_api(ctx) {
+        return Ok(Admission::No);
     }
-    if visit.port == Port::Json {
-        return json_store::admit(visit).await;
+    if ctx.port == Port::Json {
+        return json_store::admit(ctx).await;
     }
-    if matches!(visit.port, Port::Kalavara | Port::KalavaraVolume) {
-        return kalavara::admit(visit).await;
+    if matches!(ctx.port, Port::Kalavara | Port::KalavaraVolume) {
+        return kalavara::admit(ctx).await;
     }
-    if matches!(visit.port, Port::Minikeyvalue | Port::MinikeyvalueVolume) {
-        return minikeyvalue::admit(visit).await;
+    if matches!(ctx.port, Port::Minikeyvalue | Port::MinikeyvalueVolume) {
+        return minikeyvalue::admit(ctx).await;
     }
-    if visit.port == Port::AmqpHttp {
-        return rabbitmq::admit(visit).await;
+    if ctx.port == Port::AmqpHttp {
+        return rabbitmq::admit(ctx).await;
     }
-    if visit.port == Port::HustdbHa && path != "/status.html" {
-        return hustdb::ha::admit(path.strip_prefix('/').unwrap_or(path), visit).await;
+    if ctx.port == Port::HustdbHa && path != "/status.html" {
+        return hustdb::ha::admit(path.strip_prefix('/').unwrap_or(path), ctx).await;
     }
-    if visit.port == Port::HustmqHa && path != "/status.html" {
-        return hustmq::ha::admit(path.strip_prefix('/').unwrap_or(path), visit).await;
+    if ctx.port == Port::HustmqHa && path != "/status.html" {
+        return hustmq::ha::admit(path.strip_prefix('/').unwrap_or(path), ctx).await;
     }
     if let Some(name) = path.strip_prefix("/hustdb/") {
-        return hustdb::admit(name, visit).await;
+        return hustdb::admit(name, ctx).await;
     }
     if let Some(name) = path.strip_prefix("/hustcache/") {
-        return hustcache::admit(name, visit).await;
+        return hustcache::admit(name, ctx).await;
     }
     if let Some(name) = path.strip_prefix("/hustmq/") {
-        return hustmq::admit(name, visit).await;
+        return hustmq::admit(name, ctx).await;
     }
     if path == "/status.html" {
-        visit.answer.header("Content-Type", "text/plain").body().extend_from_slice(b"ok\n");
-        return Ok(Admitted::No);
+        ctx.response.header("Content-Type", "text/plain").body().extend_from_slice(b"ok\n");
+        return Ok(Admission::No);
     }
-    if has_v1(visit.port) && console::answers(visit) {
-        return Ok(Admitted::No);
+    if has_v1(ctx.port) && console::try_serve(ctx) {
+        return Ok(Admission::No);
     }
-    if path == "/" && has_v1(visit.port) {
-        visit.answer.status(307).header("Location", "/v1/docs").header("Content-Type", "text/plain");
-        visit.answer.body().extend_from_slice(b"Larder. /v1/docs describes the HTTP API.\n");
-        return Ok(Admitted::No);
+    if path == "/" && has_v1(ctx.port) {
+        ctx.response.status(307).header("Location", "/v1/docs").header("Content-Type", "text/plain");
+        ctx.response.body().extend_from_slice(b"Larder. /v1/docs describes the HTTP API.\n");
+        return Ok(Admission::No);
     }
-    refuse(visit.answer, 404, "nothing is here; the API begins with /v1/");
-    Ok(Admitted::No)
+    refuse(ctx.response, 404, "nothing is here; the API begins with /v1/");
+    Ok(Admission::No)
 }
 
 /// Whether GET of this path may change data.
-pub fn changes_by_get(visit: &Visit<'_>) -> bool {
-    let path = visit.request.path;
+pub fn changes_by_get(ctx: &RequestContext<'_>) -> bool {
+    let path = ctx.request.path;
     path.starts_with("/hust")
-        || matches!(visit.port, Port::HustmqHa | Port::HustdbHa)
-        || (has_v1(visit.port) && v1::changes_by_get(path))
+        || matches!(ctx.port, Port::HustmqHa | Port::HustdbHa)
+        || (has_v1(ctx.port) && v1::changes_by_get(path))
 }
 
 fn has_v1(port: Port) -> bool {
@@ -194,35 +194,35 @@ fn has_v1(port: Port) -> bool {
 /// # Errors
 /// The connection must end.
 #[inline]
-pub async fn answer(api: Api, visit: &mut Visit<'_>) -> Result<(), End> {
-    let answered = match api {
+pub async fn handle(api: Api, ctx: &mut RequestContext<'_>) -> Result<(), End> {
+    let handled = match api {
         // Pinned in place, because `await` alone would move each future twice.
-        Api::V1(found) => pin!(v1::answer(found, visit)).await,
-        Api::Hustdb(found) => pin!(hustdb::answer(found, visit)).await,
-        Api::HustdbHa(endpoint) => Box::pin(hustdb::ha::answer(endpoint, visit)).await,
-        Api::HustdbPeer(path) => Box::pin(hustdb::ha::peer::answer(path, visit)).await,
+        Api::V1(found) => pin!(v1::handle(found, ctx)).await,
+        Api::Hustdb(found) => pin!(hustdb::handle(found, ctx)).await,
+        Api::HustdbHa(endpoint) => Box::pin(hustdb::ha::handle(endpoint, ctx)).await,
+        Api::HustdbPeer(path) => Box::pin(hustdb::ha::peer::handle(path, ctx)).await,
         Api::Hustcache(endpoint) => {
-            hustcache::answer(endpoint, visit);
+            hustcache::handle(endpoint, ctx);
             Ok(())
         }
-        Api::Hustmq(endpoint) => Box::pin(hustmq::answer(endpoint, visit)).await,
-        Api::HustmqHa(endpoint) => Box::pin(hustmq::ha::answer(endpoint, visit)).await,
-        Api::Json(action) => pin!(json_store::answer(action, visit)).await,
-        Api::Management => Box::pin(rabbitmq::answer(visit)).await,
-        Api::Kalavara(endpoint) => pin!(kalavara::answer(endpoint, visit)).await,
-        Api::Minikeyvalue => Box::pin(minikeyvalue::answer(visit)).await,
+        Api::Hustmq(endpoint) => Box::pin(hustmq::handle(endpoint, ctx)).await,
+        Api::HustmqHa(endpoint) => Box::pin(hustmq::ha::handle(endpoint, ctx)).await,
+        Api::Json(action) => pin!(json_store::handle(action, ctx)).await,
+        Api::Management => Box::pin(rabbitmq::handle(ctx)).await,
+        Api::Kalavara(endpoint) => pin!(kalavara::handle(endpoint, ctx)).await,
+        Api::Minikeyvalue => Box::pin(minikeyvalue::handle(ctx)).await,
     };
-    let Err(error) = answered.or_ended()? else { return Ok(()) };
+    let Err(error) = handled.or_ended()? else { return Ok(()) };
     // Each API reports errors as its clients expect.
     match api {
-        Api::V1(_) | Api::Kalavara(_) | Api::Minikeyvalue | Api::Management => _ = refuse_error(visit.answer, &error),
+        Api::V1(_) | Api::Kalavara(_) | Api::Minikeyvalue | Api::Management => _ = refuse_error(ctx.response, &error),
         Api::Hustdb(_)
         | Api::HustdbHa(_)
         | Api::HustdbPeer(_)
         | Api::Hustcache(_)
         | Api::Hustmq(_)
-        | Api::HustmqHa(_) => hustdb::refuse_error(visit.answer, &error),
-        Api::Json(_) => json_store::refuse_error(visit, &error),
+        | Api::HustmqHa(_) => hustdb::refuse_error(ctx.response, &error),
+        Api::Json(_) => json_store::refuse_error(ctx, &error),
     }
     Ok(())
 }
@@ -231,15 +231,19 @@ pub async fn answer(api: Api, visit: &mut Visit<'_>) -> Result<(), End> {
 ///
 /// # Errors
 /// The connection must end.
-pub async fn receive(uploading: Uploading, visit: &mut Visit<'_>, incoming: &mut Incoming) -> Result<(), End> {
-    let received = match uploading {
-        Uploading::V1(found) => v1::receive(found, visit, incoming).await,
-        Uploading::KalavaraMaster => kalavara::master::receive(visit, incoming).await,
-        Uploading::KalavaraVolume => kalavara::volume::receive(visit, incoming).await,
-        Uploading::Minikeyvalue => minikeyvalue::receive(visit, incoming).await,
+pub async fn receive(
+    streaming_api: StreamingApi,
+    ctx: &mut RequestContext<'_>,
+    incoming: &mut Incoming,
+) -> Result<(), End> {
+    let received = match streaming_api {
+        StreamingApi::V1(found) => v1::receive(found, ctx, incoming).await,
+        StreamingApi::KalavaraMaster => kalavara::master::receive(ctx, incoming).await,
+        StreamingApi::KalavaraVolume => kalavara::volume::receive(ctx, incoming).await,
+        StreamingApi::Minikeyvalue => minikeyvalue::receive(ctx, incoming).await,
     };
     if let Err(error) = received.or_ended()? {
-        refuse_error(visit.answer, &error);
+        refuse_error(ctx.response, &error);
     }
     Ok(())
 }

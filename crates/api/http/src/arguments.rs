@@ -89,7 +89,7 @@ impl Arguments {
 
     /// Shares the buffer if its body is large. [`Arguments::args_in`] then reads the current command from it, and
     /// nothing else of the request remains here.
-    pub fn give_away(&mut self) -> Option<Arc<Vec<u8>>> {
+    pub fn share_body(&mut self) -> Option<Arc<Vec<u8>>> {
         if self.body_bytes < SHARED_BYTES_MIN {
             return None;
         }
@@ -97,9 +97,9 @@ impl Arguments {
         Some(Arc::new(std::mem::take(&mut self.bytes)))
     }
 
-    /// The current command. `given_away` is what [`Arguments::give_away`] returned.
-    pub fn args_in<'a>(&'a self, given_away: Option<&'a Arc<Vec<u8>>>) -> Args<'a> {
-        self.ranges.args(given_away.map_or(&self.bytes, |bytes| bytes))
+    /// The current command. `shared_body` is what [`Arguments::share_body`] returned.
+    pub fn args_in<'a>(&'a self, shared_body: Option<&'a Arc<Vec<u8>>>) -> Args<'a> {
+        self.ranges.args(shared_body.map_or(&self.bytes, |bytes| bytes))
     }
 
     /// Begins a new request, without a body.
@@ -159,9 +159,9 @@ mod tests {
             arguments.end_body();
             arguments.begin(b"SET").add(b"k").add_body();
             let at = arguments.body().as_ptr();
-            let given_away = arguments.give_away();
-            assert_eq!(given_away.is_some(), bytes == SHARED_BYTES_MIN);
-            let args = arguments.args_in(given_away.as_ref());
+            let shared_body = arguments.share_body();
+            assert_eq!(shared_body.is_some(), bytes == SHARED_BYTES_MIN);
+            let args = arguments.args_in(shared_body.as_ref());
             assert_eq!((args.at(0), args.at(1), args.at(2).len()), (&b"SET"[..], &b"k"[..], bytes));
             assert!(std::ptr::eq(args.at(2).as_ptr(), at));
         }

@@ -26,13 +26,13 @@ pub struct Login {
 
 /// The result of authentication.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum LoggedIn {
+pub enum AuthResult {
     /// The session now has the request's user.
     Yes,
     /// A password is required, and the request has none.
     Missing,
     /// The header is invalid, or its password is wrong.
-    Wrong,
+    Invalid,
 }
 
 impl Login {
@@ -52,29 +52,29 @@ impl Login {
     ///
     /// # Cost
     /// A comparison if the user [is known](Login::is_known), otherwise AUTH.
-    pub async fn check(&mut self, executor: &mut Executor, authorization: Option<&[u8]>) -> Result<LoggedIn, End> {
+    pub async fn check(&mut self, executor: &mut Executor, authorization: Option<&[u8]>) -> Result<AuthResult, End> {
         if self.is_known(executor, authorization) {
-            return Ok(LoggedIn::Yes);
+            return Ok(AuthResult::Yes);
         }
-        Box::pin(self.check_anew(executor, authorization)).await
+        Box::pin(self.authenticate(executor, authorization)).await
     }
 
     #[cold]
-    async fn check_anew(&mut self, executor: &mut Executor, authorization: Option<&[u8]>) -> Result<LoggedIn, End> {
+    async fn authenticate(&mut self, executor: &mut Executor, authorization: Option<&[u8]>) -> Result<AuthResult, End> {
         self.checked = None;
         executor.log_out();
         let Some(header) = authorization else {
             let is_open = executor.session().is_authenticated;
-            return Ok(if is_open { LoggedIn::Yes } else { LoggedIn::Missing });
+            return Ok(if is_open { AuthResult::Yes } else { AuthResult::Missing });
         };
-        let Some((user, password)) = credentials(header) else { return Ok(LoggedIn::Wrong) };
+        let Some((user, password)) = credentials(header) else { return Ok(AuthResult::Invalid) };
         let is_right = executor.call(&[b"AUTH", &user, &password]).await.or_ended()?.is_ok();
         executor.begin();
         if !is_right {
-            return Ok(LoggedIn::Wrong);
+            return Ok(AuthResult::Invalid);
         }
         self.checked = Some(header.to_vec());
-        Ok(LoggedIn::Yes)
+        Ok(AuthResult::Yes)
     }
 }
 
@@ -85,17 +85,17 @@ pub fn credentials(header: &[u8]) -> Option<(Vec<u8>, Vec<u8>)> {
     }
     let space = memchr::memchr(b' ', header)?;
     let (scheme, rest) = (&header[..space], header[space..].trim_ascii());
-    let told = if scheme.eq_ignore_ascii_case(b"basic") {
+    let decoded = if scheme.eq_ignore_ascii_case(b"basic") {
         base64::decode(rest)?
     } else if scheme.eq_ignore_ascii_case(b"bearer") {
         rest.to_vec()
     } else {
         return None;
     };
-    Some(match memchr::memchr(b':', &told) {
-        Some(0) => (b"default".to_vec(), told[1..].to_vec()),
-        Some(at) => (told[..at].to_vec(), told[at + 1..].to_vec()),
-        None => (b"default".to_vec(), told),
+    Some(match memchr::memchr(b':', &decoded) {
+        Some(0) => (b"default".to_vec(), decoded[1..].to_vec()),
+        Some(at) => (decoded[..at].to_vec(), decoded[at + 1..].to_vec()),
+        None => (b"default".to_vec(), decoded),
     })
 }
 
@@ -111,8 +111,8 @@ mod tests {
         assert_eq!(read("bearer bob:pw"), of("bob", "pw"));
         assert_eq!(read("Bearer pw"), of("default", "pw"));
         assert_eq!(read("Basic OnB3"), of("default", "pw"));
-        for wrong in ["Basic", "Basic !", "Digest x", ""] {
-            assert_eq!(read(wrong), None, "{wrong}");
+        for invalid in ["Basic", "Basic !", "Digest x", ""] {
+            assert_eq!(read(invalid), None, "{invalid}");
         }
     }
 }

@@ -17,13 +17,13 @@ use tokio::task::coop::unconstrained;
 
 /// A complete response.
 #[derive(Debug)]
-pub(super) struct Response {
+pub(super) struct ClientResponse {
     pub(super) status: u16,
     headers: HeaderMap,
     pub(super) body: Vec<u8>,
 }
 
-impl Response {
+impl ClientResponse {
     /// Returns the first value of a header.
     pub(super) fn header(&self, name: &str) -> Option<&[u8]> {
         self.headers.get(name).map(HeaderValue::as_bytes)
@@ -55,13 +55,17 @@ impl Connection {
     }
 
     /// Sends a request and receives the response. After an error or a cancellation, drop the connection.
-    pub(super) async fn send(&mut self, request: Request<Full<Bytes>>, body_bytes_max: usize) -> io::Result<Response> {
+    pub(super) async fn send(
+        &mut self,
+        request: Request<Full<Bytes>>,
+        body_bytes_max: usize,
+    ) -> io::Result<ClientResponse> {
         let Connection { sender, driver } = self;
         let exchange = async {
             sender.ready().await.map_err(io::Error::other)?;
             let (head, body) = sender.send_request(request).await.map_err(io::Error::other)?.into_parts();
             let body = Limited::new(body, body_bytes_max).collect().await.map_err(io::Error::other)?;
-            Ok(Response { status: head.status.as_u16(), headers: head.headers, body: body.to_bytes().into() })
+            Ok(ClientResponse { status: head.status.as_u16(), headers: head.headers, body: body.to_bytes().into() })
         };
         let drive = async {
             if let Some(running) = driver.as_mut() {

@@ -17,16 +17,16 @@
 //! - A connection that is idle between two requests is closed after `timeout`, as over RESP.
 
 use crate::Http;
-use crate::answer::{Answer, Date};
-use crate::apis::{self, Admitted, Uploading, Visit};
+use crate::apis::{self, Admission, RequestContext, StreamingApi};
 use crate::arguments::ARGUMENTS_BYTES;
 use crate::auth::Login;
+use crate::cross_site::NonBrowser;
 use crate::events;
-use crate::foreign_pages::FromProgram;
 use crate::incoming::Incoming;
 use crate::problem::{refuse, refuse_error};
 use crate::request::{Method, Request};
 use crate::request_buffers::RequestBuffers;
+use crate::response::{Date, Response};
 use crate::v1;
 use commands::engine::level::Level;
 use config::Port;
@@ -47,7 +47,7 @@ const READ_BYTES: [usize; 2] = [2 << 10, 16 << 10];
 /// Largest part of a body for which memory is allocated before it arrives.
 const BODY_AHEAD_BYTES_MAX: usize = 1 << 20;
 /// Once answers have this many bytes, they are sent, even if further requests are already in the buffer.
-const ANSWERS_BYTES_MAX: usize = 256 << 10;
+const RESPONSES_BYTES_MAX: usize = 256 << 10;
 /// Larger bodies are sent without being copied.
 const BODY_COPIED_BYTES_MAX: usize = 64 << 10;
 /// Memory that an idle connection keeps for each of its two buffers.
@@ -64,7 +64,7 @@ pub struct HttpConnection {
     socket: Socket,
     port: Port,
     login: Login,
-    from_program: FromProgram,
+    non_browser: NonBrowser,
     date: Date,
     out: Vec<u8>,
     /// By when the head that has partly arrived must be complete.
@@ -78,7 +78,7 @@ struct RequestsRun {
     /// The connection must close.
     closes: bool,
     /// The next request must be served by the node that leads the cluster.
-    is_elsewhere: bool,
+    needs_forwarding: bool,
 }
 
 /// A body that was received.
@@ -86,7 +86,7 @@ struct Body {
     /// How many of the bytes that had arrived behind the head belong to it.
     taken: usize,
     /// All of it had arrived then.
-    is_behind_head: bool,
+    arrived_with_head: bool,
 }
 
 impl HttpConnection {
@@ -98,7 +98,7 @@ impl HttpConnection {
             socket: accepted.socket,
             port: accepted.port,
             login: Login::default(),
-            from_program: FromProgram::default(),
+            non_browser: NonBrowser::default(),
             date: Date::default(),
             out: Vec::new(),
             head_deadline: None,
@@ -110,14 +110,14 @@ impl HttpConnection {
         // These are local variables because a request borrows them while it is served.
         let (mut input, mut heads) = (Vec::new(), HeadReader::default());
         let end = loop {
-            match self.turn(&mut input, &mut heads).await {
+            match self.serve_batch(&mut input, &mut heads).await {
                 Ok(()) => {}
                 Err(End::Forwarded) => {
                     heads = HeadReader::default();
                     match Box::pin(forward(&mut self.executor, &mut self.socket, self.port, &mut input)).await {
                         ForwardResult::BecameLeader => {}
                         ForwardResult::Served => break End::Forwarded,
-                        ForwardResult::NoLeader => break Box::pin(self.tell_leaderless(&mut input)).await,
+                        ForwardResult::NoLeader => break Box::pin(self.respond_no_leader(&mut input)).await,
                     }
                 }
                 Err(end) => break end,
@@ -128,13 +128,13 @@ impl HttpConnection {
     }
 
     /// Answers a request that no leader was there for, and ends the connection.
-    async fn tell_leaderless(&mut self, input: &mut Vec<u8>) -> End {
-        let mut answer = Answer::new();
-        answer.begin(input.starts_with(b"HEAD "));
-        refuse_error(&mut answer, &ErrorReply::new(NO_LEADER));
+    async fn respond_no_leader(&mut self, input: &mut Vec<u8>) -> End {
+        let mut response = Response::new();
+        response.begin(input.starts_with(b"HEAD "));
+        refuse_error(&mut response, &ErrorReply::new(NO_LEADER));
         self.executor.begin_turn();
         self.executor.begin();
-        if let Err(end) = self.finish(&mut answer, true, true).await {
+        if let Err(end) = self.finish(&mut response, true, true).await {
             return end;
         }
         if let Err(end) = self.flush().await {
@@ -144,11 +144,11 @@ impl HttpConnection {
         End::Closed
     }
 
-    async fn turn(&mut self, input: &mut Vec<u8>, heads: &mut HeadReader) -> Result<(), End> {
+    async fn serve_batch(&mut self, input: &mut Vec<u8>, heads: &mut HeadReader) -> Result<(), End> {
         let mut buffers = RequestBuffers::take();
         // If this function returns early, the connection ends and the buffers are freed.
         self.executor.exchange_replies(&mut buffers.replies);
-        let RequestsRun { bytes, closes, is_elsewhere } = self.run_requests(&mut buffers, input, heads).await?;
+        let RequestsRun { bytes, closes, needs_forwarding } = self.run_requests(&mut buffers, input, heads).await?;
         self.executor.exchange_replies(&mut buffers.replies);
         buffers.give_back();
         if bytes == input.len() {
@@ -157,7 +157,7 @@ impl HttpConnection {
             input.drain(..bytes);
         }
         self.flush().await?;
-        if is_elsewhere {
+        if needs_forwarding {
             return Err(End::Forwarded);
         }
         if closes {
@@ -179,28 +179,28 @@ impl HttpConnection {
         while start < input.len() {
             let (head, headers) = match heads.read(&input[start..]) {
                 Ok(Some(parsed)) => parsed,
-                Ok(None) => return Ok(RequestsRun { bytes: start, closes: false, is_elsewhere: false }),
+                Ok(None) => return Ok(RequestsRun { bytes: start, closes: false, needs_forwarding: false }),
                 Err(error) => {
                     self.executor.begin();
-                    buffers.answer.begin(false);
-                    refuse(&mut buffers.answer, status_of(error), &error.to_string());
-                    self.finish(&mut buffers.answer, true, true).await?;
-                    return Ok(RequestsRun { bytes: input.len(), closes: true, is_elsewhere: false });
+                    buffers.response.begin(false);
+                    refuse(&mut buffers.response, status_of(error), &error.to_string());
+                    self.finish(&mut buffers.response, true, true).await?;
+                    return Ok(RequestsRun { bytes: input.len(), closes: true, needs_forwarding: false });
                 }
             };
             self.head_deadline = None;
             let request = Request::new(&head, headers);
             if self.executor.server().must_forward() && self.needs_leader(&request) {
-                return Ok(RequestsRun { bytes: start, closes: false, is_elsewhere: true });
+                return Ok(RequestsRun { bytes: start, closes: false, needs_forwarding: true });
             }
-            let behind = start + head.bytes;
-            let (taken, is_whole) = match self.request(buffers, &head, &request, &input[behind..]).await {
-                Err(End::Forwarded) => return Ok(RequestsRun { bytes: start, closes: false, is_elsewhere: true }),
+            let after_head = start + head.bytes;
+            let (taken, is_whole) = match self.request(buffers, &head, &request, &input[after_head..]).await {
+                Err(End::Forwarded) => return Ok(RequestsRun { bytes: start, closes: false, needs_forwarding: true }),
                 served => served?,
             };
-            let closes = !head.keeps_alive || !is_whole || buffers.answer.closes();
-            self.finish(&mut buffers.answer, closes, head.is_http11).await?;
-            if let Some(events) = buffers.answer.streamed() {
+            let closes = !head.keeps_alive || !is_whole || buffers.response.closes();
+            self.finish(&mut buffers.response, closes, head.is_http11).await?;
+            if let Some(events) = buffers.response.streamed() {
                 self.flush().await?;
                 // The stream has no end, so another connection may use the buffers. Messages that have arrived since it
                 // began are copied.
@@ -215,12 +215,12 @@ impl HttpConnection {
                     end => Err(end),
                 };
             }
-            start = behind + taken;
+            start = after_head + taken;
             if closes {
-                return Ok(RequestsRun { bytes: input.len(), closes, is_elsewhere: false });
+                return Ok(RequestsRun { bytes: input.len(), closes, needs_forwarding: false });
             }
         }
-        Ok(RequestsRun { bytes: start, closes: false, is_elsewhere: false })
+        Ok(RequestsRun { bytes: start, closes: false, needs_forwarding: false })
     }
 
     /// Answers a request. Returns how many bytes behind its head belong to it, and whether its whole body was received.
@@ -232,44 +232,44 @@ impl HttpConnection {
         buffers: &mut RequestBuffers,
         head: &Head<'_>,
         request: &Request<'_>,
-        behind: &[u8],
+        after_head: &[u8],
     ) -> Result<(usize, bool), End> {
         self.executor.begin();
         buffers.arguments.begin_request();
-        buffers.answer.begin(request.method == Method::Head);
+        buffers.response.begin(request.method == Method::Head);
         let has_body = head.body != BodyLength::Bytes(0);
-        let admitted = apis::admit(&mut self.visit(buffers, request)).await?;
+        let admitted = apis::admit(&mut self.context(buffers, request)).await?;
         let (api, body_bytes_max, may_wait) = match admitted {
-            Admitted::Yes { api, body_bytes_max, may_wait } => (api, body_bytes_max, may_wait),
+            Admission::Yes { api, body_bytes_max, may_wait } => (api, body_bytes_max, may_wait),
             // Boxed, it costs other requests nothing.
-            Admitted::Streams(to) => return Box::pin(self.receive(buffers, head, request, to, behind)).await,
-            Admitted::No => return Ok((0, !has_body)),
+            Admission::Streams(to) => return Box::pin(self.receive(buffers, head, request, to, after_head)).await,
+            Admission::No => return Ok((0, !has_body)),
         };
         if may_wait {
             self.flush().await?;
         }
-        let mut body = Body { taken: 0, is_behind_head: true };
+        let mut body = Body { taken: 0, arrived_with_head: true };
         if has_body {
-            match self.body(buffers, head, behind, body_bytes_max).await? {
+            match self.body(buffers, head, after_head, body_bytes_max).await? {
                 Some(received) => body = received,
                 None => return Ok((0, false)),
             }
         }
         let replies_bytes = self.executor.replies().len();
-        let answered = pin!(apis::answer(api, &mut self.visit(buffers, request))).await;
-        match answered {
+        let handled = pin!(apis::handle(api, &mut self.context(buffers, request))).await;
+        match handled {
             Err(End::Forwarded) => {
                 // Another node would run the whole request, so this is for the client to decide.
                 let detail = match self.executor.replies().len() == replies_bytes {
-                    true if body.is_behind_head => return Err(End::Forwarded),
+                    true if body.arrived_with_head => return Err(End::Forwarded),
                     true => "another node leads now; nothing of the request has run",
                     false => "another node leads now; only a part of the request has run here",
                 };
-                buffers.answer.begin(request.method == Method::Head);
-                refuse(&mut buffers.answer, 503, detail);
+                buffers.response.begin(request.method == Method::Head);
+                refuse(&mut buffers.response, 503, detail);
                 Ok((0, false))
             }
-            answered => answered.map(|()| (body.taken, true)),
+            handled => handled.map(|()| (body.taken, true)),
         }
     }
 
@@ -279,19 +279,19 @@ impl HttpConnection {
         buffers: &mut RequestBuffers,
         head: &Head<'_>,
         request: &Request<'_>,
-        uploading: Uploading,
-        behind: &[u8],
+        streaming_api: StreamingApi,
+        after_head: &[u8],
     ) -> Result<(usize, bool), End> {
         self.flush().await?;
-        let mut incoming = Incoming::new(head.body, behind, head.expects_continue);
-        match apis::receive(uploading, &mut self.visit(buffers, request), &mut incoming).await {
+        let mut incoming = Incoming::new(head.body, after_head, head.expects_continue);
+        match apis::receive(streaming_api, &mut self.context(buffers, request), &mut incoming).await {
             // What was received of the body cannot be sent to the other node.
             Err(End::Forwarded) if incoming.has_received() => {
-                buffers.answer.begin(request.method == Method::Head);
-                refuse(&mut buffers.answer, 503, "another node leads now; send the request again");
+                buffers.response.begin(request.method == Method::Head);
+                refuse(&mut buffers.response, 503, "another node leads now; send the request again");
                 Ok((0, false))
             }
-            answered => answered.map(|()| (incoming.taken(), incoming.is_done())),
+            handled => handled.map(|()| (incoming.taken(), incoming.is_done())),
         }
     }
 
@@ -307,18 +307,18 @@ impl HttpConnection {
         }
     }
 
-    fn visit<'v>(&'v mut self, buffers: &'v mut RequestBuffers, request: &'v Request<'v>) -> Visit<'v> {
-        Visit {
+    fn context<'v>(&'v mut self, buffers: &'v mut RequestBuffers, request: &'v Request<'v>) -> RequestContext<'v> {
+        RequestContext {
             request,
             executor: &mut self.executor,
             socket: &mut self.socket,
             compat: &self.http.compat,
             broker: &self.http.broker,
             arguments: &mut buffers.arguments,
-            answer: &mut buffers.answer,
+            response: &mut buffers.response,
             port: self.port,
             login: &mut self.login,
-            from_program: &mut self.from_program,
+            non_browser: &mut self.non_browser,
         }
     }
 
@@ -327,7 +327,7 @@ impl HttpConnection {
         &mut self,
         buffers: &mut RequestBuffers,
         head: &Head<'_>,
-        behind: &[u8],
+        after_head: &[u8],
         bytes_max: usize,
     ) -> Result<Option<Body>, End> {
         let announced = match head.body {
@@ -337,13 +337,13 @@ impl HttpConnection {
         if bytes_max < announced {
             return Ok(refuse_body(buffers, 413, &too_large(bytes_max)));
         }
-        if head.expects_continue && behind.is_empty() {
+        if head.expects_continue && after_head.is_empty() {
             self.out.extend_from_slice(b"HTTP/1.1 100 Continue\r\n\r\n");
             self.flush().await?;
         }
         match head.body {
-            BodyLength::Bytes(_) => self.body_of_length(buffers, announced, behind).await,
-            BodyLength::Chunked => self.body_in_chunks(buffers, behind, bytes_max).await,
+            BodyLength::Bytes(_) => self.body_of_length(buffers, announced, after_head).await,
+            BodyLength::Chunked => self.body_in_chunks(buffers, after_head, bytes_max).await,
         }
     }
 
@@ -351,13 +351,13 @@ impl HttpConnection {
         &mut self,
         buffers: &mut RequestBuffers,
         bytes: usize,
-        behind: &[u8],
+        after_head: &[u8],
     ) -> Result<Option<Body>, End> {
-        let here = bytes.min(behind.len());
+        let here = bytes.min(after_head.len());
         let space = buffers.arguments.body_space();
         // An announced length alone reserves little memory.
         space.reserve(here.max(bytes.min(BODY_AHEAD_BYTES_MAX)) + ARGUMENTS_BYTES);
-        space.extend_from_slice(&behind[..here]);
+        space.extend_from_slice(&after_head[..here]);
         if here < bytes {
             self.flush().await?;
             let begun = Instant::now();
@@ -380,26 +380,26 @@ impl HttpConnection {
             }
         }
         buffers.arguments.end_body();
-        Ok(Some(Body { taken: here, is_behind_head: here == bytes }))
+        Ok(Some(Body { taken: here, arrived_with_head: here == bytes }))
     }
 
     async fn body_in_chunks(
         &mut self,
         buffers: &mut RequestBuffers,
-        behind: &[u8],
+        after_head: &[u8],
         bytes_max: usize,
     ) -> Result<Option<Body>, End> {
         let mut chunks = Chunks::default();
-        let mut taken = match chunks.decode(behind, buffers.arguments.body_space(), bytes_max) {
+        let mut taken = match chunks.decode(after_head, buffers.arguments.body_space(), bytes_max) {
             Ok(taken) => taken,
             Err(error) => return Ok(refuse_chunk(buffers, error, bytes_max)),
         };
-        let is_behind_head = chunks.is_done();
-        if !is_behind_head {
+        let arrived_with_head = chunks.is_done();
+        if !arrived_with_head {
             self.flush().await?;
             let begun = Instant::now();
-            let mut encoded = behind[taken..].to_vec();
-            taken = behind.len();
+            let mut encoded = after_head[taken..].to_vec();
+            taken = after_head.len();
             while !chunks.is_done() {
                 let deadline = CLIENT_MIN_RATE.deadline(begun, buffers.arguments.body_space().len());
                 if self.socket.read_more(&mut encoded, READ_BYTES[1], Some(deadline)).await? == Received::TimedOut {
@@ -413,21 +413,21 @@ impl HttpConnection {
             self.socket.unread(&encoded);
         }
         buffers.arguments.end_body();
-        Ok(Some(Body { taken, is_behind_head }))
+        Ok(Some(Body { taken, arrived_with_head }))
     }
 
     /// Appends the answer to those that wait to be sent. A large one is sent at once.
-    async fn finish(&mut self, answer: &mut Answer, closes: bool, is_http11: bool) -> Result<(), End> {
+    async fn finish(&mut self, response: &mut Response, closes: bool, is_http11: bool) -> Result<(), End> {
         let date = self.date.at(self.executor.clock_ns());
-        answer.put_head(&mut self.out, date, closes, is_http11);
-        let own = answer.own_part();
-        if own.len() <= BODY_COPIED_BYTES_MAX {
-            self.out.extend_from_slice(own);
+        response.put_head(&mut self.out, date, closes, is_http11);
+        let buffered = response.buffered_part();
+        if buffered.len() <= BODY_COPIED_BYTES_MAX {
+            self.out.extend_from_slice(buffered);
         } else {
             self.flush().await?;
-            self.socket.send(answer.own_part(), CLIENT_MIN_RATE).await?;
+            self.socket.send(response.buffered_part(), CLIENT_MIN_RATE).await?;
         }
-        if let Some(part) = answer.reply_part() {
+        if let Some(part) = response.reply_part() {
             if part.len() <= BODY_COPIED_BYTES_MAX {
                 self.out.extend_from_slice(&self.executor.replies()[part]);
             } else {
@@ -435,15 +435,15 @@ impl HttpConnection {
                 self.socket.send(&self.executor.replies()[part], CLIENT_MIN_RATE).await?;
             }
         }
-        if let Some((bytes, part)) = answer.take_shared_part() {
+        if let Some((bytes, part)) = response.take_shared_part() {
             self.flush().await?;
             self.socket.send(&bytes[part], CLIENT_MIN_RATE).await?;
         }
-        if let Some(blob) = answer.take_blob() {
+        if let Some(blob) = response.take_blob() {
             self.flush().await?;
             Box::pin(blob.send(&mut self.socket, CLIENT_MIN_RATE)).await?;
         }
-        if ANSWERS_BYTES_MAX <= self.out.len() {
+        if RESPONSES_BYTES_MAX <= self.out.len() {
             self.flush().await?;
         }
         Ok(())
@@ -456,7 +456,7 @@ impl HttpConnection {
         }
         if let Err(error) = self.executor.wait_committed().await {
             // These answers may claim writes that the journal does not hold. None of them may be sent.
-            let mut answer = Answer::new();
+            let mut response = Response::new();
             let detail = match error {
                 CommitError::Journal(error) => {
                     tracing::error!(%error, "answers dropped: the journal cannot get their writes where they belong");
@@ -464,10 +464,10 @@ impl HttpConnection {
                 }
                 CommitError::Deposed => "another node leads now; the outcome of the last requests is unknown",
             };
-            refuse(&mut answer, 503, detail);
+            refuse(&mut response, 503, detail);
             self.out.clear();
-            answer.put_head(&mut self.out, self.date.at(self.executor.clock_ns()), true, true);
-            self.out.extend_from_slice(answer.own_part());
+            response.put_head(&mut self.out, self.date.at(self.executor.clock_ns()), true, true);
+            self.out.extend_from_slice(response.buffered_part());
             self.socket.send(&self.out, CLIENT_MIN_RATE).await?;
             return Err(End::Io);
         }
@@ -494,9 +494,9 @@ impl HttpConnection {
         let wanted = if room == 0 && !input.is_empty() { READ_BYTES[1] } else { room.max(READ_BYTES[0]) };
         if self.socket.read_more(input, wanted, self.head_deadline).await? == Received::TimedOut {
             self.executor.begin();
-            let mut answer = Answer::new();
-            refuse(&mut answer, 408, "the head of the request did not come in time");
-            self.finish(&mut answer, true, true).await?;
+            let mut response = Response::new();
+            refuse(&mut response, 408, "the head of the request did not come in time");
+            self.finish(&mut response, true, true).await?;
             self.flush().await?;
             return Err(End::TooSlow);
         }
@@ -529,7 +529,7 @@ fn is_about_node(path: &str) -> bool {
 }
 
 fn refuse_body(buffers: &mut RequestBuffers, status: u16, detail: &str) -> Option<Body> {
-    refuse(&mut buffers.answer, status, detail);
+    refuse(&mut buffers.response, status, detail);
     None
 }
 

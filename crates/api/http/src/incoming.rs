@@ -18,18 +18,18 @@ use wire::http::{BodyLength, Chunks};
 
 /// Why the next part cannot be received. The connection must close.
 #[derive(Debug)]
-pub enum Broken {
+pub enum BodyError {
     /// The client has gone.
-    Gone(End),
+    Disconnected(End),
     /// The body did not come in time.
     TooSlow,
     /// The chunks of the body are not spelled as HTTP/1.1 has them.
     Syntax,
 }
 
-impl From<End> for Broken {
+impl From<End> for BodyError {
     fn from(end: End) -> Self {
-        Broken::Gone(end)
+        BodyError::Disconnected(end)
     }
 }
 
@@ -57,14 +57,14 @@ pub struct Incoming {
 
 impl Incoming {
     /// A body of which `behind` may be the beginning: all bytes that had arrived behind the head.
-    pub(super) fn new(length: BodyLength, behind: &[u8], expects_continue: bool) -> Incoming {
+    pub(super) fn new(length: BodyLength, after_head: &[u8], expects_continue: bool) -> Incoming {
         let mut incoming = Incoming {
             left: None,
             chunks: Chunks::default(),
             part: Vec::new(),
             encoded: Vec::new(),
-            taken: behind.len(),
-            awaits_continue: expects_continue && behind.is_empty(),
+            taken: after_head.len(),
+            awaits_continue: expects_continue && after_head.is_empty(),
             received_bytes: 0,
             has_received: false,
             begun: None,
@@ -72,10 +72,10 @@ impl Incoming {
             wrapped: None,
         };
         match length {
-            BodyLength::Chunked => incoming.encoded.extend_from_slice(behind),
+            BodyLength::Chunked => incoming.encoded.extend_from_slice(after_head),
             BodyLength::Bytes(bytes) => {
-                incoming.taken = behind.len().min(usize::try_from(bytes).unwrap_or(usize::MAX));
-                incoming.part.extend_from_slice(&behind[..incoming.taken]);
+                incoming.taken = after_head.len().min(usize::try_from(bytes).unwrap_or(usize::MAX));
+                incoming.part.extend_from_slice(&after_head[..incoming.taken]);
                 incoming.left = Some(bytes - incoming.taken as u64);
             }
         }
@@ -83,7 +83,7 @@ impl Incoming {
     }
 
     /// Computes the MD5 of the body from now on.
-    pub fn add_up_md5(&mut self) {
+    pub fn compute_md5(&mut self) {
         assert_eq!(self.received_bytes, 0, "a sum is of the whole body");
         self.md5 = Some(Md5::new());
     }
@@ -99,7 +99,7 @@ impl Incoming {
     }
 
     /// The client has had to wait: its time begins anew with the next part.
-    pub fn begin_anew(&mut self) {
+    pub fn restart_timer(&mut self) {
         self.begun = None;
     }
 
@@ -131,17 +131,17 @@ impl Incoming {
     /// Receives the next part into `part`, whatever was there. It is empty when the body is complete.
     ///
     /// # Errors
-    /// See [`Broken`].
-    pub async fn next(&mut self, socket: &mut Socket, part: &mut Vec<u8>) -> Result<(), Broken> {
+    /// See [`BodyError`].
+    pub async fn next(&mut self, socket: &mut Socket, part: &mut Vec<u8>) -> Result<(), BodyError> {
         loop {
             self.next_sent(socket, part).await?;
             let Some((chunks, encoded)) = &mut self.wrapped else { break };
             let is_end = part.is_empty();
             encoded.append(part);
-            let decoded = chunks.decode(encoded, part, usize::MAX).map_err(|_| Broken::Syntax)?;
+            let decoded = chunks.decode(encoded, part, usize::MAX).map_err(|_| BodyError::Syntax)?;
             encoded.drain(..decoded);
             if is_end && !chunks.is_done() {
-                return Err(Broken::Syntax);
+                return Err(BodyError::Syntax);
             }
             if is_end || !part.is_empty() {
                 break;
@@ -154,7 +154,7 @@ impl Incoming {
     }
 
     /// As [`Incoming::next`], of the body as it was sent.
-    async fn next_sent(&mut self, socket: &mut Socket, part: &mut Vec<u8>) -> Result<(), Broken> {
+    async fn next_sent(&mut self, socket: &mut Socket, part: &mut Vec<u8>) -> Result<(), BodyError> {
         part.clear();
         let begun = *self.begun.get_or_insert_with(Instant::now);
         while self.part.is_empty() && !self.is_done() {
@@ -172,7 +172,7 @@ impl Incoming {
         Ok(())
     }
 
-    async fn receive(&mut self, socket: &mut Socket, left: u64, begun: Instant) -> Result<(), Broken> {
+    async fn receive(&mut self, socket: &mut Socket, left: u64, begun: Instant) -> Result<(), BodyError> {
         let wanted = usize::try_from(left).unwrap_or(usize::MAX).min(PART_BYTES_MAX);
         read(socket, &mut self.part, wanted, begun, self.received_bytes).await?;
         if left < self.part.len() as u64 {
@@ -182,8 +182,8 @@ impl Incoming {
         Ok(())
     }
 
-    async fn receive_chunks(&mut self, socket: &mut Socket, begun: Instant) -> Result<(), Broken> {
-        let decoded = self.chunks.decode(&self.encoded, &mut self.part, usize::MAX).map_err(|_| Broken::Syntax)?;
+    async fn receive_chunks(&mut self, socket: &mut Socket, begun: Instant) -> Result<(), BodyError> {
+        let decoded = self.chunks.decode(&self.encoded, &mut self.part, usize::MAX).map_err(|_| BodyError::Syntax)?;
         self.encoded.drain(..decoded);
         if self.chunks.is_done() {
             // What had arrived behind the head was taken whole.
@@ -201,11 +201,11 @@ async fn read(
     wanted: usize,
     begun: Instant,
     received_bytes: u64,
-) -> Result<(), Broken> {
+) -> Result<(), BodyError> {
     let received = usize::try_from(received_bytes).unwrap_or(usize::MAX);
     let part = async { socket.read_more(input, wanted, Some(CLIENT_MIN_RATE.deadline(begun, received))).await };
     match throttled(part).await? {
         Received::Bytes(_) => Ok(()),
-        Received::TimedOut => Err(Broken::TooSlow),
+        Received::TimedOut => Err(BodyError::TooSlow),
     }
 }

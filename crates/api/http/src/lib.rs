@@ -6,7 +6,7 @@
 //! | `client.rs`          | the client for requests to other servers                                |
 //! | `request.rs`         | a parsed request                                                        |
 //! | `arguments.rs`       | the body of a request, and the arguments of its commands                |
-//! | `answer.rs`          | the answer to a request                                                 |
+//! | `response.rs`          | the answer to a request                                                 |
 //! | `incoming.rs`        | a body that is received in parts, of any size                           |
 //! | `request_buffers.rs` | memory for these, which connections borrow in turn                      |
 //! | `media_type.rs`      | content types of values, and protection against scripts in them         |
@@ -14,7 +14,7 @@
 //! | `auth.rs`            | the user of a request                                                   |
 //! | `events.rs`          | server-sent events                                                      |
 //! | `problem.rs`         | error answers, and the status of each error                             |
-//! | `foreign_pages.rs`   | refuses requests of foreign web pages                                   |
+//! | `cross_site.rs`   | refuses requests of foreign web pages                                   |
 //! | `apis.rs`            | chooses the API for a path                                              |
 //! | `console/`           | the console, a page for people                                          |
 //! | `v1/`                | the native API                                                          |
@@ -23,25 +23,24 @@
 //!
 //! # How to add an API
 //!
-//! 1. Write `async fn admit` and `async fn answer`, which receive an [`apis::Visit`], in a folder of their own. `admit`
+//! 1. Write `async fn admit` and `async fn handle`, which receive an [`apis::RequestContext`], in a folder of their own. `admit`
 //!    runs before the body is received. It checks path, method and headers, and authenticates the request if necessary. It
-//!    either refuses the request (fills `visit.answer` and returns [`apis::Admitted::No`]) or returns the largest body
-//!    that it accepts. `answer` runs when the body has arrived.
-//! 2. Add a variant to [`apis::Api`], and an arm to [`apis::admit`] and [`apis::answer`]. The variant carries what
+//!    either refuses the request (fills `ctx.response` and returns [`apis::Admission::No`]) or returns the largest body
+//!    that it accepts. `handle` runs when the body has arrived.
+//! 2. Add a variant to [`apis::Api`], and an arm to [`apis::admit`] and [`apis::handle`]. The variant carries what
 //!    `admit` has found out about the path.
-//! 3. To run a command, call `visit.arguments.begin(b"SET").add(key).add_body()` and then
-//!    `visit.execute().await?`. It returns where the reply is in `visit.executor.replies()`, in
-//!    RESP3; an error reply is an `Err`, which `apis.rs` turns into a response. Decode it with `Value::of_reply`, or call `visit.answer.body_is_reply(part)` to send a part of it without
+//! 3. To run a command, call `ctx.arguments.begin(b"SET").add(key).add_body()` and then
+//!    `ctx.execute().await?`. It returns where the reply is in `ctx.executor.replies()`, in
+//!    RESP3; an error reply is an `Err`, which `apis.rs` turns into a response. Decode it with `Value::of_reply`, or call `ctx.response.body_is_reply(part)` to send a part of it without
 //!    copying. `execute_atomic` runs several commands as one transaction. Set database and protocol in
-//!    `visit.executor.session()` for every request.
-//! 4. Fill `visit.answer` with status, headers and body. The connection adds date and length, and handles HEAD,
+//!    `ctx.executor.session()` for every request.
+//! 4. Fill `ctx.response` with status, headers and body. The connection adds date and length, and handles HEAD,
 //!    keep-alive and the gate.
 //!
 //! The futures are `Send`: do not hold a lock across an `await`.
 //!
 //! Deliberately not here: HTTP/2, which a proxy can provide; TLS, which the listener handles.
 
-pub mod answer;
 pub mod apis;
 pub mod arguments;
 pub mod auth;
@@ -49,8 +48,8 @@ mod client;
 pub mod compat;
 pub mod connection;
 pub mod console;
+pub mod cross_site;
 pub mod events;
-pub mod foreign_pages;
 pub mod incoming;
 pub mod media_type;
 pub mod options;
@@ -58,9 +57,10 @@ pub mod problem;
 pub mod rabbitmq;
 pub mod request;
 pub mod request_buffers;
+pub mod response;
 pub mod v1;
 
-use self::compat::{Seeds, hustdb, kalavara};
+use self::compat::{CompatState, hustdb, kalavara};
 use self::connection::HttpConnection;
 use api_amqp::Broker;
 use config::Port;
@@ -71,7 +71,7 @@ use std::sync::Arc;
 
 /// The state that all HTTP connections share.
 pub struct Http {
-    compat: Arc<Seeds>,
+    compat: Arc<CompatState>,
     /// For RabbitMQ's management API.
     broker: Arc<Broker>,
 }
@@ -82,7 +82,7 @@ impl Http {
     /// # Errors
     /// `hustdb-ha-table` is invalid.
     pub fn start(server: &Arc<Server>, broker: Arc<Broker>) -> Result<Arc<Http>, String> {
-        let compat = Arc::new(Seeds::default());
+        let compat = Arc::new(CompatState::default());
         hustdb::ha::begin(server, &compat)?;
         tokio::spawn(hustdb::binlog::replay(Arc::clone(server), Arc::clone(&compat)));
         tokio::spawn(kalavara::volume::register(Arc::clone(server)));

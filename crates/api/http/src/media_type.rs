@@ -8,8 +8,8 @@
 //!
 //! Source: CSP Level 3, "sandbox"; Fetch, "X-Content-Type-Options" and "extract a MIME type".
 
-use crate::answer::Answer;
 use crate::request::Request;
+use crate::response::Response;
 use base::media_type::essence;
 use service::browser::Sandbox;
 
@@ -21,33 +21,33 @@ const BYTES: &str = "content-type: application/octet-stream\r\nvary: accept\r\n"
 const FORM: &[u8] = b"application/x-www-form-urlencoded";
 
 /// The content type of a request's body, if it is worth storing.
-pub fn said<'r>(request: &Request<'r>) -> Option<&'r [u8]> {
-    let said = request.header("content-type")?.trim_ascii();
-    (!said.is_empty() && !essence(said).eq_ignore_ascii_case(FORM)).then_some(said)
+pub fn of_request<'r>(request: &Request<'r>) -> Option<&'r [u8]> {
+    let of_request = request.header("content-type")?.trim_ascii();
+    (!of_request.is_empty() && !essence(of_request).eq_ignore_ascii_case(FORM)).then_some(of_request)
 }
 
 /// Sets the content type of an answer whose body is a value.
 #[inline]
-pub fn put(answer: &mut Answer, media_type: Option<&[u8]>) {
+pub fn put(response: &mut Response, media_type: Option<&[u8]>) {
     match media_type {
-        None => _ = answer.lines(BYTES),
-        Some(media_type) => put_said(answer, media_type),
+        None => _ = response.lines(BYTES),
+        Some(media_type) => put_stored(response, media_type),
     }
 }
 
 /// As [`put`], for a blob, which has one form only. Its media type may be empty.
-pub fn put_of_blob(answer: &mut Answer, media_type: &[u8]) {
+pub fn put_of_blob(response: &mut Response, media_type: &[u8]) {
     let media_type = if media_type.is_empty() { b"application/octet-stream" } else { media_type };
-    put_checked(answer, media_type);
+    put_checked(response, media_type);
 }
 
 #[cold]
-fn put_said(answer: &mut Answer, media_type: &[u8]) {
-    put_checked(answer.lines(VARY), media_type);
+fn put_stored(response: &mut Response, media_type: &[u8]) {
+    put_checked(response.lines(VARY), media_type);
 }
 
-fn put_checked(answer: &mut Answer, media_type: &[u8]) {
-    answer.header("content-type", media_type).sandbox(Sandbox::of(media_type));
+fn put_checked(response: &mut Response, media_type: &[u8]) {
+    response.header("content-type", media_type).sandbox(Sandbox::of(media_type));
 }
 
 /// Whether a value of this type is JSON already.

@@ -8,7 +8,7 @@
 //! sends them: clients of hosted Redis services read it for every kind of error. One function maps codes to
 //! statuses. An API whose clients expect others has a function of its own.
 
-use crate::answer::{Answer, reason};
+use crate::response::{Response, reason};
 use base::json::put_string;
 use service::executor::{CallError, ErrorCode, ErrorReply};
 use std::io::Write;
@@ -59,18 +59,18 @@ pub fn unless_absent<T>(result: Result<T, CallError>) -> Result<Option<T>, CallE
 }
 
 /// Answers with a problem document. This replaces the previous contents of the answer.
-pub fn refuse<'a>(answer: &'a mut Answer, status: u16, detail: &str) -> &'a mut Answer {
-    put(answer, status, None, detail.as_bytes())
+pub fn refuse<'a>(response: &'a mut Response, status: u16, detail: &str) -> &'a mut Response {
+    put(response, status, None, detail.as_bytes())
 }
 
 /// Answers with a problem document for a command's error.
-pub fn refuse_error<'a>(answer: &'a mut Answer, error: &ErrorReply) -> &'a mut Answer {
-    put(answer, status_of(error), Some(error.code_name()), error.detail())
+pub fn refuse_error<'a>(response: &'a mut Response, error: &ErrorReply) -> &'a mut Response {
+    put(response, status_of(error), Some(error.code_name()), error.detail())
 }
 
-fn put<'a>(answer: &'a mut Answer, status: u16, code: Option<&str>, detail: &[u8]) -> &'a mut Answer {
-    answer.status(status).header("content-type", "application/problem+json");
-    let body = answer.body();
+fn put<'a>(response: &'a mut Response, status: u16, code: Option<&str>, detail: &[u8]) -> &'a mut Response {
+    response.status(status).header("content-type", "application/problem+json");
+    let body = response.body();
     // Writing to memory cannot fail.
     let _ = write!(body, "{{\"type\":\"about:blank\",\"title\":\"{}\",\"status\":{status}", reason(status));
     if let Some(code) = code {
@@ -82,7 +82,7 @@ fn put<'a>(answer: &'a mut Answer, status: u16, code: Option<&str>, detail: &[u8
     body.extend_from_slice(b",\"error\":");
     put_string(body, &format!("{} {detail}", code.unwrap_or("ERR")));
     body.extend_from_slice(b"}\n");
-    answer
+    response
 }
 
 #[cfg(test)]
@@ -107,9 +107,9 @@ mod tests {
 
     #[test]
     fn a_problem_names_what_was_wrong() {
-        let mut answer = Answer::new();
-        refuse_error(&mut answer, &ErrorReply::new(b"WRONGTYPE a \"b\""));
-        let body = String::from_utf8(answer.own_part().to_vec()).expect("text");
+        let mut response = Response::new();
+        refuse_error(&mut response, &ErrorReply::new(b"WRONGTYPE a \"b\""));
+        let body = String::from_utf8(response.buffered_part().to_vec()).expect("text");
         assert_eq!(
             body,
             "{\"type\":\"about:blank\",\"title\":\"Conflict\",\"status\":409,\"code\":\"WRONGTYPE\",\"detail\":\"a \\\"b\\\"\",\

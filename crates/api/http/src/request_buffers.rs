@@ -8,8 +8,8 @@
 //!
 //! Invariant: free buffers are empty. If a connection ends before it gives its buffers back, they are freed.
 
-use crate::answer::Answer;
 use crate::arguments::Arguments;
+use crate::response::Response;
 use std::cell::RefCell;
 
 /// Sets of buffers that a thread keeps while no connection uses them.
@@ -30,7 +30,7 @@ pub struct RequestBuffers {
     /// Replies to its commands.
     pub replies: Vec<u8>,
     /// What it is answered with.
-    pub answer: Answer,
+    pub response: Response,
 }
 
 impl RequestBuffers {
@@ -44,7 +44,7 @@ impl RequestBuffers {
     #[inline]
     pub fn give_back(mut self: Box<Self>) {
         self.arguments.begin_request();
-        self.answer.begin(false);
+        self.response.begin(false);
         self.replies.clear();
         if KEPT_BYTES_MAX < self.replies.capacity() {
             self.replies = Vec::new();
@@ -66,7 +66,7 @@ mod tests {
         let mut buffers = RequestBuffers::take();
         buffers.replies.extend_from_slice(b"+OK\r\n");
         buffers.arguments.begin(b"GET").add(b"key");
-        buffers.answer.status(404).header("a", "b").body().extend_from_slice(b"text");
+        buffers.response.status(404).header("a", "b").body().extend_from_slice(b"text");
         let (place, other) = (&raw const *buffers, RequestBuffers::take());
         assert!(!std::ptr::eq(place, &raw const *other), "two requests at a time do not share one");
         other.give_back();
@@ -76,7 +76,7 @@ mod tests {
         assert!(
             buffers.replies.is_empty() && buffers.arguments.body().is_empty() && buffers.arguments.args().count() == 0
         );
-        assert_eq!(format!("{:?}", buffers.answer), format!("{:?}", Answer::new()));
+        assert_eq!(format!("{:?}", buffers.response), format!("{:?}", Response::new()));
     }
 
     #[test]

@@ -8,8 +8,8 @@
 //! Keys are strings in database 0, so every other API sees them. Deliberately not here: values that are not text. Use
 //! the native API for them.
 
-use crate::apis::{Admitted, Api, Visit};
-use crate::auth::LoggedIn;
+use crate::apis::{Admission, Api, RequestContext};
+use crate::auth::AuthResult;
 use crate::problem::status_of;
 use crate::request::Method;
 use base::DbId;
@@ -31,51 +31,51 @@ pub enum KeyAction {
     Delete,
 }
 
-fn refuse(visit: &mut Visit<'_>, status: u16, why: &str) {
-    visit.answer.status(status).header("Content-Type", "application/json");
-    let body = visit.answer.body();
+fn refuse(ctx: &mut RequestContext<'_>, status: u16, why: &str) {
+    ctx.response.status(status).header("Content-Type", "application/json");
+    let body = ctx.response.body();
     body.extend_from_slice(b"{\"error\":");
     put_string(body, why);
     body.push(b'}');
 }
 
-fn answer_with(visit: &mut Visit<'_>, json: &[u8]) {
-    visit.answer.header("Content-Type", "application/json").body().extend_from_slice(json);
+fn respond_json(ctx: &mut RequestContext<'_>, json: &[u8]) {
+    ctx.response.header("Content-Type", "application/json").body().extend_from_slice(json);
 }
 
 /// Decides whether to accept a request.
 ///
 /// # Errors
 /// The connection must end.
-pub async fn admit(visit: &mut Visit<'_>) -> Result<Admitted, CallError> {
-    if visit.login.check(visit.executor, visit.request.header("authorization")).await? != LoggedIn::Yes {
-        refuse(visit, 401, "a user and a password are needed");
-        visit.answer.header("WWW-Authenticate", "Basic realm=\"larder\"");
-        return Ok(Admitted::No);
+pub async fn admit(ctx: &mut RequestContext<'_>) -> Result<Admission, CallError> {
+    if ctx.login.check(ctx.executor, ctx.request.header("authorization")).await? != AuthResult::Yes {
+        refuse(ctx, 401, "a user and a password are needed");
+        ctx.response.header("WWW-Authenticate", "Basic realm=\"larder\"");
+        return Ok(Admission::No);
     }
-    let action = match visit.request.method {
+    let action = match ctx.request.method {
         Method::Get => KeyAction::Get,
         Method::Post => KeyAction::Set,
         Method::Delete => KeyAction::Delete,
         _ => {
-            refuse(visit, 405, "a key takes GET, POST and DELETE");
-            return Ok(Admitted::No);
+            refuse(ctx, 405, "a key takes GET, POST and DELETE");
+            return Ok(Admission::No);
         }
     };
-    let session = visit.executor.session();
+    let session = ctx.executor.session();
     (session.protocol, session.db) = (Protocol::Resp3, DbId(0));
-    let body_bytes_max = visit.executor.server().settings.bulk_bytes_max();
-    Ok(Admitted::Yes { api: Api::Json(action), body_bytes_max, may_wait: false })
+    let body_bytes_max = ctx.executor.server().settings.bulk_bytes_max();
+    Ok(Admission::Yes { api: Api::Json(action), body_bytes_max, may_wait: false })
 }
 
 /// Answers a request.
 ///
 /// # Errors
 /// The connection must end.
-pub async fn answer(action: KeyAction, visit: &mut Visit<'_>) -> Result<(), CallError> {
-    let key = visit.request.path.strip_prefix('/').unwrap_or_default();
+pub async fn handle(action: KeyAction, ctx: &mut RequestContext<'_>) -> Result<(), CallError> {
+    let key = ctx.request.path.strip_prefix('/').unwrap_or_default();
     if key.is_empty() {
-        refuse(visit, 404, "key not found");
+        refuse(ctx, 404, "key not found");
         return Ok(());
     }
     let name: &[u8] = match action {
@@ -83,44 +83,44 @@ pub async fn answer(action: KeyAction, visit: &mut Visit<'_>) -> Result<(), Call
         KeyAction::Set => b"SET",
         KeyAction::Delete => b"DEL",
     };
-    let value = if action == KeyAction::Set { value_of(visit.arguments.body()) } else { Ok(String::new()) };
+    let value = if action == KeyAction::Set { value_of(ctx.arguments.body()) } else { Ok(String::new()) };
     let value = match value {
         Ok(value) => value,
         Err(why) => {
-            refuse(visit, 400, why);
+            refuse(ctx, 400, why);
             return Ok(());
         }
     };
-    if visit.arguments.begin(name).add_decoded(key.as_bytes()).is_none() {
-        refuse(visit, 400, "two hexadecimal digits follow a % in a key");
+    if ctx.arguments.begin(name).add_decoded(key.as_bytes()).is_none() {
+        refuse(ctx, 400, "two hexadecimal digits follow a % in a key");
         return Ok(());
     }
     if action == KeyAction::Set {
-        visit.arguments.add(value.as_bytes());
+        ctx.arguments.add(value.as_bytes());
     }
-    let reply = visit.execute().await?;
-    match Value::of_reply(&visit.executor.replies()[reply]) {
-        Value::Null => refuse(visit, 404, "key not found"),
-        Value::Bulk(bytes) if action == KeyAction::Get => put_value(visit, bytes),
-        _ => answer_with(visit, b"{\"success\":true}"),
+    let reply = ctx.execute().await?;
+    match Value::of_reply(&ctx.executor.replies()[reply]) {
+        Value::Null => refuse(ctx, 404, "key not found"),
+        Value::Bulk(bytes) if action == KeyAction::Get => put_value(ctx, bytes),
+        _ => respond_json(ctx, b"{\"success\":true}"),
     }
     Ok(())
 }
 
 /// Responds with the error of a command.
-pub fn refuse_error(visit: &mut Visit<'_>, error: &ErrorReply) {
-    refuse(visit, status_of(error), &String::from_utf8_lossy(error.detail()));
+pub fn refuse_error(ctx: &mut RequestContext<'_>, error: &ErrorReply) {
+    refuse(ctx, status_of(error), &String::from_utf8_lossy(error.detail()));
 }
 
-fn put_value(visit: &mut Visit<'_>, bytes: Vec<u8>) {
+fn put_value(ctx: &mut RequestContext<'_>, bytes: Vec<u8>) {
     let Ok(text) = String::from_utf8(bytes) else {
-        refuse(visit, 406, "the value is no text; GET /v1/kv/{key} on the HTTP port has its bytes");
+        refuse(ctx, 406, "the value is no text; GET /v1/kv/{key} on the HTTP port has its bytes");
         return;
     };
     let mut json = b"{\"value\":".to_vec();
     put_string(&mut json, &text);
     json.push(b'}');
-    answer_with(visit, &json);
+    respond_json(ctx, &json);
 }
 
 /// Reads the value in a body.

@@ -22,7 +22,7 @@ use parking_lot::Mutex;
 
 /// What the connections of these APIs share.
 #[derive(Default)]
-pub struct Seeds {
+pub struct CompatState {
     /// hustcache's store.
     pub cache: Mutex<Store>,
     /// hustdb's snapshots.
@@ -36,11 +36,11 @@ pub struct Seeds {
     /// Workers that have asked hustmq for messages.
     pub workers: hustmq::workers::Workers,
     /// Clients that wait for messages of hustmq's queues.
-    pub lines: hustmq::line::Lines,
+    pub wait_queues: hustmq::waiters::WaitQueues,
     /// Held while the volumes of kalavara change.
     pub kalavara: tokio::sync::Mutex<()>,
     /// Uploads in parts by clients of minikeyvalue.
-    pub minikeyvalue: minikeyvalue::parts::Parts,
+    pub minikeyvalue: minikeyvalue::multipart::MultipartUploads,
     /// Tasks that hustmq's clients have others do.
     pub tasks: hustmq::tasks::Tasks,
 }

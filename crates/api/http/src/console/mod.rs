@@ -16,7 +16,7 @@
 //! Source: CSP Level 3; Trusted Types (W3C). The fonts are Atkinson Hyperlegible Next and Mono, under the SIL Open Font
 //! License (`fonts.txt`).
 
-use crate::apis::Visit;
+use crate::apis::RequestContext;
 use crate::request::Method;
 use crate::v1::conditions;
 use base::checksum::crc32c;
@@ -65,8 +65,8 @@ const HEADERS: &str = concat!(
 );
 
 /// Answers the request if it is for the console. Programs that do not ask for HTML get something else at `/`.
-pub fn answers(visit: &mut Visit<'_>) -> bool {
-    let request = visit.request;
+pub fn try_serve(ctx: &mut RequestContext<'_>) -> bool {
+    let request = ctx.request;
     if !matches!(request.method, Method::Get | Method::Head) {
         return false;
     }
@@ -76,14 +76,13 @@ pub fn answers(visit: &mut Visit<'_>) -> bool {
     };
     let Some(file) = file else { return false };
     let etag = format!("\"{:08x}-{}\"", crc32c(file.bytes), file.bytes.len());
-    if conditions::hold(request, visit.answer, &etag, HEADERS) {
-        visit
-            .answer
+    if conditions::hold(request, ctx.response, &etag, HEADERS) {
+        ctx.response
             .header("content-type", file.content_type)
             .header("etag", etag)
             .lines(HEADERS)
             .sandbox(Sandbox::Off);
-        visit.answer.body().extend_from_slice(file.bytes);
+        ctx.response.body().extend_from_slice(file.bytes);
     }
     true
 }
@@ -116,10 +115,10 @@ mod tests {
             if file.path == "/console/fonts.txt" {
                 continue;
             }
-            for word in
+            for arg in
                 ["innerHTML", "outerHTML", "insertAdjacentHTML", "document.write", "eval(", "style=\"", "onclick=\""]
             {
-                assert!(!text.contains(word), "{}: {word}", file.path);
+                assert!(!text.contains(arg), "{}: {arg}", file.path);
             }
             let foreign = text.replace("http://www.w3.org/", "");
             assert!(!foreign.contains("https://") && !foreign.contains("http://"), "{}", file.path);

@@ -18,8 +18,8 @@ mod listing;
 mod write;
 
 use self::write::Changed;
-use crate::apis::{Admitted, Api, Visit};
-use crate::auth::{LoggedIn, credentials};
+use crate::apis::{Admission, Api, RequestContext};
+use crate::auth::{AuthResult, credentials};
 use crate::problem::status_of;
 use crate::request::Method;
 use api_amqp::access::{Access, Permission, resource_of};
@@ -43,48 +43,48 @@ const BODY_BYTES_MAX: usize = 1 << 20;
 ///
 /// # Errors
 /// The connection must end.
-pub async fn admit(visit: &mut Visit<'_>) -> Result<Admitted, CallError> {
-    let header = visit.request.header("authorization");
-    let mut is_known = visit.login.check(visit.executor, header).await? == LoggedIn::Yes;
+pub async fn admit(ctx: &mut RequestContext<'_>) -> Result<Admission, CallError> {
+    let header = ctx.request.header("authorization");
+    let mut is_known = ctx.login.check(ctx.executor, header).await? == AuthResult::Yes;
     // As over AMQP, `guest` may be the default user.
     if !is_known && let Some((name, password)) = header.and_then(credentials) {
-        is_known = enter(visit.executor, &name, &password).await?;
+        is_known = enter(ctx.executor, &name, &password).await?;
     }
     if !is_known {
-        say(visit, 401, &json!({"error": "not_authorized", "reason": "Login failed"}));
-        visit.answer.header("WWW-Authenticate", "Basic realm=\"RabbitMQ Management\"");
-        return Ok(Admitted::No);
+        respond(ctx, 401, &json!({"error": "not_authorized", "reason": "Login failed"}));
+        ctx.response.header("WWW-Authenticate", "Basic realm=\"RabbitMQ Management\"");
+        return Ok(Admission::No);
     }
-    visit.executor.session().protocol = Protocol::Resp3;
-    Ok(Admitted::Yes { api: Api::Management, body_bytes_max: BODY_BYTES_MAX, may_wait: false })
+    ctx.executor.session().protocol = Protocol::Resp3;
+    Ok(Admission::Yes { api: Api::Management, body_bytes_max: BODY_BYTES_MAX, may_wait: false })
 }
 
-fn say(visit: &mut Visit<'_>, status: u16, json: &Json) {
-    visit.answer.status(status).header("Content-Type", "application/json");
-    visit.answer.body().extend_from_slice(json.to_string().as_bytes());
+fn respond(ctx: &mut RequestContext<'_>, status: u16, json: &Json) {
+    ctx.response.status(status).header("Content-Type", "application/json");
+    ctx.response.body().extend_from_slice(json.to_string().as_bytes());
 }
 
 /// Answers a request.
 ///
 /// # Errors
 /// The connection must end.
-pub async fn answer(visit: &mut Visit<'_>) -> Result<(), CallError> {
-    let path = visit.request.path.strip_prefix("/api/").unwrap_or_default().trim_end_matches('/');
-    let words: Vec<String> =
-        path.split('/').map(|word| percent_decode_str(word).decode_utf8_lossy().into_owned()).collect();
-    let words: Vec<&str> = words.iter().map(String::as_str).collect();
-    if !visit.broker.load().await {
-        say(visit, 503, &json!({"error": "unavailable", "reason": "another node leads"}));
+pub async fn handle(ctx: &mut RequestContext<'_>) -> Result<(), CallError> {
+    let path = ctx.request.path.strip_prefix("/api/").unwrap_or_default().trim_end_matches('/');
+    let segments: Vec<String> =
+        path.split('/').map(|segment| percent_decode_str(segment).decode_utf8_lossy().into_owned()).collect();
+    let segments: Vec<&str> = segments.iter().map(String::as_str).collect();
+    if !ctx.broker.load().await {
+        respond(ctx, 503, &json!({"error": "unavailable", "reason": "another node leads"}));
         return Ok(());
     }
-    if !matches!(visit.request.method, Method::Get | Method::Head) {
-        return change(visit, &words).await;
+    if !matches!(ctx.request.method, Method::Get | Method::Head) {
+        return change(ctx, &segments).await;
     }
-    let vhosts = visible_vhosts(visit, &words);
-    let found = match words[..] {
-        ["overview"] => Some(overview(visit, &vhosts).await?),
+    let vhosts = visible_vhosts(ctx, &segments);
+    let found = match segments[..] {
+        ["overview"] => Some(overview(ctx, &vhosts).await?),
         ["whoami"] => {
-            let session = visit.executor.session();
+            let session = ctx.executor.session();
             let tag = if may(session, &[b"ACL", b"SETUSER", b""]) { "administrator" } else { "management" };
             Some(json!({"name": text(session.user.name()), "tags": [tag]}))
         }
@@ -97,16 +97,16 @@ pub async fn answer(visit: &mut Visit<'_>) -> Result<(), CallError> {
         }
         ["health", "checks", ..] => Some(json!({"status": "ok"})),
         ["aliveness-test", _] => vhosts.first().map(|_| json!({"status": "ok"})),
-        ["connections"] => Some(Json::Array(connections(visit))),
+        ["connections"] => Some(Json::Array(connections(ctx))),
         ["queues" | "exchanges" | "bindings" | "consumers" | "policies", ..] if vhosts.is_empty() => None,
         ["queues"] | ["queues", _] => {
             let mut all = Vec::new();
             for access in &vhosts {
-                all.extend(queues(visit, access, None).await?);
+                all.extend(queues(ctx, access, None).await?);
             }
             Some(Json::Array(all))
         }
-        ["queues", _, name] => queues(visit, &vhosts[0], Some(name)).await?.pop(),
+        ["queues", _, name] => queues(ctx, &vhosts[0], Some(name)).await?.pop(),
         ["exchanges"] | ["exchanges", _] => Some(vhosts.iter().flat_map(exchanges).collect()),
         ["exchanges", _, name] => exchanges(&vhosts[0]).into_iter().find(|one| one["name"] == *name),
         ["bindings"] | ["bindings", _] => Some(vhosts.iter().flat_map(bindings).collect()),
@@ -127,55 +127,53 @@ pub async fn answer(visit: &mut Visit<'_>) -> Result<(), CallError> {
         _ => None,
     };
     match found {
-        Some(Json::Array(items)) => match listing::arrange(&visit.request, items) {
-            Ok(listing) => say(visit, 200, &listing),
-            Err(refusal) => say(visit, 400, &json!({"error": "bad_request", "reason": refusal.text})),
+        Some(Json::Array(items)) => match listing::arrange(&ctx.request, items) {
+            Ok(listing) => respond(ctx, 200, &listing),
+            Err(refusal) => respond(ctx, 400, &json!({"error": "bad_request", "reason": refusal.text})),
         },
-        Some(found) => say(visit, 200, &found),
-        None => say(visit, 404, &json!({"error": "Object Not Found", "reason": "Not Found"})),
+        Some(found) => respond(ctx, 200, &found),
+        None => respond(ctx, 404, &json!({"error": "Object Not Found", "reason": "Not Found"})),
     }
     Ok(())
 }
 
 /// The user's permissions in each virtual host that a request is about and that the user may use.
-fn visible_vhosts(visit: &mut Visit<'_>, words: &[&str]) -> Vec<Access> {
-    let server = Arc::clone(visit.executor.server());
-    let vhosts: Vec<&Arc<Vhost>> = match words.get(1) {
-        Some(name) => visit.broker.vhost(name.as_bytes()).into_iter().collect(),
+fn visible_vhosts(ctx: &mut RequestContext<'_>, segments: &[&str]) -> Vec<Access> {
+    let server = Arc::clone(ctx.executor.server());
+    let vhosts: Vec<&Arc<Vhost>> = match segments.get(1) {
+        Some(name) => ctx.broker.vhost(name.as_bytes()).into_iter().collect(),
         // Virtual hosts exist without being used.
-        None => {
-            visit.broker.vhosts().iter().filter(|vhost| vhost.db.0 == 0 || vhost.topology.lock().is_used()).collect()
-        }
+        None => ctx.broker.vhosts().iter().filter(|vhost| vhost.db.0 == 0 || vhost.topology.lock().is_used()).collect(),
     };
-    let session = visit.executor.session();
+    let session = ctx.executor.session();
     vhosts.into_iter().map(|vhost| Access::new(&server, session, vhost)).filter(Access::allows_vhost).collect()
 }
 
 /// Answers a request that changes something.
-async fn change(visit: &mut Visit<'_>, words: &[&str]) -> Result<(), CallError> {
-    let changed = if let (Method::Delete, ["connections", name]) = (visit.request.method, words) {
-        let closed = write::close_connection(visit, name);
+async fn change(ctx: &mut RequestContext<'_>, segments: &[&str]) -> Result<(), CallError> {
+    let changed = if let (Method::Delete, ["connections", name]) = (ctx.request.method, segments) {
+        let closed = write::close_connection(ctx, name);
         closed.map(|is_closed| Some(if is_closed { Changed::Done } else { Changed::Missing })).map_err(Stop::from)
     } else {
-        match words.get(1).and_then(|name| visit.broker.vhost(name.as_bytes())) {
-            Some(vhost) => Box::pin(write::change(visit, vhost, words)).await,
+        match segments.get(1).and_then(|name| ctx.broker.vhost(name.as_bytes())) {
+            Some(vhost) => Box::pin(write::change(ctx, vhost, segments)).await,
             None => Ok(Some(Changed::Missing)),
         }
     };
     match changed {
-        Ok(Some(Changed::Created)) => _ = visit.answer.status(201),
+        Ok(Some(Changed::Created)) => _ = ctx.response.status(201),
         Ok(Some(Changed::Bound(key))) => {
-            _ = visit.answer.status(201).header("Location", utf8_percent_encode(&key, ESCAPED).to_string())
+            _ = ctx.response.status(201).header("Location", utf8_percent_encode(&key, ESCAPED).to_string())
         }
-        Ok(Some(Changed::Done)) => _ = visit.answer.status(204),
-        Ok(Some(Changed::Missing)) => say(visit, 404, &json!({"error": "Object Not Found", "reason": "Not Found"})),
-        Ok(None) => say(visit, 405, &json!({"error": "method_not_allowed", "reason": "nothing here does this"})),
+        Ok(Some(Changed::Done)) => _ = ctx.response.status(204),
+        Ok(Some(Changed::Missing)) => respond(ctx, 404, &json!({"error": "Object Not Found", "reason": "Not Found"})),
+        Ok(None) => respond(ctx, 405, &json!({"error": "method_not_allowed", "reason": "nothing here does this"})),
         Err(Stop::Refused(Refusal { code: 403, text })) => {
-            say(visit, 403, &json!({"error": "not_authorised", "reason": text}));
+            respond(ctx, 403, &json!({"error": "not_authorised", "reason": text}));
         }
-        Err(Stop::Refused(Refusal { text, .. })) => say(visit, 400, &json!({"error": "bad_request", "reason": text})),
+        Err(Stop::Refused(Refusal { text, .. })) => respond(ctx, 400, &json!({"error": "bad_request", "reason": text})),
         Err(Stop::Failed(error)) => {
-            say(visit, status_of(&error), &json!({"error": "failed", "reason": error.to_string()}))
+            respond(ctx, status_of(&error), &json!({"error": "failed", "reason": error.to_string()}))
         }
         Err(Stop::Ended(end)) => return Err(end.into()),
     }
@@ -220,16 +218,16 @@ fn json_of(value: &FieldValue<'_>) -> Json {
     }
 }
 
-async fn overview(visit: &mut Visit<'_>, vhosts: &[Access]) -> Result<Json, CallError> {
+async fn overview(ctx: &mut RequestContext<'_>, vhosts: &[Access]) -> Result<Json, CallError> {
     let mut all = Vec::new();
     for access in vhosts {
-        all.extend(queues(visit, access, None).await?);
+        all.extend(queues(ctx, access, None).await?);
     }
     let sum = |field: &str| all.iter().filter_map(|queue| queue[field].as_i64()).sum::<i64>();
     let (ready, unacknowledged) = (sum("messages_ready"), sum("messages_unacknowledged"));
     // The default exchange is not counted.
     let exchange_count: usize = vhosts.iter().map(|access| exchanges(access).len() - 1).sum();
-    let connection_count = connections(visit).len();
+    let connection_count = connections(ctx).len();
     Ok(json!({
         "management_version": "3.10.8",
         "rabbitmq_version": "3.10.8",
@@ -252,7 +250,7 @@ async fn overview(visit: &mut Visit<'_>, vhosts: &[Access]) -> Result<Json, Call
 }
 
 /// The queues of a virtual host, or one of them, that the user may see.
-async fn queues(visit: &mut Visit<'_>, access: &Access, only: Option<&str>) -> Result<Vec<Json>, CallError> {
+async fn queues(ctx: &mut RequestContext<'_>, access: &Access, only: Option<&str>) -> Result<Vec<Json>, CallError> {
     let vhost = access.vhost();
     let mut declared: Vec<(Name, Queue, Option<String>)> = {
         let topology = vhost.topology.lock();
@@ -262,11 +260,11 @@ async fn queues(visit: &mut Visit<'_>, access: &Access, only: Option<&str>) -> R
         wanted.map(|(name, queue)| (Arc::clone(name), queue.clone(), rule(name))).collect()
     };
     declared.sort_by(|(one, ..), (other, ..)| one.cmp(other));
-    visit.executor.session().db = vhost.db;
+    ctx.executor.session().db = vhost.db;
     let mut all = Vec::with_capacity(declared.len());
     for (name, queue, rule) in declared {
         // The user may not read it, or the key is no longer a queue.
-        let Ok(statistics) = visit.executor.query(&[b"QSTAT", &name]).await.or_ended()? else { continue };
+        let Ok(statistics) = ctx.executor.query(&[b"QSTAT", &name]).await.or_ended()? else { continue };
         let number = |name: &str| statistics.field(name).map_or(0, Value::integer);
         let (ready, leased) = (number("len"), number("leased"));
         all.push(json!({
@@ -383,9 +381,9 @@ fn consumers(access: &Access) -> Vec<Json> {
 }
 
 /// The user's own connections, or all of them if it may run CLIENT LIST.
-fn connections(visit: &mut Visit<'_>) -> Vec<Json> {
-    let mut connections = visit.broker.connections.lock().clone();
-    let session = visit.executor.session();
+fn connections(ctx: &mut RequestContext<'_>) -> Vec<Json> {
+    let mut connections = ctx.broker.connections.lock().clone();
+    let session = ctx.executor.session();
     if !may(session, &[b"CLIENT", b"LIST"]) {
         connections.retain(|_, shown| Arc::ptr_eq(&shown.account, &session.user));
     }

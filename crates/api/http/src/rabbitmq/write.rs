@@ -11,7 +11,7 @@
 
 use super::listing::flag;
 use super::{properties_key, text};
-use crate::apis::Visit;
+use crate::apis::RequestContext;
 use crate::request::{Method, Request};
 use api_amqp::access::{Access, Permission, Resource};
 use api_amqp::broker::Vhost;
@@ -43,15 +43,19 @@ pub enum Changed {
 }
 
 /// Makes the change that a request asks for. `None` if there is no such request.
-pub async fn change(visit: &mut Visit<'_>, vhost: &Arc<Vhost>, words: &[&str]) -> Result<Option<Changed>, Stop> {
-    let (server, method) = (Arc::clone(visit.executor.server()), visit.request.method);
-    let access = Access::new(&server, visit.executor.session(), vhost);
-    let body = Body::read(visit.arguments.body())?;
-    let mut changes = changes::begin(visit.broker, vhost).await;
-    let changed = match (method, words) {
+pub async fn change(
+    ctx: &mut RequestContext<'_>,
+    vhost: &Arc<Vhost>,
+    segments: &[&str],
+) -> Result<Option<Changed>, Stop> {
+    let (server, method) = (Arc::clone(ctx.executor.server()), ctx.request.method);
+    let access = Access::new(&server, ctx.executor.session(), vhost);
+    let body = Body::read(ctx.arguments.body())?;
+    let mut changes = changes::begin(ctx.broker, vhost).await;
+    let changed = match (method, segments) {
         (Method::Put, ["queues", _, name]) => put_queue(&access, &mut changes, &name_of(name), &body).await?,
         (Method::Delete, ["queues", _, name]) => {
-            let conditions = Conditions::read(&visit.request)?;
+            let conditions = Conditions::read(&ctx.request)?;
             delete_queue(&access, &mut changes, &name_of(name), conditions).await?
         }
         (Method::Delete, ["queues", _, name, "contents"]) => {
@@ -66,7 +70,7 @@ pub async fn change(visit: &mut Visit<'_>, vhost: &Arc<Vhost>, words: &[&str]) -
         (Method::Delete, ["exchanges", _, name]) => {
             refuse_reserved("exchange", name.as_bytes())?;
             access.check(Permission::Delete, Resource::Exchange, name.as_bytes())?;
-            let conditions = Conditions::read(&visit.request)?;
+            let conditions = Conditions::read(&ctx.request)?;
             let is_used = match vhost.topology.lock().exchanges.get(name.as_bytes()) {
                 Some(exchange) => !exchange.bindings.is_empty(),
                 None => return Ok(Some(Changed::Missing)),
@@ -111,17 +115,17 @@ pub async fn change(visit: &mut Visit<'_>, vhost: &Arc<Vhost>, words: &[&str]) -
         }
         _ => return Ok(None),
     };
-    visit.executor.depend_on(changes.token());
+    ctx.executor.depend_on(changes.token());
     Ok(Some(changed))
 }
 
 /// Closes a connection. Returns false if it is not there.
-pub fn close_connection(visit: &mut Visit<'_>, name: &str) -> Result<bool, Refusal> {
-    if !service::executor::may(visit.executor.session(), &[b"CLIENT", b"KILL", b"ID", b"0"]) {
+pub fn close_connection(ctx: &mut RequestContext<'_>, name: &str) -> Result<bool, Refusal> {
+    if !service::executor::may(ctx.executor.session(), &[b"CLIENT", b"KILL", b"ID", b"0"]) {
         return Err(Refusal::access_refused("the user may not close connections"));
     }
-    let server = Arc::clone(visit.executor.server());
-    let connections = visit.broker.connections.lock();
+    let server = Arc::clone(ctx.executor.server());
+    let connections = ctx.broker.connections.lock();
     let Some(id) = connections.iter().find(|(_, shown)| shown.address == name).map(|(id, _)| *id) else {
         return Ok(false);
     };
@@ -129,8 +133,8 @@ pub fn close_connection(visit: &mut Visit<'_>, name: &str) -> Result<bool, Refus
     Ok(server.clients.kill(id))
 }
 
-fn name_of(word: &str) -> Name {
-    word.as_bytes().into()
+fn name_of(segment: &str) -> Name {
+    segment.as_bytes().into()
 }
 
 fn target_of(kind: &str, name: &str) -> Target {
@@ -162,19 +166,19 @@ fn consumer_count(vhost: &Vhost, name: &[u8]) -> Result<Option<usize>, Refusal> 
 
 async fn put_queue(access: &Access, changes: &mut Changes<'_>, name: &Name, body: &Body) -> Result<Changed, Stop> {
     check_declare(access, Resource::Queue, name, false)?;
-    let (vhost, wish) = (access.vhost(), body.declared()?);
+    let (vhost, declared) = (access.vhost(), body.declared()?);
     if body.flag("exclusive", false)? {
         return Err(Refusal::precondition_failed("only an AMQP connection can declare an exclusive queue").into());
     }
     {
         let topology = vhost.topology.lock();
         if let Some(queue) = topology.queues.get(name) {
-            compare_queue(vhost, name, &wish, queue)?;
+            compare_queue(vhost, name, &declared, queue)?;
             return Ok(Changed::Done);
         }
     }
     refuse_reserved("queue", name)?;
-    add_queue(access, changes, name, &wish, None).await?;
+    add_queue(access, changes, name, &declared, None).await?;
     Ok(Changed::Created)
 }
 
@@ -199,17 +203,17 @@ async fn delete_queue(
 async fn put_exchange(access: &Access, changes: &mut Changes<'_>, name: &str, body: &Body) -> Result<Changed, Stop> {
     check_declare(access, Resource::Exchange, name.as_bytes(), false)?;
     let (vhost, kind) = (access.vhost(), body.text("type")?.unwrap_or("direct"));
-    let (wish, is_internal) = (body.declared()?, body.flag("internal", false)?);
+    let (declared, is_internal) = (body.declared()?, body.flag("internal", false)?);
     {
         let topology = vhost.topology.lock();
         if let Some(exchange) = topology.exchanges.get(name.as_bytes()) {
-            compare_exchange(vhost, name.as_bytes(), (kind.as_bytes(), is_internal), &wish, exchange)?;
+            compare_exchange(vhost, name.as_bytes(), (kind.as_bytes(), is_internal), &declared, exchange)?;
             return Ok(Changed::Done);
         }
     }
     let unknown = || Refusal::precondition_failed(format_args!("unknown exchange type '{kind}'"));
     let kind = ExchangeKind::of(kind.as_bytes()).ok_or_else(unknown)?;
-    add_exchange(access, changes, &name_of(name), (kind, is_internal), &wish).await?;
+    add_exchange(access, changes, &name_of(name), (kind, is_internal), &declared).await?;
     Ok(Changed::Created)
 }
 

@@ -5,36 +5,36 @@
 use super::reply::{Bytes, put_bytes};
 use super::routing::RouteMatch;
 use super::run::{parameter, put_path};
-use crate::apis::Visit;
+use crate::apis::RequestContext;
 use crate::problem::refuse;
 use base::number::parse_u64;
 use service::executor::CallError;
 
 /// GET /v1/blobs/{bucket}
-pub async fn list(found: RouteMatch, visit: &mut Visit<'_>) -> Result<(), CallError> {
-    visit.arguments.begin(b"BLOB").add(b"LIST");
+pub async fn list(found: RouteMatch, ctx: &mut RequestContext<'_>) -> Result<(), CallError> {
+    ctx.arguments.begin(b"BLOB").add(b"LIST");
     let mut put = || -> Result<(), String> {
-        put_path(found, visit, 0)?;
-        visit.arguments.add(&parameter(visit, "prefix")?.unwrap_or_default());
-        for (name, word) in [("delimiter", "DELIMITER"), ("after", "AFTER"), ("count", "COUNT")] {
-            if let Some(value) = parameter(visit, name)? {
-                visit.arguments.add(word.as_bytes()).add(&value);
+        put_path(found, ctx, 0)?;
+        ctx.arguments.add(&parameter(ctx, "prefix")?.unwrap_or_default());
+        for (name, arg) in [("delimiter", "DELIMITER"), ("after", "AFTER"), ("count", "COUNT")] {
+            if let Some(value) = parameter(ctx, name)? {
+                ctx.arguments.add(arg.as_bytes()).add(&value);
             }
         }
         Ok(())
     };
-    if let Err(wrong) = put() {
-        refuse(visit.answer, 400, &wrong);
+    if let Err(message) = put() {
+        refuse(ctx.response, 400, &message);
         return Ok(());
     }
-    let reply = visit.execute().await?;
-    let body = visit.answer.header("content-type", "application/json").body();
-    put_page(body, &mut Reading(&visit.executor.replies()[reply]));
+    let reply = ctx.execute().await?;
+    let body = ctx.response.header("content-type", "application/json").body();
+    put_page(body, &mut ReplyReader(&ctx.executor.replies()[reply]));
     Ok(())
 }
 
 /// Writes a reply of BLOB LIST as JSON.
-fn put_page(body: &mut Vec<u8>, reply: &mut Reading<'_>) {
+fn put_page(body: &mut Vec<u8>, reply: &mut ReplyReader<'_>) {
     const NAMES: [&str; 4] = ["{\"name\":", ",\"size\":", ",\"etag\":", ",\"time\":"];
     assert_eq!(reply.line(), b"*3", "it has blobs, prefixes, and where the next page begins");
     for list in ["{\"blobs\":[", "],\"prefixes\":["] {
@@ -61,9 +61,9 @@ fn put_page(body: &mut Vec<u8>, reply: &mut Reading<'_>) {
 }
 
 /// Reads a reply of known form from front to back. A tree of values would take ten times as long.
-struct Reading<'r>(&'r [u8]);
+struct ReplyReader<'r>(&'r [u8]);
 
-impl<'r> Reading<'r> {
+impl<'r> ReplyReader<'r> {
     fn line(&mut self) -> &'r [u8] {
         let end = memchr::memchr(b'\r', self.0).expect("a reply ends with a line");
         let line = &self.0[..end];
@@ -103,7 +103,7 @@ mod tests {
             b"*3\r\n*2\r\n*4\r\n$3\r\na\r\n\r\n:5\r\n$1\r\ne\r\n:7\r\n*4\r\n$1\r\n\xff\r\n:0\r\n$0\r\n\r\n:0\r\n\
                       *1\r\n$2\r\np/\r\n_\r\n";
         let mut body = Vec::new();
-        put_page(&mut body, &mut Reading(reply));
+        put_page(&mut body, &mut ReplyReader(reply));
         let expected = r#"{"blobs":[{"name":"a\r\n","size":5,"etag":"e","time":7},{"name":{"base64":"/w=="},"size":0,"etag":"","time":0}],"prefixes":["p/"],"next":null}"#;
         assert_eq!(str::from_utf8(&body), Ok(expected));
     }

@@ -12,67 +12,67 @@ use std::collections::BTreeMap;
 use wire::args::ArgsQueue;
 
 /// Why a request cannot be converted to a command. This is the text of the answer.
-pub type Wrong = String;
+pub type BadRequest = String;
 
 /// Most commands in one request.
 pub const COMMANDS_COUNT_MAX: usize = 100_000;
 
-const NO_WORD: &str = "a word is a string, a number, true, false, or {\"base64\": …}";
-const NO_COMMAND: &str = "a command is an array of its words, its name first";
+const INVALID_ARGUMENT: &str = "a word is a string, a number, true, false, or {\"base64\": …}";
+const INVALID_COMMAND: &str = "a command is an array of its words, its name first";
 
 /// The elements of a JSON array, as arguments of one command.
-pub fn elements(body: &[u8]) -> Result<ArgsQueue, Wrong> {
+pub fn elements(body: &[u8]) -> Result<ArgsQueue, BadRequest> {
     const FORM: &str = "the body is an array with at least one element";
-    let elements: Vec<&RawValue> = serde_json::from_slice(body).map_err(|_| misfit(body, FORM))?;
+    let elements: Vec<&RawValue> = serde_json::from_slice(body).map_err(|_| shape_error(body, FORM))?;
     if elements.is_empty() {
         return Err(FORM.to_owned());
     }
     let mut queue = ArgsQueue::default();
-    push(&mut queue, elements.into_iter().map(word))?;
+    push(&mut queue, elements.into_iter().map(parse_arg))?;
     Ok(queue)
 }
 
 /// The names and values of a JSON object, as arguments of one command.
-pub fn pairs(body: &[u8], is_reversed: bool) -> Result<ArgsQueue, Wrong> {
+pub fn pairs(body: &[u8], is_reversed: bool) -> Result<ArgsQueue, BadRequest> {
     const FORM: &str = "the body is an object with at least one name";
-    let pairs: BTreeMap<String, &RawValue> = serde_json::from_slice(body).map_err(|_| misfit(body, FORM))?;
+    let pairs: BTreeMap<String, &RawValue> = serde_json::from_slice(body).map_err(|_| shape_error(body, FORM))?;
     if pairs.is_empty() {
         return Err(FORM.to_owned());
     }
-    let words = pairs.iter().flat_map(|(name, value)| {
-        let (name, value) = (Ok(Cow::Borrowed(name.as_bytes())), word(value));
+    let args = pairs.iter().flat_map(|(name, value)| {
+        let (name, value) = (Ok(Cow::Borrowed(name.as_bytes())), parse_arg(value));
         if is_reversed { [value, name] } else { [name, value] }
     });
     let mut queue = ArgsQueue::default();
-    push(&mut queue, words)?;
+    push(&mut queue, args)?;
     Ok(queue)
 }
 
 /// A command from a body such as `["SET", "k", "v"]`.
-pub fn command(body: &[u8]) -> Result<ArgsQueue, Wrong> {
-    let words: Vec<&RawValue> = serde_json::from_slice(body).map_err(|_| misfit(body, NO_COMMAND))?;
+pub fn command(body: &[u8]) -> Result<ArgsQueue, BadRequest> {
+    let args: Vec<&RawValue> = serde_json::from_slice(body).map_err(|_| shape_error(body, INVALID_COMMAND))?;
     let mut queue = ArgsQueue::default();
-    push_command(&mut queue, words)?;
+    push_command(&mut queue, args)?;
     Ok(queue)
 }
 
 /// Commands from a body, or a part of one, such as `[["SET", "k", "v"], ["GET", "k"]]`.
-pub fn commands(body: &[u8]) -> Result<ArgsQueue, Wrong> {
-    let no_list = || misfit(body, "commands are an array of arrays of words");
+pub fn commands(body: &[u8]) -> Result<ArgsQueue, BadRequest> {
+    let no_list = || shape_error(body, "commands are an array of arrays of words");
     let list: Vec<Vec<&RawValue>> = serde_json::from_slice(body).map_err(|_| no_list())?;
     if COMMANDS_COUNT_MAX < list.len() {
         return Err(format!("a request has at most {COMMANDS_COUNT_MAX} commands"));
     }
     let mut queue = ArgsQueue::default();
-    for words in list {
-        push_command(&mut queue, words)?;
+    for args in list {
+        push_command(&mut queue, args)?;
     }
     Ok(queue)
 }
 
 /// The commands in `{"commands": […], "atomic": true}`, and whether they are one transaction.
-pub fn batch(body: &[u8]) -> Result<(ArgsQueue, bool), Wrong> {
-    let no_batch = || misfit(body, "the body is an object with `commands`");
+pub fn batch(body: &[u8]) -> Result<(ArgsQueue, bool), BadRequest> {
+    let no_batch = || shape_error(body, "the body is an object with `commands`");
     let fields: BTreeMap<String, &RawValue> = serde_json::from_slice(body).map_err(|_| no_batch())?;
     if let Some(name) = fields.keys().find(|name| !["commands", "atomic"].contains(&name.as_str())) {
         return Err(format!("a batch has `commands` and `atomic`, not `{name}`"));
@@ -88,47 +88,47 @@ pub fn batch(body: &[u8]) -> Result<(ArgsQueue, bool), Wrong> {
 
 /// The error for a body of the wrong form: it is not JSON, or JSON of another form.
 #[cold]
-fn misfit(body: &[u8], form: &str) -> Wrong {
+fn shape_error(body: &[u8], form: &str) -> BadRequest {
     match serde_json::from_slice::<&RawValue>(body) {
         Ok(_) => form.to_owned(),
-        Err(error) => no_json(&error),
+        Err(error) => syntax_error(&error),
     }
 }
 
-fn no_json(error: &serde_json::Error) -> Wrong {
+fn syntax_error(error: &serde_json::Error) -> BadRequest {
     format!("the body is not JSON: {error}")
 }
 
-type ParsedWord<'j> = Result<Cow<'j, [u8]>, Wrong>;
+type ParsedArg<'j> = Result<Cow<'j, [u8]>, BadRequest>;
 
-fn push_command(queue: &mut ArgsQueue, words: Vec<&RawValue>) -> Result<(), Wrong> {
-    let name = words.first().ok_or(NO_COMMAND)?;
+fn push_command(queue: &mut ArgsQueue, args: Vec<&RawValue>) -> Result<(), BadRequest> {
+    let name = args.first().ok_or(INVALID_COMMAND)?;
     if !name.get().starts_with('"') {
         return Err("the name of a command is a string".to_owned());
     }
-    push(queue, words.into_iter().map(word))
+    push(queue, args.into_iter().map(parse_arg))
 }
 
 /// Adds a command with these arguments, unless one of them is invalid.
-fn push<'j>(queue: &mut ArgsQueue, words: impl Iterator<Item = ParsedWord<'j>>) -> Result<(), Wrong> {
-    let words = words.collect::<Result<Vec<_>, Wrong>>()?;
-    queue.push(words.iter().map(|word| &**word));
+fn push<'j>(queue: &mut ArgsQueue, args: impl Iterator<Item = ParsedArg<'j>>) -> Result<(), BadRequest> {
+    let args = args.collect::<Result<Vec<_>, BadRequest>>()?;
+    queue.push(args.iter().map(|arg| &**arg));
     Ok(())
 }
 
 /// The bytes of an argument.
-fn word(json: &RawValue) -> ParsedWord<'_> {
+fn parse_arg(json: &RawValue) -> ParsedArg<'_> {
     let written = json.get().as_bytes();
     match written {
         // A string without escapes is the text between its quotes. It was checked when the body was parsed.
         [b'"', text @ .., b'"'] if memchr::memchr(b'\\', text).is_none() => Ok(Cow::Borrowed(text)),
         [b'"', ..] => match serde_json::from_str::<String>(json.get()) {
             Ok(text) => Ok(Cow::Owned(text.into_bytes())),
-            Err(error) => Err(no_json(&error)),
+            Err(error) => Err(syntax_error(&error)),
         },
         [b'-' | b'0'..=b'9' | b't' | b'f', ..] => Ok(Cow::Borrowed(written)),
-        [b'{', ..] => bytes_of(json.get()).map(Cow::Owned).ok_or_else(|| NO_WORD.to_owned()),
-        _ => Err(NO_WORD.to_owned()),
+        [b'{', ..] => bytes_of(json.get()).map(Cow::Owned).ok_or_else(|| INVALID_ARGUMENT.to_owned()),
+        _ => Err(INVALID_ARGUMENT.to_owned()),
     }
 }
 
@@ -159,7 +159,7 @@ mod tests {
     use super::*;
 
     fn read(queue: &ArgsQueue) -> Vec<String> {
-        let spelled = |word: &[u8]| word.escape_ascii().to_string();
+        let spelled = |parse_arg: &[u8]| parse_arg.escape_ascii().to_string();
         (0..queue.count()).flat_map(|index| queue.args(index).iter().map(spelled).collect::<Vec<_>>()).collect()
     }
 
@@ -180,15 +180,15 @@ mod tests {
                 "{text}"
             );
         }
-        let wrong = |text: &str| elements(text.as_bytes()).expect_err(text);
+        let invalid = |text: &str| elements(text.as_bytes()).expect_err(text);
         for text in ["null", "[]", "{}", "{\"base64\":1}", "{\"base64\":\"!\"}", "{\"base64\":\"\",\"x\":1}"] {
-            assert_eq!(wrong(&format!("[{text}]")), NO_WORD, "{text}");
+            assert_eq!(invalid(&format!("[{text}]")), INVALID_ARGUMENT, "{text}");
         }
         for text in ["", "[", "[1,]", "[01]", "[1.]", "[\"\u{1}\"]", r#"["\ud800"]"#, "[1] 2", "{\"a\":1"] {
-            assert!(wrong(text).starts_with("the body is not JSON: "), "{text}");
+            assert!(invalid(text).starts_with("the body is not JSON: "), "{text}");
         }
         for text in ["[]", "{}", "1", "\"a\""] {
-            assert_eq!(wrong(text), "the body is an array with at least one element", "{text}");
+            assert_eq!(invalid(text), "the body is an array with at least one element", "{text}");
         }
     }
 
@@ -210,7 +210,7 @@ mod tests {
         for number in numbers {
             let one = Ok(vec![number.to_owned()]);
             assert_eq!(elements(format!("[{number}]").as_bytes()).as_ref().map(read), one);
-            let named = |words: &[&str]| Ok(words.iter().map(|word| (*word).to_owned()).collect::<Vec<_>>());
+            let named = |args: &[&str]| Ok(args.iter().map(|parse_arg| (*parse_arg).to_owned()).collect::<Vec<_>>());
             let object = format!("{{\"n\": {number} }}");
             assert_eq!(pairs(object.as_bytes(), false).as_ref().map(read), named(&["n", number]));
             assert_eq!(pairs(object.as_bytes(), true).as_ref().map(read), named(&[number, "n"]));
@@ -227,7 +227,7 @@ mod tests {
         for name in ["$serde_json::private::RawValue", "$serde_json::private::Number"] {
             let object = format!("{{\"{name}\":\"1\"}}");
             assert_eq!(pairs(object.as_bytes(), false).as_ref().map(read), Ok(vec![name.to_owned(), "1".to_owned()]));
-            assert_eq!(elements(format!("[{object}]").as_bytes()).expect_err("no word"), NO_WORD);
+            assert_eq!(elements(format!("[{object}]").as_bytes()).expect_err("no word"), INVALID_ARGUMENT);
         }
     }
 
@@ -238,7 +238,7 @@ mod tests {
         assert!(is_atomic);
         assert_eq!(commands.count(), 2);
         assert_eq!(commands.args(0).iter().collect::<Vec<_>>(), [&b"SET"[..], b"k", b"1"]);
-        for wrong in [
+        for invalid in [
             "[]",
             "{}",
             r#"{"commands":[[]]}"#,
@@ -248,7 +248,7 @@ mod tests {
             r#"{"commands":["PING"]}"#,
             r#"{"commands":[[false]]}"#,
         ] {
-            assert!(batch(wrong.as_bytes()).is_err(), "{wrong}");
+            assert!(batch(invalid.as_bytes()).is_err(), "{invalid}");
         }
     }
 

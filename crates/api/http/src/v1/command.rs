@@ -6,10 +6,10 @@
 //! `Upstash-Encoding: base64`, strings are in base64. `/v1/batch` answers with replies as in RESP3, where a hash is an
 //! object.
 
-use super::body::{self, Wrong};
+use super::body::{self, BadRequest};
 use super::reply::{Bytes, put_json};
 use super::routing::RouteMatch;
-use crate::apis::Visit;
+use crate::apis::RequestContext;
 use crate::problem::{refuse, status_of};
 use base::json::put_string;
 use commands::acl::may_run;
@@ -24,161 +24,161 @@ use wire::reply::Protocol;
 use wire::value::Value;
 
 /// POST /v1/command
-pub async fn one(visit: &mut Visit<'_>) -> Result<(), CallError> {
-    let Some(command) = said(visit, body::command) else { return Ok(()) };
-    visit.executor.session().protocol = Protocol::Resp2;
-    let reply = visit.executor.execute(command.args(0), visit.socket).await.or_ended()?;
-    answer(visit, reply);
+pub async fn one(ctx: &mut RequestContext<'_>) -> Result<(), CallError> {
+    let Some(command) = parse_body(ctx, body::command) else { return Ok(()) };
+    ctx.executor.session().protocol = Protocol::Resp2;
+    let reply = ctx.executor.execute(command.args(0), ctx.socket).await.or_ended()?;
+    respond(ctx, reply);
     Ok(())
 }
 
 /// Answers with the reply of a command.
-fn answer(visit: &mut Visit<'_>, reply: Result<Range<usize>, ErrorReply>) {
+fn respond(ctx: &mut RequestContext<'_>, reply: Result<Range<usize>, ErrorReply>) {
     let reply = match reply {
         Ok(reply) => reply,
-        Err(error) => return answer_error_reply(visit, &error),
+        Err(error) => return respond_error_reply(ctx, &error),
     };
-    let bytes = encoding(visit);
-    let value = Value::of_reply(&visit.executor.replies()[reply]);
-    put_result(visit.answer.header("content-type", "application/json").body(), &value, bytes);
+    let bytes = encoding(ctx);
+    let value = Value::of_reply(&ctx.executor.replies()[reply]);
+    put_result(ctx.response.header("content-type", "application/json").body(), &value, bytes);
 }
 
 /// GET, POST and PUT /v1/{words}: `/v1/set/greeting/hello?EX=60`. The body, if there is one, is the argument after
 /// those in the path. Parameters are arguments, too.
-pub async fn of_path(found: RouteMatch, visit: &mut Visit<'_>) -> Result<(), CallError> {
-    if let Err(wrong) = put_path_words(found, visit) {
-        answer_error(visit, 400, &format!("ERR {wrong}"));
+pub async fn of_path(found: RouteMatch, ctx: &mut RequestContext<'_>) -> Result<(), CallError> {
+    if let Err(message) = put_path_args(found, ctx) {
+        respond_error(ctx, 400, &format!("ERR {message}"));
         return Ok(());
     }
-    visit.executor.session().protocol = Protocol::Resp2;
-    let reply = visit.execute().await.or_ended()?;
-    answer(visit, reply);
+    ctx.executor.session().protocol = Protocol::Resp2;
+    let reply = ctx.execute().await.or_ended()?;
+    respond(ctx, reply);
     Ok(())
 }
 
-fn put_path_words(found: RouteMatch, visit: &mut Visit<'_>) -> Result<(), Wrong> {
-    const NO_ESCAPE: &str = "a word is not spelled right: two hexadecimal digits follow a %";
-    let mut words = found.capture(visit.request.path, 0).split(|byte| *byte == b'/');
-    visit.arguments.begin(words.next().unwrap_or_default());
-    for word in words {
-        visit.arguments.add_decoded(word).ok_or(NO_ESCAPE)?;
+fn put_path_args(found: RouteMatch, ctx: &mut RequestContext<'_>) -> Result<(), BadRequest> {
+    const INVALID_ESCAPE: &str = "a word is not spelled right: two hexadecimal digits follow a %";
+    let mut args = found.capture(ctx.request.path, 0).split(|byte| *byte == b'/');
+    ctx.arguments.begin(args.next().unwrap_or_default());
+    for arg in args {
+        ctx.arguments.add_decoded(arg).ok_or(INVALID_ESCAPE)?;
     }
-    if found.route().body.is_some() && !visit.arguments.body().is_empty() {
-        visit.arguments.add_body();
+    if found.route().body.is_some() && !ctx.arguments.body().is_empty() {
+        ctx.arguments.add_body();
     }
-    for (name, value) in visit.request.parameters().filter(|(name, _)| *name != b"db") {
+    for (name, value) in ctx.request.parameters().filter(|(name, _)| *name != b"db") {
         if name == b"_token" {
             return Err("_token is not taken, for what is in a path is logged: say Authorization: Bearer".to_owned());
         }
-        for word in [name, value].into_iter().filter(|word| !word.is_empty()) {
+        for arg in [name, value].into_iter().filter(|arg| !arg.is_empty()) {
             let mut decoded = Vec::new();
-            query_decode(word, &mut decoded).ok_or(NO_ESCAPE)?;
-            visit.arguments.add(&decoded);
+            query_decode(arg, &mut decoded).ok_or(INVALID_ESCAPE)?;
+            ctx.arguments.add(&decoded);
         }
     }
     Ok(())
 }
 
 /// POST /v1/pipeline
-pub async fn pipeline(visit: &mut Visit<'_>) -> Result<(), CallError> {
-    let Some(commands) = said(visit, body::commands) else { return Ok(()) };
-    visit.executor.session().protocol = Protocol::Resp2;
-    let replies = each(visit, &commands).await?;
-    let bytes = encoding(visit);
-    visit.answer.header("content-type", "application/json");
-    put_all(visit.answer.body(), &replies, bytes);
+pub async fn pipeline(ctx: &mut RequestContext<'_>) -> Result<(), CallError> {
+    let Some(commands) = parse_body(ctx, body::commands) else { return Ok(()) };
+    ctx.executor.session().protocol = Protocol::Resp2;
+    let replies = each(ctx, &commands).await?;
+    let bytes = encoding(ctx);
+    ctx.response.header("content-type", "application/json");
+    put_all(ctx.response.body(), &replies, bytes);
     Ok(())
 }
 
 /// POST /v1/allowed
-pub fn allowed(visit: &mut Visit<'_>) {
-    let Some(commands) = said(visit, body::commands) else { return };
+pub fn allowed(ctx: &mut RequestContext<'_>) {
+    let Some(commands) = parse_body(ctx, body::commands) else { return };
     let may = |args: &Args<'_>, session: &Session| {
         run::resolve(table(), args).is_ok_and(|resolved| may_run(session, resolved, args))
     };
-    let session = visit.executor.session();
-    let answers: Vec<Value> =
+    let session = ctx.executor.session();
+    let permitted: Vec<Value> =
         (0..commands.count()).map(|index| Value::Boolean(may(&commands.args(index), session))).collect();
-    put_json(visit.answer.header("content-type", "application/json").body(), &Value::Array(answers), Bytes::Marked);
+    put_json(ctx.response.header("content-type", "application/json").body(), &Value::Array(permitted), Bytes::Marked);
 }
 
 /// POST /v1/multi-exec
-pub async fn multi_exec(visit: &mut Visit<'_>) -> Result<(), CallError> {
-    let Some(commands) = said(visit, body::commands) else { return Ok(()) };
-    visit.executor.session().protocol = Protocol::Resp2;
-    let reply = match visit.executor.execute_atomic(&commands, visit.socket).await.or_ended()? {
+pub async fn multi_exec(ctx: &mut RequestContext<'_>) -> Result<(), CallError> {
+    let Some(commands) = parse_body(ctx, body::commands) else { return Ok(()) };
+    ctx.executor.session().protocol = Protocol::Resp2;
+    let reply = match ctx.executor.execute_atomic(&commands, ctx.socket).await.or_ended()? {
         Ok(reply) => reply,
         Err(error) => {
-            answer_error_reply(visit, &error);
+            respond_error_reply(ctx, &error);
             return Ok(());
         }
     };
-    let bytes = encoding(visit);
-    let value = Value::of_reply(&visit.executor.replies()[reply]);
-    put_all(visit.answer.header("content-type", "application/json").body(), &value, bytes);
+    let bytes = encoding(ctx);
+    let value = Value::of_reply(&ctx.executor.replies()[reply]);
+    put_all(ctx.response.header("content-type", "application/json").body(), &value, bytes);
     Ok(())
 }
 
 /// POST /v1/batch
-pub async fn batch(visit: &mut Visit<'_>) -> Result<(), CallError> {
-    let (commands, is_atomic) = match body::batch(visit.arguments.body()) {
+pub async fn batch(ctx: &mut RequestContext<'_>) -> Result<(), CallError> {
+    let (commands, is_atomic) = match body::batch(ctx.arguments.body()) {
         Ok(batch) => batch,
-        Err(wrong) => {
-            refuse(visit.answer, 400, &wrong);
+        Err(message) => {
+            refuse(ctx.response, 400, &message);
             return Ok(());
         }
     };
     if is_atomic {
-        let reply = visit.executor.execute_atomic(&commands, visit.socket).await?;
-        let value = Value::of_reply(&visit.executor.replies()[reply]);
-        let body = visit.answer.header("content-type", "application/json").body();
+        let reply = ctx.executor.execute_atomic(&commands, ctx.socket).await?;
+        let value = Value::of_reply(&ctx.executor.replies()[reply]);
+        let body = ctx.response.header("content-type", "application/json").body();
         body.extend_from_slice(b"{\"results\":");
         put_all(body, &value, Bytes::Marked);
     } else {
-        let replies = each(visit, &commands).await?;
-        visit.answer.header("content-type", "application/json").body().extend_from_slice(b"{\"results\":");
-        put_all(visit.answer.body(), &replies, Bytes::Marked);
+        let replies = each(ctx, &commands).await?;
+        ctx.response.header("content-type", "application/json").body().extend_from_slice(b"{\"results\":");
+        put_all(ctx.response.body(), &replies, Bytes::Marked);
     }
-    visit.answer.body().push(b'}');
+    ctx.response.body().push(b'}');
     Ok(())
 }
 
 /// Runs commands one after the other. Returns their replies, errors included. All replies are kept until the end: once they
 /// exceed the largest size of an argument, no further command runs.
-async fn each(visit: &mut Visit<'_>, commands: &ArgsQueue) -> Result<Value, CallError> {
-    let bytes_max = visit.executor.server().settings.bulk_bytes_max();
+async fn each(ctx: &mut RequestContext<'_>, commands: &ArgsQueue) -> Result<Value, CallError> {
+    let bytes_max = ctx.executor.server().settings.bulk_bytes_max();
     let mut replies = Vec::with_capacity(commands.count());
     for index in 0..commands.count() {
-        let reply = if visit.executor.replies().len() <= bytes_max {
-            visit.executor.execute(commands.args(index), visit.socket).await.or_ended()?
+        let reply = if ctx.executor.replies().len() <= bytes_max {
+            ctx.executor.execute(commands.args(index), ctx.socket).await.or_ended()?
         } else {
             Err(ErrorReply::new(format!("ERR not run: the replies before have more than {bytes_max} bytes")))
         };
         replies.push(match reply {
-            Ok(reply) => Value::of_reply(&visit.executor.replies()[reply]),
+            Ok(reply) => Value::of_reply(&ctx.executor.replies()[reply]),
             Err(error) => Value::Error(error.message().to_vec()),
         });
     }
     Ok(Value::Array(replies))
 }
 
-fn encoding(visit: &Visit<'_>) -> Bytes {
-    let wanted = visit.request.header("upstash-encoding");
+fn encoding(ctx: &RequestContext<'_>) -> Bytes {
+    let wanted = ctx.request.header("upstash-encoding");
     if wanted.is_some_and(|encoding| encoding.eq_ignore_ascii_case(b"base64")) { Bytes::Base64 } else { Bytes::Marked }
 }
 
 /// The commands that `read` finds in the body. If it finds none, the answer says why.
-fn said(visit: &mut Visit<'_>, read: fn(&[u8]) -> Result<ArgsQueue, Wrong>) -> Option<ArgsQueue> {
-    let said = read(visit.arguments.body());
-    said.map_err(|wrong| answer_error(visit, 400, &format!("ERR {wrong}"))).ok()
+fn parse_body(ctx: &mut RequestContext<'_>, read: fn(&[u8]) -> Result<ArgsQueue, BadRequest>) -> Option<ArgsQueue> {
+    let parsed = read(ctx.arguments.body());
+    parsed.map_err(|message| respond_error(ctx, 400, &format!("ERR {message}"))).ok()
 }
 
-fn answer_error_reply(visit: &mut Visit<'_>, error: &ErrorReply) {
-    answer_error(visit, status_of(error), &error.to_string());
+fn respond_error_reply(ctx: &mut RequestContext<'_>, error: &ErrorReply) {
+    respond_error(ctx, status_of(error), &error.to_string());
 }
 
-fn answer_error(visit: &mut Visit<'_>, status: u16, error: &str) {
-    let body = visit.answer.status(status).header("content-type", "application/json").body();
+fn respond_error(ctx: &mut RequestContext<'_>, status: u16, error: &str) {
+    let body = ctx.response.status(status).header("content-type", "application/json").body();
     body.extend_from_slice(b"{\"error\":");
     put_string(body, error);
     body.push(b'}');

@@ -10,9 +10,9 @@
 //!
 //! Source: RFC 9110 §8.8.3 and §13.
 
-use crate::answer::Answer;
 use crate::problem::refuse;
 use crate::request::Request;
+use crate::response::Response;
 
 /// This error is frequent, because shells remove quotes.
 pub const MALFORMED: &str = "If-Match is * or an ETag with its quotes, such as \"7\"";
@@ -25,20 +25,20 @@ pub fn are_given(request: &Request<'_>) -> bool {
 
 /// Whether the request's conditions hold for a value with this `etag`, which includes its quotes. If not, the answer
 /// says why. If that is 304, it includes `lines`, the headers that caches need.
-pub fn hold(request: &Request<'_>, answer: &mut Answer, etag: &str, lines: &'static str) -> bool {
+pub fn hold(request: &Request<'_>, response: &mut Response, etag: &str, lines: &'static str) -> bool {
     if let Some(wanted) = request.header("if-match")
         && !tags(wanted).any(|tag| is_any_or(tag, etag))
     {
         if wanted.contains(&b'"') {
-            refuse(answer, 412, "it is at another version than If-Match says");
+            refuse(response, 412, "it is at another version than If-Match says");
         } else {
-            refuse(answer, 400, MALFORMED);
+            refuse(response, 400, MALFORMED);
         }
         return false;
     }
     let is_known = |tag: &[u8]| is_any_or(tag.strip_prefix(b"W/").unwrap_or(tag), etag);
     if request.header("if-none-match").is_some_and(|known| tags(known).any(is_known)) {
-        answer.status(304).header("etag", etag).lines(lines);
+        response.status(304).header("etag", etag).lines(lines);
         return false;
     }
     true
@@ -62,10 +62,10 @@ mod tests {
         let text = format!("GET / HTTP/1.1\r\nHost: x\r\n{headers}\r\n");
         let mut reader = HeadReader::default();
         let (head, headers) = reader.read(text.as_bytes()).expect("HTTP").expect("whole");
-        let (request, mut answer) = (Request::new(&head, headers), Answer::default());
-        let hold = hold(&request, &mut answer, "\"7\"", "vary: accept\r\n");
+        let (request, mut response) = (Request::new(&head, headers), Response::default());
+        let hold = hold(&request, &mut response, "\"7\"", "vary: accept\r\n");
         let mut written = Vec::new();
-        answer.put_head(&mut written, b"", false, true);
+        response.put_head(&mut written, b"", false, true);
         let status = String::from_utf8_lossy(&written[9..12]).parse().expect("a status");
         assert_eq!(hold, status == 200);
         (!hold).then_some(status)

@@ -3,7 +3,7 @@
 //!
 //! Source: the Fetch standard, "CORS protocol".
 
-use crate::apis::Visit;
+use crate::apis::RequestContext;
 use config::SettingId;
 
 /// How long a browser may remember these permissions, in seconds.
@@ -20,28 +20,28 @@ const RESPONSE_HEADERS: &str = "etag, content-range, larder-durability";
 /// # Cost
 /// Looks up `Origin`; more only for requests that have it.
 #[inline]
-pub fn allow(visit: &mut Visit<'_>) {
-    if let Some(origin) = visit.request.header_text("origin") {
-        allow_origin(visit, origin);
+pub fn allow(ctx: &mut RequestContext<'_>) {
+    if let Some(origin) = ctx.request.header_text("origin") {
+        allow_origin(ctx, origin);
     }
 }
 
 #[cold]
-fn allow_origin(visit: &mut Visit<'_>, origin: &str) {
-    let origins = visit.executor.server().settings.text(const { SettingId::of("http-cors-origins") });
+fn allow_origin(ctx: &mut RequestContext<'_>, origin: &str) {
+    let origins = ctx.executor.server().settings.text(const { SettingId::of("http-cors-origins") });
     let allowed = origins.split_whitespace().find(|allowed| *allowed == "*" || *allowed == origin);
     if let Some(allowed) = allowed {
-        visit.answer.header("access-control-allow-origin", allowed);
-        visit.answer.header("access-control-expose-headers", RESPONSE_HEADERS);
-        visit.answer.header("vary", "origin");
+        ctx.response.header("access-control-allow-origin", allowed);
+        ctx.response.header("access-control-expose-headers", RESPONSE_HEADERS);
+        ctx.response.header("vary", "origin");
     }
 }
 
 /// Answers a browser's preflight request: which methods and headers are allowed.
-pub fn allow_methods(visit: &mut Visit<'_>, methods: &str) {
-    if visit.request.header("access-control-request-method").is_some() {
-        visit.answer.header("access-control-allow-methods", methods);
-        visit.answer.header("access-control-allow-headers", REQUEST_HEADERS);
-        visit.answer.header("access-control-max-age", MAX_AGE_SECONDS);
+pub fn allow_methods(ctx: &mut RequestContext<'_>, methods: &str) {
+    if ctx.request.header("access-control-request-method").is_some() {
+        ctx.response.header("access-control-allow-methods", methods);
+        ctx.response.header("access-control-allow-headers", REQUEST_HEADERS);
+        ctx.response.header("access-control-max-age", MAX_AGE_SECONDS);
     }
 }

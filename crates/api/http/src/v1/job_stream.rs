@@ -14,11 +14,11 @@
 //!
 //! Invariant: each job passes the gate before it is sent.
 
-use super::body::Wrong;
+use super::body::BadRequest;
 use super::jobs::{put_object, put_seconds};
 use super::routing::RouteMatch;
 use super::run::{integer, parameter, put_path, time};
-use crate::apis::Visit;
+use crate::apis::RequestContext;
 use crate::events::{Events, HEARTBEAT_SECONDS};
 use crate::problem::refuse;
 use crate::request::Method;
@@ -39,7 +39,7 @@ use wire::value::Value;
 const PREFETCH_MAX: i64 = 100;
 /// How often to look for jobs that were returned, while the worker has as many as it may. Acknowledged ones are noticed at
 /// once.
-const LOOK_EVERY: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const HEARTBEAT: Duration = Duration::from_secs(HEARTBEAT_SECONDS);
 
 /// What a worker asked for.
@@ -55,11 +55,11 @@ pub struct JobStream {
 }
 
 /// GET /v1/queues/{queue}/stream
-pub async fn open(found: RouteMatch, visit: &mut Visit<'_>) -> Result<(), CallError> {
-    let stream = match read(found, visit) {
+pub async fn open(found: RouteMatch, ctx: &mut RequestContext<'_>) -> Result<(), CallError> {
+    let stream = match read(found, ctx) {
         Ok(stream) => stream,
-        Err(wrong) => {
-            refuse(visit.answer, 400, &wrong);
+        Err(message) => {
+            refuse(ctx.response, 400, &message);
             return Ok(());
         }
     };
@@ -67,79 +67,79 @@ pub async fn open(found: RouteMatch, visit: &mut Visit<'_>) -> Result<(), CallEr
     let (queue, id) = (&stream.queue, JobNumber(0).id(&stream.queue));
     let needed: [&[&[u8]]; 4] =
         [&[b"GETJOB", b"FROM", queue], &[b"AWAITJOB", &id], &[b"SHOW", &id], &[b"JSCAN", b"0", b"QUEUE", queue]];
-    if let Some(words) = needed.into_iter().find(|words| !may(visit.executor.session(), words)) {
-        let command = String::from_utf8_lossy(words[0]);
-        refuse(visit.answer, 403, &format!("the user may not run {command} on this queue"));
+    if let Some(args) = needed.into_iter().find(|args| !may(ctx.executor.session(), args)) {
+        let command = String::from_utf8_lossy(args[0]);
+        refuse(ctx.response, 403, &format!("the user may not run {command} on this queue"));
         return Ok(());
     }
-    visit.arguments.begin(b"QLEN").add(&stream.queue);
-    visit.execute().await?;
-    let answer = visit.answer.header("content-type", "text/event-stream").header("cache-control", "no-store");
-    if visit.request.method != Method::Head {
-        answer.stream(Events::Jobs(Arc::new(stream)));
+    ctx.arguments.begin(b"QLEN").add(&stream.queue);
+    ctx.execute().await?;
+    let response = ctx.response.header("content-type", "text/event-stream").header("cache-control", "no-store");
+    if ctx.request.method != Method::Head {
+        response.stream(Events::Jobs(Arc::new(stream)));
     }
     Ok(())
 }
 
-fn read(found: RouteMatch, visit: &mut Visit<'_>) -> Result<JobStream, Wrong> {
-    visit.arguments.begin(b"");
-    put_path(found, visit, 0)?;
-    let queue = visit.arguments.args().at(1).to_vec();
-    let prefetch = integer(visit, "prefetch")?.as_deref().and_then(parse_i64).unwrap_or(1);
+fn read(found: RouteMatch, ctx: &mut RequestContext<'_>) -> Result<JobStream, BadRequest> {
+    ctx.arguments.begin(b"");
+    put_path(found, ctx, 0)?;
+    let queue = ctx.arguments.args().at(1).to_vec();
+    let prefetch = integer(ctx, "prefetch")?.as_deref().and_then(parse_i64).unwrap_or(1);
     if !(1..=PREFETCH_MAX).contains(&prefetch) {
         return Err(format!("prefetch is an integer from 1 to {PREFETCH_MAX}"));
     }
-    let lease_ms = time(visit, "lease")?;
+    let lease_ms = time(ctx, "lease")?;
     if lease_ms == Some(0) {
         return Err("lease is longer than 0".to_owned());
     }
     let lease = lease_ms.map(|ms| {
-        visit.arguments.begin(b"");
-        put_seconds(visit, "LEASE", ms);
-        visit.arguments.args().at(2).to_vec()
+        ctx.arguments.begin(b"");
+        put_seconds(ctx, "LEASE", ms);
+        ctx.arguments.args().at(2).to_vec()
     });
-    let worker = parameter(visit, "worker")?.unwrap_or_default();
+    let worker = parameter(ctx, "worker")?.unwrap_or_default();
     if NOTE_BYTES_MAX < worker.len() {
         return Err(format!("worker has at most {NOTE_BYTES_MAX} bytes"));
     }
-    let last = visit.request.header("last-event-id").map(<[u8]>::to_vec);
+    let last = ctx.request.header("last-event-id").map(<[u8]>::to_vec);
     Ok(JobStream { queue, worker, prefetch: prefetch as usize, lease, last })
 }
 
 /// Sends jobs until the connection ends. The head of the answer has been sent.
 pub async fn serve(executor: &mut Executor, socket: &mut Socket, stream: &JobStream, pace: MinRate) -> End {
-    let mut given = Given { jobs: Vec::new(), ended: JoinSet::new(), looked_at: Instant::now() };
-    match give(executor, socket, stream, &mut given, pace).await {
+    let mut leased = LeasedJobs { jobs: Vec::new(), ended: JoinSet::new(), polled_at: Instant::now() };
+    match send_jobs(executor, socket, stream, &mut leased, pace).await {
         Ok(never) => match never {},
         Err(end) => end,
     }
 }
 
 /// Jobs that the worker has.
-struct Given {
+struct LeasedJobs {
     /// Their ids, and the tasks that wait for their ends.
     jobs: Vec<(Vec<u8>, AbortHandle)>,
     /// Each task returns the id of its job.
     ended: JoinSet<Option<Vec<u8>>>,
     /// When it was looked for jobs that were returned.
-    looked_at: Instant,
+    polled_at: Instant,
 }
 
-async fn give(
+async fn send_jobs(
     executor: &mut Executor,
     socket: &mut Socket,
     stream: &JobStream,
-    given: &mut Given,
+    leased: &mut LeasedJobs,
     pace: MinRate,
 ) -> Result<Infallible, End> {
-    let mut jobs = given.resume(executor, socket, stream).await?;
+    let mut jobs = leased.resume(executor, socket, stream).await?;
     let mut sent_at = Instant::now();
     loop {
         let mut out = Vec::new();
         for job in &jobs {
-            given.watch(executor, job.get(1).and_then(Value::as_bytes).unwrap_or_default());
+            leased.watch(executor, job.get(1).and_then(Value::as_bytes).unwrap_or_default());
             out.extend_from_slice(b"id: ");
-            out.extend_from_slice(&given.list());
+            out.extend_from_slice(&leased.list());
             out.extend_from_slice(b"\ndata: ");
             put_object(&mut out, &["queue", "id", "body"], job);
             out.extend_from_slice(b"\n\n");
@@ -153,10 +153,10 @@ async fn give(
             sent_at = Instant::now();
         }
         executor.begin_turn();
-        given.forget_ended();
-        jobs = match stream.prefetch.saturating_sub(given.jobs.len()) {
+        leased.forget_ended();
+        jobs = match stream.prefetch.saturating_sub(leased.jobs.len()) {
             0 => {
-                given.wait_for_room(executor, socket, stream).await?;
+                leased.wait_for_room(executor, socket, stream).await?;
                 Vec::new()
             }
             count => take(executor, socket, stream, count).await?,
@@ -165,12 +165,12 @@ async fn give(
 }
 
 /// The number in a job's id, without zeros in front.
-fn short(id: &[u8]) -> &[u8] {
+fn job_number(id: &[u8]) -> &[u8] {
     let digits = id.split(|byte| *byte == b'-').nth(1).unwrap_or_default();
     &digits[digits.iter().take_while(|digit| **digit == b'0').count()..]
 }
 
-impl Given {
+impl LeasedJobs {
     /// Notes the jobs that a worker still has which connects again. Returns those that it may not have seen.
     async fn resume(
         &mut self,
@@ -183,7 +183,7 @@ impl Given {
         let seen: BTreeSet<&[u8]> = last.split(|byte| *byte == b',').collect();
         let id_of = |job: &[Value]| job[1].as_bytes().unwrap_or_default().to_vec();
         let (known, mut missed): (Vec<_>, Vec<_>) =
-            held(executor, socket, stream).await?.into_iter().partition(|job| seen.contains(short(&id_of(job))));
+            held(executor, socket, stream).await?.into_iter().partition(|job| seen.contains(job_number(&id_of(job))));
         for job in &known {
             self.watch(executor, &id_of(job));
         }
@@ -207,7 +207,7 @@ impl Given {
 
     /// The id of an event after which the worker has these jobs.
     fn list(&self) -> Vec<u8> {
-        let numbers: Vec<&[u8]> = self.jobs.iter().map(|(id, _)| short(id)).collect();
+        let numbers: Vec<&[u8]> = self.jobs.iter().map(|(id, _)| job_number(id)).collect();
         numbers.join(&b","[..])
     }
 
@@ -226,7 +226,7 @@ impl Given {
         socket: &mut Socket,
         stream: &JobStream,
     ) -> Result<(), End> {
-        let left = LOOK_EVERY.saturating_sub(self.looked_at.elapsed());
+        let left = POLL_INTERVAL.saturating_sub(self.polled_at.elapsed());
         if !left.is_zero() {
             let ended = async {
                 match self.ended.join_next().await {
@@ -240,20 +240,20 @@ impl Given {
             return Ok(());
         }
         for (id, task) in std::mem::take(&mut self.jobs) {
-            if has(&ask(executor, socket, &[b"SHOW", &id]).await?, stream) {
+            if has(&execute(executor, socket, &[b"SHOW", &id]).await?, stream) {
                 self.jobs.push((id, task));
             } else {
                 task.abort();
             }
         }
-        self.looked_at = Instant::now();
+        self.polled_at = Instant::now();
         Ok(())
     }
 }
 
-async fn ask(executor: &mut Executor, socket: &mut Socket, words: &[&[u8]]) -> Result<Value, End> {
+async fn execute(executor: &mut Executor, socket: &mut Socket, args: &[&[u8]]) -> Result<Value, End> {
     executor.begin();
-    match executor.execute_own(words, socket).await.or_ended()? {
+    match executor.execute_own(args, socket).await.or_ended()? {
         Ok(reply) => Ok(Value::of_reply(&executor.replies()[reply])),
         Err(error) => {
             tracing::debug!(%error, "a stream of jobs ends");
@@ -279,13 +279,13 @@ async fn take(
     count: usize,
 ) -> Result<Vec<Vec<Value>>, End> {
     let (timeout, count) = (HEARTBEAT.as_millis().to_string(), count.to_string());
-    let mut words: Vec<&[u8]> = vec![b"GETJOB", b"TIMEOUT", timeout.as_bytes(), b"COUNT", count.as_bytes()];
-    words.extend([b"WORKER", &stream.worker[..]]);
+    let mut args: Vec<&[u8]> = vec![b"GETJOB", b"TIMEOUT", timeout.as_bytes(), b"COUNT", count.as_bytes()];
+    args.extend([b"WORKER", &stream.worker[..]]);
     if let Some(lease) = &stream.lease {
-        words.extend([b"LEASE", &lease[..]]);
+        args.extend([b"LEASE", &lease[..]]);
     }
-    words.extend([b"FROM", &stream.queue[..]]);
-    let Value::Array(jobs) = ask(executor, socket, &words).await? else { return Ok(Vec::new()) };
+    args.extend([b"FROM", &stream.queue[..]]);
+    let Value::Array(jobs) = execute(executor, socket, &args).await? else { return Ok(Vec::new()) };
     Ok(jobs.into_iter().filter_map(|job| if let Value::Array(job) = job { Some(job) } else { None }).collect())
 }
 
@@ -293,9 +293,9 @@ async fn take(
 async fn held(executor: &mut Executor, socket: &mut Socket, stream: &JobStream) -> Result<Vec<Vec<Value>>, End> {
     let (mut jobs, mut cursor) = (Vec::new(), b"0".to_vec());
     loop {
-        let words =
+        let args =
             [b"JSCAN", &cursor[..], b"COUNT", b"1000", b"QUEUE", &stream.queue, b"STATE", b"active", b"REPLY", b"all"];
-        let Value::Array(parts) = ask(executor, socket, &words).await? else { break };
+        let Value::Array(parts) = execute(executor, socket, &args).await? else { break };
         let [Value::Bulk(next), Value::Array(page)] = &parts[..] else { break };
         for job in page.iter().filter(|job| has(job, stream)) {
             let Value::Map(fields) = job else { continue };
@@ -321,6 +321,6 @@ mod tests {
 
     #[test]
     fn an_event_names_jobs_by_their_numbers() {
-        assert_eq!(short(&JobNumber(1 << 16).id(b"a-b\n")), b"2000");
+        assert_eq!(job_number(&JobNumber(1 << 16).id(b"a-b\n")), b"2000");
     }
 }

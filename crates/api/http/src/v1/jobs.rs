@@ -7,11 +7,11 @@
 //!                  …&count=10        ─► 200 a list of them, which may be empty
 //! ```
 
-use super::body::Wrong;
+use super::body::BadRequest;
 use super::reply::{Bytes, put_json};
 use super::routing::RouteMatch;
 use super::run::{integer, parameter, put_path, time};
-use crate::apis::Visit;
+use crate::apis::RequestContext;
 use crate::problem::refuse;
 use base::number::parse_i64;
 use service::executor::CallError;
@@ -25,76 +25,76 @@ fn seconds(ms: u64) -> Vec<u8> {
     format!("{}.{:03}", ms / 1_000, ms % 1_000).into_bytes()
 }
 
-pub(super) fn put_seconds(visit: &mut Visit<'_>, word: &str, ms: u64) {
-    visit.arguments.add(word.as_bytes()).add(&seconds(ms));
+pub(super) fn put_seconds(ctx: &mut RequestContext<'_>, arg: &str, ms: u64) {
+    ctx.arguments.add(arg.as_bytes()).add(&seconds(ms));
 }
 
 /// POST /v1/queues/{queue}/jobs
-pub async fn add(found: RouteMatch, visit: &mut Visit<'_>) -> Result<(), CallError> {
-    if let Err(wrong) = put_add(found, visit) {
-        refuse(visit.answer, 400, &wrong);
+pub async fn add(found: RouteMatch, ctx: &mut RequestContext<'_>) -> Result<(), CallError> {
+    if let Err(message) = put_add(found, ctx) {
+        refuse(ctx.response, 400, &message);
         return Ok(());
     }
-    let reply = visit.execute().await?;
-    let id = Value::of_reply(&visit.executor.replies()[reply]);
-    let body = visit.answer.status(201).header("content-type", "application/json").body();
+    let reply = ctx.execute().await?;
+    let id = Value::of_reply(&ctx.executor.replies()[reply]);
+    let body = ctx.response.status(201).header("content-type", "application/json").body();
     put_object(body, &["id"], &[id]);
     Ok(())
 }
 
-fn put_add(found: RouteMatch, visit: &mut Visit<'_>) -> Result<(), Wrong> {
-    visit.arguments.begin(b"ADDJOB");
-    put_path(found, visit, 0)?;
-    visit.arguments.add_body().add(b"0");
-    for (name, word) in TIMES {
-        if let Some(ms) = time(visit, name)? {
-            put_seconds(visit, word, ms);
+fn put_add(found: RouteMatch, ctx: &mut RequestContext<'_>) -> Result<(), BadRequest> {
+    ctx.arguments.begin(b"ADDJOB");
+    put_path(found, ctx, 0)?;
+    ctx.arguments.add_body().add(b"0");
+    for (name, arg) in TIMES {
+        if let Some(ms) = time(ctx, name)? {
+            put_seconds(ctx, arg, ms);
         }
     }
-    for (name, word) in [("priority", "PRIORITY"), ("attempts", "ATTEMPTS")] {
-        if let Some(number) = integer(visit, name)? {
-            visit.arguments.add(word.as_bytes()).add(&number);
+    for (name, arg) in [("priority", "PRIORITY"), ("attempts", "ATTEMPTS")] {
+        if let Some(number) = integer(ctx, name)? {
+            ctx.arguments.add(arg.as_bytes()).add(&number);
         }
     }
-    if let Some(ms) = time(visit, "backoff")? {
-        put_seconds(visit, "BACKOFF", ms);
-        if let Some(ms) = time(visit, "backoff-max")? {
-            visit.arguments.add(&seconds(ms));
+    if let Some(ms) = time(ctx, "backoff")? {
+        put_seconds(ctx, "BACKOFF", ms);
+        if let Some(ms) = time(ctx, "backoff-max")? {
+            ctx.arguments.add(&seconds(ms));
         }
-    } else if parameter(visit, "backoff-max")?.is_some() {
+    } else if parameter(ctx, "backoff-max")?.is_some() {
         return Err("backoff-max needs backoff".to_owned());
     }
-    if let Some(queue) = parameter(visit, "deadto")? {
-        visit.arguments.add(b"DEADTO").add(&queue);
+    if let Some(queue) = parameter(ctx, "deadto")? {
+        ctx.arguments.add(b"DEADTO").add(&queue);
     }
-    if let Some(key) = parameter(visit, "key")? {
-        visit.arguments.add(b"KEY").add(&key);
-        if let Some(ms) = time(visit, "for")? {
-            put_seconds(visit, "FOR", ms);
+    if let Some(key) = parameter(ctx, "key")? {
+        ctx.arguments.add(b"KEY").add(&key);
+        if let Some(ms) = time(ctx, "for")? {
+            put_seconds(ctx, "FOR", ms);
         }
     }
     Ok(())
 }
 
 /// POST /v1/queues/{queue}/take
-pub async fn take(found: RouteMatch, visit: &mut Visit<'_>) -> Result<(), CallError> {
-    let is_list = match put_take(found, visit) {
+pub async fn take(found: RouteMatch, ctx: &mut RequestContext<'_>) -> Result<(), CallError> {
+    let is_list = match put_take(found, ctx) {
         Ok(is_list) => is_list,
-        Err(wrong) => {
-            refuse(visit.answer, 400, &wrong);
+        Err(message) => {
+            refuse(ctx.response, 400, &message);
             return Ok(());
         }
     };
-    let reply = visit.execute().await?;
-    let jobs = match Value::of_reply(&visit.executor.replies()[reply]) {
+    let reply = ctx.execute().await?;
+    let jobs = match Value::of_reply(&ctx.executor.replies()[reply]) {
         Value::Array(jobs) => jobs,
         _ => Vec::new(),
     };
     if jobs.is_empty() && !is_list {
-        refuse(visit.answer, 404, "no job came in time");
+        refuse(ctx.response, 404, "no job came in time");
         return Ok(());
     }
-    let body = visit.answer.header("content-type", "application/json").body();
+    let body = ctx.response.header("content-type", "application/json").body();
     if is_list {
         body.push(b'[');
     }
@@ -113,78 +113,78 @@ pub async fn take(found: RouteMatch, visit: &mut Visit<'_>) -> Result<(), CallEr
 }
 
 /// Builds the command. Returns whether a number of jobs was asked for, so that the answer is a list.
-fn put_take(found: RouteMatch, visit: &mut Visit<'_>) -> Result<bool, Wrong> {
-    let (wait_ms, count) = (time(visit, "wait")?.filter(|ms| *ms != 0), integer(visit, "count")?);
+fn put_take(found: RouteMatch, ctx: &mut RequestContext<'_>) -> Result<bool, BadRequest> {
+    let (wait_ms, count) = (time(ctx, "wait")?.filter(|ms| *ms != 0), integer(ctx, "count")?);
     if count.as_deref().and_then(parse_i64).is_some_and(|count| count < 1) {
         return Err("count is an integer from 1 on".to_owned());
     }
-    visit.arguments.begin(b"GETJOB");
+    ctx.arguments.begin(b"GETJOB");
     match wait_ms {
-        Some(ms) => _ = visit.arguments.add(b"TIMEOUT").add_number(ms),
-        None => _ = visit.arguments.add(b"NOHANG"),
+        Some(ms) => _ = ctx.arguments.add(b"TIMEOUT").add_number(ms),
+        None => _ = ctx.arguments.add(b"NOHANG"),
     }
     if let Some(count) = &count {
-        visit.arguments.add(b"COUNT").add(count);
+        ctx.arguments.add(b"COUNT").add(count);
     }
-    if let Some(worker) = parameter(visit, "worker")? {
-        visit.arguments.add(b"WORKER").add(&worker);
+    if let Some(worker) = parameter(ctx, "worker")? {
+        ctx.arguments.add(b"WORKER").add(&worker);
     }
-    if let Some(ms) = time(visit, "lease")? {
-        put_seconds(visit, "LEASE", ms);
+    if let Some(ms) = time(ctx, "lease")? {
+        put_seconds(ctx, "LEASE", ms);
     }
-    visit.arguments.add(b"FROM");
-    put_path(found, visit, 0)?;
+    ctx.arguments.add(b"FROM");
+    put_path(found, ctx, 0)?;
     Ok(count.is_some())
 }
 
 /// POST /v1/jobs/{id}/nack
-pub async fn fail(found: RouteMatch, visit: &mut Visit<'_>) -> Result<(), CallError> {
-    if let Err(wrong) = put_fail(found, visit) {
-        refuse(visit.answer, 400, &wrong);
+pub async fn fail(found: RouteMatch, ctx: &mut RequestContext<'_>) -> Result<(), CallError> {
+    if let Err(message) = put_fail(found, ctx) {
+        refuse(ctx.response, 400, &message);
         return Ok(());
     }
-    let reply = visit.execute().await?;
-    if visit.executor.replies()[reply.clone()] == *b":1\r\n" {
-        visit.answer.status(204);
+    let reply = ctx.execute().await?;
+    if ctx.executor.replies()[reply.clone()] == *b":1\r\n" {
+        ctx.response.status(204);
     } else {
-        refuse(visit.answer, 404, "no worker has such a job");
+        refuse(ctx.response, 404, "no worker has such a job");
     }
     Ok(())
 }
 
-fn put_fail(found: RouteMatch, visit: &mut Visit<'_>) -> Result<(), Wrong> {
-    visit.arguments.begin(b"NACK");
-    put_path(found, visit, 0)?;
-    if let Some(ms) = time(visit, "delay")? {
-        put_seconds(visit, "DELAY", ms);
+fn put_fail(found: RouteMatch, ctx: &mut RequestContext<'_>) -> Result<(), BadRequest> {
+    ctx.arguments.begin(b"NACK");
+    put_path(found, ctx, 0)?;
+    if let Some(ms) = time(ctx, "delay")? {
+        put_seconds(ctx, "DELAY", ms);
     }
-    visit.arguments.add(b"ERROR").add_body();
+    ctx.arguments.add(b"ERROR").add_body();
     Ok(())
 }
 
 /// GET /v1/jobs/{id}/result
-pub async fn result(found: RouteMatch, visit: &mut Visit<'_>) -> Result<(), CallError> {
+pub async fn result(found: RouteMatch, ctx: &mut RequestContext<'_>) -> Result<(), CallError> {
     // For the command, a time of 0 would mean "for ever".
-    let wait_ms = match time(visit, "wait") {
+    let wait_ms = match time(ctx, "wait") {
         Ok(wait_ms) => wait_ms.unwrap_or(0).max(1),
-        Err(wrong) => {
-            refuse(visit.answer, 400, &wrong);
+        Err(message) => {
+            refuse(ctx.response, 400, &message);
             return Ok(());
         }
     };
-    visit.arguments.begin(b"AWAITJOB");
-    if let Err(wrong) = put_path(found, visit, 0) {
-        refuse(visit.answer, 400, &wrong);
+    ctx.arguments.begin(b"AWAITJOB");
+    if let Err(message) = put_path(found, ctx, 0) {
+        refuse(ctx.response, 400, &message);
         return Ok(());
     }
-    visit.arguments.add(b"TIMEOUT").add_number(wait_ms);
-    let reply = visit.execute().await?;
-    match Value::of_reply(&visit.executor.replies()[reply]) {
+    ctx.arguments.add(b"TIMEOUT").add_number(wait_ms);
+    let reply = ctx.execute().await?;
+    match Value::of_reply(&ctx.executor.replies()[reply]) {
         Value::Array(parts) => {
-            let body = visit.answer.header("content-type", "application/json").body();
+            let body = ctx.response.header("content-type", "application/json").body();
             put_object(body, &["outcome", "result"], &parts);
         }
-        _ => _ = refuse(visit.answer, 404, "the job has no result, or not yet"),
+        _ => _ = refuse(ctx.response, 404, "the job has no result, or not yet"),
     }
     Ok(())
 }

@@ -11,12 +11,12 @@
 //! The two forms are different bytes, so they have different ETags (RFC 9110 §8.8.1). In `If-Match` of a write, both
 //! mean the same version.
 
-use super::body::Wrong;
+use super::body::BadRequest;
 use super::conditions::{self, MALFORMED};
 use super::reply::{Bytes, bulk_at, number_at, put_json};
 use super::routing::RouteMatch;
 use super::run::{put_path, time, wants_json};
-use crate::apis::Visit;
+use crate::apis::RequestContext;
 use crate::media_type;
 use crate::problem::refuse;
 use crate::request::Method;
@@ -65,9 +65,9 @@ fn tag(value: &[u8]) -> Tag {
 }
 
 /// Begins a command whose first argument is the key. Returns false if the key has an invalid escape.
-fn begin(found: RouteMatch, visit: &mut Visit<'_>, name: &[u8]) -> bool {
-    visit.arguments.begin(name);
-    put_path(found, visit, 0).map_err(|wrong| _ = refuse(visit.answer, 400, &wrong)).is_ok()
+fn begin(found: RouteMatch, ctx: &mut RequestContext<'_>, name: &[u8]) -> bool {
+    ctx.arguments.begin(name);
+    put_path(found, ctx, 0).map_err(|message| _ = refuse(ctx.response, 400, &message)).is_ok()
 }
 
 /// `None` if the command is renamed or disabled.
@@ -75,38 +75,38 @@ static GETVER: LazyLock<Option<Resolved>> =
     LazyLock::new(|| (!table().is_renamed(b"GETVER")).then(|| Resolved::of(table(), "GETVER")));
 
 /// GET and HEAD.
-pub async fn get(found: RouteMatch, visit: &mut Visit<'_>) -> Result<(), CallError> {
-    if !begin(found, visit, b"GETVER") {
+pub async fn get(found: RouteMatch, ctx: &mut RequestContext<'_>) -> Result<(), CallError> {
+    if !begin(found, ctx, b"GETVER") {
         return Ok(());
     }
     let Some(getver) = *GETVER else {
         return Err(ErrorReply::new(renamed_refusal(b"GETVER").reply()).into());
     };
-    visit.arguments.add(b"MEDIATYPE");
-    visit.executor.share_large_replies(true);
-    let reply = pin!(visit.executor.execute_resolved(visit.arguments.args(), getver, visit.socket)).await?;
-    let apart = visit.executor.take_shared_reply();
-    match versioned(visit.executor.replies(), reply, apart) {
-        Some(found) => answer(visit, found),
-        None => _ = refuse(visit.answer, 404, "there is no such key"),
+    ctx.arguments.add(b"MEDIATYPE");
+    ctx.executor.share_large_replies(true);
+    let reply = pin!(ctx.executor.execute_resolved(ctx.arguments.args(), getver, ctx.socket)).await?;
+    let apart = ctx.executor.take_shared_reply();
+    match versioned(ctx.executor.replies(), reply, apart) {
+        Some(found) => respond(ctx, found),
+        None => _ = refuse(ctx.response, 404, "there is no such key"),
     }
     Ok(())
 }
 
 /// Where a value is.
 #[derive(Debug, PartialEq)]
-enum ValuePlace {
+enum ValueLocation {
     /// In the replies.
     Replies(Range<usize>),
     /// In memory that its key holds, because it is large.
     Apart(SharedBytes),
 }
 
-impl ValuePlace {
+impl ValueLocation {
     fn bytes(&self) -> usize {
         match self {
-            ValuePlace::Replies(place) => place.len(),
-            ValuePlace::Apart(value) => value.len(),
+            ValueLocation::Replies(place) => place.len(),
+            ValueLocation::Apart(value) => value.len(),
         }
     }
 }
@@ -114,7 +114,7 @@ impl ValuePlace {
 /// The parts of GETVER's reply.
 #[derive(Debug, PartialEq)]
 struct Versioned {
-    value: ValuePlace,
+    value: ValueLocation,
     version: u64,
     /// Where its media type is, if it has one.
     media_type: Option<Range<usize>>,
@@ -126,61 +126,60 @@ fn versioned(replies: &[u8], reply: Range<usize>, apart: Option<SharedBytes>) ->
     let rest = replies[reply.clone()].strip_prefix(b"*3\r\n")?;
     let first = reply.end - rest.len();
     let (value, end) = if let Some(value) = apart {
-        (ValuePlace::Apart(value), first + memchr::memmem::find(rest, b"\r\n")? + 2)
+        (ValueLocation::Apart(value), first + memchr::memmem::find(rest, b"\r\n")? + 2)
     } else {
         let value = bulk_at(replies, first)?;
-        (ValuePlace::Replies(value.clone()), value.end)
+        (ValueLocation::Replies(value.clone()), value.end)
     };
     let (version, next) = number_at(replies, end + 2, b':')?;
     let media_type = bulk_at(replies, next);
     Some(Versioned { value, version, media_type })
 }
 
-fn answer(visit: &mut Visit<'_>, found: Versioned) {
+fn respond(ctx: &mut RequestContext<'_>, found: Versioned) {
     let Versioned { value, version, media_type } = found;
-    let replies = visit.executor.replies();
+    let replies = ctx.executor.replies();
     let media_type = media_type.map(|place| &replies[place]);
     // A value that is JSON already is not wrapped in a string.
-    let is_told_in_json = !media_type::is_json(media_type) && wants_json(visit);
-    let etag = || format!("\"{version}{}\"", if is_told_in_json { JSON_SUFFIX } else { "" });
-    if conditions::are_given(visit.request) && !conditions::hold(visit.request, visit.answer, &etag(), media_type::VARY)
-    {
+    let wraps_in_json = !media_type::is_json(media_type) && wants_json(ctx);
+    let etag = || format!("\"{version}{}\"", if wraps_in_json { JSON_SUFFIX } else { "" });
+    if conditions::are_given(ctx.request) && !conditions::hold(ctx.request, ctx.response, &etag(), media_type::VARY) {
         return;
     }
-    if is_told_in_json {
+    if wraps_in_json {
         let value = Value::Bulk(match value {
-            ValuePlace::Replies(place) => replies[place].to_vec(),
-            ValuePlace::Apart(value) => value.to_vec(),
+            ValueLocation::Replies(place) => replies[place].to_vec(),
+            ValueLocation::Apart(value) => value.to_vec(),
         });
-        visit.answer.header("etag", etag()).lines(media_type::VARY).header("content-type", "application/json");
-        put_json(visit.answer.body(), &value, Bytes::Marked);
+        ctx.response.header("etag", etag()).lines(media_type::VARY).header("content-type", "application/json");
+        put_json(ctx.response.body(), &value, Bytes::Marked);
         return;
     }
-    let is_current = visit.request.header("if-range").is_none_or(|known| known == etag().as_bytes());
+    let is_current = ctx.request.header("if-range").is_none_or(|known| known == etag().as_bytes());
     // Ranges are only defined for GET (RFC 9110 §14.2).
-    let has_ranges = visit.request.method == Method::Get && is_current;
-    let range = visit.request.header("range").filter(|_| has_ranges).and_then(range_of);
+    let has_ranges = ctx.request.method == Method::Get && is_current;
+    let range = ctx.request.header("range").filter(|_| has_ranges).and_then(range_of);
     let bytes = value.bytes();
     let part = match range.map(|range| range.within(bytes)) {
         None => {
-            visit.answer.etag(version);
+            ctx.response.etag(version);
             0..bytes
         }
         Some(Some(part)) => {
-            let said = format!("bytes {}-{}/{bytes}", part.start, part.end - 1);
-            visit.answer.status(206).etag(version).header("content-range", said);
+            let content_range = format!("bytes {}-{}/{bytes}", part.start, part.end - 1);
+            ctx.response.status(206).etag(version).header("content-range", content_range);
             part
         }
         Some(None) => {
             let detail = format!("the value has {bytes} bytes");
-            refuse(visit.answer, 416, &detail).header("content-range", format!("bytes */{bytes}"));
+            refuse(ctx.response, 416, &detail).header("content-range", format!("bytes */{bytes}"));
             return;
         }
     };
-    media_type::put(visit.answer, media_type);
+    media_type::put(ctx.response, media_type);
     match value {
-        ValuePlace::Replies(place) => visit.answer.body_is_reply(place.start + part.start..place.start + part.end),
-        ValuePlace::Apart(value) => visit.answer.body_is_shared(value, part),
+        ValueLocation::Replies(place) => ctx.response.body_is_reply(place.start + part.start..place.start + part.end),
+        ValueLocation::Apart(value) => ctx.response.body_is_shared(value, part),
     };
 }
 
@@ -225,56 +224,56 @@ pub(super) fn range_of(header: &[u8]) -> Option<ByteRange> {
 }
 
 /// PUT.
-pub async fn put(found: RouteMatch, visit: &mut Visit<'_>) -> Result<(), CallError> {
-    if !begin(found, visit, b"SET") {
+pub async fn put(found: RouteMatch, ctx: &mut RequestContext<'_>) -> Result<(), CallError> {
+    if !begin(found, ctx, b"SET") {
         return Ok(());
     }
-    visit.arguments.add_body();
-    match put_options(visit) {
+    ctx.arguments.add_body();
+    match put_options(ctx) {
         Ok(true) => {}
         Ok(false) => {
-            refuse(visit.answer, 412, UNMET);
+            refuse(ctx.response, 412, PRECONDITION_FAILED);
             return Ok(());
         }
-        Err(wrong) => {
-            refuse(visit.answer, 400, &wrong);
+        Err(message) => {
+            refuse(ctx.response, 400, &message);
             return Ok(());
         }
     }
-    let given_away = visit.arguments.give_away();
-    visit.executor.lend(given_away.as_ref());
-    let reply = pin!(visit.executor.execute(visit.arguments.args_in(given_away.as_ref()), visit.socket)).await;
-    visit.executor.lend(None);
+    let shared_body = ctx.arguments.share_body();
+    ctx.executor.lend(shared_body.as_ref());
+    let reply = pin!(ctx.executor.execute(ctx.arguments.args_in(shared_body.as_ref()), ctx.socket)).await;
+    ctx.executor.lend(None);
     let reply = reply?;
-    if visit.executor.replies()[reply.clone()] == *b"+OK\r\n" {
-        let version = visit.executor.session().written_version.0;
-        visit.answer.status(204).etag(version);
+    if ctx.executor.replies()[reply.clone()] == *b"+OK\r\n" {
+        let version = ctx.executor.session().written_version.0;
+        ctx.response.status(204).etag(version);
     } else {
-        refuse(visit.answer, 412, UNMET);
+        refuse(ctx.response, 412, PRECONDITION_FAILED);
     }
     Ok(())
 }
 
-const UNMET: &str = "the key is not at that version";
+const PRECONDITION_FAILED: &str = "the key is not at that version";
 
 /// Adds media type, condition and time to live. Returns false if the condition can never hold.
-fn put_options(visit: &mut Visit<'_>) -> Result<bool, Wrong> {
-    if let Some(media_type) = media_type::said(visit.request) {
-        visit.arguments.add(b"MEDIATYPE").add(media_type);
+fn put_options(ctx: &mut RequestContext<'_>) -> Result<bool, BadRequest> {
+    if let Some(media_type) = media_type::of_request(ctx.request) {
+        ctx.arguments.add(b"MEDIATYPE").add(media_type);
     }
-    match time(visit, "ttl")? {
+    match time(ctx, "ttl")? {
         None => {}
         Some(0) => return Err("ttl is a time to come".to_owned()),
-        Some(ms) => _ = visit.arguments.add(b"PX").add_number(ms),
+        Some(ms) => _ = ctx.arguments.add(b"PX").add_number(ms),
     }
-    let header = |name| visit.request.header(name).map(tag);
+    let header = |name| ctx.request.header(name).map(tag);
     match (header("if-match"), header("if-none-match")) {
         (None, None) => {}
-        (Some(Tag::Any), None) => _ = visit.arguments.add(b"XX"),
-        (Some(Tag::Version(version)), None) => _ = visit.arguments.add(b"IFVER").add_number(version),
+        (Some(Tag::Any), None) => _ = ctx.arguments.add(b"XX"),
+        (Some(Tag::Version(version)), None) => _ = ctx.arguments.add(b"IFVER").add_number(version),
         (Some(Tag::Other), None) => return Ok(false),
         (Some(Tag::Malformed), _) => return Err(MALFORMED.to_owned()),
-        (None, Some(Tag::Any)) => _ = visit.arguments.add(b"NX"),
+        (None, Some(Tag::Any)) => _ = ctx.arguments.add(b"NX"),
         // No key can both exist and not exist.
         (Some(_), Some(Tag::Any)) => return Ok(false),
         (_, Some(_)) => return Err("If-None-Match of a PUT is *".to_owned()),
@@ -283,31 +282,31 @@ fn put_options(visit: &mut Visit<'_>) -> Result<bool, Wrong> {
 }
 
 /// DELETE.
-pub async fn delete(found: RouteMatch, visit: &mut Visit<'_>) -> Result<(), CallError> {
-    let condition = visit.request.header("if-match").map(tag);
+pub async fn delete(found: RouteMatch, ctx: &mut RequestContext<'_>) -> Result<(), CallError> {
+    let condition = ctx.request.header("if-match").map(tag);
     let name: &[u8] = if matches!(condition, Some(Tag::Version(_))) { b"DELIFVER" } else { b"DEL" };
-    if !begin(found, visit, name) {
+    if !begin(found, ctx, name) {
         return Ok(());
     }
     match condition {
-        Some(Tag::Version(version)) => _ = visit.arguments.add_number(version),
+        Some(Tag::Version(version)) => _ = ctx.arguments.add_number(version),
         Some(Tag::Other) => {
-            refuse(visit.answer, 412, UNMET);
+            refuse(ctx.response, 412, PRECONDITION_FAILED);
             return Ok(());
         }
         Some(Tag::Malformed) => {
-            refuse(visit.answer, 400, MALFORMED);
+            refuse(ctx.response, 400, MALFORMED);
             return Ok(());
         }
         Some(Tag::Any) | None => {}
     }
-    let reply = pin!(visit.execute()).await?;
-    if visit.executor.replies()[reply.clone()] == *b":1\r\n" {
-        visit.answer.status(204);
+    let reply = pin!(ctx.execute()).await?;
+    if ctx.executor.replies()[reply.clone()] == *b":1\r\n" {
+        ctx.response.status(204);
     } else {
         match condition {
-            None => refuse(visit.answer, 404, "there is no such key"),
-            Some(_) => refuse(visit.answer, 412, UNMET),
+            None => refuse(ctx.response, 404, "there is no such key"),
+            Some(_) => refuse(ctx.response, 412, PRECONDITION_FAILED),
         };
     }
     Ok(())
@@ -365,7 +364,7 @@ mod tests {
         let found = versioned(replies, 5..replies.len(), None).expect("it is GETVER's");
         let place = 13..16;
         assert_eq!(&replies[place.clone()], b"a:b");
-        assert_eq!(found, Versioned { value: ValuePlace::Replies(place), version: 17, media_type: None });
+        assert_eq!(found, Versioned { value: ValueLocation::Replies(place), version: 17, media_type: None });
         let replies = b"*3\r\n$0\r\n\r\n:1\r\n$10\r\ntext/plain\r\n";
         let found = versioned(replies, 0..replies.len(), None).expect("it is GETVER's");
         assert_eq!(found.media_type.map(|place| &replies[place]), Some(&b"text/plain"[..]));
@@ -378,7 +377,7 @@ mod tests {
         let large = SharedBytes::from(b"large".to_vec());
         let replies = b"*3\r\n$5\r\n\r\n:17\r\n$10\r\ntext/plain\r\n";
         let found = versioned(replies, 0..replies.len(), Some(large.clone())).expect("it is GETVER's");
-        assert_eq!((found.value, found.version), (ValuePlace::Apart(large), 17));
+        assert_eq!((found.value, found.version), (ValueLocation::Apart(large), 17));
         assert_eq!(found.media_type.map(|place| &replies[place]), Some(&b"text/plain"[..]));
     }
 }

@@ -16,8 +16,10 @@
 
 use super::conditions;
 use super::page;
-use super::routes::{Action, EVERYWHERE, Parameter, Place, ROUTES, Route, STATUSES_EVERYWHERE, Shape, Word};
-use crate::apis::Visit;
+use super::routes::{
+    Action, ArgSource, COMMON_PARAMETERS, COMMON_STATUSES, Location, Parameter, ROUTES, ReplyFormat, Route,
+};
+use crate::apis::RequestContext;
 use crate::request::Method;
 use base::checksum::crc32c;
 use commands::Spec;
@@ -36,23 +38,23 @@ struct StaticPage {
 }
 
 impl StaticPage {
-    fn answer(&self, visit: &mut Visit<'_>) {
-        let body = self.body.replace(EXAMPLE_ORIGIN, &origin_asked(visit));
+    fn handle(&self, ctx: &mut RequestContext<'_>) {
+        let body = self.body.replace(EXAMPLE_ORIGIN, &request_origin(ctx));
         let etag = format!("\"{:08x}-{}\"", crc32c(body.as_bytes()), body.len());
         const NO_CACHE: &str = "cache-control: no-cache\r\n";
-        if !conditions::hold(visit.request, visit.answer, &etag, NO_CACHE) {
+        if !conditions::hold(ctx.request, ctx.response, &etag, NO_CACHE) {
             return;
         }
-        visit.answer.header("content-type", self.content_type).header("etag", &etag).sandbox(Sandbox::Off);
-        *visit.answer.lines(NO_CACHE).body() = body.into_bytes();
+        ctx.response.header("content-type", self.content_type).header("etag", &etag).sandbox(Sandbox::Off);
+        *ctx.response.lines(NO_CACHE).body() = body.into_bytes();
     }
 }
 
 /// Scheme, name and port that the client used; the configured port if the request does not say.
-fn origin_asked(visit: &Visit<'_>) -> String {
-    let scheme = if visit.port.is_tls() { "https" } else { "http" };
-    let port = || visit.executor.server().settings.number(visit.port.setting());
-    let host = visit.request.header_text("host").filter(|host| is_host(host));
+fn request_origin(ctx: &RequestContext<'_>) -> String {
+    let scheme = if ctx.port.is_tls() { "https" } else { "http" };
+    let port = || ctx.executor.server().settings.number(ctx.port.setting());
+    let host = ctx.request.header_text("host").filter(|host| is_host(host));
     host.map_or_else(|| format!("{scheme}://localhost:{}", port()), |host| format!("{scheme}://{host}"))
 }
 
@@ -64,17 +66,17 @@ fn is_host(host: &str) -> bool {
 }
 
 /// GET /v1/openapi.json
-pub fn document(visit: &mut Visit<'_>) {
+pub fn document(ctx: &mut RequestContext<'_>) {
     static DOCUMENT: LazyLock<StaticPage> =
         LazyLock::new(|| StaticPage { content_type: "application/json", body: describe().to_string() });
-    DOCUMENT.answer(visit);
+    DOCUMENT.handle(ctx);
 }
 
 /// GET /v1/docs
-pub fn reference(visit: &mut Visit<'_>) {
+pub fn reference(ctx: &mut RequestContext<'_>) {
     static REFERENCE: LazyLock<StaticPage> =
         LazyLock::new(|| StaticPage { content_type: "text/html; charset=utf-8", body: page::write(&describe()) });
-    REFERENCE.answer(visit);
+    REFERENCE.handle(ctx);
 }
 
 /// The whole document.
@@ -149,8 +151,8 @@ pub fn method_name(route: &Route) -> &'static str {
 }
 
 fn operation_id(route: &Route) -> String {
-    let words = route.path.split(['/', '{', '}', '-', '.']).filter(|word| !word.is_empty());
-    words.fold(method_name(route).to_owned(), |id, word| format!("{id}_{word}"))
+    let parts = route.path.split(['/', '{', '}', '-', '.']).filter(|part| !part.is_empty());
+    parts.fold(method_name(route).to_owned(), |id, part| format!("{id}_{part}"))
 }
 
 fn operation(route: &Route) -> Json {
@@ -190,23 +192,23 @@ fn head_operation(route: &Route) -> Json {
 }
 
 fn parameters(route: &Route) -> impl Iterator<Item = &Parameter> {
-    route.parameters.iter().chain(EVERYWHERE)
+    route.parameters.iter().chain(COMMON_PARAMETERS)
 }
 
 fn describe_parameter(route: &Route, parameter: &Parameter) -> Json {
     let place = match parameter.place {
-        Place::Path => "path",
-        Place::Query => "query",
-        Place::Header => "header",
+        Location::Path => "path",
+        Location::Query => "query",
+        Location::Header => "header",
     };
     let mut described = json!({
         "name": parameter.name,
         "in": place,
-        "required": parameter.place == Place::Path,
+        "required": parameter.place == Location::Path,
         "description": parameter.summary,
         "schema": parameter_schema(parameter, route.method),
     });
-    if parameter.place == Place::Path {
+    if parameter.place == Location::Path {
         described["example"] = json!(example_of(route, parameter.name));
     }
     described
@@ -235,7 +237,7 @@ fn parameter_schema(parameter: &Parameter, method: Method) -> Json {
         }
         ("channel" | "pattern", "array") => json!({ "type": "array", "items": { "type": "string" } }),
         (_, "integer") => json!({ "type": "integer", "minimum": i64::MIN, "maximum": i64::MAX }),
-        (_, kind) if parameter.place == Place::Path => json!({ "type": kind, "minLength": 1 }),
+        (_, kind) if parameter.place == Location::Path => json!({ "type": kind, "minLength": 1 }),
         (_, kind) => json!({ "type": kind }),
     }
 }
@@ -246,16 +248,16 @@ fn responses(route: &Route) -> Json {
     for (status, meaning) in route.statuses {
         responses.insert(status.to_string(), response(route, *status, meaning));
     }
-    for (status, meaning) in STATUSES_EVERYWHERE {
-        if may_come_to(route, *status) && !responses.contains_key(&status.to_string()) {
+    for (status, meaning) in COMMON_STATUSES {
+        if can_return(route, *status) && !responses.contains_key(&status.to_string()) {
             responses.insert(status.to_string(), response(route, *status, meaning));
         }
     }
     Json::Object(responses)
 }
 
-/// Whether a route can return one of [`STATUSES_EVERYWHERE`].
-fn may_come_to(route: &Route, status: u16) -> bool {
+/// Whether a route can return one of [`COMMON_STATUSES`].
+fn can_return(route: &Route, status: u16) -> bool {
     let runs_command = !matches!(route.action, Action::Document | Action::Reference | Action::Allowed);
     let runs_any = matches!(
         route.action,
@@ -315,14 +317,14 @@ fn response_headers(route: &Route, status: u16) -> impl Iterator<Item = &'static
         ("Larder-Durability", is_done && writes),
         ("WWW-Authenticate", status == 401),
     ];
-    named.into_iter().filter(|(_, is_there)| *is_there).map(|(name, _)| name)
+    named.into_iter().filter(|(_, exists)| *exists).map(|(name, _)| name)
 }
 
 /// Bodies of successful answers.
 fn content(route: &Route) -> Json {
     let value = json!({ "$ref": "#/components/schemas/Value" });
     let is_bytes =
-        matches!(route.action, Action::KvGet | Action::BlobGet | Action::ListPop | Action::Run(_, Shape::Bytes));
+        matches!(route.action, Action::KvGet | Action::BlobGet | Action::ListPop | Action::Run(_, ReplyFormat::Bytes));
     if is_bytes {
         let mut content = json!({
             "application/octet-stream": { "schema": { "type": "string", "format": "binary" } },
@@ -376,7 +378,7 @@ fn problem(route: &Route) -> Json {
 
 /// The schema of a request's body, and an example.
 fn body_of(route: &Route) -> (Json, Json) {
-    let word = json!({ "$ref": "#/components/schemas/Word" });
+    let argument = json!({ "$ref": "#/components/schemas/Word" });
     let command = json!({ "$ref": "#/components/schemas/Command" });
     let commands = json!({ "type": "array", "items": command });
     match route.action {
@@ -392,9 +394,9 @@ fn body_of(route: &Route) -> (Json, Json) {
             }),
             json!({ "commands": [["INCR", "visits"], ["GET", "visits"]], "atomic": true }),
         ),
-        Action::ListPush => elements(&word),
+        Action::ListPush => elements(&argument),
         Action::Run(..) if route.body == Some("text/plain") => (json!({ "type": "number" }), json!(2.5)),
-        Action::Run(words, _) => words.iter().find_map(|part| body_of_word(*part, &word)).unwrap_or_else(bytes),
+        Action::Run(args, _) => args.iter().find_map(|part| body_of_arg(*part, &argument)).unwrap_or_else(bytes),
         _ => bytes(),
     }
 }
@@ -404,23 +406,23 @@ fn bytes() -> (Json, Json) {
     (json!({ "type": "string", "format": "binary" }), json!("hello"))
 }
 
-fn elements(word: &Json) -> (Json, Json) {
-    (json!({ "type": "array", "minItems": 1, "items": word }), json!(["apples", "pears"]))
+fn elements(argument: &Json) -> (Json, Json) {
+    (json!({ "type": "array", "minItems": 1, "items": argument }), json!(["apples", "pears"]))
 }
 
-fn body_of_word(part: Word, word: &Json) -> Option<(Json, Json)> {
+fn body_of_arg(part: ArgSource, argument: &Json) -> Option<(Json, Json)> {
     match part {
-        Word::Elements => Some(elements(word)),
-        Word::Pairs => Some((
-            json!({ "type": "object", "minProperties": 1, "additionalProperties": word }),
+        ArgSource::Elements => Some(elements(argument)),
+        ArgSource::Pairs => Some((
+            json!({ "type": "object", "minProperties": 1, "additionalProperties": argument }),
             json!({ "name": "Ada", "born": 1815 }),
         )),
-        Word::PairsReversed => Some((
+        ArgSource::PairsReversed => Some((
             json!({ "type": "object", "minProperties": 1, "additionalProperties": { "type": "number" } }),
             json!({ "ada": 3, "grace": 2.5 }),
         )),
-        Word::Body => Some(bytes()),
-        Word::Is(_) | Word::Path(_) | Word::Query(..) => None,
+        ArgSource::Body => Some(bytes()),
+        ArgSource::Is(_) | ArgSource::Path(_) | ArgSource::Query(..) => None,
     }
 }
 
@@ -539,7 +541,7 @@ fn example_of(route: &Route, name: &str) -> Json {
 
 fn example_path(route: &Route) -> String {
     let mut path = route.path.to_owned();
-    for parameter in route.parameters.iter().filter(|parameter| parameter.place == Place::Path) {
+    for parameter in route.parameters.iter().filter(|parameter| parameter.place == Location::Path) {
         let example = example_of(route, parameter.name);
         let text = example.as_str().map_or_else(|| example.to_string(), str::to_owned);
         path = path.replace(&format!("{{{}}}", parameter.name), &text);

@@ -14,11 +14,11 @@ use std::sync::LazyLock;
 const STYLE: &str = include_str!("page.css");
 /// The server's responses to the examples. `tests/http/test_openapi.py` checks them, and rewrites them if
 /// `LARDER_UPDATE_ANSWERS` is set.
-const ANSWERS: &str = include_str!("answers.json");
+const EXAMPLE_RESPONSES: &str = include_str!("answers.json");
 
 /// The answers by the names of their operations.
-fn answers() -> &'static Json {
-    static PARSED: LazyLock<Json> = LazyLock::new(|| serde_json::from_str(ANSWERS).unwrap_or_default());
+fn example_responses() -> &'static Json {
+    static PARSED: LazyLock<Json> = LazyLock::new(|| serde_json::from_str(EXAMPLE_RESPONSES).unwrap_or_default());
     &PARSED
 }
 
@@ -120,8 +120,8 @@ fn put_operation(page: &mut String, method: &str, path: &str, operation: &Json, 
     let _ = writeln!(page, "<code>{}</code></a></h3>", escaped(path).replace('/', "/<wbr>"));
     let _ = writeln!(page, "<p>{}</p>", prose(&operation["summary"]));
     let _ = writeln!(page, "<pre><code>{}</code></pre>", text(&operation["x-codeSamples"][0]["source"]));
-    if let Some(answer) = answers().get(operation["operationId"].as_str().unwrap_or_default()) {
-        let _ = writeln!(page, "<pre class=\"answer\"><code>{}</code></pre>", text(answer));
+    if let Some(example) = example_responses().get(operation["operationId"].as_str().unwrap_or_default()) {
+        let _ = writeln!(page, "<pre class=\"answer\"><code>{}</code></pre>", text(example));
     }
     put(page, "<details><summary>Parameters, body and answers</summary>\n");
     put_parameters(page, &operation["parameters"]);
@@ -160,8 +160,8 @@ fn put_responses(page: &mut String, responses: &Json) {
     for (status, response) in responses.as_object().into_iter().flatten() {
         let types = response["content"].as_object().into_iter().flatten().map(|(name, _)| escaped(name));
         let headers = response["headers"].as_object().into_iter().flatten().map(|(name, _)| escaped(name));
-        let said: Vec<String> = types.chain(headers).collect();
-        let _ = write!(page, "<dt><code>{status}</code> <i>{}</i></dt>", said.join(", "));
+        let labels: Vec<String> = types.chain(headers).collect();
+        let _ = write!(page, "<dt><code>{status}</code> <i>{}</i></dt>", labels.join(", "));
         let _ = writeln!(page, "<dd>{}</dd>", prose(&response["description"]));
     }
     put(page, "</dl>\n");
@@ -211,7 +211,10 @@ mod tests {
         assert!(page.contains("<dt><code>ZADD "));
         assert!(page.find("<h3 id=\"group-sorted-set\">") < page.find("<dt><code>ZADD "));
         assert!(page.contains("curl -u default:PASSWORD"));
-        assert!(answers().as_object().is_some_and(|answers| answers.len() > 30), "each example shows its answer");
+        assert!(
+            example_responses().as_object().is_some_and(|example_responses| example_responses.len() > 30),
+            "each example shows its answer"
+        );
         for foreign in ["<script", "src=", "@import", "url(", "href=\"http"] {
             assert!(!page.contains(foreign), "{foreign}");
         }

@@ -56,14 +56,14 @@ pub enum Bytes {
 /// As [`put_json`], for an encoded reply. While a large array, set or map is converted, other tasks can run.
 pub async fn put_reply_json(out: &mut Vec<u8>, reply: &[u8], bytes: Bytes) {
     let start = out.len();
-    if reply.len() < LARGE_BYTES_MIN || put_in_turns(out, reply, bytes).await.is_none() {
+    if reply.len() < LARGE_BYTES_MIN || put_in_slices(out, reply, bytes).await.is_none() {
         out.truncate(start);
         put_json(out, &Value::of_reply(reply), bytes);
     }
 }
 
 /// Returns `None` if the reply is not a collection, or is a map that cannot become an object.
-async fn put_in_turns(out: &mut Vec<u8>, reply: &[u8], bytes: Bytes) -> Option<()> {
+async fn put_in_slices(out: &mut Vec<u8>, reply: &[u8], bytes: Bytes) -> Option<()> {
     let line = memchr::memchr(b'\r', reply)?;
     let count = base::number::parse_u64(&reply[1..line])?;
     let is_map = match reply[0] {
@@ -222,7 +222,7 @@ mod tests {
                 format!("%{count}\r\n{}", pairs.concat()),
             ] {
                 let mut out = b"before".to_vec();
-                put_in_turns(&mut out, reply.as_bytes(), Bytes::Marked).await.expect("a collection");
+                put_in_slices(&mut out, reply.as_bytes(), Bytes::Marked).await.expect("a collection");
                 assert_eq!(out, [b"before", json(reply.as_bytes(), Bytes::Marked).as_bytes()].concat());
             }
         }

@@ -62,7 +62,7 @@ pub enum Action {
     /// Streams changes of keys.
     Changes,
     /// Runs the command with these arguments.
-    Run(&'static [Word], Shape),
+    Run(&'static [ArgSource], ReplyFormat),
 }
 
 impl Action {
@@ -74,7 +74,7 @@ impl Action {
 
 /// Where an argument, or several, come from.
 #[derive(Clone, Copy, Debug)]
-pub enum Word {
+pub enum ArgSource {
     /// This word.
     Is(&'static str),
     /// A captured part of the path.
@@ -93,7 +93,7 @@ pub enum Word {
 
 /// How the command's reply is converted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Shape {
+pub enum ReplyFormat {
     /// The bytes of a string; 404 if there is none.
     Bytes,
     /// JSON; null is 404.
@@ -106,7 +106,7 @@ pub enum Shape {
 
 /// Where a parameter is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Place {
+pub enum Location {
     /// In a segment of the path.
     Path,
     /// In the query.
@@ -121,7 +121,7 @@ pub struct Parameter {
     /// Its name.
     pub name: &'static str,
     /// Where it is said.
-    pub place: Place,
+    pub place: Location,
     /// Its type in JSON schema.
     pub kind: &'static str,
     /// Its purpose, in a sentence.
@@ -139,18 +139,18 @@ pub struct Route {
     pub action: Action,
     /// What it does, in a sentence.
     pub summary: &'static str,
-    /// Its parameters, in addition to those of [`EVERYWHERE`](super::routes::EVERYWHERE).
+    /// Its parameters, in addition to those of [`COMMON_PARAMETERS`](super::routes::COMMON_PARAMETERS).
     pub parameters: &'static [Parameter],
     /// The content type of its body, if it has one.
     pub body: Option<&'static str>,
     /// The statuses it can return and their meaning, in addition to
-    /// [`STATUSES_EVERYWHERE`](super::routes::STATUSES_EVERYWHERE).
+    /// [`COMMON_STATUSES`](super::routes::COMMON_STATUSES).
     pub statuses: &'static [(u16, &'static str)],
     /// It may block.
     pub may_wait: bool,
 }
 
 /// A parameter of a route.
-pub const fn parameter(name: &'static str, place: Place, kind: &'static str, summary: &'static str) -> Parameter {
+pub const fn parameter(name: &'static str, place: Location, kind: &'static str, summary: &'static str) -> Parameter {
     Parameter { name, place, kind, summary }
 }

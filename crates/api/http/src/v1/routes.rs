@@ -6,44 +6,49 @@
 //!
 //! Add a row to [`ROUTES`]. A path belongs to the first row that matches. If the route runs one command, its action is
 //! [`Action::Run`], and no other code is needed. Otherwise add a variant to [`Action`], an arm to
-//! [`answer`](super::answer), and a handler in a file of this folder.
+//! [`handle`](super::handle), and a handler in a file of this folder.
 
 use super::route::parameter;
-pub use super::route::{Action, Parameter, Place, Route, Shape, Word};
+pub use super::route::{Action, ArgSource, Location, Parameter, ReplyFormat, Route};
 use crate::request::Method;
 
-const KEY: Parameter = parameter("key", Place::Path, "string", "The key. Write bytes that a path cannot hold as %XX.");
+const KEY: Parameter =
+    parameter("key", Location::Path, "string", "The key. Write bytes that a path cannot hold as %XX.");
 const FIELD: Parameter =
-    parameter("field", Place::Path, "string", "The field. Write bytes that a path cannot hold as %XX.");
+    parameter("field", Location::Path, "string", "The field. Write bytes that a path cannot hold as %XX.");
 const MEMBER: Parameter =
-    parameter("member", Place::Path, "string", "The member. Write bytes that a path cannot hold as %XX.");
+    parameter("member", Location::Path, "string", "The member. Write bytes that a path cannot hold as %XX.");
 const INDEX: Parameter =
-    parameter("index", Place::Path, "integer", "The position of the element: 0 is the first, -1 the last.");
-const START: Parameter = parameter("start", Place::Query, "integer", "The first element to return; by default 0.");
+    parameter("index", Location::Path, "integer", "The position of the element: 0 is the first, -1 the last.");
+const START: Parameter = parameter("start", Location::Query, "integer", "The first element to return; by default 0.");
 const STOP: Parameter =
-    parameter("stop", Place::Query, "integer", "The last element to return; by default -1, which is the last.");
-const SIDE: Parameter = parameter("side", Place::Query, "string", "`left` or `right`; by default `left`.");
+    parameter("stop", Location::Query, "integer", "The last element to return; by default -1, which is the last.");
+const SIDE: Parameter = parameter("side", Location::Query, "string", "`left` or `right`; by default `left`.");
 const QUEUE: Parameter =
-    parameter("queue", Place::Path, "string", "The queue. Write bytes that a path cannot hold as %XX.");
-const BUCKET: Parameter = parameter("bucket", Place::Path, "string", "The bucket.");
-const BLOB: Parameter =
-    parameter("name", Place::Path, "string", "The blob. Slashes are a part of its name; other bytes are written %XX.");
+    parameter("queue", Location::Path, "string", "The queue. Write bytes that a path cannot hold as %XX.");
+const BUCKET: Parameter = parameter("bucket", Location::Path, "string", "The bucket.");
+const BLOB: Parameter = parameter(
+    "name",
+    Location::Path,
+    "string",
+    "The blob. Slashes are a part of its name; other bytes are written %XX.",
+);
 const UPLOAD: Parameter = parameter(
     "upload",
-    Place::Query,
+    Location::Query,
     "string",
     "An upload that has no name yet: the id that POST with `?upload` returned.",
 );
-const JOB: Parameter = parameter("id", Place::Path, "string", "The job's id.");
+const JOB: Parameter = parameter("id", Location::Path, "string", "The job's id.");
 const SYNC: Parameter = parameter(
     "Larder-Sync",
-    Place::Header,
+    Location::Header,
     "string",
     "When to answer a write: `disk` when it is on disk, `os` when the operating system has it. By default `os`.",
 );
 const IF_MATCH: Parameter = parameter(
     "If-Match",
-    Place::Header,
+    Location::Header,
     "string",
     "Only if the key has this ETag, which includes its quotes. `*`: only if the key exists.",
 );
@@ -52,18 +57,18 @@ const JSON: Option<&str> = Some("application/json");
 const BYTES: Option<&str> = Some("application/octet-stream");
 
 /// Parameters of all routes.
-pub const EVERYWHERE: &[Parameter] = &[
-    parameter("db", Place::Query, "integer", "Number of the database; by default 0."),
+pub const COMMON_PARAMETERS: &[Parameter] = &[
+    parameter("db", Location::Query, "integer", "Number of the database; by default 0."),
     parameter(
         "Larder-Level",
-        Place::Header,
+        Location::Header,
         "string",
         "In a cluster, what must be true before the answer: see docs/cluster.md. A single node ignores it.",
     ),
 ];
 
 /// Statuses that all routes can return.
-pub const STATUSES_EVERYWHERE: &[(u16, &str)] = &[
+pub const COMMON_STATUSES: &[(u16, &str)] = &[
     (400, "The request is wrong; `detail` says why."),
     (401, "The user or the password is missing or wrong."),
     (403, "The user may not do this."),
@@ -95,28 +100,30 @@ const RESULT: &[(u16, &str)] = &[(200, "`{\"result\": …}`; errors are `{\"erro
 const RESULTS: &[(u16, &str)] = &[(200, "A list of `{\"result\": …}` and `{\"error\": …}`, one for each command.")];
 
 const BASE64: Parameter =
-    parameter("Upstash-Encoding", Place::Header, "string", "`base64` answers with strings in base64.");
+    parameter("Upstash-Encoding", Location::Header, "string", "`base64` answers with strings in base64.");
 const EVENTS: &[(u16, &str)] = &[(200, "An endless stream, with a comment after 15 seconds without events.")];
 const DOCUMENTS: &[(u16, &str)] = &[
     (200, "The description, with its version as ETag."),
     (304, "It has not changed."),
     (412, "If-Match does not hold."),
 ];
-const CHANNELS: Parameter = parameter("channel", Place::Query, "array", "A channel; may be repeated.");
+const CHANNELS: Parameter = parameter("channel", Location::Query, "array", "A channel; may be repeated.");
 const PATTERNS: Parameter =
-    parameter("pattern", Place::Query, "array", "A pattern of channels, such as `news.*`; may be repeated.");
-const CHANNEL: Parameter = parameter("channel", Place::Path, "string", "The channel, or several separated by commas.");
-const WORDS: Parameter = parameter(
+    parameter("pattern", Location::Query, "array", "A pattern of channels, such as `news.*`; may be repeated.");
+const CHANNEL: Parameter =
+    parameter("channel", Location::Path, "string", "The channel, or several separated by commas.");
+const PATH_ARGS: Parameter = parameter(
     "words",
-    Place::Path,
+    Location::Path,
     "string",
     "The command and its arguments, separated by slashes. Parameters other than `db` are arguments, too: `?EX=60`.",
 );
-const IF_SAME: Parameter = parameter("If-Match", Place::Header, "string", "Answers 412 if it no longer has this ETag.");
+const IF_SAME: Parameter =
+    parameter("If-Match", Location::Header, "string", "Answers 412 if it no longer has this ETag.");
 const IF_CHANGED: Parameter =
-    parameter("If-None-Match", Place::Header, "string", "Answers 304 if it still has this ETag.");
+    parameter("If-None-Match", Location::Header, "string", "Answers 304 if it still has this ETag.");
 
-use Word::{Body, Elements, Is, Pairs, PairsReversed, Path, Query};
+use ArgSource::{Body, Elements, Is, Pairs, PairsReversed, Path, Query};
 
 /// Every route.
 pub static ROUTES: &[Route] = &[
@@ -126,11 +133,11 @@ pub static ROUTES: &[Route] = &[
         parameters: &[
             KEY,
             IF_MATCH,
-            parameter("If-None-Match", Place::Header, "string", "Answers 304 if the key still has this ETag."),
-            parameter("Range", Place::Header, "string", "One range of bytes, such as `bytes=0-99`."),
+            parameter("If-None-Match", Location::Header, "string", "Answers 304 if the key still has this ETag."),
+            parameter("Range", Location::Header, "string", "One range of bytes, such as `bytes=0-99`."),
             parameter(
                 "If-Range",
-                Place::Header,
+                Location::Header,
                 "string",
                 "The range only if the key has this ETag, otherwise the whole value.",
             ),
@@ -153,12 +160,12 @@ pub static ROUTES: &[Route] = &[
             KEY,
             parameter(
                 "ttl",
-                Place::Query,
+                Location::Query,
                 "string",
                 "When it expires: in seconds, or with a unit (`500ms`, `30s`, `5m`, `1h`, `1d`).",
             ),
             IF_MATCH,
-            parameter("If-None-Match", Place::Header, "string", "`*`: only if the key does not exist."),
+            parameter("If-None-Match", Location::Header, "string", "`*`: only if the key does not exist."),
             SYNC,
         ],
         body: BYTES,
@@ -179,21 +186,21 @@ pub static ROUTES: &[Route] = &[
         action: Action::Keys,
         summary: "Returns some of the keys, and the cursor for the next request. After the last keys, the cursor is \"0\".",
         parameters: &[
-            parameter("prefix", Place::Query, "string", "Only keys that begin with this text."),
+            parameter("prefix", Location::Query, "string", "Only keys that begin with this text."),
             parameter(
                 "cursor",
-                Place::Query,
+                Location::Query,
                 "string",
                 "The cursor of the previous answer; without it, the first keys.",
             ),
-            parameter("count", Place::Query, "integer", "About how many keys to examine; by default 100."),
+            parameter("count", Location::Query, "integer", "About how many keys to examine; by default 100."),
         ],
         statuses: &[(200, "`{\"cursor\": …, \"keys\": […]}`.")],
         ..ROW
     },
     Route {
         path: "/v1/cluster",
-        action: Action::Run(&[Is("CLUSTER"), Is("MEMBERS")], Shape::Json),
+        action: Action::Run(&[Is("CLUSTER"), Is("MEMBERS")], ReplyFormat::Json),
         summary: "Returns the members of the cluster with their roles, states (ALIVE, SUSPECT, DEAD) and addresses.",
         parameters: &[],
         statuses: &[(200, "A list of members."), (400, "This node does not belong to a cluster.")],
@@ -201,7 +208,7 @@ pub static ROUTES: &[Route] = &[
     },
     Route {
         path: "/v1/hashes/{key}",
-        action: Action::Run(&[Is("HGETALL"), Path(0)], Shape::Json),
+        action: Action::Run(&[Is("HGETALL"), Path(0)], ReplyFormat::Json),
         summary: "Returns all fields of a hash and their values.",
         statuses: OK_JSON,
         ..ROW
@@ -209,7 +216,7 @@ pub static ROUTES: &[Route] = &[
     Route {
         method: Method::Post,
         path: "/v1/hashes/{key}",
-        action: Action::Run(&[Is("HSET"), Path(0), Pairs], Shape::Json),
+        action: Action::Run(&[Is("HSET"), Path(0), Pairs], ReplyFormat::Json),
         summary: "Sets the fields in the body, a JSON object. Returns how many are new.",
         parameters: &[KEY, SYNC],
         body: JSON,
@@ -218,7 +225,7 @@ pub static ROUTES: &[Route] = &[
     },
     Route {
         path: "/v1/hashes/{key}/{field}",
-        action: Action::Run(&[Is("HGET"), Path(0), Path(1)], Shape::Bytes),
+        action: Action::Run(&[Is("HGET"), Path(0), Path(1)], ReplyFormat::Bytes),
         summary: "Returns the value of a field.",
         parameters: &[KEY, FIELD],
         statuses: OK_BYTES,
@@ -227,7 +234,7 @@ pub static ROUTES: &[Route] = &[
     Route {
         method: Method::Put,
         path: "/v1/hashes/{key}/{field}",
-        action: Action::Run(&[Is("HSET"), Path(0), Path(1), Body], Shape::Done),
+        action: Action::Run(&[Is("HSET"), Path(0), Path(1), Body], ReplyFormat::Done),
         summary: "Sets a field to the bytes of the body.",
         parameters: &[KEY, FIELD, SYNC],
         body: BYTES,
@@ -237,7 +244,7 @@ pub static ROUTES: &[Route] = &[
     Route {
         method: Method::Delete,
         path: "/v1/hashes/{key}/{field}",
-        action: Action::Run(&[Is("HDEL"), Path(0), Path(1)], Shape::Found),
+        action: Action::Run(&[Is("HDEL"), Path(0), Path(1)], ReplyFormat::Found),
         summary: "Removes a field.",
         parameters: &[KEY, FIELD, SYNC],
         statuses: DONE,
@@ -245,7 +252,7 @@ pub static ROUTES: &[Route] = &[
     },
     Route {
         path: "/v1/sets/{key}",
-        action: Action::Run(&[Is("SMEMBERS"), Path(0)], Shape::Json),
+        action: Action::Run(&[Is("SMEMBERS"), Path(0)], ReplyFormat::Json),
         summary: "Returns all members of a set.",
         statuses: OK_JSON,
         ..ROW
@@ -253,7 +260,7 @@ pub static ROUTES: &[Route] = &[
     Route {
         method: Method::Post,
         path: "/v1/sets/{key}",
-        action: Action::Run(&[Is("SADD"), Path(0), Elements], Shape::Json),
+        action: Action::Run(&[Is("SADD"), Path(0), Elements], ReplyFormat::Json),
         summary: "Adds the elements of the body, a JSON array. Returns how many are new.",
         parameters: &[KEY, SYNC],
         body: JSON,
@@ -262,7 +269,7 @@ pub static ROUTES: &[Route] = &[
     },
     Route {
         path: "/v1/sets/{key}/{member}",
-        action: Action::Run(&[Is("SISMEMBER"), Path(0), Path(1)], Shape::Found),
+        action: Action::Run(&[Is("SISMEMBER"), Path(0), Path(1)], ReplyFormat::Found),
         summary: "Says whether a member is in a set.",
         parameters: &[KEY, MEMBER],
         statuses: &[(204, "It is in the set.")],
@@ -271,7 +278,7 @@ pub static ROUTES: &[Route] = &[
     Route {
         method: Method::Put,
         path: "/v1/sets/{key}/{member}",
-        action: Action::Run(&[Is("SADD"), Path(0), Path(1)], Shape::Done),
+        action: Action::Run(&[Is("SADD"), Path(0), Path(1)], ReplyFormat::Done),
         summary: "Adds a member.",
         parameters: &[KEY, MEMBER, SYNC],
         statuses: DONE,
@@ -280,7 +287,7 @@ pub static ROUTES: &[Route] = &[
     Route {
         method: Method::Delete,
         path: "/v1/sets/{key}/{member}",
-        action: Action::Run(&[Is("SREM"), Path(0), Path(1)], Shape::Found),
+        action: Action::Run(&[Is("SREM"), Path(0), Path(1)], ReplyFormat::Found),
         summary: "Removes a member.",
         parameters: &[KEY, MEMBER, SYNC],
         statuses: DONE,
@@ -290,7 +297,7 @@ pub static ROUTES: &[Route] = &[
         path: "/v1/zsets/{key}",
         action: Action::Run(
             &[Is("ZRANGE"), Path(0), Query("start", "0"), Query("stop", "-1"), Is("WITHSCORES")],
-            Shape::Json,
+            ReplyFormat::Json,
         ),
         summary: "Returns members of a sorted set with their scores, by rank.",
         parameters: &[KEY, START, STOP],
@@ -300,7 +307,7 @@ pub static ROUTES: &[Route] = &[
     Route {
         method: Method::Post,
         path: "/v1/zsets/{key}",
-        action: Action::Run(&[Is("ZADD"), Path(0), PairsReversed], Shape::Json),
+        action: Action::Run(&[Is("ZADD"), Path(0), PairsReversed], ReplyFormat::Json),
         summary: "Sets the scores in the body, a JSON object of members and scores. Returns how many members are new.",
         parameters: &[KEY, SYNC],
         body: JSON,
@@ -309,7 +316,7 @@ pub static ROUTES: &[Route] = &[
     },
     Route {
         path: "/v1/zsets/{key}/{member}",
-        action: Action::Run(&[Is("ZSCORE"), Path(0), Path(1)], Shape::Json),
+        action: Action::Run(&[Is("ZSCORE"), Path(0), Path(1)], ReplyFormat::Json),
         summary: "Returns the score of a member.",
         parameters: &[KEY, MEMBER],
         statuses: OK_JSON,
@@ -318,7 +325,7 @@ pub static ROUTES: &[Route] = &[
     Route {
         method: Method::Put,
         path: "/v1/zsets/{key}/{member}",
-        action: Action::Run(&[Is("ZADD"), Path(0), Body, Path(1)], Shape::Done),
+        action: Action::Run(&[Is("ZADD"), Path(0), Body, Path(1)], ReplyFormat::Done),
         summary: "Sets the score of a member to the number in the body.",
         parameters: &[KEY, MEMBER, SYNC],
         body: Some("text/plain"),
@@ -328,7 +335,7 @@ pub static ROUTES: &[Route] = &[
     Route {
         method: Method::Delete,
         path: "/v1/zsets/{key}/{member}",
-        action: Action::Run(&[Is("ZREM"), Path(0), Path(1)], Shape::Found),
+        action: Action::Run(&[Is("ZREM"), Path(0), Path(1)], ReplyFormat::Found),
         summary: "Removes a member.",
         parameters: &[KEY, MEMBER, SYNC],
         statuses: DONE,
@@ -336,7 +343,7 @@ pub static ROUTES: &[Route] = &[
     },
     Route {
         path: "/v1/lists/{key}",
-        action: Action::Run(&[Is("LRANGE"), Path(0), Query("start", "0"), Query("stop", "-1")], Shape::Json),
+        action: Action::Run(&[Is("LRANGE"), Path(0), Query("start", "0"), Query("stop", "-1")], ReplyFormat::Json),
         summary: "Returns elements of a list.",
         parameters: &[KEY, START, STOP],
         statuses: OK_JSON,
@@ -347,7 +354,11 @@ pub static ROUTES: &[Route] = &[
         path: "/v1/lists/{key}",
         action: Action::ListPush,
         summary: "Adds the elements of the body, a JSON array, at one end. Returns the new length.",
-        parameters: &[KEY, parameter("side", Place::Query, "string", "`left` or `right`; by default `right`."), SYNC],
+        parameters: &[
+            KEY,
+            parameter("side", Location::Query, "string", "`left` or `right`; by default `right`."),
+            SYNC,
+        ],
         body: JSON,
         statuses: OK_JSON,
         ..ROW
@@ -362,7 +373,7 @@ pub static ROUTES: &[Route] = &[
             SIDE,
             parameter(
                 "wait",
-                Place::Query,
+                Location::Query,
                 "string",
                 "How long to wait for an element, such as `30s`. By default, the request does not wait.",
             ),
@@ -374,7 +385,7 @@ pub static ROUTES: &[Route] = &[
     },
     Route {
         path: "/v1/lists/{key}/{index}",
-        action: Action::Run(&[Is("LINDEX"), Path(0), Path(1)], Shape::Bytes),
+        action: Action::Run(&[Is("LINDEX"), Path(0), Path(1)], ReplyFormat::Bytes),
         summary: "Returns an element of a list.",
         parameters: &[KEY, INDEX],
         statuses: OK_BYTES,
@@ -383,7 +394,7 @@ pub static ROUTES: &[Route] = &[
     Route {
         method: Method::Put,
         path: "/v1/lists/{key}/{index}",
-        action: Action::Run(&[Is("LSET"), Path(0), Path(1), Body], Shape::Done),
+        action: Action::Run(&[Is("LSET"), Path(0), Path(1), Body], ReplyFormat::Done),
         summary: "Sets an existing element to the bytes of the body.",
         parameters: &[KEY, INDEX, SYNC],
         body: BYTES,
@@ -392,7 +403,7 @@ pub static ROUTES: &[Route] = &[
     },
     Route {
         path: "/v1/queues/{queue}",
-        action: Action::Run(&[Is("QSTAT"), Path(0)], Shape::Json),
+        action: Action::Run(&[Is("QSTAT"), Path(0)], ReplyFormat::Json),
         summary: "Returns what a queue holds and has done.",
         parameters: &[QUEUE],
         statuses: OK_JSON,
@@ -405,22 +416,22 @@ pub static ROUTES: &[Route] = &[
         summary: "Adds a job: the bytes of the body.",
         parameters: &[
             QUEUE,
-            parameter("delay", Place::Query, "string", "When it joins the line: `10s`; at once unless said."),
-            parameter("retry", Place::Query, "string", "How long a worker may take, `5m` unless said."),
-            parameter("ttl", Place::Query, "string", "When it is removed, done or not; never unless said."),
-            parameter("result", Place::Query, "string", "How long its result is kept; not at all unless said."),
-            parameter("priority", Place::Query, "integer", "0 to 255: higher ones go first."),
-            parameter("attempts", Place::Query, "integer", "After so many failures it is dead; never unless said."),
+            parameter("delay", Location::Query, "string", "When it joins the line: `10s`; at once unless said."),
+            parameter("retry", Location::Query, "string", "How long a worker may take, `5m` unless said."),
+            parameter("ttl", Location::Query, "string", "When it is removed, done or not; never unless said."),
+            parameter("result", Location::Query, "string", "How long its result is kept; not at all unless said."),
+            parameter("priority", Location::Query, "integer", "0 to 255: higher ones go first."),
+            parameter("attempts", Location::Query, "integer", "After so many failures it is dead; never unless said."),
             parameter(
                 "backoff",
-                Place::Query,
+                Location::Query,
                 "string",
                 "The pause after a failure: `10s`. It doubles each time; none unless said.",
             ),
-            parameter("backoff-max", Place::Query, "string", "The longest such pause."),
-            parameter("deadto", Place::Query, "string", "The queue that gets the job when it is dead."),
-            parameter("key", Place::Query, "string", "Adds nothing while a job with the same key waits."),
-            parameter("for", Place::Query, "string", "Nor while it runs, nor for so long after it is done."),
+            parameter("backoff-max", Location::Query, "string", "The longest such pause."),
+            parameter("deadto", Location::Query, "string", "The queue that gets the job when it is dead."),
+            parameter("key", Location::Query, "string", "Adds nothing while a job with the same key waits."),
+            parameter("for", Location::Query, "string", "Nor while it runs, nor for so long after it is done."),
             SYNC,
         ],
         body: BYTES,
@@ -434,10 +445,10 @@ pub static ROUTES: &[Route] = &[
         summary: "Gives a worker the next job, and waits for one if told to. Who does not acknowledge it in time loses it.",
         parameters: &[
             QUEUE,
-            parameter("wait", Place::Query, "string", "How long to wait for a job: `30s`; not at all unless said."),
-            parameter("count", Place::Query, "integer", "How many at most; then the answer is a list."),
-            parameter("worker", Place::Query, "string", "The worker's name, for those who look at the job."),
-            parameter("lease", Place::Query, "string", "How long it may take; as the job says unless said."),
+            parameter("wait", Location::Query, "string", "How long to wait for a job: `30s`; not at all unless said."),
+            parameter("count", Location::Query, "integer", "How many at most; then the answer is a list."),
+            parameter("worker", Location::Query, "string", "The worker's name, for those who look at the job."),
+            parameter("lease", Location::Query, "string", "How long it may take; as the job says unless said."),
             SYNC,
         ],
         statuses: &[(200, "`{\"queue\": …, \"id\": …, \"body\": …}`, or a list of them.")],
@@ -450,12 +461,12 @@ pub static ROUTES: &[Route] = &[
         summary: "Gives a worker jobs as server-sent events: `{\"queue\": …, \"id\": …, \"body\": …}`. An event's id lists the jobs that the worker has.",
         parameters: &[
             QUEUE,
-            parameter("worker", Place::Query, "string", "The worker's name, by which it gets its jobs again."),
-            parameter("prefetch", Place::Query, "integer", "How many it may have at a time; 1 unless said."),
-            parameter("lease", Place::Query, "string", "How long a job may take; as the job says unless said."),
+            parameter("worker", Location::Query, "string", "The worker's name, by which it gets its jobs again."),
+            parameter("prefetch", Location::Query, "integer", "How many it may have at a time; 1 unless said."),
+            parameter("lease", Location::Query, "string", "How long a job may take; as the job says unless said."),
             parameter(
                 "Last-Event-ID",
-                Place::Header,
+                Location::Header,
                 "string",
                 "The last id that the worker has seen: jobs that it has and that are not in this list are sent again. \
                  Browsers send it.",
@@ -467,7 +478,7 @@ pub static ROUTES: &[Route] = &[
     },
     Route {
         path: "/v1/blobs",
-        action: Action::Run(&[Is("BLOB"), Is("BUCKETS")], Shape::Json),
+        action: Action::Run(&[Is("BLOB"), Is("BUCKETS")], ReplyFormat::Json),
         summary: "Returns the names of the buckets in which the user may read blobs.",
         parameters: &[],
         statuses: OK_JSON,
@@ -476,7 +487,7 @@ pub static ROUTES: &[Route] = &[
     Route {
         method: Method::Put,
         path: "/v1/blobs/{bucket}",
-        action: Action::Run(&[Is("BLOB"), Is("CREATE"), Path(0)], Shape::Done),
+        action: Action::Run(&[Is("BLOB"), Is("CREATE"), Path(0)], ReplyFormat::Done),
         summary: "Creates a bucket.",
         parameters: &[BUCKET, SYNC],
         statuses: DONE,
@@ -490,16 +501,16 @@ pub static ROUTES: &[Route] = &[
         parameters: &[
             BUCKET,
             BLOB,
-            parameter("If-Match", Place::Header, "string", "Only if the blob has this ETag."),
-            parameter("If-None-Match", Place::Header, "string", "`*`: only if there is no such blob."),
+            parameter("If-Match", Location::Header, "string", "Only if the blob has this ETag."),
+            parameter("If-None-Match", Location::Header, "string", "`*`: only if there is no such blob."),
             parameter(
                 "Larder-Copy-From",
-                Place::Header,
+                Location::Header,
                 "string",
                 "Copies this blob, `bucket/name`, instead of taking a body.",
             ),
             UPLOAD,
-            parameter("offset", Place::Query, "integer", "Where in the upload the body begins; by default 0."),
+            parameter("offset", Location::Query, "integer", "Where in the upload the body begins; by default 0."),
             SYNC,
         ],
         body: BYTES,
@@ -515,10 +526,10 @@ pub static ROUTES: &[Route] = &[
             BLOB,
             IF_SAME,
             IF_CHANGED,
-            parameter("Range", Place::Header, "string", "One range of bytes, such as `bytes=0-99`."),
+            parameter("Range", Location::Header, "string", "One range of bytes, such as `bytes=0-99`."),
             parameter(
                 "If-Range",
-                Place::Header,
+                Location::Header,
                 "string",
                 "The range only if the blob has this ETag, otherwise all of it.",
             ),
@@ -540,15 +551,15 @@ pub static ROUTES: &[Route] = &[
         summary: "Returns a page of the blobs in a bucket, by name.",
         parameters: &[
             BUCKET,
-            parameter("prefix", Place::Query, "string", "Only names that begin so."),
+            parameter("prefix", Location::Query, "string", "Only names that begin so."),
             parameter(
                 "delimiter",
-                Place::Query,
+                Location::Query,
                 "string",
                 "Names that are alike up to the next one count as one: a folder.",
             ),
-            parameter("after", Place::Query, "string", "Only names behind this one: `next` of the page before."),
-            parameter("count", Place::Query, "integer", "How many at most; by default 1000, which is the most."),
+            parameter("after", Location::Query, "string", "Only names behind this one: `next` of the page before."),
+            parameter("count", Location::Query, "integer", "How many at most; by default 1000, which is the most."),
         ],
         statuses: &[(
             200,
@@ -566,12 +577,12 @@ pub static ROUTES: &[Route] = &[
             BLOB,
             parameter(
                 "upload",
-                Place::Query,
+                Location::Query,
                 "string",
                 "The id of an upload that is complete, to name it. Without it, a new upload begins.",
             ),
-            parameter("If-Match", Place::Header, "string", "Only if the blob has this ETag."),
-            parameter("If-None-Match", Place::Header, "string", "`*`: only if there is no such blob."),
+            parameter("If-Match", Location::Header, "string", "Only if the blob has this ETag."),
+            parameter("If-None-Match", Location::Header, "string", "`*`: only if there is no such blob."),
             SYNC,
         ],
         statuses: &[
@@ -589,8 +600,8 @@ pub static ROUTES: &[Route] = &[
         parameters: &[
             BUCKET,
             BLOB,
-            parameter("If-Match", Place::Header, "string", "Only if the blob has this ETag."),
-            parameter("If-None-Match", Place::Header, "string", "Only if the blob does not have this ETag."),
+            parameter("If-Match", Location::Header, "string", "Only if the blob has this ETag."),
+            parameter("If-None-Match", Location::Header, "string", "Only if the blob does not have this ETag."),
             UPLOAD,
             SYNC,
         ],
@@ -600,7 +611,7 @@ pub static ROUTES: &[Route] = &[
     Route {
         method: Method::Delete,
         path: "/v1/blobs/{bucket}",
-        action: Action::Run(&[Is("BLOB"), Is("DROP"), Path(0)], Shape::Found),
+        action: Action::Run(&[Is("BLOB"), Is("DROP"), Path(0)], ReplyFormat::Found),
         summary: "Removes an empty bucket.",
         parameters: &[BUCKET, SYNC],
         statuses: DONE,
@@ -608,7 +619,7 @@ pub static ROUTES: &[Route] = &[
     },
     Route {
         path: "/v1/jobs/{id}",
-        action: Action::Run(&[Is("SHOW"), Path(0)], Shape::Json),
+        action: Action::Run(&[Is("SHOW"), Path(0)], ReplyFormat::Json),
         summary: "Returns a job with everything that is known about it.",
         parameters: &[JOB],
         statuses: OK_JSON,
@@ -617,7 +628,7 @@ pub static ROUTES: &[Route] = &[
     Route {
         method: Method::Delete,
         path: "/v1/jobs/{id}",
-        action: Action::Run(&[Is("DELJOB"), Path(0)], Shape::Found),
+        action: Action::Run(&[Is("DELJOB"), Path(0)], ReplyFormat::Found),
         summary: "Removes a job, whatever its state.",
         parameters: &[JOB, SYNC],
         statuses: DONE,
@@ -626,7 +637,7 @@ pub static ROUTES: &[Route] = &[
     Route {
         method: Method::Post,
         path: "/v1/jobs/{id}/ack",
-        action: Action::Run(&[Is("ACKJOB"), Path(0), Is("RESULT"), Body], Shape::Found),
+        action: Action::Run(&[Is("ACKJOB"), Path(0), Is("RESULT"), Body], ReplyFormat::Found),
         summary: "Says that a job is done. The body is its result.",
         parameters: &[JOB, SYNC],
         body: BYTES,
@@ -642,7 +653,7 @@ pub static ROUTES: &[Route] = &[
             JOB,
             parameter(
                 "delay",
-                Place::Query,
+                Location::Query,
                 "string",
                 "When it joins the line again: `10s`; as the job says unless said.",
             ),
@@ -655,7 +666,7 @@ pub static ROUTES: &[Route] = &[
     Route {
         method: Method::Post,
         path: "/v1/jobs/{id}/working",
-        action: Action::Run(&[Is("WORKING"), Path(0)], Shape::Json),
+        action: Action::Run(&[Is("WORKING"), Path(0)], ReplyFormat::Json),
         summary: "Says that a worker needs more time; returns how many seconds it has.",
         parameters: &[JOB, SYNC],
         statuses: OK_JSON,
@@ -667,7 +678,7 @@ pub static ROUTES: &[Route] = &[
         summary: "Returns how a job ended, and waits for that if told to.",
         parameters: &[
             JOB,
-            parameter("wait", Place::Query, "string", "How long to wait: `30s`; not at all unless said."),
+            parameter("wait", Location::Query, "string", "How long to wait: `30s`; not at all unless said."),
         ],
         statuses: &[(200, "`{\"outcome\": \"done\", \"result\": …}`.")],
         may_wait: true,
@@ -766,7 +777,7 @@ pub static ROUTES: &[Route] = &[
         path: "/v1/psubscribe/{pattern}",
         action: Action::SubscribeHosted,
         summary: "The same for channels that match a pattern: `pmessage,pattern,channel,payload`.",
-        parameters: &[parameter("pattern", Place::Path, "string", "The pattern, or several separated by commas.")],
+        parameters: &[parameter("pattern", Location::Path, "string", "The pattern, or several separated by commas.")],
         statuses: EVENTS,
         may_wait: true,
         ..ROW
@@ -775,7 +786,7 @@ pub static ROUTES: &[Route] = &[
         path: "/v1/changes",
         action: Action::Changes,
         summary: "Sends changes of keys as server-sent events: `{\"key\": …, \"event\": …}`. `notify-keyspace-events` selects them.",
-        parameters: &[parameter("prefix", Place::Query, "string", "Only keys that begin with this text.")],
+        parameters: &[parameter("prefix", Location::Query, "string", "Only keys that begin with this text.")],
         statuses: EVENTS,
         may_wait: true,
         ..ROW
@@ -801,7 +812,7 @@ pub static ROUTES: &[Route] = &[
         path: "/v1/{words}",
         action: Action::PathCommand,
         summary: "Runs the command in the path.",
-        parameters: &[WORDS, SYNC, BASE64],
+        parameters: &[PATH_ARGS, SYNC, BASE64],
         statuses: RESULT,
         may_wait: true,
         ..ROW
@@ -811,7 +822,7 @@ pub static ROUTES: &[Route] = &[
         path: "/v1/{words}",
         action: Action::PathCommand,
         summary: "The same. The body is the last argument.",
-        parameters: &[WORDS, SYNC, BASE64],
+        parameters: &[PATH_ARGS, SYNC, BASE64],
         body: BYTES,
         statuses: RESULT,
         may_wait: true,
@@ -821,7 +832,7 @@ pub static ROUTES: &[Route] = &[
         path: "/v1/{words}",
         action: Action::PathCommand,
         summary: "The same as POST.",
-        parameters: &[WORDS, SYNC, BASE64],
+        parameters: &[PATH_ARGS, SYNC, BASE64],
         body: BYTES,
         statuses: RESULT,
         may_wait: true,

@@ -59,7 +59,9 @@ pub enum Match {
 /// Compares the path with each row until one fits.
 pub fn find(method: Method, path: &str) -> Match {
     let fits = |(row, pattern): (usize, &PathPattern)| pattern.fit(path).map(|captures| (row, captures));
-    let Some((first, captures)) = PATHS.iter().enumerate().find_map(fits) else { return find_behind(method, path) };
+    let Some((first, captures)) = PATHS.iter().enumerate().find_map(fits) else {
+        return find_after_slashes(method, path);
+    };
     if matches!(ROUTES[first].action, Action::PathCommand) && !names_command(captures.of(path, 0)) {
         return Match::Nothing;
     }
@@ -73,7 +75,7 @@ pub fn find(method: Method, path: &str) -> Match {
 
 /// Finds the route of a path with extra slashes after `/v1`. Clients send them if their base URL ends in a slash.
 #[cold]
-fn find_behind(method: Method, path: &str) -> Match {
+fn find_after_slashes(method: Method, path: &str) -> Match {
     let Some(rest) = path.strip_prefix("/v1/") else { return Match::Nothing };
     let plain = rest.trim_start_matches('/');
     let more = rest.len() - plain.len();
@@ -90,8 +92,8 @@ fn find_behind(method: Method, path: &str) -> Match {
 }
 
 /// Whether the first of these words is a command.
-fn names_command(words: &[u8]) -> bool {
-    words.split(|byte| *byte == b'/').next().is_some_and(|name| table().find(name).is_some())
+fn names_command(args: &[u8]) -> bool {
+    args.split(|byte| *byte == b'/').next().is_some_and(|name| table().find(name).is_some())
 }
 
 /// Whether a request only reads keys, at once.
@@ -118,7 +120,7 @@ fn methods_of(pattern: &str) -> Vec<Method> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::routes::{Place, Word::Is};
+    use super::super::routes::{ArgSource::Is, Place};
     use super::*;
 
     #[test]

@@ -3,10 +3,10 @@
 //! Deliberately not here: the stream itself (`http/events.rs`); changes of keys without `notify-keyspace-events`,
 //! because without it the server creates no events.
 
-use super::body::Wrong;
+use super::body::BadRequest;
 use super::routing::RouteMatch;
 use super::run::{parameter, pattern_of};
-use crate::apis::Visit;
+use crate::apis::RequestContext;
 use crate::events::Events;
 use crate::problem::{refuse, refuse_error};
 use crate::request::Method;
@@ -26,28 +26,28 @@ struct Names {
 }
 
 /// GET /v1/subscribe, GET and POST /v1/subscribe/{channel}, POST /v1/psubscribe/{pattern}
-pub async fn messages(found: RouteMatch, visit: &mut Visit<'_>, events: Events) -> Result<(), CallError> {
-    match names(found, visit) {
-        Ok(names) => open(visit, &names, events).await,
-        Err(wrong) => {
-            refuse(visit.answer, 400, &wrong);
+pub async fn messages(found: RouteMatch, ctx: &mut RequestContext<'_>, events: Events) -> Result<(), CallError> {
+    match names(found, ctx) {
+        Ok(names) => open(ctx, &names, events).await,
+        Err(message) => {
+            refuse(ctx.response, 400, &message);
             Ok(())
         }
     }
 }
 
-fn names(found: RouteMatch, visit: &Visit<'_>) -> Result<Names, Wrong> {
+fn names(found: RouteMatch, ctx: &RequestContext<'_>) -> Result<Names, BadRequest> {
     let mut names = Names::default();
     let path = found.route().path;
     if path.contains('{') {
         let into = if path.ends_with("{pattern}") { &mut names.patterns } else { &mut names.channels };
-        for name in found.capture(visit.request.path, 0).split(|byte| *byte == b',') {
+        for name in found.capture(ctx.request.path, 0).split(|byte| *byte == b',') {
             let mut decoded = Vec::new();
             percent_decode(name, &mut decoded).ok_or("the channel is not spelled right: two digits follow a %")?;
             into.push(decoded);
         }
     }
-    for (name, value) in visit.request.parameters() {
+    for (name, value) in ctx.request.parameters() {
         let into = match name {
             b"channel" => &mut names.channels,
             b"pattern" => &mut names.patterns,
@@ -65,41 +65,41 @@ fn names(found: RouteMatch, visit: &Visit<'_>) -> Result<Names, Wrong> {
 }
 
 /// GET /v1/changes
-pub async fn changes(visit: &mut Visit<'_>) -> Result<(), CallError> {
-    let prefix = match parameter(visit, "prefix") {
+pub async fn changes(ctx: &mut RequestContext<'_>) -> Result<(), CallError> {
+    let prefix = match parameter(ctx, "prefix") {
         Ok(prefix) => prefix.unwrap_or_default(),
-        Err(wrong) => {
-            refuse(visit.answer, 400, &wrong);
+        Err(message) => {
+            refuse(ctx.response, 400, &message);
             return Ok(());
         }
     };
-    let letters = visit.executor.server().settings.text(const { SettingId::of("notify-keyspace-events") });
+    let letters = ctx.executor.server().settings.text(const { SettingId::of("notify-keyspace-events") });
     let interests = Interests::of_letters(&letters);
     if !interests.by_key() || !interests.wants_events() {
-        refuse(visit.answer, 409, NO_CHANGES);
+        refuse(ctx.response, 409, NO_CHANGES);
         return Ok(());
     }
-    let db = visit.executor.session().db.0;
+    let db = ctx.executor.session().db.0;
     let pattern = [format!("__keyspace@{db}__:").as_bytes(), &pattern_of(&prefix)].concat();
     let names = Names { patterns: vec![pattern], ..Names::default() };
-    open(visit, &names, Events::Changes).await
+    open(ctx, &names, Events::Changes).await
 }
 
 /// Subscribes and turns the answer into a stream. HEAD only checks the permissions, and subscribes to nothing.
-async fn open(visit: &mut Visit<'_>, names: &Names, events: Events) -> Result<(), CallError> {
+async fn open(ctx: &mut RequestContext<'_>, names: &Names, events: Events) -> Result<(), CallError> {
     let commands: [(&[u8], &[Vec<u8>]); 2] = [(b"SUBSCRIBE", &names.channels), (b"PSUBSCRIBE", &names.patterns)];
     for (command, names) in commands {
-        let words: Vec<&[u8]> = std::iter::once(command).chain(names.iter().map(Vec::as_slice)).collect();
+        let args: Vec<&[u8]> = std::iter::once(command).chain(names.iter().map(Vec::as_slice)).collect();
         // For HEAD, the command runs only to be refused.
-        if names.is_empty() || (visit.request.method == Method::Head && may(visit.executor.session(), &words)) {
+        if names.is_empty() || (ctx.request.method == Method::Head && may(ctx.executor.session(), &args)) {
             continue;
         }
-        if let Err(error) = visit.executor.execute_own(&words, visit.socket).await.or_ended()? {
+        if let Err(error) = ctx.executor.execute_own(&args, ctx.socket).await.or_ended()? {
             // The first of two commands may have succeeded. Closing the connection ends its subscriptions.
-            refuse_error(visit.answer, &error).close();
+            refuse_error(ctx.response, &error).close();
             return Ok(());
         }
     }
-    visit.answer.header("content-type", "text/event-stream").header("cache-control", "no-store").stream(events);
+    ctx.response.header("content-type", "text/event-stream").header("cache-control", "no-store").stream(events);
     Ok(())
 }

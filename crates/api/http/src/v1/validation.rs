@@ -3,9 +3,9 @@
 //! Deliberately not here: the values of parameters, which the handlers parse.
 
 use super::blobs::{FIELD_PREFIX, MD5_MALFORMED, WRONG_MD5};
-use super::body::Wrong;
-use super::routes::{Action, EVERYWHERE, Place, Route};
-use super::run::NO_ESCAPE;
+use super::body::BadRequest;
+use super::routes::{Action, COMMON_PARAMETERS, Location, Route};
+use super::run::INVALID_ESCAPE;
 use crate::options::{self, HeaderOption, has_prefix};
 use crate::request::{Method, Request};
 use base::base64;
@@ -16,7 +16,7 @@ use md5::{Digest, Md5};
 /// # Errors
 /// What the route does not support.
 #[inline]
-pub fn check_head(route: &Route, request: &Request<'_>) -> Result<(), Wrong> {
+pub fn check_head(route: &Route, request: &Request<'_>) -> Result<(), BadRequest> {
     if !request.query.is_empty() {
         check_query(route, request)?;
     }
@@ -27,8 +27,8 @@ fn is_read(route: &Route) -> bool {
     route.method == Method::Get && !matches!(route.action, Action::PathCommand | Action::JobStream)
 }
 
-fn check_query(route: &Route, request: &Request<'_>) -> Result<(), Wrong> {
-    let known = || EVERYWHERE.iter().chain(route.parameters).filter(|known| known.place == Place::Query);
+fn check_query(route: &Route, request: &Request<'_>) -> Result<(), BadRequest> {
+    let known = || COMMON_PARAMETERS.iter().chain(route.parameters).filter(|known| known.place == Location::Query);
     for (index, (name, _)) in request.parameters().enumerate() {
         match known().find(|known| known.name.as_bytes() == name) {
             Some(known) if known.kind == "array" => {}
@@ -50,7 +50,7 @@ fn check_query(route: &Route, request: &Request<'_>) -> Result<(), Wrong> {
         Action::JobAdd if has("for") && !has("key") => Err("for needs key".to_owned()),
         Action::BlobPut if has("offset") && !has("upload") => Err("offset needs upload".to_owned()),
         Action::BlobGet | Action::BlobDelete if matches!(request.parameter("upload"), Some(Err(_))) => {
-            Err(format!("upload {NO_ESCAPE}"))
+            Err(format!("upload {INVALID_ESCAPE}"))
         }
         _ => Ok(()),
     }
@@ -63,10 +63,10 @@ fn check_header(
     option: HeaderOption,
     name: &[u8],
     value: &[u8],
-) -> Result<(), Wrong> {
+) -> Result<(), BadRequest> {
     let is = |known: &str| name.eq_ignore_ascii_case(known.as_bytes());
     let is_read = is_read(route);
-    let is_declared = route.parameters.iter().any(|known| known.place == Place::Header && is(known.name));
+    let is_declared = route.parameters.iter().any(|known| known.place == Location::Header && is(known.name));
     let upload = request.parameter("upload").and_then(Result::ok);
     // A request about an unfinished upload does not touch the blob. POST with the upload's ID completes it.
     let is_about_upload = match route.action {
@@ -126,7 +126,7 @@ fn check_header(
 /// # Errors
 /// The route writes and takes no body, or the body does not match `Content-MD5`.
 #[inline]
-pub fn check_body(route: &Route, request: &Request<'_>, body: &[u8]) -> Result<(), Wrong> {
+pub fn check_body(route: &Route, request: &Request<'_>, body: &[u8]) -> Result<(), BadRequest> {
     // Many clients send an empty JSON value with every POST.
     let is_empty = || matches!(body.trim_ascii(), b"" | b"{}" | b"[]" | b"null");
     if route.body.is_none()
@@ -140,7 +140,7 @@ pub fn check_body(route: &Route, request: &Request<'_>, body: &[u8]) -> Result<(
 }
 
 #[cold]
-fn check_md5(wanted: &[u8], body: &[u8]) -> Result<(), Wrong> {
+fn check_md5(wanted: &[u8], body: &[u8]) -> Result<(), BadRequest> {
     let wanted =
         base64::decode(wanted.trim_ascii()).and_then(|sum| <[u8; 16]>::try_from(sum).ok()).ok_or(MD5_MALFORMED)?;
     if wanted == <[u8; 16]>::from(Md5::digest(body)) { Ok(()) } else { Err(WRONG_MD5.to_owned()) }

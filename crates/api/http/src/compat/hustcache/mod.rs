@@ -8,7 +8,7 @@ pub mod store;
 use super::endpoints::{self, GET, GET_POST};
 use super::hustdb::parameters::Parameters;
 use super::hustdb::{BODY_BYTES_MAX, NOT_FOUND, ensure_address, is_logged_in, unauthorized};
-use crate::apis::{Admitted, Api, Visit};
+use crate::apis::{Admission, Api, RequestContext};
 use crate::request::Method;
 use base::TimeMs;
 use base::number::parse_i64;
@@ -73,61 +73,61 @@ pub fn find(name: &str) -> Option<Endpoint> {
 ///
 /// # Errors
 /// The connection must end.
-pub async fn admit(name: &str, visit: &mut Visit<'_>) -> Result<Admitted, CallError> {
-    ensure_address(visit)?;
-    if bytes_max(visit) == 0 {
-        visit.answer.status(500);
-        return Ok(Admitted::No);
+pub async fn admit(name: &str, ctx: &mut RequestContext<'_>) -> Result<Admission, CallError> {
+    ensure_address(ctx)?;
+    if bytes_max(ctx) == 0 {
+        ctx.response.status(500);
+        return Ok(Admission::No);
     }
-    if !is_logged_in(visit).await? {
-        return Ok(Admitted::No);
+    if !is_logged_in(ctx).await? {
+        return Ok(Admission::No);
     }
-    let endpoint = match endpoints::find(ENDPOINTS, name, visit.request.method) {
+    let endpoint = match endpoints::find(ENDPOINTS, name, ctx.request.method) {
         Ok(endpoint) => *endpoint,
         Err(status) => {
-            visit.answer.status(status);
-            return Ok(Admitted::No);
+            ctx.response.status(status);
+            return Ok(Admission::No);
         }
     };
-    Ok(Admitted::Yes { api: Api::Hustcache(endpoint), body_bytes_max: BODY_BYTES_MAX, may_wait: false })
+    Ok(Admission::Yes { api: Api::Hustcache(endpoint), body_bytes_max: BODY_BYTES_MAX, may_wait: false })
 }
 
 /// Memory for the store; 0 switches it off.
-pub fn bytes_max(visit: &Visit<'_>) -> usize {
-    visit.executor.server().settings.number(const { SettingId::of("hustcache-maxmemory") }) as usize
+pub fn bytes_max(ctx: &RequestContext<'_>) -> usize {
+    ctx.executor.server().settings.number(const { SettingId::of("hustcache-maxmemory") }) as usize
 }
 
 /// Answers a request.
-pub fn answer(endpoint: Endpoint, visit: &mut Visit<'_>) {
+pub fn handle(endpoint: Endpoint, ctx: &mut RequestContext<'_>) {
     let now = TimeMs(clients::wall_us() / 1000);
-    let bytes_max = bytes_max(visit);
-    let limited = Some(visit.executor.session()).filter(|session| session.user.is_limited()).cloned();
-    let answered = match asked(endpoint, visit) {
-        Ok(asked) if limited.as_ref().is_some_and(|session| !is_permitted(endpoint, &asked, session)) => {
-            return unauthorized(visit.answer);
+    let bytes_max = bytes_max(ctx);
+    let limited = Some(ctx.executor.session()).filter(|session| session.user.is_limited()).cloned();
+    let handled = match parse_request(endpoint, ctx) {
+        Ok(request) if limited.as_ref().is_some_and(|session| !is_permitted(endpoint, &request, session)) => {
+            return unauthorized(ctx.response);
         }
-        Ok(asked) => {
-            let mut store = visit.compat.cache.lock();
-            let answered = run(endpoint, &asked, &mut store, now);
-            let gone = store.settle(bytes_max);
+        Ok(request) => {
+            let mut store = ctx.compat.cache.lock();
+            let handled = run(endpoint, &request, &mut store, now);
+            let evicted = store.evict(bytes_max);
             drop(store);
-            if let Some(gone) = gone {
-                tokio::task::spawn_blocking(move || drop(gone));
+            if let Some(evicted) = evicted {
+                tokio::task::spawn_blocking(move || drop(evicted));
             }
-            answered
+            handled
         }
         Err(status) => Err(status),
     };
-    match answered {
+    match handled {
         Ok(None) => {}
-        Ok(Some(body)) => *visit.answer.header("Content-Type", "text/plain").body() = body,
-        Err(status) => _ = visit.answer.status(status),
+        Ok(Some(body)) => *ctx.response.header("Content-Type", "text/plain").body() = body,
+        Err(status) => _ = ctx.response.status(status),
     }
 }
 
 /// Whether the user may do the same with hustdb's pair or table of this name.
-fn is_permitted(endpoint: Endpoint, asked: &CacheRequest<'_>, session: &Session) -> bool {
-    let CacheRequest { key, table, .. } = asked;
+fn is_permitted(endpoint: Endpoint, request: &CacheRequest<'_>, session: &Session) -> bool {
+    let CacheRequest { key, table, .. } = request;
     let command: &[&[u8]] = match endpoint.name {
         "exist" | "get" | "ttl" => &[b"HUSTDB", b"GET", key],
         "del" => &[b"HUSTDB", b"DEL", key, b"0"],
@@ -149,14 +149,14 @@ struct CacheRequest<'v> {
 
 /// # Errors
 /// The status: a parameter is missing or invalid.
-fn asked<'v>(endpoint: Endpoint, visit: &'v Visit<'_>) -> Result<CacheRequest<'v>, u16> {
-    let (parameters, body) = (Parameters(visit.request.query), visit.arguments.body());
-    if visit.request.method == Method::Post && body.is_empty() {
+fn parse_request<'v>(endpoint: Endpoint, ctx: &'v RequestContext<'_>) -> Result<CacheRequest<'v>, u16> {
+    let (parameters, body) = (Parameters(ctx.request.query), ctx.arguments.body());
+    if ctx.request.method == Method::Post && body.is_empty() {
         return Err(NOT_FOUND);
     }
-    let required = |is_asked: bool, value: Option<&'v [u8]>| match value {
+    let required = |is_required: bool, value: Option<&'v [u8]>| match value {
         Some(value) => Ok(value),
-        None if is_asked => Err(NOT_FOUND),
+        None if is_required => Err(NOT_FOUND),
         None => Ok(&[][..]),
     };
     let key = parameters.decoded("key")?.ok_or(NOT_FOUND)?;
@@ -175,24 +175,24 @@ fn asked<'v>(endpoint: Endpoint, visit: &'v Visit<'_>) -> Result<CacheRequest<'v
 ///
 /// # Errors
 /// The status of the error.
-fn run(endpoint: Endpoint, asked: &CacheRequest<'_>, store: &mut Store, now: TimeMs) -> Result<Option<Vec<u8>>, u16> {
-    let CacheRequest { key, table, value, ttl } = asked;
+fn run(endpoint: Endpoint, request: &CacheRequest<'_>, store: &mut Store, now: TimeMs) -> Result<Option<Vec<u8>>, u16> {
+    let CacheRequest { key, table, value, ttl } = request;
     let expires = ttl.map(|seconds| TimeMs(now.0 + seconds * 1000));
-    let there = |is_there: bool| if is_there { Ok(None) } else { Err(NOT_FOUND) };
+    let found_if = |exists: bool| if exists { Ok(None) } else { Err(NOT_FOUND) };
     let found = |body: Option<&[u8]>| body.map(|body| Some(body.to_vec())).ok_or(NOT_FOUND);
     match endpoint.name {
         "append" => store.append(key, value, now).map(|()| None).map_err(status_of),
-        "del" => there(store.remove(key, now)),
-        "exist" => there(store.has(key, now)),
-        "expire" => there(store.set_expires(key, expires, now)),
+        "del" => found_if(store.remove(key, now)),
+        "exist" => found_if(store.has(key, now)),
+        "expire" => found_if(store.set_expires(key, expires, now)),
         "get" => found(store.value(key, now)),
-        "hdel" => there(store.remove_field(table, key, now)),
-        "hexist" => there(store.field(table, key, now).is_some()),
+        "hdel" => found_if(store.remove_field(table, key, now)),
+        "hexist" => found_if(store.field(table, key, now).is_some()),
         "hget" => found(store.field(table, key, now)),
         "hincrby" => store.increment(table, key, value, now).map(Some).map_err(status_of),
         "hincrbyfloat" => store.increment_decimal(table, key, value, now).map(Some).map_err(status_of),
         "hset" => store.put_field(table, key, value, now).map(|()| None).map_err(status_of),
-        "persist" => there(store.set_expires(key, None, now)),
+        "persist" => found_if(store.set_expires(key, None, now)),
         "put" => store.put(key, value, expires).map(|()| None).map_err(status_of),
         "ttl" => found(store.seconds_left(key, now).map(|left| left.to_string()).as_deref().map(str::as_bytes)),
         name => unreachable!("{name} is in the table"),
@@ -214,10 +214,10 @@ mod tests {
     fn every_endpoint_is_found_and_runs() {
         assert!(ENDPOINTS.is_sorted_by(|one, other| one.name < other.name));
         for endpoint in ENDPOINTS {
-            let (mut store, asked) =
+            let (mut store, request) =
                 (Store::default(), CacheRequest { key: b"k".to_vec(), table: b"t", value: b"1", ttl: None });
             let is_write = endpoint.has_value;
-            assert_eq!(run(*endpoint, &asked, &mut store, TimeMs(0)).is_ok(), is_write, "{}", endpoint.name);
+            assert_eq!(run(*endpoint, &request, &mut store, TimeMs(0)).is_ok(), is_write, "{}", endpoint.name);
         }
     }
 }

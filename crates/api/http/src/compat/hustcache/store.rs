@@ -76,7 +76,7 @@ pub enum Refusal {
 /// A removed generation. Free it outside of the lock.
 #[derive(Debug)]
 #[must_use]
-pub struct Gone(#[expect(dead_code, reason = "it is only dropped")] Generation);
+pub struct Evicted(#[expect(dead_code, reason = "it is only dropped")] Generation);
 
 /// See the module's text.
 #[derive(Debug, Default)]
@@ -87,7 +87,7 @@ pub struct Store {
 
 impl Store {
     /// Must be called after each change. If the young generation exceeds half of `bytes_max`, it becomes the old one.
-    pub fn settle(&mut self, bytes_max: usize) -> Option<Gone> {
+    pub fn evict(&mut self, bytes_max: usize) -> Option<Evicted> {
         if self.young.bytes <= bytes_max / 2 {
             return None;
         }
@@ -95,9 +95,9 @@ impl Store {
         if bytes_max < young.bytes {
             // A single growing hash always stays young.
             self.old = Generation::default();
-            return Some(Gone(young));
+            return Some(Evicted(young));
         }
-        Some(Gone(std::mem::replace(&mut self.old, young)))
+        Some(Evicted(std::mem::replace(&mut self.old, young)))
     }
 
     /// The entry of a key that has not expired. Moves it to the young generation.
@@ -327,9 +327,9 @@ mod tests {
         let mut store = Store::default();
         for number in 0..1_000_u32 {
             assert_eq!(store.put(&number.to_le_bytes(), &[0; 100], None), Ok(()));
-            drop(store.settle(20_000));
+            drop(store.evict(20_000));
             assert!(store.has(&0_u32.to_le_bytes(), NOW), "it is used all the time");
-            drop(store.settle(20_000));
+            drop(store.evict(20_000));
             assert!(store.young.bytes <= 10_000 && store.old.bytes <= 10_400);
         }
         ensure_counted(&store);

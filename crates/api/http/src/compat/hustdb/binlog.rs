@@ -34,8 +34,8 @@ pub use self::replay::replay;
 use self::request::CurrentValue;
 use super::parameters::Parameters;
 use super::{BAD_REQUEST, NOT_FOUND};
-use crate::apis::Visit;
-use crate::compat::Seeds;
+use crate::apis::RequestContext;
+use crate::compat::CompatState;
 use crate::request::Method;
 use base::{DbId, TimeMs};
 use config::SettingId;
@@ -62,19 +62,19 @@ pub struct Binlog {
     /// Distinguishes records of the same millisecond.
     number: AtomicU64,
     /// Notified when a record was left.
-    left: Notify,
+    record_added: Notify,
     /// Records of changes that are being made, and how many there are of each.
-    underway: Mutex<HashMap<Vec<u8>, usize>>,
+    in_flight: Mutex<HashMap<Vec<u8>, usize>>,
     /// Servers whose silence has been logged.
     silent: Mutex<HashSet<SocketAddr>>,
 }
 
 impl Default for Binlog {
     fn default() -> Self {
-        let left = Notify::new();
+        let record_added = Notify::new();
         // There may be records from before the start.
-        left.notify_one();
-        Binlog { number: AtomicU64::new(0), left, underway: Mutex::default(), silent: Mutex::default() }
+        record_added.notify_one();
+        Binlog { number: AtomicU64::new(0), record_added, in_flight: Mutex::default(), silent: Mutex::default() }
     }
 }
 
@@ -86,30 +86,30 @@ impl Binlog {
 }
 
 /// A change that is being made, and whose record was written first. The record stays until this is dropped.
-pub struct Underway {
-    compat: Arc<Seeds>,
+pub struct RecordGuard {
+    compat: Arc<CompatState>,
     record: Vec<u8>,
 }
 
-impl Underway {
-    fn begin(compat: Arc<Seeds>, record: Vec<u8>) -> Underway {
-        *compat.binlog.underway.lock().entry(record.clone()).or_default() += 1;
-        Underway { compat, record }
+impl RecordGuard {
+    fn begin(compat: Arc<CompatState>, record: Vec<u8>) -> RecordGuard {
+        *compat.binlog.in_flight.lock().entry(record.clone()).or_default() += 1;
+        RecordGuard { compat, record }
     }
 }
 
-impl Drop for Underway {
+impl Drop for RecordGuard {
     fn drop(&mut self) {
         let binlog = &self.compat.binlog;
-        let mut underway = binlog.underway.lock();
-        if let Some(count) = underway.get_mut(&self.record) {
+        let mut in_flight = binlog.in_flight.lock();
+        if let Some(count) = in_flight.get_mut(&self.record) {
             *count -= 1;
             if *count == 0 {
-                underway.remove(&self.record);
+                in_flight.remove(&self.record);
             }
         }
-        drop(underway);
-        binlog.left.notify_one();
+        drop(in_flight);
+        binlog.record_added.notify_one();
     }
 }
 
@@ -124,9 +124,9 @@ pub fn read_host(text: &[u8], listed: &[SocketAddr]) -> Result<SocketAddr, u16> 
 }
 
 /// The servers that records may name: those of the setting, or else those of the HA module's table. An empty list allows all.
-pub fn hosts(server: &Server, compat: &Seeds) -> Vec<SocketAddr> {
+pub fn hosts(server: &Server, compat: &CompatState) -> Vec<SocketAddr> {
     let text = server.settings.text(const { SettingId::of("hustdb-binlog-hosts") });
-    let listed: Vec<SocketAddr> = text.split_whitespace().filter_map(|word| word.parse().ok()).collect();
+    let listed: Vec<SocketAddr> = text.split_whitespace().filter_map(|part| part.parse().ok()).collect();
     if listed.is_empty() { compat.pairing.hosts() } else { listed }
 }
 
@@ -134,37 +134,37 @@ pub fn hosts(server: &Server, compat: &Seeds) -> Vec<SocketAddr> {
 ///
 /// # Errors
 /// The connection must end.
-pub async fn answer(visit: &mut Visit<'_>) -> Result<(), CallError> {
-    let parameters = Parameters(visit.request.query);
+pub async fn handle(ctx: &mut RequestContext<'_>) -> Result<(), CallError> {
+    let parameters = Parameters(ctx.request.query);
     let key = match parameters.decoded("key") {
         Ok(Some(key)) => key,
         // Unlike elsewhere, a key in the query comes before one in the body.
-        Ok(None) if visit.request.method == Method::Post => visit.arguments.body().to_vec(),
+        Ok(None) if ctx.request.method == Method::Post => ctx.arguments.body().to_vec(),
         Ok(None) => Vec::new(),
         Err(status) => {
-            visit.answer.status(status);
+            ctx.response.status(status);
             return Ok(());
         }
     };
     let (Some(host), Some(_), false) = (parameters.raw("host"), parameters.raw("method"), key.is_empty()) else {
-        visit.answer.status(NOT_FOUND);
+        ctx.response.status(NOT_FOUND);
         return Ok(());
     };
     let number = parameters.number("method", 0);
-    let record = read_host(host, &hosts(visit.executor.server(), visit.compat)).and_then(|host| {
+    let record = read_host(host, &hosts(ctx.executor.server(), ctx.compat)).and_then(|host| {
         let kind = RecordType::of_method(number).ok_or(BAD_REQUEST)?;
         let table = if kind == RecordType::Pair { None } else { Some(parameters.name("tb")?.ok_or(BAD_REQUEST)?) };
         let removed = number % 2 == 0;
         Ok(Record { host, kind, removed, table: table.unwrap_or_default(), key: &key })
     });
     match record {
-        Ok(record) if key.len() <= NAME_BYTES_MAX => leave(visit, &record, false).await.map(drop),
+        Ok(record) if key.len() <= NAME_BYTES_MAX => add_record(ctx, &record, false).await.map(drop),
         Ok(_) => {
-            visit.answer.status(BAD_REQUEST);
+            ctx.response.status(BAD_REQUEST);
             Ok(())
         }
         Err(status) => {
-            visit.answer.status(status);
+            ctx.response.status(status);
             Ok(())
         }
     }
@@ -176,31 +176,35 @@ pub async fn answer(visit: &mut Visit<'_>) -> Result<(), CallError> {
 ///
 /// # Errors
 /// The connection must end.
-pub async fn leave(visit: &mut Visit<'_>, record: &Record<'_>, is_ahead: bool) -> Result<Option<Underway>, CallError> {
+pub async fn add_record(
+    ctx: &mut RequestContext<'_>,
+    record: &Record<'_>,
+    is_ahead: bool,
+) -> Result<Option<RecordGuard>, CallError> {
     // A user who may not read the value may not have it sent, either.
-    visit.arguments.begin(b"HUSTDB");
-    for word in &record.look()[1..] {
-        visit.arguments.add(word);
+    ctx.arguments.begin(b"HUSTDB");
+    for part in &record.read_command()[1..] {
+        ctx.arguments.add(part);
     }
-    let reply = visit.execute().await?;
-    let version = match read_reply(&visit.executor.replies()[reply]) {
-        Ok(CurrentValue { is_there: true, version, .. }) => version + i64::from(is_ahead),
+    let reply = ctx.execute().await?;
+    let version = match read_reply(&ctx.executor.replies()[reply]) {
+        Ok(CurrentValue { exists: true, version, .. }) => version + i64::from(is_ahead),
         Ok(_) if is_ahead => 1,
         Ok(_) if record.removed => 0,
         Ok(_) => return Ok(None),
         Err(_) => {
-            visit.answer.status(500);
+            ctx.response.status(500);
             return Ok(None);
         }
     };
-    let stamp = visit.compat.binlog.stamp(visit.executor.server().now(), version);
-    let underway = Underway::begin(Arc::clone(visit.compat), record.encode());
-    visit.arguments.begin(b"HSET").add(LOG_KEY).add(&underway.record).add(stamp.as_bytes());
-    visit.executor.session().db = LOG_DB;
-    let reply = visit.execute().await;
-    visit.executor.session().db = DbId(0);
+    let stamp = ctx.compat.binlog.stamp(ctx.executor.server().now(), version);
+    let in_flight = RecordGuard::begin(Arc::clone(ctx.compat), record.encode());
+    ctx.arguments.begin(b"HSET").add(LOG_KEY).add(&in_flight.record).add(stamp.as_bytes());
+    ctx.executor.session().db = LOG_DB;
+    let reply = ctx.execute().await;
+    ctx.executor.session().db = DbId(0);
     reply?;
-    Ok(Some(underway))
+    Ok(Some(in_flight))
 }
 
 fn read_reply(reply: &[u8]) -> Result<CurrentValue, String> {
@@ -222,8 +226,8 @@ mod tests {
     fn hosts_are_addresses_with_a_port_and_those_that_are_listed() {
         assert_eq!(read_host(b"10.0.0.1:8085", &[]), Ok(host()));
         let long = "[0000:0000:0000:0000:0000:0000:0000:0001]:80";
-        for wrong in ["10.0.0.1", "10.0.0.1:0", "10.0.0.1:65536", "localhost:80", "", long] {
-            assert_eq!(read_host(wrong.as_bytes(), &[]), Err(BAD_REQUEST), "{wrong}");
+        for invalid in ["10.0.0.1", "10.0.0.1:0", "10.0.0.1:65536", "localhost:80", "", long] {
+            assert_eq!(read_host(invalid.as_bytes(), &[]), Err(BAD_REQUEST), "{invalid}");
         }
         assert_eq!(read_host(b"10.0.0.1:8086", &[host()]), Err(BAD_REQUEST));
         assert_eq!(read_host(b"10.0.0.1:8085", &[host()]), Ok(host()));

@@ -2,15 +2,15 @@
 //!
 //! | file | what it does |
 //! |---|---|
-//! | `ha/one.rs` | answers from this server or its cluster, which is one to the client (`peer` 0) |
-//! | `ha/two.rs` | answers from the servers of a table, of which two keep each item |
+//! | `ha/standalone.rs` | answers from this server or its cluster, which is one to the client (`peer` 0) |
+//! | `ha/paired.rs` | answers from the servers of a table, of which two keep each item |
 //! | `ha/placement.rs` | that table |
 //! | `ha/set_table.rs` | `set_table`, with the one-time ids of its clients |
 //! | `ha/pairing.rs` | what this server knows of the others, and which of two masters leads |
-//! | `ha/lead.rs` | writes of the master that leads |
-//! | `ha/join.rs` | how two masters get equal that were apart |
+//! | `ha/leader.rs` | writes of the master that leads |
+//! | `ha/resync.rs` | how two masters get equal that were apart |
 //! | `ha/peer.rs` | what servers ask each other |
-//! | `ha/line.rs` | connections to other servers |
+//! | `ha/peer_client.rs` | connections to other servers |
 //!
 //! A client sees 200 or 404: every error of a server is 404 with `Version: 0`. Where the module closed the connection without
 //! an answer (an unknown path, a missing argument), the answer is 404, too. The module asked its servers by GET, whatever the
@@ -18,26 +18,26 @@
 //!
 //! Source: the module's published API and source.
 
-mod join;
-mod lead;
-pub(crate) mod line;
-mod one;
+mod leader;
+mod paired;
 pub(crate) mod pairing;
 pub mod peer;
+pub(crate) mod peer_client;
 mod placement;
+mod resync;
 mod set_table;
-mod two;
+mod standalone;
 
 pub use self::pairing::CurrentPairing;
 pub use self::set_table::TableIds;
 
+use self::paired::Hops;
 use self::pairing::Pairing;
 use self::placement::Placement;
-use self::two::Hops;
 use super::listing::Listing;
 use super::{NOT_FOUND, ensure_address, is_logged_in};
-use crate::apis::{Admitted, Api, Visit};
-use crate::compat::Seeds;
+use crate::apis::{Admission, Api, RequestContext};
+use crate::compat::CompatState;
 use crate::compat::endpoints::{self, GET_PUT_POST as ANY, POST};
 use crate::request::Method;
 use base::DbId;
@@ -54,7 +54,7 @@ const BODY_BYTES_MAX: usize = 64 << 20;
 
 /// What the answer to a request for one item has.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Shows {
+enum ResponseKind {
     /// The version.
     Version,
     /// The version and the value.
@@ -67,11 +67,11 @@ enum Shows {
 
 /// What an endpoint does.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Does {
+enum Operation {
     /// As the endpoint of hustdb with this name.
-    Item(&'static str, Shows),
+    Item(&'static str, ResponseKind),
     /// As this one, on both servers that keep the item, and compares.
-    Both(&'static str, Shows),
+    Both(&'static str, ResponseKind),
     /// As hustdb, on the server that `peer` names.
     List(Listing),
     /// As hustdb, on a server that keeps the table.
@@ -91,7 +91,7 @@ enum Does {
 pub struct Endpoint {
     name: &'static str,
     methods: &'static [Method],
-    does: Does,
+    operation: Operation,
 }
 
 impl endpoints::Endpoint for Endpoint {
@@ -104,13 +104,13 @@ impl endpoints::Endpoint for Endpoint {
     }
 }
 
-const fn endpoint(name: &'static str, methods: &'static [Method], does: Does) -> Endpoint {
-    Endpoint { name, methods, does }
+const fn endpoint(name: &'static str, methods: &'static [Method], operation: Operation) -> Endpoint {
+    Endpoint { name, methods, operation }
 }
 
 static ENDPOINTS: &[Endpoint] = {
-    use Does::{Both, Cache, Item, List, ListTable};
-    use Shows::{Sum, Value, Version, Written};
+    use Operation::{Both, Cache, Item, List, ListTable};
+    use ResponseKind::{Sum, Value, Version, Written};
     &[
         endpoint("cache/append", ANY, Cache("append")),
         endpoint("cache/del", ANY, Cache("del")),
@@ -131,7 +131,7 @@ static ENDPOINTS: &[Endpoint] = {
         endpoint("file_count", ANY, List(Listing::FileCount)),
         endpoint("get", ANY, Item("get", Value)),
         endpoint("get2", ANY, Both("get", Value)),
-        endpoint("get_table", ANY, Does::GetTable),
+        endpoint("get_table", ANY, Operation::GetTable),
         endpoint("hdel", ANY, Item("hdel", Written)),
         endpoint("hexist", ANY, Item("hexist", Version)),
         endpoint("hget", ANY, Item("hget", Value)),
@@ -140,19 +140,19 @@ static ENDPOINTS: &[Endpoint] = {
         endpoint("hkeys", ANY, List(Listing::Hash)),
         endpoint("hset", ANY, Item("hset", Written)),
         endpoint("keys", ANY, List(Listing::Keys)),
-        endpoint("peer_count", ANY, Does::PeerCount),
+        endpoint("peer_count", ANY, Operation::PeerCount),
         endpoint("put", ANY, Item("put", Written)),
         endpoint("sadd", POST, Item("sadd", Written)),
-        endpoint("set_table", POST, Does::SetTable),
+        endpoint("set_table", POST, Operation::SetTable),
         endpoint("sismember", POST, Item("sismember", Version)),
         endpoint("sismember2", POST, Both("sismember", Version)),
         endpoint("smembers", ANY, List(Listing::Set)),
         endpoint("srem", POST, Item("srem", Written)),
         endpoint("stat", ANY, List(Listing::Stat)),
         endpoint("stat_all", ANY, List(Listing::StatAll)),
-        endpoint("sync_alive", ANY, Does::SyncAlive),
-        endpoint("sync_status", ANY, Does::SyncStatus),
-        endpoint("version", ANY, Does::Version),
+        endpoint("sync_alive", ANY, Operation::SyncAlive),
+        endpoint("sync_status", ANY, Operation::SyncStatus),
+        endpoint("version", ANY, Operation::Version),
         endpoint("zadd", ANY, Item("zadd", Written)),
         endpoint("zismember", ANY, Item("zismember", Version)),
         endpoint("zrangebyrank", ANY, ListTable(Listing::ByRank)),
@@ -172,7 +172,7 @@ fn find(name: &str) -> Option<&'static Endpoint> {
 ///
 /// # Errors
 /// The file cannot be read, or its table is not one that this server can work with.
-pub fn begin(server: &Arc<Server>, compat: &Arc<Seeds>) -> Result<(), String> {
+pub fn begin(server: &Arc<Server>, compat: &Arc<CompatState>) -> Result<(), String> {
     let Some(path) = table_path(server) else { return Ok(()) };
     if server.is_cluster_member() {
         return Err("a cluster places its data itself: leave out `hustdb-ha-table`".to_owned());
@@ -205,91 +205,91 @@ fn own_address(server: &Server, placement: &Placement) -> Result<Option<SocketAd
 ///
 /// # Errors
 /// The connection must end.
-pub async fn admit(name: &str, visit: &mut Visit<'_>) -> Result<Admitted, CallError> {
-    ensure_address(visit)?;
-    if !is_logged_in(visit).await? {
-        return Ok(Admitted::No);
+pub async fn admit(name: &str, ctx: &mut RequestContext<'_>) -> Result<Admission, CallError> {
+    ensure_address(ctx)?;
+    if !is_logged_in(ctx).await? {
+        return Ok(Admission::No);
     }
-    let endpoint = match endpoints::find(ENDPOINTS, name, visit.request.method) {
+    let endpoint = match endpoints::find(ENDPOINTS, name, ctx.request.method) {
         Ok(endpoint) => endpoint,
         Err(status) => {
-            visit.answer.status(status);
-            return Ok(Admitted::No);
+            ctx.response.status(status);
+            return Ok(Admission::No);
         }
     };
-    let session = visit.executor.session();
+    let session = ctx.executor.session();
     (session.protocol, session.db) = (Protocol::Resp3, DbId(0));
-    Ok(Admitted::Yes { api: Api::HustdbHa(endpoint), body_bytes_max: BODY_BYTES_MAX, may_wait: false })
+    Ok(Admission::Yes { api: Api::HustdbHa(endpoint), body_bytes_max: BODY_BYTES_MAX, may_wait: false })
 }
 
 /// Answers a request.
 ///
 /// # Errors
 /// The connection must end.
-pub async fn answer(endpoint: &Endpoint, visit: &mut Visit<'_>) -> Result<(), CallError> {
-    answer_for(endpoint, Hops::None, visit).await
+pub async fn handle(endpoint: &Endpoint, ctx: &mut RequestContext<'_>) -> Result<(), CallError> {
+    handle_forwarded(endpoint, Hops::None, ctx).await
 }
 
-/// As [`answer`], for a client of this server or of another one.
-async fn answer_for(endpoint: &Endpoint, hops: Hops, visit: &mut Visit<'_>) -> Result<(), CallError> {
-    if endpoint.methods == POST && endpoint.does != Does::SetTable && visit.arguments.body().is_empty() {
-        refuse(visit);
+/// As [`handle`], for a client of this server or of another one.
+async fn handle_forwarded(endpoint: &Endpoint, hops: Hops, ctx: &mut RequestContext<'_>) -> Result<(), CallError> {
+    if endpoint.methods == POST && endpoint.operation != Operation::SetTable && ctx.arguments.body().is_empty() {
+        refuse(ctx);
         return Ok(());
     }
-    let request = visit.request.as_get();
-    let visit = &mut Visit {
+    let request = ctx.request.as_get();
+    let ctx = &mut RequestContext {
         request: &request,
-        executor: &mut *visit.executor,
-        socket: &mut *visit.socket,
-        compat: visit.compat,
-        broker: visit.broker,
-        arguments: &mut *visit.arguments,
-        answer: &mut *visit.answer,
-        port: visit.port,
-        login: &mut *visit.login,
-        from_program: &mut *visit.from_program,
+        executor: &mut *ctx.executor,
+        socket: &mut *ctx.socket,
+        compat: ctx.compat,
+        broker: ctx.broker,
+        arguments: &mut *ctx.arguments,
+        response: &mut *ctx.response,
+        port: ctx.port,
+        login: &mut *ctx.login,
+        non_browser: &mut *ctx.non_browser,
     };
-    let pairing = visit.compat.pairing.get();
-    match (&pairing, endpoint.does) {
-        (Some(pairing), Does::Item(name, shows)) => {
-            two::item(pairing, endpoint, (name, shows, false), hops, visit).await?;
+    let pairing = ctx.compat.pairing.get();
+    match (&pairing, endpoint.operation) {
+        (Some(pairing), Operation::Item(name, kind)) => {
+            paired::item(pairing, endpoint, (name, kind, false), hops, ctx).await?;
         }
-        (Some(pairing), Does::Both(name, shows)) => {
-            two::item(pairing, endpoint, (name, shows, true), hops, visit).await?;
+        (Some(pairing), Operation::Both(name, kind)) => {
+            paired::item(pairing, endpoint, (name, kind, true), hops, ctx).await?;
         }
-        (Some(pairing), Does::List(listing)) => two::list(pairing, endpoint, listing, visit).await?,
-        (Some(pairing), Does::ListTable(listing)) => two::list_table(pairing, endpoint, listing, visit).await?,
-        (Some(pairing), Does::Cache(name)) => two::cache(pairing, name, visit).await?,
-        (Some(pairing), Does::PeerCount) => say(visit, &pairing.peers.len().to_string()),
-        (Some(pairing), Does::GetTable) => say(visit, &pairing.placement.text),
-        (Some(pairing), Does::SyncStatus) => say(visit, &two::sync_status(pairing)),
-        (None, Does::Item(name, shows) | Does::Both(name, shows)) => one::item(name, shows, visit).await?,
-        (None, Does::List(listing)) => one::list(listing, visit).await?,
-        (None, Does::ListTable(listing)) => one::list_table(listing, visit).await?,
-        (None, Does::Cache(name)) => one::cache(name, visit),
-        (None, Does::PeerCount) => say(visit, "1"),
-        (None, Does::GetTable) => {
-            let table = one::table(visit);
-            say(visit, &table);
+        (Some(pairing), Operation::List(listing)) => paired::list(pairing, endpoint, listing, ctx).await?,
+        (Some(pairing), Operation::ListTable(listing)) => paired::list_table(pairing, endpoint, listing, ctx).await?,
+        (Some(pairing), Operation::Cache(name)) => paired::cache(pairing, name, ctx).await?,
+        (Some(pairing), Operation::PeerCount) => respond(ctx, &pairing.peers.len().to_string()),
+        (Some(pairing), Operation::GetTable) => respond(ctx, &pairing.placement.text),
+        (Some(pairing), Operation::SyncStatus) => respond(ctx, &paired::sync_status(pairing)),
+        (None, Operation::Item(name, kind) | Operation::Both(name, kind)) => standalone::item(name, kind, ctx).await?,
+        (None, Operation::List(listing)) => standalone::list(listing, ctx).await?,
+        (None, Operation::ListTable(listing)) => standalone::list_table(listing, ctx).await?,
+        (None, Operation::Cache(name)) => standalone::cache(name, ctx),
+        (None, Operation::PeerCount) => respond(ctx, "1"),
+        (None, Operation::GetTable) => {
+            let table = standalone::table(ctx);
+            respond(ctx, &table);
         }
-        (None, Does::SyncStatus) => {
-            let status = one::sync_status(visit);
-            say(visit, &status);
+        (None, Operation::SyncStatus) => {
+            let status = standalone::sync_status(ctx);
+            respond(ctx, &status);
         }
-        (_, Does::SetTable) => set_table::answer(visit),
-        (_, Does::SyncAlive) => say(visit, "ok\n"),
-        (_, Does::Version) => say(visit, "hustdbha 1.7\n"),
+        (_, Operation::SetTable) => set_table::handle(ctx),
+        (_, Operation::SyncAlive) => respond(ctx, "ok\n"),
+        (_, Operation::Version) => respond(ctx, "hustdbha 1.7\n"),
     }
     Ok(())
 }
 
-fn say(visit: &mut Visit<'_>, text: &str) {
-    visit.answer.header("Content-Type", "text/plain").body().extend_from_slice(text.as_bytes());
+fn respond(ctx: &mut RequestContext<'_>, text: &str) {
+    ctx.response.header("Content-Type", "text/plain").body().extend_from_slice(text.as_bytes());
 }
 
 /// Answers with 404 and version 0, as for every error of a server.
-fn refuse(visit: &mut Visit<'_>) {
-    visit.answer.status(NOT_FOUND).header("Version", "0");
+fn refuse(ctx: &mut RequestContext<'_>) {
+    ctx.response.status(NOT_FOUND).header("Version", "0");
 }
 
 #[cfg(test)]
@@ -298,11 +298,13 @@ mod tests {
 
     #[test]
     fn endpoints_are_sorted_and_exist_in_hustdb() {
-        assert!(ENDPOINTS.is_sorted_by(|one, other| one.name < other.name));
+        assert!(ENDPOINTS.is_sorted_by(|standalone, other| standalone.name < other.name));
         for endpoint in ENDPOINTS {
-            match endpoint.does {
-                Does::Item(name, _) | Does::Both(name, _) => assert!(super::super::find_item(name).is_some(), "{name}"),
-                Does::Cache(name) => assert!(crate::compat::hustcache::find(name).is_some(), "{name}"),
+            match endpoint.operation {
+                Operation::Item(name, _) | Operation::Both(name, _) => {
+                    assert!(super::super::find_item(name).is_some(), "{name}")
+                }
+                Operation::Cache(name) => assert!(crate::compat::hustcache::find(name).is_some(), "{name}"),
                 _ => {}
             }
         }

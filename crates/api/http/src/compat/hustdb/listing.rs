@@ -9,7 +9,7 @@
 use super::exports::{ExportSource, Items, Subject};
 use super::parameters::Parameters;
 use super::{BAD_REQUEST, NOT_FOUND};
-use crate::apis::Visit;
+use crate::apis::RequestContext;
 use base::base64;
 use base::json::put_string;
 use commands::hustdb::walk::{BUCKET_COUNT, FILE_COUNT, PAGE_BYTES_MAX, PAGE_ITEMS_MAX};
@@ -112,40 +112,40 @@ impl From<CallError> for Failed {
 ///
 /// # Errors
 /// The connection must end.
-pub async fn answer(listing: Listing, visit: &mut Visit<'_>) -> Result<(), CallError> {
-    let answered = match listing {
-        Listing::Keys | Listing::Hash | Listing::Set | Listing::ByRank | Listing::ByScore => page(listing, visit).await,
-        Listing::Stat => stat(visit).await,
-        Listing::StatAll => stat_all(visit).await,
+pub async fn handle(listing: Listing, ctx: &mut RequestContext<'_>) -> Result<(), CallError> {
+    let handled = match listing {
+        Listing::Keys | Listing::Hash | Listing::Set | Listing::ByRank | Listing::ByScore => page(listing, ctx).await,
+        Listing::Stat => stat(ctx).await,
+        Listing::StatAll => stat_all(ctx).await,
         Listing::FileCount => {
-            put_text(visit, &FILE_COUNT.to_string());
+            put_text(ctx, &FILE_COUNT.to_string());
             Ok(())
         }
-        Listing::Export => export(visit).await,
-        Listing::TaskStatus => task_status(visit),
+        Listing::Export => export(ctx).await,
+        Listing::TaskStatus => task_status(ctx),
         Listing::TaskInfo => {
-            let (running, done) = visit.compat.exports.counts();
-            put_text(visit, &format!("{{\"undo\":\"0\",\"doning\":{running},\"done\":{done}}}"));
+            let (running, done) = ctx.compat.exports.counts();
+            put_text(ctx, &format!("{{\"undo\":\"0\",\"doning\":{running},\"done\":{done}}}"));
             Ok(())
         }
-        Listing::Info => info(visit).await,
+        Listing::Info => info(ctx).await,
     };
-    match answered {
+    match handled {
         Ok(()) => {}
-        Err(Failed::Status(status)) => _ = visit.answer.status(status),
+        Err(Failed::Status(status)) => _ = ctx.response.status(status),
         Err(Failed::Call(error)) => return Err(error),
     }
     Ok(())
 }
 
-fn put_text(visit: &mut Visit<'_>, text: &str) {
-    visit.answer.header("Content-Type", "text/plain").body().extend_from_slice(text.as_bytes());
+fn put_text(ctx: &mut RequestContext<'_>, text: &str) {
+    ctx.response.header("Content-Type", "text/plain").body().extend_from_slice(text.as_bytes());
 }
 
 /// Runs the current command. Returns its reply without the status at its start.
-async fn call(visit: &mut Visit<'_>) -> Result<Vec<Value>, Failed> {
-    let reply = visit.execute().await?;
-    let reply = &visit.executor.replies()[reply];
+async fn call(ctx: &mut RequestContext<'_>) -> Result<Vec<Value>, Failed> {
+    let reply = ctx.execute().await?;
+    let reply = &ctx.executor.replies()[reply];
     let Ok(Decoded::Value { value: Value::Array(mut elements), .. }) = Value::decode(reply) else {
         return Err(Failed::Status(500));
     };
@@ -160,24 +160,24 @@ async fn call(visit: &mut Visit<'_>) -> Result<Vec<Value>, Failed> {
 }
 
 /// Reads the parameters that define the content, without offset and size.
-fn subject(listing: Listing, visit: &mut Visit<'_>) -> Result<Subject, u16> {
-    let parameters = Parameters(visit.request.query);
+fn subject(listing: Listing, ctx: &mut RequestContext<'_>) -> Result<Subject, u16> {
+    let parameters = Parameters(ctx.request.query);
     let required = if listing.letter().is_some() { "tb" } else { "file" };
     if [required, "offset", "size"].iter().any(|name| parameters.raw(name).is_none()) {
         return Err(NOT_FOUND);
     }
     let source = match listing.letter() {
         Some(_) => ExportSource::Table(parameters.name("tb")?.unwrap_or_default().to_vec()),
-        None => file(visit)?,
+        None => file(ctx)?,
     };
     subject_of(source, parameters)
 }
 
 /// The file that a request names, as far as its user may read it.
-fn file(visit: &mut Visit<'_>) -> Result<ExportSource, u16> {
-    let file = Parameters(visit.request.query).bounded("file", 0, i64::from(FILE_COUNT) - 1)?;
+fn file(ctx: &mut RequestContext<'_>) -> Result<ExportSource, u16> {
+    let file = Parameters(ctx.request.query).bounded("file", 0, i64::from(FILE_COUNT) - 1)?;
     let listing: [&[u8]; 8] = [b"HUSTDB", b"ITEMS", b"0", b"0", b"0", b"0", b"0", b"NAMES"];
-    Ok(ExportSource::File(file, readable_keys(visit.executor.session(), &listing)))
+    Ok(ExportSource::File(file, readable_keys(ctx.executor.session(), &listing)))
 }
 
 fn subject_of(source: ExportSource, parameters: Parameters<'_>) -> Result<Subject, u16> {
@@ -189,19 +189,19 @@ fn subject_of(source: ExportSource, parameters: Parameters<'_>) -> Result<Subjec
     Ok(Subject { source, start, end, noval: parameters.flag("noval", true) })
 }
 
-async fn page(listing: Listing, visit: &mut Visit<'_>) -> Result<(), Failed> {
-    let parameters = Parameters(visit.request.query);
-    let subject = subject(listing, visit)?;
+async fn page(listing: Listing, ctx: &mut RequestContext<'_>) -> Result<(), Failed> {
+    let parameters = Parameters(ctx.request.query);
+    let subject = subject(listing, ctx)?;
     let is_async = listing != Listing::ByScore && parameters.flag("async", false);
     let offset = parameters.bounded("offset", 0, if is_async { SNAPSHOT_OFFSET_MAX } else { OFFSET_MAX })?;
     let size = parameters.bounded("size", 0, SIZE_MAX)?;
     let (items, total) = if is_async {
         // A user who may not list the current items may not read an old snapshot, either.
         let letter = listing.letter().unwrap_or_default();
-        if let Err(Failed::Call(error)) = list(visit, &subject, letter, (0, 1), None).await {
+        if let Err(Failed::Call(error)) = list(ctx, &subject, letter, (0, 1), None).await {
             return Err(Failed::Call(error));
         }
-        let items = visit.compat.exports.find(&subject).ok_or(500)?;
+        let items = ctx.compat.exports.find(&subject).ok_or(500)?;
         let page = items.iter().skip(offset as usize).take(size as usize).cloned().collect();
         (page, items.len())
     } else {
@@ -213,19 +213,19 @@ async fn page(listing: Listing, visit: &mut Visit<'_>) -> Result<(), Failed> {
             return Err(Failed::Status(BAD_REQUEST));
         }
         let letter = listing.letter().unwrap_or_default();
-        (list(visit, &subject, letter, (offset, size), bounds).await?.0, 0)
+        (list(ctx, &subject, letter, (offset, size), bounds).await?.0, 0)
     };
-    put_page(visit, &items, total);
+    put_page(ctx, &items, total);
     Ok(())
 }
 
-fn put_page(visit: &mut Visit<'_>, items: &Items, total: usize) {
-    visit.answer.header("Content-Type", "text/plain");
-    visit.answer.header("Keys", items.len().to_string());
-    if visit.port != Port::HustdbHa {
-        visit.answer.header("TotalCount", total.to_string());
+fn put_page(ctx: &mut RequestContext<'_>, items: &Items, total: usize) {
+    ctx.response.header("Content-Type", "text/plain");
+    ctx.response.header("Keys", items.len().to_string());
+    if ctx.port != Port::HustdbHa {
+        ctx.response.header("TotalCount", total.to_string());
     }
-    let out = visit.answer.body();
+    let out = ctx.response.body();
     out.push(b'[');
     out.extend_from_slice(&items.join(&b","[..]));
     out.push(b']');
@@ -233,23 +233,23 @@ fn put_page(visit: &mut Visit<'_>, items: &Items, total: usize) {
 
 /// Lists the items. Returns them as JSON, and the size of their names and values.
 async fn list(
-    visit: &mut Visit<'_>,
+    ctx: &mut RequestContext<'_>,
     subject: &Subject,
     letter: &str,
     (offset, size): (i64, i64),
     bounds: Option<(i64, i64)>,
 ) -> Result<(Items, usize), Failed> {
-    visit.arguments.begin(b"HUSTDB");
+    ctx.arguments.begin(b"HUSTDB");
     match &subject.source {
-        ExportSource::Table(name) => visit.arguments.add(b"ELEMENTS").add(name).add(letter.as_bytes()),
-        ExportSource::File(file, _) => visit.arguments.add(b"ITEMS").add_number(file),
+        ExportSource::Table(name) => ctx.arguments.add(b"ELEMENTS").add(name).add(letter.as_bytes()),
+        ExportSource::File(file, _) => ctx.arguments.add(b"ITEMS").add_number(file),
     };
-    visit.arguments.add_number(offset).add_number(size).add_number(subject.start).add_number(subject.end);
-    visit.arguments.add(if subject.noval { b"NAMES" } else { b"VALUES" });
+    ctx.arguments.add_number(offset).add_number(size).add_number(subject.start).add_number(subject.end);
+    ctx.arguments.add(if subject.noval { b"NAMES" } else { b"VALUES" });
     if let Some((min, max)) = bounds {
-        visit.arguments.add_number(min).add_number(max);
+        ctx.arguments.add_number(min).add_number(max);
     }
-    let rows = call(visit).await?;
+    let rows = call(ctx).await?;
     let mut bytes = 0;
     let items = rows.iter().filter_map(|row| {
         let Value::Array(row) = row else { return None };
@@ -293,32 +293,32 @@ fn json_of(row: &[Value], is_scored: bool) -> Box<[u8]> {
 }
 
 /// Counts the items of one table, or of all.
-async fn stat(visit: &mut Visit<'_>) -> Result<(), Failed> {
-    let Some(tb) = Parameters(visit.request.query).name("tb")? else {
-        let (totals, _) = totals(visit).await?;
-        put_text(visit, &totals);
+async fn stat(ctx: &mut RequestContext<'_>) -> Result<(), Failed> {
+    let Some(tb) = Parameters(ctx.request.query).name("tb")? else {
+        let (totals, _) = totals(ctx).await?;
+        put_text(ctx, &totals);
         return Ok(());
     };
-    visit.arguments.begin(b"HUSTDB").add(b"STAT").add(tb);
-    let row = match call(visit).await {
+    ctx.arguments.begin(b"HUSTDB").add(b"STAT").add(tb);
+    let row = match call(ctx).await {
         Err(Failed::Status(NO_TABLE)) => return Err(Failed::Status(NOT_FOUND)),
         row => row?,
     };
     let [kind, count, bytes] = &row[..] else { return Err(Failed::Status(500)) };
-    put_text(visit, &table_json(tb, kind, count, bytes));
+    put_text(ctx, &table_json(tb, kind, count, bytes));
     Ok(())
 }
 
-async fn stat_all(visit: &mut Visit<'_>) -> Result<(), Failed> {
-    let (totals, tables) = totals(visit).await?;
+async fn stat_all(ctx: &mut RequestContext<'_>) -> Result<(), Failed> {
+    let (totals, tables) = totals(ctx).await?;
     let all: Vec<String> = std::iter::once(totals).chain(tables).collect();
-    put_text(visit, &format!("[{}]", all.join(",")));
+    put_text(ctx, &format!("[{}]", all.join(",")));
     Ok(())
 }
 
-async fn totals(visit: &mut Visit<'_>) -> Result<(String, Vec<String>), Failed> {
-    visit.arguments.begin(b"HUSTDB").add(b"TABLES");
-    let rows = call(visit).await?;
+async fn totals(ctx: &mut RequestContext<'_>) -> Result<(String, Vec<String>), Failed> {
+    ctx.arguments.begin(b"HUSTDB").add(b"TABLES");
+    let rows = call(ctx).await?;
     let [pairs, pairs_bytes, hashed, hashed_bytes, tables @ ..] = &rows[..] else { return Err(Failed::Status(500)) };
     let totals = format!(
         "{{\"TOTALIZE\":{{\"KVPAIR\":{{{}}},\"HASHTABLE\":{{{}}}}}}}",
@@ -353,11 +353,11 @@ fn table_json(name: &[u8], kind: &Value, count: &Value, bytes: &Value) -> String
     format!("{{\"table\":{name},\"type\":\"{}\",{counts}}}", String::from_utf8_lossy(kind))
 }
 
-async fn export(visit: &mut Visit<'_>) -> Result<(), Failed> {
-    let parameters = Parameters(visit.request.query);
+async fn export(ctx: &mut RequestContext<'_>) -> Result<(), Failed> {
+    let parameters = Parameters(ctx.request.query);
     let source = match (parameters.name("tb")?, parameters.raw("file")) {
         (Some(tb), _) => ExportSource::Table(tb.to_vec()),
-        (None, Some(_)) => file(visit)?,
+        (None, Some(_)) => file(ctx)?,
         (None, None) => return Err(Failed::Status(NOT_FOUND)),
     };
     let subject = subject_of(source, parameters)?;
@@ -366,52 +366,52 @@ async fn export(visit: &mut Visit<'_>) -> Result<(), Failed> {
     if 0 < offset && size == 0 {
         return Err(Failed::Status(BAD_REQUEST));
     }
-    if !parameters.flag("cover", false) && visit.compat.exports.find(&subject).is_some() {
+    if !parameters.flag("cover", false) && ctx.compat.exports.find(&subject).is_some() {
         return Err(Failed::Status(NOT_FOUND));
     }
-    let running = visit.compat.exports.begin().ok_or(NO_TABLE)?;
+    let running = ctx.compat.exports.begin().ok_or(NO_TABLE)?;
     let letter = match &subject.source {
-        ExportSource::Table(name) => letter_of(visit, name).await?,
+        ExportSource::Table(name) => letter_of(ctx, name).await?,
         ExportSource::File(..) => String::new(),
     };
     let count = if size == 0 { PAGE_ITEMS_MAX as i64 } else { size };
-    let (items, bytes) = list(visit, &subject, &letter, (offset, count), None).await?;
+    let (items, bytes) = list(ctx, &subject, &letter, (offset, count), None).await?;
     // An incomplete list must not become a snapshot.
     if PAGE_BYTES_MAX <= bytes || (size == 0 && items.len() == PAGE_ITEMS_MAX) {
         return Err(Failed::Status(500));
     }
     let token = running.done(subject, items);
-    put_text(visit, &token.to_string());
+    put_text(ctx, &token.to_string());
     Ok(())
 }
 
 /// The letter for this table's type.
-async fn letter_of(visit: &mut Visit<'_>, name: &[u8]) -> Result<String, Failed> {
-    visit.arguments.begin(b"HUSTDB").add(b"STAT").add(name);
-    let row = call(visit).await?;
+async fn letter_of(ctx: &mut RequestContext<'_>, name: &[u8]) -> Result<String, Failed> {
+    ctx.arguments.begin(b"HUSTDB").add(b"STAT").add(name);
+    let row = call(ctx).await?;
     let letter = row.first().and_then(Value::as_bytes).ok_or(500)?;
     Ok(String::from_utf8_lossy(letter).into_owned())
 }
 
-fn task_status(visit: &mut Visit<'_>) -> Result<(), Failed> {
-    let token = Parameters(visit.request.query).name("token")?.ok_or(NOT_FOUND)?;
+fn task_status(ctx: &mut RequestContext<'_>) -> Result<(), Failed> {
+    let token = Parameters(ctx.request.query).name("token")?.ok_or(NOT_FOUND)?;
     let token = base::number::parse_u64(token);
-    let is_done = token.is_some_and(|token| visit.compat.exports.is_done(token));
-    put_text(visit, if is_done { "2" } else { "3" });
+    let is_done = token.is_some_and(|token| ctx.compat.exports.is_done(token));
+    put_text(ctx, if is_done { "2" } else { "3" });
     Ok(())
 }
 
 /// Returns INFO's section about keys as text.
-async fn info(visit: &mut Visit<'_>) -> Result<(), Failed> {
-    visit.arguments.begin(b"INFO").add(b"memory").add(b"keyspace");
-    let reply = visit.execute().await?;
-    let reply = &visit.executor.replies()[reply];
+async fn info(ctx: &mut RequestContext<'_>) -> Result<(), Failed> {
+    ctx.arguments.begin(b"INFO").add(b"memory").add(b"keyspace");
+    let reply = ctx.execute().await?;
+    let reply = &ctx.executor.replies()[reply];
     let Ok(Decoded::Value { value, .. }) = Value::decode(reply) else { return Err(Failed::Status(500)) };
     let text = match &value {
         Value::Verbatim { text, .. } => &text[..],
         value => value.as_bytes().ok_or(Failed::Status(500))?,
     };
-    visit.answer.header("Content-Type", "text/plain").body().extend_from_slice(text);
+    ctx.response.header("Content-Type", "text/plain").body().extend_from_slice(text);
     Ok(())
 }
 

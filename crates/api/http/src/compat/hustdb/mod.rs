@@ -18,10 +18,10 @@ pub mod ha;
 mod listing;
 pub mod parameters;
 
-use crate::answer::Answer;
-use crate::apis::{Admitted, Api, Visit};
-use crate::auth::LoggedIn;
+use crate::apis::{Admission, Api, RequestContext};
+use crate::auth::AuthResult;
 use crate::request::Method;
+use crate::response::Response;
 use base::DbId;
 use config::SettingId;
 use parameters::Parameters;
@@ -70,7 +70,7 @@ enum Arg {
 
 /// What an answer has in addition to status and version.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Tells {
+enum ResponseFields {
     Version,
     Body,
     /// Whether the versions conflict.
@@ -85,17 +85,23 @@ pub struct Item {
     command: &'static str,
     args: &'static [Arg],
     body: BodyTo,
-    tells: Tells,
+    fields: ResponseFields,
 }
 
-const fn item(name: &'static str, command: &'static str, args: &'static [Arg], body: BodyTo, tells: Tells) -> Item {
-    Item { name, command, args, body, tells }
+const fn item(
+    name: &'static str,
+    command: &'static str,
+    args: &'static [Arg],
+    body: BodyTo,
+    fields: ResponseFields,
+) -> Item {
+    Item { name, command, args, body, fields }
 }
 
 /// The endpoints, sorted by name.
 static ITEMS: &[Item] = {
     use Arg::{Increment, Key, Opt, RawKey, Score, Table, Ttl, Value, Ver};
-    use Tells::{Body, Conflict, ConflictAndBody, Version};
+    use ResponseFields::{Body, Conflict, ConflictAndBody, Version};
     &[
         item("del", "DEL", &[Key, Ver], BodyTo::Nothing, Conflict),
         item("exist", "GET", &[Key], BodyTo::Nothing, Version),
@@ -140,13 +146,13 @@ fn find_item(name: &str) -> Option<&'static Item> {
 }
 
 /// Closes the connection if the client's address is not allowed.
-pub fn ensure_address(visit: &Visit<'_>) -> Result<(), CallError> {
-    let allowed = visit.executor.server().settings.text(const { SettingId::of("hustdb-allow") });
+pub fn ensure_address(ctx: &RequestContext<'_>) -> Result<(), CallError> {
+    let allowed = ctx.executor.server().settings.text(const { SettingId::of("hustdb-allow") });
     if allowed.is_empty() {
         return Ok(());
     }
-    let peer = visit.socket.peer();
-    let is_it = |word: &str| word.parse::<IpAddr>().ok() == peer;
+    let peer = ctx.socket.peer();
+    let is_it = |address: &str| address.parse::<IpAddr>().ok() == peer;
     if allowed.split_whitespace().any(is_it) { Ok(()) } else { Err(End::Closed.into()) }
 }
 
@@ -154,61 +160,61 @@ pub fn ensure_address(visit: &Visit<'_>) -> Result<(), CallError> {
 ///
 /// # Errors
 /// The connection must end.
-pub async fn is_logged_in(visit: &mut Visit<'_>) -> Result<bool, CallError> {
-    let logged_in = visit.login.check(visit.executor, visit.request.header("authorization")).await? == LoggedIn::Yes;
+pub async fn is_logged_in(ctx: &mut RequestContext<'_>) -> Result<bool, CallError> {
+    let logged_in = ctx.login.check(ctx.executor, ctx.request.header("authorization")).await? == AuthResult::Yes;
     if !logged_in {
-        unauthorized(visit.answer);
+        unauthorized(ctx.response);
     }
     Ok(logged_in)
 }
 
 /// Answers that the login is missing, or that the user may not do this.
-pub fn unauthorized(answer: &mut Answer) {
-    answer.status(401).header("WWW-Authenticate", "Basic realm=\"libevhtp\"");
+pub fn unauthorized(response: &mut Response) {
+    response.status(401).header("WWW-Authenticate", "Basic realm=\"libevhtp\"");
 }
 
 /// Decides whether to accept a request.
 ///
 /// # Errors
 /// The connection must end.
-pub async fn admit(name: &str, visit: &mut Visit<'_>) -> Result<Admitted, CallError> {
-    ensure_address(visit)?;
-    if !is_logged_in(visit).await? {
-        return Ok(Admitted::No);
+pub async fn admit(name: &str, ctx: &mut RequestContext<'_>) -> Result<Admission, CallError> {
+    ensure_address(ctx)?;
+    if !is_logged_in(ctx).await? {
+        return Ok(Admission::No);
     }
     if let Some(name) = name.strip_prefix("ha/") {
-        return Ok(ha::peer::admit(name, visit));
+        return Ok(ha::peer::admit(name, ctx));
     }
     let Some(found) = find(name) else {
-        visit.answer.status(NOT_FOUND);
-        return Ok(Admitted::No);
+        ctx.response.status(NOT_FOUND);
+        return Ok(Admission::No);
     };
     let takes_post =
         matches!(found, HustdbPath::Item(Item { body: BodyTo::Value | BodyTo::Key, .. }) | HustdbPath::Binlog);
-    if visit.request.method != Method::Get && !(takes_post && visit.request.method == Method::Post) {
-        visit.answer.status(405);
-        return Ok(Admitted::No);
+    if ctx.request.method != Method::Get && !(takes_post && ctx.request.method == Method::Post) {
+        ctx.response.status(405);
+        return Ok(Admission::No);
     }
-    let session = visit.executor.session();
+    let session = ctx.executor.session();
     (session.protocol, session.db) = (Protocol::Resp3, DbId(0));
-    Ok(Admitted::Yes { api: Api::Hustdb(found), body_bytes_max: BODY_BYTES_MAX, may_wait: false })
+    Ok(Admission::Yes { api: Api::Hustdb(found), body_bytes_max: BODY_BYTES_MAX, may_wait: false })
 }
 
 /// Answers a request.
 ///
 /// # Errors
 /// The connection must end.
-pub async fn answer(found: HustdbPath, visit: &mut Visit<'_>) -> Result<(), CallError> {
+pub async fn handle(found: HustdbPath, ctx: &mut RequestContext<'_>) -> Result<(), CallError> {
     match found {
-        HustdbPath::Item(item) => answer_item(item, visit).await,
-        HustdbPath::Listing(listing) => listing::answer(listing, visit).await,
-        HustdbPath::Binlog => binlog::answer(visit).await,
+        HustdbPath::Item(item) => handle_item(item, ctx).await,
+        HustdbPath::Listing(listing) => listing::handle(listing, ctx).await,
+        HustdbPath::Binlog => binlog::handle(ctx).await,
     }
 }
 
 /// Whether the request has everything that the endpoint needs: each parameter, and for POST a body.
-fn has_all(item: &Item, visit: &Visit<'_>) -> bool {
-    let (parameters, has_body) = (Parameters(visit.request.query), !visit.arguments.body().is_empty());
+fn has_all(item: &Item, ctx: &RequestContext<'_>) -> bool {
+    let (parameters, has_body) = (Parameters(ctx.request.query), !ctx.arguments.body().is_empty());
     let has = |arg: &Arg| match arg {
         Arg::Key | Arg::RawKey => (item.body == BodyTo::Key && has_body) || parameters.raw("key").is_some(),
         Arg::Value => has_body || parameters.raw("val").is_some(),
@@ -217,7 +223,7 @@ fn has_all(item: &Item, visit: &Visit<'_>) -> bool {
         Arg::Score => parameters.raw("score").is_some(),
         Arg::Opt | Arg::Ttl | Arg::Ver => true,
     };
-    (has_body || visit.request.method != Method::Post) && item.args.iter().all(has)
+    (has_body || ctx.request.method != Method::Post) && item.args.iter().all(has)
 }
 
 /// Adds the subcommand and its arguments to HUSTDB, which has begun. Only if `may_repeat` is set can the request be a write
@@ -225,70 +231,72 @@ fn has_all(item: &Item, visit: &Visit<'_>) -> bool {
 ///
 /// # Errors
 /// 400: a parameter is invalid.
-fn put_args(item: &Item, visit: &mut Visit<'_>, may_repeat: bool) -> Result<(), u16> {
-    let (parameters, has_body) = (Parameters(visit.request.query), !visit.arguments.body().is_empty());
-    let is_post = visit.request.method == Method::Post;
-    visit.arguments.add(item.command.as_bytes());
+fn put_args(item: &Item, ctx: &mut RequestContext<'_>, may_repeat: bool) -> Result<(), u16> {
+    let (parameters, has_body) = (Parameters(ctx.request.query), !ctx.arguments.body().is_empty());
+    let is_post = ctx.request.method == Method::Post;
+    ctx.arguments.add(item.command.as_bytes());
     for arg in item.args {
         match arg {
-            Arg::Key | Arg::RawKey if item.body == BodyTo::Key && has_body => visit.arguments.add_body(),
+            Arg::Key | Arg::RawKey if item.body == BodyTo::Key && has_body => ctx.arguments.add_body(),
             // Keys of sets are not decoded. Neither are those of sorted sets in a POST.
-            Arg::Key if item.body == BodyTo::Key && is_post => add(visit, parameters.raw("key")),
-            Arg::RawKey => add(visit, parameters.raw("key")),
+            Arg::Key if item.body == BodyTo::Key && is_post => add(ctx, parameters.raw("key")),
+            Arg::RawKey => add(ctx, parameters.raw("key")),
             Arg::Key => {
                 let key = parameters.decoded("key")?.unwrap_or_default();
-                visit.arguments.add(&key)
+                ctx.arguments.add(&key)
             }
-            Arg::Value if has_body => visit.arguments.add_body(),
-            Arg::Value => add(visit, parameters.raw("val")),
+            Arg::Value if has_body => ctx.arguments.add_body(),
+            Arg::Value => add(ctx, parameters.raw("val")),
             Arg::Table => {
                 let name = parameters.name("tb")?;
-                add(visit, name)
+                add(ctx, name)
             }
-            Arg::Increment => visit.arguments.add_number(parameters.number("val", 0)),
-            Arg::Score => visit.arguments.add_number(parameters.number("score", 0)),
-            Arg::Opt => visit.arguments.add_number(parameters.number("opt", 0)),
-            Arg::Ttl => visit.arguments.add_number(parameters.number("ttl", 0)),
+            Arg::Increment => ctx.arguments.add_number(parameters.number("val", 0)),
+            Arg::Score => ctx.arguments.add_number(parameters.number("score", 0)),
+            Arg::Opt => ctx.arguments.add_number(parameters.number("opt", 0)),
+            Arg::Ttl => ctx.arguments.add_number(parameters.number("ttl", 0)),
             Arg::Ver => {
                 let version = parameters.bounded("ver", 0, i64::from(u32::MAX) - 1)?;
-                visit.arguments.add_number(version);
+                ctx.arguments.add_number(version);
                 if may_repeat && parameters.flag("is_dup", false) {
-                    visit.arguments.add(b"DUP");
+                    ctx.arguments.add(b"DUP");
                 }
-                &mut *visit.arguments
+                &mut *ctx.arguments
             }
         };
     }
     Ok(())
 }
 
-fn add<'v>(visit: &'v mut Visit<'_>, arg: Option<&[u8]>) -> &'v mut crate::arguments::Arguments {
-    visit.arguments.add(arg.unwrap_or_default())
+fn add<'v>(ctx: &'v mut RequestContext<'_>, arg: Option<&[u8]>) -> &'v mut crate::arguments::Arguments {
+    ctx.arguments.add(arg.unwrap_or_default())
 }
 
-async fn answer_item(item: &Item, visit: &mut Visit<'_>) -> Result<(), CallError> {
-    if !has_all(item, visit) {
-        visit.answer.status(NOT_FOUND);
+async fn handle_item(item: &Item, ctx: &mut RequestContext<'_>) -> Result<(), CallError> {
+    if !has_all(item, ctx) {
+        ctx.response.status(NOT_FOUND);
         return Ok(());
     }
-    let left = if item.name == "hincrby" { leave_host(visit).await? } else { Ok(None) };
-    let Ok(_underway) = left else { return Ok(()) };
-    visit.arguments.begin(b"HUSTDB");
-    if let Err(status) = put_args(item, visit, true) {
-        visit.answer.status(status);
+    let left = if item.name == "hincrby" { record_missed_increment(ctx).await? } else { Ok(None) };
+    let Ok(_guard) = left else { return Ok(()) };
+    ctx.arguments.begin(b"HUSTDB");
+    if let Err(status) = put_args(item, ctx, true) {
+        ctx.response.status(status);
         return Ok(());
     }
-    let reply = visit.execute().await?;
-    let Some(outcome) = Outcome::read(visit.executor.replies(), reply) else {
-        visit.answer.status(500);
+    let reply = ctx.execute().await?;
+    let Some(outcome) = Outcome::read(ctx.executor.replies(), reply) else {
+        ctx.response.status(500);
         return Ok(());
     };
-    visit.answer.status(outcome.status).header("Version", itoa::Buffer::new().format(outcome.version));
-    if matches!(item.tells, Tells::Conflict | Tells::ConflictAndBody) {
-        visit.answer.header("VerError", if outcome.is_conflict { "true" } else { "false" });
+    ctx.response.status(outcome.status).header("Version", itoa::Buffer::new().format(outcome.version));
+    if matches!(item.fields, ResponseFields::Conflict | ResponseFields::ConflictAndBody) {
+        ctx.response.header("VerError", if outcome.is_conflict { "true" } else { "false" });
     }
-    if let (200, Tells::Body | Tells::ConflictAndBody, Some(body)) = (outcome.status, item.tells, outcome.body) {
-        put_value(visit, body, matches!(item.name, "get" | "hget"));
+    if let (200, ResponseFields::Body | ResponseFields::ConflictAndBody, Some(body)) =
+        (outcome.status, item.fields, outcome.body)
+    {
+        put_value(ctx, body, matches!(item.name, "get" | "hget"));
     }
     Ok(())
 }
@@ -296,19 +304,21 @@ async fn answer_item(item: &Item, visit: &mut Visit<'_>) -> Result<(), CallError
 /// If the request names a server that has missed an increment, leaves a record for it. The record is written before the
 /// increment and stays until the returned guard is dropped. If the increment then fails, the record only sends what
 /// that server already has. `Err` means that leaving the record failed; the request has been answered.
-async fn leave_host(visit: &mut Visit<'_>) -> Result<Result<Option<binlog::Underway>, ()>, CallError> {
-    let parameters = Parameters(visit.request.query);
+async fn record_missed_increment(
+    ctx: &mut RequestContext<'_>,
+) -> Result<Result<Option<binlog::RecordGuard>, ()>, CallError> {
+    let parameters = Parameters(ctx.request.query);
     let Some(host) = parameters.raw("host") else { return Ok(Ok(None)) };
-    let listed = binlog::hosts(visit.executor.server(), visit.compat);
+    let listed = binlog::hosts(ctx.executor.server(), ctx.compat);
     let read = || Ok((binlog::read_host(host, &listed)?, parameters.name("tb")?, parameters.decoded("key")?));
     match read() {
         Ok((host, table, key)) => {
             let key = key.unwrap_or_default();
             let record = binlog::Record::of_hash(host, table.unwrap_or_default(), &key);
-            Ok(binlog::leave(visit, &record, true).await?.map(Some).ok_or(()))
+            Ok(binlog::add_record(ctx, &record, true).await?.map(Some).ok_or(()))
         }
         Err(status) => {
-            visit.answer.status(status);
+            ctx.response.status(status);
             Ok(Err(()))
         }
     }
@@ -316,23 +326,23 @@ async fn leave_host(visit: &mut Visit<'_>) -> Result<Result<Option<binlog::Under
 
 /// Sends a part of the replies as the body. It is compressed with zlib if the client asks for that and `may_deflate` is
 /// set.
-fn put_value(visit: &mut Visit<'_>, part: Range<usize>, may_deflate: bool) {
-    visit.answer.header("Content-Type", "text/plain");
-    if !may_deflate || visit.request.header("accept-encoding") != Some(b"deflate") {
-        visit.answer.body_is_reply(part);
+fn put_value(ctx: &mut RequestContext<'_>, part: Range<usize>, may_deflate: bool) {
+    ctx.response.header("Content-Type", "text/plain");
+    if !may_deflate || ctx.request.header("accept-encoding") != Some(b"deflate") {
+        ctx.response.body_is_reply(part);
         return;
     }
-    visit.answer.header("Content-Encoding", "deflate");
-    let deflated = miniz_oxide::deflate::compress_to_vec_zlib(&visit.executor.replies()[part], DEFLATE_LEVEL);
-    *visit.answer.body() = deflated;
+    ctx.response.header("Content-Encoding", "deflate");
+    let deflated = miniz_oxide::deflate::compress_to_vec_zlib(&ctx.executor.replies()[part], DEFLATE_LEVEL);
+    *ctx.response.body() = deflated;
 }
 
 /// Answers with the error of a command.
-pub fn refuse_error(answer: &mut Answer, error: &ErrorReply) {
+pub fn refuse_error(response: &mut Response, error: &ErrorReply) {
     match error.code() {
-        ErrorCode::NoPerm | ErrorCode::NoAuth => unauthorized(answer),
-        ErrorCode::Oom | ErrorCode::Misconf => _ = answer.status(403),
-        _ => _ = answer.status(500),
+        ErrorCode::NoPerm | ErrorCode::NoAuth => unauthorized(response),
+        ErrorCode::Oom | ErrorCode::Misconf => _ = response.status(403),
+        _ => _ = response.status(500),
     }
 }
 

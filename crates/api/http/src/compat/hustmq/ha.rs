@@ -11,21 +11,21 @@
 //! Different on purpose: `evsub` waits for the message after the last one. The original answers 403, whereupon a client that
 //! has read everything begins anew.
 //!
-//! If hustdb's HA module has a table of servers, messages are spread over them (`spread`).
+//! If hustdb's HA module has a table of servers, messages are spread over them (`distributed`).
 //!
 //! Source: the module's published API and source.
 //!
 //! [`tasks`]: super::tasks
 
-mod spread;
+mod distributed;
 
-use super::line::Lines;
 use super::tasks::{CONTENT_BYTES_MAX, Counts, SLOTS};
+use super::waiters::WaitQueues;
 use super::{
-    NOT_FOUND, Parameters, Said, all_statistics, ensure_address, is_logged_in, line, put_args, queue, run, statistics,
-    tell_workers,
+    HustmqReply, NOT_FOUND, Parameters, all_statistics, ensure_address, is_logged_in, list_workers, put_args, queue,
+    run, statistics, waiters,
 };
-use crate::apis::{Admitted, Api, Visit};
+use crate::apis::{Admission, Api, RequestContext};
 use crate::compat::endpoints::{self, GET, GET_POST, GET_PUT_POST, POST};
 use crate::request::Method;
 use base::DbId;
@@ -97,31 +97,31 @@ static ENDPOINTS: &[Endpoint] = &[
 ///
 /// # Errors
 /// The connection must end.
-pub async fn admit(name: &str, visit: &mut Visit<'_>) -> Result<Admitted, CallError> {
-    ensure_address(visit)?;
-    if !is_logged_in(visit).await? {
-        return Ok(Admitted::No);
+pub async fn admit(name: &str, ctx: &mut RequestContext<'_>) -> Result<Admission, CallError> {
+    ensure_address(ctx)?;
+    if !is_logged_in(ctx).await? {
+        return Ok(Admission::No);
     }
-    let endpoint = match endpoints::find(ENDPOINTS, name, visit.request.method) {
+    let endpoint = match endpoints::find(ENDPOINTS, name, ctx.request.method) {
         Ok(endpoint) => endpoint,
         Err(status) => {
-            visit.answer.status(status);
-            return Ok(Admitted::No);
+            ctx.response.status(status);
+            return Ok(Admission::No);
         }
     };
-    let session = visit.executor.session();
+    let session = ctx.executor.session();
     (session.protocol, session.db) = (Protocol::Resp3, DbId(0));
-    Ok(Admitted::Yes { api: Api::HustmqHa(endpoint), body_bytes_max: BODY_BYTES_MAX, may_wait: endpoint.may_wait })
+    Ok(Admission::Yes { api: Api::HustmqHa(endpoint), body_bytes_max: BODY_BYTES_MAX, may_wait: endpoint.may_wait })
 }
 
 /// Answers a request.
 ///
 /// # Errors
 /// The connection must end.
-pub async fn answer(endpoint: &Endpoint, visit: &mut Visit<'_>) -> Result<(), CallError> {
-    match visit.compat.pairing.get() {
-        Some(pairing) if endpoint.name != "version" => Box::pin(spread::answer(&pairing, endpoint, visit)).await,
-        _ => answer_here(endpoint, visit).await,
+pub async fn handle(endpoint: &Endpoint, ctx: &mut RequestContext<'_>) -> Result<(), CallError> {
+    match ctx.compat.pairing.get() {
+        Some(pairing) if endpoint.name != "version" => Box::pin(distributed::handle(&pairing, endpoint, ctx)).await,
+        _ => handle_locally(endpoint, ctx).await,
     }
 }
 
@@ -134,60 +134,60 @@ pub fn find(name: &str) -> Option<&'static Endpoint> {
 ///
 /// # Errors
 /// The connection must end.
-pub async fn answer_here(endpoint: &Endpoint, visit: &mut Visit<'_>) -> Result<(), CallError> {
+pub async fn handle_locally(endpoint: &Endpoint, ctx: &mut RequestContext<'_>) -> Result<(), CallError> {
     match endpoint.name {
-        "version" => say(visit, "hustmqha 1.7\n"),
+        "version" => respond(ctx, "hustmqha 1.7\n"),
         "autost" => {}
-        "stat_all" => return all_statistics(visit, &ORDER).await,
+        "stat_all" => return all_statistics(ctx, &ORDER).await,
         "stat" | "worker" => {
-            let Some(queue) = queue(visit) else {
-                refuse(visit);
+            let Some(queue) = queue(ctx) else {
+                refuse(ctx);
                 return Ok(());
             };
             match endpoint.name {
-                "stat" => statistics(visit, &queue, &ORDER).await?,
-                _ => tell_workers(visit).await?,
+                "stat" => statistics(ctx, &queue, &ORDER).await?,
+                _ => list_workers(ctx).await?,
             }
-            only_found(visit);
+            map_errors_to_404(ctx);
         }
-        "evget" => return wait_for_message(visit).await,
-        "evsub" => return wait_for_index(visit).await,
-        "do_get" => return call(visit).await,
-        "do_post" => return serve(visit).await,
+        "evget" => return wait_for_message(ctx).await,
+        "evsub" => return wait_for_index(ctx).await,
+        "do_get" => return call(ctx).await,
+        "do_post" => return serve(ctx).await,
         "do_get_status" => {
-            let Counts { unclaimed, claimed, .. } = visit.compat.tasks.counts();
+            let Counts { unclaimed, claimed, .. } = ctx.compat.tasks.counts();
             let free = SLOTS - unclaimed - claimed;
             let figures = [("unassigned_tasks", unclaimed), ("assigned_tasks", claimed), ("free_tasks", free)];
-            say_counts(visit, &figures, SLOTS);
+            respond_counts(ctx, &figures, SLOTS);
         }
         "do_post_status" => {
-            let Counts { workers, .. } = visit.compat.tasks.counts();
-            say_counts(visit, &[("cache_workers", workers), ("free_workers", SLOTS - workers)], SLOTS);
+            let Counts { workers, .. } = ctx.compat.tasks.counts();
+            respond_counts(ctx, &[("cache_workers", workers), ("free_workers", SLOTS - workers)], SLOTS);
         }
-        name => _ = pass_on(name, visit).await?,
+        name => _ = handle_as_hustmq(name, ctx).await?,
     }
     Ok(())
 }
 
-fn say(visit: &mut Visit<'_>, text: &str) {
-    visit.answer.header("Content-Type", "text/plain").body().extend_from_slice(text.as_bytes());
+fn respond(ctx: &mut RequestContext<'_>, text: &str) {
+    ctx.response.header("Content-Type", "text/plain").body().extend_from_slice(text.as_bytes());
 }
 
-fn say_counts(visit: &mut Visit<'_>, counts: &[(&str, usize)], total: usize) {
+fn respond_counts(ctx: &mut RequestContext<'_>, counts: &[(&str, usize)], total: usize) {
     let figures: Vec<String> = counts.iter().map(|(name, count)| format!("\"{name}\":{count}")).collect();
-    say(visit, &format!("{{{},\"total\":{total}}}", figures.join(",")));
+    respond(ctx, &format!("{{{},\"total\":{total}}}", figures.join(",")));
 }
 
 /// Turns any error into 404.
-fn only_found(visit: &mut Visit<'_>) {
-    if !visit.answer.has_status(200) {
-        visit.answer.status(NOT_FOUND);
+fn map_errors_to_404(ctx: &mut RequestContext<'_>) {
+    if !ctx.response.has_status(200) {
+        ctx.response.status(NOT_FOUND);
     }
 }
 
 /// Answers with 404.
-fn refuse(visit: &mut Visit<'_>) {
-    visit.answer.status(NOT_FOUND);
+fn refuse(ctx: &mut RequestContext<'_>) {
+    ctx.response.status(NOT_FOUND);
 }
 
 /// Whether the parameters are what the module accepts. It is stricter than hustmq.
@@ -204,35 +204,35 @@ fn accepts(name: &str, parameters: Parameters<'_>) -> bool {
 }
 
 /// Answers as hustmq would, with 404 for every error. Returns whether nothing was wrong but that there was no message.
-async fn pass_on(name: &str, visit: &mut Visit<'_>) -> Result<bool, CallError> {
-    if !accepts(name, Parameters(visit.request.query)) || (name == "max" && is_locked(visit).await?) {
-        visit.answer.status(NOT_FOUND);
+async fn handle_as_hustmq(name: &str, ctx: &mut RequestContext<'_>) -> Result<bool, CallError> {
+    if !accepts(name, Parameters(ctx.request.query)) || (name == "max" && is_locked(ctx).await?) {
+        ctx.response.status(NOT_FOUND);
         return Ok(false);
     }
     // A body may also come by PUT.
-    if put_args(name, visit).is_err() {
-        visit.answer.status(NOT_FOUND);
+    if put_args(name, ctx).is_err() {
+        ctx.response.status(NOT_FOUND);
         return Ok(false);
     }
-    let Some(Said { status, body, header }) = run(visit).await? else { return Ok(false) };
+    let Some(HustmqReply { status, body, header }) = run(ctx).await? else { return Ok(false) };
     if status != 200 {
-        visit.answer.status(if name == "ack" { status } else { NOT_FOUND });
+        ctx.response.status(if name == "ack" { status } else { NOT_FOUND });
         return Ok(name == "get");
     }
-    if name == "get" && !Parameters(visit.request.query).flag("ack", true) {
-        visit.answer.header("Ack-Token", header).header("Ack-Peer", "0");
+    if name == "get" && !Parameters(ctx.request.query).flag("ack", true) {
+        ctx.response.header("Ack-Token", header).header("Ack-Peer", "0");
     }
     if let Some(body) = body {
-        *visit.answer.header("Content-Type", "text/plain").body() = body;
+        *ctx.response.header("Content-Type", "text/plain").body() = body;
     }
     Ok(false)
 }
 
-async fn is_locked(visit: &mut Visit<'_>) -> Result<bool, CallError> {
-    let Ok(Some(queue)) = Parameters(visit.request.query).name("queue") else { return Ok(false) };
-    visit.arguments.begin(b"HUSTMQ").add(b"STAT").add(queue);
-    let Ok(reply) = visit.execute().await.or_ended()? else { return Ok(false) };
-    let Value::Array(parts) = Value::of_reply(&visit.executor.replies()[reply]) else {
+async fn is_locked(ctx: &mut RequestContext<'_>) -> Result<bool, CallError> {
+    let Ok(Some(queue)) = Parameters(ctx.request.query).name("queue") else { return Ok(false) };
+    ctx.arguments.begin(b"HUSTMQ").add(b"STAT").add(queue);
+    let Ok(reply) = ctx.execute().await.or_ended()? else { return Ok(false) };
+    let Value::Array(parts) = Value::of_reply(&ctx.executor.replies()[reply]) else {
         return Ok(false);
     };
     // Behind three numbers of ready messages: unacked, max, lock.
@@ -240,135 +240,135 @@ async fn is_locked(visit: &mut Visit<'_>) -> Result<bool, CallError> {
     Ok(figures.get(5).map(Value::integer) == Some(1))
 }
 
-fn time_limit(visit: &Visit<'_>) -> Duration {
-    let seconds = visit.executor.server().settings.number(const { SettingId::of("hustmq-ha-timeout") });
+fn time_limit(ctx: &RequestContext<'_>) -> Duration {
+    let seconds = ctx.executor.server().settings.number(const { SettingId::of("hustmq-ha-timeout") });
     Duration::from_secs(seconds.unsigned_abs())
 }
 
 /// 307 to the endpoint that gives the message, with the same query.
-fn redirect(visit: &mut Visit<'_>, name: &str) {
-    let place = format!("/{name}?{}", visit.request.query);
-    visit.answer.status(307).header("Location", place);
+fn redirect(ctx: &mut RequestContext<'_>, name: &str) {
+    let place = format!("/{name}?{}", ctx.request.query);
+    ctx.response.status(307).header("Location", place);
 }
 
 /// evget. With `direct=true`, it answers with the message instead of a redirection.
-async fn wait_for_message(visit: &mut Visit<'_>) -> Result<(), CallError> {
-    let Some(queue) = queue(visit) else {
-        refuse(visit);
+async fn wait_for_message(ctx: &mut RequestContext<'_>) -> Result<(), CallError> {
+    let Some(queue) = queue(ctx) else {
+        refuse(ctx);
         return Ok(());
     };
-    let (server, ends) = (Arc::clone(visit.executor.server()), Instant::now() + time_limit(visit));
+    let (server, ends) = (Arc::clone(ctx.executor.server()), Instant::now() + time_limit(ctx));
     loop {
-        let Some(turn) = Lines::join(visit.compat, &server, visit.executor.session(), &queue) else {
-            refuse(visit);
+        let Some(turn) = WaitQueues::join(ctx.compat, &server, ctx.executor.session(), &queue) else {
+            refuse(ctx);
             return Ok(());
         };
         let left = ends.saturating_duration_since(Instant::now());
-        if visit.executor.wait_for(visit.socket, left, turn).await?.is_none_or(|turn| turn.is_err()) {
-            refuse(visit);
+        if ctx.executor.wait_for(ctx.socket, left, turn).await?.is_none_or(|turn| turn.is_err()) {
+            refuse(ctx);
             return Ok(());
         }
-        if !Parameters(visit.request.query).flag("direct", false) {
-            redirect(visit, "get");
+        if !Parameters(ctx.request.query).flag("direct", false) {
+            redirect(ctx, "get");
             return Ok(());
         }
         // The last round has answered with 404.
-        visit.answer.status(200);
-        if !pass_on("get", visit).await? {
+        ctx.response.status(200);
+        if !handle_as_hustmq("get", ctx).await? {
             return Ok(());
         }
         // Another client was faster.
-        visit.executor.wait_for(visit.socket, line::PAUSE.min(left), pending::<()>()).await?;
+        ctx.executor.wait_for(ctx.socket, waiters::PAUSE.min(left), pending::<()>()).await?;
     }
 }
 
 /// evsub.
-async fn wait_for_index(visit: &mut Visit<'_>) -> Result<(), CallError> {
-    let index = Parameters(visit.request.query).raw("idx").and_then(parse_u64);
-    let (Some(queue), Some(index)) = (queue(visit), index) else {
-        refuse(visit);
+async fn wait_for_index(ctx: &mut RequestContext<'_>) -> Result<(), CallError> {
+    let index = Parameters(ctx.request.query).raw("idx").and_then(parse_u64);
+    let (Some(queue), Some(index)) = (queue(ctx), index) else {
+        refuse(ctx);
         return Ok(());
     };
-    let limit_ms = time_limit(visit).as_millis();
-    visit.arguments.begin(b"HUSTMQ").add(b"WAIT").add(&queue).add_number(index).add_number(limit_ms);
-    let Some(Said { status, header, .. }) = run(visit).await? else { return Ok(()) };
+    let limit_ms = time_limit(ctx).as_millis();
+    ctx.arguments.begin(b"HUSTMQ").add(b"WAIT").add(&queue).add_number(index).add_number(limit_ms);
+    let Some(HustmqReply { status, header, .. }) = run(ctx).await? else { return Ok(()) };
     match status {
-        200 => redirect(visit, "sub"),
-        401 => _ = visit.answer.status(403).header("Index", [b" ", &header[..]].concat()),
-        _ => _ = visit.answer.status(NOT_FOUND),
+        200 => redirect(ctx, "sub"),
+        401 => _ = ctx.response.status(403).header("Index", [b" ", &header[..]].concat()),
+        _ => _ = ctx.response.status(NOT_FOUND),
     }
     Ok(())
 }
 
 /// do_get: has a worker do something, and answers with the result.
-async fn call(visit: &mut Visit<'_>) -> Result<(), CallError> {
-    let Some(queue) = queue(visit) else {
-        refuse(visit);
+async fn call(ctx: &mut RequestContext<'_>) -> Result<(), CallError> {
+    let Some(queue) = queue(ctx) else {
+        refuse(ctx);
         return Ok(());
     };
-    let limit = time_limit(visit);
-    let may_add = may(visit.executor.session(), &[b"HUSTMQ", b"PUT", &queue, b"0", b"task"]);
-    if !may_add || !(1..=CONTENT_BYTES_MAX).contains(&visit.arguments.body().len()) {
-        refuse(visit);
+    let limit = time_limit(ctx);
+    let may_add = may(ctx.executor.session(), &[b"HUSTMQ", b"PUT", &queue, b"0", b"task"]);
+    if !may_add || !(1..=CONTENT_BYTES_MAX).contains(&ctx.arguments.body().len()) {
+        refuse(ctx);
         return Ok(());
     }
-    let Some(mut called) = visit.compat.tasks.call(&queue, visit.arguments.body()) else {
-        refuse(visit);
+    let Some(mut called) = ctx.compat.tasks.call(&queue, ctx.arguments.body()) else {
+        refuse(ctx);
         return Ok(());
     };
     // The time begins anew when a worker takes the task.
-    let (answer, claimed) = (&mut called.answer, &mut called.claimed);
-    let answered = async {
+    let (receiver, claimed) = (&mut called.result, &mut called.claimed);
+    let handled = async {
         let waits = tokio::time::timeout(limit, async {
             tokio::select! {
                 biased;
-                result = &mut *answer => Some(result),
+                result = &mut *receiver => Some(result),
                 _ = claimed.wait_for(|is_claimed| *is_claimed) => None,
             }
         });
         match waits.await {
             Ok(Some(result)) => result.ok(),
-            Ok(None) => tokio::time::timeout(limit, answer).await.ok()?.ok(),
+            Ok(None) => tokio::time::timeout(limit, receiver).await.ok()?.ok(),
             Err(_) => None,
         }
     };
-    match visit.executor.wait_for(visit.socket, 2 * limit, answered).await?.flatten() {
-        Some(result) => *visit.answer.header("Content-Type", "text/plain").body() = result,
-        None => _ = visit.answer.status(408),
+    match ctx.executor.wait_for(ctx.socket, 2 * limit, handled).await?.flatten() {
+        Some(result) => *ctx.response.header("Content-Type", "text/plain").body() = result,
+        None => _ = ctx.response.status(408),
     }
     Ok(())
 }
 
 /// do_post: claims a task or, with a token, answers one. A task is like a message in the queue of its name: a user who may
 /// not take that may not do this.
-async fn serve(visit: &mut Visit<'_>) -> Result<(), CallError> {
-    let limit = time_limit(visit);
-    let (parameters, tasks) = (Parameters(visit.request.query), &visit.compat.tasks);
-    let session = visit.executor.session().clone();
+async fn serve(ctx: &mut RequestContext<'_>) -> Result<(), CallError> {
+    let limit = time_limit(ctx);
+    let (parameters, tasks) = (Parameters(ctx.request.query), &ctx.compat.tasks);
+    let session = ctx.executor.session().clone();
     let may_take = move |queue: &[u8]| may(&session, &[b"HUSTMQ", b"GET", queue, b"worker", b"1"]);
     if let Some(token) = parameters.raw("token") {
-        let result = visit.arguments.body();
+        let result = ctx.arguments.body();
         let is_allowed = (1..=CONTENT_BYTES_MAX).contains(&result.len());
-        let is_told = is_allowed && parse_u64(token).is_some_and(|token| tasks.answer(token, result, may_take));
-        visit.answer.status(if is_told { 200 } else { NOT_FOUND });
+        let is_delivered = is_allowed && parse_u64(token).is_some_and(|token| tasks.complete(token, result, may_take));
+        ctx.response.status(if is_delivered { 200 } else { NOT_FOUND });
         return Ok(());
     }
     let name = parameters.raw("queue").map(<[u8]>::to_vec);
     if name.as_deref().is_some_and(|name| !may_take(name)) {
-        refuse(visit);
+        refuse(ctx);
         return Ok(());
     }
     let wants = move |queue: &[u8]| name.as_ref().is_none_or(|name| name == queue) && may_take(queue);
     let Some(claim) = tasks.claim(wants) else {
-        refuse(visit);
+        refuse(ctx);
         return Ok(());
     };
-    match visit.executor.wait_for(visit.socket, limit, claim).await? {
+    match ctx.executor.wait_for(ctx.socket, limit, claim).await? {
         Some(Ok(task)) => {
-            let answer = visit.answer.header("Queue", task.queue).header("Token", task.token.to_string());
-            *answer.header("Content-Type", "text/plain").body() = task.arguments;
+            let response = ctx.response.header("Queue", task.queue).header("Token", task.token.to_string());
+            *response.header("Content-Type", "text/plain").body() = task.arguments;
         }
-        _ => _ = visit.answer.status(408),
+        _ => _ = ctx.response.status(408),
     }
     Ok(())
 }

@@ -8,14 +8,14 @@
 //! Source: hustmq's published API.
 
 pub mod ha;
-pub mod line;
 pub mod tasks;
+pub mod waiters;
 pub mod workers;
 
 use super::endpoints::{self, GET, GET_POST};
 use super::hustdb::parameters::Parameters;
 use super::hustdb::{BAD_REQUEST, BODY_BYTES_MAX, NOT_FOUND, ensure_address, is_logged_in};
-use crate::apis::{Admitted, Api, Visit};
+use crate::apis::{Admission, Api, RequestContext};
 use crate::request::Method;
 use base::DbId;
 use base::json::put_string;
@@ -72,56 +72,56 @@ static ENDPOINTS: &[Endpoint] = &[
 ///
 /// # Errors
 /// The connection must end.
-pub async fn admit(name: &str, visit: &mut Visit<'_>) -> Result<Admitted, CallError> {
-    ensure_address(visit)?;
-    if !is_logged_in(visit).await? {
-        return Ok(Admitted::No);
+pub async fn admit(name: &str, ctx: &mut RequestContext<'_>) -> Result<Admission, CallError> {
+    ensure_address(ctx)?;
+    if !is_logged_in(ctx).await? {
+        return Ok(Admission::No);
     }
-    let endpoint = match endpoints::find(ENDPOINTS, name, visit.request.method) {
+    let endpoint = match endpoints::find(ENDPOINTS, name, ctx.request.method) {
         Ok(endpoint) => *endpoint,
         Err(status) => {
-            visit.answer.status(status);
-            return Ok(Admitted::No);
+            ctx.response.status(status);
+            return Ok(Admission::No);
         }
     };
-    let session = visit.executor.session();
+    let session = ctx.executor.session();
     (session.protocol, session.db) = (Protocol::Resp3, DbId(0));
-    Ok(Admitted::Yes { api: Api::Hustmq(endpoint), body_bytes_max: BODY_BYTES_MAX, may_wait: false })
+    Ok(Admission::Yes { api: Api::Hustmq(endpoint), body_bytes_max: BODY_BYTES_MAX, may_wait: false })
 }
 
 /// Answers a request.
 ///
 /// # Errors
 /// The connection must end.
-pub async fn answer(endpoint: Endpoint, visit: &mut Visit<'_>) -> Result<(), CallError> {
+pub async fn handle(endpoint: Endpoint, ctx: &mut RequestContext<'_>) -> Result<(), CallError> {
     match endpoint.name {
-        "stat_all" => return all_statistics(visit, &ORDER).await,
+        "stat_all" => return all_statistics(ctx, &ORDER).await,
         "stat" => {
-            let Some(queue) = queue(visit) else { return Ok(()) };
-            return statistics(visit, &queue, &ORDER).await;
+            let Some(queue) = queue(ctx) else { return Ok(()) };
+            return statistics(ctx, &queue, &ORDER).await;
         }
-        "worker" => return tell_workers(visit).await,
+        "worker" => return list_workers(ctx).await,
         _ => {}
     }
-    if let Err(status) = put_args(endpoint.name, visit) {
-        visit.answer.status(status);
+    if let Err(status) = put_args(endpoint.name, ctx) {
+        ctx.response.status(status);
         return Ok(());
     }
-    let Some(Said { status, body, header }) = run(visit).await? else { return Ok(()) };
-    visit.answer.status(status);
+    let Some(HustmqReply { status, body, header }) = run(ctx).await? else { return Ok(()) };
+    ctx.response.status(status);
     match endpoint.name {
-        "get" if !Parameters(visit.request.query).flag("ack", true) => _ = visit.answer.header("Ack-Token", header),
-        "sub" if !header.is_empty() => _ = visit.answer.header("Index", header),
+        "get" if !Parameters(ctx.request.query).flag("ack", true) => _ = ctx.response.header("Ack-Token", header),
+        "sub" if !header.is_empty() => _ = ctx.response.header("Index", header),
         _ => {}
     }
     if let Some(body) = body {
-        *visit.answer.header("Content-Type", "text/plain").body() = body;
+        *ctx.response.header("Content-Type", "text/plain").body() = body;
     }
     Ok(())
 }
 
 /// What HUSTMQ has replied.
-struct Said {
+struct HustmqReply {
     status: u16,
     body: Option<Vec<u8>>,
     /// The text of a header, or nothing.
@@ -129,13 +129,13 @@ struct Said {
 }
 
 /// Runs the command that was built. `None` if it could not run; the answer says why.
-async fn run(visit: &mut Visit<'_>) -> Result<Option<Said>, CallError> {
-    let reply = visit.execute().await?;
-    let reply = &visit.executor.replies()[reply];
+async fn run(ctx: &mut RequestContext<'_>) -> Result<Option<HustmqReply>, CallError> {
+    let reply = ctx.execute().await?;
+    let reply = &ctx.executor.replies()[reply];
 
     // No array: nothing came in time.
     let Value::Array(mut parts) = Value::of_reply(reply) else {
-        return Ok(Some(Said { status: NOT_FOUND, body: None, header: Vec::new() }));
+        return Ok(Some(HustmqReply { status: NOT_FOUND, body: None, header: Vec::new() }));
     };
     let mut text = || match parts.pop() {
         Some(Value::Bulk(text)) => Some(text),
@@ -143,28 +143,28 @@ async fn run(visit: &mut Visit<'_>) -> Result<Option<Said>, CallError> {
     };
     let (header, body) = (text().unwrap_or_default(), text());
     let status = parts.pop().as_ref().map_or(500, Value::integer) as u16;
-    Ok(Some(Said { status, body, header }))
+    Ok(Some(HustmqReply { status, body, header }))
 }
 
 /// The name of the queue. If it is missing or no name, answers the request.
-fn queue(visit: &mut Visit<'_>) -> Option<Vec<u8>> {
-    let found = match Parameters(visit.request.query).name("queue") {
+fn queue(ctx: &mut RequestContext<'_>) -> Option<Vec<u8>> {
+    let found = match Parameters(ctx.request.query).name("queue") {
         Ok(Some(queue)) => Ok(queue.to_vec()),
         Ok(None) => Err(NOT_FOUND),
         Err(status) => Err(status),
     };
-    found.map_err(|status| _ = visit.answer.status(status)).ok()
+    found.map_err(|status| _ = ctx.response.status(status)).ok()
 }
 
 /// Builds the command.
 ///
 /// # Errors
 /// The status: a parameter is missing or invalid.
-fn put_args(name: &str, visit: &mut Visit<'_>) -> Result<(), u16> {
-    let parameters = Parameters(visit.request.query);
-    let has_body = !visit.arguments.body().is_empty();
+fn put_args(name: &str, ctx: &mut RequestContext<'_>) -> Result<(), u16> {
+    let parameters = Parameters(ctx.request.query);
+    let has_body = !ctx.arguments.body().is_empty();
     let needs_item = matches!(name, "put" | "pub");
-    if visit.request.method == Method::Post && needs_item && !has_body {
+    if ctx.request.method == Method::Post && needs_item && !has_body {
         return Err(NOT_FOUND);
     }
     let required = |name: &str| parameters.raw(name).ok_or(NOT_FOUND);
@@ -172,7 +172,7 @@ fn put_args(name: &str, visit: &mut Visit<'_>) -> Result<(), u16> {
     let item = if needs_item && !has_body { required("item")? } else { b"" };
     let queue = parameters.name("queue")?.ok_or(NOT_FOUND)?;
     let number = |name: &str| required(name).map(|_| parameters.number(name, 0));
-    let arguments = visit.arguments.begin(b"HUSTMQ");
+    let arguments = ctx.arguments.begin(b"HUSTMQ");
     match name {
         "put" => _ = arguments.add(b"PUT").add(queue).add_number(parameters.bounded("priori", 0, 2)?),
         "pub" => {
@@ -186,8 +186,8 @@ fn put_args(name: &str, visit: &mut Visit<'_>) -> Result<(), u16> {
             }
             let needs_no_ack = parameters.flag("ack", true);
             arguments.add(b"GET").add(queue).add(worker).add(if needs_no_ack { b"1" } else { b"0" });
-            if may(visit.executor.session(), &[b"HUSTMQ", b"GET", queue, worker, b"1"]) {
-                visit.compat.workers.note(queue, worker, clients::wall_us() / 1_000_000);
+            if may(ctx.executor.session(), &[b"HUSTMQ", b"GET", queue, worker, b"1"]) {
+                ctx.compat.workers.note(queue, worker, clients::wall_us() / 1_000_000);
             }
         }
         "ack" => _ = arguments.add(b"ACK").add(queue).add(required("token")?),
@@ -207,23 +207,23 @@ fn put_args(name: &str, visit: &mut Visit<'_>) -> Result<(), u16> {
         name => unreachable!("{name} is answered before"),
     }
     match (needs_item, has_body) {
-        (true, true) => _ = visit.arguments.add_body(),
-        (true, false) => _ = visit.arguments.add(item),
+        (true, true) => _ = ctx.arguments.add_body(),
+        (true, false) => _ = ctx.arguments.add(item),
         (false, _) => {}
     }
     Ok(())
 }
 
 /// Names of the figures that HUSTMQ STAT returns behind the numbers of ready messages.
-const FIGURES: [&str; 8] = ["unacked", "max", "lock", "type", "timeout", "si", "ci", "tm"];
+const STATISTICS: [&str; 8] = ["unacked", "max", "lock", "type", "timeout", "si", "ci", "tm"];
 /// The order of fields in the answers to `stat` and `stat_all`.
 const ORDER: [&str; 9] = ["ready", "unacked", "max", "lock", "type", "timeout", "si", "ci", "tm"];
 
 /// Appends what is known of a queue. Returns the status.
-async fn put_statistics(visit: &mut Visit<'_>, queue: &[u8], order: &[&str]) -> Result<u16, CallError> {
-    visit.arguments.begin(b"HUSTMQ").add(b"STAT").add(queue);
-    let Ok(reply) = visit.execute().await.or_ended()? else { return Ok(401) };
-    let figures: Vec<i64> = match Value::of_reply(&visit.executor.replies()[reply]) {
+async fn put_statistics(ctx: &mut RequestContext<'_>, queue: &[u8], order: &[&str]) -> Result<u16, CallError> {
+    ctx.arguments.begin(b"HUSTMQ").add(b"STAT").add(queue);
+    let Ok(reply) = ctx.execute().await.or_ended()? else { return Ok(401) };
+    let figures: Vec<i64> = match Value::of_reply(&ctx.executor.replies()[reply]) {
         Value::Array(parts) => match &parts[..] {
             [Value::Integer(200), Value::Array(figures)] => figures.iter().map(Value::integer).collect(),
             [Value::Integer(status), _] => return Ok(*status as u16),
@@ -231,13 +231,13 @@ async fn put_statistics(visit: &mut Visit<'_>, queue: &[u8], order: &[&str]) -> 
         },
         _ => return Ok(401),
     };
-    let out = visit.answer.body();
+    let out = ctx.response.body();
     out.extend_from_slice(b"{\"queue\":");
     put_string(out, &String::from_utf8_lossy(queue));
-    let (ready, figures) = figures.split_at(figures.len() - FIGURES.len());
+    let (ready, figures) = figures.split_at(figures.len() - STATISTICS.len());
     let ready: Vec<String> = ready.iter().map(i64::to_string).collect();
     for name in order {
-        let figure = FIGURES.iter().position(|figure| figure == name).map(|index| figures[index]);
+        let figure = STATISTICS.iter().position(|figure| figure == name).map(|index| figures[index]);
         // Writing to memory cannot fail.
         let _ = match figure {
             Some(figure) => write!(out, ",\"{name}\":{figure}"),
@@ -248,23 +248,23 @@ async fn put_statistics(visit: &mut Visit<'_>, queue: &[u8], order: &[&str]) -> 
     Ok(200)
 }
 
-async fn statistics(visit: &mut Visit<'_>, queue: &[u8], order: &[&str]) -> Result<(), CallError> {
-    visit.answer.header("Content-Type", "text/plain");
-    let status = put_statistics(visit, queue, order).await?;
+async fn statistics(ctx: &mut RequestContext<'_>, queue: &[u8], order: &[&str]) -> Result<(), CallError> {
+    ctx.response.header("Content-Type", "text/plain");
+    let status = put_statistics(ctx, queue, order).await?;
     if status != 200 {
-        visit.answer.status(status);
+        ctx.response.status(status);
     }
     Ok(())
 }
 
 /// The names of all queues and streams. `None` if they cannot be read; the answer says why.
-async fn names(visit: &mut Visit<'_>) -> Result<Option<Vec<Vec<u8>>>, CallError> {
+async fn names(ctx: &mut RequestContext<'_>) -> Result<Option<Vec<Vec<u8>>>, CallError> {
     let (mut names, mut cursor) = (Vec::new(), b"0".to_vec());
     for kind in [&b"queue"[..], b"stream"] {
         loop {
-            visit.arguments.begin(b"SCAN").add(&cursor).add(b"COUNT").add(PAGE_KEYS).add(b"TYPE").add(kind);
-            let reply = visit.execute().await?;
-            let reply = &visit.executor.replies()[reply];
+            ctx.arguments.begin(b"SCAN").add(&cursor).add(b"COUNT").add(PAGE_KEYS).add(b"TYPE").add(kind);
+            let reply = ctx.execute().await?;
+            let reply = &ctx.executor.replies()[reply];
 
             let Value::Array(parts) = Value::of_reply(reply) else { return Ok(None) };
             let [Value::Bulk(next), Value::Array(found)] = &parts[..] else { return Ok(None) };
@@ -281,36 +281,36 @@ async fn names(visit: &mut Visit<'_>) -> Result<Option<Vec<Vec<u8>>>, CallError>
     Ok(Some(names))
 }
 
-async fn all_statistics(visit: &mut Visit<'_>, order: &[&str]) -> Result<(), CallError> {
-    let Some(names) = names(visit).await? else { return Ok(()) };
-    visit.answer.header("Content-Type", "text/plain").body().push(b'[');
+async fn all_statistics(ctx: &mut RequestContext<'_>, order: &[&str]) -> Result<(), CallError> {
+    let Some(names) = names(ctx).await? else { return Ok(()) };
+    ctx.response.header("Content-Type", "text/plain").body().push(b'[');
     let mut is_first = true;
     for name in &names {
-        let start = visit.answer.body().len();
+        let start = ctx.response.body().len();
         if !is_first {
-            visit.answer.body().push(b',');
+            ctx.response.body().push(b',');
         }
         // It may have gone since, or it is a stream that other clients have made.
-        if put_statistics(visit, name, order).await? == 200 {
+        if put_statistics(ctx, name, order).await? == 200 {
             is_first = false;
         } else {
-            visit.answer.body().truncate(start);
+            ctx.response.body().truncate(start);
         }
     }
-    visit.answer.body().push(b']');
+    ctx.response.body().push(b']');
     Ok(())
 }
 
-async fn tell_workers(visit: &mut Visit<'_>) -> Result<(), CallError> {
-    let Some(queue) = queue(visit) else { return Ok(()) };
-    visit.arguments.begin(b"HUSTMQ").add(b"STAT").add(&queue);
-    let reply = visit.execute().await?;
-    if !visit.executor.replies()[reply].starts_with(b"*2\r\n:200\r\n") {
-        visit.answer.status(412);
+async fn list_workers(ctx: &mut RequestContext<'_>) -> Result<(), CallError> {
+    let Some(queue) = queue(ctx) else { return Ok(()) };
+    ctx.arguments.begin(b"HUSTMQ").add(b"STAT").add(&queue);
+    let reply = ctx.execute().await?;
+    if !ctx.executor.replies()[reply].starts_with(b"*2\r\n:200\r\n") {
+        ctx.response.status(412);
         return Ok(());
     }
-    let seen = visit.compat.workers.seen(&queue, clients::wall_us() / 1_000_000);
-    let out = visit.answer.header("Content-Type", "text/plain").body();
+    let seen = ctx.compat.workers.seen(&queue, clients::wall_us() / 1_000_000);
+    let out = ctx.response.header("Content-Type", "text/plain").body();
     out.push(b'[');
     for (index, (worker, at)) in seen.iter().enumerate() {
         out.extend_from_slice(if index == 0 { b"{\"w\":" } else { b",{\"w\":" });

@@ -39,7 +39,7 @@ struct Unclaimed {
 struct Caller {
     /// The name of its task.
     queue: Vec<u8>,
-    answer: oneshot::Sender<Vec<u8>>,
+    result: oneshot::Sender<Vec<u8>>,
     claimed: watch::Sender<bool>,
 }
 
@@ -64,16 +64,16 @@ struct State {
 pub struct Tasks(Mutex<State>);
 
 /// A task that was added.
-pub struct Called<'t> {
+pub struct PendingTask<'t> {
     tasks: &'t Tasks,
     token: u64,
     /// The answer.
-    pub answer: oneshot::Receiver<Vec<u8>>,
+    pub result: oneshot::Receiver<Vec<u8>>,
     /// Whether a worker has it.
     pub claimed: watch::Receiver<bool>,
 }
 
-impl Drop for Called<'_> {
+impl Drop for PendingTask<'_> {
     fn drop(&mut self) {
         let mut state = self.tasks.0.lock();
         state.unclaimed.retain(|unclaimed| unclaimed.task.token != self.token);
@@ -93,13 +93,13 @@ pub struct Counts {
 }
 
 impl State {
-    fn forget_gone(&mut self) {
+    fn remove_disconnected(&mut self) {
         self.workers.retain(|worker| !worker.sender.is_closed());
     }
 
     /// Gives a task to the first worker that wants it.
     fn offer(&mut self, mut task: Task, caller: Caller) -> Option<Unclaimed> {
-        self.forget_gone();
+        self.remove_disconnected();
         while let Some(at) = self.workers.iter().position(|worker| (worker.wants)(&task.queue)) {
             let worker = self.workers.remove(at).expect("it was found there");
             let token = task.token;
@@ -118,7 +118,7 @@ impl State {
 
 impl Tasks {
     /// Adds a task. `None` if no slot is free.
-    pub fn call(&self, queue: &[u8], arguments: &[u8]) -> Option<Called<'_>> {
+    pub fn call(&self, queue: &[u8], arguments: &[u8]) -> Option<PendingTask<'_>> {
         let mut state = self.0.lock();
         if SLOTS <= state.unclaimed.len() + state.claimed.len() {
             return None;
@@ -126,11 +126,11 @@ impl Tasks {
         let now_us = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_micros() as u64);
         state.token_last = now_us.max(state.token_last + 1);
         let token = state.token_last;
-        let ((answer, answered), (claim, claimed)) = (oneshot::channel(), watch::channel(false));
+        let ((sender, result_receiver), (claim, claimed)) = (oneshot::channel(), watch::channel(false));
         let task = Task { token, queue: queue.to_vec(), arguments: arguments.to_vec() };
-        let unclaimed = state.offer(task, Caller { queue: queue.to_vec(), answer, claimed: claim });
+        let unclaimed = state.offer(task, Caller { queue: queue.to_vec(), result: sender, claimed: claim });
         state.unclaimed.extend(unclaimed);
-        Some(Called { tasks: self, token, answer: answered, claimed })
+        Some(PendingTask { tasks: self, token, result: result_receiver, claimed })
     }
 
     /// Claims a task whose name is wanted. If there is none, the result is ready when one comes. `None` if no slot is free.
@@ -145,7 +145,7 @@ impl Tasks {
             let _ = sender.send(task);
             return Some(receiver);
         }
-        state.forget_gone();
+        state.remove_disconnected();
         if SLOTS <= state.workers.len() {
             return None;
         }
@@ -154,19 +154,19 @@ impl Tasks {
     }
 
     /// Answers a task, if the worker may do those of its name. Returns whether its caller still waits.
-    pub fn answer(&self, token: u64, result: &[u8], may: impl Fn(&[u8]) -> bool) -> bool {
+    pub fn complete(&self, token: u64, result: &[u8], may: impl Fn(&[u8]) -> bool) -> bool {
         let mut state = self.0.lock();
         if !state.claimed.get(&token).is_some_and(|caller| may(&caller.queue)) {
             return false;
         }
         let caller = state.claimed.remove(&token);
-        caller.is_some_and(|caller| caller.answer.send(result.to_vec()).is_ok())
+        caller.is_some_and(|caller| caller.result.send(result.to_vec()).is_ok())
     }
 
     /// How many slots are in use.
     pub fn counts(&self) -> Counts {
         let mut state = self.0.lock();
-        state.forget_gone();
+        state.remove_disconnected();
         Counts { unclaimed: state.unclaimed.len(), claimed: state.claimed.len(), workers: state.workers.len() }
     }
 }
@@ -191,9 +191,9 @@ mod tests {
         );
         assert_eq!(claimed(|_| true).map(|task| task.token), Some(one.token));
         assert!(*one.claimed.borrow());
-        assert!(!tasks.answer(one.token, b"forged", |name| name == b"b"));
-        assert!(tasks.answer(one.token, b"done", |_| true) && !tasks.answer(one.token, b"again", |_| true));
-        assert_eq!(one.answer.try_recv(), Ok(b"done".to_vec()));
+        assert!(!tasks.complete(one.token, b"forged", |name| name == b"b"));
+        assert!(tasks.complete(one.token, b"done", |_| true) && !tasks.complete(one.token, b"again", |_| true));
+        assert_eq!(one.result.try_recv(), Ok(b"done".to_vec()));
         drop(other);
         assert_eq!(tasks.counts(), counts(0, 0, 0));
     }

@@ -7,12 +7,12 @@
 //! Deliberately not here: asking volumes. Their addresses come from clients, and our server never calls them.
 
 use super::volumes::{self, Volume, Volumes};
-use super::{BUCKET, Endpoint, NOT_ALLOWED, NOT_FOUND, PREFIX, key_of, say};
-use crate::apis::{Admitted, Api, Uploading, Visit};
-use crate::incoming::{Broken, Incoming};
+use super::{BUCKET, Endpoint, NOT_ALLOWED, NOT_FOUND, PREFIX, key_of, respond};
+use crate::apis::{Admission, Api, RequestContext, StreamingApi};
+use crate::incoming::{BodyError, Incoming};
 use crate::problem::{refuse, unless_absent};
 use crate::request::Method;
-use crate::v1::blobs::{BlobPlace, begin, ensure_bucket};
+use crate::v1::blobs::{BlobRef, begin, ensure_bucket};
 use config::SettingId;
 use service::executor::CallError;
 use wire::value::Value;
@@ -34,28 +34,28 @@ pub(super) enum Found {
     At(String),
 }
 
-pub(super) fn admit(visit: &mut Visit<'_>) -> Admitted {
-    let path = visit.request.path;
+pub(super) fn admit(ctx: &mut RequestContext<'_>) -> Admission {
+    let path = ctx.request.path;
     let yes =
-        |endpoint, body_bytes_max| Admitted::Yes { api: Api::Kalavara(endpoint), body_bytes_max, may_wait: false };
-    let refusal = match (path.strip_prefix(PREFIX), path.strip_prefix("/admin/"), visit.request.method) {
+        |endpoint, body_bytes_max| Admission::Yes { api: Api::Kalavara(endpoint), body_bytes_max, may_wait: false };
+    let refusal = match (path.strip_prefix(PREFIX), path.strip_prefix("/admin/"), ctx.request.method) {
         (Some(_), _, Method::Get) => return yes(Endpoint::Find, 0),
-        (Some(_), _, Method::Delete) => return yes(Endpoint::Forget, 0),
-        (Some(_), _, Method::Put | Method::Post) => return Admitted::Streams(Uploading::KalavaraMaster),
+        (Some(_), _, Method::Delete) => return yes(Endpoint::Delete, 0),
+        (Some(_), _, Method::Put | Method::Post) => return Admission::Streams(StreamingApi::KalavaraMaster),
         (_, Some(VOLUME_PATH), Method::Post) => return yes(Endpoint::AddVolume, volumes::URL_BYTES_MAX),
         (Some(_), ..) | (_, Some(VOLUME_PATH), _) => NOT_ALLOWED,
         (_, Some(_), _) => NOT_FOUND,
         _ => (404, "Path not found"),
     };
-    say(visit, refusal);
-    Admitted::No
+    respond(ctx, refusal);
+    Admission::No
 }
 
 /// Looks a key up.
-pub(super) async fn look(visit: &mut Visit<'_>) -> Result<Found, CallError> {
-    begin(BlobPlace::named(BUCKET, key_of(visit.request.path)), visit, b"HEAD");
-    let Some(reply) = unless_absent(visit.execute().await)? else { return Ok(Found::Nowhere) };
-    let Value::Map(facts) = Value::of_reply(&visit.executor.replies()[reply]) else { return Ok(Found::Here) };
+pub(super) async fn locate(ctx: &mut RequestContext<'_>) -> Result<Found, CallError> {
+    begin(BlobRef::named(BUCKET, key_of(ctx.request.path)), ctx, b"HEAD");
+    let Some(reply) = unless_absent(ctx.execute().await)? else { return Ok(Found::Nowhere) };
+    let Value::Map(facts) = Value::of_reply(&ctx.executor.replies()[reply]) else { return Ok(Found::Here) };
     let fields = facts.iter().find_map(|(name, value)| match value {
         Value::Map(fields) if name.as_bytes() == Some(b"meta") => Some(fields),
         _ => None,
@@ -68,26 +68,26 @@ pub(super) async fn look(visit: &mut Visit<'_>) -> Result<Found, CallError> {
 }
 
 /// The address of our own volume, as the client reaches it. `None` if it has no port.
-fn own_volume(visit: &Visit<'_>) -> Option<String> {
-    let port = visit.executor.server().settings.number(const { SettingId::of("kalavara-volume-port") });
-    (port != 0).then(|| format!("http://{}:{port}", visit.request.host_name()))
+fn own_volume(ctx: &RequestContext<'_>) -> Option<String> {
+    let port = ctx.executor.server().settings.number(const { SettingId::of("kalavara-volume-port") });
+    (port != 0).then(|| format!("http://{}:{port}", ctx.request.host_name()))
 }
 
-fn redirect(visit: &mut Visit<'_>, volume: &str, query: &str) {
-    let key = key_of(visit.request.path);
-    visit.answer.status(307).header("Location", [volume.as_bytes(), b"/", key, query.as_bytes()].concat());
+fn redirect(ctx: &mut RequestContext<'_>, volume: &str, query: &str) {
+    let key = key_of(ctx.request.path);
+    ctx.response.status(307).header("Location", [volume.as_bytes(), b"/", key, query.as_bytes()].concat());
 }
 
 /// GET.
-pub(super) async fn find(visit: &mut Visit<'_>) -> Result<(), CallError> {
-    let volume = match look(visit).await? {
+pub(super) async fn find(ctx: &mut RequestContext<'_>) -> Result<(), CallError> {
+    let volume = match locate(ctx).await? {
         Found::Nowhere => None,
-        Found::Here => own_volume(visit),
+        Found::Here => own_volume(ctx),
         Found::At(volume) => Some(volume),
     };
     match volume {
-        Some(volume) => redirect(visit, &volume, ""),
-        None => say(visit, NOT_FOUND),
+        Some(volume) => redirect(ctx, &volume, ""),
+        None => respond(ctx, NOT_FOUND),
     }
     Ok(())
 }
@@ -96,44 +96,44 @@ pub(super) async fn find(visit: &mut Visit<'_>) -> Result<(), CallError> {
 ///
 /// # Errors
 /// The connection must end.
-pub async fn receive(visit: &mut Visit<'_>, incoming: &mut Incoming) -> Result<(), CallError> {
-    let volume = match look(visit).await? {
-        Found::Nowhere => choose(visit).await?,
-        Found::Here => own_volume(visit),
+pub async fn receive(ctx: &mut RequestContext<'_>, incoming: &mut Incoming) -> Result<(), CallError> {
+    let volume = match locate(ctx).await? {
+        Found::Nowhere => choose(ctx).await?,
+        Found::Here => own_volume(ctx),
         Found::At(volume) => Some(volume),
     };
     let (mut part, mut bytes) = (Vec::new(), 0);
     while !incoming.awaits_continue() && !incoming.is_done() && bytes <= DISCARDED_BYTES_MAX {
-        match incoming.next(visit.socket, &mut part).await {
+        match incoming.next(ctx.socket, &mut part).await {
             Ok(()) => bytes += part.len() as u64,
-            Err(Broken::Gone(end)) => return Err(end.into()),
-            Err(Broken::TooSlow | Broken::Syntax) => break,
+            Err(BodyError::Disconnected(end)) => return Err(end.into()),
+            Err(BodyError::TooSlow | BodyError::Syntax) => break,
         }
     }
     match volume {
-        Some(volume) => redirect(visit, &volume, ""),
-        None if visit.answer.has_status(200) => say(visit, (503, "Service unavailable")),
+        Some(volume) => redirect(ctx, &volume, ""),
+        None if ctx.response.has_status(200) => respond(ctx, (503, "Service unavailable")),
         None => {}
     }
     Ok(())
 }
 
 /// The volume for a new key: a random one, of which those with fewer keys are likelier. `None` if there is none.
-async fn choose(visit: &mut Visit<'_>) -> Result<Option<String>, CallError> {
-    let _turn = visit.compat.kalavara.lock().await;
-    let own = own_volume(visit);
-    let mut volumes = Volumes::read(visit).await?;
+async fn choose(ctx: &mut RequestContext<'_>) -> Result<Option<String>, CallError> {
+    let _turn = ctx.compat.kalavara.lock().await;
+    let own = own_volume(ctx);
+    let mut volumes = Volumes::read(ctx).await?;
     if volumes.0.is_empty() {
         return Ok(own);
     }
     let foreign_count: u64 = volumes.0.iter().map(|volume| volume.key_count).sum();
     if let Some(url) = own.clone() {
-        let key_count = bucket_count(visit).await?.saturating_sub(foreign_count);
+        let key_count = bucket_count(ctx).await?.saturating_sub(foreign_count);
         volumes.0.push(Volume { url, key_count });
     }
-    let mut dice = [0; 8];
-    visit.executor.server().host().fill_secret(&mut dice);
-    let index = volumes.draw(u64::from_le_bytes(dice));
+    let mut random = [0; 8];
+    ctx.executor.server().host().fill_secret(&mut random);
+    let index = volumes.draw(u64::from_le_bytes(random));
     let url = volumes.0[index].url.clone();
     if own.is_some() {
         let last = volumes.0.pop();
@@ -142,71 +142,71 @@ async fn choose(visit: &mut Visit<'_>) -> Result<Option<String>, CallError> {
         }
     }
     volumes.0[index].key_count += 1;
-    ensure_bucket(visit, BUCKET).await?;
-    begin(BlobPlace::named(BUCKET, key_of(visit.request.path)), visit, b"PUT");
-    visit.arguments.add(b"").add(b"META").add(VOLUME_FIELD).add(url.as_bytes());
-    visit.execute().await?;
-    volumes.write_counts(visit).await?;
+    ensure_bucket(ctx, BUCKET).await?;
+    begin(BlobRef::named(BUCKET, key_of(ctx.request.path)), ctx, b"PUT");
+    ctx.arguments.add(b"").add(b"META").add(VOLUME_FIELD).add(url.as_bytes());
+    ctx.execute().await?;
+    volumes.write_counts(ctx).await?;
     Ok(Some(url))
 }
 
-async fn bucket_count(visit: &mut Visit<'_>) -> Result<u64, CallError> {
-    visit.arguments.begin(b"BLOB").add(b"STAT").add(BUCKET);
-    let Some(reply) = unless_absent(visit.execute().await)? else { return Ok(0) };
-    let Value::Map(facts) = Value::of_reply(&visit.executor.replies()[reply]) else { return Ok(0) };
+async fn bucket_count(ctx: &mut RequestContext<'_>) -> Result<u64, CallError> {
+    ctx.arguments.begin(b"BLOB").add(b"STAT").add(BUCKET);
+    let Some(reply) = unless_absent(ctx.execute().await)? else { return Ok(0) };
+    let Value::Map(facts) = Value::of_reply(&ctx.executor.replies()[reply]) else { return Ok(0) };
     let count = facts.iter().find(|(name, _)| name.as_bytes() == Some(b"blobs"));
     Ok(if let Some((_, Value::Integer(count))) = count { *count as u64 } else { 0 })
 }
 
 /// DELETE.
-pub(super) async fn forget(visit: &mut Visit<'_>) -> Result<(), CallError> {
-    let _turn = visit.compat.kalavara.lock().await;
-    let (volume, query) = match look(visit).await? {
+pub(super) async fn delete(ctx: &mut RequestContext<'_>) -> Result<(), CallError> {
+    let _turn = ctx.compat.kalavara.lock().await;
+    let (volume, query) = match locate(ctx).await? {
         Found::Nowhere => (None, ""),
         // Our volume only confirms it.
-        Found::Here => (own_volume(visit), "?gone"),
+        Found::Here => (own_volume(ctx), "?gone"),
         Found::At(volume) => {
-            let mut volumes = Volumes::read(visit).await?;
+            let mut volumes = Volumes::read(ctx).await?;
             if let Some(known) = volumes.0.iter_mut().find(|known| known.url == volume) {
                 known.key_count = known.key_count.saturating_sub(1);
-                volumes.write_counts(visit).await?;
+                volumes.write_counts(ctx).await?;
             }
             (Some(volume), "")
         }
     };
     let Some(volume) = volume else {
-        say(visit, NOT_FOUND);
+        respond(ctx, NOT_FOUND);
         return Ok(());
     };
-    begin(BlobPlace::named(BUCKET, key_of(visit.request.path)), visit, b"DEL");
-    unless_absent(visit.execute().await)?;
-    redirect(visit, &volume, query);
+    begin(BlobRef::named(BUCKET, key_of(ctx.request.path)), ctx, b"DEL");
+    unless_absent(ctx.execute().await)?;
+    redirect(ctx, &volume, query);
     Ok(())
 }
 
 /// POST `/admin/add-volume`.
-pub(super) async fn add_volume(visit: &mut Visit<'_>) -> Result<(), CallError> {
-    let url = String::from_utf8_lossy(visit.arguments.body()).trim().trim_end_matches('/').to_owned();
-    let hosts = visit.executor.server().settings.text(const { SettingId::of("kalavara-volume-hosts") });
-    let is_passed_on = ["forwarded", "x-forwarded-for", "via"].iter().any(|name| visit.request.header(name).is_some());
-    let sender = visit.socket.peer().filter(|_| !is_passed_on);
+pub(super) async fn add_volume(ctx: &mut RequestContext<'_>) -> Result<(), CallError> {
+    let url = String::from_utf8_lossy(ctx.arguments.body()).trim().trim_end_matches('/').to_owned();
+    let hosts = ctx.executor.server().settings.text(const { SettingId::of("kalavara-volume-hosts") });
+    let is_forwarded = ["forwarded", "x-forwarded-for", "via"].iter().any(|name| ctx.request.header(name).is_some());
+    let sender = ctx.socket.peer().filter(|_| !is_forwarded);
     if let Err(why) = volumes::ensure_allowed(&url, sender, &hosts) {
-        refuse(visit.answer, 403, why);
+        refuse(ctx.response, 403, why);
         return Ok(());
     }
-    let _turn = visit.compat.kalavara.lock().await;
-    let mut volumes = Volumes::read(visit).await?;
-    if own_volume(visit).as_ref() == Some(&url) || volumes.0.iter().any(|known| known.url == url) {
-        say(visit, (200, "Skipping duplicate volume server"));
+    let _turn = ctx.compat.kalavara.lock().await;
+    let mut volumes = Volumes::read(ctx).await?;
+    if own_volume(ctx).as_ref() == Some(&url) || volumes.0.iter().any(|known| known.url == url) {
+        respond(ctx, (200, "Skipping duplicate volume server"));
         return Ok(());
     }
     if volumes::VOLUMES_MAX <= volumes.0.len() {
-        refuse(visit.answer, 403, "there are too many volumes");
+        refuse(ctx.response, 403, "there are too many volumes");
         return Ok(());
     }
     volumes.0.push(Volume { url, key_count: 0 });
-    ensure_bucket(visit, volumes::BUCKET).await?;
-    volumes.write(visit).await?;
-    say(visit, (200, "Volume added"));
+    ensure_bucket(ctx, volumes::BUCKET).await?;
+    volumes.write(ctx).await?;
+    respond(ctx, (200, "Volume added"));
     Ok(())
 }

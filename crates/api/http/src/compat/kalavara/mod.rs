@@ -21,8 +21,8 @@ pub mod master;
 pub mod volume;
 pub mod volumes;
 
-use crate::apis::{Admitted, Visit};
-use crate::auth::LoggedIn;
+use crate::apis::{Admission, RequestContext};
+use crate::auth::AuthResult;
 use base::DbId;
 use config::Port;
 use service::executor::CallError;
@@ -41,7 +41,7 @@ pub enum Endpoint {
     /// GET at the master.
     Find,
     /// DELETE at the master.
-    Forget,
+    Delete,
     /// A volume registers at the master.
     AddVolume,
     /// GET at the volume.
@@ -50,37 +50,37 @@ pub enum Endpoint {
     Remove,
 }
 
-fn say(visit: &mut Visit<'_>, (status, text): (u16, &str)) {
-    let answer = visit.answer.status(status).header("Content-Type", "text/plain; charset=UTF-8");
-    answer.body().extend_from_slice(text.as_bytes());
+fn respond(ctx: &mut RequestContext<'_>, (status, text): (u16, &str)) {
+    let response = ctx.response.status(status).header("Content-Type", "text/plain; charset=UTF-8");
+    response.body().extend_from_slice(text.as_bytes());
 }
 
 /// Decides whether to accept a request.
 ///
 /// # Errors
 /// The connection must end.
-pub async fn admit(visit: &mut Visit<'_>) -> Result<Admitted, CallError> {
-    if visit.login.check(visit.executor, visit.request.header("authorization")).await? != LoggedIn::Yes {
-        say(visit, (401, "A user and a password are needed"));
-        visit.answer.header("WWW-Authenticate", "Basic realm=\"larder\"");
-        return Ok(Admitted::No);
+pub async fn admit(ctx: &mut RequestContext<'_>) -> Result<Admission, CallError> {
+    if ctx.login.check(ctx.executor, ctx.request.header("authorization")).await? != AuthResult::Yes {
+        respond(ctx, (401, "A user and a password are needed"));
+        ctx.response.header("WWW-Authenticate", "Basic realm=\"larder\"");
+        return Ok(Admission::No);
     }
-    let session = visit.executor.session();
+    let session = ctx.executor.session();
     (session.protocol, session.db) = (Protocol::Resp3, DbId(0));
-    Ok(if visit.port == Port::KalavaraVolume { volume::admit(visit) } else { master::admit(visit) })
+    Ok(if ctx.port == Port::KalavaraVolume { volume::admit(ctx) } else { master::admit(ctx) })
 }
 
 /// Answers a request without a value.
 ///
 /// # Errors
 /// The connection must end.
-pub async fn answer(endpoint: Endpoint, visit: &mut Visit<'_>) -> Result<(), CallError> {
+pub async fn handle(endpoint: Endpoint, ctx: &mut RequestContext<'_>) -> Result<(), CallError> {
     match endpoint {
-        Endpoint::Find => master::find(visit).await,
-        Endpoint::Forget => Box::pin(master::forget(visit)).await,
-        Endpoint::AddVolume => Box::pin(master::add_volume(visit)).await,
-        Endpoint::Read => Box::pin(volume::read(visit)).await,
-        Endpoint::Remove => Box::pin(volume::remove(visit)).await,
+        Endpoint::Find => master::find(ctx).await,
+        Endpoint::Delete => Box::pin(master::delete(ctx)).await,
+        Endpoint::AddVolume => Box::pin(master::add_volume(ctx)).await,
+        Endpoint::Read => Box::pin(volume::read(ctx)).await,
+        Endpoint::Remove => Box::pin(volume::remove(ctx)).await,
     }
 }
 

@@ -1,11 +1,11 @@
 //! kalavara's volume: the values themselves. Also registers this volume at another master.
 
 use super::master::{self, Found};
-use super::{BUCKET, Endpoint, NOT_ALLOWED, NOT_FOUND, key_of, say, volumes};
-use crate::apis::{Admitted, Api, Uploading, Visit};
+use super::{BUCKET, Endpoint, NOT_ALLOWED, NOT_FOUND, key_of, respond, volumes};
+use crate::apis::{Admission, Api, RequestContext, StreamingApi};
 use crate::incoming::Incoming;
 use crate::request::Method;
-use crate::v1::blobs::{self, BlobPlace, ensure_bucket};
+use crate::v1::blobs::{self, BlobRef, ensure_bucket};
 use config::SettingId;
 use service::Server;
 use service::executor::CallError;
@@ -15,59 +15,59 @@ use std::time::Duration;
 /// Time between two attempts to register.
 const RETRY_TIME: Duration = Duration::from_secs(5);
 
-pub(super) fn admit(visit: &mut Visit<'_>) -> Admitted {
-    let endpoint = match visit.request.method {
+pub(super) fn admit(ctx: &mut RequestContext<'_>) -> Admission {
+    let endpoint = match ctx.request.method {
         Method::Get => Endpoint::Read,
         Method::Delete => Endpoint::Remove,
-        Method::Put | Method::Post => return Admitted::Streams(Uploading::KalavaraVolume),
+        Method::Put | Method::Post => return Admission::Streams(StreamingApi::KalavaraVolume),
         _ => {
-            say(visit, NOT_ALLOWED);
-            return Admitted::No;
+            respond(ctx, NOT_ALLOWED);
+            return Admission::No;
         }
     };
-    Admitted::Yes { api: Api::Kalavara(endpoint), body_bytes_max: 0, may_wait: false }
+    Admission::Yes { api: Api::Kalavara(endpoint), body_bytes_max: 0, may_wait: false }
 }
 
-fn place<'v>(visit: &Visit<'v>) -> BlobPlace<'v> {
-    BlobPlace::named(BUCKET, key_of(visit.request.path))
+fn blob_ref<'v>(ctx: &RequestContext<'v>) -> BlobRef<'v> {
+    BlobRef::named(BUCKET, key_of(ctx.request.path))
 }
 
 /// Whether this volume has the key. If not, the answer says so.
-async fn has(visit: &mut Visit<'_>) -> Result<bool, CallError> {
-    match master::look(visit).await? {
+async fn has(ctx: &mut RequestContext<'_>) -> Result<bool, CallError> {
+    match master::locate(ctx).await? {
         Found::Here => return Ok(true),
-        Found::Nowhere | Found::At(_) => say(visit, NOT_FOUND),
+        Found::Nowhere | Found::At(_) => respond(ctx, NOT_FOUND),
     }
     Ok(false)
 }
 
 /// GET.
-pub(super) async fn read(visit: &mut Visit<'_>) -> Result<(), CallError> {
-    if has(visit).await? { blobs::get(place(visit), visit).await } else { Ok(()) }
+pub(super) async fn read(ctx: &mut RequestContext<'_>) -> Result<(), CallError> {
+    if has(ctx).await? { blobs::get(blob_ref(ctx), ctx).await } else { Ok(()) }
 }
 
 /// DELETE. After `?gone`, the master has removed the key already.
-pub(super) async fn remove(visit: &mut Visit<'_>) -> Result<(), CallError> {
-    if visit.request.query == "gone" {
-        visit.answer.status(204);
+pub(super) async fn remove(ctx: &mut RequestContext<'_>) -> Result<(), CallError> {
+    if ctx.request.query == "gone" {
+        ctx.response.status(204);
         return Ok(());
     }
-    if has(visit).await? { blobs::delete(place(visit), visit).await } else { Ok(()) }
+    if has(ctx).await? { blobs::delete(blob_ref(ctx), ctx).await } else { Ok(()) }
 }
 
 /// PUT and POST.
 ///
 /// # Errors
 /// The connection must end.
-pub async fn receive(visit: &mut Visit<'_>, incoming: &mut Incoming) -> Result<(), CallError> {
-    blobs::put(place(visit), visit, incoming).await?;
-    if visit.answer.has_status(404) {
+pub async fn receive(ctx: &mut RequestContext<'_>, incoming: &mut Incoming) -> Result<(), CallError> {
+    blobs::put(blob_ref(ctx), ctx, incoming).await?;
+    if ctx.response.has_status(404) {
         // Nothing of the body was read for that.
-        ensure_bucket(visit, BUCKET).await?;
-        blobs::put(place(visit), visit, incoming).await?;
+        ensure_bucket(ctx, BUCKET).await?;
+        blobs::put(blob_ref(ctx), ctx, incoming).await?;
     }
-    if visit.answer.has_status(204) {
-        say(visit, (201, "Created"));
+    if ctx.response.has_status(204) {
+        respond(ctx, (201, "Created"));
     }
     Ok(())
 }
@@ -84,7 +84,7 @@ pub async fn register(server: Arc<Server>) {
         let registered = async {
             let volume = format!("http://{}:{port}", volumes::own_address(master).await?);
             let status = volumes::register_at(master, &volume).await?;
-            if status == 200 { Ok(volume) } else { Err(volumes::NoAnswer::from(format!("it answers {status}"))) }
+            if status == 200 { Ok(volume) } else { Err(volumes::RequestError::from(format!("it answers {status}"))) }
         };
         match registered.await {
             Ok(volume) => {

@@ -10,7 +10,7 @@
 //! comes from, or a host that the operator has listed (`ensure_allowed`). Our server itself only calls the master
 //! that its operator has named.
 
-use crate::apis::Visit;
+use crate::apis::RequestContext;
 use crate::client::Connection;
 use crate::v1::reply::bulk_of;
 use http_body_util::Full;
@@ -29,14 +29,14 @@ const NAME: &[u8] = b"list";
 pub(super) const VOLUMES_MAX: usize = 128;
 pub(super) const URL_BYTES_MAX: usize = 300;
 /// Longest time for another server to answer.
-const ANSWER_TIME_MAX: Duration = Duration::from_secs(3);
+const RESPONSE_TIME_MAX: Duration = Duration::from_secs(3);
 /// Longest body of its answer.
-const ANSWER_BYTES_MAX: usize = 1 << 20;
+const RESPONSE_BYTES_MAX: usize = 1 << 20;
 
 const _: () = assert!(VOLUMES_MAX * (URL_BYTES_MAX + 22) < commands::blobs::INLINE_BYTES_MAX);
 
 /// Why another server has not answered.
-pub(super) type NoAnswer = Box<dyn std::error::Error + Send + Sync>;
+pub(super) type RequestError = Box<dyn std::error::Error + Send + Sync>;
 
 /// A foreign volume.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -47,17 +47,17 @@ pub(super) struct Volume {
     pub(super) key_count: u64,
 }
 
-/// All foreign volumes. A change of them holds the lock `Seeds::kalavara`.
+/// All foreign volumes. A change of them holds the lock `CompatState::kalavara`.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Volumes(pub(super) Vec<Volume>);
 
 impl Volumes {
     /// Reads the list.
-    pub(super) async fn read(visit: &mut Visit<'_>) -> Result<Volumes, CallError> {
-        visit.arguments.begin(b"BLOB").add(b"GET").add(BUCKET).add(NAME);
+    pub(super) async fn read(ctx: &mut RequestContext<'_>) -> Result<Volumes, CallError> {
+        ctx.arguments.begin(b"BLOB").add(b"GET").add(BUCKET).add(NAME);
         // Without the bucket, or without permission for it, there are none.
-        let Ok(reply) = visit.execute().await.or_ended()? else { return Ok(Volumes::default()) };
-        let replies = visit.executor.replies();
+        let Ok(reply) = ctx.execute().await.or_ended()? else { return Ok(Volumes::default()) };
+        let replies = ctx.executor.replies();
 
         Ok(bulk_of(replies, reply).map_or_else(Volumes::default, |list| Volumes::decode(&replies[list])))
     }
@@ -79,24 +79,24 @@ impl Volumes {
     }
 
     /// Stores the list.
-    pub(super) async fn write(&self, visit: &mut Visit<'_>) -> Result<(), CallError> {
-        visit.arguments.begin(b"BLOB").add(b"PUT").add(BUCKET).add(NAME).add(self.encode().as_bytes());
-        visit.execute().await.map(|_| ())
+    pub(super) async fn write(&self, ctx: &mut RequestContext<'_>) -> Result<(), CallError> {
+        ctx.arguments.begin(b"BLOB").add(b"PUT").add(BUCKET).add(NAME).add(self.encode().as_bytes());
+        ctx.execute().await.map(|_| ())
     }
 
     /// Stores the list after a key count has changed. The counts only balance the volumes, so an error is only logged.
-    pub(super) async fn write_counts(&self, visit: &mut Visit<'_>) -> Result<(), CallError> {
-        if let Err(error) = self.write(visit).await.or_ended()? {
+    pub(super) async fn write_counts(&self, ctx: &mut RequestContext<'_>) -> Result<(), CallError> {
+        if let Err(error) = self.write(ctx).await.or_ended()? {
             tracing::debug!(%error, "the key counts of kalavara's volumes were not stored");
         }
         Ok(())
     }
 
     /// The index of a volume, drawn by `dice`: with half the keys, it is twice as likely.
-    pub(super) fn draw(&self, dice: u64) -> usize {
+    pub(super) fn draw(&self, random: u64) -> usize {
         assert!(!self.0.is_empty(), "there is a volume to draw");
         let weights = self.0.iter().map(|volume| 1.0 / (volume.key_count as f64 + 1.0));
-        let mut left = dice as f64 / u64::MAX as f64 * weights.clone().sum::<f64>();
+        let mut left = random as f64 / u64::MAX as f64 * weights.clone().sum::<f64>();
         let drawn = weights.enumerate().find(|(_, weight)| {
             left -= weight;
             left < 0.0
@@ -145,22 +145,22 @@ pub(super) fn ensure_allowed(url: &str, sender: Option<IpAddr>, hosts: &str) -> 
 }
 
 /// Registers a volume at another master. Returns the status of its answer.
-pub(super) async fn register_at(master: &str, volume: &str) -> Result<u16, NoAnswer> {
+pub(super) async fn register_at(master: &str, volume: &str) -> Result<u16, RequestError> {
     let authority = authority_of(master).ok_or("it is not http://host:port")?;
     let address = host_and_port(authority).ok_or("it has no host")?;
     let request = Request::post("/admin/add-volume").header(header::HOST, authority);
     let request = request.body(Full::new(Bytes::copy_from_slice(volume.as_bytes())))?;
-    let answered = tokio::time::timeout(ANSWER_TIME_MAX, async {
+    let result = tokio::time::timeout(RESPONSE_TIME_MAX, async {
         let mut connection = Connection::new(TcpStream::connect(address).await?).await?;
-        Ok::<_, NoAnswer>(connection.send(request, ANSWER_BYTES_MAX).await?.status)
+        Ok::<_, RequestError>(connection.send(request, RESPONSE_BYTES_MAX).await?.status)
     });
-    answered.await?
+    result.await?
 }
 
 /// The address by which the other server knows this one, as a URL has it.
-pub(super) async fn own_address(url: &str) -> Result<String, NoAnswer> {
+pub(super) async fn own_address(url: &str) -> Result<String, RequestError> {
     let address = authority_of(url).and_then(host_and_port).ok_or("it is not http://host:port")?;
-    let stream = tokio::time::timeout(ANSWER_TIME_MAX, TcpStream::connect(address)).await??;
+    let stream = tokio::time::timeout(RESPONSE_TIME_MAX, TcpStream::connect(address)).await??;
     Ok(match stream.local_addr()?.ip().to_canonical() {
         IpAddr::V4(address) => address.to_string(),
         IpAddr::V6(address) => format!("[{address}]"),

@@ -12,7 +12,7 @@
 //! |---|---|
 //! | `master.rs` | answers at `minikeyvalue-port` |
 //! | `listing.rs` | pages of keys, as JSON and as XML |
-//! | `parts.rs` | uploads in parts |
+//! | `multipart.rs` | uploads in parts |
 //! | `volume.rs` | answers at `minikeyvalue-volume-ports` |
 //! | `placement.rs` | volumes and paths of a key |
 //! | `xml.rs` | reads the few documents that clients send |
@@ -23,13 +23,13 @@
 
 mod listing;
 mod master;
-pub mod parts;
+pub mod multipart;
 mod placement;
 mod volume;
 mod xml;
 
-use crate::apis::{Admitted, Api, Uploading, Visit};
-use crate::auth::LoggedIn;
+use crate::apis::{Admission, Api, RequestContext, StreamingApi};
+use crate::auth::AuthResult;
 use crate::incoming::Incoming;
 use crate::request::Method;
 use base::DbId;
@@ -48,19 +48,19 @@ const DOCUMENT_BYTES_MAX: usize = 4 << 20;
 ///
 /// # Errors
 /// The connection must end.
-pub async fn admit(visit: &mut Visit<'_>) -> Result<Admitted, CallError> {
+pub async fn admit(ctx: &mut RequestContext<'_>) -> Result<Admission, CallError> {
     // minikeyvalue has no users. Clients of S3 sign their requests with any key.
-    let authorization = visit.request.header("authorization").filter(|header| !header.starts_with(b"AWS"));
-    if visit.login.check(visit.executor, authorization).await? != LoggedIn::Yes {
-        visit.answer.status(401).header("WWW-Authenticate", "Basic realm=\"larder\"");
-        return Ok(Admitted::No);
+    let authorization = ctx.request.header("authorization").filter(|header| !header.starts_with(b"AWS"));
+    if ctx.login.check(ctx.executor, authorization).await? != AuthResult::Yes {
+        ctx.response.status(401).header("WWW-Authenticate", "Basic realm=\"larder\"");
+        return Ok(Admission::No);
     }
-    let session = visit.executor.session();
+    let session = ctx.executor.session();
     (session.protocol, session.db) = (Protocol::Resp3, DbId(0));
-    Ok(match visit.request.method {
-        Method::Put => Admitted::Streams(Uploading::Minikeyvalue),
-        Method::Post => Admitted::Yes { api: Api::Minikeyvalue, body_bytes_max: DOCUMENT_BYTES_MAX, may_wait: false },
-        _ => Admitted::Yes { api: Api::Minikeyvalue, body_bytes_max: 0, may_wait: false },
+    Ok(match ctx.request.method {
+        Method::Put => Admission::Streams(StreamingApi::Minikeyvalue),
+        Method::Post => Admission::Yes { api: Api::Minikeyvalue, body_bytes_max: DOCUMENT_BYTES_MAX, may_wait: false },
+        _ => Admission::Yes { api: Api::Minikeyvalue, body_bytes_max: 0, may_wait: false },
     })
 }
 
@@ -68,11 +68,11 @@ pub async fn admit(visit: &mut Visit<'_>) -> Result<Admitted, CallError> {
 ///
 /// # Errors
 /// The connection must end.
-pub async fn answer(visit: &mut Visit<'_>) -> Result<(), CallError> {
-    match key(visit) {
+pub async fn handle(ctx: &mut RequestContext<'_>) -> Result<(), CallError> {
+    match key(ctx) {
         None => Ok(()),
-        Some(key) if visit.port == Port::MinikeyvalueVolume => volume::answer(&key, visit).await,
-        Some(key) => master::answer(&key, visit).await,
+        Some(key) if ctx.port == Port::MinikeyvalueVolume => volume::handle(&key, ctx).await,
+        Some(key) => master::handle(&key, ctx).await,
     }
 }
 
@@ -80,39 +80,39 @@ pub async fn answer(visit: &mut Visit<'_>) -> Result<(), CallError> {
 ///
 /// # Errors
 /// The connection must end.
-pub async fn receive(visit: &mut Visit<'_>, incoming: &mut Incoming) -> Result<(), CallError> {
-    if visit.request.header("x-amz-decoded-content-length").is_some() {
+pub async fn receive(ctx: &mut RequestContext<'_>, incoming: &mut Incoming) -> Result<(), CallError> {
+    if ctx.request.header("x-amz-decoded-content-length").is_some() {
         incoming.unwrap_chunks();
     }
-    match key(visit) {
+    match key(ctx) {
         None => Ok(()),
-        Some(key) if visit.port == Port::MinikeyvalueVolume => volume::put(&key, visit, incoming).await,
-        Some(key) => master::put(&key, visit, incoming).await,
+        Some(key) if ctx.port == Port::MinikeyvalueVolume => volume::put(&key, ctx, incoming).await,
+        Some(key) => master::put(&key, ctx, incoming).await,
     }
 }
 
 /// Whether the user may run this subcommand of BLOB on a key. If not, answers with 403.
-fn is_permitted(visit: &mut Visit<'_>, subcommand: &[u8], bucket: &[u8], key: &[u8]) -> bool {
-    let is_permitted = may(visit.executor.session(), &[b"BLOB", subcommand, bucket, key]);
+fn is_permitted(ctx: &mut RequestContext<'_>, subcommand: &[u8], bucket: &[u8], key: &[u8]) -> bool {
+    let is_permitted = may(ctx.executor.session(), &[b"BLOB", subcommand, bucket, key]);
     if !is_permitted {
-        visit.answer.status(403);
+        ctx.response.status(403);
     }
     is_permitted
 }
 
 /// The key in the path. `None` if that names none; the answer says so.
-fn key(visit: &mut Visit<'_>) -> Option<Vec<u8>> {
+fn key(ctx: &mut RequestContext<'_>) -> Option<Vec<u8>> {
     let mut path = Vec::new();
-    if percent_decode(visit.request.path.as_bytes(), &mut path).is_none() {
-        visit.answer.status(400);
+    if percent_decode(ctx.request.path.as_bytes(), &mut path).is_none() {
+        ctx.response.status(400);
         return None;
     }
-    if visit.port != Port::MinikeyvalueVolume {
+    if ctx.port != Port::MinikeyvalueVolume {
         return Some(path);
     }
     let key = placement::key_at(&path);
     if key.is_none() {
-        visit.answer.status(404);
+        ctx.response.status(404);
     }
     key
 }

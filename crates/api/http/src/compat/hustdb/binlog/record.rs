@@ -10,8 +10,8 @@ use std::net::SocketAddr;
 
 /// When a record was left, and the version that the value had then.
 pub fn read_stamp(stamp: &[u8]) -> Option<(TimeMs, i64)> {
-    let mut words = str::from_utf8(stamp).ok()?.split('-');
-    let (left_ms, _, version) = (words.next()?, words.next()?, words.next()?);
+    let mut parts = str::from_utf8(stamp).ok()?.split('-');
+    let (left_ms, _, version) = (parts.next()?, parts.next()?, parts.next()?);
     Some((TimeMs(left_ms.parse().ok()?), version.parse().ok().filter(|version| 0 <= *version)?))
 }
 
@@ -72,10 +72,10 @@ impl<'r> Record<'r> {
 
     /// Parses `Record::encode`'s text.
     pub fn read(text: &'r [u8]) -> Option<Record<'r>> {
-        let mut words = text.splitn(4, |byte| *byte == b' ');
-        let host = str::from_utf8(words.next()?).ok()?.parse().ok()?;
-        let &[byte] = words.next()? else { return None };
-        let (kind, table, key) = (RecordType::read(byte)?, words.next()?, words.next()?);
+        let mut parts = text.splitn(4, |byte| *byte == b' ');
+        let host = str::from_utf8(parts.next()?).ok()?.parse().ok()?;
+        let &[byte] = parts.next()? else { return None };
+        let (kind, table, key) = (RecordType::read(byte)?, parts.next()?, parts.next()?);
         let is_table = if kind == RecordType::Pair { table.is_empty() } else { is_table_name(table) };
         let removed = byte.is_ascii_lowercase();
         (is_table && !key.is_empty()).then_some(Record { host, kind, removed, table, key })
@@ -92,7 +92,7 @@ impl<'r> Record<'r> {
     }
 
     /// The command that reads the current value.
-    pub fn look(&self) -> Vec<&'r [u8]> {
+    pub fn read_command(&self) -> Vec<&'r [u8]> {
         match self.kind {
             RecordType::Pair => vec![b"HUSTDB", b"GET", self.key],
             RecordType::Hash => vec![b"HUSTDB", b"HGET", self.table, self.key],
@@ -102,7 +102,7 @@ impl<'r> Record<'r> {
     }
 
     /// The key that holds it.
-    pub(super) fn place(&self) -> &'r [u8] {
+    pub(super) fn storage_key(&self) -> &'r [u8] {
         if self.kind == RecordType::Pair { self.key } else { self.table }
     }
 }

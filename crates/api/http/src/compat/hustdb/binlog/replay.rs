@@ -6,12 +6,12 @@
 use super::super::NOT_FOUND;
 use super::record::{Record, read_stamp};
 use super::request::{
-    ANSWER_BYTES_MAX, ANSWER_TIME_MAX, CONNECT_TIME_MAX, CurrentValue, NoAnswer, PeerAnswer, PeerRequest, connect,
-    within,
+    CONNECT_TIME_MAX, CurrentValue, PeerRequest, PeerResponse, RESPONSE_BYTES_MAX, RESPONSE_TIME_MAX, RequestError,
+    connect, within,
 };
 use super::{LOG_DB, LOG_KEY, hosts};
 use crate::client::Connection;
-use crate::compat::Seeds;
+use crate::compat::CompatState;
 use base::DbId;
 use config::{SettingId, Settings};
 use http_body_util::Full;
@@ -35,16 +35,16 @@ const PEERS_MAX: usize = 64;
 const SHOWN_BYTES_MAX: usize = 128;
 
 /// Processes the binlog for as long as the server runs.
-pub async fn replay(server: Arc<Server>, compat: Arc<Seeds>) {
+pub async fn replay(server: Arc<Server>, compat: Arc<CompatState>) {
     loop {
-        compat.binlog.left.notified().await;
+        compat.binlog.record_added.notified().await;
         // In a cluster only the leader does this.
-        let passed = if server.must_forward() { Ok(Replayed::Partly) } else { replay_once(&server, &compat).await };
-        if let Err(end) = &passed {
+        let replayed = if server.must_forward() { Ok(Replayed::Partly) } else { replay_once(&server, &compat).await };
+        if let Err(end) = &replayed {
             tracing::warn!(?end, "hustdb's binlog was left half-way; it is gone over again");
         }
-        if !matches!(passed, Ok(Replayed::All)) {
-            compat.binlog.left.notify_one();
+        if !matches!(replayed, Ok(Replayed::All)) {
+            compat.binlog.record_added.notify_one();
         }
         let seconds = server.settings.number(const { SettingId::of("hustdb-binlog-interval") });
         tokio::time::sleep(Duration::from_secs(seconds as u64)).await;
@@ -61,10 +61,10 @@ enum Replayed {
 }
 
 /// Goes through the log once, as a client of its own.
-async fn replay_once(server: &Arc<Server>, compat: &Arc<Seeds>) -> Result<Replayed, End> {
+async fn replay_once(server: &Arc<Server>, compat: &Arc<CompatState>) -> Result<Replayed, End> {
     // It is listed as a client without a socket, so that operators see it and can kill it.
-    let nobody = SocketAddr::from(([127, 0, 0, 1], 0));
-    let Some(client) = server.clients.register(nobody, nobody, &-1, server.settings.clients_max()) else {
+    let no_address = SocketAddr::from(([127, 0, 0, 1], 0));
+    let Some(client) = server.clients.register(no_address, no_address, &-1, server.settings.clients_max()) else {
         tracing::warn!("hustdb's binlog waits: there are maxclients clients");
         return Ok(Replayed::Partly);
     };
@@ -77,23 +77,23 @@ async fn replay_once(server: &Arc<Server>, compat: &Arc<Seeds>) -> Result<Replay
         hosts: hosts(server, compat),
         connected: HashMap::new(),
         silent: HashSet::new(),
-        told: HashSet::new(),
+        logged: HashSet::new(),
     };
-    let passed = { replay }.run().await;
+    let replayed = { replay }.run().await;
     server.clients.unregister(id);
-    passed
+    replayed
 }
 
 struct Replay {
     executor: Executor,
-    compat: Arc<Seeds>,
+    compat: Arc<CompatState>,
     /// See [`hosts`].
     hosts: Vec<SocketAddr>,
     connected: HashMap<SocketAddr, Connection>,
     /// Servers that are not contacted again in this round.
     silent: HashSet<SocketAddr>,
     /// What was logged in this round.
-    told: HashSet<(SocketAddr, u16)>,
+    logged: HashSet<(SocketAddr, u16)>,
 }
 
 impl Replay {
@@ -101,29 +101,29 @@ impl Replay {
         let session = self.executor.session();
         (session.user, session.is_authenticated) = (Arc::clone(root()), true);
         self.executor.update_registry();
-        let (mut cursor, mut passed) = (b"0".to_vec(), Replayed::All);
+        let (mut cursor, mut replayed) = (b"0".to_vec(), Replayed::All);
         loop {
             let page = self.call(LOG_DB, &[b"HSCAN", LOG_KEY, &cursor, b"COUNT", PAGE_RECORDS]).await?;
-            let Value::Array(page) = &page else { return Ok(told_unreadable(&page)) };
+            let Value::Array(page) = &page else { return Ok(log_unreadable(&page)) };
             let [Value::Bulk(next), Value::Array(records)] = &page[..] else { return Err(End::Io) };
             for pair in records.chunks_exact(2) {
                 let [Value::Bulk(record), Value::Bulk(stamp)] = pair else { return Err(End::Io) };
                 if !self.replay_one(record, stamp).await? {
-                    passed = Replayed::Partly;
+                    replayed = Replayed::Partly;
                 }
             }
             if next[..] == *b"0" {
-                return Ok(passed);
+                return Ok(replayed);
             }
             cursor.clone_from(next);
         }
     }
 
     /// Runs a command in this database. While a slow script prevents that, this waits.
-    async fn call(&mut self, db: DbId, words: &[&[u8]]) -> Result<Value, End> {
+    async fn call(&mut self, db: DbId, args: &[&[u8]]) -> Result<Value, End> {
         loop {
             self.executor.session().db = db;
-            match self.executor.query(words).await.or_ended()? {
+            match self.executor.query(args).await.or_ended()? {
                 Ok(value) => return Ok(value),
                 Err(error) if error.code() == ErrorCode::Busy => tokio::time::sleep(SCRIPT_PAUSE).await,
                 // Its callers keep the record unless they get the value that they expect.
@@ -158,7 +158,7 @@ impl Replay {
             return Ok(true);
         }
         if !self.hosts.is_empty() && !self.hosts.contains(&about.host) {
-            if self.told.insert((about.host, 0)) {
+            if self.logged.insert((about.host, 0)) {
                 tracing::warn!(
                     record,
                     "hustdb's binlog has records for a server that hustdb-binlog-hosts does not list"
@@ -171,16 +171,16 @@ impl Replay {
         }
         // Pairs and tables are in either database.
         for db in [DbId(0), DbId(1)] {
-            self.call(db, &[b"WATCH", about.place()]).await?;
+            self.call(db, &[b"WATCH", about.storage_key()]).await?;
         }
-        let state = match CurrentValue::read(self.call(DbId(0), &about.look()).await?) {
+        let state = match CurrentValue::read(self.call(DbId(0), &about.read_command()).await?) {
             Ok(state) => state,
             Err(error) => {
                 tracing::warn!(record, error, "what a record of hustdb's binlog is about cannot be read");
                 return Ok(false);
             }
         };
-        let Some(asked) = PeerRequest::each(&about, version, &state, now) else {
+        let Some(peer_request) = PeerRequest::each(&about, version, &state, now) else {
             tracing::warn!(
                 record,
                 "an empty value, or a score that is no integer, is nothing for hustdb; the record is removed"
@@ -189,8 +189,8 @@ impl Replay {
         };
         // The other server must not receive anything that could still be lost here.
         self.executor.wait_committed().await.map_err(|_| End::Io)?;
-        for asked in asked {
-            if !self.send(about.host, &asked, &record, &server.settings).await {
+        for peer_request in peer_request {
+            if !self.send(about.host, &peer_request, &record, &server.settings).await {
                 return Ok(false);
             }
         }
@@ -198,27 +198,27 @@ impl Replay {
     }
 
     /// Sends a request. Returns whether it need not be sent again.
-    async fn send(&mut self, host: SocketAddr, asked: &PeerRequest, record: &str, settings: &Settings) -> bool {
+    async fn send(&mut self, host: SocketAddr, peer_request: &PeerRequest, record: &str, settings: &Settings) -> bool {
         let is_listed = self.hosts.contains(&host);
         let login =
             if is_listed { settings.text(const { SettingId::of("hustdb-binlog-auth") }) } else { String::new() };
-        let request = match asked.request(host, &login) {
+        let request = match peer_request.request(host, &login) {
             Ok(request) => request,
             Err(error) => {
                 tracing::warn!(record, %error, "what hustdb's binlog has cannot be said in HTTP; the record is removed");
                 return true;
             }
         };
-        let answered = self.ask(host, request).await;
+        let result = self.exchange(host, request).await;
         let known_silent = &self.compat.binlog.silent;
-        if answered.is_ok() && known_silent.lock().remove(&host) {
+        if result.is_ok() && known_silent.lock().remove(&host) {
             tracing::info!(%host, "a server that hustdb's binlog is for answers again");
         }
-        match answered {
-            Ok(PeerAnswer { status: 200, .. }) => true,
+        match result {
+            Ok(PeerResponse { status: 200, .. }) => true,
             // There was nothing to remove.
-            Ok(PeerAnswer { status: NOT_FOUND | 412, .. }) if asked.removes => true,
-            Ok(PeerAnswer { status: status @ (400 | 401 | 412..=414 | 431), asks_who: false }) => {
+            Ok(PeerResponse { status: NOT_FOUND | 412, .. }) if peer_request.removes => true,
+            Ok(PeerResponse { status: status @ (400 | 401 | 412..=414 | 431), requires_auth: false }) => {
                 tracing::warn!(
                     record,
                     status,
@@ -226,9 +226,9 @@ impl Replay {
                 );
                 true
             }
-            Ok(PeerAnswer { status, asks_who }) => {
-                if self.told.insert((host, status)) {
-                    let hint = if asks_who {
+            Ok(PeerResponse { status, requires_auth }) => {
+                if self.logged.insert((host, status)) {
+                    let hint = if requires_auth {
                         "hustdb-binlog-auth says who asks, and hustdb-binlog-hosts must list the server"
                     } else {
                         "the record stays"
@@ -255,7 +255,7 @@ impl Replay {
         self.call(LOG_DB, &[b"WATCH", LOG_KEY]).await?;
         let current = self.call(LOG_DB, &[b"HGET", LOG_KEY, record]).await?;
         let is_same = matches!(&current, Value::Bulk(current) if current[..] == *stamp);
-        if !is_same || self.compat.binlog.underway.lock().contains_key(record) {
+        if !is_same || self.compat.binlog.in_flight.lock().contains_key(record) {
             return Ok(false);
         }
         self.call(LOG_DB, &[b"MULTI"]).await?;
@@ -264,7 +264,11 @@ impl Replay {
     }
 
     /// Sends a request and waits for the answer, over an existing connection or a new one.
-    async fn ask(&mut self, host: SocketAddr, request: Request<Full<Bytes>>) -> Result<PeerAnswer, NoAnswer> {
+    async fn exchange(
+        &mut self,
+        host: SocketAddr,
+        request: Request<Full<Bytes>>,
+    ) -> Result<PeerResponse, RequestError> {
         let mut kept = self.connected.remove(&host);
         let mut connection = if let Some(connection) = kept.take_if(Connection::is_reusable) {
             connection
@@ -274,13 +278,14 @@ impl Replay {
             }
             within(CONNECT_TIME_MAX, connect(host)).await?
         };
-        let response = within(ANSWER_TIME_MAX, async { Ok(connection.send(request, ANSWER_BYTES_MAX).await?) }).await?;
+        let response =
+            within(RESPONSE_TIME_MAX, async { Ok(connection.send(request, RESPONSE_BYTES_MAX).await?) }).await?;
         self.connected.insert(host, connection);
-        Ok(PeerAnswer { status: response.status, asks_who: response.header("www-authenticate").is_some() })
+        Ok(PeerResponse { status: response.status, requires_auth: response.header("www-authenticate").is_some() })
     }
 }
 
-fn told_unreadable(reply: &Value) -> Replayed {
+fn log_unreadable(reply: &Value) -> Replayed {
     let error = if let Value::Error(error) = reply { shown(error) } else { String::new() };
     tracing::warn!(error, "hustdb:binlog in database 2 is no log; nothing is sent");
     Replayed::Partly

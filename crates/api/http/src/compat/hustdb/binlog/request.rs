@@ -21,13 +21,13 @@ use wire::value::Value;
 
 /// Longest time for a server to accept a connection, and to answer.
 pub(super) const CONNECT_TIME_MAX: Duration = Duration::from_secs(3);
-pub(super) const ANSWER_TIME_MAX: Duration = Duration::from_secs(30);
+pub(super) const RESPONSE_TIME_MAX: Duration = Duration::from_secs(30);
 /// Longest body of an answer. hustdb answers writes with a number or nothing.
-pub(super) const ANSWER_BYTES_MAX: usize = 1 << 20;
+pub(super) const RESPONSE_BYTES_MAX: usize = 1 << 20;
 
 /// The current value of a pair or an element.
 pub(super) struct CurrentValue {
-    pub(super) is_there: bool,
+    pub(super) exists: bool,
     pub(super) version: i64,
     /// Expiry time in Unix seconds; 0 is never.
     ends_seconds: i64,
@@ -48,7 +48,7 @@ impl CurrentValue {
             return Err("no reply of HUSTDB".to_owned());
         };
         let value = if let Value::Bulk(value) = value { Bytes::from(value) } else { Bytes::new() };
-        Ok(CurrentValue { is_there: status == 200, version, ends_seconds, value })
+        Ok(CurrentValue { exists: status == 200, version, ends_seconds, value })
     }
 }
 
@@ -71,12 +71,12 @@ impl PeerRequest {
         now: TimeMs,
     ) -> Option<Vec<PeerRequest>> {
         // If a written value is gone by now, it is removed there, too, unless that server has a newer one.
-        let removal = match (about.removed, state.is_there) {
+        let removal = match (about.removed, state.exists) {
             (true, _) => Some(PeerRequest::removal(about, 0)),
             (false, false) if version != 0 => Some(PeerRequest::removal(about, version)),
             (false, _) => None,
         };
-        let write = if state.is_there { Some(PeerRequest::write(about, state, now)?) } else { None };
+        let write = if state.exists { Some(PeerRequest::write(about, state, now)?) } else { None };
         Some(removal.into_iter().chain(write).collect())
     }
 
@@ -121,9 +121,9 @@ impl PeerRequest {
         let method = if self.body.is_empty() { "GET" } else { "POST" };
         let mut request = Request::builder().method(method).uri(&self.target).header(header::HOST, host.to_string());
         if !login.is_empty() {
-            let mut word = b"Basic ".to_vec();
-            base64::encode_into(login.as_bytes(), &mut word);
-            request = request.header(header::AUTHORIZATION, word);
+            let mut credentials = b"Basic ".to_vec();
+            base64::encode_into(login.as_bytes(), &mut credentials);
+            request = request.header(header::AUTHORIZATION, credentials);
         }
         request.body(Full::new(self.body.clone()))
     }
@@ -145,21 +145,24 @@ fn percent_encode(bytes: &[u8]) -> String {
 }
 
 /// A server's answer.
-pub(super) struct PeerAnswer {
+pub(super) struct PeerResponse {
     pub(super) status: u16,
     /// It asks for a password.
-    pub(super) asks_who: bool,
+    pub(super) requires_auth: bool,
 }
 
 /// Why a server has not answered.
-pub(super) type NoAnswer = Box<dyn std::error::Error + Send + Sync>;
+pub(super) type RequestError = Box<dyn std::error::Error + Send + Sync>;
 
-pub(super) async fn connect(host: SocketAddr) -> Result<Connection, NoAnswer> {
+pub(super) async fn connect(host: SocketAddr) -> Result<Connection, RequestError> {
     Ok(Connection::new(TcpStream::connect(host).await?).await?)
 }
 
 /// Waits for a network operation, for at most `time`.
-pub(super) async fn within<T>(time: Duration, what: impl Future<Output = Result<T, NoAnswer>>) -> Result<T, NoAnswer> {
+pub(super) async fn within<T>(
+    time: Duration,
+    what: impl Future<Output = Result<T, RequestError>>,
+) -> Result<T, RequestError> {
     let late = |_| format!("it has taken more than {} seconds", time.as_secs());
     tokio::time::timeout(time, what).await.map_err(late)?
 }
@@ -175,10 +178,10 @@ mod tests {
 
     #[test]
     fn what_is_there_now_is_sent_behind_the_removal_that_was_missed() {
-        let asked = |kind, is_there, removed, ends_seconds| {
+        let asked = |kind, exists, removed, ends_seconds| {
             let table: &[u8] = if kind == RecordType::Pair { b"" } else { b"t" };
             let about = Record { host: host(), kind, removed, table, key: b"a b" };
-            let state = CurrentValue { is_there, version: 3, ends_seconds, value: Bytes::from_static(b"7") };
+            let state = CurrentValue { exists, version: 3, ends_seconds, value: Bytes::from_static(b"7") };
             let asked = PeerRequest::each(&about, 2, &state, TimeMs(1_000_500)).expect("hustdb has this");
             let text = |asked: PeerRequest| (asked.target, String::from_utf8(asked.body.to_vec()).expect("text"));
             asked.into_iter().map(text).collect::<Vec<_>>()

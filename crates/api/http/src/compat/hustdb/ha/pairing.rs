@@ -1,7 +1,7 @@
 //! What this server knows of the other servers of the table, and which of two masters leads.
 //!
 //! Two masters keep each item. One of them *leads*: it makes all writes, one after the other for each item, and sends each to the
-//! other master. `lead.rs` has the writes, `join.rs` what happens when a master returns.
+//! other master. `leader.rs` has the writes, `resync.rs` what happens when a master returns.
 //!
 //! Who leads is a matter of terms. A master that takes over begins a new term, the first master an even one and the second an odd
 //! one. So each term has one leader. A master that hears of a later term follows.
@@ -15,11 +15,11 @@
 //! In database 2, the hash `hustdb:binlog:<masters>` has a record for each write that the other master may lack. `hustdb:pair` has
 //! this server's name, which is random and made with its data, the name of each other master whose data was complete, and terms.
 
-use super::lead::{Parcel, deliver};
-use super::line::Peer;
+use super::leader::{PendingWrite, deliver};
+use super::peer_client::Peer;
 use super::placement::Placement;
-use super::{join, lead};
-use crate::compat::Seeds;
+use super::{leader, resync};
+use crate::compat::CompatState;
 use base::base64;
 use base::number::parse_u64;
 use base::{DbId, TimeMs};
@@ -39,9 +39,9 @@ use wire::value::Value;
 /// Locks for items. Two items may share one.
 const KEY_LOCKS: usize = 4096;
 /// Writes that wait to be sent to the other master.
-const PARCELS_MAX: usize = 1024;
+const PENDING_WRITES_MAX: usize = 1024;
 /// A master that is alive looks at the other one more often. One that is silent for longer may be replaced.
-const LOOK_TIME_MAX_NS: u64 = 900_000_000;
+const CHECK_INTERVAL_MAX_NS: u64 = 900_000_000;
 
 /// The other servers of the table; `None` without a table.
 #[derive(Default)]
@@ -88,7 +88,7 @@ impl Pairing {
     /// Begins to work with a table.
     pub(super) fn begin(
         server: &Arc<Server>,
-        compat: &Arc<Seeds>,
+        compat: &Arc<CompatState>,
         placement: Placement,
         me: Option<SocketAddr>,
     ) -> Pairing {
@@ -101,7 +101,7 @@ impl Pairing {
         let (mut pairs, mut tasks) = (Vec::new(), Vec::new());
         let locks = Arc::new(KeyLocks::default());
         for masters in &placement.masters {
-            let (sender, parcels) = mpsc::channel(PARCELS_MAX);
+            let (sender, pending_writes) = mpsc::channel(PENDING_WRITES_MAX);
             let pair = Arc::new(Pair {
                 index: pairs.len(),
                 placement: Arc::clone(&placement),
@@ -110,27 +110,27 @@ impl Pairing {
                 masters: masters.0.map(peer),
                 place: masters.0.iter().position(|host| Some(*host) == me),
                 locks: Arc::clone(&locks),
-                own: Own { server: Arc::clone(server), compat: Arc::clone(compat) },
+                local: LocalExecutor { server: Arc::clone(server), compat: Arc::clone(compat) },
                 leads: AtomicBool::new(false),
-                role: TaskRwLock::new(Role { term: 0, line: 0 }),
+                role: TaskRwLock::new(Role { term: 0, connection_id: 0 }),
                 writing: TaskRwLock::new(()),
-                in_touch: AtomicBool::new(false),
-                parcels: sender,
+                is_in_sync: AtomicBool::new(false),
+                pending_writes: sender,
                 sent: Mutex::default(),
                 has_sent: Notify::new(),
                 is_pulling: AtomicBool::new(false),
                 is_listing: AtomicBool::new(false),
                 listed_for: Mutex::default(),
-                looked_ns: AtomicU64::new(0),
+                checked_ns: AtomicU64::new(0),
                 heard_ns: AtomicU64::new(0),
                 is_silent: watch::Sender::new(false),
-                look: Notify::new(),
+                check_now: Notify::new(),
                 hint: AtomicUsize::new(0),
             });
             if pair.place.is_some() {
-                tasks.push(tokio::spawn(deliver(Arc::clone(&pair), parcels)).abort_handle());
-                tasks.push(tokio::spawn(lead::forget_sent(Arc::clone(&pair))).abort_handle());
-                tasks.push(tokio::spawn(join::keep(Arc::clone(&pair))).abort_handle());
+                tasks.push(tokio::spawn(deliver(Arc::clone(&pair), pending_writes)).abort_handle());
+                tasks.push(tokio::spawn(leader::remove_sent_records_task(Arc::clone(&pair))).abort_handle());
+                tasks.push(tokio::spawn(resync::monitor_peer(Arc::clone(&pair))).abort_handle());
             }
             pairs.push(pair);
         }
@@ -166,7 +166,7 @@ pub(super) struct Role {
     /// The latest term that this server has heard of.
     pub(super) term: u64,
     /// The connection from which the leader of that term last sent writes. Writes from earlier ones come too late.
-    pub(super) line: u64,
+    pub(super) connection_id: u64,
 }
 
 /// Two masters that keep items together.
@@ -181,15 +181,15 @@ pub(super) struct Pair {
     /// Which of them this server is.
     pub(super) place: Option<usize>,
     locks: Arc<KeyLocks>,
-    pub(super) own: Own,
+    pub(super) local: LocalExecutor,
     leads: AtomicBool,
     /// Held while a write of the other master is applied, so that the role does not change meanwhile.
     pub(super) role: TaskRwLock<Role>,
     /// Held by every write that this server makes as the leader. A handover waits for them.
     pub(super) writing: TaskRwLock<()>,
     /// The other master gets each write at once. Otherwise, records wait for it.
-    pub(super) in_touch: AtomicBool,
-    pub(super) parcels: mpsc::Sender<Parcel>,
+    pub(super) is_in_sync: AtomicBool,
+    pub(super) pending_writes: mpsc::Sender<PendingWrite>,
     /// Records that the other master no longer needs, and their stamps.
     pub(super) sent: Mutex<Vec<(Vec<u8>, Vec<u8>)>>,
     pub(super) has_sent: Notify,
@@ -200,13 +200,13 @@ pub(super) struct Pair {
     /// The other master for which that was done last, by its random name.
     pub(super) listed_for: Mutex<String>,
     /// When this server last asked how the other master stands, in nanoseconds.
-    pub(super) looked_ns: AtomicU64,
+    pub(super) checked_ns: AtomicU64,
     /// When the other master last said how it stands, in nanoseconds.
     pub(super) heard_ns: AtomicU64,
     /// Whether the other master has not said how it stands.
     pub(super) is_silent: watch::Sender<bool>,
     /// Wakes the task that looks after the other master.
-    pub(super) look: Notify,
+    pub(super) check_now: Notify,
     /// For a server that is neither of them: who led last.
     pub(super) hint: AtomicUsize,
 }
@@ -230,7 +230,7 @@ impl Pair {
 
     /// Whether this server has not looked at the other master for so long that it may have taken over.
     pub(super) fn is_out_of_date(&self) -> bool {
-        LOOK_TIME_MAX_NS < env::monotonic_ns().saturating_sub(self.looked_ns.load(Ordering::Relaxed))
+        CHECK_INTERVAL_MAX_NS < env::monotonic_ns().saturating_sub(self.checked_ns.load(Ordering::Relaxed))
     }
 
     fn is_own(&self, term: u64) -> bool {
@@ -246,7 +246,7 @@ impl Pair {
     }
 
     /// Goes on leading in a term that is later than `heard`, which the other master has heard of.
-    pub(super) async fn outrank(&self, heard: u64) {
+    pub(super) async fn advance_term_past(&self, heard: u64) {
         let mut role = self.role.write().await;
         if self.leads() && role.term < heard {
             role.term = heard;
@@ -257,20 +257,20 @@ impl Pair {
     async fn lead_after(&self, role: &mut Role) {
         let next = role.term + 1;
         let term = if self.is_own(next) { next } else { next + 1 };
-        *role = Role { term, line: 0 };
-        self.remember("term", &term.to_string()).await;
-        self.in_touch.store(false, Ordering::Release);
+        *role = Role { term, connection_id: 0 };
+        self.store_field("term", &term.to_string()).await;
+        self.is_in_sync.store(false, Ordering::Release);
         self.leads.store(true, Ordering::Release);
         tracing::info!(masters = self.name, term, "this server leads hustdb's writes");
-        self.look.notify_one();
+        self.check_now.notify_one();
     }
 
     /// Follows from now on, if `term` is later than the present one. Returns the latest term.
-    pub(super) async fn hear_of(&self, term: u64) -> u64 {
+    pub(super) async fn observe_term(&self, term: u64) -> u64 {
         if self.role.read().await.term < term {
             let mut role = self.role.write().await;
             if role.term < term {
-                *role = Role { term, line: 0 };
+                *role = Role { term, connection_id: 0 };
                 if self.leads.swap(false, Ordering::AcqRel) {
                     tracing::info!(masters = self.name, term, "the other server leads hustdb's writes");
                 }
@@ -280,7 +280,7 @@ impl Pair {
     }
 
     /// Stops leading. Only if no write is under way.
-    pub(super) fn step_back(&self) {
+    pub(super) fn step_down(&self) {
         self.leads.store(false, Ordering::Release);
     }
 
@@ -303,28 +303,28 @@ impl Pair {
     }
 
     /// Stores a fact about these masters.
-    pub(super) async fn remember(&self, fact: &str, value: &str) {
+    pub(super) async fn store_field(&self, fact: &str, value: &str) {
         let field = format!("{fact} {}", self.name);
-        self.own.run(LOG_DB, &[b"HSET", PAIR_KEY, field.as_bytes(), value.as_bytes()]).await;
+        self.local.run(LOG_DB, &[b"HSET", PAIR_KEY, field.as_bytes(), value.as_bytes()]).await;
     }
 
-    /// What [`Pair::remember`] has stored.
-    pub(super) async fn recall(&self, fact: &str) -> Option<String> {
+    /// What [`Pair::store_field`] has stored.
+    pub(super) async fn load_field(&self, fact: &str) -> Option<String> {
         let field = format!("{fact} {}", self.name);
-        self.own.text(&[b"HGET", PAIR_KEY, field.as_bytes()]).await
+        self.local.text(&[b"HGET", PAIR_KEY, field.as_bytes()]).await
     }
 
     /// When an operator last asked for HUSTDB RESYNC with the other master, if that was not done yet.
-    pub(super) async fn resync_asked(&self) -> Option<String> {
+    pub(super) async fn resync_requested(&self) -> Option<String> {
         let field = format!("resync {}", self.other().address);
-        let asked = self.own.text(&[b"HGET", PAIR_KEY, field.as_bytes()]).await?;
-        (self.recall("resynced").await.as_deref() != Some(&asked)).then_some(asked)
+        let requested = self.local.text(&[b"HGET", PAIR_KEY, field.as_bytes()]).await?;
+        (self.load_field("resynced").await.as_deref() != Some(&requested)).then_some(requested)
     }
 
     /// The term from before the start.
-    pub(super) async fn recall_term(&self) {
-        let term = self.recall("term").await.and_then(|term| parse_u64(term.as_bytes())).unwrap_or(0);
-        self.hear_of(term).await;
+    pub(super) async fn load_term(&self) {
+        let term = self.load_field("term").await.and_then(|term| parse_u64(term.as_bytes())).unwrap_or(0);
+        self.observe_term(term).await;
     }
 
     /// Whether this server led last, as far as it knows.
@@ -334,7 +334,7 @@ impl Pair {
 
     /// How many records there are for the other master.
     pub(super) async fn record_count(&self) -> u64 {
-        match self.own.run(LOG_DB, &[b"HLEN", &self.log]).await {
+        match self.local.run(LOG_DB, &[b"HLEN", &self.log]).await {
             Some(Value::Integer(count)) => count as u64,
             // Unknown, so the other master may lack something.
             _ => u64::MAX,
@@ -349,20 +349,20 @@ fn lock_number(item: &[u8]) -> usize {
 }
 
 /// Runs commands for the server itself, with all rights.
-pub(super) struct Own {
+pub(super) struct LocalExecutor {
     pub(super) server: Arc<Server>,
-    pub(super) compat: Arc<Seeds>,
+    pub(super) compat: Arc<CompatState>,
 }
 
-impl Own {
+impl LocalExecutor {
     /// Runs a command in this database. Returns `None` if it fails.
-    pub(super) async fn run(&self, db: DbId, words: &[&[u8]]) -> Option<Value> {
-        let reply = Executor::maintenance(&self.server, db).query(words).await;
+    pub(super) async fn run(&self, db: DbId, args: &[&[u8]]) -> Option<Value> {
+        let reply = Executor::maintenance(&self.server, db).query(args).await;
         reply.inspect_err(|error| tracing::debug!(%error, "a command of hustdb's HA module failed")).ok()
     }
 
-    async fn text(&self, words: &[&[u8]]) -> Option<String> {
-        match self.run(LOG_DB, words).await? {
+    async fn text(&self, args: &[&[u8]]) -> Option<String> {
+        match self.run(LOG_DB, args).await? {
             Value::Bulk(text) => String::from_utf8(text).ok(),
             _ => None,
         }
@@ -376,7 +376,7 @@ impl Own {
     }
 
     /// Waits until all commands that have run survive a crash of this process.
-    pub(super) async fn settle(&self) -> bool {
+    pub(super) async fn wait_committed(&self) -> bool {
         let mut executor = Executor::maintenance(&self.server, LOG_DB);
         executor.depend_on_all_writes();
         executor.wait_committed().await.is_ok()

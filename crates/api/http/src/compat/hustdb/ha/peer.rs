@@ -16,11 +16,11 @@
 
 use super::super::parameters::Parameters;
 use super::super::{NOT_FOUND, unauthorized};
-use super::join::{Standing, command, pulled, pulled_item};
+use super::paired::Hops;
 use super::pairing::{Pair, Role};
-use super::two::Hops;
-use super::{Endpoint, answer_for};
-use crate::apis::{Admitted, Api, Visit};
+use super::resync::{MasterStatus, command, pulled, pulled_item};
+use super::{Endpoint, handle_forwarded};
+use crate::apis::{Admission, Api, RequestContext};
 use crate::compat::hustmq;
 use crate::request::Method;
 use base::DbId;
@@ -53,7 +53,7 @@ pub enum PeerPath {
 const PATHS: [&str; 5] = ["apply", "hello", "lead", "pull", "synced"];
 
 /// Decides whether to accept a request. `name` is the path behind `/hustdb/ha/`.
-pub fn admit(name: &str, visit: &mut Visit<'_>) -> Admitted {
+pub fn admit(name: &str, ctx: &mut RequestContext<'_>) -> Admission {
     let found = match name.split_once('/') {
         Some(("pass", name)) => {
             Hops::read(name).and_then(|(hops, name)| Some(PeerPath::Pass(super::find(name)?, hops)))
@@ -62,46 +62,46 @@ pub fn admit(name: &str, visit: &mut Visit<'_>) -> Admitted {
         _ => PATHS.iter().find(|path| **path == name).map(|path| PeerPath::Pair(path)),
     };
     let Some(found) = found else {
-        visit.answer.status(NOT_FOUND);
-        return Admitted::No;
+        ctx.response.status(NOT_FOUND);
+        return Admission::No;
     };
     if matches!(found, PeerPath::Pair(_)) {
-        if visit.request.method != Method::Post {
-            visit.answer.status(405);
-            return Admitted::No;
+        if ctx.request.method != Method::Post {
+            ctx.response.status(405);
+            return Admission::No;
         }
-        if !may(visit.executor.session(), &[b"CONFIG", b"SET", b"hustdb-ha-table", b""]) {
-            unauthorized(visit.answer);
-            return Admitted::No;
+        if !may(ctx.executor.session(), &[b"CONFIG", b"SET", b"hustdb-ha-table", b""]) {
+            unauthorized(ctx.response);
+            return Admission::No;
         }
     }
-    let session = visit.executor.session();
+    let session = ctx.executor.session();
     (session.protocol, session.db) = (Protocol::Resp3, DbId(0));
-    Admitted::Yes { api: Api::HustdbPeer(found), body_bytes_max: BODY_BYTES_MAX, may_wait: false }
+    Admission::Yes { api: Api::HustdbPeer(found), body_bytes_max: BODY_BYTES_MAX, may_wait: false }
 }
 
 /// Answers a request.
 ///
 /// # Errors
 /// The connection must end.
-pub async fn answer(path: PeerPath, visit: &mut Visit<'_>) -> Result<(), CallError> {
+pub async fn handle(path: PeerPath, ctx: &mut RequestContext<'_>) -> Result<(), CallError> {
     let name = match path {
-        PeerPath::Pass(endpoint, hops) => return answer_for(endpoint, hops, visit).await,
-        PeerPath::Queue(endpoint) => return hustmq::ha::answer_here(endpoint, visit).await,
+        PeerPath::Pass(endpoint, hops) => return handle_forwarded(endpoint, hops, ctx).await,
+        PeerPath::Queue(endpoint) => return hustmq::ha::handle_locally(endpoint, ctx).await,
         PeerPath::Pair(name) => name,
     };
-    let parameters = Parameters(visit.request.query);
-    let pairing = visit.compat.pairing.get();
+    let parameters = Parameters(ctx.request.query);
+    let pairing = ctx.compat.pairing.get();
     let pair = pairing.as_ref().and_then(|pairing| pairing.pair_named(parameters.raw("pair")?));
     let Some(pair) = pair else {
-        visit.answer.status(NOT_FOUND);
+        ctx.response.status(NOT_FOUND);
         return Ok(());
     };
     let term = parameters.number("term", 0) as u64;
-    let body = visit.arguments.body();
-    let told = match name {
-        "hello" => Some(Standing::of(pair).await.text().into_bytes()),
-        "apply" => return apply(pair, term, visit).await,
+    let body = ctx.arguments.body();
+    let response_body = match name {
+        "hello" => Some(MasterStatus::of(pair).await.text().into_bytes()),
+        "apply" => return apply(pair, term, ctx).await,
         "pull" => match follow(pair, term).await {
             false => None,
             true if parameters.flag("one", false) => pulled_item(pair, body).await,
@@ -109,18 +109,18 @@ pub async fn answer(path: PeerPath, visit: &mut Visit<'_>) -> Result<(), CallErr
         },
         "synced" => {
             let name = String::from_utf8_lossy(parameters.raw("name").unwrap_or_default());
-            pair.remember("knows", &name).await;
+            pair.store_field("knows", &name).await;
             Some(Vec::new())
         }
         _ => {
-            pair.hear_of(term).await;
+            pair.observe_term(term).await;
             pair.take_over().await;
             Some(Vec::new())
         }
     };
-    match told {
-        Some(told) => *visit.answer.body() = told,
-        None => _ = visit.answer.status(409),
+    match response_body {
+        Some(response_body) => *ctx.response.body() = response_body,
+        None => _ = ctx.response.status(409),
     }
     Ok(())
 }
@@ -133,44 +133,44 @@ async fn follow(pair: &Pair, term: u64) -> bool {
             return false;
         }
         let Ok(_writes) = tokio::time::timeout(WRITES_TIME_MAX, pair.writing.write()).await else { return false };
-        return pair.hear_of(term).await == term;
+        return pair.observe_term(term).await == term;
     }
-    pair.hear_of(term).await == term
+    pair.observe_term(term).await == term
 }
 
 /// Runs the leader's writes. The answer has the status of each.
-async fn apply(pair: &Arc<Pair>, term: u64, visit: &mut Visit<'_>) -> Result<(), CallError> {
-    let line = Parameters(visit.request.query).number("line", 0) as u64;
+async fn apply(pair: &Arc<Pair>, term: u64, ctx: &mut RequestContext<'_>) -> Result<(), CallError> {
+    let connection_id = Parameters(ctx.request.query).number("line", 0) as u64;
     if !pair.leads() {
-        pair.hear_of(term).await;
+        pair.observe_term(term).await;
     }
-    if pair.role.read().await.line < line {
+    if pair.role.read().await.connection_id < connection_id {
         // Waits for writes of the connection before this one.
         let mut role = pair.role.write().await;
         if role.term == term {
-            *role = Role { term, line: line.max(role.line) };
+            *role = Role { term, connection_id: connection_id.max(role.connection_id) };
         }
     }
     let role = pair.role.read().await;
-    if pair.leads() || role.term != term || role.line != line {
-        visit.answer.status(409);
-        pair.look.notify_one();
+    if pair.leads() || role.term != term || role.connection_id != connection_id {
+        ctx.response.status(409);
+        pair.check_now.notify_one();
         return Ok(());
     }
     let (mut parser, mut ranges, mut start) = (RequestParser::new(), Ranges::new(), 0);
-    while let Some(bytes) = command(&mut parser, &mut ranges, &visit.arguments.body()[start..]) {
-        let args = ranges.args(&visit.arguments.body()[start..start + bytes]);
+    while let Some(bytes) = command(&mut parser, &mut ranges, &ctx.arguments.body()[start..]) {
+        let args = ranges.args(&ctx.arguments.body()[start..start + bytes]);
         let writes = |resolved: commands::engine::run::Resolved| {
             resolved.row.spec.name == "hustdb" && resolved.spec.flags.has(Flags::WRITE)
         };
         if !resolve(table(), &args).is_ok_and(writes) {
-            visit.answer.status(400);
+            ctx.response.status(400);
             return Ok(());
         }
-        let reply = visit.executor.execute(args, visit.socket).await.or_ended()?;
-        let outcome = reply.ok().and_then(|reply| super::super::Outcome::read(visit.executor.replies(), reply));
+        let reply = ctx.executor.execute(args, ctx.socket).await.or_ended()?;
+        let outcome = reply.ok().and_then(|reply| super::super::Outcome::read(ctx.executor.replies(), reply));
         let status = outcome.map_or(500, |outcome| outcome.status);
-        let out = visit.answer.body();
+        let out = ctx.response.body();
         if !out.is_empty() {
             out.push(b' ');
         }

@@ -151,7 +151,7 @@ mod tests {
     fn other_tables_are_refused() {
         let range = |key: &str, val: &str| format!(r#"{{"item":{{"key":{key},"val":{val}}}}}"#);
         let good = r#"["1.1.1.1:1","2.2.2.2:2"]"#;
-        for wrong in [
+        for invalid in [
             String::new(),
             "{}".to_owned(),
             r#"{"table":[]}"#.to_owned(),
@@ -164,7 +164,7 @@ mod tests {
             range("[0,1024]", r#"["1.1.1.1:1","2.2.2.2"]"#),
             format!("{},{}", range("[0,512]", good), range("[511,1024]", good)),
         ] {
-            let table = if wrong.starts_with(r#"{"item"#) { format!(r#"{{"table":[{wrong}]}}"#) } else { wrong };
+            let table = if invalid.starts_with(r#"{"item"#) { format!(r#"{{"table":[{invalid}]}}"#) } else { invalid };
             assert!(Placement::read(&table).is_err(), "{table}");
         }
     }

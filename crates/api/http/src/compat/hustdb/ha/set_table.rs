@@ -16,8 +16,8 @@ use super::super::{BAD_REQUEST, unauthorized};
 use super::pairing::Pairing;
 use super::placement::Placement;
 use super::{NOT_FOUND, own_address, table_path};
-use crate::apis::Visit;
-use crate::compat::Seeds;
+use crate::apis::RequestContext;
+use crate::compat::CompatState;
 use base::base64;
 use base::number::parse_u64;
 use config::{SettingId, replace_file};
@@ -66,32 +66,32 @@ impl TableIds {
 }
 
 /// Answers a request.
-pub(super) fn answer(visit: &mut Visit<'_>) {
-    if !may(visit.executor.session(), &[b"CONFIG", b"SET", b"hustdb-ha-key", b""]) {
-        unauthorized(visit.answer);
+pub(super) fn handle(ctx: &mut RequestContext<'_>) {
+    if !may(ctx.executor.session(), &[b"CONFIG", b"SET", b"hustdb-ha-key", b""]) {
+        unauthorized(ctx.response);
         return;
     }
-    let (server, compat) = (Arc::clone(visit.executor.server()), visit.compat);
+    let (server, compat) = (Arc::clone(ctx.executor.server()), ctx.compat);
     let path = server.settings.text(const { SettingId::of("hustdb-ha-key") });
-    let needs_id = !path.is_empty() || visit.arguments.body().is_empty();
-    let id = Parameters(visit.request.query).raw("id");
+    let needs_id = !path.is_empty() || ctx.arguments.body().is_empty();
+    let id = Parameters(ctx.request.query).raw("id");
     if id.is_none() && needs_id {
         let key = std::fs::read(path).ok().and_then(|pem| PublicKey::read(&pem));
         match (key, compat.table_ids.issue()) {
-            (None, _) => _ = visit.answer.status(405),
-            (_, None) => _ = visit.answer.status(NOT_FOUND),
+            (None, _) => _ = ctx.response.status(405),
+            (_, None) => _ = ctx.response.status(NOT_FOUND),
             (Some(key), Some(id)) => match key.encrypt(id.to_string().as_bytes()) {
-                Some(encrypted) => *visit.answer.header("Content-Type", "text/plain").body() = encrypted,
-                None => _ = visit.answer.status(405),
+                Some(encrypted) => *ctx.response.header("Content-Type", "text/plain").body() = encrypted,
+                None => _ = ctx.response.status(405),
             },
         }
         return;
     }
     let is_valid = id.is_none_or(|id| parse_u64(id).is_some_and(|id| compat.table_ids.redeem(id)));
-    if !is_valid || visit.arguments.body().is_empty() {
-        visit.answer.status(BAD_REQUEST);
-    } else if let Err(code) = replace(&server, compat, visit.arguments.body()) {
-        visit.answer.status(BAD_REQUEST).header("ErrorCode", code);
+    if !is_valid || ctx.arguments.body().is_empty() {
+        ctx.response.status(BAD_REQUEST);
+    } else if let Err(code) = replace(&server, compat, ctx.arguments.body()) {
+        ctx.response.status(BAD_REQUEST).header("ErrorCode", code);
     }
 }
 
@@ -99,7 +99,7 @@ pub(super) fn answer(visit: &mut Visit<'_>) {
 ///
 /// # Errors
 /// The ErrorCode.
-fn replace(server: &Arc<Server>, compat: &Arc<Seeds>, table: &[u8]) -> Result<(), &'static str> {
+fn replace(server: &Arc<Server>, compat: &Arc<CompatState>, table: &[u8]) -> Result<(), &'static str> {
     let Some(path) = table_path(server).filter(|_| !server.is_cluster_member()) else { return Err(INVALID_TABLE) };
     let text = str::from_utf8(table).map_err(|_| INVALID_TABLE)?;
     let placement = Placement::read(text).map_err(|error| {

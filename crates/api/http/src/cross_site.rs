@@ -16,7 +16,7 @@
 //! Source: the Fetch standard, "Fetch metadata request headers" (W3C). Redis closes connections that send `POST` or
 //! `Host:` for the same reason.
 
-use crate::apis::{Visit, changes_by_get};
+use crate::apis::{RequestContext, changes_by_get};
 use crate::problem::refuse;
 use config::SettingId;
 use service::browser::{Sender, is_public};
@@ -27,65 +27,64 @@ const PAGES: [&str; 3] = ["/", "/v1/docs", "/v1/openapi.json"];
 /// Whether the last request came from a program: it had no browser headers, and addressed this machine by an IP
 /// address, `localhost` or a name without a dot. Most requests on a connection repeat the same headers.
 #[derive(Default)]
-pub struct FromProgram(bool);
+pub struct NonBrowser(bool);
 
 /// Whether the request comes from a page that is not allowed. If so, the answer says that.
 ///
 /// # Cost
 /// Tests a flag if a program repeats its headers. Otherwise looks up four headers and checks the host.
 #[inline]
-pub fn refuses(visit: &mut Visit<'_>) -> bool {
-    (!visit.request.repeats_headers() || !visit.from_program.0) && refuses_unknown(visit)
+pub fn refuses(ctx: &mut RequestContext<'_>) -> bool {
+    (!ctx.request.repeats_headers() || !ctx.non_browser.0) && refuses_unknown(ctx)
 }
 
-fn refuses_unknown(visit: &mut Visit<'_>) -> bool {
-    let host = visit.request.header_text("host").unwrap_or_default();
-    let origin = visit.request.header_text("origin");
-    let site = visit.request.header("sec-fetch-site");
-    let says_nothing = origin.is_none() && site.is_none() && !is_public(host);
-    *visit.from_program = FromProgram(says_nothing && !is_browser(visit));
-    (!says_nothing || may_be_an_image(visit)) && refuses_page(visit, host, origin, site)
+fn refuses_unknown(ctx: &mut RequestContext<'_>) -> bool {
+    let host = ctx.request.header_text("host").unwrap_or_default();
+    let origin = ctx.request.header_text("origin");
+    let site = ctx.request.header("sec-fetch-site");
+    let has_no_browser_headers = origin.is_none() && site.is_none() && !is_public(host);
+    *ctx.non_browser = NonBrowser(has_no_browser_headers && !is_browser(ctx));
+    (!has_no_browser_headers || is_unattributed_browser_write(ctx)) && refuses_page(ctx, host, origin, site)
 }
 
-fn is_browser(visit: &Visit<'_>) -> bool {
-    visit.request.header("user-agent").is_some_and(|agent| agent.starts_with(b"Mozilla/"))
+fn is_browser(ctx: &RequestContext<'_>) -> bool {
+    ctx.request.header("user-agent").is_some_and(|agent| agent.starts_with(b"Mozilla/"))
 }
 
 /// Whether a browser requests a path where GET changes data, without saying for which page. Over plain HTTP, browsers
 /// leave that out for any address but this machine's own.
-fn may_be_an_image(visit: &Visit<'_>) -> bool {
-    let request = &visit.request;
+fn is_unattributed_browser_write(ctx: &RequestContext<'_>) -> bool {
+    let request = &ctx.request;
     request.header("origin").is_none()
         && request.header("sec-fetch-site").is_none()
-        && is_browser(visit)
-        && changes_by_get(visit)
+        && is_browser(ctx)
+        && changes_by_get(ctx)
 }
 
 /// Whether the console, or a `blob:` document that it made from a stored file, loads stored content as a script. Their
 /// policy allows every script of this origin. Unlike the pages of an application behind the same proxy, they send no
 /// `Referer`.
-fn loads_stored_script(visit: &Visit<'_>, site: Option<&[u8]>) -> bool {
-    let request = &visit.request;
+fn loads_stored_script(ctx: &RequestContext<'_>, site: Option<&[u8]>) -> bool {
+    let request = &ctx.request;
     site == Some(b"same-origin")
         && matches!(request.header("sec-fetch-dest"), Some(b"script" | b"worker" | b"sharedworker" | b"serviceworker"))
         && request.header("referer").is_none()
         && !request.path.starts_with("/console/")
 }
 
-fn refuses_page(visit: &mut Visit<'_>, host: &str, origin: Option<&str>, site: Option<&[u8]>) -> bool {
-    let allowed = visit.executor.server().settings.text(const { SettingId::of("http-cors-origins") });
+fn refuses_page(ctx: &mut RequestContext<'_>, host: &str, origin: Option<&str>, site: Option<&[u8]>) -> bool {
+    let allowed = ctx.executor.server().settings.text(const { SettingId::of("http-cors-origins") });
     let allowed: Vec<&str> = allowed.split_whitespace().collect();
     let sender = Sender {
         host,
         origin,
-        is_other_site: (matches!(site, Some(b"cross-site" | b"same-site")) || may_be_an_image(visit))
-            && !PAGES.contains(&visit.request.path),
-        must_use_own_host: visit.request.header("authorization").is_none()
-            && visit.socket.peer().is_some_and(|peer| peer.is_loopback()),
+        is_other_site: (matches!(site, Some(b"cross-site" | b"same-site")) || is_unattributed_browser_write(ctx))
+            && !PAGES.contains(&ctx.request.path),
+        must_use_own_host: ctx.request.header("authorization").is_none()
+            && ctx.socket.peer().is_some_and(|peer| peer.is_loopback()),
     };
-    let stored_script =
-        || loads_stored_script(visit, site).then(|| "stored content may not run as a script".to_owned());
+    let stored_script = || loads_stored_script(ctx, site).then(|| "stored content may not run as a script".to_owned());
     let Some(why) = sender.refusal(&allowed).or_else(stored_script) else { return false };
-    refuse(visit.answer, 403, &why);
+    refuse(ctx.response, 403, &why);
     true
 }

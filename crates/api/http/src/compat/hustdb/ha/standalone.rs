@@ -7,8 +7,8 @@ use super::super::listing::{self, Listing};
 use super::super::parameters::Parameters;
 use super::super::{Outcome, find_item, has_all, put_args, put_value};
 use super::placement::table_over;
-use super::{NOT_FOUND, Shows, refuse};
-use crate::apis::Visit;
+use super::{NOT_FOUND, ResponseKind, refuse};
+use crate::apis::RequestContext;
 use crate::compat::hustcache;
 use commands::engine::cluster::{ClusterView, MemberState};
 use config::{SettingId, Settings};
@@ -16,61 +16,61 @@ use service::executor::{CallError, OrEnded};
 use std::fmt::Write;
 
 /// Runs the endpoint of hustdb with this name.
-pub(super) async fn item(name: &str, shows: Shows, visit: &mut Visit<'_>) -> Result<(), CallError> {
+pub(super) async fn item(name: &str, kind: ResponseKind, ctx: &mut RequestContext<'_>) -> Result<(), CallError> {
     let item = find_item(name).expect("the table names endpoints of hustdb");
-    visit.arguments.begin(b"HUSTDB");
-    if !has_all(item, visit) || put_args(item, visit, false).is_err() {
-        refuse(visit);
+    ctx.arguments.begin(b"HUSTDB");
+    if !has_all(item, ctx) || put_args(item, ctx, false).is_err() {
+        refuse(ctx);
         return Ok(());
     }
     // The HA module reports every failure in the same way.
-    let reply = visit.execute().await.or_ended()?;
-    match reply.ok().and_then(|reply| Outcome::read(visit.executor.replies(), reply)) {
+    let reply = ctx.execute().await.or_ended()?;
+    match reply.ok().and_then(|reply| Outcome::read(ctx.executor.replies(), reply)) {
         Some(Outcome { status: 200, version, body, .. }) => {
-            if shows != Shows::Sum {
-                visit.answer.header("Version", itoa::Buffer::new().format(version));
+            if kind != ResponseKind::Sum {
+                ctx.response.header("Version", itoa::Buffer::new().format(version));
             }
-            if let (Shows::Value | Shows::Sum, Some(body)) = (shows, body) {
-                put_value(visit, body, false);
+            if let (ResponseKind::Value | ResponseKind::Sum, Some(body)) = (kind, body) {
+                put_value(ctx, body, false);
             }
         }
-        _ => refuse(visit),
+        _ => refuse(ctx),
     }
     Ok(())
 }
 
 /// Lists what the server that `peer` names has.
-pub(super) async fn list(listing: Listing, visit: &mut Visit<'_>) -> Result<(), CallError> {
-    if Parameters(visit.request.query).raw("peer") != Some(b"0") {
-        visit.answer.status(NOT_FOUND);
+pub(super) async fn list(listing: Listing, ctx: &mut RequestContext<'_>) -> Result<(), CallError> {
+    if Parameters(ctx.request.query).raw("peer") != Some(b"0") {
+        ctx.response.status(NOT_FOUND);
         return Ok(());
     }
-    list_table(listing, visit).await
+    list_table(listing, ctx).await
 }
 
 /// Lists as hustdb does, with 404 for every error.
-pub(super) async fn list_table(listing: Listing, visit: &mut Visit<'_>) -> Result<(), CallError> {
-    let parameters = Parameters(visit.request.query);
+pub(super) async fn list_table(listing: Listing, ctx: &mut RequestContext<'_>) -> Result<(), CallError> {
+    let parameters = Parameters(ctx.request.query);
     let has_bounds = parameters.raw("min").is_some() && parameters.raw("max").is_some();
     if listing != Listing::ByScore || has_bounds {
-        listing::answer(listing, visit).await?;
+        listing::handle(listing, ctx).await?;
     } else {
-        visit.answer.status(NOT_FOUND);
+        ctx.response.status(NOT_FOUND);
     }
-    if !visit.answer.has_status(200) {
-        visit.answer.status(NOT_FOUND);
+    if !ctx.response.has_status(200) {
+        ctx.response.status(NOT_FOUND);
     }
     Ok(())
 }
 
 /// Runs the endpoint of hustcache with this name.
-pub(super) fn cache(name: &str, visit: &mut Visit<'_>) {
+pub(super) fn cache(name: &str, ctx: &mut RequestContext<'_>) {
     let endpoint = hustcache::find(name).expect("the table names endpoints of hustcache");
-    if hustcache::bytes_max(visit) != 0 {
-        hustcache::answer(endpoint, visit);
+    if hustcache::bytes_max(ctx) != 0 {
+        hustcache::handle(endpoint, ctx);
     }
-    if !visit.answer.has_status(200) || hustcache::bytes_max(visit) == 0 {
-        visit.answer.status(NOT_FOUND);
+    if !ctx.response.has_status(200) || hustcache::bytes_max(ctx) == 0 {
+        ctx.response.status(NOT_FOUND);
     }
 }
 
@@ -81,29 +81,29 @@ fn hustdb_port(settings: &Settings) -> i64 {
     served.unwrap_or_else(|| settings.number(const { SettingId::of("hustdb-ha-port") }))
 }
 
-fn cluster(visit: &Visit<'_>) -> Option<ClusterView> {
-    let server = visit.executor.server();
+fn cluster(ctx: &RequestContext<'_>) -> Option<ClusterView> {
+    let server = ctx.executor.server();
     server.host().cluster()
 }
 
 /// The table as the module has it: all buckets over the nodes that are alive, each on two of them.
-pub(super) fn table(visit: &Visit<'_>) -> String {
-    let hosts: Vec<String> = match cluster(visit) {
+pub(super) fn table(ctx: &RequestContext<'_>) -> String {
+    let hosts: Vec<String> = match cluster(ctx) {
         Some(view) => {
             let alive = view.members.iter().filter(|member| {
                 member.votes && (member.id == view.me || member.state == MemberState::Alive) && !member.host.is_empty()
             });
             alive.map(|member| format!("{}:{}", member.host, member.http_port)).collect()
         }
-        None => vec![format!("{}:{}", visit.socket.local_ip(), hustdb_port(&visit.executor.server().settings))],
+        None => vec![format!("{}:{}", ctx.socket.local_ip(), hustdb_port(&ctx.executor.server().settings))],
     };
     table_over(&hosts)
 }
 
 /// For each voter of the cluster, how many entries are committed and how many of them it has.
-pub(super) fn sync_status(visit: &Visit<'_>) -> String {
+pub(super) fn sync_status(ctx: &RequestContext<'_>) -> String {
     let (mut hosts, mut total, mut stored) = (String::new(), 0, 0);
-    if let Some(view) = cluster(visit) {
+    if let Some(view) = cluster(ctx) {
         for member in view.members.iter().filter(|member| member.votes) {
             let comma = if hosts.is_empty() { "" } else { "," };
             let has = if member.id == view.me { view.last } else { member.stored.min(view.last) };

@@ -5,9 +5,9 @@
 //! did.
 
 use super::xml::texts_of;
-use crate::apis::Visit;
+use crate::apis::RequestContext;
 use crate::incoming::Incoming;
-use crate::v1::blobs::{self, BlobPlace};
+use crate::v1::blobs::{self, BlobRef};
 use md5::{Digest, Md5};
 use parking_lot::Mutex;
 use service::blob_io::upload::run_blocking;
@@ -23,7 +23,7 @@ const IDLE_MAX: Duration = Duration::from_hours(24);
 
 /// Uploads that are not complete, by their ids.
 #[derive(Default)]
-pub struct Parts(Mutex<BTreeMap<Vec<u8>, Upload>>);
+pub struct MultipartUploads(Mutex<BTreeMap<Vec<u8>, Upload>>);
 
 struct Upload {
     /// Permissions are checked for the key of a request, so the upload is found only under its own.
@@ -32,7 +32,7 @@ struct Upload {
     touched: Instant,
 }
 
-impl Parts {
+impl MultipartUploads {
     /// Whether there is an upload with this id for this key.
     fn has(&self, id: &[u8], key: &[u8]) -> bool {
         self.0.lock().get(id).is_some_and(|upload| upload.key == key)
@@ -40,36 +40,36 @@ impl Parts {
 }
 
 /// POST `?uploads`.
-pub(super) fn begin(key: &[u8], visit: &mut Visit<'_>) {
-    let server = visit.executor.server();
+pub(super) fn begin(key: &[u8], ctx: &mut RequestContext<'_>) {
+    let server = ctx.executor.server();
     let id = random_id(server).to_string();
-    let mut uploads = visit.compat.minikeyvalue.0.lock();
+    let mut uploads = ctx.compat.minikeyvalue.0.lock();
     uploads.retain(|_, upload| upload.touched.elapsed() < IDLE_MAX);
     if UPLOADS_MAX <= uploads.len() {
-        visit.answer.status(503);
+        ctx.response.status(503);
         return;
     }
     uploads
         .insert(id.clone().into_bytes(), Upload { key: key.to_vec(), parts: BTreeMap::new(), touched: Instant::now() });
     drop(uploads);
-    let body = visit.answer.status(200).body();
+    let body = ctx.response.status(200).body();
     body.extend_from_slice(
         format!("<InitiateMultipartUploadResult><UploadId>{id}</UploadId></InitiateMultipartUploadResult>").as_bytes(),
     );
 }
 
 /// PUT `?partNumber=n&uploadId=u`.
-pub(super) async fn put(key: &[u8], visit: &mut Visit<'_>, incoming: &mut Incoming) -> Result<(), CallError> {
-    let parameter = |name| visit.request.parameter(name).and_then(Result::ok).unwrap_or_default();
+pub(super) async fn put(key: &[u8], ctx: &mut RequestContext<'_>, incoming: &mut Incoming) -> Result<(), CallError> {
+    let parameter = |name| ctx.request.parameter(name).and_then(Result::ok).unwrap_or_default();
     let (upload, number) = (parameter("uploadId"), parameter("partNumber"));
     let number = str::from_utf8(&number).ok().and_then(|number| number.parse().ok());
 
-    let uploads = &visit.compat.minikeyvalue.0;
-    let (Some(number), true) = (number, visit.compat.minikeyvalue.has(&upload, key)) else {
-        visit.answer.status(403);
+    let uploads = &ctx.compat.minikeyvalue.0;
+    let (Some(number), true) = (number, ctx.compat.minikeyvalue.has(&upload, key)) else {
+        ctx.response.status(403);
         return Ok(());
     };
-    let Some(files) = blobs::receive_files(visit, incoming).await? else { return Ok(()) };
+    let Some(files) = blobs::receive_files(ctx, incoming).await? else { return Ok(()) };
     let replaced = {
         let mut uploads = uploads.lock();
         match uploads.get_mut(&upload) {
@@ -82,41 +82,41 @@ pub(super) async fn put(key: &[u8], visit: &mut Visit<'_>, incoming: &mut Incomi
         }
     };
     run_blocking(move || drop(replaced)).await;
-    visit.answer.status(200);
+    ctx.response.status(200);
     Ok(())
 }
 
 /// POST `?uploadId=u`. Returns whether the value was received whole. If not, the answer says so.
 pub(super) async fn complete(
     key: &[u8],
-    place: BlobPlace<'_>,
-    visit: &mut Visit<'_>,
+    blob_ref: BlobRef<'_>,
+    ctx: &mut RequestContext<'_>,
     upload: &[u8],
     document: &str,
 ) -> Result<bool, CallError> {
-    let uploads = &visit.compat.minikeyvalue;
+    let uploads = &ctx.compat.minikeyvalue;
     let upload = if uploads.has(upload, key) { uploads.0.lock().remove(upload) } else { None };
     let numbers = texts_of(document, "PartNumber");
     let (Some(upload), Some(numbers)) = (upload, &numbers) else {
-        visit.answer.status(if numbers.is_some() { 403 } else { 500 });
+        ctx.response.status(if numbers.is_some() { 403 } else { 500 });
         return Ok(false);
     };
     let mut parts = upload.parts;
     let numbers = numbers.iter().map(|number| parts.remove(&number.trim().parse::<u32>().ok()?));
     let Some(files) = numbers.collect::<Option<Vec<_>>>() else {
-        visit.answer.status(403);
+        ctx.response.status(403);
         return Ok(false);
     };
     let files: Vec<Unnamed> = files.into_iter().flatten().collect();
-    let joined = visit.executor.server().blob_io().concatenate(files, Md5::new()).await;
+    let joined = ctx.executor.server().blob_io().concatenate(files, Md5::new()).await;
     match joined {
         Ok((joined, md5)) => {
-            blobs::put_files(place.with_md5(base::hex::encode_array::<32>(&md5.finalize())), visit, joined).await?;
+            blobs::put_files(blob_ref.with_md5(base::hex::encode_array::<32>(&md5.finalize())), ctx, joined).await?;
             Ok(true)
         }
         Err(error) => {
             tracing::error!(%error, "the parts of an upload cannot be joined");
-            visit.answer.status(500);
+            ctx.response.status(500);
             Ok(false)
         }
     }

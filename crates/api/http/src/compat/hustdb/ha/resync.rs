@@ -18,10 +18,10 @@
 //! Deliberately not: adding up increments that were made on both sides. One side's sum wins.
 
 use super::super::binlog::{Record, read_stamp};
-use super::lead::{Sent, forget, post, put_command};
-use super::line::Outgoing;
-use super::pairing::{Own, Pair, fields, login};
-use crate::client::Response;
+use super::leader::{ReplicationResult, enqueue, put_command, remove_sent_records};
+use super::pairing::{LocalExecutor, Pair, fields, login};
+use super::peer_client::Outgoing;
+use crate::client::ClientResponse;
 use crate::request::Method;
 use base::number::parse_u64;
 use base::{DbId, TimeMs};
@@ -36,8 +36,8 @@ use wire::request::{Limits, Login, Parsed, RequestParser};
 use wire::value::Value;
 
 /// Pause between two looks at the other master: while something is missing, and otherwise.
-const PAUSE_APART: Duration = Duration::from_millis(100);
-const PAUSE_TOGETHER: Duration = Duration::from_millis(400);
+const PAUSE_OUT_OF_SYNC: Duration = Duration::from_millis(100);
+const PAUSE_IN_SYNC: Duration = Duration::from_millis(400);
 /// Longest time for the other master to answer.
 const TIME_MAX: Duration = Duration::from_secs(5);
 const HELLO_TIME_MAX: Duration = Duration::from_secs(1);
@@ -52,7 +52,7 @@ const PAGE_ITEMS: &[u8] = b"500";
 
 /// What a master says of itself.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Standing {
+pub(super) struct MasterStatus {
     pub(super) term: u64,
     pub(super) leads: bool,
     led_last: bool,
@@ -64,35 +64,35 @@ pub(super) struct Standing {
     knows: String,
 }
 
-impl Standing {
-    pub(super) async fn of(pair: &Pair) -> Standing {
+impl MasterStatus {
+    pub(super) async fn of(pair: &Pair) -> MasterStatus {
         // In the expression below, this lock would be held until its end, and be taken again.
         let term = pair.role.read().await.term;
-        Standing {
+        MasterStatus {
             term,
             leads: pair.leads(),
             led_last: pair.led_last().await,
-            has_items: has_items(&pair.own).await,
+            has_items: has_items(&pair.local).await,
             is_busy: pair.is_listing.load(Ordering::Acquire),
-            name: pair.own.name().await,
-            knows: pair.recall("knows").await.unwrap_or_default(),
+            name: pair.local.name().await,
+            knows: pair.load_field("knows").await.unwrap_or_default(),
         }
     }
 
-    /// The text that [`Standing::read`] reads.
+    /// The text that [`MasterStatus::read`] reads.
     pub(super) fn text(&self) -> String {
-        let Standing { term, leads, led_last, has_items, is_busy, name, knows } = self;
+        let MasterStatus { term, leads, led_last, has_items, is_busy, name, knows } = self;
         let flags = [leads, led_last, has_items, is_busy].map(|flag| if *flag { '1' } else { '0' });
         format!("{term}:{}:{name}:{knows}", flags.iter().collect::<String>())
     }
 
-    pub(super) fn read(text: &[u8]) -> Option<Standing> {
+    pub(super) fn read(text: &[u8]) -> Option<MasterStatus> {
         let mut parts = str::from_utf8(text).ok()?.split(':');
         let (term, flags) = (parse_u64(parts.next()?.as_bytes())?, parts.next()?.as_bytes());
         let (name, knows) = (parts.next()?.to_owned(), parts.next()?.to_owned());
         let &[leads, led_last, has_items, is_busy] = flags else { return None };
         let [leads, led_last, has_items, is_busy] = [leads, led_last, has_items, is_busy].map(|flag| flag == b'1');
-        Some(Standing { term, leads, led_last, has_items, is_busy, name, knows })
+        Some(MasterStatus { term, leads, led_last, has_items, is_busy, name, knows })
     }
 
     /// Who of two masters takes over if neither leads: the larger one.
@@ -101,9 +101,9 @@ impl Standing {
     }
 }
 
-async fn has_items(own: &Own) -> bool {
+async fn has_items(local: &LocalExecutor) -> bool {
     for db in [DbId(0), DbId(1)] {
-        if !matches!(own.run(db, &[b"DBSIZE"]).await, Some(Value::Integer(0))) {
+        if !matches!(local.run(db, &[b"DBSIZE"]).await, Some(Value::Integer(0))) {
             return true;
         }
     }
@@ -111,32 +111,32 @@ async fn has_items(own: &Own) -> bool {
 }
 
 /// Looks after the other master for as long as the table holds.
-pub(super) async fn keep(pair: Arc<Pair>) {
-    pair.recall_term().await;
+pub(super) async fn monitor_peer(pair: Arc<Pair>) {
+    pair.load_term().await;
     loop {
-        let pause = if look_after(&pair).await { PAUSE_TOGETHER } else { PAUSE_APART };
+        let pause = if check_peer(&pair).await { PAUSE_IN_SYNC } else { PAUSE_OUT_OF_SYNC };
         // Whichever comes first.
-        let _ = tokio::time::timeout(pause, pair.look.notified()).await;
+        let _ = tokio::time::timeout(pause, pair.check_now.notified()).await;
     }
 }
 
 /// Asks the other master something. `None` if there is no good answer.
-async fn ask(pair: &Pair, path: &str, body: &[u8], time: Duration) -> Option<Response> {
+async fn call_peer(pair: &Pair, path: &str, body: &[u8], time: Duration) -> Option<ClientResponse> {
     let term = pair.role.read().await.term;
     let separator = if path.contains('?') { '&' } else { '?' };
     let target = format!("/hustdb/ha/{path}{separator}pair={}&term={term}", pair.name);
-    let login = login(&pair.own.server);
+    let login = login(&pair.local.server);
     let request = Outgoing { method: Method::Post, target: &target, login: login.as_deref(), body };
-    pair.other().ask(&request, time).await.ok().filter(|answer| answer.status == 200)
+    pair.other().send(&request, time).await.ok().filter(|response| response.status == 200)
 }
 
 /// Tells the other master how things stand here. Returns how they stand there.
-pub(super) async fn greet(pair: &Pair) -> Option<Standing> {
-    let mine = Standing::of(pair).await;
+pub(super) async fn exchange_status(pair: &Pair) -> Option<MasterStatus> {
+    let mine = MasterStatus::of(pair).await;
     let term = mine.term;
     let theirs = loop {
         let begun_ns = env::monotonic_ns();
-        let theirs = ask(pair, "hello", mine.text().as_bytes(), HELLO_TIME_MAX).await;
+        let theirs = call_peer(pair, "hello", mine.text().as_bytes(), HELLO_TIME_MAX).await;
         if theirs.is_some() {
             pair.heard_ns.fetch_max(env::monotonic_ns(), Ordering::Relaxed);
         }
@@ -146,34 +146,34 @@ pub(super) async fn greet(pair: &Pair) -> Option<Standing> {
         }
     };
     pair.is_silent.send_replace(theirs.is_none());
-    let theirs = theirs.and_then(|theirs| Standing::read(&theirs.body));
+    let theirs = theirs.and_then(|theirs| MasterStatus::read(&theirs.body));
     let leads_later = theirs.as_ref().is_some_and(|theirs| theirs.leads && term < theirs.term);
     if !(pair.leads() && leads_later) {
         // Otherwise, this server is out of date until the other one has fetched what it lacks.
-        pair.looked_ns.store(env::monotonic_ns(), Ordering::Relaxed);
+        pair.checked_ns.store(env::monotonic_ns(), Ordering::Relaxed);
     }
     let theirs = theirs?;
     if !pair.leads() {
-        pair.hear_of(theirs.term).await;
+        pair.observe_term(theirs.term).await;
     }
     Some(theirs)
 }
 
 /// Returns whether there is nothing to do for a while.
-async fn look_after(pair: &Arc<Pair>) -> bool {
-    let Some(theirs) = greet(pair).await else { return false };
-    if let Some(asked) = pair.resync_asked().await {
+async fn check_peer(pair: &Arc<Pair>) -> bool {
+    let Some(theirs) = exchange_status(pair).await else { return false };
+    if let Some(requested) = pair.resync_requested().await {
         // The operator says that this server's data is right.
         pair.take_over().await;
-        if leave_all(pair).await.is_none() {
+        if record_all_items(pair).await.is_none() {
             return false;
         }
-        pair.remember("resynced", &asked).await;
-        pair.look.notify_one();
+        pair.store_field("resynced", &requested).await;
+        pair.check_now.notify_one();
         return false;
     }
     if !pair.leads() && !theirs.leads {
-        let (mine, place) = (Standing::of(pair).await, pair.place);
+        let (mine, place) = (MasterStatus::of(pair).await, pair.place);
         if mine.rank(place) < theirs.rank(place.map(|place| 1 - place)) {
             return false;
         }
@@ -187,34 +187,34 @@ async fn look_after(pair: &Arc<Pair>) -> bool {
         return false;
     }
     // It may have led alone in a later term before it was started anew, and refuses earlier ones.
-    pair.outrank(theirs.term).await;
+    pair.advance_term_past(theirs.term).await;
     join(pair, &theirs).await.is_some()
 }
 
 /// Brings both masters to the same state. `None` if something is still missing.
-async fn join(pair: &Arc<Pair>, theirs: &Standing) -> Option<()> {
-    let knows = pair.recall("knows").await.unwrap_or_default();
+async fn join(pair: &Arc<Pair>, theirs: &MasterStatus) -> Option<()> {
+    let knows = pair.load_field("knows").await.unwrap_or_default();
     if knows != theirs.name && *pair.listed_for.lock() != theirs.name {
-        leave_all(pair).await?;
+        record_all_items(pair).await?;
         pair.listed_for.lock().clone_from(&theirs.name);
     }
     if theirs.is_busy {
         return None;
     }
-    if pair.in_touch.load(Ordering::Acquire) {
-        push(pair, TimeMs(pair.own.now().0 - OLD_MS)).await?;
+    if pair.is_in_sync.load(Ordering::Acquire) {
+        push(pair, TimeMs(pair.local.now().0 - OLD_MS)).await?;
     } else {
         pair.is_pulling.store(true, Ordering::Release);
         let pulled = pull(pair).await;
-        pair.in_touch.store(pulled.is_some(), Ordering::Release);
+        pair.is_in_sync.store(pulled.is_some(), Ordering::Release);
         pair.is_pulling.store(false, Ordering::Release);
         pulled?;
-        push(pair, pair.own.now()).await?;
+        push(pair, pair.local.now()).await?;
         tracing::info!(host = %pair.other().address, "the other server of a pair has everything");
     }
-    if knows != theirs.name || theirs.knows != pair.own.name().await {
-        ask(pair, &format!("synced?name={}", pair.own.name().await), b"", TIME_MAX).await?;
-        pair.remember("knows", &theirs.name).await;
+    if knows != theirs.name || theirs.knows != pair.local.name().await {
+        call_peer(pair, &format!("synced?name={}", pair.local.name().await), b"", TIME_MAX).await?;
+        pair.store_field("knows", &theirs.name).await;
     }
     if pair.place == Some(1) { hand_over(pair).await } else { Some(()) }
 }
@@ -222,25 +222,25 @@ async fn join(pair: &Arc<Pair>, theirs: &Standing) -> Option<()> {
 /// Lets the first master lead. Writes wait meanwhile.
 async fn hand_over(pair: &Pair) -> Option<()> {
     let _writes = tokio::time::timeout(HANDOVER_TIME_MAX, pair.writing.write()).await.ok()?;
-    forget(pair).await;
-    if pair.record_count().await != 0 || !pair.own.settle().await {
+    remove_sent_records(pair).await;
+    if pair.record_count().await != 0 || !pair.local.wait_committed().await {
         return None;
     }
-    pair.step_back();
+    pair.step_down();
     // If the answer is lost, neither leads until the next hello.
-    ask(pair, "lead", b"", HELLO_TIME_MAX).await.map(drop)
+    call_peer(pair, "lead", b"", HELLO_TIME_MAX).await.map(drop)
 }
 
 /// Fetches what the other master wrote alone.
 async fn pull(pair: &Pair) -> Option<()> {
     let mut done = Vec::new();
     loop {
-        let answer = ask(pair, "pull", &done, TIME_MAX).await?;
-        if answer.body.is_empty() {
+        let response = call_peer(pair, "pull", &done, TIME_MAX).await?;
+        if response.body.is_empty() {
             return Some(());
         }
         done.clear();
-        let (mut parser, mut ranges, mut rest) = (RequestParser::new(), Ranges::new(), &answer.body[..]);
+        let (mut parser, mut ranges, mut rest) = (RequestParser::new(), Ranges::new(), &response.body[..]);
         while let Some(bytes) = command(&mut parser, &mut ranges, rest) {
             let args = ranges.args(&rest[..bytes]);
             // While this is held, the other master cannot take over, and this state is not outdated.
@@ -254,7 +254,7 @@ async fn pull(pair: &Pair) -> Option<()> {
             rest = &rest[bytes..];
         }
         // The other master forgets what this one has.
-        if !pair.own.settle().await {
+        if !pair.local.wait_committed().await {
             return None;
         }
     }
@@ -262,20 +262,20 @@ async fn pull(pair: &Pair) -> Option<()> {
 
 /// As [`pull`], for one item, which is locked. If this fails (`None`), the item keeps its record at the other master.
 pub(super) async fn merge_item(pair: &Pair, item: &[u8]) -> Option<()> {
-    let answer = ask(pair, "pull?one=1", item, TIME_MAX).await?;
+    let response = call_peer(pair, "pull?one=1", item, TIME_MAX).await?;
     let mut ranges = Ranges::new();
-    if command(&mut RequestParser::new(), &mut ranges, &answer.body).is_none() {
+    if command(&mut RequestParser::new(), &mut ranges, &response.body).is_none() {
         // It has no record.
         return Some(());
     }
-    merge(pair, &ranges.args(&answer.body)).await
+    merge(pair, &ranges.args(&response.body)).await
 }
 
 /// Takes the other master's state of an item, unless it was written here later. `args` are a record, its stamp, and the command that
 /// makes this state.
 async fn merge(pair: &Pair, args: &Args<'_>) -> Option<()> {
     let (record, stamp) = (Record::text(pair.other().address, item_of(args.nth(0)?)), args.nth(1)?);
-    let own_stamp = match pair.own.run(LOG_DB, &[b"HGET", &pair.log, &record]).await? {
+    let own_stamp = match pair.local.run(LOG_DB, &[b"HGET", &pair.log, &record]).await? {
         Value::Bulk(stamp) => Some(stamp),
         _ => None,
     };
@@ -283,10 +283,10 @@ async fn merge(pair: &Pair, args: &Args<'_>) -> Option<()> {
     if own_stamp.as_deref().is_some_and(|own_stamp| left(stamp) <= left(own_stamp)) {
         return Some(());
     }
-    let words: Vec<&[u8]> = args.skip(2).iter().collect();
-    pair.own.run(DbId(0), &words).await?;
+    let command_args: Vec<&[u8]> = args.skip(2).iter().collect();
+    pair.local.run(DbId(0), &command_args).await?;
     if own_stamp.is_some() {
-        pair.own.run(LOG_DB, &[b"HDEL", &pair.log, &record]).await?;
+        pair.local.run(LOG_DB, &[b"HDEL", &pair.log, &record]).await?;
     }
     Some(())
 }
@@ -309,7 +309,7 @@ pub(super) async fn pulled(pair: &Pair, done: &[u8]) -> Option<Vec<u8>> {
     let (mut parser, mut ranges, mut rest) = (RequestParser::new(), Ranges::new(), done);
     while let Some(bytes) = command(&mut parser, &mut ranges, rest) {
         let args = ranges.args(&rest[..bytes]);
-        pair.own.run(LOG_DB, &[b"HUSTDB", b"SENT", &pair.log, args.nth(0)?, args.nth(1)?]).await?;
+        pair.local.run(LOG_DB, &[b"HUSTDB", b"SENT", &pair.log, args.nth(0)?, args.nth(1)?]).await?;
         rest = &rest[bytes..];
     }
     let mut out = Vec::new();
@@ -322,15 +322,15 @@ pub(super) async fn pulled(pair: &Pair, done: &[u8]) -> Option<Vec<u8>> {
 /// Answers [`merge_item`]: nothing if there is no record.
 pub(super) async fn pulled_item(pair: &Pair, item: &[u8]) -> Option<Vec<u8>> {
     let (record, mut out) = (Record::text(pair.other().address, item), Vec::new());
-    if let Value::Bulk(stamp) = pair.own.run(LOG_DB, &[b"HGET", &pair.log, &record]).await? {
+    if let Value::Bulk(stamp) = pair.local.run(LOG_DB, &[b"HGET", &pair.log, &record]).await? {
         put_state(pair, &record, &stamp, &mut out).await;
     }
     Some(out)
 }
 
 async fn put_state(pair: &Pair, record: &[u8], stamp: &[u8], out: &mut Vec<u8>) {
-    if let Some(command) = state(&pair.own, record).await {
-        let command = command.iter().map(|word| &word[..]);
+    if let Some(command) = state(&pair.local, record).await {
+        let command = command.iter().map(|arg| &arg[..]);
         put_command(out, &[record, stamp].into_iter().chain(command).collect::<Vec<_>>());
     }
 }
@@ -339,7 +339,7 @@ async fn put_state(pair: &Pair, record: &[u8], stamp: &[u8], out: &mut Vec<u8>) 
 /// or earlier.
 async fn page(pair: &Pair, cursor: &mut Vec<u8>, before: Option<TimeMs>) -> Option<HashMap<Vec<u8>, Vec<u8>>> {
     loop {
-        let reply = pair.own.run(LOG_DB, &[b"HSCAN", &pair.log, cursor, b"COUNT", PAGE_RECORDS]).await?;
+        let reply = pair.local.run(LOG_DB, &[b"HSCAN", &pair.log, cursor, b"COUNT", PAGE_RECORDS]).await?;
         let Value::Array(parts) = reply else { return None };
         let [Value::Bulk(next), records] = <[Value; 2]>::try_from(parts).ok()? else { return None };
         *cursor = next;
@@ -354,68 +354,68 @@ async fn page(pair: &Pair, cursor: &mut Vec<u8>, before: Option<TimeMs>) -> Opti
 }
 
 /// The command that makes the present state of a record's item on another server.
-async fn state(own: &Own, record: &[u8]) -> Option<Vec<Vec<u8>>> {
+async fn state(local: &LocalExecutor, record: &[u8]) -> Option<Vec<Vec<u8>>> {
     let about = Record::read(record)?;
-    let look = about.look();
-    let Some(Value::Array(parts)) = own.run(DbId(0), &look).await else { return None };
+    let look = about.read_command();
+    let Some(Value::Array(parts)) = local.run(DbId(0), &look).await else { return None };
     let [Value::Integer(status), Value::Integer(version), _, value, Value::Integer(ends_seconds)] = &parts[..] else {
         return None;
     };
-    let left_seconds = (ends_seconds - own.now().0.div_euclid(1_000)).clamp(1, TTL_SECONDS_MAX);
+    let left_seconds = (ends_seconds - local.now().0.div_euclid(1_000)).clamp(1, TTL_SECONDS_MAX);
     let ttl = if *ends_seconds == 0 { 0 } else { left_seconds }.to_string().into_bytes();
     let value = if let Value::Bulk(value) = value { value.clone() } else { Vec::new() };
-    let (is_there, version) = (*status == 200, version.to_string().into_bytes());
+    let (exists, version) = (*status == 200, version.to_string().into_bytes());
     let (set, remove) = match about.letter() {
         b'P' => ("PUT", "DEL"),
         b'H' => ("HSET", "HDEL"),
         b'S' => ("SADD", "SREM"),
         _ => ("ZADD", "ZREM"),
     };
-    let mut words: Vec<Vec<u8>> = vec![b"HUSTDB".to_vec(), if is_there { set } else { remove }.into()];
+    let mut command_args: Vec<Vec<u8>> = vec![b"HUSTDB".to_vec(), if exists { set } else { remove }.into()];
     if about.letter() != b'P' {
-        words.push(look[2].to_vec());
+        command_args.push(look[2].to_vec());
     }
     let key = look[look.len() - 1].to_vec();
-    let tail: Vec<Vec<u8>> = match (is_there, about.letter()) {
+    let tail: Vec<Vec<u8>> = match (exists, about.letter()) {
         (false, _) => vec![key, b"0".to_vec(), b"DUP".to_vec()],
         (true, b'S') => vec![key, ttl, version, b"EXACT".to_vec()],
         (true, b'Z') => vec![value, key, b"0".to_vec(), ttl, version, b"EXACT".to_vec()],
         (true, _) => vec![key, value, ttl, version, b"EXACT".to_vec()],
     };
-    words.extend(tail);
-    Some(words)
+    command_args.extend(tail);
+    Some(command_args)
 }
 
 /// Sends the present state of all items with a record of this time or before. `None` if the other master does not take all.
 async fn push(pair: &Arc<Pair>, before: TimeMs) -> Option<()> {
-    forget(pair).await;
+    remove_sent_records(pair).await;
     let (mut cursor, mut is_whole) = (b"0".to_vec(), true);
     while pair.record_count().await != 0 {
         let records = page(pair, &mut cursor, Some(before)).await?;
         let _keys = pair.lock_all(records.keys().map(|record| item_of(record))).await;
         let (peer, mut posted) = (pair.other(), Vec::with_capacity(records.len()));
         for (record, stamp) in &records {
-            let Some(command) = state(&pair.own, record).await else {
+            let Some(command) = state(&pair.local, record).await else {
                 tracing::warn!(record = %record.escape_ascii(), "this is no record for the other server of a pair; it is removed");
                 pair.sent.lock().push((record.clone(), stamp.clone()));
                 continue;
             };
-            let (words, mut bytes): (Vec<&[u8]>, _) = (command.iter().map(|word| &word[..]).collect(), Vec::new());
-            put_command(&mut bytes, &words);
-            posted.push((post(pair, bytes).await, record.clone(), stamp.clone()));
+            let (command_args, mut bytes): (Vec<&[u8]>, _) = (command.iter().map(|arg| &arg[..]).collect(), Vec::new());
+            put_command(&mut bytes, &command_args);
+            posted.push((enqueue(pair, bytes).await, record.clone(), stamp.clone()));
         }
         for (sent, record, stamp) in posted {
             peer.processed.fetch_add(1, Ordering::Relaxed);
-            match sent.await.unwrap_or(Sent::Silent) {
-                Sent::Done => {
+            match sent.await.unwrap_or(ReplicationResult::Silent) {
+                ReplicationResult::Done => {
                     peer.synced.fetch_add(1, Ordering::Relaxed);
                     pair.sent.lock().push((record, stamp));
                 }
-                Sent::Refused => is_whole = false,
-                Sent::Silent => return None,
+                ReplicationResult::Refused => is_whole = false,
+                ReplicationResult::Silent => return None,
             }
         }
-        forget(pair).await;
+        remove_sent_records(pair).await;
         if cursor == b"0" {
             break;
         }
@@ -424,14 +424,14 @@ async fn push(pair: &Arc<Pair>, before: TimeMs) -> Option<()> {
 }
 
 /// Leaves a record for each item that these masters keep. Returns how many.
-pub(super) async fn leave_all(pair: &Pair) -> Option<u64> {
+pub(super) async fn record_all_items(pair: &Pair) -> Option<u64> {
     pair.is_listing.store(true, Ordering::Release);
-    let left = leave_each(pair).await;
+    let left = record_each_item(pair).await;
     pair.is_listing.store(false, Ordering::Release);
     left
 }
 
-async fn leave_each(pair: &Pair) -> Option<u64> {
+async fn record_each_item(pair: &Pair) -> Option<u64> {
     let mut count = 0;
     for db in [DbId(0), DbId(1)] {
         for (kind, letter, scan) in
@@ -439,13 +439,13 @@ async fn leave_each(pair: &Pair) -> Option<u64> {
         {
             let mut cursor = b"0".to_vec();
             loop {
-                let words = [b"SCAN", &cursor[..], b"COUNT", PAGE_ITEMS, b"TYPE", kind.as_bytes()];
-                let (next, keys) = names(pair.own.run(db, &words).await?, 1)?;
+                let command_args = [b"SCAN", &cursor[..], b"COUNT", PAGE_ITEMS, b"TYPE", kind.as_bytes()];
+                let (next, keys) = names(pair.local.run(db, &command_args).await?, 1)?;
                 if letter == 'P' {
-                    count += leave(pair, letter, b"", &keys).await?;
+                    count += record_items(pair, letter, b"", &keys).await?;
                 } else {
                     for key in &keys {
-                        count += leave_table(pair, db, letter, scan, key).await?;
+                        count += record_table(pair, db, letter, scan, key).await?;
                     }
                 }
                 if next == b"0" {
@@ -458,12 +458,12 @@ async fn leave_each(pair: &Pair) -> Option<u64> {
     Some(count)
 }
 
-async fn leave_table(pair: &Pair, db: DbId, letter: char, scan: &str, key: &[u8]) -> Option<u64> {
+async fn record_table(pair: &Pair, db: DbId, letter: char, scan: &str, key: &[u8]) -> Option<u64> {
     let (mut cursor, mut count) = (b"0".to_vec(), 0);
     loop {
-        let reply = pair.own.run(db, &[scan.as_bytes(), key, &cursor, b"COUNT", PAGE_ITEMS]).await?;
+        let reply = pair.local.run(db, &[scan.as_bytes(), key, &cursor, b"COUNT", PAGE_ITEMS]).await?;
         let (next, elements) = names(reply, if letter == 'S' { 1 } else { 2 })?;
-        count += leave(pair, letter, key, &elements).await?;
+        count += record_items(pair, letter, key, &elements).await?;
         if next == b"0" {
             return Some(count);
         }
@@ -478,17 +478,17 @@ fn names(reply: Value, step: usize) -> Option<(Vec<u8>, Vec<Vec<u8>>)> {
     Some((next, found.iter().step_by(step).filter_map(Value::as_bytes).map(<[u8]>::to_vec).collect()))
 }
 
-async fn leave(pair: &Pair, letter: char, tb: &[u8], keys: &[Vec<u8>]) -> Option<u64> {
+async fn record_items(pair: &Pair, letter: char, tb: &[u8], keys: &[Vec<u8>]) -> Option<u64> {
     let kept = keys.iter().filter(|key| pair.keeps(if letter == 'Z' { tb } else { key }));
     let records: Vec<Vec<u8>> =
         kept.map(|key| Record::text(pair.other().address, &[&[letter as u8, b' '], tb, b" ", key].concat())).collect();
     if records.is_empty() {
         return Some(0);
     }
-    let stamp = pair.own.compat.binlog.stamp(pair.own.now(), 0);
-    let mut words: Vec<&[u8]> = vec![b"HSET", &pair.log];
-    words.extend(records.iter().flat_map(|record| [&record[..], stamp.as_bytes()]));
-    match pair.own.run(LOG_DB, &words).await? {
+    let stamp = pair.local.compat.binlog.stamp(pair.local.now(), 0);
+    let mut command_args: Vec<&[u8]> = vec![b"HSET", &pair.log];
+    command_args.extend(records.iter().flat_map(|record| [&record[..], stamp.as_bytes()]));
+    match pair.local.run(LOG_DB, &command_args).await? {
         Value::Integer(_) => Some(records.len() as u64),
         _ => None,
     }
@@ -500,7 +500,7 @@ mod tests {
 
     #[test]
     fn a_standing_is_read_as_it_was_written() {
-        let standing = Standing {
+        let standing = MasterStatus {
             term: 7,
             leads: true,
             led_last: false,
@@ -510,15 +510,15 @@ mod tests {
             knows: String::new(),
         };
         assert_eq!(standing.text(), "7:1010:a:");
-        assert_eq!(Standing::read(b"7:1010:a:"), Some(standing));
-        for wrong in ["", "x:1010:a:b", "7:101:a:b", "7:1010:a"] {
-            assert_eq!(Standing::read(wrong.as_bytes()), None, "{wrong}");
+        assert_eq!(MasterStatus::read(b"7:1010:a:"), Some(standing));
+        for invalid in ["", "x:1010:a:b", "7:101:a:b", "7:1010:a"] {
+            assert_eq!(MasterStatus::read(invalid.as_bytes()), None, "{invalid}");
         }
     }
 
     #[test]
     fn who_has_data_leads_and_who_led_last() {
-        let standing = |knows: &str, has_items, led_last| Standing {
+        let standing = |knows: &str, has_items, led_last| MasterStatus {
             term: 0,
             leads: false,
             led_last,

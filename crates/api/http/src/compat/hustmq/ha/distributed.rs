@@ -15,11 +15,11 @@
 //!
 //! Deliberately not here: what one server does (`ha.rs`). It is asked over HTTP, this one, too.
 
-use super::{ENDPOINTS, Endpoint, say, say_counts, time_limit};
-use crate::apis::Visit;
-use crate::client::Response;
-use crate::compat::hustdb::ha::line::{Outgoing, Peer};
+use super::{ENDPOINTS, Endpoint, respond, respond_counts, time_limit};
+use crate::apis::RequestContext;
+use crate::client::ClientResponse;
 use crate::compat::hustdb::ha::pairing::Pairing;
+use crate::compat::hustdb::ha::peer_client::{Outgoing, Peer};
 use crate::compat::hustdb::parameters::Parameters;
 use crate::compat::hustmq::NOT_FOUND;
 use crate::request::Method;
@@ -41,126 +41,123 @@ const HEADERS: [&str; 5] = ["Index", "Queue", "Location", "Ack-Token", "Content-
 
 /// A request to any of the servers.
 #[derive(Clone)]
-struct Asked {
+struct PeerRequest {
     name: &'static str,
     query: String,
     login: Option<Vec<u8>>,
     body: Arc<Vec<u8>>,
 }
 
-impl Asked {
-    async fn ask(&self, peer: &Peer, time: Duration) -> Option<Response> {
+impl PeerRequest {
+    async fn send(&self, peer: &Peer, time: Duration) -> Option<ClientResponse> {
         let target = format!("/hustdb/ha/mq/{}?{}", self.name, self.query);
         let outgoing =
             Outgoing { method: Method::Get, target: &target, login: self.login.as_deref(), body: &self.body };
-        peer.ask(&outgoing, time).await.ok()
+        peer.send(&outgoing, time).await.ok()
     }
 
     /// Adds a parameter, which counts instead of an earlier one.
-    fn with(&self, name: &str, value: u64) -> Asked {
-        Asked { query: format!("{}&{name}={value}", self.query), ..self.clone() }
+    fn with(&self, name: &str, value: u64) -> PeerRequest {
+        PeerRequest { query: format!("{}&{name}={value}", self.query), ..self.clone() }
     }
 
-    fn to(&self, name: &'static str) -> Asked {
-        Asked { name, ..self.clone() }
+    fn to(&self, name: &'static str) -> PeerRequest {
+        PeerRequest { name, ..self.clone() }
     }
 
     /// Asks all servers. The answers are in their order.
-    async fn ask_all(&self, pairing: &Pairing) -> Vec<Option<Response>> {
-        let mut answers = Vec::with_capacity(pairing.peers.len());
+    async fn send_to_all(&self, pairing: &Pairing) -> Vec<Option<ClientResponse>> {
+        let mut responses = Vec::with_capacity(pairing.peers.len());
         for peer in &pairing.peers {
-            answers.push(self.ask(peer, TIME_MAX).await);
+            responses.push(self.send(peer, TIME_MAX).await);
         }
-        answers
+        responses
     }
 }
 
-fn is_good(answer: Option<&Response>) -> bool {
-    answer.is_some_and(|answer| answer.status == 200)
+fn is_ok(response: Option<&ClientResponse>) -> bool {
+    response.is_some_and(|response| response.status == 200)
 }
 
 /// Answers a request.
 ///
 /// # Errors
 /// The connection must end.
-pub(super) async fn answer(
+pub(super) async fn handle(
     pairing: &Arc<Pairing>,
     endpoint: &Endpoint,
-    visit: &mut Visit<'_>,
+    ctx: &mut RequestContext<'_>,
 ) -> Result<(), CallError> {
-    let query = visit.request.query;
-    let asked = Asked {
+    let query = ctx.request.query;
+    let request = PeerRequest {
         name: ENDPOINTS.iter().find(|other| other.name == endpoint.name).map_or("", |other| other.name),
         query: query.to_owned(),
-        login: visit.request.header("authorization").map(<[u8]>::to_vec),
-        body: Arc::new(visit.arguments.body().to_vec()),
+        login: ctx.request.header("authorization").map(<[u8]>::to_vec),
+        body: Arc::new(ctx.arguments.body().to_vec()),
     };
     let queue = Parameters(query).raw("queue").unwrap_or_default().to_vec();
     let count = pairing.peers.len();
     let order: Vec<usize> = (0..count).map(|index| (usize::from(bucket(&queue)) + index) % count).collect();
     match endpoint.name {
         "put" | "do_get" => {
-            let time = if endpoint.may_wait { 2 * time_limit(visit) + TIME_MAX } else { TIME_MAX };
+            let time = if endpoint.may_wait { 2 * time_limit(ctx) + TIME_MAX } else { TIME_MAX };
             for index in order {
-                let answer = visit
-                    .executor
-                    .wait_for(visit.socket, time, asked.ask(&pairing.peers[index], time))
-                    .await?
-                    .flatten();
-                if let Some(answer) = answer {
-                    copy(&answer, visit);
+                let response =
+                    ctx.executor.wait_for(ctx.socket, time, request.send(&pairing.peers[index], time)).await?.flatten();
+                if let Some(response) = response {
+                    copy(&response, ctx);
                     return Ok(());
                 }
             }
-            refuse(visit);
+            refuse(ctx);
         }
-        "get" => get(pairing, &asked, &order, visit).await,
+        "get" => get(pairing, &request, &order, ctx).await,
         "sub" => {
             for index in order {
-                if let Some(answer) =
-                    asked.ask(&pairing.peers[index], TIME_MAX).await.filter(|answer| answer.status == 200)
+                if let Some(response) =
+                    request.send(&pairing.peers[index], TIME_MAX).await.filter(|response| response.status == 200)
                 {
-                    copy(&answer, visit);
+                    copy(&response, ctx);
                     return Ok(());
                 }
             }
-            refuse(visit);
+            refuse(ctx);
         }
         "ack" => {
             let peer = Parameters(query).raw("peer").and_then(parse_u64).and_then(|peer| usize::try_from(peer).ok());
             match peer.and_then(|peer| pairing.peers.get(peer)) {
                 // To that server, it is the only one.
-                Some(peer) => match asked.with("peer", 0).ask(peer, TIME_MAX).await {
-                    Some(answer) => copy(&answer, visit),
-                    None => refuse(visit),
+                Some(peer) => match request.with("peer", 0).send(peer, TIME_MAX).await {
+                    Some(response) => copy(&response, ctx),
+                    None => refuse(ctx),
                 },
-                None => refuse(visit),
+                None => refuse(ctx),
             }
         }
         "autost" => {
-            if !asked.ask_all(pairing).await.iter().all(|answer| is_good(answer.as_ref())) {
-                refuse(visit);
+            if !request.send_to_all(pairing).await.iter().all(|response| is_ok(response.as_ref())) {
+                refuse(ctx);
             }
         }
         "timeout" | "lock" | "max" | "purge" => {
-            if !asked.ask_all(pairing).await.iter().any(|answer| is_good(answer.as_ref())) {
-                refuse(visit);
+            if !request.send_to_all(pairing).await.iter().any(|response| is_ok(response.as_ref())) {
+                refuse(ctx);
             }
         }
         "stat" | "stat_all" | "worker" => {
-            let merged = merged(endpoint.name, &asked.ask_all(pairing).await);
+            let merged = merged(endpoint.name, &request.send_to_all(pairing).await);
             match merged {
-                Some(merged) => say(visit, &merged.to_string()),
-                None => refuse(visit),
+                Some(merged) => respond(ctx, &merged.to_string()),
+                None => refuse(ctx),
             }
         }
-        "pub" => publish(pairing, &asked, visit).await,
-        "evget" | "evsub" => return wait(pairing, &asked, visit).await,
-        "do_post" => return serve(pairing, &asked, visit).await,
+        "pub" => publish(pairing, &request, ctx).await,
+        "evget" | "evsub" => return wait(pairing, &request, ctx).await,
+        "do_post" => return serve(pairing, &request, ctx).await,
         _ => {
-            let answers = asked.ask_all(pairing).await;
+            let responses = request.send_to_all(pairing).await;
             let mut sums: Vec<(String, usize)> = Vec::new();
-            for (name, figure) in answers.iter().flatten().filter_map(|answer| object(&answer.body)).flatten() {
+            for (name, figure) in responses.iter().flatten().filter_map(|response| object(&response.body)).flatten() {
                 let figure = figure.as_u64().unwrap_or(0) as usize;
                 match sums.iter_mut().find(|(other, _)| *other == name) {
                     Some((_, sum)) => *sum += figure,
@@ -168,75 +165,75 @@ pub(super) async fn answer(
                 }
             }
             let total = sums.pop_if(|(name, _)| name == "total").map_or(0, |(_, total)| total);
-            say_counts(visit, &sums.iter().map(|(name, sum)| (&name[..], *sum)).collect::<Vec<_>>(), total);
+            respond_counts(ctx, &sums.iter().map(|(name, sum)| (&name[..], *sum)).collect::<Vec<_>>(), total);
         }
     }
     Ok(())
 }
 
-fn refuse(visit: &mut Visit<'_>) {
-    visit.answer.status(NOT_FOUND);
+fn refuse(ctx: &mut RequestContext<'_>) {
+    ctx.response.status(NOT_FOUND);
 }
 
-fn copy(answer: &Response, visit: &mut Visit<'_>) {
-    visit.answer.status(answer.status);
+fn copy(response: &ClientResponse, ctx: &mut RequestContext<'_>) {
+    ctx.response.status(response.status);
     for name in HEADERS {
-        if let Some(value) = answer.header(&name.to_ascii_lowercase()) {
-            visit.answer.header(name, value);
+        if let Some(value) = response.header(&name.to_ascii_lowercase()) {
+            ctx.response.header(name, value);
         }
     }
-    visit.answer.body().extend_from_slice(&answer.body);
+    ctx.response.body().extend_from_slice(&response.body);
 }
 
-async fn get(pairing: &Pairing, asked: &Asked, order: &[usize], visit: &mut Visit<'_>) {
+async fn get(pairing: &Pairing, request: &PeerRequest, order: &[usize], ctx: &mut RequestContext<'_>) {
     for index in order {
-        let answer = asked.to("get").ask(&pairing.peers[*index], TIME_MAX).await;
-        if let Some(answer) = answer.filter(|answer| answer.status == 200) {
-            copy(&answer, visit);
-            if answer.header("ack-token").is_some() {
-                visit.answer.header("Ack-Peer", index.to_string());
+        let response = request.to("get").send(&pairing.peers[*index], TIME_MAX).await;
+        if let Some(response) = response.filter(|response| response.status == 200) {
+            copy(&response, ctx);
+            if response.header("ack-token").is_some() {
+                ctx.response.header("Ack-Peer", index.to_string());
             }
             return;
         }
     }
-    refuse(visit);
+    refuse(ctx);
 }
 
 /// Publishes to all servers. If their streams have different lengths, the message has the next index of the longest.
-async fn publish(pairing: &Pairing, asked: &Asked, visit: &mut Visit<'_>) {
+async fn publish(pairing: &Pairing, request: &PeerRequest, ctx: &mut RequestContext<'_>) {
     let _turn = pairing.publishing.lock().await;
-    let ends = asked.to("stat").ask_all(pairing).await;
-    let ends = ends.iter().map(|answer| object(&answer.as_ref()?.body)?.get("ci")?.as_u64());
+    let ends = request.to("stat").send_to_all(pairing).await;
+    let ends = ends.iter().map(|response| object(&response.as_ref()?.body)?.get("ci")?.as_u64());
     let ends: Vec<Option<u64>> = ends.collect();
     let longest = ends.iter().flatten().max().copied();
     let is_even = ends.iter().all(|end| *end == longest);
-    let asked = match longest {
-        Some(longest) if !is_even && Parameters(&asked.query).raw("idx").is_none() => asked.with("idx", longest),
-        _ => asked.clone(),
+    let request = match longest {
+        Some(longest) if !is_even && Parameters(&request.query).raw("idx").is_none() => request.with("idx", longest),
+        _ => request.clone(),
     };
-    let count = asked.ask_all(pairing).await.iter().filter(|answer| is_good(answer.as_ref())).count();
+    let count = request.send_to_all(pairing).await.iter().filter(|response| is_ok(response.as_ref())).count();
     if count == 0 {
-        refuse(visit);
+        refuse(ctx);
     } else if count < pairing.peers.len() {
-        visit.answer.header("Count", count.to_string());
+        ctx.response.header("Count", count.to_string());
     }
 }
 
 /// Asks all servers at the same time, again and again, until one gives an answer that is `wanted`. Returns its number, too.
-async fn first(
+async fn first_response(
     pairing: &Arc<Pairing>,
-    asked: &Asked,
+    request: &PeerRequest,
     limit: Duration,
-    wanted: fn(&Response) -> bool,
-) -> Option<(usize, Response)> {
+    wanted: fn(&ClientResponse) -> bool,
+) -> Option<(usize, ClientResponse)> {
     let (ends, mut waiting) = (Instant::now() + limit, JoinSet::new());
     for index in 0..pairing.peers.len() {
-        let (peer, asked) = (Arc::clone(&pairing.peers[index]), asked.clone());
+        let (peer, request) = (Arc::clone(&pairing.peers[index]), request.clone());
         waiting.spawn(async move {
             while Instant::now() < ends {
                 let left = ends - Instant::now();
-                match asked.ask(&peer, left + TIME_MAX).await {
-                    Some(answer) if wanted(&answer) => return Some((index, answer)),
+                match request.send(&peer, left + TIME_MAX).await {
+                    Some(response) if wanted(&response) => return Some((index, response)),
                     _ => tokio::time::sleep(PAUSE.min(left)).await,
                 }
             }
@@ -244,67 +241,67 @@ async fn first(
         });
     }
     // The others stop waiting when the set is dropped.
-    while let Some(answer) = waiting.join_next().await {
-        if let Ok(Some(answer)) = answer {
-            return Some(answer);
+    while let Some(response) = waiting.join_next().await {
+        if let Ok(Some(response)) = response {
+            return Some(response);
         }
     }
     None
 }
 
 /// evget and evsub.
-async fn wait(pairing: &Arc<Pairing>, asked: &Asked, visit: &mut Visit<'_>) -> Result<(), CallError> {
-    let (limit, is_direct) = (time_limit(visit), Parameters(&asked.query).flag("direct", false));
+async fn wait(pairing: &Arc<Pairing>, request: &PeerRequest, ctx: &mut RequestContext<'_>) -> Result<(), CallError> {
+    let (limit, is_direct) = (time_limit(ctx), Parameters(&request.query).flag("direct", false));
     let ends = Instant::now() + limit;
     loop {
         let left = ends.saturating_duration_since(Instant::now());
-        let waiting = Asked { query: format!("{}&direct=false", asked.query), ..asked.clone() };
-        let found = visit.executor.wait_for(
-            visit.socket,
+        let waiting = PeerRequest { query: format!("{}&direct=false", request.query), ..request.clone() };
+        let found = ctx.executor.wait_for(
+            ctx.socket,
             left,
-            first(pairing, &waiting, left, |answer| matches!(answer.status, 307 | 403)),
+            first_response(pairing, &waiting, left, |response| matches!(response.status, 307 | 403)),
         );
-        let Some(Some((_, answer))) = found.await? else {
-            refuse(visit);
+        let Some(Some((_, response))) = found.await? else {
+            refuse(ctx);
             return Ok(());
         };
-        if !is_direct || asked.name != "evget" {
-            copy(&answer, visit);
-            if answer.status == 307 {
-                let name = if asked.name == "evget" { "get" } else { "sub" };
-                visit.answer.status(307).header("Location", format!("/{name}?{}", asked.query));
+        if !is_direct || request.name != "evget" {
+            copy(&response, ctx);
+            if response.status == 307 {
+                let name = if request.name == "evget" { "get" } else { "sub" };
+                ctx.response.status(307).header("Location", format!("/{name}?{}", request.query));
             }
             return Ok(());
         }
-        get(pairing, asked, &(0..pairing.peers.len()).collect::<Vec<_>>(), visit).await;
-        if visit.answer.has_status(200) {
+        get(pairing, request, &(0..pairing.peers.len()).collect::<Vec<_>>(), ctx).await;
+        if ctx.response.has_status(200) {
             return Ok(());
         }
         // Another client was faster.
-        visit.answer.status(200);
+        ctx.response.status(200);
     }
 }
 
 /// do_post: a claim waits at all servers. The token names the server that has the task.
-async fn serve(pairing: &Arc<Pairing>, asked: &Asked, visit: &mut Visit<'_>) -> Result<(), CallError> {
+async fn serve(pairing: &Arc<Pairing>, request: &PeerRequest, ctx: &mut RequestContext<'_>) -> Result<(), CallError> {
     let count = pairing.peers.len() as u64;
-    if let Some(token) = Parameters(&asked.query).raw("token") {
+    if let Some(token) = Parameters(&request.query).raw("token") {
         let token = parse_u64(token).unwrap_or(0);
-        match asked.with("token", token / count).ask(&pairing.peers[(token % count) as usize], TIME_MAX).await {
-            Some(answer) => copy(&answer, visit),
-            None => refuse(visit),
+        match request.with("token", token / count).send(&pairing.peers[(token % count) as usize], TIME_MAX).await {
+            Some(response) => copy(&response, ctx),
+            None => refuse(ctx),
         }
         return Ok(());
     }
-    let limit = time_limit(visit);
-    let claimed = first(pairing, asked, limit, |answer| answer.status == 200);
-    match visit.executor.wait_for(visit.socket, limit, claimed).await?.flatten() {
-        Some((index, answer)) => {
-            copy(&answer, visit);
-            let token = answer.header("token").and_then(parse_u64).unwrap_or(0);
-            visit.answer.header("Token", (token * count + index as u64).to_string());
+    let limit = time_limit(ctx);
+    let claimed = first_response(pairing, request, limit, |response| response.status == 200);
+    match ctx.executor.wait_for(ctx.socket, limit, claimed).await?.flatten() {
+        Some((index, response)) => {
+            copy(&response, ctx);
+            let token = response.header("token").and_then(parse_u64).unwrap_or(0);
+            ctx.response.header("Token", (token * count + index as u64).to_string());
         }
-        None => _ = visit.answer.status(408),
+        None => _ = ctx.response.status(408),
     }
     Ok(())
 }
@@ -314,21 +311,21 @@ fn object(body: &[u8]) -> Option<Map<String, Value>> {
 }
 
 /// What all servers say together; `None` if none does.
-fn merged(name: &str, answers: &[Option<Response>]) -> Option<Value> {
-    let told: Vec<Value> = answers
+fn merged(name: &str, responses: &[Option<ClientResponse>]) -> Option<Value> {
+    let replies: Vec<Value> = responses
         .iter()
         .flatten()
-        .filter(|answer| answer.status == 200)
-        .filter_map(|answer| serde_json::from_slice(&answer.body).ok())
+        .filter(|response| response.status == 200)
+        .filter_map(|response| serde_json::from_slice(&response.body).ok())
         .collect();
     if name == "stat" {
-        return told.into_iter().reduce(merge_queue);
+        return replies.into_iter().reduce(merge_queue);
     }
     let key = if name == "worker" { "w" } else { "queue" };
     let mut all: Vec<Value> = Vec::new();
-    let is_empty = told.is_empty();
+    let is_empty = replies.is_empty();
     for one in
-        told.into_iter().filter_map(|list| if let Value::Array(list) = list { Some(list) } else { None }).flatten()
+        replies.into_iter().filter_map(|list| if let Value::Array(list) = list { Some(list) } else { None }).flatten()
     {
         match all.iter_mut().find(|other| other[key] == one[key]) {
             Some(other) if name == "worker" => other["t"] = json!(other["t"].as_u64().max(one["t"].as_u64())),

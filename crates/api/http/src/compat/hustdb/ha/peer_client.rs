@@ -6,7 +6,7 @@
 //! Deliberately not here: what is asked, and what follows from silence. Deliberately not: names of hosts, TLS, more than one
 //! request at a time on a connection.
 
-use crate::client::{Connection, Response};
+use crate::client::{ClientResponse, Connection};
 use crate::request::Method;
 use http_body_util::Full;
 use hyper::body::Bytes;
@@ -23,11 +23,11 @@ use tokio::net::TcpStream;
 const CONNECT_TIME_MAX: Duration = Duration::from_secs(1);
 /// Connections that wait for their next request.
 const IDLE_MAX: usize = 256;
-const ANSWER_BYTES_MAX: usize = 256 << 20;
+const RESPONSE_BYTES_MAX: usize = 256 << 20;
 
 /// Why there is no answer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum NoAnswer {
+pub(crate) enum RequestError {
     /// The server cannot be reached. It has not received the request.
     Unreachable,
     /// The request was sent. It may run, or have run.
@@ -60,25 +60,25 @@ impl Outgoing<'_> {
 
 /// A connection to another server.
 #[derive(Debug)]
-pub(super) struct Line(Connection);
+pub(super) struct PeerConnection(Connection);
 
-impl Line {
-    pub(super) async fn open(host: SocketAddr) -> io::Result<Line> {
+impl PeerConnection {
+    pub(super) async fn open(host: SocketAddr) -> io::Result<PeerConnection> {
         let stream = tokio::time::timeout(CONNECT_TIME_MAX, TcpStream::connect(host)).await??;
         // What the kernel still has of a request that was given up must not arrive later.
         SockRef::from(&stream).set_linger(Some(Duration::ZERO))?;
-        Connection::new(stream).await.map(Line)
+        Connection::new(stream).await.map(PeerConnection)
     }
 
     /// Sends a request and waits for its answer. After an error, the connection is of no use.
-    pub(super) async fn ask(
+    pub(super) async fn send(
         &mut self,
         host: SocketAddr,
         request: &Outgoing<'_>,
         time: Duration,
-    ) -> io::Result<Response> {
+    ) -> io::Result<ClientResponse> {
         let request = request.to_request(host).map_err(io::Error::other)?;
-        tokio::time::timeout(time, self.0.send(request, ANSWER_BYTES_MAX)).await?
+        tokio::time::timeout(time, self.0.send(request, RESPONSE_BYTES_MAX)).await?
     }
 }
 
@@ -86,7 +86,7 @@ impl Line {
 #[derive(Debug)]
 pub(crate) struct Peer {
     pub(crate) address: SocketAddr,
-    idle: Mutex<Vec<Line>>,
+    idle: Mutex<Vec<PeerConnection>>,
     /// Records that were looked at, and those whose item the server now has.
     pub(super) processed: AtomicU64,
     pub(super) synced: AtomicU64,
@@ -100,22 +100,22 @@ impl Peer {
     /// Sends a request over a connection of its own.
     ///
     /// # Errors
-    /// See [`NoAnswer`].
-    pub(crate) async fn ask(&self, request: &Outgoing<'_>, time: Duration) -> Result<Response, NoAnswer> {
-        let mut line = loop {
-            let Some(mut line) = self.idle.lock().pop() else {
-                break Line::open(self.address).await.map_err(|_| NoAnswer::Unreachable)?;
+    /// See [`RequestError`].
+    pub(crate) async fn send(&self, request: &Outgoing<'_>, time: Duration) -> Result<ClientResponse, RequestError> {
+        let mut connection = loop {
+            let Some(mut connection) = self.idle.lock().pop() else {
+                break PeerConnection::open(self.address).await.map_err(|_| RequestError::Unreachable)?;
             };
-            if line.0.is_reusable() {
-                break line;
+            if connection.0.is_reusable() {
+                break connection;
             }
         };
-        let answer = line.ask(self.address, request, time).await.map_err(|_| NoAnswer::Unknown)?;
+        let response = connection.send(self.address, request, time).await.map_err(|_| RequestError::Unknown)?;
         let mut idle = self.idle.lock();
         if idle.len() < IDLE_MAX {
-            idle.push(line);
+            idle.push(connection);
         }
-        Ok(answer)
+        Ok(response)
     }
 }
 

@@ -7,17 +7,17 @@
 //! client ─► any server ─► first master ─► second master      at most two hops; the last server answers or refuses
 //! ```
 //!
-//! Deliberately not here: how writes reach the other master (`lead.rs`).
+//! Deliberately not here: how writes reach the other master (`leader.rs`).
 
 use super::super::listing::Listing;
 use super::super::parameters::Parameters;
 use super::super::{Outcome, find_item, has_all, put_args};
-use super::lead::{self, Led, Subject, ensure_waiting, time_for};
-use super::line::{NoAnswer, Outgoing, Peer};
+use super::leader::{self, Subject, WriteOutcome, ensure_waiting, time_for};
 use super::pairing::{Pair, Pairing};
-use super::{Endpoint, NOT_FOUND, Shows, one, refuse};
-use crate::apis::Visit;
-use crate::client::Response;
+use super::peer_client::{Outgoing, Peer, RequestError};
+use super::{Endpoint, NOT_FOUND, ResponseKind, refuse, standalone};
+use crate::apis::RequestContext;
+use crate::client::ClientResponse;
 use crate::request::Method;
 use service::executor::{CallError, OrEnded};
 use std::fmt::Write;
@@ -31,7 +31,7 @@ const TIME_MAX: [Duration; 2] = [Duration::from_millis(3500), Duration::from_mil
 const SEARCH_MAX: Duration = Duration::from_secs(5);
 const PAUSE: Duration = Duration::from_millis(10);
 /// The request has not run: no master leads at this moment, or its turn came too late.
-const NOBODY: u16 = 421;
+const NO_LEADER: u16 = 421;
 /// Headers that a client gets from another server.
 const HEADERS: [&str; 9] =
     ["Version", "Version1", "Version2", "Val-Offset", "Sync", "Fail", "Keys", "Content-Type", "Ack-Token"];
@@ -72,59 +72,59 @@ impl Hops {
 pub(super) async fn item(
     pairing: &Pairing,
     endpoint: &Endpoint,
-    (name, shows, is_both): (&str, Shows, bool),
+    (name, kind, is_both): (&str, ResponseKind, bool),
     hops: Hops,
-    visit: &mut Visit<'_>,
+    ctx: &mut RequestContext<'_>,
 ) -> Result<(), CallError> {
     let item = find_item(name).expect("the table names endpoints of hustdb");
     let begun = Instant::now();
     loop {
-        visit.arguments.begin(b"HUSTDB");
-        if !has_all(item, visit) || put_args(item, visit, false).is_err() {
-            refuse(visit);
+        ctx.arguments.begin(b"HUSTDB");
+        if !has_all(item, ctx) || put_args(item, ctx, false).is_err() {
+            refuse(ctx);
             return Ok(());
         }
-        let subject = Subject::of(&visit.arguments.args());
+        let subject = Subject::of(&ctx.arguments.args());
         let pair = &pairing.pairs[pairing.placement.place(&subject.route)];
         if pair.leads() || hops == Hops::StandIn {
             if is_both {
-                return both(pair, name, shows, visit).await;
+                return both(pair, name, kind, ctx).await;
             }
-            if !matches!(shows, Shows::Written | Shows::Sum) {
-                return one::item(name, shows, visit).await;
+            if !matches!(kind, ResponseKind::Written | ResponseKind::Sum) {
+                return standalone::item(name, kind, ctx).await;
             }
-            match lead::write(pair, item, &subject, shows, (hops, begun), visit).await? {
-                Led::Answered => return Ok(()),
-                Led::NoSpace => {
-                    let answer = pass(pair.other(), endpoint, "3", TIME_MAX[1], visit).await;
-                    if let Some(answer) = answer.ok().filter(|answer| answer.status != NOBODY) {
-                        copy(&answer, visit);
+            match leader::write(pair, item, &subject, kind, (hops, begun), ctx).await? {
+                WriteOutcome::Responded => return Ok(()),
+                WriteOutcome::NoSpace => {
+                    let response = forward(pair.other(), endpoint, "3", TIME_MAX[1], ctx).await;
+                    if let Some(response) = response.ok().filter(|response| response.status != NO_LEADER) {
+                        copy(&response, ctx);
                     }
                     return Ok(());
                 }
-                Led::NotYet => {
-                    visit.answer.status(NOBODY);
+                WriteOutcome::NotYet => {
+                    ctx.response.status(NO_LEADER);
                     return Ok(());
                 }
-                Led::Elsewhere => {}
+                WriteOutcome::Elsewhere => {}
             }
         }
         if hops == Hops::Two {
-            visit.answer.status(NOBODY);
-            pair.look.notify_one();
+            ctx.response.status(NO_LEADER);
+            pair.check_now.notify_one();
             return Ok(());
         }
-        ensure_waiting(visit).await?;
-        let answered = if pair.place.is_some() {
-            pass_to_other(pair, endpoint, visit).await
+        ensure_waiting(ctx).await?;
+        let result = if pair.place.is_some() {
+            forward_to_other(pair, endpoint, ctx).await
         } else {
-            pass_to_either(pair, endpoint, visit).await
+            forward_to_either(pair, endpoint, ctx).await
         };
-        match answered {
-            Passed::Answered => return Ok(()),
-            Passed::NotYet if begun.elapsed() < SEARCH_MAX => tokio::time::sleep(PAUSE).await,
-            Passed::NotYet | Passed::Unknown => {
-                refuse(visit);
+        match result {
+            ForwardResult::Responded => return Ok(()),
+            ForwardResult::NotYet if begun.elapsed() < SEARCH_MAX => tokio::time::sleep(PAUSE).await,
+            ForwardResult::NotYet | ForwardResult::Unknown => {
+                refuse(ctx);
                 return Ok(());
             }
         }
@@ -132,8 +132,8 @@ pub(super) async fn item(
 }
 
 /// What became of a request that was passed on.
-enum Passed {
-    Answered,
+enum ForwardResult {
+    Responded,
     /// It has not run. It may run with the next attempt.
     NotYet,
     /// It may have run, and must not run twice.
@@ -141,76 +141,76 @@ enum Passed {
 }
 
 /// For a request of which it is not known whether it has run, or whether that counts.
-fn not_seen(endpoint: &Endpoint, visit: &Visit<'_>) -> Passed {
-    let parameters = Parameters(visit.request.query);
+fn unknown_outcome(endpoint: &Endpoint, ctx: &RequestContext<'_>) -> ForwardResult {
+    let parameters = Parameters(ctx.request.query);
     let is_sum = endpoint.name == "hincrby" || parameters.number("opt", 0) != 0;
     let may_run_twice = !is_sum && parameters.number("ver", 0) == 0;
-    if may_run_twice { Passed::NotYet } else { Passed::Unknown }
+    if may_run_twice { ForwardResult::NotYet } else { ForwardResult::Unknown }
 }
 
 /// For a master that does not lead.
-async fn pass_to_other(pair: &Pair, endpoint: &Endpoint, visit: &mut Visit<'_>) -> Passed {
+async fn forward_to_other(pair: &Pair, endpoint: &Endpoint, ctx: &mut RequestContext<'_>) -> ForwardResult {
     let mut is_silent = pair.is_silent.subscribe();
-    if *is_silent.borrow() && super::join::greet(pair).await.is_none() {
+    if *is_silent.borrow() && super::resync::exchange_status(pair).await.is_none() {
         pair.take_over().await;
-        return Passed::NotYet;
+        return ForwardResult::NotYet;
     }
-    let answered = tokio::select! {
+    let result = tokio::select! {
         biased;
-        answered = pass(pair.other(), endpoint, "2", TIME_MAX[1], visit) => answered,
+        result = forward(pair.other(), endpoint, "2", TIME_MAX[1], ctx) => result,
         // It may hang.
-        _ = is_silent.wait_for(|is_silent| *is_silent) => Err(NoAnswer::Unknown),
+        _ = is_silent.wait_for(|is_silent| *is_silent) => Err(RequestError::Unknown),
     };
-    match answered {
-        Ok(answer) if answer.status == NOBODY => {
-            pair.look.notify_one();
-            Passed::NotYet
+    match result {
+        Ok(response) if response.status == NO_LEADER => {
+            pair.check_now.notify_one();
+            ForwardResult::NotYet
         }
         // This server took over meanwhile, without that write. What it writes into the item now replaces it.
-        Ok(answer) if pair.leads() && answer.header("sync").is_some() => not_seen(endpoint, visit),
-        Ok(answer) => {
-            copy(&answer, visit);
-            Passed::Answered
+        Ok(response) if pair.leads() && response.header("sync").is_some() => unknown_outcome(endpoint, ctx),
+        Ok(response) => {
+            copy(&response, ctx);
+            ForwardResult::Responded
         }
-        Err(NoAnswer::Unreachable) => {
+        Err(RequestError::Unreachable) => {
             pair.take_over().await;
-            Passed::NotYet
+            ForwardResult::NotYet
         }
-        Err(NoAnswer::Unknown) => {
-            if super::join::greet(pair).await.is_none() {
+        Err(RequestError::Unknown) => {
+            if super::resync::exchange_status(pair).await.is_none() {
                 pair.take_over().await;
             }
-            not_seen(endpoint, visit)
+            unknown_outcome(endpoint, ctx)
         }
     }
 }
 
 /// For a server that is neither of the two masters.
-async fn pass_to_either(pair: &Pair, endpoint: &Endpoint, visit: &mut Visit<'_>) -> Passed {
+async fn forward_to_either(pair: &Pair, endpoint: &Endpoint, ctx: &mut RequestContext<'_>) -> ForwardResult {
     let hint = pair.hint.load(Ordering::Relaxed);
-    match pass(&pair.masters[hint], endpoint, "1", TIME_MAX[0], visit).await {
-        Ok(answer) if answer.status == NOBODY => Passed::NotYet,
-        Ok(answer) => {
-            copy(&answer, visit);
-            Passed::Answered
+    match forward(&pair.masters[hint], endpoint, "1", TIME_MAX[0], ctx).await {
+        Ok(response) if response.status == NO_LEADER => ForwardResult::NotYet,
+        Ok(response) => {
+            copy(&response, ctx);
+            ForwardResult::Responded
         }
         Err(error) => {
             pair.hint.store(1 - hint, Ordering::Relaxed);
-            if error == NoAnswer::Unreachable { Passed::NotYet } else { not_seen(endpoint, visit) }
+            if error == RequestError::Unreachable { ForwardResult::NotYet } else { unknown_outcome(endpoint, ctx) }
         }
     }
 }
 
 /// Sends a client's request to another server.
-async fn pass(
+async fn forward(
     peer: &Peer,
     endpoint: &Endpoint,
     hops: &str,
     time: Duration,
-    visit: &mut Visit<'_>,
-) -> Result<Response, NoAnswer> {
-    let target = format!("/hustdb/ha/pass/{hops}/{}?{}", endpoint.name, visit.request.query);
-    send(peer, &target, visit.request.method, time, visit).await
+    ctx: &mut RequestContext<'_>,
+) -> Result<ClientResponse, RequestError> {
+    let target = format!("/hustdb/ha/pass/{hops}/{}?{}", endpoint.name, ctx.request.query);
+    send(peer, &target, ctx.request.method, time, ctx).await
 }
 
 async fn send(
@@ -218,64 +218,64 @@ async fn send(
     target: &str,
     method: Method,
     time: Duration,
-    visit: &mut Visit<'_>,
-) -> Result<Response, NoAnswer> {
-    let login = visit.request.header("authorization");
-    let body = visit.arguments.body();
-    peer.ask(&Outgoing { method, target, login, body }, time + time_for(body)).await
+    ctx: &mut RequestContext<'_>,
+) -> Result<ClientResponse, RequestError> {
+    let login = ctx.request.header("authorization");
+    let body = ctx.arguments.body();
+    peer.send(&Outgoing { method, target, login, body }, time + time_for(body)).await
 }
 
 /// Answers as another server has.
-fn copy(answer: &Response, visit: &mut Visit<'_>) {
-    visit.answer.status(answer.status);
+fn copy(response: &ClientResponse, ctx: &mut RequestContext<'_>) {
+    ctx.response.status(response.status);
     for name in HEADERS {
-        if let Some(value) = answer.header(&name.to_ascii_lowercase()) {
-            visit.answer.header(name, value);
+        if let Some(value) = response.header(&name.to_ascii_lowercase()) {
+            ctx.response.header(name, value);
         }
     }
-    visit.answer.body().extend_from_slice(&answer.body);
+    ctx.response.body().extend_from_slice(&response.body);
 }
 
 /// Reads an item from both masters, and compares.
-async fn both(pair: &Pair, name: &str, shows: Shows, visit: &mut Visit<'_>) -> Result<(), CallError> {
-    let reply = visit.execute().await.or_ended()?;
+async fn both(pair: &Pair, name: &str, kind: ResponseKind, ctx: &mut RequestContext<'_>) -> Result<(), CallError> {
+    let reply = ctx.execute().await.or_ended()?;
     let here = reply
         .ok()
-        .and_then(|reply| Outcome::read(visit.executor.replies(), reply))
+        .and_then(|reply| Outcome::read(ctx.executor.replies(), reply))
         .filter(|outcome| outcome.status == 200);
-    let target = format!("/hustdb/{name}?{}", visit.request.query);
-    let there = send(pair.other(), &target, Method::Get, TIME_MAX[1], visit).await;
+    let target = format!("/hustdb/{name}?{}", ctx.request.query);
+    let there = send(pair.other(), &target, Method::Get, TIME_MAX[1], ctx).await;
     let (Some(here), Ok(there)) = (here, there) else {
-        refuse(visit);
+        refuse(ctx);
         return Ok(());
     };
     if there.status != 200 {
-        refuse(visit);
+        refuse(ctx);
         return Ok(());
     }
     let version = here.version.to_string();
     let mut sides = [
-        (version.as_bytes(), here.body.map_or(&b""[..], |body| &visit.executor.replies()[body])),
+        (version.as_bytes(), here.body.map_or(&b""[..], |body| &ctx.executor.replies()[body])),
         (there.header("version").unwrap_or(b"0"), &there.body[..]),
     ];
     if pair.place == Some(1) {
         sides.swap(0, 1);
     }
     let [(first_version, first), (second_version, second)] = sides;
-    let (is_same_version, has_value) = (first_version == second_version, shows == Shows::Value);
+    let (is_same_version, has_value) = (first_version == second_version, kind == ResponseKind::Value);
     let is_same = if has_value { first == second } else { is_same_version };
-    visit.answer.status(if is_same { 200 } else { 409 });
+    ctx.response.status(if is_same { 200 } else { 409 });
     if is_same_version {
-        visit.answer.header("Version", first_version);
+        ctx.response.header("Version", first_version);
     } else {
-        visit.answer.header("Version1", first_version).header("Version2", second_version);
+        ctx.response.header("Version1", first_version).header("Version2", second_version);
     }
     if has_value {
-        visit.answer.header("Content-Type", "text/plain");
+        ctx.response.header("Content-Type", "text/plain");
         if !is_same {
-            visit.answer.header("Val-Offset", first.len().to_string());
+            ctx.response.header("Val-Offset", first.len().to_string());
         }
-        let body = visit.answer.body();
+        let body = ctx.response.body();
         body.extend_from_slice(first);
         if !is_same {
             body.extend_from_slice(second);
@@ -292,14 +292,14 @@ pub(super) async fn list(
     pairing: &Pairing,
     endpoint: &Endpoint,
     listing: Listing,
-    visit: &mut Visit<'_>,
+    ctx: &mut RequestContext<'_>,
 ) -> Result<(), CallError> {
-    let number = Parameters(visit.request.query).raw("peer").and_then(base::number::parse_u64);
+    let number = Parameters(ctx.request.query).raw("peer").and_then(base::number::parse_u64);
     let Some(peer) = number.and_then(|number| pairing.peers.get(usize::try_from(number).ok()?)) else {
-        visit.answer.status(NOT_FOUND);
+        ctx.response.status(NOT_FOUND);
         return Ok(());
     };
-    list_at(pairing, peer, endpoint, listing, visit).await
+    list_at(pairing, peer, endpoint, listing, ctx).await
 }
 
 /// Lists a table on the master that leads, or on the other one.
@@ -310,9 +310,9 @@ pub(super) async fn list_table(
     pairing: &Pairing,
     endpoint: &Endpoint,
     listing: Listing,
-    visit: &mut Visit<'_>,
+    ctx: &mut RequestContext<'_>,
 ) -> Result<(), CallError> {
-    let table = Parameters(visit.request.query).raw("tb").unwrap_or_default();
+    let table = Parameters(ctx.request.query).raw("tb").unwrap_or_default();
     let pair = &pairing.pairs[pairing.placement.place(table)];
     let first = match pair.place {
         Some(place) if pair.leads() => place,
@@ -320,8 +320,8 @@ pub(super) async fn list_table(
         None => pair.hint.load(Ordering::Relaxed),
     };
     for peer in [&pair.masters[first], &pair.masters[1 - first]] {
-        list_at(pairing, peer, endpoint, listing, visit).await?;
-        if visit.answer.has_status(200) {
+        list_at(pairing, peer, endpoint, listing, ctx).await?;
+        if ctx.response.has_status(200) {
             break;
         }
     }
@@ -333,16 +333,16 @@ async fn list_at(
     peer: &Arc<Peer>,
     endpoint: &Endpoint,
     listing: Listing,
-    visit: &mut Visit<'_>,
+    ctx: &mut RequestContext<'_>,
 ) -> Result<(), CallError> {
-    visit.answer.status(200);
+    ctx.response.status(200);
     if pairing.me == Some(peer.address) {
-        return one::list_table(listing, visit).await;
+        return standalone::list_table(listing, ctx).await;
     }
-    let target = format!("/hustdb/{}?{}", endpoint.name, visit.request.query);
-    match send(peer, &target, Method::Get, TIME_MAX[0], visit).await {
-        Ok(answer) if answer.status == 200 => copy(&answer, visit),
-        _ => _ = visit.answer.status(NOT_FOUND),
+    let target = format!("/hustdb/{}?{}", endpoint.name, ctx.request.query);
+    match send(peer, &target, Method::Get, TIME_MAX[0], ctx).await {
+        Ok(response) if response.status == 200 => copy(&response, ctx),
+        _ => _ = ctx.response.status(NOT_FOUND),
     }
     Ok(())
 }
@@ -351,23 +351,23 @@ async fn list_at(
 ///
 /// # Errors
 /// The connection must end.
-pub(super) async fn cache(pairing: &Pairing, name: &str, visit: &mut Visit<'_>) -> Result<(), CallError> {
-    let key = Parameters(visit.request.query).decoded("key").ok().flatten().unwrap_or_default();
+pub(super) async fn cache(pairing: &Pairing, name: &str, ctx: &mut RequestContext<'_>) -> Result<(), CallError> {
+    let key = Parameters(ctx.request.query).decoded("key").ok().flatten().unwrap_or_default();
     let pair = &pairing.pairs[pairing.placement.place(&key)];
     let (is_read, mut failed, mut found) = (CACHE_READS.contains(&name), Vec::new(), None);
     for peer in &pair.masters {
         if pairing.me == Some(peer.address) {
-            visit.answer.status(200);
-            one::cache(name, visit);
-            if visit.answer.has_status(200) {
-                found = Some(std::mem::take(visit.answer.body()));
+            ctx.response.status(200);
+            standalone::cache(name, ctx);
+            if ctx.response.has_status(200) {
+                found = Some(std::mem::take(ctx.response.body()));
             } else {
                 failed.push(peer.address);
             }
         } else {
-            let target = format!("/hustcache/{name}?{}", visit.request.query);
-            match send(peer, &target, Method::Get, TIME_MAX[1], visit).await {
-                Ok(answer) if answer.status == 200 => found = Some(answer.body),
+            let target = format!("/hustcache/{name}?{}", ctx.request.query);
+            match send(peer, &target, Method::Get, TIME_MAX[1], ctx).await {
+                Ok(response) if response.status == 200 => found = Some(response.body),
                 _ => failed.push(peer.address),
             }
         }
@@ -376,17 +376,17 @@ pub(super) async fn cache(pairing: &Pairing, name: &str, visit: &mut Visit<'_>) 
         }
     }
     let Some(body) = found else {
-        visit.answer.status(NOT_FOUND);
+        ctx.response.status(NOT_FOUND);
         return Ok(());
     };
-    visit.answer.status(200);
+    ctx.response.status(200);
     if !body.is_empty() {
-        visit.answer.header("Content-Type", "text/plain");
+        ctx.response.header("Content-Type", "text/plain");
     }
     if let (false, Some(host)) = (is_read, failed.first()) {
-        visit.answer.header("Fail", host.to_string());
+        ctx.response.header("Fail", host.to_string());
     }
-    *visit.answer.body() = body;
+    *ctx.response.body() = body;
     Ok(())
 }
 

@@ -12,7 +12,7 @@
 //!
 //! Invariant: a client only waits for queues that its user may read.
 
-use crate::compat::Seeds;
+use crate::compat::CompatState;
 use base::number::parse_i64;
 use commands::Session;
 use commands::acl::Account;
@@ -30,38 +30,38 @@ pub const PAUSE: Duration = Duration::from_millis(200);
 
 /// The waiting clients of each queue.
 #[derive(Default)]
-pub struct Lines(Mutex<HashMap<Vec<u8>, VecDeque<Waiting>>>);
+pub struct WaitQueues(Mutex<HashMap<Vec<u8>, VecDeque<Waiter>>>);
 
-struct Waiting {
+struct Waiter {
     turn: oneshot::Sender<()>,
     /// The line waits as the user of its first client.
     session: Session,
 }
 
 /// The command that waits for messages, at most so many milliseconds.
-fn wait_words<'w>(queue: &'w [u8], limit_ms: &'w [u8]) -> [&'w [u8]; 5] {
+fn wait_args<'w>(queue: &'w [u8], limit_ms: &'w [u8]) -> [&'w [u8]; 5] {
     [b"HUSTMQ", b"WAIT", queue, b"-1", limit_ms]
 }
 
-impl Lines {
+impl WaitQueues {
     /// Joins the line of a queue. The result is ready when it is this client's turn, and an error if its user may no longer
     /// read the queue. `None` if the user may not.
     pub fn join(
-        compat: &Arc<Seeds>,
+        compat: &Arc<CompatState>,
         server: &Arc<Server>,
         session: &Session,
         queue: &[u8],
     ) -> Option<oneshot::Receiver<()>> {
-        if !may(session, &wait_words(queue, b"1")) {
+        if !may(session, &wait_args(queue, b"1")) {
             return None;
         }
         let (sender, turn) = oneshot::channel();
-        let waiting = Waiting { turn: sender, session: session.clone() };
-        let mut lines = compat.lines.0.lock();
-        if let Some(line) = lines.get_mut(queue) {
-            line.push_back(waiting);
+        let waiting = Waiter { turn: sender, session: session.clone() };
+        let mut queues = compat.wait_queues.0.lock();
+        if let Some(waiters) = queues.get_mut(queue) {
+            waiters.push_back(waiting);
         } else {
-            lines.insert(queue.to_vec(), VecDeque::from([waiting]));
+            queues.insert(queue.to_vec(), VecDeque::from([waiting]));
             tokio::spawn(serve(Arc::clone(server), Arc::clone(compat), queue.to_vec()));
         }
         Some(turn)
@@ -69,58 +69,58 @@ impl Lines {
 
     /// The session of the first client that waits. If none does, the line ends.
     fn first(&self, queue: &[u8]) -> Option<Session> {
-        let mut lines = self.0.lock();
-        let line = lines.get_mut(queue)?;
-        line.retain(|client| !client.turn.is_closed());
-        let first = line.front().map(|client| client.session.clone());
+        let mut queues = self.0.lock();
+        let waiters = queues.get_mut(queue)?;
+        waiters.retain(|client| !client.turn.is_closed());
+        let first = waiters.front().map(|client| client.session.clone());
         if first.is_none() {
-            lines.remove(queue);
+            queues.remove(queue);
         }
         first
     }
 
     /// Sends the clients of a user away.
     fn refuse(&self, queue: &[u8], user: &Arc<Account>) {
-        if let Some(line) = self.0.lock().get_mut(queue) {
-            line.retain(|client| !Arc::ptr_eq(&client.session.user, user));
+        if let Some(waiters) = self.0.lock().get_mut(queue) {
+            waiters.retain(|client| !Arc::ptr_eq(&client.session.user, user));
         }
     }
 
     /// Wakes up to `count` clients. Returns whether any still wait.
     fn wake(&self, queue: &[u8], count: usize) -> bool {
-        let mut lines = self.0.lock();
-        let Some(line) = lines.get_mut(queue) else { return false };
+        let mut queues = self.0.lock();
+        let Some(waiters) = queues.get_mut(queue) else { return false };
         let mut woken = 0;
         while woken < count
-            && let Some(client) = line.pop_front()
+            && let Some(client) = waiters.pop_front()
         {
             // One that has gone takes no turn.
             woken += usize::from(client.turn.send(()).is_ok());
         }
-        line.retain(|client| !client.turn.is_closed());
-        let waits = !line.is_empty();
+        waiters.retain(|client| !client.turn.is_closed());
+        let waits = !waiters.is_empty();
         if !waits {
-            lines.remove(queue);
+            queues.remove(queue);
         }
         waits
     }
 }
 
-async fn serve(server: Arc<Server>, compat: Arc<Seeds>, queue: Vec<u8>) {
+async fn serve(server: Arc<Server>, compat: Arc<CompatState>, queue: Vec<u8>) {
     /// After this time without a message, clients that have gone are forgotten.
     const ROUND_MS: &[u8] = b"10000";
-    let lines = &compat.lines;
-    while let Some(session) = lines.first(&queue) {
-        let count = match Executor::for_session(&server, &session).query(&wait_words(&queue, ROUND_MS)).await {
+    let queues = &compat.wait_queues;
+    while let Some(session) = queues.first(&queue) {
+        let count = match Executor::for_session(&server, &session).query(&wait_args(&queue, ROUND_MS)).await {
             Ok(reply) => reply.elements().get(1).and_then(Value::as_bytes).and_then(parse_i64).unwrap_or(0),
             Err(CallError::Reply(_)) => {
-                lines.refuse(&queue, &session.user);
+                queues.refuse(&queue, &session.user);
                 continue;
             }
             // Another node leads. Its clients are disconnected.
             Err(CallError::Ended(_)) => i64::MAX,
         };
-        if !lines.wake(&queue, usize::try_from(count).unwrap_or(usize::MAX)) {
+        if !queues.wake(&queue, usize::try_from(count).unwrap_or(usize::MAX)) {
             return;
         }
         tokio::time::sleep(PAUSE).await;

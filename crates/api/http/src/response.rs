@@ -1,6 +1,6 @@
 //! The answer to a request, and its HTTP form: `HTTP/1.1 200 OK`, headers, body.
 //!
-//! An API fills an [`Answer`], and the connection writes it. The body is either the answer's own bytes or a part of the
+//! An API fills an [`Response`], and the connection writes it. The body is either the answer's own bytes or a part of the
 //! commands' replies, so that a large value is not copied again.
 //!
 //! An answer is complete before its first byte is sent (the gate). There are two exceptions, of which this file only has the
@@ -61,7 +61,7 @@ pub fn reason(status: u16) -> &'static str {
 #[derive(Clone, Debug, PartialEq)]
 enum Body {
     /// In the answer itself.
-    Own,
+    Buffered,
     /// In the replies to the request's commands.
     Reply(Range<usize>),
     /// In a large string that a key holds.
@@ -70,10 +70,10 @@ enum Body {
 
 /// See the module's text.
 #[derive(Debug)]
-pub struct Answer {
+pub struct Response {
     status: u16,
     headers: Vec<u8>,
-    own: Vec<u8>,
+    buffer: Vec<u8>,
     body: Body,
     /// For HEAD: the body is left out, but its length is announced.
     is_head: bool,
@@ -88,19 +88,19 @@ pub struct Answer {
 /// Memory that is kept from one answer to the next.
 const KEPT_BYTES_MAX: usize = 64 << 10;
 
-impl Default for Answer {
+impl Default for Response {
     fn default() -> Self {
-        Answer::new()
+        Response::new()
     }
 }
 
-impl Answer {
+impl Response {
     pub(super) fn new() -> Self {
-        Answer {
+        Response {
             status: 200,
             headers: Vec::new(),
-            own: Vec::new(),
-            body: Body::Own,
+            buffer: Vec::new(),
+            body: Body::Buffered,
             is_head: false,
             closes: false,
             sandbox: Sandbox::Strict,
@@ -113,11 +113,11 @@ impl Answer {
     pub(super) fn begin(&mut self, is_head: bool) {
         self.status = 200;
         self.headers.clear();
-        self.own.clear();
-        if KEPT_BYTES_MAX < self.own.capacity() {
-            self.own = Vec::new();
+        self.buffer.clear();
+        if KEPT_BYTES_MAX < self.buffer.capacity() {
+            self.buffer = Vec::new();
         }
-        self.body = Body::Own;
+        self.body = Body::Buffered;
         self.is_head = is_head;
         self.closes = false;
         self.sandbox = Sandbox::Strict;
@@ -134,7 +134,7 @@ impl Answer {
     }
 
     /// The status that the answer has now.
-    pub fn status_now(&self) -> u16 {
+    pub fn current_status(&self) -> u16 {
         self.status
     }
 
@@ -181,8 +181,8 @@ impl Answer {
 
     /// The body, for the API to write.
     pub fn body(&mut self) -> &mut Vec<u8> {
-        self.body = Body::Own;
-        &mut self.own
+        self.body = Body::Buffered;
+        &mut self.buffer
     }
 
     /// The body is this part of the replies.
@@ -210,7 +210,7 @@ impl Answer {
         self
     }
 
-    /// Announces a body of this length. Without [`Answer::stream_blob`], the request must have been HEAD.
+    /// Announces a body of this length. Without [`Response::stream_blob`], the request must have been HEAD.
     pub fn announce(&mut self, bytes: u64) -> &mut Self {
         self.announced_bytes = Some(bytes);
         self
@@ -242,7 +242,7 @@ impl Answer {
             return bytes;
         }
         let bytes = match &self.body {
-            Body::Own => self.own.len(),
+            Body::Buffered => self.buffer.len(),
             Body::Reply(part) | Body::Shared(_, part) => part.len(),
         };
         bytes as u64
@@ -290,15 +290,15 @@ impl Answer {
             return None;
         }
         let has_body = self.has_body();
-        match std::mem::replace(&mut self.body, Body::Own) {
+        match std::mem::replace(&mut self.body, Body::Buffered) {
             Body::Shared(bytes, part) if has_body => Some((bytes, part)),
             _ => None,
         }
     }
 
     /// The answer's own bytes that are sent as the body.
-    pub(super) fn own_part(&self) -> &[u8] {
-        if self.body == Body::Own && self.has_body() { &self.own } else { &[] }
+    pub(super) fn buffered_part(&self) -> &[u8] {
+        if self.body == Body::Buffered && self.has_body() { &self.buffer } else { &[] }
     }
 
     fn has_body(&self) -> bool {
@@ -344,34 +344,34 @@ pub(crate) fn put_date(second: i64, out: &mut Vec<u8>) {
 mod tests {
     use super::*;
 
-    fn written(answer: &Answer) -> String {
+    fn written(response: &Response) -> String {
         let mut out = Vec::new();
-        answer.put_head(&mut out, b"today", answer.closes(), true);
-        out.extend_from_slice(answer.own_part());
+        response.put_head(&mut out, b"today", response.closes(), true);
+        out.extend_from_slice(response.buffered_part());
         String::from_utf8(out).expect("text")
     }
 
     #[test]
     fn an_answer_is_written_as_http_has_it() {
-        let (mut answer, sandbox) = (Answer::new(), Sandbox::Strict.lines());
-        answer.status(201).header("etag", "\"7\"").body().extend_from_slice(b"ok");
+        let (mut response, sandbox) = (Response::new(), Sandbox::Strict.lines());
+        response.status(201).header("etag", "\"7\"").body().extend_from_slice(b"ok");
         assert_eq!(
-            written(&answer),
+            written(&response),
             format!("HTTP/1.1 201 Created\r\ndate: today\r\netag: \"7\"\r\n{sandbox}content-length: 2\r\n\r\nok")
         );
-        answer.begin(true);
-        answer.body().extend_from_slice(b"left out");
-        assert_eq!(written(&answer), format!("HTTP/1.1 200 OK\r\ndate: today\r\n{sandbox}content-length: 8\r\n\r\n"));
-        answer.begin(false);
-        answer.status(204).close();
-        assert_eq!(written(&answer), "HTTP/1.1 204 No Content\r\ndate: today\r\nconnection: close\r\n\r\n");
+        response.begin(true);
+        response.body().extend_from_slice(b"left out");
+        assert_eq!(written(&response), format!("HTTP/1.1 200 OK\r\ndate: today\r\n{sandbox}content-length: 8\r\n\r\n"));
+        response.begin(false);
+        response.status(204).close();
+        assert_eq!(written(&response), "HTTP/1.1 204 No Content\r\ndate: today\r\nconnection: close\r\n\r\n");
     }
 
     #[test]
     fn values_of_headers_have_no_line_ends() {
-        let mut answer = Answer::new();
-        answer.header("x", "a\r\ny: b");
-        assert!(written(&answer).contains("x: ay: b\r\n"));
+        let mut response = Response::new();
+        response.header("x", "a\r\ny: b");
+        assert!(written(&response).contains("x: ay: b\r\n"));
     }
 
     #[test]

@@ -12,12 +12,12 @@
 
 use super::super::binlog::Record;
 use super::super::{Item, Outcome, put_args, put_value, refuse_error};
-use super::join::{greet, merge_item};
-use super::line::{Line, Outgoing};
+use super::paired::Hops;
 use super::pairing::{Pair, login};
-use super::two::Hops;
-use super::{Shows, refuse};
-use crate::apis::Visit;
+use super::peer_client::{Outgoing, PeerConnection};
+use super::resync::{exchange_status, merge_item};
+use super::{ResponseKind, refuse};
+use crate::apis::RequestContext;
 use crate::request::Method;
 use commands::acl::may_run;
 use commands::engine::run::resolve;
@@ -38,23 +38,23 @@ pub(super) const BYTES_PER_SECOND: usize = 10 << 20;
 /// Once so many bytes are ready, they are sent.
 const BATCH_BYTES: usize = 1 << 20;
 /// Records that are removed at a time, and how long they wait for more.
-const FORGOTTEN_MAX: usize = 256;
-const FORGET_PAUSE: Duration = Duration::from_millis(10);
+const REMOVE_BATCH_RECORDS: usize = 256;
+const REMOVE_PAUSE: Duration = Duration::from_millis(10);
 /// A request that was passed on gets its turn in this time. A server gives up when the other one is silent for a little longer.
 const TURN_TIME_MAX: Duration = Duration::from_millis(900);
 /// Arguments in front of the command in HUSTDB LOGGED.
 const LOGGED_ARGS: usize = 4;
 
 /// A write on its way to the other master.
-pub(super) struct Parcel {
+pub(super) struct PendingWrite {
     /// The command that makes it there, in RESP.
     pub(super) command: Vec<u8>,
-    pub(super) sent: oneshot::Sender<Sent>,
+    pub(super) sent: oneshot::Sender<ReplicationResult>,
 }
 
 /// What became of a write that was sent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Sent {
+pub(super) enum ReplicationResult {
     /// The other master has it.
     Done,
     /// It cannot store it now.
@@ -65,8 +65,8 @@ pub(super) enum Sent {
 
 /// Whether a write was answered.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Led {
-    Answered,
+pub(super) enum WriteOutcome {
+    Responded,
     /// The other master leads.
     Elsewhere,
     /// It has not run, and the server that passed it on may try again.
@@ -100,18 +100,18 @@ impl Subject {
 }
 
 /// Appends a command in RESP.
-pub(super) fn put_command(out: &mut Vec<u8>, words: &[&[u8]]) {
+pub(super) fn put_command(out: &mut Vec<u8>, args: &[&[u8]]) {
     // Writing to memory cannot fail.
-    let _ = write!(out, "*{}\r\n", words.len());
-    for word in words {
-        let _ = write!(out, "${}\r\n", word.len());
-        out.extend_from_slice(word);
+    let _ = write!(out, "*{}\r\n", args.len());
+    for arg in args {
+        let _ = write!(out, "${}\r\n", arg.len());
+        out.extend_from_slice(arg);
         out.extend_from_slice(b"\r\n");
     }
 }
 
 /// The command that brings the other master to what `args` have done here.
-fn repeated(args: &Args<'_>, version: u32, body: &[u8]) -> Vec<u8> {
+fn replicated_command(args: &Args<'_>, version: u32, body: &[u8]) -> Vec<u8> {
     let (version, mut command) = (version.to_string(), Vec::with_capacity(args.source_bytes() + 64));
     let (version, exact) = (version.as_bytes(), &b"EXACT"[..]);
     let arg = |index| args.at(index);
@@ -138,127 +138,127 @@ pub(super) async fn write(
     pair: &Arc<Pair>,
     item: &Item,
     subject: &Subject,
-    shows: Shows,
+    kind: ResponseKind,
     (hops, begun): (Hops, Instant),
-    visit: &mut Visit<'_>,
-) -> Result<Led, CallError> {
+    ctx: &mut RequestContext<'_>,
+) -> Result<WriteOutcome, CallError> {
     let stands_in = hops == Hops::StandIn;
     let _writes = pair.writing.read().await;
     if pair.is_out_of_date() {
         // This process stood still, and the other server may lead by now.
-        greet(pair).await;
+        exchange_status(pair).await;
         if pair.is_out_of_date() {
-            return Ok(Led::Elsewhere);
+            return Ok(WriteOutcome::Elsewhere);
         }
     }
     if !pair.leads() && !stands_in {
-        return Ok(Led::Elsewhere);
+        return Ok(WriteOutcome::Elsewhere);
     }
     let _key = pair.lock(&subject.item).await;
     // If the other master passes a request on, it can be reached again, whether this server knows that yet or not.
-    let is_back = hops == Hops::Two && !pair.in_touch.load(Ordering::Acquire);
+    let is_back = hops == Hops::Two && !pair.is_in_sync.load(Ordering::Acquire);
     if is_back || pair.is_pulling.load(Ordering::Acquire) {
         let merged = merge_item(pair, &subject.item).await;
         if merged.is_none() && hops == Hops::Two {
             // The other master is there, and may have increments that this one lacks.
-            return Ok(Led::NotYet);
+            return Ok(WriteOutcome::NotYet);
         }
     }
     if hops != Hops::None || TURN_TIME_MAX < begun.elapsed() {
         // The sender may have made it elsewhere meanwhile. Then it must not replace what came after it. This is the last wait
         // before the write: what was sent later for the same item waits for the lock.
-        ensure_waiting(visit).await?;
+        ensure_waiting(ctx).await?;
         // If the servers are cut off from each other, the end of the connection does not arrive.
         if hops != Hops::None && TURN_TIME_MAX < begun.elapsed() {
-            return Ok(Led::NotYet);
+            return Ok(WriteOutcome::NotYet);
         }
     }
-    let args = visit.arguments.args();
-    let is_allowed = resolve(table(), &args).is_ok_and(|resolved| may_run(visit.executor.session(), resolved, &args));
+    let args = ctx.arguments.args();
+    let is_allowed = resolve(table(), &args).is_ok_and(|resolved| may_run(ctx.executor.session(), resolved, &args));
     if !is_allowed {
-        refuse(visit);
-        return Ok(Led::Answered);
+        refuse(ctx);
+        return Ok(WriteOutcome::Responded);
     }
     let record = Record::text(pair.other().address, &subject.item);
-    let stamp = pair.own.compat.binlog.stamp(pair.own.now(), 0);
-    visit.arguments.begin(b"HUSTDB").add(b"LOGGED").add(&pair.log).add(&record).add(stamp.as_bytes());
-    if put_args(item, visit, false).is_err() {
-        refuse(visit);
-        return Ok(Led::Answered);
+    let stamp = pair.local.compat.binlog.stamp(pair.local.now(), 0);
+    ctx.arguments.begin(b"HUSTDB").add(b"LOGGED").add(&pair.log).add(&record).add(stamp.as_bytes());
+    if put_args(item, ctx, false).is_err() {
+        refuse(ctx);
+        return Ok(WriteOutcome::Responded);
     }
     // The user may write the item, but not the log.
-    let user = std::mem::replace(&mut visit.executor.session().user, Arc::clone(root()));
-    let reply = visit.execute().await;
-    visit.executor.session().user = user;
-    let outcome = match reply.or_ended()?.map(|reply| Outcome::read(visit.executor.replies(), reply)) {
+    let user = std::mem::replace(&mut ctx.executor.session().user, Arc::clone(root()));
+    let reply = ctx.execute().await;
+    ctx.executor.session().user = user;
+    let outcome = match reply.or_ended()?.map(|reply| Outcome::read(ctx.executor.replies(), reply)) {
         Ok(Some(outcome)) if outcome.status == 200 => outcome,
         Ok(_) => {
-            refuse(visit);
-            return Ok(Led::Answered);
+            refuse(ctx);
+            return Ok(WriteOutcome::Responded);
         }
         Err(error) => {
-            refuse_error(visit.answer, &error);
-            let has_no_space = visit.answer.has_status(403) && !stands_in;
-            refuse(visit);
-            return Ok(if has_no_space { Led::NoSpace } else { Led::Answered });
+            refuse_error(ctx.response, &error);
+            let has_no_space = ctx.response.has_status(403) && !stands_in;
+            refuse(ctx);
+            return Ok(if has_no_space { WriteOutcome::NoSpace } else { WriteOutcome::Responded });
         }
     };
-    let mut is_late = stands_in || !pair.in_touch.load(Ordering::Acquire);
+    let mut is_late = stands_in || !pair.is_in_sync.load(Ordering::Acquire);
     if !is_late {
-        let body = outcome.body.clone().map_or(&b""[..], |body| &visit.executor.replies()[body]);
-        let command = repeated(&visit.arguments.args().skip(LOGGED_ARGS), outcome.version, body);
-        match post(pair, command).await.await.unwrap_or(Sent::Silent) {
-            Sent::Done => {
+        let body = outcome.body.clone().map_or(&b""[..], |body| &ctx.executor.replies()[body]);
+        let command = replicated_command(&ctx.arguments.args().skip(LOGGED_ARGS), outcome.version, body);
+        match enqueue(pair, command).await.await.unwrap_or(ReplicationResult::Silent) {
+            ReplicationResult::Done => {
                 pair.sent.lock().push((record, stamp.into_bytes()));
                 pair.has_sent.notify_one();
             }
-            Sent::Refused | Sent::Silent => is_late = true,
+            ReplicationResult::Refused | ReplicationResult::Silent => is_late = true,
         }
     }
-    if shows != Shows::Sum {
-        visit.answer.header("Version", itoa::Buffer::new().format(outcome.version));
+    if kind != ResponseKind::Sum {
+        ctx.response.header("Version", itoa::Buffer::new().format(outcome.version));
     }
     if is_late {
-        visit.answer.header("Sync", pair.other().address.to_string());
+        ctx.response.header("Sync", pair.other().address.to_string());
     }
-    if let (Shows::Sum, Some(body)) = (shows, outcome.body) {
-        put_value(visit, body, false);
+    if let (ResponseKind::Sum, Some(body)) = (kind, outcome.body) {
+        put_value(ctx, body, false);
     }
-    Ok(Led::Answered)
+    Ok(WriteOutcome::Responded)
 }
 
 /// Ends the connection if the client has gone: it may have made its request at another server, and this one must not run late.
 ///
 /// # Errors
 /// It has gone.
-pub(super) async fn ensure_waiting(visit: &mut Visit<'_>) -> Result<(), CallError> {
+pub(super) async fn ensure_waiting(ctx: &mut RequestContext<'_>) -> Result<(), CallError> {
     // The stream is looked at while this waits for one turn.
-    visit.executor.wait_for(visit.socket, TIME_MAX, tokio::task::yield_now()).await?;
+    ctx.executor.wait_for(ctx.socket, TIME_MAX, tokio::task::yield_now()).await?;
     Ok(())
 }
 
 /// Sends a command to the other master. What became of it arrives later; nothing, if the table was replaced meanwhile.
-pub(super) async fn post(pair: &Pair, command: Vec<u8>) -> oneshot::Receiver<Sent> {
+pub(super) async fn enqueue(pair: &Pair, command: Vec<u8>) -> oneshot::Receiver<ReplicationResult> {
     let (sender, sent) = oneshot::channel();
     // Without a receiver, the sender is dropped.
-    let _ = pair.parcels.send(Parcel { command, sent: sender }).await;
+    let _ = pair.pending_writes.send(PendingWrite { command, sent: sender }).await;
     sent
 }
 
 /// Sends writes to the other master for as long as the table holds.
-pub(super) async fn deliver(pair: Arc<Pair>, mut parcels: mpsc::Receiver<Parcel>) {
-    let (mut line, mut number) = (None, 0);
-    while let Some(first) = parcels.recv().await {
+pub(super) async fn deliver(pair: Arc<Pair>, mut pending_writes: mpsc::Receiver<PendingWrite>) {
+    let (mut connection, mut number) = (None, 0);
+    while let Some(first) = pending_writes.recv().await {
         // Others that are ready get the time to come along.
         tokio::task::yield_now().await;
         let (mut body, mut senders) = (first.command, vec![first.sent]);
         while body.len() < BATCH_BYTES
-            && let Ok(next) = parcels.try_recv()
+            && let Ok(next) = pending_writes.try_recv()
         {
             body.extend_from_slice(&next.command);
             senders.push(next.sent);
         }
-        let sent = deliver_batch(&pair, &mut line, &mut number, &body, senders.len()).await;
+        let sent = deliver_batch(&pair, &mut connection, &mut number, &body, senders.len()).await;
         for (sender, sent) in senders.into_iter().zip(sent) {
             // Nobody waits if the connection has ended. The record stays then.
             let _ = sender.send(sent);
@@ -266,39 +266,47 @@ pub(super) async fn deliver(pair: Arc<Pair>, mut parcels: mpsc::Receiver<Parcel>
     }
 }
 
-async fn deliver_batch(pair: &Pair, line: &mut Option<Line>, number: &mut u64, body: &[u8], count: usize) -> Vec<Sent> {
+async fn deliver_batch(
+    pair: &Pair,
+    connection: &mut Option<PeerConnection>,
+    number: &mut u64,
+    body: &[u8],
+    count: usize,
+) -> Vec<ReplicationResult> {
     if !pair.leads() {
         // Left over from a client that has gone. The other master has the word now.
-        return vec![Sent::Silent; count];
+        return vec![ReplicationResult::Silent; count];
     }
     let host = pair.other().address;
-    if line.is_none() {
-        *line = Line::open(host).await.ok();
+    if connection.is_none() {
+        *connection = PeerConnection::open(host).await.ok();
         *number = (*number + 1).max(service::clients::wall_us() as u64);
     }
     let term = pair.role.read().await.term;
     let target = format!("/hustdb/ha/apply?pair={}&term={term}&line={number}", pair.name);
-    let login = login(&pair.own.server);
+    let login = login(&pair.local.server);
     let request = Outgoing { method: Method::Post, target: &target, login: login.as_deref(), body };
-    let answer = match line {
-        Some(open) if pair.own.settle().await => open.ask(host, &request, TIME_MAX + time_for(body)).await.ok(),
+    let response = match connection {
+        Some(open) if pair.local.wait_committed().await => {
+            open.send(host, &request, TIME_MAX + time_for(body)).await.ok()
+        }
         _ => None,
     };
-    match answer {
-        Some(answer) if answer.status == 200 => {
-            let statuses = answer.body.split(|byte| *byte == b' ').map(|status| match status {
-                b"200" | b"404" | b"412" => Sent::Done,
-                _ => Sent::Refused,
+    match response {
+        Some(response) if response.status == 200 => {
+            let statuses = response.body.split(|byte| *byte == b' ').map(|status| match status {
+                b"200" | b"404" | b"412" => ReplicationResult::Done,
+                _ => ReplicationResult::Refused,
             });
-            statuses.chain(std::iter::repeat(Sent::Refused)).take(count).collect()
+            statuses.chain(std::iter::repeat(ReplicationResult::Refused)).take(count).collect()
         }
         _ => {
-            *line = None;
-            if pair.in_touch.swap(false, Ordering::AcqRel) {
+            *connection = None;
+            if pair.is_in_sync.swap(false, Ordering::AcqRel) {
                 tracing::warn!(%host, "the other server of a pair does not answer; its writes wait");
             }
-            pair.look.notify_one();
-            vec![Sent::Silent; count]
+            pair.check_now.notify_one();
+            vec![ReplicationResult::Silent; count]
         }
     }
 }
@@ -309,20 +317,20 @@ pub(super) fn time_for(body: &[u8]) -> Duration {
 }
 
 /// Removes the records of writes that the other master has, for as long as the table holds.
-pub(super) async fn forget_sent(pair: Arc<Pair>) {
+pub(super) async fn remove_sent_records_task(pair: Arc<Pair>) {
     loop {
         pair.has_sent.notified().await;
-        tokio::time::sleep(FORGET_PAUSE).await;
-        forget(&pair).await;
+        tokio::time::sleep(REMOVE_PAUSE).await;
+        remove_sent_records(&pair).await;
     }
 }
 
 /// Removes these records now.
-pub(super) async fn forget(pair: &Pair) {
+pub(super) async fn remove_sent_records(pair: &Pair) {
     let sent = take(&mut *pair.sent.lock());
-    for records in sent.chunks(FORGOTTEN_MAX) {
-        let mut words: Vec<&[u8]> = vec![b"HUSTDB", b"SENT", &pair.log];
-        words.extend(records.iter().flat_map(|(record, stamp)| [&record[..], stamp]));
-        pair.own.run(LOG_DB, &words).await;
+    for records in sent.chunks(REMOVE_BATCH_RECORDS) {
+        let mut args: Vec<&[u8]> = vec![b"HUSTDB", b"SENT", &pair.log];
+        args.extend(records.iter().flat_map(|(record, stamp)| [&record[..], stamp]));
+        pair.local.run(LOG_DB, &args).await;
     }
 }
