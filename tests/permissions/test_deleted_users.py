@@ -76,32 +76,77 @@ def test_acl_load_revokes_keys(node: Server, users: Path):
     assert [works(node, key) for key in ("ANN", "BOB")] == [True, False]
 
 
-@pytest.mark.parametrize("has_record", [True, False], ids=["with USERS", "as an earlier release left it"])
-def test_a_restart_without_the_user_revokes_keys(node: Server, users: Path, has_record: bool):
-    if not has_record:
-        (node.dir / "USERS").unlink(missing_ok=True)
-    for names in (["ann"], ["ann", "bob"]):
-        write_users(users, *names)
+@pytest.mark.parametrize("comes_back_by", ["restart", "ACL LOAD"])
+def test_a_missing_user_gets_its_keys_back_from_the_file(node: Server, users: Path, comes_back_by: str):
+    write_users(users, "ann")
+    for start in (1, 2):
         node.restart()
-    assert [works(node, key) for key in ("ANN", "BOB")] == [True, False]
+        wait_until(lambda start=start: node.log().count("ACCESSKEY DEL BOB") == start, "each start warns")
+        assert node.call("ACL", "SETUSER", "bob", *RULES) == b"OK"
+        assert node.call("ACCESSKEY", "PURGE") == 0
+        assert [works(node, key) for key in ("ANN", "BOB")] == [True, False]
+    assert "ACCESSKEY DEL ANN" not in node.log()
+    write_users(users, "ann", "bob")
+    if comes_back_by == "restart":
+        node.restart()
+    else:
+        assert node.call("ACL", "LOAD") == b"OK"
+    assert works(node, "BOB")
 
 
-def test_removing_the_last_configured_user_revokes_keys(start_server):
-    server = start_server("--users 'bob on +@all'")
-    add_key(server, "bob", "BOB")
-    server.flags = []
-    server.restart()
-    assert server.call("ACL", "SETUSER", "bob", *RULES) == b"OK"
-    assert keys(server) == []
+def test_a_new_user_does_not_inherit_the_keys_of_a_missing_one(node: Server, users: Path):
+    write_users(users, "ann")
+    node.restart()
+    assert node.call("ACL", "SETUSER", "bob", *RULES) == b"OK"
+    add_key(node, "bob", "NEW")
+    assert node.call("ACL", "SAVE") == b"OK"
+    node.restart()
+    assert [works(node, key) for key in ("BOB", "NEW")] == [False, True]
+    assert keys(node) == [b"ANN", b"BOB", b"NEW"]
+    wait_until(lambda: "`replaced` line" in node.log(), "the log names the remedy")
+    assert node.stop() == 0
+    record = node.dir / "USERS"
+    record.write_text("".join(line for line in record.read_text().splitlines(True) if "replaced" not in line))
+    node.start()
+    assert works(node, "BOB")
 
 
-def test_users_that_a_script_creates_after_each_start_keep_their_keys(start_server):
-    server = start_server(s3=True)
-    assert server.call("ACL", "SETUSER", "bob", *RULES) == b"OK"
-    add_key(server, "bob", "BOB")
-    server.restart()
-    assert server.call("ACL", "SETUSER", "bob", *RULES) == b"OK"
-    assert works(server, "BOB")
+def test_a_start_without_any_stored_users_loses_no_keys(node: Server):
+    flags, node.flags = node.flags, []
+    node.restart()
+    assert node.call("ACCESSKEY", "PURGE") == 0
+    assert node.call("ACCESSKEY", "DEL", "ANN") == 1
+    node.flags = flags
+    node.restart()
+    assert [works(node, key) for key in ("ANN", "BOB")] == [False, True]
+
+
+@pytest.mark.parametrize("has_record", [True, False], ids=["with USERS", "as an earlier release left it"])
+def test_users_that_a_script_creates_after_each_start_keep_their_keys(node: Server, has_record: bool):
+    assert node.call("ACL", "SETUSER", "eve", *RULES) == b"OK"
+    add_key(node, "eve", "EVE")
+    if not has_record:
+        (node.dir / "USERS").unlink()
+    node.restart()
+    assert node.call("ACL", "SETUSER", "eve", *RULES) == b"OK"
+    assert works(node, "EVE")
+
+
+def test_a_follower_that_started_without_a_user_removes_no_keys_as_leader(start_cluster, users: Path):
+    cluster: Cluster = start_cluster("--aclfile", users)
+    follower = cluster.follower()
+    add_key(cluster.leader(), "bob", "BOB")
+    wait_until(lambda: follower.call("LEVEL", "ONE", "ACCESSKEY", "LIST"), "the follower has the key")
+    write_users(users, "ann")
+    follower.restart()
+    wait_until(lambda: "ACCESSKEY DEL BOB" in follower.log(), "the follower warns")
+    write_users(users, "ann", "bob")
+    follower.restart()
+    cluster.wait_until_serving()
+    member = cluster.member_id(follower)
+    wait_until(lambda: follower.try_call("CLUSTER", "FAILOVER", "TO", member) and cluster.leader() is follower)
+    assert follower.call("ACCESSKEY", "PURGE") == 0
+    assert follower.call("ACCESSKEY", "GET", "BOB") == [b"bob", SECRET.encode()]
 
 
 def test_a_disabled_user_keeps_its_keys(node: Server):

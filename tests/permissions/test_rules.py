@@ -23,6 +23,22 @@ def test_only_administrative_categories_allow_administrative_commands(server: Se
 
 
 @pytest.mark.parametrize(
+    ("category", "commands"),
+    [
+        ("write", ["ACCESSKEY ADD default", "ACCESSKEY DEL KEY", "ACCESSKEY PURGE", "HUSTDB RESYNC x"]),
+        ("read", ["ACCESSKEY GET KEY", "ACCESSKEY LIST", "DEBUG OBJECT k"]),
+        ("fast", ["ACCESSKEY GET KEY"]),
+        ("keyspace", ["HUSTDB RESYNC x"]),
+    ],
+)
+def test_denying_a_category_denies_administrative_commands_of_that_kind(server: Server, category, commands):
+    # The last rules are stored as `+@all +@category`, and must mean the same before and after a restart.
+    for rules, allowed in ((f"-@{category}", []), (f"-@{category} +@{category}", commands)):
+        user(server, f"~* +@all {rules}").close()
+        assert [words for words in commands if server.call("ACL", "DRYRUN", "ann", *words.split()) == b"OK"] == allowed
+
+
+@pytest.mark.parametrize(
     ("patterns", "buckets"),
     [
         ("~photos/*", [b"photos"]),
@@ -61,6 +77,7 @@ def test_listings_show_the_users_own_keys(server: Server):
         ("+@all %W~b/*", "BLOB FIELD b k color red", "BLOB FIELD b k :ACL public-read"),
         ("+@all %W~b/*", "BLOB SET b tags acl", "BLOB SET b tags x acl public-read"),
         ("+@all %W~b/*", "BLOB SET b tags x", "BLOB SET b owner ann"),
+        ("+@all %W~b/*", "BLOB SET b tags x", "BLOB SET b owner-since 1"),
         ("+@all ~b/", "BLOB STAT b", "BLOB SET b acl public-read"),
         ("+@all %W~q ~mine", "QSET q RETRY 1", "QSET q DEADTO mine"),
         ("+@all %R~q", "QREPEAT q", "QREPEAT q name OFF"),

@@ -1,24 +1,29 @@
 //! Revokes the access keys of deleted users, so that a new user with the same name does not inherit them.
 //!
 //! ```text
-//! ACL DELUSER, ACL LOAD, a start without the user ─► file USERS ─► ACCESSKEY PURGE, once this node leads
+//! ACL DELUSER, ACL LOAD ─► file USERS ─► ACCESSKEY PURGE, once this node leads
 //!
 //! USERS    stored NAME          a user of the ACL file or the configuration, when that was last read or written
 //!          deleted MS NAME      a deleted user, and the Unix time of the deletion
+//!          missing MS NAME      a stored user that a start did not find; forgotten once it is loaded again
+//!          replaced MS NAME     a missing user whose name was then stored for a new user
 //! ```
 //!
-//! The file belongs to the node, as its users do. A user that was never stored does not count as deleted when a restart
-//! forgets it, unless the server is a single node with stored users.
+//! The file belongs to the node, as its users do.
+//!
+//! Invariant: a start never removes keys. It suspends those of missing users, and records nothing about users that were
+//! never stored.
 //!
 //! Deliberately not here: which keys a deletion revokes (`commands::acl::Deletions`).
 
 use crate::Server;
 use crate::blob_io::blob_info::{bytes, elements, number};
-use crate::executor::{CallError, Executor};
+use crate::executor::Executor;
 use base::number::parse_i64;
 use base::{DbId, TimeMs};
-use commands::acl::Users;
-use config::{SettingId, Settings, replace_file};
+use commands::acl::{Cause, Users};
+use commands::engine::host::UsersChange;
+use config::replace_file;
 use parking_lot::Mutex;
 use std::collections::BTreeSet;
 use std::io::{self, ErrorKind};
@@ -29,7 +34,7 @@ use tokio::sync::Notify;
 use wire::value::Value;
 
 const FILE_NAME: &str = "USERS";
-/// Pause before the next attempt to remove revoked keys, while another node leads or the disk is full.
+/// Pause before the next attempt to run a command, for example while another node leads or the disk is full.
 const RETRY_AFTER: Duration = Duration::from_secs(1);
 
 /// The file `USERS` of a data directory.
@@ -50,19 +55,28 @@ struct State {
 }
 
 impl UserRecord {
-    /// Writes the deletions of `users` durably. With `are_stored`, the present users are those that a restart would load.
+    /// Writes the deletions of `users` durably.
     ///
     /// A failure is only logged: the keys are revoked in memory, and are about to be removed.
-    pub fn update(&self, users: &Users, are_stored: bool) {
+    pub fn update(&self, users: &Users, change: UsersChange) {
         let mut state = self.state.lock();
         let Some(path) = state.path.clone() else { return };
-        if are_stored {
+        if change != UsersChange::Deleted {
             state.stored = users.all().into_iter().map(|(name, _)| name).filter(|name| name != b"default").collect();
+            for name in &state.stored {
+                // If a missing user is loaded, it is back. If its name is saved, ACL SETUSER has created another user.
+                if let Some(since) = users.deletions().take_missing(name)
+                    && change == UsersChange::Saved
+                {
+                    users.deletions().record(Cause::Replaced, name, since);
+                }
+            }
         }
         let deletions = users.deletions().all();
         let stored = state.stored.iter().map(|name| [b"stored ", &name[..], b"\n"].concat());
-        let deleted =
-            deletions.iter().map(|(name, at)| [format!("deleted {} ", at.0).as_bytes(), name, b"\n"].concat());
+        let deleted = deletions
+            .iter()
+            .map(|(cause, name, at)| [format!("{} {} ", keyword(*cause), at.0).as_bytes(), name, b"\n"].concat());
         let text: Vec<u8> = stored.chain(deleted).flatten().collect();
         if text != state.written {
             match write(&path, &text) {
@@ -70,12 +84,12 @@ impl UserRecord {
                 Err(error) => tracing::error!(%error, path = %path.display(), "cannot record deleted users"),
             }
         }
-        if !deletions.is_empty() {
+        if deletions.iter().any(|(cause, ..)| *cause == Cause::Deleted) {
             self.changed.notify_one();
         }
     }
 
-    /// Reads the file. Users that were stored and are now missing count as deleted at `now`.
+    /// Reads the file. Stored users that are absent count as missing since `now`.
     fn load(&self, path: PathBuf, users: &Users, now: TimeMs) -> Result<(), String> {
         let text = match std::fs::read(&path) {
             Err(error) if error.kind() == ErrorKind::NotFound => Vec::new(),
@@ -86,12 +100,16 @@ impl UserRecord {
             let damaged = || format!("{}:{}: this line is damaged; correct or remove it", path.display(), index + 1);
             match line.split(|byte| *byte == b' ').collect::<Vec<_>>()[..] {
                 [b"stored", name] => missing.extend(users.find(name).is_none().then_some(name)),
-                [b"deleted", at, name] => users.deletions().record(name, TimeMs(parse_i64(at).ok_or_else(damaged)?)),
+                [cause, at, name] => {
+                    let cause = Cause::ALL.into_iter().find(|known| keyword(*known).as_bytes() == cause);
+                    let (cause, at) = cause.zip(parse_i64(at)).ok_or_else(damaged)?;
+                    users.deletions().record(cause, name, TimeMs(at));
+                }
                 _ => return Err(damaged()),
             }
         }
         for name in missing {
-            record_missing(users, name, now);
+            users.deletions().record(Cause::Missing, name, now);
         }
         *self.state.lock() = State { path: Some(path), stored: BTreeSet::new(), written: text };
         Ok(())
@@ -103,13 +121,15 @@ fn write(path: &Path, text: &[u8]) -> io::Result<()> {
     replace_file(path, text)
 }
 
-fn record_missing(users: &Users, name: &[u8], now: TimeMs) {
-    tracing::warn!(user = %name.escape_ascii(), "this user is no longer configured; its access keys are revoked");
-    users.deletions().record(name, now);
+fn keyword(cause: Cause) -> &'static str {
+    match cause {
+        Cause::Deleted => "deleted",
+        Cause::Missing => "missing",
+        Cause::Replaced => "replaced",
+    }
 }
 
-/// Revokes the keys of users that were removed while the server was stopped, and starts removing revoked keys. Call it
-/// before clients connect.
+/// Suspends the keys of stored users that are missing, and starts removing revoked keys. Call it before clients connect.
 ///
 /// # Errors
 /// A sentence that names the file, if it cannot be read.
@@ -117,38 +137,45 @@ pub async fn begin(server: &Arc<Server>) -> Result<(), String> {
     let (host, now) = (server.host(), server.node.moment().now);
     let record = server.user_record();
     record.load(server.settings.data_dir().join(FILE_NAME), host.users(), now)?;
-    // Earlier releases kept no record, and a backup has none. A member of a cluster must not decide this: its users
-    // may be out of date.
-    if server.node.cluster.is_none() && has_stored_users(&server.settings) {
-        let keys = run(server, b"LIST").await.map_err(|error| format!("cannot read the access keys: {error}"))?;
-        for key in elements(&keys).iter().map(elements) {
-            if let [_, user, created] = key
-                && host.users().find(&bytes(user)).is_none()
-            {
-                record_missing(host.users(), &bytes(user), now.max(TimeMs(number(created))));
-            }
-        }
-    }
-    record.update(host.users(), true);
+    record.update(host.users(), UsersChange::Loaded);
+    tokio::spawn(warn_of_suspended_keys(Arc::clone(server)));
     tokio::spawn(purge(Arc::clone(server)));
     Ok(())
 }
 
-fn has_stored_users(settings: &Settings) -> bool {
-    [SettingId::of("aclfile"), SettingId::of("users")].into_iter().any(|id| !settings.text(id).is_empty())
+async fn warn_of_suspended_keys(server: Arc<Server>) {
+    // A follower reads its own copy, once it has caught up.
+    let keys = run(&server, &[b"LEVEL", b"ONE", b"ACCESSKEY", b"LIST"]).await;
+    let users = server.host().users();
+    for key in elements(&keys) {
+        let [id, user, created] = elements(key) else { continue };
+        let (id, user) = (bytes(id), bytes(user));
+        let problem = if users.find(&user).is_none() {
+            "its user does not exist; restore the user"
+        } else if users.deletions().is_of_earlier_user(&user, TimeMs(number(created))) {
+            "it belongs to an earlier user with this name; stop the server and remove the user's `replaced` line from USERS"
+        } else {
+            continue;
+        };
+        let (id, user) = (id.escape_ascii(), user.escape_ascii());
+        tracing::warn!(%user, "an access key is suspended: {problem}, or remove the key with `ACCESSKEY DEL {id}`");
+    }
 }
 
 /// Removes revoked keys after each deletion, so that other nodes and backups lose them, too.
 async fn purge(server: Arc<Server>) {
     loop {
         server.user_record().changed.notified().await;
-        while run(&server, b"PURGE").await.is_err() {
-            tokio::time::sleep(RETRY_AFTER).await;
-        }
+        run(&server, &[b"ACCESSKEY", b"PURGE"]).await;
     }
 }
 
-/// Runs a subcommand of ACCESSKEY.
-async fn run(server: &Arc<Server>, subcommand: &[u8]) -> Result<Value, CallError> {
-    Executor::maintenance(server, DbId(0)).query(&[b"ACCESSKEY", subcommand]).await
+/// Runs a command, and repeats it until it succeeds.
+async fn run(server: &Arc<Server>, words: &[&[u8]]) -> Value {
+    loop {
+        if let Ok(reply) = Executor::maintenance(server, DbId(0)).query(words).await {
+            return reply;
+        }
+        tokio::time::sleep(RETRY_AFTER).await;
+    }
 }

@@ -180,12 +180,12 @@ impl Host for ServerHost {
             tracing::warn!(%error, path, "cannot save the users");
             UsersFileKept
         })?;
-        self.user_record.update(&self.users, true);
+        self.user_record.update(&self.users, UsersChange::Saved);
         Ok(())
     }
 
     fn users_changed(&self, change: UsersChange) {
-        self.user_record.update(&self.users, change == UsersChange::Loaded);
+        self.user_record.update(&self.users, change);
     }
 
     fn fill_secret(&self, out: &mut [u8]) {
@@ -239,7 +239,9 @@ impl Host for ServerHost {
             self.settings.note(SettingId::of("users"), changed);
         }
         self.settings.rewrite().map_err(|refusal| refusal.to_string())?;
-        self.user_record.update(&self.users, stores_users);
+        if stores_users {
+            self.user_record.update(&self.users, UsersChange::Saved);
+        }
         Ok(())
     }
 

@@ -48,15 +48,24 @@ impl Categories {
     /// `connection`.
     pub const CONNECTION: Categories = Categories(1 << 18);
 
-    /// The categories of a command.
+    /// The categories of a command. Allowing one of them allows the command.
     pub fn of(spec: &Spec) -> Categories {
-        let has = |flag: Flags| spec.flags.has(flag);
+        let all = Categories::denying(spec);
         // Some administrative commands read or write the journal. Permission to use data must not include them.
-        let is_about_data = !(has(Flags::ADMIN) && spec.group == Group::Server);
+        if spec.flags.has(Flags::ADMIN) && spec.group == Group::Server {
+            return Categories((all.0 & !(bit("read") | bit("write") | bit("fast"))) | bit("slow"));
+        }
+        all
+    }
+
+    /// The categories that describe what a command does. Denying one of them denies the command, so `-@write` denies
+    /// ACCESSKEY ADD although `+@write` does not allow it.
+    pub(super) fn denying(spec: &Spec) -> Categories {
+        let has = |flag: Flags| spec.flags.has(flag);
         let names = [
             (of_group(spec.group), true),
-            ("write", has(Flags::WRITE) && is_about_data),
-            ("read", has(Flags::READONLY) && is_about_data && spec.group != Group::Scripting),
+            ("write", has(Flags::WRITE)),
+            ("read", has(Flags::READONLY) && spec.group != Group::Scripting),
             ("pubsub", has(Flags::PUBSUB)),
             ("admin", has(Flags::ADMIN)),
             ("dangerous", has(Flags::DANGEROUS) || has(Flags::ADMIN)),

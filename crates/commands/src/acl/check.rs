@@ -138,7 +138,7 @@ fn check_dbs(selector: &Selector, spec: &Spec, args: &Args<'_>, db: DbId) -> Res
             let may = (0..DB_COUNT as u32).all(|db| selector.allows_db(db));
             return if may { Ok(()) } else { denied(0) };
         }
-        Dbs::Selected => has_keys || Categories::of(spec).overlap(Categories::OF_KEYS),
+        Dbs::Selected => has_keys || Categories::denying(spec).overlap(Categories::OF_KEYS),
         Dbs::At(_) | Dbs::Behind { .. } => has_keys,
     };
     if let Some(at) = named_dbs(spec, args).into_iter().find(|(_, db)| !selector.allows_db(*db)).map(|(at, _)| at) {

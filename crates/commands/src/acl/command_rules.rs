@@ -108,13 +108,30 @@ impl CommandRules {
             None => return Err(RuleError::CommandUnknown),
         };
         for number in 0..self.table.number_count() as u16 {
-            if self.table.categories(number).overlap(wanted) {
+            let is_denied = !allowed && Categories::denying(self.table.by_number(number)).overlap(wanted);
+            if is_denied || self.table.categories(number).overlap(wanted) {
                 // An administrative subcommand is allowed only by its own categories, not by those of its command.
                 self.change_where(number, allowed, |subcommand| !(allowed && subcommand.flags.has(Flags::ADMIN)));
             }
         }
-        self.add_rule(&[b"@", &name.to_ascii_lowercase()[..]].concat(), allowed);
-        Ok(())
+        let rule = [b"@", &name.to_ascii_lowercase()[..]].concat();
+        let replaces_denial = allowed && self.rules.iter().any(|old| old.as_bytes().strip_prefix(b"-") == Some(&rule));
+        self.add_rule(&rule, allowed);
+        // The replaced rule may have denied more than this one allows.
+        if replaces_denial { self.reapply() } else { Ok(()) }
+    }
+
+    /// Computes the bits from the rules.
+    fn reapply(&mut self) -> Result<(), RuleError> {
+        let rules = std::mem::take(&mut self.rules);
+        self.set_all(self.starts_with_all);
+        rules.iter().try_for_each(|rule| {
+            let (allowed, name) = (rule.starts_with('+'), &rule.as_bytes()[1..]);
+            match name.strip_prefix(b"@") {
+                Some(category) => self.change_category(category, allowed),
+                None => self.change_command(name, allowed),
+            }
+        })
     }
 
     /// A command and all of its subcommands.
@@ -207,6 +224,7 @@ mod tests {
             ("-@all +select|0 +debug|segfault +debug", "-@all +select|0 +debug"),
             ("-@all -@dangerous", "-@all -@dangerous"),
             ("-@string -@slow +@all", "+@all"),
+            ("+@all -@write -get +@write", "+@all -get +@write"),
             ("-@all +config +config|get -config|set +config", "-@all +config"),
         ] {
             let rules = rules(given);

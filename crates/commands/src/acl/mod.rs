@@ -33,7 +33,7 @@ mod users;
 
 pub use categories::Categories;
 pub use check::{Denied, Reason};
-pub use deletions::Deletions;
+pub use deletions::{Cause, Deletions};
 pub use foreign::foreign_rules;
 pub(crate) use gate::{Context, is_permitted, may_read_any_key, note_login, permit_again, permit_inner};
 pub use gate::{may_run, may_run_with_other_keys, permit};

@@ -5,6 +5,7 @@
 
 use super::categories::Categories;
 use super::check::{Reason, check};
+use super::deletions::Cause;
 use super::selector::Selector;
 use super::text::{is_name, parse_users, print_users};
 use super::user::{ChangeError, Defaults, may_stay};
@@ -245,7 +246,7 @@ fn revoke_access_keys(call: &Call<'_>, removed: &BTreeSet<Vec<u8>>, change: User
     // A key may have been created since this batch took its time.
     let now = call.now().max(TimeMs(call.host.wall_us() / 1_000));
     for name in removed {
-        call.host.users().deletions().record(name, now);
+        call.host.users().deletions().record(Cause::Deleted, name, now);
     }
     call.host.users_changed(change);
 }

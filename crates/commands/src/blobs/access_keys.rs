@@ -7,7 +7,8 @@
 //! A signature of S3 is computed from the secret itself. So the secret is stored as it is, unlike a password.
 //!
 //! Invariant: a key whose user was deleted is revoked ([`Deletions`](crate::acl::Deletions)). Until PURGE removes it,
-//! every command treats it as absent.
+//! every command treats it as absent. A key whose user went missing is only suspended: GET does not return it while
+//! a new user has that name.
 //!
 //! Deliberately not here: what the user may do.
 
@@ -67,7 +68,7 @@ pub(super) static COMMANDS: &[Spec] = &[Spec {
         Spec {
             name: "get",
             arity: Arity::Exactly(3),
-            flags: ADMIN.and(Flags::READONLY),
+            flags: ADMIN.and(Flags::READONLY).and(Flags::FAST),
             keys: Keys::Range { first: 2, last: 2, step: 1 },
             scope: Scope::Keys,
             summary: "Returns the user and the secret of an access key.",
@@ -113,6 +114,11 @@ impl AccessKey {
 
     fn is_revoked(&self, call: &Call<'_>) -> bool {
         call.host.users().deletions().revokes(&self.user, self.created)
+    }
+
+    fn is_suspended(&self, call: &Call<'_>) -> bool {
+        let users = call.host.users();
+        users.find(&self.user).is_some() && users.deletions().is_of_earlier_user(&self.user, self.created)
     }
 
     /// The key with this id, unless it is revoked.
@@ -175,7 +181,7 @@ fn delete(call: &mut Call<'_>) -> Result<Flow, Error> {
 }
 
 fn get(call: &mut Call<'_>) -> Result<Flow, Error> {
-    match AccessKey::find(call, call.arg(2))? {
+    match AccessKey::find(call, call.arg(2))?.filter(|key| !key.is_suspended(call)) {
         Some(key) => {
             call.reply.array(2);
             call.reply.bulk(&key.user);

@@ -280,7 +280,9 @@ fn use_of_field(args: &Args<'_>) -> KeyUse {
 
 /// As [`use_of_field`], for a user who makes a bucket public or changes its owner.
 fn use_of_settings(args: &Args<'_>) -> KeyUse {
-    let grants_access = |name: &[u8]| name.eq_ignore_ascii_case(b"acl") || name.eq_ignore_ascii_case(b"owner");
+    let grants_access = |name: &[u8]| {
+        ["acl", "owner", "owner-since", "ownership"].iter().any(|known| name.eq_ignore_ascii_case(known.as_bytes()))
+    };
     if args.iter().skip(3).step_by(2).any(grants_access) { KeyUse::RW_ACCESS_UPDATE } else { KeyUse::OW_UPDATE }
 }
 

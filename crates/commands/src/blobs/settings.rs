@@ -22,9 +22,17 @@ pub(super) fn read_pairs(call: &Call<'_>, from: usize) -> Result<Fields, Error> 
         return Err(Error::Syntax);
     }
     let pair = |at: usize| (call.arg(at).to_ascii_lowercase(), call.arg(at + 1).to_vec());
-    let pairs: Fields = (from..call.arg_count()).step_by(2).map(pair).collect();
+    let mut pairs: Fields = (from..call.arg_count()).step_by(2).map(pair).collect();
     if SETTINGS_BYTES_MAX < pairs.iter().map(|(name, value)| name.len() + value.len()).sum() {
         return Err(refuse!("ERR the settings of a bucket have at most {SETTINGS_BYTES_MAX} bytes together"));
+    }
+    // A user does not inherit the buckets of an earlier user with its name, but it can be given them.
+    let deletions = call.host.users().deletions();
+    if let Some((_, owner)) = pairs.iter().rfind(|(name, _)| name == b"owner")
+        && deletions.last(owner).is_some()
+    {
+        let since = deletions.creation_time(owner, call.now());
+        pairs.push((b"owner-since".to_vec(), since.0.to_string().into_bytes()));
     }
     Ok(pairs)
 }

@@ -33,8 +33,10 @@ pub enum JobEvent {
 pub enum UsersChange {
     /// ACL DELUSER.
     Deleted,
-    /// ACL LOAD.
+    /// ACL LOAD, or the start of the server.
     Loaded,
+    /// The present users have been stored.
+    Saved,
 }
 
 /// What a command may ask of the node beyond keys.
