@@ -58,12 +58,11 @@ def test_default_http_port_closes_when_the_server_becomes_tls_only(start_server,
 @pytest.mark.parametrize(
     "text",
     [
-        "tls-ciphers DEFAULT:!MEDIUM",
-        "tls-ciphersuites TLS_AES_256_GCM_SHA384",
-        "tls-auth-clients-user CN",
-        "tls-session-caching no",
+        "tls-ciphers ECDHE-RSA-AES256-GCM-SHA384:!aNULL\ntls-port 6380",
+        "tls-ciphers HIGH:!AES128\ncluster-tls yes",
+        "tls-ciphersuites TLS_AES_256_GCM_SHA384\ns3-tls-port 9443",
+        "tls-auth-clients-user CN\ntls-port 6380",
         "hide-user-data-from-log yes",
-        "bind-source-addr 127.0.0.1",
         "socket-mark-id 7",
         "unixsocket /run/redis.sock\nport 0",
         "requirpass secret",
@@ -74,6 +73,23 @@ def test_restriction_that_cannot_be_applied_is_an_error(tmp_path, text):
     assert done.returncode != 0
     assert text.split()[0] in done.stderr
     assert "redis.conf:1" in done.stderr
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        "tls-ciphersuites TLS_AES_256_GCM_SHA384",
+        "tls-auth-clients-user CN",
+        "tls-ciphers DEFAULT:!MEDIUM\ntls-port 6380",
+        "tls-ciphersuites TLS_AES_256_GCM_SHA384:TLS_AES_128_GCM_SHA256\ntls-port 6380",
+        "tls-session-caching no\ntls-port 6380",
+        "bind-source-addr 127.0.0.1",
+    ],
+)
+def test_restriction_that_is_harmless_to_ignore_is_a_warning(tmp_path, text):
+    done = effective(tmp_path, text)
+    assert done.returncode == 0
+    assert f"not applied: {text.split()[0]}" in done.stderr
 
 
 @pytest.mark.parametrize("directive", ["tls-cluster", "tls-replication"])

@@ -132,6 +132,14 @@ def test_commands_that_only_redis_has_may_be_disabled(start_with):
     assert all(is_unknown(server.call(name)) for name in names)
 
 
+def test_repeated_renames_and_unknown_commands_are_warnings(start_with):
+    server = start_with("rename-command DEL a", 'rename-command JSON.DEL ""', "rename-command del b")
+    assert is_unknown(server.call("DEL", "k")) and is_unknown(server.call("a", "k"))
+    assert server.call("b", "k") == 0
+    assert "redis.conf:2: not applied: rename-command: there is no command `json.del`" in server.log()
+    assert "redis.conf:3: `del` is renamed twice" in server.log()
+
+
 @pytest.mark.parametrize("value", ["no", "local"])
 def test_enable_debug_command_disables_debug(start_with, value):
     server = start_with(f"enable-debug-command {value}", "rename-command DEBUG other")
@@ -142,11 +150,9 @@ def test_enable_debug_command_disables_debug(start_with, value):
 @pytest.mark.parametrize(
     ("lines", "message"),
     [
-        ('rename-command FLUSHAL ""', "there is no command `flushal`"),
         ("rename-command FLUSHALL", "takes a command and its new name"),
         ("rename-command FLUSHALL GET", "the name of another command"),
         ("rename-command DEL a\nrename-command SET a", "the name of another command"),
-        ('rename-command DEL a\nrename-command DEL ""', "renamed twice"),
     ],
 )
 def test_invalid_rename_is_an_error(tmp_path, lines, message):

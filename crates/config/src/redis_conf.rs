@@ -5,7 +5,7 @@
 //! include common.conf      read at this place
 //! dir /var/lib/redis       not applied: a warning names the `larder import` that copies the data there
 //! save 900 1               no effect: a warning says what to do instead (`redis_advice.rs`)
-//! tls-ciphers HIGH         a restriction that cannot be applied: an error (`redis_security.rs`)
+//! socket-mark-id 7         a restriction that cannot be applied: an error (`redis_security.rs`)
 //! ```
 //! Invariant: every directive is applied, refused, or mentioned in a warning. An invalid value is an error, as in the TOML
 //! file.

@@ -43,7 +43,8 @@ pub fn check(text: &str, _current: &str) -> Result<String, String> {
     Ok(lines.join("\n"))
 }
 
-fn is_command(name: &str) -> bool {
+/// Whether `name` is the built-in name of a command.
+pub fn is_command(name: &str) -> bool {
     !name.contains('|') && table().number_of_name(name.as_bytes()).is_some()
 }
 

@@ -380,7 +380,12 @@ pub(super) const HTTP_PORT: SettingId = SettingId::of("http-port");
 
 /// Whether `port` is off and a TLS port is on. Such a server opens only the plaintext data ports that its settings name.
 pub(super) fn is_tls_only(number: impl Fn(SettingId) -> i64) -> bool {
-    number(Port::Resp.setting()) == 0 && Port::ALL.iter().any(|port| port.is_tls() && number(port.setting()) != 0)
+    number(Port::Resp.setting()) == 0 && has_tls_port(number)
+}
+
+/// Whether a TLS port is on.
+pub(super) fn has_tls_port(number: impl Fn(SettingId) -> i64) -> bool {
+    Port::ALL.iter().any(|port| port.is_tls() && number(port.setting()) != 0)
 }
 
 /// The value of a port that is off.
