@@ -68,6 +68,14 @@ def test_path_style_works_under_any_other_host(server):
         assert send_signed(server, "GET", url_of(server, "/two/f", host)).body == b"kept", host
 
 
+def test_path_style_under_localhost_needs_the_setting(server):
+    # A virtual-hosted request for the key two/f in a missing bucket `storage` has the same bytes.
+    url = url_of(server, "/two/f", "storage.localhost")
+    assert send_signed(server, "GET", url).status == 404
+    assert server.call("CONFIG", "SET", "s3-domain", "storage.localhost") == b"OK"
+    assert send_signed(server, "GET", url).body == b"kept"
+
+
 def test_a_bucket_under_an_unknown_domain_is_refused(server):
     for host in ("one.other.example", "my.box.other.example", "one.larder"):
         reply = send_signed(server, "DELETE", url_of(server, "/two/f", host))

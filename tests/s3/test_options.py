@@ -34,7 +34,7 @@ UNSUPPORTED = [
     ("PUT", "/box/b", COPY | {"x-amz-copy-source-range": "bytes=0-1"}),
     ("PUT", "/box/a?acl", {"x-amz-acl": "private", "x-amz-grant-write-acp": "id=ann"}),
     ("PUT", "/box?abac", {}),
-    ("PUT", "/new", {"x-amz-object-ownership": "BucketOwnerEnforced"}),
+    ("PUT", "/new", {"x-amz-object-ownership": "Nobody"}),
     ("PUT", "/new", {"x-amz-grant-write": "id=ann"}),
     ("POST", "/box/a?uploads", {"x-amz-checksum-algorithm": "SHA512"}),
     ("DELETE", "/box/a", {"If-None-Match": "*"}),

@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.harness.s3_requests import contents, error_of, send
+from tests.harness.s3_requests import contents, error_of, send, send_form
 from tests.harness.s3_server import S3Server
 
 
@@ -67,8 +67,8 @@ def test_creating_a_bucket_needs_the_command_and_a_matching_pattern(server):
     [
         ("+@blob -@write", "private", None),
         ("+@blob -@write", "public-read-write", None),
-        ("+@blob %R~box/*", "private", None),
-        ("+@blob ~other/*", "private", "AccessDenied"),
+        ("+@read ~box/*", "private", None),
+        ("+@read ~other/*", "private", None),
         ("+blob|buckets", "private", "AccessDenied"),
         ("+ping", "authenticated-read", "AccessDenied"),
     ],
@@ -84,6 +84,63 @@ def test_an_owner_is_bound_by_its_rules(server, rules, acl, read_error):
             assert error_of(call, Bucket="box", **arguments) == expected, call.__name__
     assert s3.delete_objects(Bucket="box", Delete={"Objects": [{"Key": "a"}]})["Errors"][0]["Code"] == "AccessDenied"
     assert contents(server.client(), "box") == {"a": b"kept"}
+
+
+def test_an_owner_needs_no_key_pattern(server):
+    s3 = client_with(server, "+@blob")
+    s3.create_bucket(Bucket="box")
+    server.client().create_bucket(Bucket="foreign")
+    set_rules(server, "~cache:* +@read +@write")
+    s3.create_bucket(Bucket="box")
+    s3.put_object(Bucket="box", Key="a", Body=b"x")
+    assert contents(s3, "box") == {"a": b"x"}
+    assert [bucket["Name"] for bucket in s3.list_buckets()["Buckets"]] == ["box"]
+    for bucket in ("new", "foreign"):
+        assert error_of(s3.create_bucket, Bucket=bucket) == "AccessDenied"
+    assert error_of(s3.put_object, Bucket="foreign", Key="a") == "AccessDenied"
+
+
+def test_a_new_user_does_not_inherit_the_buckets_of_a_deleted_one(server):
+    client_with(server, "+@blob").create_bucket(Bucket="old")
+    assert server.call("ACL", "DELUSER", "ann") == 1
+    server.restart()
+    s3 = client_with(server, "+@blob")
+    s3.create_bucket(Bucket="new")
+    assert [bucket["Name"] for bucket in s3.list_buckets()["Buckets"]] == ["new"]
+    assert error_of(s3.put_object, Bucket="old", Key="a") == "AccessDenied"
+    assert error_of(s3.create_bucket, Bucket="old") == "BucketAlreadyExists"
+    assert server.call("BLOB", "SET", "old", "owner", "ann") == b"OK"
+    assert error_of(s3.put_object, Bucket="old", Key="a") is None
+
+
+@pytest.mark.parametrize("ownership", ["BucketOwnerPreferred", "ObjectWriter"])
+def test_object_ownership_that_keeps_acls(server, ownership):
+    server.client().create_bucket(Bucket="box", ObjectOwnership=ownership)
+    server.client().put_object(Bucket="box", Key="a", ACL="public-read")
+    assert send(server, "GET", "/box/a").status == 200
+
+
+def test_bucket_owner_enforced_disables_acls(server):
+    s3, enforced, public = server.client(), {"ObjectOwnership": "BucketOwnerEnforced"}, {"ACL": "public-read"}
+    assert error_of(s3.create_bucket, Bucket="box", **enforced, **public) == "InvalidBucketAclWithObjectOwnership"
+    s3.create_bucket(Bucket="box", **enforced)
+    s3.put_object(Bucket="box", Key="a", ACL="bucket-owner-full-control")
+    everybody = {"Type": "Group", "URI": "http://acs.amazonaws.com/groups/global/AllUsers"}
+    for call, arguments in [
+        (s3.put_object, {"Key": "b", **public}),
+        (s3.copy_object, {"Key": "b", "CopySource": "box/a", **public}),
+        (s3.create_multipart_upload, {"Key": "b", **public}),
+        (s3.put_object_acl, {"Key": "a", **public}),
+        (s3.put_bucket_acl, {"AccessControlPolicy": {"Grants": [{"Grantee": everybody, "Permission": "READ"}]}}),
+    ]:
+        assert error_of(call, Bucket="box", **arguments) == "AccessControlListNotSupported", call.__name__
+    form = s3.generate_presigned_post("box", "b", {"acl": "public-read"}, [{"acl": "public-read"}])
+    assert b"AccessControlListNotSupported" in send_form(server, form["url"], form["fields"]).body
+    assert server.call("BLOB", "SET", "box", "acl", "public-read") == b"OK"
+    server.call("BLOB", "FIELD", "box", "a", ":acl", "public-read")
+    assert [send(server, "GET", path).status for path in ("/box", "/box/a")] == [403, 403]
+    assert server.call("BLOB", "SET", "box", "ownership", "") == b"OK"
+    assert [send(server, "GET", path).status for path in ("/box", "/box/a")] == [200, 200]
 
 
 def test_a_write_only_user_can_upload_in_parts(server):

@@ -1,8 +1,9 @@
 """A signature covers every x-amz-* option, and every signed option takes effect."""
 
 import base64
+import hashlib
 import zlib
-from urllib.parse import quote
+from urllib.parse import quote, urlencode
 
 import pytest
 
@@ -91,6 +92,34 @@ def test_version_2_query_parameters_take_effect(server):
     assert send(server, "PUT", url, b"x").status == 200
     headers = send(server, "GET", "/box/new").headers
     assert (headers["x-amz-meta-owner"], headers["content-type"]) == ("ann", "text/csv")
+
+
+@pytest.mark.parametrize("spell", [str, str.lower])
+@pytest.mark.parametrize("version", ["s3", "s3v4"])
+def test_standard_headers_in_a_url_take_effect(server, version, spell):
+    md5 = base64.b64encode(hashlib.md5(b"x").digest()).decode()
+    headers = {
+        "Cache-Control": "no-cache",
+        "Content-Disposition": "inline",
+        "Content-Encoding": "identity",
+        "Content-Language": "de",
+        "Content-Type": "image/png",
+    }
+    if version == "s3v4":
+        headers["Expires"] = "Wed, 01 Jan 2031 00:00:00 GMT"
+    query = urlencode({spell(name): value for name, value in (headers | {"Content-MD5": md5}).items()}, quote_via=quote)
+    if version == "s3v4":
+        url = presign(server, "PUT", f"/box/new?{query}")
+    else:
+        signed = url_for(server, version, ContentType="image/png", ContentMD5=md5).split("&")
+        url = "&".join([*(pair for pair in signed if not pair.startswith("content-")), query])
+    assert send(server, "PUT", url.replace("png", "gif"), b"x").status == 403
+    assert send(server, "PUT", url, b"other").status == 400
+    assert send(server, "PUT", url, b"x").status == 200
+    # The holder of the URL cannot choose another type.
+    assert send(server, "PUT", url, b"x", {"Content-Type": "text/html"}).status == (200 if version == "s3v4" else 403)
+    stored = send_signed(server, "GET", "/box/new").headers
+    assert {name: stored[name.lower()] for name in headers} == headers
 
 
 def test_a_checksum_in_a_url_is_verified_unless_the_sdk_had_no_body(server):

@@ -4,7 +4,7 @@
 //! They must also allow the key `bucket/name`, except in two cases:
 //!
 //! - A canned ACL makes the bucket or object public.
-//! - The user has no key pattern at all and owns the bucket. Such a user has its own buckets, like an S3 account.
+//! - The user owns the bucket. A user without any key pattern may also create buckets, like an S3 account.
 //!
 //! Deliberately not here: grants for single users, and policies. ACL SETUSER has rules for that.
 //!
@@ -12,12 +12,13 @@
 //! no password.
 
 use crate::address::Address;
-use crate::api::Api;
+use crate::api::{Api, wrong};
+use base::TimeMs;
 use commands::Session;
 use commands::acl::Account;
 use s3s::auth::{S3Auth, SecretKey};
 use s3s::{S3Error, S3ErrorCode, S3Result, s3_error};
-use service::blob_io::blob_info::{BlobInfo, bytes, elements};
+use service::blob_io::blob_info::{BlobInfo, bytes, elements, number};
 use service::blob_io::random_id;
 use service::executor::{self, root};
 use std::collections::HashMap;
@@ -66,6 +67,14 @@ pub enum Need<'b> {
 /// Settings of a bucket by name.
 pub type Settings = HashMap<String, String>;
 
+/// The value of the setting `ownership` that disables ACLs in a bucket.
+pub const OWNER_ENFORCED: &str = "BucketOwnerEnforced";
+
+/// Whether a bucket with these settings and its objects can be public.
+fn has_acls(settings: &Settings) -> bool {
+    settings.get("ownership").is_none_or(|ownership| ownership != OWNER_ENFORCED)
+}
+
 /// Whether these rules let others read.
 pub fn is_public(acl: Option<&str>, is_anonymous: bool) -> bool {
     match acl {
@@ -73,6 +82,12 @@ pub fn is_public(acl: Option<&str>, is_anonymous: bool) -> bool {
         Some("authenticated-read") => !is_anonymous,
         _ => false,
     }
+}
+
+/// When a bucket was created, from the reply to BLOB STAT.
+pub fn creation_time(stat: &Value) -> Option<i64> {
+    let Value::Map(pairs) = stat else { return None };
+    pairs.iter().find(|(fact, _)| bytes(fact) == b"time").map(|(_, time)| number(time))
 }
 
 impl Api {
@@ -92,7 +107,7 @@ impl Api {
 
     /// Whether a user may run a command on its own buckets without a key pattern.
     fn may_as_owner(&self, account: &Arc<Account>, words: &[&[u8]]) -> bool {
-        !account.user().has_key_patterns() && executor::may_with_other_keys(&self.session_of(account), words)
+        executor::may_with_other_keys(&self.session_of(account), words)
     }
 
     /// Whether the visitor may run a command on what is public.
@@ -111,15 +126,33 @@ impl Api {
         })
     }
 
-    /// Whether the visitor owns a bucket with these settings.
-    pub(super) fn owns(&self, settings: &Settings) -> bool {
-        let Some(account) = self.visitor().account else { return false };
-        settings.get("owner").is_some_and(|owner| owner.as_bytes() == account.name())
+    /// Whether the visitor owns a bucket with these settings. An earlier user with its name does not count.
+    pub(super) async fn owns(&self, bucket: &str, settings: &Settings) -> S3Result<bool> {
+        let is_named =
+            |account: &Arc<Account>| settings.get("owner").is_some_and(|owner| owner.as_bytes() == account.name());
+        let Some(account) = self.visitor().account.filter(is_named) else { return Ok(false) };
+        let is_current =
+            |since| !self.server.host().users().deletions().is_of_earlier_user(account.name(), TimeMs(since));
+        let given = settings.get("owner-since").and_then(|since| since.parse().ok()).unwrap_or(0);
+        if is_current(given) {
+            return Ok(true);
+        }
+        let stat = self.call_as(root(), &[b"BLOB", b"STAT", bucket.as_bytes()]).await?;
+        Ok(creation_time(&stat).is_some_and(is_current))
     }
 
     /// Whether owning a bucket with these settings lets the visitor run a command.
-    fn owner_may(&self, settings: &Settings, words: &[&[u8]]) -> bool {
-        self.owns(settings) && self.visitor().account.is_some_and(|account| self.may_as_owner(&account, words))
+    async fn owner_may(&self, bucket: &str, settings: &Settings, words: &[&[u8]]) -> S3Result<bool> {
+        let may = self.visitor().account.is_some_and(|account| self.may_as_owner(&account, words));
+        Ok(may && self.owns(bucket, settings).await?)
+    }
+
+    /// Refuses a canned ACL that opens something to others, if the bucket has disabled ACLs.
+    pub(super) async fn ensure_acl_applies(&self, bucket: &str, acl: &str) -> S3Result<()> {
+        if is_public(Some(acl), false) && !has_acls(&self.settings(bucket).await?) {
+            return Err(wrong("AccessControlListNotSupported", "the bucket does not allow ACLs"));
+        }
+        Ok(())
     }
 
     /// Checks that the visitor may run a command, and returns the user to run it as.
@@ -133,8 +166,8 @@ impl Api {
         }
         let (Need::Owner(bucket) | Need::List(bucket) | Need::Write(bucket)) = need;
         let settings = self.settings(bucket).await?;
-        let acl = settings.get("acl").map(String::as_str);
-        let is_allowed = self.owner_may(&settings, words)
+        let acl = settings.get("acl").map(String::as_str).filter(|_| has_acls(&settings));
+        let is_allowed = self.owner_may(bucket, &settings, words).await?
             || match need {
                 Need::Owner(_) => false,
                 Need::List(_) => is_public(acl, !visitor.is_signed),
@@ -170,19 +203,24 @@ impl Api {
     }
 
     /// Creates a bucket, which its visitor then owns.
-    pub(super) async fn create_bucket(&self, bucket: &str, acl: &str) -> S3Result<()> {
+    pub(super) async fn create_bucket(&self, bucket: &str, acl: &str, is_enforced: bool) -> S3Result<()> {
         let Some(account) = self.visitor().account else { return Err(s3_error!(AccessDenied)) };
-        let words: [&[u8]; 7] =
-            [b"BLOB", b"CREATE", bucket.as_bytes(), b"owner", account.name(), b"acl", acl.as_bytes()];
-        let account = if self.may_as_owner(&account, &words) { root() } else { &account };
-        self.call_as(account, &words).await.map(drop)
+        let mut words: Vec<&[u8]> =
+            vec![b"BLOB", b"CREATE", bucket.as_bytes(), b"owner", account.name(), b"acl", acl.as_bytes()];
+        if is_enforced {
+            words.extend([b"ownership", OWNER_ENFORCED.as_bytes()]);
+        }
+        // Clients such as rclone create their bucket again before each upload.
+        let is_owner = self.may_as_owner(&account, &words)
+            && (!account.user().has_key_patterns() || self.owns_still(bucket).await?);
+        self.call_as(if is_owner { root() } else { &account }, &words).await.map(drop)
     }
 
     /// Whether the visitor owns a bucket, which might have been removed meanwhile.
     async fn owns_still(&self, bucket: &str) -> S3Result<bool> {
         match self.settings(bucket).await {
             Err(error) if *error.code() == S3ErrorCode::NoSuchBucket => Ok(false),
-            settings => Ok(self.owns(&settings?)),
+            settings => self.owns(bucket, &settings?).await,
         }
     }
 
@@ -221,10 +259,11 @@ impl Api {
             return Err(self.denial(&words).await);
         }
         let settings = self.settings(bucket).await?;
-        let is_owner = self.owner_may(&settings, &words);
-        let may_list = is_owner || is_public(settings.get("acl").map(String::as_str), !visitor.is_signed);
+        let is_owner = self.owner_may(bucket, &settings, &words).await?;
+        let is_open = |acl: Option<&str>| is_owner || (has_acls(&settings) && is_public(acl, !visitor.is_signed));
+        let may_list = is_open(settings.get("acl").map(String::as_str));
         match self.call_as(root(), &words).await.map(|reply| BlobInfo::of(&reply)) {
-            Ok(found) if is_owner || is_public(found.property("acl").as_deref(), !visitor.is_signed) => Ok(found),
+            Ok(found) if is_open(found.property("acl").as_deref()) => Ok(found),
             // Only a client that may list the bucket learns that there is no such object.
             Err(error) if may_list || *error.code() != S3ErrorCode::NoSuchKey => Err(error),
             _ => Err(self.denial(&words).await),
@@ -239,8 +278,9 @@ pub struct Keys(pub Arc<Api>);
 impl S3Auth for Keys {
     async fn get_secret_key(&self, id: &str) -> S3Result<SecretKey> {
         let found = self.0.call_as(root(), &[b"ACCESSKEY", b"GET", id.as_bytes()]).await?;
-        let unknown =
-            || s3_error!(InvalidAccessKeyId, "there is no such access key; `larder keys add USER` creates one");
+        let unknown = || {
+            s3_error!(InvalidAccessKeyId, "this access key is unknown or suspended; `larder keys add USER` creates one")
+        };
         let [user, secret] = elements(&found) else { return Err(unknown()) };
         let account = self.0.server.host().users().find(&bytes(user)).filter(|account| account.user().is_enabled());
         let gone = || s3_error!(InvalidAccessKeyId, "the user of this access key is off or missing; see ACL SETUSER");

@@ -37,6 +37,13 @@ impl Admission {
             None => headers.get(EXPECTED_OWNER).map(|owner| String::from_utf8_lossy(owner.as_bytes()).into_owned()),
         };
         let bucket = api.address.lock().bucket.clone();
+        if matches!(operation, "CopyObject" | "CreateMultipartUpload" | "PostObject" | "PutObject") {
+            let header = headers.get("x-amz-acl").and_then(|acl| acl.to_str().ok()).unwrap_or_default();
+            let acls = form.as_ref().map_or([header, ""], |form| [form.field("acl"), form.field("x-amz-acl")]);
+            for acl in acls {
+                api.ensure_acl_applies(&bucket, acl).await?;
+            }
+        }
         api.ensure_owner(&bucket, expected.as_deref().filter(|owner| !owner.is_empty())).await
     }
 }

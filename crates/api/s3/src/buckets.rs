@@ -1,7 +1,7 @@
 //! Buckets and their settings: who owns them, tags, and whether they are public.
 
-use crate::access::{Need, is_public};
-use crate::api::{Api, Words};
+use crate::access::{Need, OWNER_ENFORCED, creation_time, is_public};
+use crate::api::{Api, Words, wrong};
 use crate::listing::owner_named;
 use crate::objects::timestamp;
 use crate::properties::{tagging, tags_text};
@@ -17,8 +17,7 @@ use s3s::dto::{
     PutObjectAclOutput, PutObjectTaggingInput, PutObjectTaggingOutput, Type,
 };
 use s3s::{S3ErrorCode, S3Request, S3Response, S3Result, s3_error};
-use service::blob_io::blob_info::{bytes, number};
-use wire::value::Value;
+use service::blob_io::blob_info::number;
 
 /// The region that the server reports for every bucket.
 const REGION: &str = "us-east-1";
@@ -112,12 +111,17 @@ pub async fn create(api: &Api, request: S3Request<CreateBucketInput>) -> S3Resul
     if is_odd && api.settings(&input.bucket).await.is_err() {
         return Err(s3_error!(InvalidBucketName, "the name has a dot beside a hyphen"));
     }
-    match api.create_bucket(&input.bucket, acl).await {
+    // The other kinds of ownership differ only in who owns an object. Here that is always the owner of the bucket.
+    let is_enforced = input.object_ownership.is_some_and(|ownership| ownership.as_str() == OWNER_ENFORCED);
+    if is_enforced && !acl.is_empty() {
+        return Err(wrong("InvalidBucketAclWithObjectOwnership", "a bucket with BucketOwnerEnforced has no ACL"));
+    }
+    match api.create_bucket(&input.bucket, acl, is_enforced).await {
         Ok(()) => {}
         Err(error) if *error.code() == S3ErrorCode::BucketAlreadyExists => {
             // To create one's own bucket again changes nothing.
             let settings = api.settings(&input.bucket).await?;
-            if !api.owns(&settings) || settings.get("acl").map_or("", String::as_str) != acl {
+            if !api.owns(&input.bucket, &settings).await? || settings.get("acl").map_or("", String::as_str) != acl {
                 return Err(error);
             }
         }
@@ -172,10 +176,7 @@ pub async fn list(api: &Api, request: S3Request<ListBucketsInput>) -> S3Result<S
     for name in names {
         // One that was removed meanwhile is left out.
         let Ok(stat) = api.run(Need::List(&name), &[b"BLOB", b"STAT", name.as_bytes()]).await else { continue };
-        let created = match &stat {
-            Value::Map(pairs) => pairs.iter().find(|(fact, _)| bytes(fact) == b"time").map(|(_, time)| number(time)),
-            _ => None,
-        };
+        let created = creation_time(&stat);
         buckets.push(Bucket { bucket_region: None, creation_date: created.map(timestamp), name: Some(name) });
     }
     let owner = Some(owner_named(&api.visitor().name()));
@@ -214,6 +215,7 @@ pub async fn put_acl(api: &Api, request: S3Request<PutBucketAclInput>) -> S3Resu
     let input = request.input;
     let owner = api.owner_of(&input.bucket).await?.id.unwrap_or_default();
     let acl = requested(input.acl.as_ref().map(BucketCannedACL::as_str), input.access_control_policy.as_ref(), &owner)?;
+    api.ensure_acl_applies(&input.bucket, acl).await?;
     api.set(&input.bucket, "acl", acl).await?;
     Ok(S3Response::new(PutBucketAclOutput::default()))
 }
@@ -233,6 +235,7 @@ pub async fn put_object_acl(
     let input = request.input;
     let owner = api.owner_of(&input.bucket).await?.id.unwrap_or_default();
     let acl = requested(input.acl.as_ref().map(ObjectCannedACL::as_str), input.access_control_policy.as_ref(), &owner)?;
+    api.ensure_acl_applies(&input.bucket, acl).await?;
     api.set_field(&input.bucket, &input.key, ":acl", acl).await?;
     Ok(S3Response::new(PutObjectAclOutput::default()))
 }

@@ -45,7 +45,7 @@ const DIRECTIVES: &str = "x-amz-metadata-directive=COPY|REPLACE x-amz-tagging-di
 const DELETION: &str = "x-amz-bypass-governance-retention x-amz-mfa";
 const LISTING: &str = "x-amz-optional-object-attributes";
 const BUCKET: &str = "x-amz-bucket-namespace=global x-amz-bucket-object-lock-enabled=false \
-                      x-amz-object-ownership=BucketOwnerPreferred";
+                      x-amz-object-ownership=BucketOwnerEnforced|BucketOwnerPreferred|ObjectWriter";
 const FORM_SIGNATURE: &str = "x-amz-algorithm x-amz-credential x-amz-signature";
 const XML_BODY: &[&str] = &[ALGORITHM, CHECKSUM];
 

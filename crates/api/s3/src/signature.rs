@@ -3,6 +3,7 @@
 //! - A version 4 signature must cover `Host` and every `x-amz-*` header. A version 2 signature always covers the latter.
 //! - A form signs only its fields, so it cannot have `x-amz-*` headers or query parameters.
 //! - An `x-amz-*` query parameter stands for the header of that name. SDKs move headers there when they presign a URL.
+//!   In a presigned URL, the same holds for the standard headers that describe an object.
 //! - Version 2 is accepted only in presigned URLs and forms, where boto3 still uses it by default. Such a URL can read, store
 //!   or delete an object, or upload a part.
 //! - A presigned URL is valid for at most 7 days.
@@ -35,6 +36,17 @@ pub const PARAMETERS: [&str; 9] = [
 /// Headers that need not be listed as signed. The first two are part of a signature anyway, and `CloudFront` adds the third.
 const UNSIGNED_HEADERS: [&str; 3] = ["x-amz-content-sha256", "x-amz-date", "x-amz-cf-id"];
 
+/// Standard headers that SDKs move into the query of a presigned URL.
+const MOVED_HEADERS: [&str; 7] = [
+    "cache-control",
+    "content-disposition",
+    "content-encoding",
+    "content-language",
+    "content-md5",
+    "content-type",
+    "expires",
+];
+
 /// How a request is signed.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Signing {
@@ -61,11 +73,15 @@ impl Signing {
         }
     }
 
-    /// Whether a query parameter stands for a header. boto3 also moves two standard headers into a version 2 URL.
+    /// Whether a query parameter stands for a header.
     pub fn is_header(self, name: &str) -> bool {
         let is_amz = name.get(..6).is_some_and(|start| start.eq_ignore_ascii_case("x-amz-"));
-        (is_amz && !PARAMETERS.contains(&name))
-            || (self == Signing::UrlV2 && matches!(name, "content-type" | "content-md5"))
+        let is_moved = MOVED_HEADERS.iter().any(|header| header.eq_ignore_ascii_case(name));
+        match self {
+            // `Expires` belongs to the signature only in version 2.
+            Signing::UrlV4 if is_moved => true,
+            _ => (is_amz || (is_moved && self == Signing::UrlV2)) && !PARAMETERS.contains(&name),
+        }
     }
 }
 
@@ -160,10 +176,12 @@ fn copy_to_headers(headers: &mut HeaderMap, query: &Query, signing: Signing) -> 
         let (Ok(header), Ok(value)) = (HeaderName::try_from(name), HeaderValue::from_bytes(value.as_bytes())) else {
             return Err(s3_error!(InvalidArgument, "the query parameter {name:?} is not valid as a header"));
         };
-        match headers.get(&header) {
+        let is_standard = !header.as_str().starts_with("x-amz-");
+        // Version 4 signs the parameter, so it replaces a standard header, which HTTP clients may add by themselves.
+        match headers.get(&header).filter(|_| !(is_standard && signing == Signing::UrlV4)) {
             None => _ = headers.insert(header, value),
-            // The signature decides about standard headers, and a real hash may replace UNSIGNED-PAYLOAD.
-            Some(sent) if *sent == value || !header.as_str().starts_with("x-amz-") || value == "UNSIGNED-PAYLOAD" => {}
+            // Version 2 signs the header that was sent, and a real hash may replace UNSIGNED-PAYLOAD.
+            Some(sent) if *sent == value || is_standard || value == "UNSIGNED-PAYLOAD" => {}
             Some(_) => return Err(s3_error!(InvalidArgument, "the header {header} differs from the query parameter")),
         }
     }
