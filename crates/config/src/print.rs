@@ -165,7 +165,7 @@ file, and the parameter `log-level` of CONFIG GET and CONFIG SET.
 | `requirepass` or `protected-mode no`, without `bind` | means `bind *`, as in Redis |
 | `rename-command` | adds a line to `rename-command` (see below) |
 | `enable-debug-command no` or `local` | disables DEBUG for all clients |
-| `tls-ciphers`, `tls-ciphersuites`, `tls-auth-clients-user`, `tls-session-caching no`, `hide-user-data-from-log yes`, `bind-source-addr`, `socket-mark-id` | an error, because the restriction cannot be applied |
+| `hide-user-data-from-log yes`, `socket-mark-id`; with TLS, `tls-auth-clients-user` and cipher lists that demand 256-bit keys | an error, because the restriction cannot be applied |
 | `tls-cluster yes`, `tls-replication yes` | an error in a cluster without `cluster-tls` |
 | `unixsocket` with `port 0` | an error if only the default HTTP port would be open |
 | a misspelled security setting | an error |
