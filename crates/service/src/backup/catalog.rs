@@ -128,7 +128,7 @@ impl Source {
 
     /// The last segment that follows `first` here without a gap. `None` if it does not have `first` itself.
     fn run_from(&self, first: u32) -> Option<u32> {
-        (first..).take_while(|number| self.segments.contains_key(number)).last()
+        (first..=u32::MAX).take_while(|number| self.segments.contains_key(number)).last()
     }
 }
 
