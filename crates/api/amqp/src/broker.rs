@@ -24,7 +24,7 @@ use commands::acl::Account;
 use config::Port;
 use parking_lot::Mutex;
 use service::Server;
-use service::executor::{BoxFuture, Executor};
+use service::executor::{BoxFuture, ErrorCode, Executor, OrEnded};
 use service::protocol::{Accepted, LeaderEpoch, Protocol};
 use service::socket::End;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
@@ -256,7 +256,7 @@ impl Broker {
         Ok((db, queue))
     }
 
-    /// Loads what was declared, if this node has not done so since it leads. Returns false if another one leads.
+    /// Loads what was declared, if this node has not done so since it leads. Returns false if that fails.
     pub async fn load(self: &Arc<Self>) -> bool {
         let mut loaded = self.loaded.lock().await;
         let reign = self.server.leader_epoch();
@@ -277,8 +277,13 @@ impl Broker {
 
     async fn load_vhost(self: &Arc<Self>, vhost: &Arc<Vhost>) -> Result<(), End> {
         let mut executor = Executor::maintenance(&self.server, vhost.db);
-        let rows = match logged(executor.query(&[b"HGETALL", rows::KEY]).await, "read the topology")? {
-            Some(Value::Map(rows)) => rows,
+        let rows = match executor.query(&[b"HGETALL", rows::KEY]).await.or_ended()? {
+            Ok(Value::Map(rows)) => rows,
+            // With an empty topology, messages would be confirmed and then dropped as unroutable.
+            Err(error) if error.code() != ErrorCode::WrongType => {
+                tracing::error!(%error, "AMQP: cannot read the topology");
+                return Err(End::Io);
+            }
             _ => Vec::new(),
         };
         let (mut topology, mut bindings, mut passing) = (Topology::new(), Vec::new(), Vec::new());

@@ -47,7 +47,7 @@ const UNREAD_BYTES: usize = 1 << 20;
 const UNREAD_BYTES_MAX: usize = 16 << 20;
 /// How long a client may take to log in, to answer that it closes the connection, or to read the last words.
 const SHORT_WAIT: Duration = Duration::from_secs(10);
-/// Pause before a message is tried again for which there was no memory or disk.
+/// Delay before a blocked publish, or work that CLIENT PAUSE has deferred, is tried again.
 const ROOM_PAUSE: Duration = Duration::from_millis(100);
 
 /// How far a connection is.
@@ -108,6 +108,8 @@ pub struct AmqpConnection {
     /// A message and its channel: there is no memory or disk for it now. Until there is, no further frame is answered.
     held_back: Option<(u16, Incoming)>,
     is_told_blocked: bool,
+    /// Acknowledgements and deliveries wait for the end of CLIENT PAUSE or of a slow script.
+    is_deferring: bool,
     read_bytes: usize,
     heard_at: Instant,
     said_at: Instant,
@@ -156,6 +158,7 @@ impl AmqpConnection {
             unsent: Unsent::default(),
             held_back: None,
             is_told_blocked: false,
+            is_deferring: false,
             read_bytes: READ_BYTES_MIN,
             heard_at: now,
             said_at: now,
@@ -177,6 +180,10 @@ impl AmqpConnection {
             }
         };
         tracing::debug!(?end, "AMQP connection closed");
+        if self.writes_wait() {
+            // The cleanup waits, too. The client must learn now that its connection has ended.
+            _ = timeout(SHORT_WAIT, self.socket.shut()).await;
+        }
         Box::pin(self.clean_up()).await;
         self.socket.close().await;
     }
@@ -250,8 +257,12 @@ impl AmqpConnection {
             Box::pin(self.publish_again(number, message)).await?;
         }
         let has_frames = self.answer_frames(input).await?;
-        self.flush_settled().await?;
-        let has_messages = self.stage == Stage::Ready && Box::pin(self.serve_consumers()).await?;
+        // A background executor that waits would stop heartbeats, and would notice neither CLIENT KILL nor a disconnect.
+        self.is_deferring = self.stage == Stage::Ready && self.writes_wait();
+        if !self.is_deferring {
+            self.flush_settled().await?;
+        }
+        let has_messages = self.stage == Stage::Ready && !self.is_deferring && Box::pin(self.serve_consumers()).await?;
         self.flush().await?;
         let is_due = (has_messages && !self.reads_slowly()) || (has_frames && self.may_read());
         self.listen(input, is_due).await
@@ -357,6 +368,32 @@ impl AmqpConnection {
         reply
     }
 
+    /// Whether CLIENT PAUSE or a slow script delays writes.
+    fn writes_wait(&self) -> bool {
+        let server = self.executor.server();
+        server.clients.is_paused(true) || server.scripts().is_busy()
+    }
+
+    /// Waits until CLIENT PAUSE allows writes, or the connection is killed.
+    pub(super) async fn wait_for_unpause(&mut self) -> Result<(), End> {
+        let (clients, client) = (&self.executor.server().clients, self.executor.client());
+        if !clients.is_paused(true) {
+            return Ok(());
+        }
+        tokio::select! {
+            biased;
+            () = poll_fn(|ctx| if client.is_killed(ctx) { Poll::Ready(()) } else { Poll::Pending }) => Err(End::Killed),
+            () = clients.unpaused(client, true) => Ok(()),
+        }
+    }
+
+    /// Runs a command that takes messages. If the client disconnects while the command waits, it does not run.
+    pub(super) async fn execute_unless_disconnected(&mut self, words: &[&[u8]]) -> Result<Vec<u8>, CallError> {
+        self.executor.begin();
+        let reply = self.executor.execute_own(words, &mut self.socket).await?;
+        Ok(self.executor.replies()[reply].to_vec())
+    }
+
     /// Adds a method to the answers.
     pub(super) fn say(&mut self, number: u16, method: &Method<'_>) {
         amqp::write_method(&mut self.out, number, method);
@@ -418,7 +455,7 @@ impl AmqpConnection {
             let until = self.stage_since + SHORT_WAIT;
             return if until <= now { Err(End::TooSlow) } else { Ok(Some(until)) };
         }
-        let room_at = self.held_back.is_some().then(|| now + ROOM_PAUSE);
+        let room_at = (self.held_back.is_some() || self.is_deferring).then(|| now + ROOM_PAUSE);
         if self.heartbeat.is_zero() {
             return Ok(room_at);
         }

@@ -294,7 +294,7 @@ impl AmqpConnection {
         let name = self.executor.client().address().to_owned();
         let count = if no_ack { b"-1" } else { &b"1"[..] };
         let words = [b"AMQP", b"TAKE", name.as_bytes(), b"0", PART_BYTES, queue, count];
-        let reply = self.executor.call(&words).await?.to_vec();
+        let reply = self.execute_unless_disconnected(&words).await?;
         let Some(mut messages) = Replied::read(&reply) else {
             self.say(number, &Method::GetEmpty { reserved: b"" });
             return Ok(());
@@ -396,8 +396,13 @@ impl AmqpConnection {
                 let mut words = vec![b"AMQP", b"READ", &queue[..]];
                 words.extend(ids.iter().take(IDS_MAX).map(Vec::as_slice));
                 let reply = logged(executor.call(&words).await, "read rejected messages")?.map(<[u8]>::to_vec);
+                let Some(reply) = reply else {
+                    // Otherwise they would stay leased until the next restart.
+                    self.returned.extend_from_slice(ids);
+                    break;
+                };
                 // The queue is gone, or the reply says for how many ids it is.
-                let Some(messages) = reply.as_deref().and_then(Replied::read) else { break };
+                let Some(messages) = Replied::read(&reply) else { break };
                 ids = &ids[(messages.first.max(1) as usize).min(ids.len())..];
                 let messages: Vec<Given<'_>> = messages.collect();
                 let (broker, vhost): (_, &Vhost) = (&broker, &vhost);

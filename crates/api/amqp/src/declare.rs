@@ -54,6 +54,19 @@ impl AmqpConnection {
 
     /// Answers the methods of exchanges and queues. Returns false if it is another one.
     pub(super) async fn answer_declaration(&mut self, number: u16, method: &Method<'_>) -> Result<bool, Stop> {
+        let always_writes = matches!(
+            method,
+            Method::ExchangeDelete { .. }
+                | Method::ExchangeBind { .. }
+                | Method::ExchangeUnbind { .. }
+                | Method::QueueDelete { .. }
+                | Method::QueueBind { .. }
+                | Method::QueueUnbind { .. }
+        );
+        if always_writes {
+            // Before the checks, which a pause would outdate, and before the lock, which other connections need.
+            self.wait_for_unpause().await?;
+        }
         let (vhost, broker) = (self.vhost(), Arc::clone(&self.broker));
         match *method {
             Method::ExchangeDeclare { .. } => self.declare_exchange(number, method).await?,
