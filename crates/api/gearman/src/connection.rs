@@ -12,16 +12,19 @@ use crate::hub::{Gearman, Mailbox};
 use crate::worker::Duties;
 use config::Port;
 use service::cluster::{ForwardResult, forward};
-use service::executor::{Completed, ErrorReply, Executor, OrEnded, may};
+use service::executor::{Completed, ErrorCode, ErrorReply, Executor, OrEnded, may};
 use service::protocol::Accepted;
 use service::socket::{CLIENT_MIN_RATE, End, Received, Socket};
 use std::future::pending;
 use std::sync::Arc;
-use tokio::time::sleep_until;
+use std::time::Duration;
+use tokio::time::{sleep, sleep_until, timeout};
 use wire::gearman::{self, Kind, Request};
 use wire::value::Value;
 
 const READ_BYTES: usize = 16 << 10;
+/// Delay before a command that a slow script has refused is tried again.
+const BUSY_RETRY_DELAY: Duration = Duration::from_millis(20);
 /// Once answers have this many bytes, they are sent, even if further packets are already there.
 const ANSWERS_BYTES_MAX: usize = 256 << 10;
 /// Memory that an idle connection keeps for each of its two buffers.
@@ -77,6 +80,11 @@ impl GearmanConnection {
             }
         };
         tracing::debug!(?end, "gearman connection closed");
+        let server = self.executor.server();
+        if server.clients.is_paused(true) || server.scripts().is_busy() {
+            // The cleanup waits, too. The client must learn now that its connection has ended.
+            _ = timeout(CLIENT_MIN_RATE.grace, self.socket.shut()).await;
+        }
         self.give_up_jobs().await;
         self.give_up_waiting(&end).await;
         self.hub.forget_worker(client);
@@ -165,9 +173,35 @@ impl GearmanConnection {
         self.executor.query(words).await.or_ended()
     }
 
+    /// As [`GearmanConnection::ask`], but waits while a slow script runs. For requests that clients do not repeat.
+    pub(super) async fn execute_after_script(&mut self, words: &[&[u8]]) -> Result<Result<Value, ErrorReply>, End> {
+        loop {
+            match self.ask(words).await? {
+                Err(error) if error.code() == ErrorCode::Busy => {}
+                reply => return Ok(reply),
+            }
+            while self.executor.server().scripts().is_busy() {
+                if self.executor.client().was_killed() {
+                    return Err(End::Killed);
+                }
+                sleep(BUSY_RETRY_DELAY).await;
+            }
+        }
+    }
+
+    /// Runs a command that takes a job. If the worker disconnects while the command waits, it does not run.
+    pub(super) async fn execute_unless_disconnected(
+        &mut self,
+        words: &[&[u8]],
+    ) -> Result<Result<&[u8], ErrorReply>, End> {
+        self.executor.begin();
+        let reply = self.executor.execute_own(words, &mut self.socket).await.or_ended()?;
+        Ok(reply.map(|range| &self.executor.replies()[range]))
+    }
+
     /// Runs a command that only reads. What the user may not read is reported as absent, so an error becomes null.
     pub(super) async fn look_up(&mut self, words: &[&[u8]]) -> Result<Value, End> {
-        Ok(self.ask(words).await?.unwrap_or(Value::Null))
+        Ok(self.execute_after_script(words).await?.unwrap_or(Value::Null))
     }
 
     /// Runs commands that return this connection's jobs to their queues. The user may have lost its permission for them.
@@ -203,14 +237,14 @@ impl GearmanConnection {
         let (mailbox, next_time) = (Arc::clone(&self.mailbox), self.duties.next_time());
         // Such a connection is not idle, however long it is silent.
         let waits = self.duties.has_any() || mailbox.awaits_jobs();
-        let (socket, sleep) = (&mut self.socket, self.duties.sleep.as_ref());
+        let (socket, sleeping) = (&mut self.socket, self.duties.sleep.as_ref());
         let listening = async {
             if waits && !server.can_serve_waiters() {
                 return Err(End::Killed);
             }
             let job = async {
-                match sleep {
-                    Some(sleep) => sleep.completed().await,
+                match sleeping {
+                    Some(grab) => grab.completed().await,
                     None => pending().await,
                 }
             };

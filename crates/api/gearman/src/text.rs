@@ -166,7 +166,7 @@ impl GearmanConnection {
 
     async fn cancel(&mut self, handle: &[u8]) -> Result<(), End> {
         let reply = match self.id_of(handle).await? {
-            Some(id) => Some(self.ask(&[b"DELJOB", &id]).await?),
+            Some(id) => Some(self.execute_after_script(&[b"DELJOB", &id]).await?),
             None => None,
         };
         match reply {

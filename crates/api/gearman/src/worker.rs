@@ -16,7 +16,7 @@ use crate::handle;
 use crate::hub::Worker;
 use base::number::parse_u64;
 use commands::queues::NOTE_BYTES_MAX;
-use service::executor::{Completed, OrEnded, Pending, Started};
+use service::executor::{Completed, Pending, Started};
 use service::socket::End;
 use std::collections::{BTreeMap, HashMap};
 use std::time::Duration;
@@ -219,7 +219,7 @@ impl GearmanConnection {
             None => {
                 let words: Vec<Vec<u8>> = self.grab_words(b"0").into_iter().map(<[u8]>::to_vec).collect();
                 let words: Vec<&[u8]> = words.iter().map(Vec::as_slice).collect();
-                match self.executor.call(&words).await.or_ended()?.map(Offer::read) {
+                match self.execute_unless_disconnected(&words).await?.map(Offer::read) {
                     Ok(Some(offer)) => offer,
                     Err(error) => {
                         self.refuse_error(&error);
@@ -291,9 +291,11 @@ impl GearmanConnection {
         // Waiting clients are told from here. Without this, a result that is not kept would be lost.
         let awaited = self.hub.take(&id);
         let reply = match kind {
-            Kind::WorkComplete if awaited.is_none() => self.ask(&[b"ACKJOB", &id, b"RESULT", result]).await,
-            Kind::WorkComplete => self.ask(&[b"ACKJOB", &id]).await,
-            _ => self.ask(&[b"DELJOB", &id]).await,
+            Kind::WorkComplete if awaited.is_none() => {
+                self.execute_after_script(&[b"ACKJOB", &id, b"RESULT", result]).await
+            }
+            Kind::WorkComplete => self.execute_after_script(&[b"ACKJOB", &id]).await,
+            _ => self.execute_after_script(&[b"DELJOB", &id]).await,
         };
         let has_ended = matches!(reply, Ok(Ok(_)));
         let hub = &self.hub;
@@ -330,7 +332,7 @@ impl GearmanConnection {
             let ids: Vec<Vec<u8>> = self.duties.held.values().map(|held| held.id.clone()).collect();
             for id in &ids {
                 // A job that has ended meanwhile needs no lease.
-                _ = self.ask(&[b"WORKING", id, b"LEASE", LEASE_SECONDS]).await?;
+                _ = self.execute_after_script(&[b"WORKING", id, b"LEASE", LEASE_SECONDS]).await?;
             }
             self.duties.renew_at = (!ids.is_empty()).then(|| now + RENEW_EVERY);
         }
