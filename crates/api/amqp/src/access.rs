@@ -18,11 +18,11 @@
 //! Source: RabbitMQ's guide "Authentication, Authorisation, Access Control".
 
 use crate::broker::Vhost;
-use crate::declared::text;
 use crate::policy::Policy;
 use crate::refusal::Refusal;
 use crate::rows;
 use crate::topology::{Binding, Routed, Target, Topology};
+use crate::validation::text;
 use commands::Session;
 use commands::acl::{may_run, permit};
 use commands::engine::run::resolve;
@@ -151,7 +151,7 @@ impl Access {
 
     /// Checks the dead-letter exchange of a new queue. The server moves dead letters on behalf of the queue's creator.
     pub fn check_dead_letter_exchange(&self, queue: &[u8], policy: &Policy) -> Result<(), Refusal> {
-        let Some(exchange) = &policy.dead_letters_to else { return Ok(()) };
+        let Some(exchange) = &policy.dead_letter_exchange else { return Ok(()) };
         self.check(Permission::Read, Resource::Queue, queue)?;
         match (&exchange[..], &policy.dead_letter_key) {
             (b"", Some(key)) => self.check(Permission::Write, Resource::Queue, key)?,
@@ -212,7 +212,7 @@ impl Access {
             ranges.add(argument);
         }
         let args = ranges.args(&[]);
-        // A command that is renamed or disabled is allowed to nobody.
+        // No user may run a command that is renamed or disabled.
         let Ok(resolved) = resolve(table(), &args) else { return false };
         let is_allowed = may_run(&self.session, resolved, &args);
         if !is_allowed && logs {

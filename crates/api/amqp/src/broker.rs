@@ -1,10 +1,10 @@
-//! What the connections of AMQP share: virtual hosts, mailboxes, and the clock that queues need. Only in the memory of the
-//! node that serves them.
+//! State that all AMQP connections share: virtual hosts, mailboxes and queue timers. It exists only in the leader's
+//! memory.
 //!
 //! ```text
 //! begins to lead ─► load: amqp:topology of each database ─► exchanges, queues, bindings
 //!                        ├─ queues that do not outlive a restart are deleted
-//!                        └─ messages whose connections are gone return to their line
+//!                        └─ unacknowledged messages are requeued
 //! ```
 //!
 //! A virtual host is a database: `/` is number 0, and `3` is number 3.
@@ -16,7 +16,7 @@ use crate::connection::AmqpConnection;
 use crate::dead_letters;
 use crate::policy::Policy;
 use crate::refusal::logged;
-use crate::rows::{self, Read};
+use crate::rows::{self, DecodedRow};
 use crate::topology::{Name, Queue, Topology};
 use base::DbId;
 use base::number::parse_u64;
@@ -37,22 +37,22 @@ use wire::value::Value;
 
 const DATABASES: u8 = 16;
 
-/// Something that another connection, or the server, has for a connection.
-pub enum Note {
-    /// The queue of a consumer is gone.
+/// A notification for a connection, from another connection or from the server.
+pub enum Notification {
+    /// A consumer's queue was deleted.
     Cancelled {
         /// The consumer's channel.
         channel: u16,
-        /// Its name there.
+        /// The consumer tag.
         tag: Name,
     },
-    /// A consumer may have messages now that it could not have before.
-    Awake {
+    /// A consumer may have become eligible for messages.
+    Wakeup {
         /// The consumer's channel.
         channel: u16,
     },
-    /// An answer for `amq.rabbitmq.reply-to`.
-    Answer {
+    /// A direct reply, sent to `amq.rabbitmq.reply-to`.
+    DirectReply {
         /// The channel that waits for it.
         channel: u16,
         /// Its routing key.
@@ -64,77 +64,78 @@ pub enum Note {
     },
 }
 
-/// Bytes of answers that may wait for a connection.
-const ANSWERS_BYTES_MAX: usize = 16 << 20;
-/// What a note takes beside its bytes.
-const NOTE_BYTES: usize = 128;
+/// Maximum bytes of direct replies in one mailbox.
+const DIRECT_REPLY_BYTES_MAX: usize = 16 << 20;
+/// Memory overhead of a notification.
+const NOTIFICATION_BYTES: usize = 128;
 
 #[derive(Default)]
-struct Notes {
-    all: Vec<Note>,
-    answer_bytes: usize,
+struct Notifications {
+    all: Vec<Notification>,
+    reply_bytes: usize,
 }
 
-/// Notes for one connection.
+/// The pending notifications of one connection.
 #[derive(Default)]
 pub struct Mailbox {
-    notes: Mutex<Notes>,
+    notifications: Mutex<Notifications>,
     filled: Notify,
 }
 
 impl Mailbox {
-    /// Adds a note. Returns false if it is an answer, and the connection has not taken too many earlier ones.
-    pub fn put(&self, note: Note) -> bool {
-        let mut notes = self.notes.lock();
-        match &note {
-            Note::Answer { key, properties, body, .. } => {
-                if ANSWERS_BYTES_MAX < notes.answer_bytes {
+    /// Adds a notification. Returns false if it is a direct reply and the mailbox is full.
+    pub fn put(&self, notification: Notification) -> bool {
+        let mut notifications = self.notifications.lock();
+        match &notification {
+            Notification::DirectReply { key, properties, body, .. } => {
+                if DIRECT_REPLY_BYTES_MAX < notifications.reply_bytes {
                     return false;
                 }
-                notes.answer_bytes += NOTE_BYTES + key.len() + properties.len() + body.len();
+                notifications.reply_bytes += NOTIFICATION_BYTES + key.len() + properties.len() + body.len();
             }
-            // One is enough.
-            Note::Awake { channel } => {
-                let is_same = |other: &Note| matches!(other, Note::Awake { channel: other } if other == channel);
-                if notes.all.iter().any(is_same) {
+            // One wakeup for each channel is enough.
+            Notification::Wakeup { channel } => {
+                let is_same =
+                    |other: &Notification| matches!(other, Notification::Wakeup { channel: other } if other == channel);
+                if notifications.all.iter().any(is_same) {
                     return true;
                 }
             }
-            Note::Cancelled { .. } => {}
+            Notification::Cancelled { .. } => {}
         }
-        notes.all.push(note);
-        drop(notes);
+        notifications.all.push(notification);
+        drop(notifications);
         self.filled.notify_one();
         true
     }
 
-    /// Waits until there are notes.
+    /// Waits until there are notifications.
     pub async fn filled(&self) {
         self.filled.notified().await;
     }
 
-    /// Takes all notes out.
-    pub fn empty(&self) -> Vec<Note> {
-        std::mem::take(&mut *self.notes.lock()).all
+    /// Removes and returns all notifications.
+    pub fn take_all(&self) -> Vec<Notification> {
+        std::mem::take(&mut *self.notifications.lock()).all
     }
 }
 
-/// What the management API shows of a connection.
+/// An open connection, as the management API lists it.
 #[derive(Clone)]
-pub struct Shown {
-    /// Where it comes from.
+pub struct ConnectionInfo {
+    /// The client's address.
     pub address: String,
-    /// Who it is.
+    /// The login name.
     pub user: String,
     /// The account that the name stands for.
     pub account: Arc<Account>,
     /// Its virtual host.
     pub vhost: String,
-    /// What it says about itself, as the bytes of a table.
+    /// The client properties, as an encoded field table.
     pub properties: Vec<u8>,
-    /// Reaches it.
+    /// The connection's mailbox.
     pub mailbox: Arc<Mailbox>,
-    /// Who answers over `amq.rabbitmq.reply-to` must know it.
+    /// The secret part of the connection's direct reply-to addresses.
     pub reply_secret: u64,
 }
 
@@ -144,15 +145,15 @@ pub struct Vhost {
     pub db: DbId,
     /// Its name.
     pub name: String,
-    /// What was declared there.
+    /// Its exchanges, queues and bindings.
     pub topology: Mutex<Topology>,
-    /// Held by the connection that changes what was declared.
-    pub turn: tokio::sync::Mutex<()>,
+    /// Serializes topology changes.
+    pub change_lock: tokio::sync::Mutex<()>,
     /// How many queues were deleted.
     pub deletions: AtomicU64,
 }
 
-/// When something is due in a queue.
+/// The time of the next maintenance of each queue.
 #[derive(Default)]
 struct Timers {
     by_time: BTreeSet<(Instant, u8, Name)>,
@@ -166,10 +167,10 @@ pub struct Broker {
     vhosts: Vec<Arc<Vhost>>,
     timers: Mutex<Timers>,
     timer_set: Notify,
-    has_clock: AtomicBool,
+    has_timer_task: AtomicBool,
 
-    /// The open connections, by their number.
-    pub connections: Mutex<BTreeMap<u64, Shown>>,
+    /// The open connections, by client id.
+    pub connections: Mutex<BTreeMap<u64, ConnectionInfo>>,
 }
 
 impl Protocol for Broker {
@@ -191,8 +192,8 @@ impl Broker {
     pub fn new(server: &Arc<Server>) -> Arc<Broker> {
         let vhost = |db: u8| {
             let name = if db == 0 { "/".to_owned() } else { db.to_string() };
-            let (topology, turn) = (Mutex::new(Topology::new()), tokio::sync::Mutex::new(()));
-            Arc::new(Vhost { db: DbId(db), name, topology, turn, deletions: AtomicU64::new(0) })
+            let (topology, change_lock) = (Mutex::new(Topology::new()), tokio::sync::Mutex::new(()));
+            Arc::new(Vhost { db: DbId(db), name, topology, change_lock, deletions: AtomicU64::new(0) })
         };
         Arc::new(Broker {
             server: Arc::clone(server),
@@ -200,7 +201,7 @@ impl Broker {
             vhosts: (0..DATABASES).map(vhost).collect(),
             timers: Mutex::default(),
             timer_set: Notify::new(),
-            has_clock: AtomicBool::new(false),
+            has_timer_task: AtomicBool::new(false),
 
             connections: Mutex::default(),
         })
@@ -218,13 +219,13 @@ impl Broker {
         &self.vhosts
     }
 
-    /// Runs commands that no user sends, in a virtual host.
+    /// A privileged executor for internal commands in a virtual host.
     pub fn executor(&self, vhost: &Vhost) -> Executor {
         Executor::privileged(&self.server, vhost.db)
     }
 
-    /// Looks at a queue at this time, or earlier.
-    pub fn look_at(&self, vhost: &Vhost, queue: &Name, at: Instant) {
+    /// Schedules maintenance of a queue, unless it is already scheduled earlier.
+    pub fn schedule(&self, vhost: &Vhost, queue: &Name, at: Instant) {
         let mut timers = self.timers.lock();
         let key = (vhost.db.0, Arc::clone(queue));
         match timers.by_queue.get(&key) {
@@ -244,7 +245,7 @@ impl Broker {
         }
     }
 
-    /// The queue at which to look next, if it is time, or else when that will be.
+    /// Removes and returns the next queue whose maintenance is due. If none is due, the error is the next deadline.
     fn next_due(&self) -> Result<(u8, Name), Option<Instant>> {
         let mut timers = self.timers.lock();
         match timers.by_time.first() {
@@ -256,11 +257,11 @@ impl Broker {
         Ok((db, queue))
     }
 
-    /// Loads what was declared, if this node has not done so since it leads. Returns false if that fails.
+    /// Loads the topology, once in each leader epoch. Returns false if that fails.
     pub async fn load(self: &Arc<Self>) -> bool {
         let mut loaded = self.loaded.lock().await;
-        let reign = self.server.leader_epoch();
-        if *loaded == Some(reign) {
+        let epoch = self.server.leader_epoch();
+        if *loaded == Some(epoch) {
             return true;
         }
         for vhost in &self.vhosts {
@@ -268,9 +269,9 @@ impl Broker {
                 return false;
             }
         }
-        *loaded = Some(reign);
-        if !self.has_clock.swap(true, Ordering::Relaxed) {
-            tokio::spawn(keep_time(Arc::clone(self)));
+        *loaded = Some(epoch);
+        if !self.has_timer_task.swap(true, Ordering::Relaxed) {
+            tokio::spawn(run_timers(Arc::clone(self)));
         }
         true
     }
@@ -286,20 +287,20 @@ impl Broker {
             }
             _ => Vec::new(),
         };
-        let (mut topology, mut bindings, mut passing) = (Topology::new(), Vec::new(), Vec::new());
+        let (mut topology, mut bindings, mut transient) = (Topology::new(), Vec::new(), Vec::new());
         for (field, value) in &rows {
             let (Some(field), Some(value)) = (field.as_bytes(), value.as_bytes()) else { continue };
-            match rows::read(field, value) {
-                Some(Read::Exchange(name, exchange)) => _ = topology.exchanges.insert(name, exchange),
-                Some(Read::Binding(source, binding)) => bindings.push((source, binding)),
-                Some(Read::Rule(name, rule)) => _ = topology.rules.0.insert(name, rule),
-                Some(Read::Queue(name, kept)) => {
-                    if !kept.is_durable || kept.is_exclusive {
-                        passing.push(Arc::clone(&name));
+            match rows::decode(field, value) {
+                Some(DecodedRow::Exchange(name, exchange)) => _ = topology.exchanges.insert(name, exchange),
+                Some(DecodedRow::Binding(source, binding)) => bindings.push((source, binding)),
+                Some(DecodedRow::NamedPolicy(name, named_policy)) => _ = topology.policies.0.insert(name, named_policy),
+                Some(DecodedRow::Queue(name, stored)) => {
+                    if !stored.is_durable || stored.is_exclusive {
+                        transient.push(Arc::clone(&name));
                     }
-                    let table = Table::of(&kept.arguments).unwrap_or_default();
+                    let table = Table::of(&stored.arguments).unwrap_or_default();
                     let policy = Policy::read(&table, "", "").unwrap_or_default();
-                    topology.add_queue(&name, Queue::new(kept, None, policy));
+                    topology.add_queue(&name, Queue::new(stored, None, policy));
                 }
                 None => {
                     let field = field.escape_ascii().to_string();
@@ -312,40 +313,40 @@ impl Broker {
                 exchange.bindings.insert(binding);
             }
         }
-        topology.apply_rules();
-        let passing_exchanges: Vec<Name> =
+        topology.apply_policies();
+        let transient_exchanges: Vec<Name> =
             topology.exchanges.iter().filter(|(_, one)| !one.is_durable).map(|(name, _)| Arc::clone(name)).collect();
-        let staying: Vec<Name> = topology.queues.keys().filter(|name| !passing.contains(name)).cloned().collect();
+        let durable: Vec<Name> = topology.queues.keys().filter(|name| !transient.contains(name)).cloned().collect();
         *vhost.topology.lock() = topology;
-        for queue in &staying {
+        for queue in &durable {
             logged(executor.call(&[b"AMQP", b"RECOVER", queue]).await, "requeue unacknowledged messages")?;
-            self.look_at(vhost, queue, Instant::now());
+            self.schedule(vhost, queue, Instant::now());
         }
         let mut changes = changes::begin(self, vhost).await;
-        for queue in &passing {
+        for queue in &transient {
             logged(changes.delete_queue(queue).await, "delete a transient queue")?;
         }
-        for exchange in &passing_exchanges {
+        for exchange in &transient_exchanges {
             logged(changes.delete_exchange(exchange).await, "delete a transient exchange")?;
         }
         Ok(())
     }
 }
 
-/// Looks at queues when something is due in them.
-async fn keep_time(broker: Arc<Broker>) {
+/// Runs queue maintenance when it is due.
+async fn run_timers(broker: Arc<Broker>) {
     loop {
         match broker.next_due() {
             Ok(_) if broker.server.must_forward() => {}
-            Ok((db, queue)) => look(&broker, &broker.vhosts[usize::from(db)], &queue).await,
+            Ok((db, queue)) => maintain_queue(&broker, &broker.vhosts[usize::from(db)], &queue).await,
             Err(None) => broker.timer_set.notified().await,
             Err(Some(at)) => _ = tokio::time::timeout_at(at.into(), broker.timer_set.notified()).await,
         }
     }
 }
 
-/// Deletes a queue that nobody has used for too long, and sends its expired messages on.
-async fn look(broker: &Arc<Broker>, vhost: &Arc<Vhost>, name: &Name) {
+/// Deletes a queue that has been unused for too long, or dead-letters its expired and excess messages.
+async fn maintain_queue(broker: &Arc<Broker>, vhost: &Arc<Vhost>, name: &Name) {
     let (policy, unused_until) = {
         let topology = vhost.topology.lock();
         let Some(queue) = topology.queues.get(name) else { return };
@@ -354,24 +355,24 @@ async fn look(broker: &Arc<Broker>, vhost: &Arc<Vhost>, name: &Name) {
     match unused_until {
         Some(until) if until <= Instant::now() => {
             let mut changes = changes::begin(broker, vhost).await;
-            // Somebody may have come while this waited for its turn.
+            // A client may have used the queue while this task waited for the lock.
             let unused_until = vhost.topology.lock().queues.get(name).and_then(Queue::unused_until);
             match unused_until {
                 Some(until) if until <= Instant::now() => {
                     if matches!(logged(changes.delete_queue(name).await, "delete an expired queue"), Ok(None)) {
-                        broker.look_at(vhost, name, Instant::now() + dead_letters::RETRY);
+                        broker.schedule(vhost, name, Instant::now() + dead_letters::RETRY);
                     }
                     return;
                 }
-                Some(until) => broker.look_at(vhost, name, until),
+                Some(until) => broker.schedule(vhost, name, until),
                 None => {}
             }
         }
-        Some(until) => broker.look_at(vhost, name, until),
-        // When its last consumer leaves, there is another look.
+        Some(until) => broker.schedule(vhost, name, until),
+        // Maintenance is scheduled again when the last consumer leaves.
         None => {}
     }
-    if policy.dead_letters_to.is_some() || policy.drops() {
+    if policy.dead_letter_exchange.is_some() || policy.drops() {
         dead_letters::cut(broker, vhost, name, &policy).await;
     }
 }
@@ -381,13 +382,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn answers_for_a_connection_that_takes_none_have_a_limit() {
+    fn direct_replies_in_a_mailbox_are_limited() {
         let mailbox = Mailbox::default();
-        let answer = || Note::Answer { channel: 1, key: Vec::new(), properties: Vec::new(), body: vec![0; 1 << 20] };
-        let count = (0..100).filter(|_| mailbox.put(answer())).count();
+        let reply = || Notification::DirectReply {
+            channel: 1,
+            key: Vec::new(),
+            properties: Vec::new(),
+            body: vec![0; 1 << 20],
+        };
+        let count = (0..100).filter(|_| mailbox.put(reply())).count();
         assert!((16..=17).contains(&count), "{count}");
-        assert!(mailbox.put(Note::Cancelled { channel: 1, tag: b"c"[..].into() }));
-        assert_eq!(mailbox.empty().len(), count + 1);
-        assert!(mailbox.put(answer()));
+        assert!(mailbox.put(Notification::Cancelled { channel: 1, tag: b"c"[..].into() }));
+        assert_eq!(mailbox.take_all().len(), count + 1);
+        assert!(mailbox.put(reply()));
     }
 }

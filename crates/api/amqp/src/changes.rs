@@ -1,9 +1,9 @@
-//! Changes of what was declared in a virtual host: one after the other, first in the journal, then in memory.
+//! Topology changes in a virtual host. They run one at a time, and are written to the journal before memory changes.
 
-use crate::broker::{Broker, Note, Vhost};
+use crate::broker::{Broker, Notification, Vhost};
+use crate::named_policies::NamedPolicy;
 use crate::refusal::logged;
-use crate::rows::{self, KeptQueue, Row};
-use crate::rules::Rule;
+use crate::rows::{self, Row, StoredQueue};
 use crate::topology::{Binding, Exchange, Name, Queue, Target};
 use service::executor::{CallError, CommitToken, ErrorCode, Executor};
 use std::sync::Arc;
@@ -11,20 +11,20 @@ use std::sync::atomic::Ordering;
 use std::time::Instant;
 use tokio::sync::MutexGuard;
 
-/// Rows in one command.
+/// Maximum rows in one command.
 const ROWS_MAX: usize = 1000;
 
-/// The exclusive right to change the topology of a virtual host. If a method fails, memory still equals the journal.
+/// Holds the lock for topology changes of a virtual host. If a method fails, memory still equals the journal.
 pub struct Changes<'c> {
     broker: &'c Arc<Broker>,
     vhost: &'c Vhost,
     executor: Executor,
-    _turn: MutexGuard<'c, ()>,
+    _change_lock: MutexGuard<'c, ()>,
 }
 
-/// Deletes the keys of queues that were deleted while a message was added to them, which would stay for ever. `deletions` is
-/// the number of deletions when the queues were chosen.
-pub async fn drop_strays<'q>(
+/// Deletes the keys that a publish has recreated for concurrently deleted queues. `deletions` is the value of
+/// [`Vhost::deletions`] when the message was routed.
+pub async fn delete_orphaned_keys<'q>(
     broker: &Arc<Broker>,
     vhost: &Vhost,
     deletions: u64,
@@ -36,7 +36,7 @@ pub async fn drop_strays<'q>(
     let is_gone = |queue: &Name| !vhost.topology.lock().queues.contains_key(queue);
     for queue in queues.filter(|queue| is_gone(queue)) {
         let mut changes = begin(broker, vhost).await;
-        // Somebody may have declared it anew.
+        // A client may have declared the queue again.
         if is_gone(queue) && changes.length(queue).await.is_ok_and(|length| length.is_some()) {
             // If another node leads by now, the message was not confirmed.
             _ = logged(changes.executor.call(&[b"DEL", queue]).await, "delete the key of a deleted queue");
@@ -44,12 +44,12 @@ pub async fn drop_strays<'q>(
     }
 }
 
-/// Waits for the turn to change something.
+/// Acquires the lock for topology changes.
 pub async fn begin<'c>(broker: &'c Arc<Broker>, vhost: &'c Vhost) -> Changes<'c> {
-    let turn = vhost.turn.lock().await;
+    let change_lock = vhost.change_lock.lock().await;
     // At the memory limit, consumers must still be able to declare and bind, or no queue could be drained.
     let executor = broker.executor(vhost).ignoring_memory_limit();
-    Changes { broker, vhost, executor, _turn: turn }
+    Changes { broker, vhost, executor, _change_lock: change_lock }
 }
 
 impl Changes<'_> {
@@ -59,16 +59,16 @@ impl Changes<'_> {
     }
 
     /// Adds or removes rows of the topology.
-    async fn write(&mut self, is_there: bool, rows: &[Row]) -> Result<(), CallError> {
+    async fn write(&mut self, adds: bool, rows: &[Row]) -> Result<(), CallError> {
         for part in rows.chunks(ROWS_MAX) {
-            let mut words: Vec<&[u8]> = vec![if is_there { b"HSET" } else { b"HDEL" }, rows::KEY];
+            let mut args: Vec<&[u8]> = vec![if adds { b"HSET" } else { b"HDEL" }, rows::KEY];
             for (field, value) in part {
-                words.push(field);
-                if is_there {
-                    words.push(value);
+                args.push(field);
+                if adds {
+                    args.push(value);
                 }
             }
-            self.executor.call(&words).await?;
+            self.executor.call(&args).await?;
         }
         Ok(())
     }
@@ -93,21 +93,21 @@ impl Changes<'_> {
 
     /// Adds a queue.
     pub async fn add_queue(&mut self, name: &Name, queue: Queue) -> Result<(), CallError> {
-        let kept = KeptQueue {
+        let stored = StoredQueue {
             is_durable: queue.is_durable,
             is_auto_delete: queue.is_auto_delete,
             is_exclusive: queue.owner.is_some(),
             arguments: queue.arguments.clone(),
         };
-        self.write(true, &[rows::of_queue(name, &kept)]).await?;
+        self.write(true, &[rows::of_queue(name, &stored)]).await?;
         if let Some(limit) = queue.policy.expires {
-            self.broker.look_at(self.vhost, name, Instant::now() + limit);
+            self.broker.schedule(self.vhost, name, Instant::now() + limit);
         }
         self.vhost.topology.lock().add_queue(name, queue);
         Ok(())
     }
 
-    /// Deletes a queue with its messages. Returns how many were in line.
+    /// Deletes a queue with its messages. Returns the number of ready messages that it had.
     pub async fn delete_queue(&mut self, name: &Name) -> Result<u32, CallError> {
         if !self.vhost.topology.lock().queues.contains_key(name) {
             return Ok(0);
@@ -120,7 +120,7 @@ impl Changes<'_> {
             topology.remove_queue(name)
         };
         for consumer in queue.into_iter().flat_map(|queue| queue.consumers) {
-            consumer.mailbox.put(Note::Cancelled { channel: consumer.channel, tag: consumer.tag });
+            consumer.mailbox.put(Notification::Cancelled { channel: consumer.channel, tag: consumer.tag });
         }
         let length = self.length(name).await?;
         if length.is_some() {
@@ -130,7 +130,7 @@ impl Changes<'_> {
         Ok(length.unwrap_or(0))
     }
 
-    /// Deletes the messages in line.
+    /// Deletes the ready messages of a queue.
     pub async fn purge(&mut self, queue: &[u8]) -> Result<(), CallError> {
         self.executor.call(&[b"QPURGE", queue]).await.map(|_| ())
     }
@@ -140,7 +140,7 @@ impl Changes<'_> {
         self.write(true, &[rows::of_exchange(name, &exchange)]).await?;
         let mut topology = self.vhost.topology.lock();
         topology.exchanges.insert(Arc::clone(name), exchange);
-        topology.forget_routes();
+        topology.clear_route_cache();
         Ok(())
     }
 
@@ -155,7 +155,7 @@ impl Changes<'_> {
         Ok(())
     }
 
-    /// The exchanges that go, because they had these bindings and have no others.
+    /// The auto-delete exchanges that have lost their last binding with `removed`.
     fn unbound(&self, removed: &[(Name, Binding)]) -> Vec<Name> {
         let topology = self.vhost.topology.lock();
         let mut unbound: Vec<Name> = Vec::new();
@@ -176,33 +176,33 @@ impl Changes<'_> {
         Ok(())
     }
 
-    /// Sets a rule for queues, or removes it. Returns false if it was not there.
-    pub async fn set_rule(&mut self, name: &Name, rule: Option<Rule>) -> Result<bool, CallError> {
-        let was_there = self.vhost.topology.lock().rules.0.contains_key(name);
-        match &rule {
-            Some(rule) => self.write(true, &[rows::of_rule(name, rule)]).await?,
-            None if was_there => self.write(false, &[(rows::rule_field(name), Vec::new())]).await?,
+    /// Sets or removes a named policy. Returns whether it existed before.
+    pub async fn set_policy(&mut self, name: &Name, named_policy: Option<NamedPolicy>) -> Result<bool, CallError> {
+        let existed = self.vhost.topology.lock().policies.0.contains_key(name);
+        match &named_policy {
+            Some(named_policy) => self.write(true, &[rows::of_policy(name, named_policy)]).await?,
+            None if existed => self.write(false, &[(rows::policy_field(name), Vec::new())]).await?,
             None => return Ok(false),
         }
         let changed = {
             let mut topology = self.vhost.topology.lock();
-            match rule {
-                Some(rule) => topology.rules.0.insert(Arc::clone(name), rule),
-                None => topology.rules.0.remove(name),
+            match named_policy {
+                Some(named_policy) => topology.policies.0.insert(Arc::clone(name), named_policy),
+                None => topology.policies.0.remove(name),
             };
-            topology.apply_rules()
+            topology.apply_policies()
         };
         for queue in changed {
-            self.broker.look_at(self.vhost, &queue, Instant::now());
+            self.broker.schedule(self.vhost, &queue, Instant::now());
         }
-        Ok(was_there)
+        Ok(existed)
     }
 
     fn is_bound(&self, source: &Name, binding: &Binding) -> bool {
         self.vhost.topology.lock().exchanges.get(source).is_some_and(|exchange| exchange.bindings.contains(binding))
     }
 
-    /// Adds a binding to an exchange that is there.
+    /// Adds a binding to an existing exchange.
     pub async fn bind(&mut self, source: &Name, binding: Binding) -> Result<(), CallError> {
         match self.write(true, &[rows::of_binding(source, &binding)]).await {
             // Clients repeat their bindings whenever they connect, also while the disk is full.
@@ -213,11 +213,11 @@ impl Changes<'_> {
         if let Some(exchange) = topology.exchanges.get_mut(source) {
             exchange.bindings.insert(binding);
         }
-        topology.forget_routes();
+        topology.clear_route_cache();
         Ok(())
     }
 
-    /// Removes a binding, if it is there.
+    /// Removes a binding, if it exists.
     pub async fn unbind(&mut self, source: &Name, binding: Binding) -> Result<(), CallError> {
         if !self.is_bound(source, &binding) {
             return Ok(());
@@ -228,7 +228,7 @@ impl Changes<'_> {
             if let Some(exchange) = topology.exchanges.get_mut(source) {
                 exchange.bindings.remove(&binding);
             }
-            topology.forget_routes();
+            topology.clear_route_cache();
         }
         self.delete_unbound(vec![(Arc::clone(source), binding)]).await
     }

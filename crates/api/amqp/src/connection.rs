@@ -1,22 +1,21 @@
-//! One connection of AMQP: reads frames, answers them, listens.
+//! One AMQP connection: reads frames, handles them, and waits for events.
 //!
 //! ```text
 //! header ─► start ─► start-ok ─► tune ─► tune-ok ─► open ─► open-ok ─► methods on channels … ─► close ─► close-ok
 //!
-//! every whole frame ─► answers ─► messages for consumers ─► gate ─► unsent ─► listen: socket │ messages │ notes │ the clock
+//! frames ─► responses ─► deliveries ─► commit ─► send ─► wait: socket │ messages │ notifications │ timer
 //! ```
 //!
-//! The server never waits until a client has read what was sent to it. A client that reads slowly gets no more messages, and
-//! later nothing more is read from it.
+//! Sending never blocks. If a client reads slowly, deliveries stop first, and then the server stops reading from it.
 //!
-//! Deliberately not here: the way to an open connection (`opening.rs`), and what frames and methods do (`frames.rs`,
+//! Deliberately not here: the handshake (`handshake.rs`), and the handling of frames and methods (`frames.rs`,
 //! `methods.rs`, `declare.rs`).
 //!
-//! Invariants: answers leave in the order of their frames, and none before the gate. When the connection ends, however it
-//! does, its messages return to their queues.
+//! Invariants: responses are sent in request order, and only after the writes that they reveal are committed. When the
+//! connection ends for any reason, its unacknowledged messages are requeued.
 
 use crate::access::Access;
-use crate::broker::{Broker, Mailbox, Note, Vhost};
+use crate::broker::{Broker, Mailbox, Notification, Vhost};
 use crate::changes;
 use crate::channel::{Channel, Incoming};
 use crate::refusal::{Refusal, logged};
@@ -34,23 +33,23 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep_until, timeout};
 use wire::amqp::{self, Method};
 
-/// Room that is made before reading: for a client that sends little, and for one that sends much.
+/// Read sizes for a quiet and for a busy client.
 const READ_BYTES_MIN: usize = 4 << 10;
 const READ_BYTES_MAX: usize = 64 << 10;
-/// Once answers have this many bytes, they are sent, even if further frames are already there.
-const ANSWERS_BYTES_MAX: usize = 256 << 10;
+/// Output of this size is flushed, even if more frames have arrived.
+const OUTPUT_BYTES_MAX: usize = 256 << 10;
 /// Memory that an idle connection keeps for its input.
 const IDLE_BUFFER_BYTES_MAX: usize = 16 << 10;
-/// A client that has so many bytes to read gets no more messages, …
+/// With this much unsent output, deliveries stop.
 const UNREAD_BYTES: usize = 1 << 20;
-/// … and nothing more is read from a client with so many.
+/// With this much unsent output, the server stops reading.
 const UNREAD_BYTES_MAX: usize = 16 << 20;
-/// How long a client may take to log in, to answer that it closes the connection, or to read the last words.
-const SHORT_WAIT: Duration = Duration::from_secs(10);
+/// Timeout for each step of the opening and closing handshakes.
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Delay before a blocked publish, or work that CLIENT PAUSE has deferred, is tried again.
-const ROOM_PAUSE: Duration = Duration::from_millis(100);
+const RETRY_DELAY: Duration = Duration::from_millis(100);
 
-/// How far a connection is.
+/// The stage of a connection's life cycle.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Stage {
     Header,
@@ -58,7 +57,7 @@ pub(super) enum Stage {
     Tune,
     Open,
     Ready,
-    /// The server closes it, and waits for the answer.
+    /// The server has sent connection.close, and waits for close-ok.
     Closing,
 }
 
@@ -81,50 +80,51 @@ pub struct AmqpConnection {
     pub(super) frame_bytes_max: usize,
     /// The name with which the client logged in.
     pub(super) user: String,
-    /// Ids of messages that are done, and of those that return. The commands for them run at the end of a turn.
+    /// Ids of messages to acknowledge, and of messages to requeue. They are flushed once in each turn.
     pub(super) done: Vec<Vec<u8>>,
     pub(super) returned: Vec<Vec<u8>>,
-    /// Counts turns of consumers.
+    /// The round-robin counter for channels.
     pub(super) turn: usize,
-    /// Nobody else knows where answers go.
+    /// The secret part of this connection's direct reply-to addresses.
     pub(super) reply_secret: u64,
     /// The client understands connection.blocked, and basic.cancel from the server.
-    pub(super) hears_blocked: bool,
-    pub(super) hears_cancel: bool,
-    /// What the client said about itself, as the bytes of a table.
+    pub(super) supports_blocked: bool,
+    pub(super) supports_cancel: bool,
+    /// The client properties, as an encoded field table.
     pub(super) properties: Vec<u8>,
     pub(super) vhost: Option<Arc<Vhost>>,
     pub(super) access: Option<Access>,
     pub(super) background: Option<Background>,
-    /// When the virtual host was opened. If this node stops leading and leads again, the messages of this connection have
-    /// returned to their queues, and others may have them.
-    pub(super) reign: LeaderEpoch,
+    /// The leader epoch in which the virtual host was opened. In a later epoch, this connection's messages have been
+    /// requeued, and other consumers may have them.
+    pub(super) epoch: LeaderEpoch,
     pub(super) channel_max: u16,
     pub(super) heartbeat: Duration,
     stage: Stage,
     stage_since: Instant,
-    /// What has passed the gate, and is not sent.
+    /// Output that is committed but not sent yet.
     unsent: Unsent,
-    /// A message and its channel: there is no memory or disk for it now. Until there is, no further frame is answered.
-    held_back: Option<(u16, Incoming)>,
-    is_told_blocked: bool,
+    /// A message, with its channel, that waits for memory or disk space. No further frames are handled until it is
+    /// stored.
+    blocked_publish: Option<(u16, Incoming)>,
+    has_sent_blocked: bool,
     /// Acknowledgements and deliveries wait for the end of CLIENT PAUSE or of a slow script.
     is_deferring: bool,
     read_bytes: usize,
-    heard_at: Instant,
-    said_at: Instant,
+    received_at: Instant,
+    sent_at: Instant,
 }
 
-/// What ended the listening.
-enum Heard {
-    /// So many bytes, or some were sent.
+/// The event that ended a wait.
+enum Event {
+    /// This many bytes were read; 0 if bytes were only sent.
     Bytes(usize),
     /// The consumers of a channel got messages.
     Messages(u16, Completed),
-    /// It is time for something, and there was nothing to read.
+    /// A timer expired, and there was nothing to read.
     Time,
-    /// There are notes.
-    Notes,
+    /// The mailbox has notifications.
+    Notifications,
 }
 
 impl AmqpConnection {
@@ -138,30 +138,30 @@ impl AmqpConnection {
             mailbox: Arc::default(),
             out: Vec::new(),
             channels: BTreeMap::new(),
-            frame_bytes_max: crate::opening::FRAME_BYTES_MAX as usize,
+            frame_bytes_max: crate::handshake::FRAME_BYTES_MAX as usize,
             user: String::new(),
             done: Vec::new(),
             returned: Vec::new(),
             turn: 0,
             reply_secret: 0,
-            hears_blocked: false,
-            hears_cancel: false,
+            supports_blocked: false,
+            supports_cancel: false,
             properties: Vec::new(),
             vhost: None,
             access: None,
             background: None,
-            reign: LeaderEpoch::default(),
+            epoch: LeaderEpoch::default(),
             channel_max: 0,
             heartbeat: Duration::ZERO,
             stage: Stage::Header,
             stage_since: now,
             unsent: Unsent::default(),
-            held_back: None,
-            is_told_blocked: false,
+            blocked_publish: None,
+            has_sent_blocked: false,
             is_deferring: false,
             read_bytes: READ_BYTES_MIN,
-            heard_at: now,
-            said_at: now,
+            received_at: now,
+            sent_at: now,
         }
     }
 
@@ -182,14 +182,13 @@ impl AmqpConnection {
         tracing::debug!(?end, "AMQP connection closed");
         if self.writes_wait() {
             // The cleanup waits, too. The client must learn now that its connection has ended.
-            _ = timeout(SHORT_WAIT, self.socket.shut()).await;
+            _ = timeout(HANDSHAKE_TIMEOUT, self.socket.shut()).await;
         }
         Box::pin(self.clean_up()).await;
         self.socket.close().await;
     }
 
-    /// Forwards a client that has logged in here. The leader receives the opening from its beginning, and checks the
-    /// login, too.
+    /// Forwards a client that has logged in here. The leader replays the handshake, and checks the login again.
     async fn hand_over(&mut self, input: &mut Vec<u8>) -> ForwardResult {
         if self.flush().await.is_err() {
             return ForwardResult::Served;
@@ -202,17 +201,17 @@ impl AmqpConnection {
         outcome
     }
 
-    /// Returns all messages, and deletes what belongs to this connection alone.
+    /// Requeues unacknowledged messages, and deletes the connection's exclusive queues.
     pub(super) async fn clean_up(&mut self) {
         let id = self.executor.client().id();
         self.broker.connections.lock().remove(&id);
-        if !self.is_in_reign() {
+        if !self.is_in_epoch() {
             return;
         }
         let numbers: Vec<u16> = self.channels.keys().copied().collect();
         for number in numbers {
             if self.end_channel(number).await.is_err() {
-                // Another node leads, and does this when it begins.
+                // Another node leads, and cleans up when it loads the topology.
                 return;
             }
         }
@@ -229,16 +228,16 @@ impl AmqpConnection {
     }
 
     /// Whether this node has led since the virtual host was opened.
-    fn is_in_reign(&self) -> bool {
-        self.executor.server().leader_epoch() == self.reign
+    fn is_in_epoch(&self) -> bool {
+        self.executor.server().leader_epoch() == self.epoch
     }
 
-    /// How far the connection is.
+    /// The current stage.
     pub(super) fn stage(&self) -> Stage {
         self.stage
     }
 
-    /// The connection is in another stage, which may last for [`SHORT_WAIT`] unless it is `Ready`.
+    /// Enters a stage. Every stage but `Ready` times out after [`HANDSHAKE_TIMEOUT`].
     pub(super) fn enter(&mut self, stage: Stage) {
         (self.stage, self.stage_since) = (stage, Instant::now());
     }
@@ -247,16 +246,16 @@ impl AmqpConnection {
         if self.out.is_empty() {
             self.executor.begin_turn();
         }
-        if self.stage == Stage::Ready && !self.is_in_reign() {
+        if self.stage == Stage::Ready && !self.is_in_epoch() {
             return Err(End::Killed);
         }
         if self.stage == Stage::Ready && !self.reads_slowly() {
-            self.read_notes().await?;
+            self.handle_notifications().await?;
         }
-        if let Some((number, message)) = self.held_back.take() {
+        if let Some((number, message)) = self.blocked_publish.take() {
             Box::pin(self.publish_again(number, message)).await?;
         }
-        let has_frames = self.answer_frames(input).await?;
+        let has_frames = self.handle_frames(input).await?;
         // A background executor that waits would stop heartbeats, and would notice neither CLIENT KILL nor a disconnect.
         self.is_deferring = self.stage == Stage::Ready && self.writes_wait();
         if !self.is_deferring {
@@ -265,14 +264,14 @@ impl AmqpConnection {
         let has_messages = self.stage == Stage::Ready && !self.is_deferring && Box::pin(self.serve_consumers()).await?;
         self.flush().await?;
         let is_due = (has_messages && !self.reads_slowly()) || (has_frames && self.may_read());
-        self.listen(input, is_due).await
+        self.wait_for_event(input, is_due).await
     }
 
-    /// Answers the frames that have arrived. Returns false if it has answered all.
-    async fn answer_frames(&mut self, input: &mut Vec<u8>) -> Result<bool, End> {
+    /// Handles the frames that have arrived. Returns whether some may be left.
+    async fn handle_frames(&mut self, input: &mut Vec<u8>) -> Result<bool, End> {
         let mut done = 0;
         if self.stage == Stage::Header {
-            let Some(bytes) = self.answer_header(input).await? else { return Ok(false) };
+            let Some(bytes) = self.handle_header(input).await? else { return Ok(false) };
             done = bytes;
         }
         let has_more = loop {
@@ -284,12 +283,12 @@ impl AmqpConnection {
                 Ok(None) => break false,
                 Err(invalid) => {
                     self.refuse(0, &Refusal::frame_error(invalid), (0, 0)).await?;
-                    return Err(self.say_farewell(End::Protocol).await);
+                    return Err(self.close_gracefully(End::Protocol).await);
                 }
             };
             done += bytes;
-            self.answer(frame).await?;
-            if ANSWERS_BYTES_MAX <= self.out.len() {
+            self.handle_frame(frame).await?;
+            if OUTPUT_BYTES_MAX <= self.out.len() {
                 self.flush().await?;
             }
         };
@@ -300,43 +299,43 @@ impl AmqpConnection {
         Ok(has_more)
     }
 
-    /// Whether the client has so much to read that it gets no more messages.
+    /// Whether so much output is unsent that deliveries stop.
     pub(super) fn reads_slowly(&self) -> bool {
         UNREAD_BYTES <= self.unsent.len() + self.out.len()
     }
 
-    /// Whether further frames are answered now.
+    /// Whether further frames may be handled now.
     fn may_read(&self) -> bool {
-        self.held_back.is_none() && self.unsent.len() < UNREAD_BYTES_MAX
+        self.blocked_publish.is_none() && self.unsent.len() < UNREAD_BYTES_MAX
     }
 
-    /// Keeps a message until there is memory and disk for it, and tells the client.
-    pub(super) fn hold_back(&mut self, number: u16, message: Incoming) {
-        self.held_back = Some((number, message));
-        if self.hears_blocked && !self.is_told_blocked {
+    /// Keeps a message until there is memory and disk space for it, and sends connection.blocked.
+    pub(super) fn block_publish(&mut self, number: u16, message: Incoming) {
+        self.blocked_publish = Some((number, message));
+        if self.supports_blocked && !self.has_sent_blocked {
             let is_memory = self
                 .executor
                 .server()
                 .growth_refusal()
                 .is_some_and(|why| ErrorCode::of(why.as_bytes()) == ErrorCode::Oom);
             let reason = if is_memory { &b"low on memory"[..] } else { b"low on disk" };
-            self.say(0, &Method::Blocked { reason });
-            self.is_told_blocked = true;
+            self.write_frame(0, &Method::Blocked { reason });
+            self.has_sent_blocked = true;
         }
     }
 
     async fn publish_again(&mut self, number: u16, message: Incoming) -> Result<(), End> {
         if self.executor.server().growth_refusal().is_some() {
-            self.held_back = Some((number, message));
+            self.blocked_publish = Some((number, message));
             return Ok(());
         }
         // The channel may have been closed meanwhile.
         if self.channels.get(&number).is_some_and(|channel| !channel.is_closing) {
             let published = self.publish(number, message).await;
-            self.refuse_if_stopped(published, number, (60, 40)).await?;
+            self.refuse_if_failed(published, number, (60, 40)).await?;
         }
-        if self.held_back.is_none() && std::mem::take(&mut self.is_told_blocked) {
-            self.say(0, &Method::Unblocked {});
+        if self.blocked_publish.is_none() && std::mem::take(&mut self.has_sent_blocked) {
+            self.write_frame(0, &Method::Unblocked {});
         }
         Ok(())
     }
@@ -358,10 +357,10 @@ impl AmqpConnection {
 
     /// Runs AMQP PUBLISH or AMQP COMMIT for messages that [`Access`] has allowed. The user needs no permission for the
     /// queues that are bound to an exchange, so the command runs without key checks.
-    pub(super) async fn store_messages(&mut self, words: &[&[u8]]) -> Result<(), CallError> {
+    pub(super) async fn store_messages(&mut self, args: &[&[u8]]) -> Result<(), CallError> {
         let session = self.executor.session();
         let user = session.user.is_limited().then(|| std::mem::replace(&mut session.user, Arc::clone(root())));
-        let reply = self.executor.call(words).await.map(|_| ());
+        let reply = self.executor.call(args).await.map(|_| ());
         if let Some(user) = user {
             self.executor.session().user = user;
         }
@@ -388,14 +387,14 @@ impl AmqpConnection {
     }
 
     /// Runs a command that takes messages. If the client disconnects while the command waits, it does not run.
-    pub(super) async fn execute_unless_disconnected(&mut self, words: &[&[u8]]) -> Result<Vec<u8>, CallError> {
+    pub(super) async fn execute_unless_disconnected(&mut self, args: &[&[u8]]) -> Result<Vec<u8>, CallError> {
         self.executor.begin();
-        let reply = self.executor.execute_own(words, &mut self.socket).await?;
+        let reply = self.executor.execute_own(args, &mut self.socket).await?;
         Ok(self.executor.replies()[reply].to_vec())
     }
 
-    /// Adds a method to the answers.
-    pub(super) fn say(&mut self, number: u16, method: &Method<'_>) {
+    /// Appends a method frame to the output.
+    pub(super) fn write_frame(&mut self, number: u16, method: &Method<'_>) {
         amqp::write_method(&mut self.out, number, method);
     }
 
@@ -404,7 +403,7 @@ impl AmqpConnection {
         self.background.as_mut().expect("consumers come after connection.open")
     }
 
-    /// Waits for the gate, then sends the answers as far as the client takes them.
+    /// Waits for the commit, then sends as much output as the socket accepts.
     pub(super) async fn flush(&mut self) -> Result<(), End> {
         let numbers: Vec<u16> =
             self.channels.iter().filter(|(_, one)| one.confirms.is_some()).map(|(number, _)| *number).collect();
@@ -412,31 +411,31 @@ impl AmqpConnection {
             self.confirm(number);
         }
         if !self.out.is_empty() {
-            // Otherwise the client cannot know what has happened, and connects again.
+            // The outcome is unknown, so the connection ends and the client reconnects.
             self.executor.wait_committed().await.map_err(|_| End::Io)?;
             self.unsent.add(&mut self.out);
-            self.said_at = Instant::now();
+            self.sent_at = Instant::now();
             self.executor.begin_turn();
         }
         self.socket.send_some(&mut self.unsent).await
     }
 
-    /// Sends the last answers, then drops what the client still sends, until the client disconnects. Both may take
-    /// [`SHORT_WAIT`] together. Returns `end`, or why that failed.
+    /// Sends the remaining output, then discards input until the client disconnects, for at most [`HANDSHAKE_TIMEOUT`].
+    /// Returns `end`, or the reason for a failure.
     ///
-    /// Some clients go on with messages that they had begun to send before connection.close. If the connection closed at
-    /// once, the system would drop the last answers, and the client would see an error instead of connection.close-ok.
-    pub(super) async fn say_farewell(&mut self, end: End) -> End {
+    /// Some clients keep sending messages after connection.close. If the socket closed at once, the kernel would reset
+    /// the connection, and the client would see an error instead of connection.close-ok.
+    pub(super) async fn close_gracefully(&mut self, end: End) -> End {
         if let Err(end) = self.flush().await {
             return end;
         }
         let (socket, unsent) = (&mut self.socket, &mut self.unsent);
-        let parting = async {
+        let closing = async {
             while !unsent.is_empty() {
                 socket.exchange(unsent, &mut Vec::new(), 0).await?;
             }
             if !matches!(end, End::Closed) {
-                // The client has not closed the connection, and so waits for this.
+                // The client did not initiate the close, so it waits for the end of the stream.
                 socket.shut().await?;
             }
             let mut dropped = Vec::new();
@@ -445,35 +444,35 @@ impl AmqpConnection {
             }
             Ok(end)
         };
-        timeout(SHORT_WAIT, parting).await.unwrap_or(Err(End::TooSlow)).unwrap_or_else(|end| end)
+        timeout(HANDSHAKE_TIMEOUT, closing).await.unwrap_or(Err(End::TooSlow)).unwrap_or_else(|end| end)
     }
 
-    /// Adds a heartbeat if it is time. Returns when it is time for the next look.
-    fn keep_time(&mut self) -> Result<Option<Instant>, End> {
+    /// Checks the handshake timeout, and appends a heartbeat if one is due. Returns the next deadline.
+    fn check_timers(&mut self) -> Result<Option<Instant>, End> {
         let now = Instant::now();
         if self.stage != Stage::Ready {
-            let until = self.stage_since + SHORT_WAIT;
+            let until = self.stage_since + HANDSHAKE_TIMEOUT;
             return if until <= now { Err(End::TooSlow) } else { Ok(Some(until)) };
         }
-        let room_at = (self.held_back.is_some() || self.is_deferring).then(|| now + ROOM_PAUSE);
+        let room_at = (self.blocked_publish.is_some() || self.is_deferring).then(|| now + RETRY_DELAY);
         if self.heartbeat.is_zero() {
             return Ok(room_at);
         }
-        if self.said_at + self.heartbeat / 2 <= now {
+        if self.sent_at + self.heartbeat / 2 <= now {
             if self.unsent.is_empty() {
                 amqp::write_heartbeat(&mut self.out);
             }
-            self.said_at = now;
+            self.sent_at = now;
         }
-        // What a client says is not heard while nothing is read.
-        let silent_until = if self.may_read() { self.heard_at + self.heartbeat * 2 } else { now + self.heartbeat };
-        let next = silent_until.min(self.said_at + self.heartbeat / 2);
+        // The client's heartbeats cannot arrive while the server does not read.
+        let silent_until = if self.may_read() { self.received_at + self.heartbeat * 2 } else { now + self.heartbeat };
+        let next = silent_until.min(self.sent_at + self.heartbeat / 2);
         Ok(Some(room_at.map_or(next, |at| at.min(next))))
     }
 
-    /// Ends a connection that has missed two heartbeats. There was nothing to read just now.
+    /// Ends a connection that has missed two heartbeats. Call it only after a read has found nothing.
     fn ensure_alive(&self) -> Result<(), End> {
-        let is_silent = self.heard_at + self.heartbeat * 2 <= Instant::now();
+        let is_silent = self.received_at + self.heartbeat * 2 <= Instant::now();
         if self.stage == Stage::Ready && !self.heartbeat.is_zero() && self.may_read() && is_silent {
             tracing::info!(client = self.executor.client().address(), "an AMQP client has missed its heartbeats");
             return Err(End::TooSlow);
@@ -481,40 +480,40 @@ impl AmqpConnection {
         Ok(())
     }
 
-    /// Waits until there is something to do. With `is_due`, there is, and it only looks at the socket.
-    async fn listen(&mut self, input: &mut Vec<u8>, is_due: bool) -> Result<(), End> {
-        let next_time = self.keep_time()?;
+    /// Waits for the next event and handles it. With `is_due`, work is pending, so it only polls the socket.
+    async fn wait_for_event(&mut self, input: &mut Vec<u8>, is_due: bool) -> Result<(), End> {
+        let next_time = self.check_timers()?;
         if !self.out.is_empty() {
             self.flush().await?;
         }
         let bytes_wanted = if self.may_read() {
             self.read_bytes
-        } else if self.held_back.is_some() && input.len() < READ_BYTES_MAX {
+        } else if self.blocked_publish.is_some() && input.len() < READ_BYTES_MAX {
             // Some more is read, so that a disconnect is noticed.
             READ_BYTES_MIN
         } else {
             0
         };
         let (client, server) = (Arc::clone(self.executor.client()), Arc::clone(self.executor.server()));
-        // Another node may serve it yet.
+        // The connection can still be forwarded to the leader.
         let is_new = matches!(self.stage, Stage::Header | Stage::Start);
-        let reign = (self.stage == Stage::Ready).then_some(self.reign);
+        let epoch = (self.stage == Stage::Ready).then_some(self.epoch);
         let mailbox = Arc::clone(&self.mailbox);
         let (socket, channels, unsent) = (&mut self.socket, &self.channels, &mut self.unsent);
         if is_due {
-            // Other connections have their turns, too.
+            // Let other connections run.
             tokio::task::yield_now().await;
             let exchanged = {
                 let mut exchanging = pin!(socket.exchange(unsent, input, bytes_wanted));
                 poll_fn(|ctx| Poll::Ready(exchanging.as_mut().poll(ctx))).await
             };
             if let Poll::Ready(count) = exchanged {
-                self.note_heard(count?, input);
+                self.record_read(count?, input);
             }
             return Ok(());
         }
-        let listening = async {
-            if !is_new && (!server.can_serve_waiters() || reign.is_some_and(|reign| reign != server.leader_epoch())) {
+        let next_event = async {
+            if !is_new && (!server.can_serve_waiters() || epoch.is_some_and(|epoch| epoch != server.leader_epoch())) {
                 return Err(End::Killed);
             }
             let messages = poll_fn(|ctx| {
@@ -533,31 +532,34 @@ impl AmqpConnection {
             };
             tokio::select! {
                 biased;
-                count = socket.exchange(unsent, input, bytes_wanted) => count.map(Heard::Bytes),
-                (number, outcome) = messages => Ok(Heard::Messages(number, outcome)),
-                () = mailbox.filled() => Ok(Heard::Notes),
-                () = clock => Ok(Heard::Time),
+                count = socket.exchange(unsent, input, bytes_wanted) => count.map(Event::Bytes),
+                (number, outcome) = messages => Ok(Event::Messages(number, outcome)),
+                () = mailbox.filled() => Ok(Event::Notifications),
+                () = clock => Ok(Event::Time),
             }
         };
-        // Such a connection is never idle. It ends when another node leads, which has the queues then.
-        let heard =
-            if is_new { listening.await? } else { client.blocked(listening).await.unwrap_or(Ok(Heard::Notes))? };
-        match heard {
-            Heard::Bytes(count) => self.note_heard(count, input),
-            Heard::Messages(number, outcome) => {
+        // The idle timeout does not apply to an open connection. It ends when another node becomes the leader.
+        let event = if is_new {
+            next_event.await?
+        } else {
+            client.blocked(next_event).await.unwrap_or(Ok(Event::Notifications))?
+        };
+        match event {
+            Event::Bytes(count) => self.record_read(count, input),
+            Event::Messages(number, outcome) => {
                 self.channel(number).waits = None;
-                self.hand_out(number, &outcome).await?;
+                self.deliver_or_refuse(number, &outcome).await?;
             }
-            Heard::Time => self.ensure_alive()?,
-            Heard::Notes => {}
+            Event::Time => self.ensure_alive()?,
+            Event::Notifications => {}
         }
         Ok(())
     }
 
-    /// So many bytes were read.
-    fn note_heard(&mut self, count: usize, input: &Vec<u8>) {
+    /// Records a read of `count` bytes, and adapts the read size.
+    fn record_read(&mut self, count: usize, input: &Vec<u8>) {
         if count != 0 {
-            self.heard_at = Instant::now();
+            self.received_at = Instant::now();
         }
         if input.len() == input.capacity() {
             self.read_bytes = READ_BYTES_MAX;
@@ -566,24 +568,24 @@ impl AmqpConnection {
         }
     }
 
-    async fn read_notes(&mut self) -> Result<(), End> {
-        for note in self.mailbox.empty() {
-            match note {
-                Note::Cancelled { channel: number, tag } => {
+    async fn handle_notifications(&mut self) -> Result<(), End> {
+        for notification in self.mailbox.take_all() {
+            match notification {
+                Notification::Cancelled { channel: number, tag } => {
                     let has_it = |one: &Channel| one.consumers.iter().any(|one| one.tag == tag);
                     if self.channels.get(&number).is_some_and(has_it) {
                         self.cancel(number, &tag).await?;
-                        if self.hears_cancel {
-                            self.say(number, &Method::Cancel { tag: &tag, no_wait: true });
+                        if self.supports_cancel {
+                            self.write_frame(number, &Method::Cancel { tag: &tag, no_wait: true });
                         }
                     }
                 }
-                Note::Awake { channel } => {
+                Notification::Wakeup { channel } => {
                     if let Some(channel) = self.channels.get_mut(&channel) {
                         channel.is_stale = true;
                     }
                 }
-                Note::Answer { channel: number, key, properties, body } => {
+                Notification::DirectReply { channel: number, key, properties, body } => {
                     let Some(channel) = self.channels.get_mut(&number) else { continue };
                     let Some(consumer) = channel.reply_consumer.clone() else { continue };
                     channel.tag_last += 1;

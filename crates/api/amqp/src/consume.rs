@@ -1,4 +1,4 @@
-//! Consumers: who gets messages, and what becomes of them.
+//! Consumers, deliveries and acknowledgements.
 //!
 //! ```text
 //! consumers of a channel ─► AMQP TAKE with what they may have ─► messages, or a wait that the next message ends
@@ -6,18 +6,18 @@
 //!          └────────── basic.ack, nack, reject ◄── client ◄──────────┘
 //! ```
 //!
-//! A channel waits for the queues of all its consumers at once, so that a limit for all of them holds.
+//! A channel waits for the queues of all its consumers at once, so that it can enforce a shared prefetch limit.
 //!
-//! Invariant: a message that was taken for a channel is in `held`, done, or back in line.
+//! Invariant: a message that was taken for a channel is in `unacked`, acknowledged, or requeued.
 
 use crate::access::{Permission, Resource};
 use crate::broker::Vhost;
-use crate::channel::{Held, OwnConsumer, Settled};
+use crate::channel::{ChannelConsumer, Delivery, Settlement};
 use crate::connection::AmqpConnection;
-use crate::dead_letters::{Reason, Undertaker};
-use crate::message::{Given, Replied};
+use crate::dead_letters::{DeadLetterRouter, Reason};
+use crate::message::{MessageReader, QueuedMessage};
 use crate::publish::REPLY_TO;
-use crate::refusal::{Refusal, Stop, logged};
+use crate::refusal::{MethodError, Refusal, logged};
 use crate::topology::{Consumer, Name};
 use crate::{changes, names};
 use keyspace::queue::parse_id;
@@ -30,29 +30,37 @@ use std::time::Instant;
 use wire::amqp::{self, Method};
 
 /// Body bytes that a channel takes at a time.
-const PART_BYTES: &[u8] = b"1048576";
-/// Messages that a client may have without an acknowledgement. Then its consumers get no more.
-const HELD_MAX: usize = 100_000;
-/// Ids in one command.
+const BATCH_BYTES: &[u8] = b"1048576";
+/// Maximum unacknowledged messages of a connection. At this limit, deliveries stop.
+const UNACKED_MAX: usize = 100_000;
+/// Maximum ids in one command.
 const IDS_MAX: usize = 1000;
 
-/// What basic.consume asks for.
-pub struct Wish<'w> {
-    /// The name of the consumer; empty for one that the server chooses.
+/// The options of basic.consume.
+pub struct ConsumeOptions<'w> {
+    /// The consumer tag. If it is empty, the server generates one.
     pub tag: &'w [u8],
     /// Its messages need no acknowledgement.
     pub no_ack: bool,
-    /// Nobody else may consume.
+    /// No other consumer may use the queue.
     pub is_exclusive: bool,
-    /// Consumers with a lower one get messages only when this one may have no more.
+    /// Consumers with a lower priority get messages only while this one has no credit.
     pub priority: i32,
 }
 
 impl AmqpConnection {
-    /// basic.consume. Returns the consumer's name.
-    pub(super) async fn consume(&mut self, number: u16, queue: &[u8], wish: &Wish<'_>) -> Result<Name, Stop> {
-        let tag: Name =
-            if wish.tag.is_empty() { names::generated(self.executor.server(), "amq.ctag-") } else { wish.tag.into() };
+    /// basic.consume. Returns the consumer tag.
+    pub(super) async fn consume(
+        &mut self,
+        number: u16,
+        queue: &[u8],
+        options: &ConsumeOptions<'_>,
+    ) -> Result<Name, MethodError> {
+        let tag: Name = if options.tag.is_empty() {
+            names::generated(self.executor.server(), "amq.ctag-")
+        } else {
+            options.tag.into()
+        };
         let channel = self.channel(number);
         let is_taken =
             channel.consumers.iter().any(|one| one.tag == tag) || channel.reply_consumer.as_ref() == Some(&tag);
@@ -61,7 +69,7 @@ impl AmqpConnection {
             return Err(Refusal::not_allowed(format_args!("attempt to reuse consumer tag '{tag}'")).into());
         }
         if queue == REPLY_TO {
-            if !wish.no_ack {
+            if !options.no_ack {
                 return Err(Refusal::precondition_failed("reply consumer cannot acknowledge").into());
             }
             if channel.reply_consumer.is_some() {
@@ -79,7 +87,7 @@ impl AmqpConnection {
             let mut topology = vhost.topology.lock();
             let declared = self.declared(&mut topology, &vhost, queue)?;
             if declared.consumers.iter().any(|one| one.is_exclusive)
-                || (wish.is_exclusive && !declared.consumers.is_empty())
+                || (options.is_exclusive && !declared.consumers.is_empty())
             {
                 let queue = String::from_utf8_lossy(queue);
                 return Err(Refusal::access_refused(format_args!(
@@ -92,31 +100,31 @@ impl AmqpConnection {
                 client: self.executor.client().id(),
                 channel: number,
                 tag: Arc::clone(&tag),
-                is_exclusive: wish.is_exclusive,
-                no_ack: wish.no_ack,
+                is_exclusive: options.is_exclusive,
+                no_ack: options.no_ack,
                 prefetch,
-                priority: wish.priority,
+                priority: options.priority,
                 has_credit: true,
                 mailbox: Arc::clone(&self.mailbox),
             });
         }
         let channel = self.channel(number);
         channel.consumer_last += 1;
-        let (own_tag, no_ack) = (Arc::clone(&tag), wish.no_ack);
-        let consumer = OwnConsumer {
+        let (own_tag, no_ack) = (Arc::clone(&tag), options.no_ack);
+        let consumer = ChannelConsumer {
             number: channel.consumer_last,
             tag: own_tag,
             queue: name,
             no_ack,
             prefetch,
-            held: 0,
-            part_max: 0,
+            unacked: 0,
+            batch_max: 0,
         };
         channel.consumers.push(consumer);
         Ok(tag)
     }
 
-    /// Removes a consumer. Its messages stay with the client.
+    /// Removes a consumer. Its deliveries stay unacknowledged.
     pub(super) async fn cancel(&mut self, number: u16, tag: &[u8]) -> Result<(), End> {
         self.stop_waiting(number).await?;
         let channel = self.channel(number);
@@ -128,8 +136,8 @@ impl AmqpConnection {
         self.leave_queue(number, &consumer).await
     }
 
-    /// A queue has a consumer less.
-    async fn leave_queue(&mut self, number: u16, consumer: &OwnConsumer) -> Result<(), End> {
+    /// Removes a consumer from its queue, and deletes an auto-delete queue that has no other.
+    async fn leave_queue(&mut self, number: u16, consumer: &ChannelConsumer) -> Result<(), End> {
         let (vhost, client) = (self.vhost(), self.executor.client().id());
         let is_over = {
             let mut topology = vhost.topology.lock();
@@ -137,14 +145,14 @@ impl AmqpConnection {
             let was_last =
                 queue.remove_consumer(|one| (one.client, one.channel, &one.tag) == (client, number, &consumer.tag));
             if let Some(until) = queue.unused_until() {
-                self.broker.look_at(&vhost, &consumer.queue, until);
+                self.broker.schedule(&vhost, &consumer.queue, until);
             }
             queue.is_auto_delete && was_last
         };
         if is_over {
             let broker = Arc::clone(&self.broker);
             let mut changes = changes::begin(&broker, &vhost).await;
-            // Another consumer may have come.
+            // Another consumer may have subscribed meanwhile.
             let is_free = vhost.topology.lock().queues.get(&consumer.queue).is_some_and(|one| one.consumers.is_empty());
             if is_free {
                 logged(changes.delete_queue(&consumer.queue).await, "delete an auto-delete queue")?;
@@ -153,20 +161,20 @@ impl AmqpConnection {
         Ok(())
     }
 
-    /// Takes messages for all channels whose consumers may have some. Returns whether there may be more once the client has
-    /// read these.
+    /// Takes messages for all channels whose consumers have credit. Returns whether more may be ready once the client
+    /// has read these.
     pub(super) async fn serve_consumers(&mut self) -> Result<bool, End> {
         let mut numbers: Vec<u16> =
             self.channels.iter().filter(|(_, one)| !one.consumers.is_empty()).map(|(number, _)| *number).collect();
         if numbers.is_empty() {
             return Ok(false);
         }
-        // If a client reads slowly, each channel has its turn nevertheless.
+        // Rotate, so that no channel starves if the client reads slowly.
         self.turn = self.turn.wrapping_add(1);
         let first = self.turn % numbers.len();
         numbers.rotate_left(first);
-        let held = self.channels.values().map(|channel| channel.held.len()).sum::<usize>();
-        let mut held_max = HELD_MAX.saturating_sub(held) as u32;
+        let unacked = self.channels.values().map(|channel| channel.unacked.len()).sum::<usize>();
+        let mut unacked_max = UNACKED_MAX.saturating_sub(unacked) as u32;
         let mut has_served = false;
         for number in numbers {
             // A refusal may have closed it.
@@ -174,61 +182,60 @@ impl AmqpConnection {
             let served = channel.waits.as_ref().map(|waits| waits.poll_completed(&Context::from_waker(Waker::noop())));
             if let Some(Poll::Ready(outcome)) = served {
                 channel.waits = None;
-                self.hand_out(number, &outcome).await?;
+                self.deliver_or_refuse(number, &outcome).await?;
             } else if channel.is_stale || self.reads_slowly() {
                 // Otherwise messages would wait for this client while others could have them.
                 self.stop_waiting(number).await?;
             }
             if self.channels.get(&number).is_some_and(|channel| channel.waits.is_none()) {
-                let count = self.take(number, held_max).await?;
+                let count = self.take(number, unacked_max).await?;
                 has_served |= count != 0;
-                held_max = held_max.saturating_sub(count);
+                unacked_max = unacked_max.saturating_sub(count);
             }
         }
         Ok(has_served || self.reads_slowly())
     }
 
-    /// Takes messages for the consumers of a channel, or has them wait. Returns how many there were.
-    async fn take(&mut self, number: u16, held_max: u32) -> Result<u32, End> {
+    /// Takes messages for the consumers of a channel, or starts a blocking wait. Returns the number of messages.
+    async fn take(&mut self, number: u16, unacked_max: u32) -> Result<u32, End> {
         let (vhost, client) = (self.vhost(), self.executor.client().id());
         let is_paused = self.reads_slowly() || self.channels[&number].is_stopped;
         let wanted = {
             let mut topology = vhost.topology.lock();
             let channel = self.channels.get_mut(&number).expect("it was just found");
-            let credit = channel.credit().min(held_max);
+            let credit = channel.credit().min(unacked_max);
             for consumer in &mut channel.consumers {
                 let Some(queue) = topology.queues.get_mut(&consumer.queue) else {
-                    consumer.part_max = 0;
+                    consumer.batch_max = 0;
                     continue;
                 };
-                let is_it = |one: &Consumer| (one.client, one.channel, &one.tag) == (client, number, &consumer.tag);
+                let is_target = |one: &Consumer| (one.client, one.channel, &one.tag) == (client, number, &consumer.tag);
                 let may_have = consumer.credit() != 0 && (consumer.no_ack || credit != 0);
-                queue.note_credit(may_have && !is_paused, is_it);
-                consumer.part_max = queue.part_max(is_it);
+                queue.set_credit(may_have && !is_paused, is_target);
+                consumer.batch_max = queue.batch_max(is_target);
             }
-            if is_paused { Vec::new() } else { channel.wanted(held_max) }
+            if is_paused { Vec::new() } else { channel.wanted(unacked_max) }
         };
         if wanted.is_empty() {
             return Ok(0);
         }
         let counts: Vec<String> = wanted.iter().map(|(_, count)| count.to_string()).collect();
         let name = self.executor.client().address().to_owned();
-        let mut words: Vec<&[u8]> = vec![b"AMQP", b"TAKE", name.as_bytes(), b"1", PART_BYTES];
+        let mut args: Vec<&[u8]> = vec![b"AMQP", b"TAKE", name.as_bytes(), b"1", BATCH_BYTES];
         for ((queue, _), count) in wanted.iter().zip(&counts) {
-            words.extend([&queue[..], count.as_bytes()]);
+            args.extend([&queue[..], count.as_bytes()]);
         }
-        match self.background().consumer.start_blocking(&words).await? {
+        match self.background().consumer.start_blocking(&args).await? {
             Started::Waiting(waits) => {
                 self.channel(number).waits = Some(waits);
                 Ok(0)
             }
-            Started::Done(outcome) => self.hand_out(number, &outcome).await,
+            Started::Done(outcome) => self.deliver_or_refuse(number, &outcome).await,
         }
     }
 
-    /// Sends messages that were taken for the consumers of a channel, or closes it if they may have none. Returns how many
-    /// there were.
-    pub(super) async fn hand_out(&mut self, number: u16, outcome: &Completed) -> Result<u32, End> {
+    /// Delivers the result of AMQP TAKE, or closes the channel if it is an error. Returns the number of messages.
+    pub(super) async fn deliver_or_refuse(&mut self, number: u16, outcome: &Completed) -> Result<u32, End> {
         if let Err(error) = &outcome.reply {
             self.refuse(number, &Refusal::of_error(error), (60, 20)).await?;
             return Ok(0);
@@ -236,7 +243,7 @@ impl AmqpConnection {
         Ok(self.deliver(number, outcome))
     }
 
-    /// Ends the wait of a channel. Messages that came at this moment are delivered.
+    /// Cancels a channel's blocked AMQP TAKE. If it has already taken messages, they are delivered.
     pub(super) async fn stop_waiting(&mut self, number: u16) -> Result<(), End> {
         let channel = self.channel(number);
         channel.is_stale = false;
@@ -251,11 +258,11 @@ impl AmqpConnection {
     fn deliver(&mut self, number: u16, outcome: &Completed) -> u32 {
         // These leases end with the server anyway.
         self.executor.depend_on(outcome.token.without_leases());
-        let Some(messages) = outcome.reply.as_deref().ok().and_then(Replied::read) else { return 0 };
+        let Some(messages) = outcome.reply.as_deref().ok().and_then(MessageReader::read) else { return 0 };
         let queue = messages.queue;
         let Some(channel) = self.channels.get_mut(&number) else { return 0 };
         let (is_done, mut count) = (channel.needs_no_ack(queue), 0);
-        for Given { id, attempts, kept, body } in messages {
+        for QueuedMessage { id, attempts, envelope, body } in messages {
             count += 1;
             let tag = channel.tag_last + 1;
             let Some(consumer) = channel.next_consumer(queue) else {
@@ -263,11 +270,11 @@ impl AmqpConnection {
                 continue;
             };
             let (name, no_ack, consumer_number) = (Arc::clone(&consumer.tag), consumer.no_ack, consumer.number);
-            consumer.held += u32::from(!no_ack);
+            consumer.unacked += u32::from(!no_ack);
             channel.tag_last = tag;
             if !no_ack {
-                channel.held_by_consumers += 1;
-                channel.held.insert(tag, Held { id: id.to_vec(), consumer: Some(consumer_number), attempts });
+                channel.unacked_by_consumers += 1;
+                channel.unacked.insert(tag, Delivery { id: id.to_vec(), consumer: Some(consumer_number), attempts });
             } else if !is_done {
                 self.done.push(id.to_vec());
             }
@@ -275,16 +282,16 @@ impl AmqpConnection {
                 consumer: &name,
                 tag,
                 is_redelivered: attempts != 0,
-                exchange: kept.exchange,
-                routing_key: kept.key,
+                exchange: envelope.exchange,
+                routing_key: envelope.key,
             };
-            amqp::write_message(&mut self.out, number, &method, kept.properties, body, self.frame_bytes_max);
+            amqp::write_message(&mut self.out, number, &method, envelope.properties, body, self.frame_bytes_max);
         }
         count
     }
 
     /// basic.get.
-    pub(super) async fn get(&mut self, number: u16, queue: &[u8], no_ack: bool) -> Result<(), Stop> {
+    pub(super) async fn get(&mut self, number: u16, queue: &[u8], no_ack: bool) -> Result<(), MethodError> {
         self.access().check(Permission::Consume, Resource::Queue, queue)?;
         {
             let vhost = self.vhost();
@@ -293,28 +300,28 @@ impl AmqpConnection {
         }
         let name = self.executor.client().address().to_owned();
         let count = if no_ack { b"-1" } else { &b"1"[..] };
-        let words = [b"AMQP", b"TAKE", name.as_bytes(), b"0", PART_BYTES, queue, count];
-        let reply = self.execute_unless_disconnected(&words).await?;
-        let Some(mut messages) = Replied::read(&reply) else {
-            self.say(number, &Method::GetEmpty { reserved: b"" });
+        let args = [b"AMQP", b"TAKE", name.as_bytes(), b"0", BATCH_BYTES, queue, count];
+        let reply = self.execute_unless_disconnected(&args).await?;
+        let Some(mut messages) = MessageReader::read(&reply) else {
+            self.write_frame(number, &Method::GetEmpty { reserved: b"" });
             return Ok(());
         };
         let message_count = u32::try_from(messages.first).unwrap_or(u32::MAX);
-        let Some(Given { id, attempts, kept, body }) = messages.next() else { return Ok(()) };
+        let Some(QueuedMessage { id, attempts, envelope, body }) = messages.next() else { return Ok(()) };
         let channel = self.channel(number);
         channel.tag_last += 1;
         let tag = channel.tag_last;
         if !no_ack {
-            channel.held.insert(tag, Held { id: id.to_vec(), consumer: None, attempts });
+            channel.unacked.insert(tag, Delivery { id: id.to_vec(), consumer: None, attempts });
         }
         let method = Method::GetOk {
             tag,
             is_redelivered: attempts != 0,
-            exchange: kept.exchange,
-            routing_key: kept.key,
+            exchange: envelope.exchange,
+            routing_key: envelope.key,
             message_count,
         };
-        amqp::write_message(&mut self.out, number, &method, kept.properties, body, self.frame_bytes_max);
+        amqp::write_message(&mut self.out, number, &method, envelope.properties, body, self.frame_bytes_max);
         Ok(())
     }
 
@@ -324,59 +331,66 @@ impl AmqpConnection {
         number: u16,
         tag: u64,
         is_multiple: bool,
-        how: Settled,
-    ) -> Result<(), Stop> {
+        how: Settlement,
+    ) -> Result<(), MethodError> {
         let channel = self.channel(number);
-        let settled: Vec<(u64, Held)> = if is_multiple {
+        let settled: Vec<(u64, Delivery)> = if is_multiple {
             let last = if tag == 0 { u64::MAX } else { tag };
             if channel.tag_last < tag {
                 return Err(Refusal::precondition_failed(format_args!("unknown delivery tag {tag}")).into());
             }
-            let later = if last == u64::MAX { BTreeMap::new() } else { channel.held.split_off(&(last + 1)) };
-            std::mem::replace(&mut channel.held, later).into_iter().collect()
+            let later = if last == u64::MAX { BTreeMap::new() } else { channel.unacked.split_off(&(last + 1)) };
+            std::mem::replace(&mut channel.unacked, later).into_iter().collect()
         } else {
-            let held = channel.held.remove(&tag);
-            let held = held.ok_or_else(|| Refusal::precondition_failed(format_args!("unknown delivery tag {tag}")))?;
-            vec![(tag, held)]
+            let delivery = channel.unacked.remove(&tag);
+            let delivery =
+                delivery.ok_or_else(|| Refusal::precondition_failed(format_args!("unknown delivery tag {tag}")))?;
+            vec![(tag, delivery)]
         };
         if let Some(transaction) = &mut channel.transaction {
-            transaction.settled.extend(settled.into_iter().map(|(tag, held)| (tag, held, how)));
+            transaction.settled.extend(settled.into_iter().map(|(tag, delivery)| (tag, delivery, how)));
             return Ok(());
         }
-        for (_, held) in &settled {
-            channel.release(held);
+        for (_, delivery) in &settled {
+            channel.release(delivery);
         }
-        self.settle(how, settled.into_iter().map(|(_, held)| held)).await?;
+        self.settle(how, settled.into_iter().map(|(_, delivery)| delivery)).await?;
         Ok(())
     }
 
-    /// Does what a client has said about messages that it had.
-    pub(super) async fn settle(&mut self, how: Settled, messages: impl Iterator<Item = Held>) -> Result<(), End> {
+    /// Acknowledges, requeues or dead-letters delivered messages.
+    pub(super) async fn settle(
+        &mut self,
+        how: Settlement,
+        messages: impl Iterator<Item = Delivery>,
+    ) -> Result<(), End> {
         match how {
-            Settled::Done => {
-                self.done.extend(messages.map(|held| held.id));
+            Settlement::Ack => {
+                self.done.extend(messages.map(|delivery| delivery.id));
                 return Ok(());
             }
-            Settled::Returned => {
-                let mut worn = Vec::new();
+            Settlement::Requeue => {
+                let mut over_limit = Vec::new();
                 let vhost = self.vhost();
-                for held in messages {
-                    let returns_max = parse_id(&held.id).and_then(|(_, queue)| {
-                        vhost.topology.lock().queues.get(queue).and_then(|queue| queue.policy.returns_max)
+                for delivery in messages {
+                    let delivery_limit = parse_id(&delivery.id).and_then(|(_, queue)| {
+                        vhost.topology.lock().queues.get(queue).and_then(|queue| queue.policy.delivery_limit)
                     });
-                    let is_worn = returns_max.is_some_and(|limit| limit <= held.attempts);
-                    if is_worn { worn.push(held.id) } else { self.returned.push(held.id) }
+                    let is_over_limit = delivery_limit.is_some_and(|limit| limit <= delivery.attempts);
+                    if is_over_limit { over_limit.push(delivery.id) } else { self.returned.push(delivery.id) }
                 }
-                self.give_up(worn, Reason::DeliveryLimit).await?;
+                self.discard(over_limit, Reason::DeliveryLimit).await?;
             }
-            Settled::Rejected => self.give_up(messages.map(|held| held.id).collect(), Reason::Rejected).await?,
+            Settlement::Reject => {
+                self.discard(messages.map(|delivery| delivery.id).collect(), Reason::Rejected).await?
+            }
         }
         // The next consumer may be this one.
         self.flush_settled().await
     }
 
-    /// Sends messages to the exchange for dead letters of their queue, or deletes them.
-    async fn give_up(&mut self, ids: Vec<Vec<u8>>, reason: Reason) -> Result<(), End> {
+    /// Dead-letters messages, or deletes them if their queue has no dead-letter exchange.
+    async fn discard(&mut self, ids: Vec<Vec<u8>>, reason: Reason) -> Result<(), End> {
         let mut by_queue: BTreeMap<Name, Vec<Vec<u8>>> = BTreeMap::new();
         for id in ids {
             if let Some((_, queue)) = parse_id(&id) {
@@ -386,34 +400,36 @@ impl AmqpConnection {
         let (vhost, broker) = (self.vhost(), Arc::clone(&self.broker));
         for (queue, ids) in by_queue {
             let policy = vhost.topology.lock().queues.get(&queue).map(|queue| Arc::clone(&queue.policy));
-            let Some(policy) = policy.filter(|policy| policy.dead_letters_to.is_some()) else {
+            let Some(policy) = policy.filter(|policy| policy.dead_letter_exchange.is_some()) else {
                 self.done.extend(ids);
                 continue;
             };
             let mut ids = &ids[..];
             while !ids.is_empty() {
                 let mut executor = broker.executor(&vhost);
-                let mut words = vec![b"AMQP", b"READ", &queue[..]];
-                words.extend(ids.iter().take(IDS_MAX).map(Vec::as_slice));
-                let reply = logged(executor.call(&words).await, "read rejected messages")?.map(<[u8]>::to_vec);
+                let mut args = vec![b"AMQP", b"READ", &queue[..]];
+                args.extend(ids.iter().take(IDS_MAX).map(Vec::as_slice));
+                let reply = logged(executor.call(&args).await, "read rejected messages")?.map(<[u8]>::to_vec);
                 let Some(reply) = reply else {
                     // Otherwise they would stay leased until the next restart.
                     self.returned.extend_from_slice(ids);
                     break;
                 };
-                // The queue is gone, or the reply says for how many ids it is.
-                let Some(messages) = Replied::read(&reply) else { break };
+                // Without messages, the queue was deleted. Otherwise the reply says how many ids it covers.
+                let Some(messages) = MessageReader::read(&reply) else { break };
                 ids = &ids[(messages.first.max(1) as usize).min(ids.len())..];
-                let messages: Vec<Given<'_>> = messages.collect();
+                let messages: Vec<QueuedMessage<'_>> = messages.collect();
                 let (broker, vhost): (_, &Vhost) = (&broker, &vhost);
-                Undertaker { broker, vhost, queue: &queue, policy: &policy, executor }.bury(reason, &messages).await;
+                DeadLetterRouter { broker, vhost, queue: &queue, policy: &policy, executor }
+                    .dead_letter(reason, &messages)
+                    .await;
             }
         }
         Ok(())
     }
 
-    /// Runs the commands for messages that are done or return. A message belongs to its receiver, so this needs no
-    /// right of the user, who may have lost it.
+    /// Runs the buffered acknowledgements and requeues. They need no permission, because the user may have lost it
+    /// since the delivery.
     pub(super) async fn flush_settled(&mut self) -> Result<(), End> {
         if self.done.is_empty() && self.returned.is_empty() {
             return Ok(());
@@ -423,16 +439,17 @@ impl AmqpConnection {
             [(&b"FASTACK"[..], std::mem::take(&mut self.done)), (b"ENQUEUE", std::mem::take(&mut self.returned))]
         {
             for ids in ids.chunks(IDS_MAX) {
-                let mut words = vec![command];
-                words.extend(ids.iter().map(Vec::as_slice));
-                // Nobody waits for this, so nothing is revealed.
-                let Err(error) = self.background().system.call(&words).await.or_ended()? else { continue };
+                let mut args = vec![command];
+                args.extend(ids.iter().map(Vec::as_slice));
+                // These methods have no response, so there is no commit to wait for.
+                let Err(error) = self.background().system.call(&args).await.or_ended()? else { continue };
                 if error.code() == ErrorCode::Misconf {
-                    // The disk is full. They are settled with the next ones.
+                    // The disk is full. Retry with the next batch.
                     let later = if command == b"FASTACK" { &mut self.done } else { &mut self.returned };
                     later.extend_from_slice(ids);
                 } else if 1 < ids.len() {
-                    // A key that is no queue any more must not keep the messages of others. Its own are gone.
+                    // One key that is no longer a queue fails the whole command, so retry each id. That key's messages
+                    // are gone.
                     for id in ids {
                         _ = self.background().system.call(&[command, id]).await.or_ended()?;
                     }
@@ -442,20 +459,22 @@ impl AmqpConnection {
         Ok(())
     }
 
-    /// Ends a channel: its messages return to their places, its consumers are gone.
+    /// Closes a channel: requeues its unacknowledged messages, and cancels its consumers.
     pub(super) async fn end_channel(&mut self, number: u16) -> Result<(), End> {
         let Some(channel) = self.channels.get_mut(&number) else { return Ok(()) };
         if let Some(waits) = channel.waits.take()
             && let Some(outcome) = waits.cancel().await
-            && let Some(messages) = outcome.reply.as_deref().ok().and_then(Replied::read)
+            && let Some(messages) = outcome.reply.as_deref().ok().and_then(MessageReader::read)
         {
             self.returned.extend(messages.map(|message| message.id.to_vec()));
         }
         let Some(mut channel) = self.channels.remove(&number) else { return Ok(()) };
         let settled = channel.transaction.take().into_iter().flat_map(|transaction| transaction.settled);
-        let held: Vec<Held> =
-            std::mem::take(&mut channel.held).into_values().chain(settled.map(|(_, held, _)| held)).collect();
-        self.returned.extend(held.into_iter().map(|held| held.id));
+        let deliveries: Vec<Delivery> = std::mem::take(&mut channel.unacked)
+            .into_values()
+            .chain(settled.map(|(_, delivery, _)| delivery))
+            .collect();
+        self.returned.extend(deliveries.into_iter().map(|delivery| delivery.id));
         self.flush_settled().await?;
         for consumer in std::mem::take(&mut channel.consumers) {
             self.leave_queue(number, &consumer).await?;

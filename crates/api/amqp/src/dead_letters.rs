@@ -1,16 +1,16 @@
-//! Messages that a queue gives up: rejected, expired, pushed out, or returned too often. If the queue names an exchange for
-//! them, they go there, and leave their queue in the same step. Otherwise they are deleted.
+//! Dead-lettering of messages that are rejected, expired, over a length limit, or requeued too often. If the queue has
+//! a dead-letter exchange, they move there atomically. Otherwise they are deleted.
 //!
-//! The header `x-death` tells where a message died, the last place first: as RabbitMQ writes it.
+//! As in RabbitMQ, the header `x-death` lists where a message was dead-lettered, most recent first.
 //!
-//! Invariant: a message that comes back to a queue in which it died goes there only if a consumer has rejected it on the
-//! way. Otherwise it would circle for ever.
+//! Invariant: a message returns to a queue that dead-lettered it only if a consumer has rejected it on the way. This
+//! prevents endless cycles.
 
 use crate::broker::{Broker, Vhost};
 use crate::changes;
-use crate::message::{Given, Kept, Replied};
+use crate::message::{Envelope, MessageReader, QueuedMessage};
 use crate::policy::Policy;
-use crate::publish::{Addressed, address};
+use crate::publish::{Destination, address};
 use crate::refusal::logged;
 use crate::topology::Name;
 use service::executor::{CallError, ErrorCode, Executor};
@@ -20,16 +20,16 @@ use std::time::{Duration, Instant};
 use wire::amqp::fields::put_entry;
 use wire::amqp::{FieldValue, Properties, Table};
 
-/// Why a message is given up.
+/// Why a message is dead-lettered.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Reason {
-    /// A consumer does not want it.
+    /// A consumer rejected it.
     Rejected,
-    /// It waited for too long.
+    /// Its TTL expired.
     Expired,
     /// The queue is full.
     MaxLength,
-    /// It came back too often.
+    /// It exceeded the delivery limit.
     DeliveryLimit,
 }
 
@@ -44,83 +44,83 @@ impl Reason {
     }
 }
 
-/// Messages that are looked at in one step.
-const PART_MESSAGES: &[u8] = b"100";
-/// After so many steps, other queues have their turn.
-const PARTS_MAX: usize = 10;
-/// Pause before messages that could not be moved are tried again.
+/// Messages in one batch.
+const BATCH_MESSAGES: &[u8] = b"100";
+/// After this many batches, other queues are served first.
+const BATCHES_MAX: usize = 10;
+/// Delay before dead-lettering is retried.
 pub const RETRY: Duration = Duration::from_secs(1);
 
-/// A queue and its vhost, with what is needed to change it.
-pub struct Undertaker<'u> {
+/// Moves messages from one queue to its dead-letter exchange.
+pub struct DeadLetterRouter<'u> {
     /// The state that all connections share.
     pub broker: &'u Arc<Broker>,
     /// The virtual host.
     pub vhost: &'u Vhost,
     /// The queue.
     pub queue: &'u Name,
-    /// What its arguments mean.
+    /// The queue's effective policy.
     pub policy: &'u Policy,
     /// Runs the commands.
     pub executor: Executor,
 }
 
-/// Gives up the messages of a queue that have expired, and those beyond its length.
+/// Dead-letters the expired messages of a queue, and those over its length limit.
 pub async fn cut(broker: &Arc<Broker>, vhost: &Vhost, queue: &Name, policy: &Policy) {
     let executor = broker.executor(vhost);
-    let mut undertaker = Undertaker { broker, vhost, queue, policy, executor };
-    if policy.dead_letters_to.is_some() {
-        undertaker.cut(None, None, Reason::Expired).await;
+    let mut router = DeadLetterRouter { broker, vhost, queue, policy, executor };
+    if policy.dead_letter_exchange.is_some() {
+        router.cut(None, None, Reason::Expired).await;
     }
     if policy.drops() {
-        undertaker.cut(policy.length_max, policy.length_bytes_max, Reason::MaxLength).await;
+        router.cut(policy.length_max, policy.length_bytes_max, Reason::MaxLength).await;
     }
 }
 
-impl Undertaker<'_> {
+impl DeadLetterRouter<'_> {
     async fn cut(&mut self, length_max: Option<u64>, bytes_max: Option<u64>, reason: Reason) {
         let length_max = length_max.map_or_else(|| "-1".to_owned(), |limit| limit.to_string());
         let bytes_max = bytes_max.unwrap_or(i64::MAX as u64).to_string();
-        for _ in 0..PARTS_MAX {
-            let words =
-                [&b"AMQP"[..], b"CUT", &self.queue[..], length_max.as_bytes(), PART_MESSAGES, bytes_max.as_bytes()];
-            let reply = match self.executor.call(&words).await {
+        for _ in 0..BATCHES_MAX {
+            let args =
+                [&b"AMQP"[..], b"CUT", &self.queue[..], length_max.as_bytes(), BATCH_MESSAGES, bytes_max.as_bytes()];
+            let reply = match self.executor.call(&args).await {
                 Ok(reply) => reply.to_vec(),
                 Err(CallError::Reply(error)) if error.is_out_of_space() => {
-                    return self.broker.look_at(self.vhost, self.queue, Instant::now() + RETRY);
+                    return self.broker.schedule(self.vhost, self.queue, Instant::now() + RETRY);
                 }
                 // The key is no longer a queue, or another node leads.
                 Err(_) => return,
             };
-            let Some(messages) = Replied::read(&reply) else { return };
+            let Some(messages) = MessageReader::read(&reply) else { return };
             let next_ms = messages.first;
-            let messages: Vec<Given<'_>> = messages.collect();
-            if !messages.is_empty() && !self.bury(reason, &messages).await {
-                self.broker.look_at(self.vhost, self.queue, Instant::now() + RETRY);
+            let messages: Vec<QueuedMessage<'_>> = messages.collect();
+            if !messages.is_empty() && !self.dead_letter(reason, &messages).await {
+                self.broker.schedule(self.vhost, self.queue, Instant::now() + RETRY);
                 return;
             }
             let left_ms = next_ms - self.broker.server.now().0;
             if next_ms == 0 || 0 < left_ms || messages.is_empty() {
-                // Without an exchange for dead letters, the queue itself removes what has expired.
-                if next_ms != 0 && self.policy.dead_letters_to.is_some() {
+                // Without a dead-letter exchange, the queue itself removes expired messages.
+                if next_ms != 0 && self.policy.dead_letter_exchange.is_some() {
                     let left = Duration::from_millis(left_ms.max(1).unsigned_abs());
-                    self.broker.look_at(self.vhost, self.queue, Instant::now() + left);
+                    self.broker.schedule(self.vhost, self.queue, Instant::now() + left);
                 }
                 return;
             }
         }
-        self.broker.look_at(self.vhost, self.queue, Instant::now());
+        self.broker.schedule(self.vhost, self.queue, Instant::now());
     }
 
-    /// Gives up messages that nobody else has. Returns false if some must stay, which are back in line then.
-    pub async fn bury(&mut self, reason: Reason, messages: &[Given<'_>]) -> bool {
+    /// Dead-letters leased messages. Returns false if some could not be moved and were requeued.
+    pub async fn dead_letter(&mut self, reason: Reason, messages: &[QueuedMessage<'_>]) -> bool {
         let mut deleted: Vec<&[u8]> = vec![b"DELJOB"];
         let mut returned: Vec<&[u8]> = vec![b"ENQUEUE"];
         for message in messages {
-            match self.move_on(reason, message).await {
-                Moved::Yes => {}
-                Moved::Nowhere => deleted.push(message.id),
-                Moved::NotNow => returned.push(message.id),
+            match self.republish(reason, message).await {
+                MoveResult::Moved => {}
+                MoveResult::Unroutable => deleted.push(message.id),
+                MoveResult::RetryLater => returned.push(message.id),
             }
         }
         // If another node leads by now, it requeues these messages.
@@ -133,15 +133,15 @@ impl Undertaker<'_> {
         returned.len() == 1
     }
 
-    /// Sends on a message that the queue does not have, because it was refused.
-    pub async fn copy(&mut self, reason: Reason, message: &Given<'_>) {
-        self.move_on(reason, message).await;
+    /// Dead-letters a message that the queue has refused, and therefore does not contain.
+    pub async fn copy(&mut self, reason: Reason, message: &QueuedMessage<'_>) {
+        self.republish(reason, message).await;
     }
 
-    async fn move_on(&mut self, reason: Reason, message: &Given<'_>) -> Moved {
-        let Some(exchange) = &self.policy.dead_letters_to else { return Moved::Nowhere };
-        let key = self.policy.dead_letter_key.as_deref().unwrap_or(message.kept.key);
-        let old = Properties::decode(message.kept.properties).unwrap_or_default();
+    async fn republish(&mut self, reason: Reason, message: &QueuedMessage<'_>) -> MoveResult {
+        let Some(exchange) = &self.policy.dead_letter_exchange else { return MoveResult::Unroutable };
+        let key = self.policy.dead_letter_key.as_deref().unwrap_or(message.envelope.key);
+        let old = Properties::decode(message.envelope.properties).unwrap_or_default();
         let now_ms = self.broker.server.now().0;
         let headers = headers_of(&old, message, self.queue, reason, now_ms.max(0) as u64 / 1000);
         let table = Table::of(&headers).expect("it was written here");
@@ -150,7 +150,7 @@ impl Undertaker<'_> {
             let mut topology = self.vhost.topology.lock();
             (topology.route(exchange, key, Some(&table)), self.vhost.deletions.load(Ordering::SeqCst))
         };
-        let died_before = |queue: &[u8]| {
+        let is_cycle = |queue: &[u8]| {
             let deaths = old.headers.and_then(|headers| headers.find(b"x-death"));
             let deaths: Vec<Table<'_>> = deaths.iter().flat_map(FieldValue::elements).filter_map(as_table).collect();
             let has = |death: &Table<'_>, name: &[u8], text: &[u8]| {
@@ -159,55 +159,55 @@ impl Undertaker<'_> {
             let was_rejected = reason == Reason::Rejected || deaths.iter().any(|one| has(one, b"reason", b"rejected"));
             !was_rejected && (queue == &self.queue[..] || deaths.iter().any(|one| has(one, b"queue", queue)))
         };
-        let routed = route.iter().flat_map(|route| route.iter()).filter(|one| !died_before(&one.queue));
-        let addressed: Vec<Addressed> = routed.map(|routed| address(routed, &properties, None)).collect();
-        if addressed.is_empty() {
-            return Moved::Nowhere;
+        let routed = route.iter().flat_map(|route| route.iter()).filter(|one| !is_cycle(&one.queue));
+        let targets: Vec<Destination> = routed.map(|routed| address(routed, &properties, None)).collect();
+        if targets.is_empty() {
+            return MoveResult::Unroutable;
         }
-        let (mut bytes, mut kept) = (Vec::new(), Vec::new());
+        let (mut bytes, mut envelope) = (Vec::new(), Vec::new());
         properties.encode(&mut bytes);
-        Kept { exchange, key, properties: &bytes }.encode(&mut kept);
-        let mut words: Vec<&[u8]> = vec![b"AMQP", b"PUBLISH", &kept, message.body];
-        for one in &addressed {
-            one.add_words(&mut words);
+        Envelope { exchange, key, properties: &bytes }.encode(&mut envelope);
+        let mut args: Vec<&[u8]> = vec![b"AMQP", b"PUBLISH", &envelope, message.body];
+        for one in &targets {
+            one.add_args(&mut args);
         }
         if !message.id.is_empty() {
-            words.extend([&self.queue[..], b"DROP", message.id]);
+            args.extend([&self.queue[..], b"DROP", message.id]);
         }
-        match self.executor.call(&words).await {
+        match self.executor.call(&args).await {
             Ok(_) => {}
-            Err(CallError::Reply(error)) if error.code() == ErrorCode::MaxLen => return Moved::Nowhere,
-            Err(_) => return Moved::NotNow,
+            Err(CallError::Reply(error)) if error.code() == ErrorCode::MaxLen => return MoveResult::Unroutable,
+            Err(_) => return MoveResult::RetryLater,
         }
-        changes::drop_strays(self.broker, self.vhost, deletions, addressed.iter().map(Addressed::queue)).await;
-        for one in &addressed {
-            one.follow_up(self.broker, self.vhost, true).await;
+        changes::delete_orphaned_keys(self.broker, self.vhost, deletions, targets.iter().map(Destination::queue)).await;
+        for one in &targets {
+            one.after_publish(self.broker, self.vhost, true).await;
         }
-        Moved::Yes
+        MoveResult::Moved
     }
 }
 
-enum Moved {
-    Yes,
-    /// No queue wants it.
-    Nowhere,
-    /// Something is wrong that may pass.
-    NotNow,
+enum MoveResult {
+    Moved,
+    /// No queue accepts the message.
+    Unroutable,
+    /// A temporary error occurred.
+    RetryLater,
 }
 
 fn as_table(value: FieldValue<'_>) -> Option<Table<'_>> {
     if let FieldValue::Table(table) = value { Some(table) } else { None }
 }
 
-/// The headers of a message that died now, in seconds since 1970.
-fn headers_of(old: &Properties<'_>, message: &Given<'_>, queue: &[u8], reason: Reason, now: u64) -> Vec<u8> {
+/// The headers of a message that is dead-lettered at `now`, in seconds since 1970.
+fn headers_of(old: &Properties<'_>, message: &QueuedMessage<'_>, queue: &[u8], reason: Reason, now: u64) -> Vec<u8> {
     let before = old.headers.unwrap_or_default();
     let mut headers = Vec::new();
     for (name, value) in before.iter().filter(|(name, _)| *name != b"x-death") {
         put_entry(&mut headers, name, &value);
     }
     let first = [
-        (&b"x-first-death-exchange"[..], message.kept.exchange),
+        (&b"x-first-death-exchange"[..], message.envelope.exchange),
         (b"x-first-death-queue", queue),
         (b"x-first-death-reason", reason.name()),
     ];
@@ -226,12 +226,12 @@ fn headers_of(old: &Properties<'_>, message: &Given<'_>, queue: &[u8], reason: R
     // A client may have sent any number.
     let count = same.and_then(|death| death.find(b"count")?.as_int()).unwrap_or(0).saturating_add(1);
     let (mut death, mut keys) = (Vec::new(), Vec::new());
-    FieldValue::Text(message.kept.key).encode(&mut keys);
+    FieldValue::Text(message.envelope.key).encode(&mut keys);
     put_entry(&mut death, b"count", &FieldValue::Int(b'l', count));
     put_entry(&mut death, b"reason", &FieldValue::Text(reason.name()));
     put_entry(&mut death, b"queue", &FieldValue::Text(queue));
     put_entry(&mut death, b"time", &FieldValue::Time(now));
-    put_entry(&mut death, b"exchange", &FieldValue::Text(message.kept.exchange));
+    put_entry(&mut death, b"exchange", &FieldValue::Text(message.envelope.exchange));
     put_entry(&mut death, b"routing-keys", &FieldValue::Array(&keys));
     if let Some(expiration) = old.expiration {
         put_entry(&mut death, b"original-expiration", &FieldValue::Text(expiration));
@@ -251,8 +251,8 @@ mod tests {
 
     #[test]
     fn deaths_are_counted_by_queue_and_reason_and_the_last_comes_first() {
-        let kept = Kept { exchange: b"e", key: b"k", properties: b"" };
-        let message = Given { id: b"", attempts: 0, kept, body: b"" };
+        let envelope = Envelope { exchange: b"e", key: b"k", properties: b"" };
+        let message = QueuedMessage { id: b"", attempts: 0, envelope, body: b"" };
         let first = headers_of(&Properties::default(), &message, b"q", Reason::Expired, 7);
         let again = |headers: &[u8], queue: &[u8], reason| {
             let headers = Some(Table::of(headers).expect("a table"));
@@ -263,11 +263,11 @@ mod tests {
         assert_eq!(table.find(b"x-first-death-reason"), Some(FieldValue::Text(b"expired")));
         let deaths = table.find(b"x-death").expect("it died");
         let deaths: Vec<Table<'_>> = deaths.elements().filter_map(as_table).collect();
-        let told: Vec<_> = deaths.iter().map(|death| (death.find(b"queue"), death.find(b"count"))).collect();
+        let counts: Vec<_> = deaths.iter().map(|death| (death.find(b"queue"), death.find(b"count"))).collect();
         let [text, count] = [FieldValue::Text(b"q"), FieldValue::Int(b'l', 2)];
-        assert_eq!(told[0], (Some(text), Some(count)));
-        assert_eq!(told[1], (Some(FieldValue::Text(b"other")), Some(FieldValue::Int(b'l', 1))));
-        assert_eq!(told.len(), 2);
+        assert_eq!(counts[0], (Some(text), Some(count)));
+        assert_eq!(counts[1], (Some(FieldValue::Text(b"other")), Some(FieldValue::Int(b'l', 1))));
+        assert_eq!(counts.len(), 2);
     }
 
     #[test]
@@ -279,8 +279,8 @@ mod tests {
         FieldValue::Table(Table::of(&death).expect("a table")).encode(&mut all);
         put_entry(&mut headers, b"x-death", &FieldValue::Array(&all));
         let headers = Some(Table::of(&headers).expect("a table"));
-        let kept = Kept { exchange: b"e", key: b"k", properties: b"" };
-        let message = Given { id: b"", attempts: 0, kept, body: b"" };
+        let envelope = Envelope { exchange: b"e", key: b"k", properties: b"" };
+        let message = QueuedMessage { id: b"", attempts: 0, envelope, body: b"" };
         let old = Properties { headers, ..Properties::default() };
         let now = headers_of(&old, &message, b"q", Reason::Expired, 7);
         let deaths = Table::of(&now).expect("a table").find(b"x-death").expect("it died");

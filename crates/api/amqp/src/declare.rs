@@ -1,18 +1,18 @@
-//! What clients declare, bind and delete: exchanges and queues.
+//! The methods that declare, bind and delete exchanges and queues.
 //!
-//! Deliberately not here: what is refused (`declared.rs`), and how it is kept (`changes.rs`).
+//! Deliberately not here: validation (`validation.rs`) and storage (`changes.rs`).
 
 use crate::access::{Permission, Resource};
 use crate::broker::Vhost;
 use crate::changes;
 use crate::connection::AmqpConnection;
-use crate::declared::{
-    Declared, add_exchange, add_queue, check_declare, compare_exchange, compare_queue, no_exchange, no_queue,
+use crate::names::generated;
+use crate::refusal::{MethodError, Refusal};
+use crate::topology::{Binding, ExchangeKind, Name, Queue, Target, Topology};
+use crate::validation::{
+    Declaration, add_exchange, add_queue, check_declare, compare_exchange, compare_queue, no_exchange, no_queue,
     refuse_reserved, text, validate_binding,
 };
-use crate::names::generated;
-use crate::refusal::{Refusal, Stop};
-use crate::topology::{Binding, ExchangeKind, Name, Queue, Target, Topology};
 use std::sync::Arc;
 use std::time::Instant;
 use wire::amqp::{Method, Table};
@@ -46,14 +46,14 @@ impl AmqpConnection {
         last.ok_or_else(|| Refusal::not_found("no previously declared queue"))
     }
 
-    fn answer_unless(&mut self, no_wait: bool, number: u16, method: &Method<'_>) {
+    fn reply_unless(&mut self, no_wait: bool, number: u16, method: &Method<'_>) {
         if !no_wait {
-            self.say(number, method);
+            self.write_frame(number, method);
         }
     }
 
-    /// Answers the methods of exchanges and queues. Returns false if it is another one.
-    pub(super) async fn answer_declaration(&mut self, number: u16, method: &Method<'_>) -> Result<bool, Stop> {
+    /// Handles the methods of exchanges and queues. Returns false for any other method.
+    pub(super) async fn handle_declaration(&mut self, number: u16, method: &Method<'_>) -> Result<bool, MethodError> {
         let always_writes = matches!(
             method,
             Method::ExchangeDelete { .. }
@@ -64,7 +64,8 @@ impl AmqpConnection {
                 | Method::QueueUnbind { .. }
         );
         if always_writes {
-            // Before the checks, which a pause would outdate, and before the lock, which other connections need.
+            // Wait before the checks, which a pause would outdate, and before taking the lock that other connections
+            // need.
             self.wait_for_unpause().await?;
         }
         let (vhost, broker) = (self.vhost(), Arc::clone(&self.broker));
@@ -86,17 +87,17 @@ impl AmqpConnection {
                 }
                 changes.delete_exchange(&exchange.into()).await?;
                 self.executor.depend_on(changes.token());
-                self.answer_unless(no_wait, number, &Method::ExchangeDeleteOk {});
+                self.reply_unless(no_wait, number, &Method::ExchangeDeleteOk {});
             }
             Method::ExchangeBind { destination, source, routing_key, no_wait, arguments, .. } => {
                 let binding = binding(routing_key, Target::Exchange(destination.into()), &arguments);
                 self.change_binding(&vhost, source, binding, true).await?;
-                self.answer_unless(no_wait, number, &Method::ExchangeBindOk {});
+                self.reply_unless(no_wait, number, &Method::ExchangeBindOk {});
             }
             Method::ExchangeUnbind { destination, source, routing_key, no_wait, arguments, .. } => {
                 let binding = binding(routing_key, Target::Exchange(destination.into()), &arguments);
                 self.change_binding(&vhost, source, binding, false).await?;
-                self.answer_unless(no_wait, number, &Method::ExchangeUnbindOk {});
+                self.reply_unless(no_wait, number, &Method::ExchangeUnbindOk {});
             }
             Method::QueueBind { queue, exchange, routing_key, no_wait, arguments, .. } => {
                 let name = self.named(number, queue)?;
@@ -104,14 +105,14 @@ impl AmqpConnection {
                 let key = if queue.is_empty() && routing_key.is_empty() { &name[..] } else { routing_key };
                 let binding = binding(key, Target::Queue(Arc::clone(&name)), &arguments);
                 self.change_binding(&vhost, exchange, binding, true).await?;
-                self.answer_unless(no_wait, number, &Method::QueueBindOk {});
+                self.reply_unless(no_wait, number, &Method::QueueBindOk {});
             }
             Method::QueueUnbind { queue, exchange, routing_key, arguments, .. } => {
                 let name = self.named(number, queue)?;
                 let key = if queue.is_empty() && routing_key.is_empty() { &name[..] } else { routing_key };
                 let binding = binding(key, Target::Queue(Arc::clone(&name)), &arguments);
                 self.change_binding(&vhost, exchange, binding, false).await?;
-                self.say(number, &Method::QueueUnbindOk {});
+                self.write_frame(number, &Method::QueueUnbindOk {});
             }
             Method::QueuePurge { queue, no_wait, .. } => {
                 let name = self.named(number, queue)?;
@@ -119,12 +120,12 @@ impl AmqpConnection {
                 self.declared(&mut vhost.topology.lock(), &vhost, &name)?;
                 let count = self.executor.query(&[b"QPURGE", &name]).await?.integer();
                 let message_count = u32::try_from(count).unwrap_or(u32::MAX);
-                self.answer_unless(no_wait, number, &Method::QueuePurgeOk { message_count });
+                self.reply_unless(no_wait, number, &Method::QueuePurgeOk { message_count });
             }
             Method::QueueDelete { queue, if_unused, if_empty, no_wait, .. } => {
                 let name = self.named(number, queue)?;
                 let message_count = self.delete_queue(&vhost, &name, if_unused, if_empty).await?;
-                self.answer_unless(no_wait, number, &Method::QueueDeleteOk { message_count });
+                self.reply_unless(no_wait, number, &Method::QueueDeleteOk { message_count });
             }
             _ => return Ok(false),
         }
@@ -136,14 +137,14 @@ impl AmqpConnection {
         vhost: &Vhost,
         source: &[u8],
         binding: Binding,
-        is_there: bool,
-    ) -> Result<(), Stop> {
+        adds: bool,
+    ) -> Result<(), MethodError> {
         let broker = Arc::clone(&self.broker);
         let mut changes = changes::begin(&broker, vhost).await;
         if source.is_empty() || binding.target == Target::Exchange([][..].into()) {
             return Err(Refusal::access_refused("operation not permitted on the default exchange").into());
         }
-        if is_there {
+        if adds {
             self.access().check_bind(source, &binding)?;
             let mut topology = vhost.topology.lock();
             match &binding.target {
@@ -162,7 +163,7 @@ impl AmqpConnection {
             }
         }
         let source = source.into();
-        if is_there {
+        if adds {
             changes.bind(&source, binding).await?;
         } else {
             changes.unbind(&source, binding).await?;
@@ -171,19 +172,25 @@ impl AmqpConnection {
         Ok(())
     }
 
-    async fn delete_queue(&mut self, vhost: &Vhost, name: &Name, if_unused: bool, if_empty: bool) -> Result<u32, Stop> {
+    async fn delete_queue(
+        &mut self,
+        vhost: &Vhost,
+        name: &Name,
+        if_unused: bool,
+        if_empty: bool,
+    ) -> Result<u32, MethodError> {
         self.access().check(Permission::Delete, Resource::Queue, name)?;
         let broker = Arc::clone(&self.broker);
         let mut changes = changes::begin(&broker, vhost).await;
         let is_used = match self.declared(&mut vhost.topology.lock(), vhost, name) {
             Ok(queue) => !queue.consumers.is_empty(),
-            // It is gone, as wanted.
+            // Deleting a missing queue succeeds.
             Err(refusal) if refusal.code == 404 => return Ok(0),
             Err(refusal) => return Err(refusal.into()),
         };
         let refuse = |why| {
             let refusal = format_args!("queue '{}' in vhost '{}' {why}", text(name), vhost.name).to_string();
-            Stop::from(Refusal::precondition_failed(refusal))
+            MethodError::from(Refusal::precondition_failed(refusal))
         };
         if if_unused && is_used {
             return Err(refuse("in use"));
@@ -205,7 +212,7 @@ impl AmqpConnection {
         Ok(())
     }
 
-    async fn declare_queue(&mut self, number: u16, method: &Method<'_>) -> Result<(), Stop> {
+    async fn declare_queue(&mut self, number: u16, method: &Method<'_>) -> Result<(), MethodError> {
         let Method::QueueDeclare { queue, passive, durable, exclusive, auto_delete, no_wait, arguments, .. } = *method
         else {
             return Ok(());
@@ -218,8 +225,9 @@ impl AmqpConnection {
         };
         let mut changes = changes::begin(&broker, &vhost).await;
         check_declare(self.access(), Resource::Queue, &name, passive)?;
-        let wish = Declared { is_durable: durable, is_exclusive: exclusive, is_auto_delete: auto_delete, arguments };
-        let mut consumer_count = self.find_queue(&vhost, &name, (!passive).then_some(&wish))?;
+        let declaration =
+            Declaration { is_durable: durable, is_exclusive: exclusive, is_auto_delete: auto_delete, arguments };
+        let mut consumer_count = self.find_queue(&vhost, &name, (!passive).then_some(&declaration))?;
         if consumer_count.is_none() {
             if passive {
                 return Err(no_queue(&name, &vhost).into());
@@ -228,7 +236,7 @@ impl AmqpConnection {
                 refuse_reserved("queue", &name)?;
             }
             let (access, owner) = (self.access(), exclusive.then(|| self.executor.client().id()));
-            add_queue(access, &mut changes, &name, &wish, owner).await?;
+            add_queue(access, &mut changes, &name, &declaration, owner).await?;
             consumer_count = Some(0);
         }
         let length = changes.length(&name).await?;
@@ -238,25 +246,30 @@ impl AmqpConnection {
         self.executor.depend_on(changes.token());
         self.channel(number).queue_last = Some(Arc::clone(&name));
         let consumer_count = consumer_count.unwrap_or(0);
-        self.answer_unless(no_wait, number, &Method::QueueDeclareOk { queue: &name, message_count, consumer_count });
+        self.reply_unless(no_wait, number, &Method::QueueDeclareOk { queue: &name, message_count, consumer_count });
         Ok(())
     }
 
-    /// The number of consumers of a queue that is there, after comparing it with `wish`.
-    fn find_queue(&self, vhost: &Vhost, name: &[u8], wish: Option<&Declared<'_>>) -> Result<Option<u32>, Refusal> {
+    /// Returns the number of consumers if the queue exists. Refuses a `declaration` that differs from it.
+    fn find_queue(
+        &self,
+        vhost: &Vhost,
+        name: &[u8],
+        declaration: Option<&Declaration<'_>>,
+    ) -> Result<Option<u32>, Refusal> {
         let mut topology = vhost.topology.lock();
         if !topology.queues.contains_key(name) {
             return Ok(None);
         }
         let queue = self.declared(&mut topology, vhost, name)?;
         queue.used_at = Instant::now();
-        if let Some(wish) = wish {
-            compare_queue(vhost, name, wish, queue)?;
+        if let Some(declaration) = declaration {
+            compare_queue(vhost, name, declaration, queue)?;
         }
         Ok(Some(queue.consumers.len() as u32))
     }
 
-    async fn declare_exchange(&mut self, number: u16, method: &Method<'_>) -> Result<(), Stop> {
+    async fn declare_exchange(&mut self, number: u16, method: &Method<'_>) -> Result<(), MethodError> {
         let Method::ExchangeDeclare {
             exchange: name,
             kind,
@@ -281,30 +294,31 @@ impl AmqpConnection {
             return Err(Refusal::access_refused("operation not permitted on the default exchange").into());
         }
         check_declare(self.access(), Resource::Exchange, name, passive)?;
-        let wish = Declared { is_durable: durable, is_exclusive: false, is_auto_delete: auto_delete, arguments };
-        let is_there = {
+        let declaration =
+            Declaration { is_durable: durable, is_exclusive: false, is_auto_delete: auto_delete, arguments };
+        let exists = {
             let topology = vhost.topology.lock();
             let current = topology.exchanges.get(name);
             if let Some(current) = current.filter(|_| !passive) {
-                compare_exchange(&vhost, name, (kind, internal), &wish, current)?;
+                compare_exchange(&vhost, name, (kind, internal), &declaration, current)?;
             }
             current.is_some()
         };
         match known {
-            _ if is_there => {}
+            _ if exists => {}
             Some(kind) if !passive => {
                 let access = self.access();
-                add_exchange(access, &mut changes, &name.into(), (kind, internal), &wish).await?;
+                add_exchange(access, &mut changes, &name.into(), (kind, internal), &declaration).await?;
                 self.executor.depend_on(changes.token());
             }
             _ => return Err(no_exchange(name, &vhost).into()),
         }
-        self.answer_unless(no_wait, number, &Method::ExchangeDeclareOk {});
+        self.reply_unless(no_wait, number, &Method::ExchangeDeclareOk {});
         Ok(())
     }
 }
 
-/// A binding as it is kept.
+/// Builds a binding from the fields of a method.
 pub fn binding(key: &[u8], target: Target, arguments: &Table<'_>) -> Binding {
     Binding { key: key.into(), target, arguments: arguments.as_bytes().into() }
 }

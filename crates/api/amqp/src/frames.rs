@@ -1,4 +1,4 @@
-//! Frames of channels: leads methods to those that do them, puts messages together, and refuses what is wrong.
+//! Frame handling: dispatches methods, assembles messages, and reports protocol errors.
 //!
 //! ```text
 //! basic.publish │ header │ body │ body …   ─► Incoming ─► publish.rs
@@ -7,25 +7,25 @@
 
 use crate::channel::{Channel, Incoming};
 use crate::connection::{AmqpConnection, Stage};
-use crate::refusal::{Refusal, Stop};
+use crate::refusal::{MethodError, Refusal};
 use service::socket::End;
 use wire::amqp::method::LongText;
 use wire::amqp::{ContentHeader, Frame, FrameKind, Method};
 
-/// A shorter message is not counted with those that arrive on other channels.
+/// Messages up to this size skip the check of the total size of incomplete messages.
 const SHORT_BYTES: usize = 64 << 10;
 /// Longest text in a refusal: the protocol has one byte for its length.
 const TEXT_BYTES_MAX: usize = 255;
 
 impl AmqpConnection {
-    /// Answers a frame.
-    pub(super) async fn answer(&mut self, frame: Frame<'_>) -> Result<(), End> {
+    /// Handles a frame.
+    pub(super) async fn handle_frame(&mut self, frame: Frame<'_>) -> Result<(), End> {
         let Frame { kind, channel: number, payload } = frame;
-        let (answered, id) = match kind {
+        let (handled, id) = match kind {
             FrameKind::Heartbeat => return Ok(()),
             FrameKind::Method => match Method::decode(payload) {
-                Ok(Some(method)) if self.answer_at_once(number, &method) => return Ok(()),
-                Ok(Some(method)) => (Box::pin(self.answer_method(number, &method)).await, method.id()),
+                Ok(Some(method)) if self.try_fast_path(number, &method) => return Ok(()),
+                Ok(Some(method)) => (Box::pin(self.handle_method(number, &method)).await, method.id()),
                 Ok(None) => (Err(Refusal::not_implemented("no such method").into()), (0, 0)),
                 Err(malformed) => (Err(Refusal::syntax_error(malformed).into()), (0, 0)),
             },
@@ -35,21 +35,21 @@ impl AmqpConnection {
                 Err(refusal) => (Err(refusal.into()), (60, 40)),
             },
         };
-        self.refuse_if_stopped(answered, number, id).await
+        self.refuse_if_failed(handled, number, id).await
     }
 
     /// Closes the channel or the connection, if a method was refused.
-    pub(super) async fn refuse_if_stopped(
+    pub(super) async fn refuse_if_failed(
         &mut self,
-        answered: Result<(), Stop>,
+        handled: Result<(), MethodError>,
         number: u16,
         id: (u16, u16),
     ) -> Result<(), End> {
-        match answered {
+        match handled {
             Ok(()) => Ok(()),
-            Err(Stop::Ended(end)) => Err(end),
-            Err(Stop::Failed(error)) => self.refuse(number, &Refusal::of_error(&error), id).await,
-            Err(Stop::Refused(refusal)) => self.refuse(number, &refusal, id).await,
+            Err(MethodError::Ended(end)) => Err(end),
+            Err(MethodError::Failed(error)) => self.refuse(number, &Refusal::of_error(&error), id).await,
+            Err(MethodError::Refused(refusal)) => self.refuse(number, &refusal, id).await,
         }
     }
 
@@ -69,20 +69,20 @@ impl AmqpConnection {
                 self.confirm(number);
                 self.end_channel(number).await?;
             }
-            self.say(0, &Method::Close { code: *code, text, class, method });
+            self.write_frame(0, &Method::Close { code: *code, text, class, method });
             self.enter(Stage::Closing);
             return Ok(());
         }
         self.confirm(number);
         self.end_channel(number).await?;
         self.channels.insert(number, Channel { is_closing: true, ..Channel::default() });
-        self.say(number, &Method::ChannelClose { code: *code, text, class, method });
+        self.write_frame(number, &Method::ChannelClose { code: *code, text, class, method });
         Ok(())
     }
 
-    /// Does the two methods that come with every message, which need not wait. Returns false if it is another one, or if
-    /// something is wrong with it.
-    fn answer_at_once(&mut self, number: u16, method: &Method<'_>) -> bool {
+    /// The fast path for basic.publish and basic.ack, which need not wait. Returns false if the general path must
+    /// handle the method.
+    fn try_fast_path(&mut self, number: u16, method: &Method<'_>) -> bool {
         let Some(channel) = self.channels.get_mut(&number) else { return false };
         if channel.is_closing || channel.incoming.is_some() {
             return false;
@@ -94,18 +94,18 @@ impl AmqpConnection {
                 true
             }
             Method::Ack { tag, multiple: false } if channel.transaction.is_none() => {
-                let Some(held) = channel.held.remove(&tag) else { return false };
-                channel.release(&held);
-                self.done.push(held.id);
+                let Some(delivery) = channel.unacked.remove(&tag) else { return false };
+                channel.release(&delivery);
+                self.done.push(delivery.id);
                 true
             }
             _ => false,
         }
     }
 
-    async fn answer_method(&mut self, number: u16, method: &Method<'_>) -> Result<(), Stop> {
+    async fn handle_method(&mut self, number: u16, method: &Method<'_>) -> Result<(), MethodError> {
         if number == 0 {
-            return self.answer_on_connection(method).await;
+            return self.handle_connection_method(method).await;
         }
         match self.stage() {
             Stage::Ready => {}
@@ -118,7 +118,7 @@ impl AmqpConnection {
                     self.channels.remove(&number);
                 } else if matches!(method, Method::ChannelClose { .. }) {
                     self.channels.remove(&number);
-                    self.say(number, &Method::ChannelCloseOk {});
+                    self.write_frame(number, &Method::ChannelCloseOk {});
                 }
                 return Ok(());
             }
@@ -134,7 +134,7 @@ impl AmqpConnection {
                 return Err(Refusal::not_allowed(text).into());
             }
             self.channels.insert(number, Channel::default());
-            self.say(number, &Method::ChannelOpenOk { reserved: LongText(b"") });
+            self.write_frame(number, &Method::ChannelOpenOk { reserved: LongText(b"") });
             return Ok(());
         }
         if !is_open {
@@ -146,19 +146,19 @@ impl AmqpConnection {
             )
             .into());
         }
-        if self.answer_message_method(number, method).await? || self.answer_declaration(number, method).await? {
+        if self.handle_message_method(number, method).await? || self.handle_declaration(number, method).await? {
             return Ok(());
         }
         match *method {
             Method::ChannelClose { .. } => {
                 self.confirm(number);
                 self.end_channel(number).await?;
-                self.say(number, &Method::ChannelCloseOk {});
+                self.write_frame(number, &Method::ChannelCloseOk {});
             }
             Method::ChannelFlow { is_active } => {
                 self.stop_waiting(number).await?;
                 self.channel(number).is_stopped = !is_active;
-                self.say(number, &Method::ChannelFlowOk { is_active });
+                self.write_frame(number, &Method::ChannelFlowOk { is_active });
             }
             Method::ChannelFlowOk { .. } | Method::ChannelCloseOk {} => {}
             _ => return Err(Refusal::command_invalid("unimplemented method").into()),
@@ -166,7 +166,7 @@ impl AmqpConnection {
         Ok(())
     }
 
-    /// Adds the header or a part of the body to the message that arrives on a channel. Returns the message once it is whole.
+    /// Adds a content header or body frame to a channel's incoming message. Returns the message once it is complete.
     fn add_content(&mut self, number: u16, kind: FrameKind, payload: &[u8]) -> Result<Option<Incoming>, Refusal> {
         let Some(channel) = self.channels.get_mut(&number) else {
             let is_over = self.stage() == Stage::Closing;
@@ -184,7 +184,7 @@ impl AmqpConnection {
                 incoming.properties = header.properties.to_vec();
                 incoming.body_bytes = Some(bytes);
                 if SHORT_BYTES < bytes {
-                    self.ensure_arriving_fit(bytes)?;
+                    self.check_incoming_size(bytes)?;
                 }
             }
             (FrameKind::Body, Some(bytes)) if incoming.body.len() + payload.len() <= bytes => {
@@ -196,8 +196,8 @@ impl AmqpConnection {
         Ok(channel.incoming.take_if(|incoming| incoming.body_bytes == Some(incoming.body.len())))
     }
 
-    /// Refuses a message of so many bytes if it is too large, or with those that arrive on other channels.
-    fn ensure_arriving_fit(&self, bytes: usize) -> Result<(), Refusal> {
+    /// Refuses a message that is too large, alone or together with the incomplete messages of other channels.
+    fn check_incoming_size(&self, bytes: usize) -> Result<(), Refusal> {
         let bytes_max = self.executor.server().settings.bulk_bytes_max();
         if bytes_max < bytes {
             let text = format!("message size {bytes} is larger than configured max size {bytes_max}");

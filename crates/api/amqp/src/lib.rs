@@ -1,37 +1,37 @@
-//! AMQP 0-9-1, on `amqp-port`: applications written for RabbitMQ.
+//! AMQP 0-9-1 on `amqp-port`, for applications written for RabbitMQ.
 //!
 //! ```text
 //! basic.publish ─► exchange ─► queues ─► consumers ─► basic.ack
 //!                  topology    jobs      leases       FASTACK
 //! ```
 //!
-//! A queue of AMQP is a queue of the same name, and a message is a job, so workers of all protocols share them. Exchanges
-//! and bindings are rows of a hash.
+//! An AMQP queue is the job queue of the same name, and a message is a job, so workers of all protocols share them.
+//! Exchanges and bindings are rows of a hash.
 //!
 //! | file | what it does |
 //! |---|---|
-//! | `connection.rs` | one connection: reads, answers, listens |
-//! | `opening.rs` | its beginning and its end |
-//! | `frames.rs` | the frames of channels |
-//! | `methods.rs` | what clients ask for on a channel |
-//! | `login.rs` | who a client is |
-//! | `access.rs` | what its user may do |
-//! | `channel.rs` | what a connection remembers of a channel |
-//! | `declare.rs`, `declared.rs` | exchanges, queues and bindings, as clients change them; what is refused |
-//! | `publish.rs` | messages that come, and confirms |
-//! | `consume.rs` | messages that go, and acknowledgements |
-//! | `dead_letters.rs` | messages that a queue gives up |
-//! | `topology.rs`, `policy.rs`, `rules.rs` | what was declared, where messages go, and what holds for queues |
-//! | `changes.rs`, `rows.rs` | how that changes, and how it is kept |
-//! | `broker.rs` | what connections share: virtual hosts, mailboxes, the clock |
-//! | `message.rs`, `names.rs`, `refusal.rs` | bytes kept with a message; names; errors |
+//! | `connection.rs` | the event loop of one connection |
+//! | `handshake.rs` | the opening and closing handshakes |
+//! | `frames.rs` | frame dispatch and message assembly |
+//! | `methods.rs` | the basic, confirm and tx methods |
+//! | `login.rs` | authentication |
+//! | `access.rs` | permissions |
+//! | `channel.rs` | the state of a channel |
+//! | `declare.rs`, `validation.rs` | declaring, binding and deleting; validation of declarations |
+//! | `publish.rs` | publishing and publisher confirms |
+//! | `consume.rs` | deliveries and acknowledgements |
+//! | `dead_letters.rs` | dead-lettering |
+//! | `topology.rs`, `policy.rs`, `named_policies.rs` | routing, queue arguments, and policies of the management API |
+//! | `changes.rs`, `rows.rs` | topology changes, and their stored format |
+//! | `broker.rs` | shared state: virtual hosts, mailboxes, timers |
+//! | `message.rs`, `names.rs`, `refusal.rs` | the message envelope; generated names; errors |
 //!
-//! Only the node that leads a cluster serves these clients; the others pass them on (`cluster/forwarding.rs`). If another node
-//! leads later, their connections are closed, and they connect again.
+//! In a cluster, only the leader serves AMQP clients; followers forward them (`cluster/forwarding.rs`). When the leader
+//! changes, connections are closed and clients reconnect.
 //!
-//! Different from RabbitMQ on purpose: `docs/compatibility.md`.
+//! `docs/compatibility.md` lists the deliberate differences from RabbitMQ.
 //!
-//! Source: the AMQP 0-9-1 specification, and answers of RabbitMQ 3.10.8 where that says something else.
+//! Source: the AMQP 0-9-1 specification, and the behaviour of RabbitMQ 3.10.8 where it differs.
 
 pub mod access;
 pub mod broker;
@@ -41,18 +41,18 @@ pub mod connection;
 mod consume;
 mod dead_letters;
 mod declare;
-pub mod declared;
 mod frames;
+mod handshake;
 pub mod login;
 mod message;
 mod methods;
+pub mod named_policies;
 mod names;
-mod opening;
 pub mod policy;
 mod publish;
 pub mod refusal;
 mod rows;
-pub mod rules;
 pub mod topology;
+pub mod validation;
 
 pub use self::broker::Broker;

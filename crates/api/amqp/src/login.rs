@@ -1,16 +1,16 @@
-//! Who a client is. Larder's users log in with their passwords.
+//! Authentication. AMQP clients log in as ACL users.
 //!
-//! Applications for RabbitMQ often log in as `guest`. If there is no user of this name, that is the default user. If the
-//! default user needs no password, so is every name that no user has: such a server is open to everybody anyway.
+//! RabbitMQ applications often log in as `guest`. If no such user exists, `guest` means the default user. If the
+//! default user needs no password, every unknown name means that user, because the server is open anyway.
 
-use crate::refusal::{Refusal, Stop};
+use crate::refusal::{MethodError, Refusal};
 use service::executor::{Executor, OrEnded};
 use service::socket::End;
 use std::sync::Arc;
 use wire::amqp::Table;
 
 /// Logs a client in. Returns the name that it gave.
-pub async fn log_in(executor: &mut Executor, mechanism: &[u8], response: &[u8]) -> Result<String, Stop> {
+pub async fn log_in(executor: &mut Executor, mechanism: &[u8], response: &[u8]) -> Result<String, MethodError> {
     let refused = || {
         let mechanism = String::from_utf8_lossy(mechanism);
         Refusal::access_refused(format_args!(
@@ -18,17 +18,17 @@ pub async fn log_in(executor: &mut Executor, mechanism: &[u8], response: &[u8]) 
         ))
     };
     let (name, password) = credentials(mechanism, response).ok_or_else(refused)?;
-    if !enter(executor, name, password).await? {
+    if !authenticate(executor, name, password).await? {
         return Err(refused().into());
     }
     Ok(String::from_utf8_lossy(name).into_owned())
 }
 
-/// Gives the session its user. Returns false if nobody has this name and password.
+/// Sets the session's user. Returns false if the name or the password is wrong.
 ///
 /// # Errors
 /// The connection must end.
-pub async fn enter(executor: &mut Executor, name: &[u8], password: &[u8]) -> Result<bool, End> {
+pub async fn authenticate(executor: &mut Executor, name: &[u8], password: &[u8]) -> Result<bool, End> {
     let (is_known, is_open) = {
         let server = Arc::clone(executor.server());
         let users = server.host().users();

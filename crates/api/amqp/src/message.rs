@@ -1,11 +1,11 @@
-//! What is kept with a message beside its body: `exchange:bytes key:bytes properties`.
+//! The envelope that is stored with a message body: `exchange:bytes key:bytes properties`.
 
 use base::Reader;
 use base::codec::put_bytes;
 
-/// See the module's text.
+/// The exchange, routing key and properties of a stored message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Kept<'k> {
+pub struct Envelope<'k> {
     /// The exchange that it was published to.
     pub exchange: &'k [u8],
     /// Its routing key.
@@ -17,7 +17,7 @@ pub struct Kept<'k> {
 /// A message without properties.
 const NO_PROPERTIES: &[u8] = &[0; 2];
 
-impl<'k> Kept<'k> {
+impl<'k> Envelope<'k> {
     /// Appends the bytes.
     pub fn encode(&self, out: &mut Vec<u8>) {
         put_bytes(out, self.exchange);
@@ -25,54 +25,55 @@ impl<'k> Kept<'k> {
         out.extend_from_slice(self.properties);
     }
 
-    /// Reads them. Another protocol's job has none: it looks as if it had been sent to its queue.
-    pub fn decode(bytes: &'k [u8], queue: &'k [u8]) -> Kept<'k> {
+    /// Decodes an envelope. A job from another protocol has none, and appears as published to its queue through the
+    /// default exchange.
+    pub fn decode(bytes: &'k [u8], queue: &'k [u8]) -> Envelope<'k> {
         let mut reader = Reader::new(bytes);
         match (reader.bytes(), reader.bytes(), reader.rest()) {
-            (Ok(exchange), Ok(key), properties) if 2 <= properties.len() => Kept { exchange, key, properties },
-            _ => Kept { exchange: b"", key: queue, properties: NO_PROPERTIES },
+            (Ok(exchange), Ok(key), properties) if 2 <= properties.len() => Envelope { exchange, key, properties },
+            _ => Envelope { exchange: b"", key: queue, properties: NO_PROPERTIES },
         }
     }
 }
 
-/// A message that a queue gave out.
+/// A message that was read from a queue.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Given<'g> {
+pub struct QueuedMessage<'g> {
     /// The id of its job.
     pub id: &'g [u8],
-    /// How often it was given out before.
+    /// The number of earlier deliveries.
     pub attempts: u64,
-    /// What is kept with it.
-    pub kept: Kept<'g>,
+    /// Its envelope.
+    pub envelope: Envelope<'g>,
     /// Its body.
     pub body: &'g [u8],
 }
 
 /// Reads the replies of AMQP TAKE, READ and CUT without copying them.
-pub struct Replied<'r> {
+pub struct MessageReader<'r> {
     rest: &'r [u8],
     /// The queue.
     pub queue: &'r [u8],
-    /// What the reply begins with: the number of messages that are left, or a time.
+    /// The first element of the reply: a count or a time, depending on the command.
     pub first: i64,
 }
 
-impl<'r> Replied<'r> {
+impl<'r> MessageReader<'r> {
     /// `None` if the reply has no messages.
-    pub fn read(reply: &'r [u8]) -> Option<Replied<'r>> {
+    pub fn read(reply: &'r [u8]) -> Option<MessageReader<'r>> {
         if reply.first() != Some(&b'*') {
             return None;
         }
-        let mut replied = Replied { rest: reply, queue: b"", first: 0 };
-        if replied.line()? < 2 {
+        let mut reader = MessageReader { rest: reply, queue: b"", first: 0 };
+        if reader.line()? < 2 {
             return None;
         }
-        replied.first = replied.line()?;
-        replied.queue = replied.bulk()?;
-        Some(replied)
+        reader.first = reader.line()?;
+        reader.queue = reader.bulk()?;
+        Some(reader)
     }
 
-    /// The number in the next line, behind its marker.
+    /// The number in the next line, after its type marker.
     fn line(&mut self) -> Option<i64> {
         let end = memchr::memchr(b'\n', self.rest)?;
         let number = base::number::parse_i64(self.rest.get(1..end.checked_sub(1)?)?)?;
@@ -88,16 +89,16 @@ impl<'r> Replied<'r> {
     }
 }
 
-impl<'r> Iterator for Replied<'r> {
-    type Item = Given<'r>;
+impl<'r> Iterator for MessageReader<'r> {
+    type Item = QueuedMessage<'r>;
 
-    fn next(&mut self) -> Option<Given<'r>> {
+    fn next(&mut self) -> Option<QueuedMessage<'r>> {
         if self.rest.is_empty() {
             return None;
         }
         let (id, attempts) = (self.bulk()?, self.line()?);
-        let (kept, body) = (self.bulk()?, self.bulk()?);
-        Some(Given { id, attempts: attempts as u64, kept: Kept::decode(kept, self.queue), body })
+        let (envelope, body) = (self.bulk()?, self.bulk()?);
+        Some(QueuedMessage { id, attempts: attempts as u64, envelope: Envelope::decode(envelope, self.queue), body })
     }
 }
 
@@ -107,23 +108,23 @@ mod tests {
 
     #[test]
     fn replies_are_read_in_place() {
-        let mut kept = Vec::new();
-        Kept { exchange: b"e", key: b"k", properties: &[0, 0] }.encode(&mut kept);
+        let mut envelope = Vec::new();
+        Envelope { exchange: b"e", key: b"k", properties: &[0, 0] }.encode(&mut envelope);
         let mut reply = b"*10\r\n:7\r\n$1\r\nq\r\n$2\r\nid\r\n:1\r\n$6\r\n".to_vec();
-        reply.extend_from_slice(&kept);
+        reply.extend_from_slice(&envelope);
         reply.extend_from_slice(b"\r\n$4\r\nb\r\ny\r\n$2\r\nid\r\n:0\r\n$0\r\n\r\n$0\r\n\r\n");
-        let replied = Replied::read(&reply).expect("messages");
-        assert_eq!((replied.first, replied.queue), (7, &b"q"[..]));
-        let messages: Vec<Given<'_>> = replied.collect();
-        let kept = [
-            Kept { exchange: b"e", key: b"k", properties: &[0, 0] },
-            Kept { exchange: b"", key: b"q", properties: &[0, 0] },
+        let reader = MessageReader::read(&reply).expect("messages");
+        assert_eq!((reader.first, reader.queue), (7, &b"q"[..]));
+        let messages: Vec<QueuedMessage<'_>> = reader.collect();
+        let envelope = [
+            Envelope { exchange: b"e", key: b"k", properties: &[0, 0] },
+            Envelope { exchange: b"", key: b"q", properties: &[0, 0] },
         ];
-        assert_eq!(messages[0], Given { id: b"id", attempts: 1, kept: kept[0], body: b"b\r\ny" });
-        assert_eq!(messages[1], Given { id: b"id", attempts: 0, kept: kept[1], body: b"" });
+        assert_eq!(messages[0], QueuedMessage { id: b"id", attempts: 1, envelope: envelope[0], body: b"b\r\ny" });
+        assert_eq!(messages[1], QueuedMessage { id: b"id", attempts: 0, envelope: envelope[1], body: b"" });
         assert_eq!(messages.len(), 2);
         for nothing in [&b"*-1\r\n"[..], b"_\r\n", b"-ERR no\r\n", b""] {
-            assert!(Replied::read(nothing).is_none());
+            assert!(MessageReader::read(nothing).is_none());
         }
     }
 }

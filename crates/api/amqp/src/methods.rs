@@ -1,11 +1,11 @@
-//! The methods of messages, each of which leads to `publish.rs` or `consume.rs`; and transactions.
+//! Dispatches the basic, confirm and tx methods to `publish.rs` and `consume.rs`, and commits transactions.
 
 use crate::access::Permission;
 use crate::changes;
-use crate::channel::{Confirms, Settled, Transaction};
+use crate::channel::{Confirms, Settlement, Transaction};
 use crate::connection::AmqpConnection;
-use crate::consume::Wish;
-use crate::refusal::{Refusal, Stop};
+use crate::consume::ConsumeOptions;
+use crate::refusal::{MethodError, Refusal};
 use keyspace::queue::parse_id;
 use std::sync::Arc;
 use wire::amqp::{Method, Table};
@@ -18,18 +18,22 @@ fn priority_of(arguments: &Table<'_>) -> Result<i32, Refusal> {
 }
 
 impl AmqpConnection {
-    /// Answers the methods of messages. Returns false if it is another one.
-    pub(super) async fn answer_message_method(&mut self, number: u16, method: &Method<'_>) -> Result<bool, Stop> {
+    /// Handles the basic, confirm and tx methods. Returns false for any other method.
+    pub(super) async fn handle_message_method(
+        &mut self,
+        number: u16,
+        method: &Method<'_>,
+    ) -> Result<bool, MethodError> {
         match *method {
-            // Others are answered at once.
+            // The fast path has handled every publish without `immediate`.
             Method::Publish { .. } => return Err(Refusal::not_implemented("immediate=true").into()),
-            Method::Ack { tag, multiple } => self.settle_tag(number, tag, multiple, Settled::Done).await?,
+            Method::Ack { tag, multiple } => self.settle_tag(number, tag, multiple, Settlement::Ack).await?,
             Method::Nack { tag, multiple, requeue } => {
-                let how = if requeue { Settled::Returned } else { Settled::Rejected };
+                let how = if requeue { Settlement::Requeue } else { Settlement::Reject };
                 self.settle_tag(number, tag, multiple, how).await?;
             }
             Method::Reject { tag, requeue } => {
-                let how = if requeue { Settled::Returned } else { Settled::Rejected };
+                let how = if requeue { Settlement::Requeue } else { Settlement::Reject };
                 self.settle_tag(number, tag, false, how).await?;
             }
             Method::Recover { requeue } | Method::RecoverAsync { requeue } => {
@@ -38,13 +42,13 @@ impl AmqpConnection {
                 }
                 self.stop_waiting(number).await?;
                 let channel = self.channel(number);
-                let held = std::mem::take(&mut channel.held);
-                for held in held.values() {
-                    channel.release(held);
+                let unacked = std::mem::take(&mut channel.unacked);
+                for delivery in unacked.values() {
+                    channel.release(delivery);
                 }
-                self.settle(Settled::Returned, held.into_values()).await?;
+                self.settle(Settlement::Requeue, unacked.into_values()).await?;
                 if matches!(method, Method::Recover { .. }) {
-                    self.say(number, &Method::RecoverOk {});
+                    self.write_frame(number, &Method::RecoverOk {});
                 }
             }
             Method::Qos { prefetch_bytes, prefetch_count, is_global } => {
@@ -55,7 +59,7 @@ impl AmqpConnection {
                 let channel = self.channel(number);
                 let limit = if is_global { &mut channel.prefetch_all } else { &mut channel.prefetch };
                 *limit = u32::from(prefetch_count);
-                self.say(number, &Method::QosOk {});
+                self.write_frame(number, &Method::QosOk {});
             }
             Method::Consume { queue, tag, no_ack, exclusive, no_wait, arguments, .. } => {
                 let queue = self.named(number, queue)?;
@@ -64,16 +68,17 @@ impl AmqpConnection {
                     return Err(Refusal::precondition_failed(text).into());
                 }
                 let priority = priority_of(&arguments)?;
-                let tag =
-                    self.consume(number, &queue, &Wish { tag, no_ack, is_exclusive: exclusive, priority }).await?;
+                let tag = self
+                    .consume(number, &queue, &ConsumeOptions { tag, no_ack, is_exclusive: exclusive, priority })
+                    .await?;
                 if !no_wait {
-                    self.say(number, &Method::ConsumeOk { tag: &tag });
+                    self.write_frame(number, &Method::ConsumeOk { tag: &tag });
                 }
             }
             Method::Cancel { tag, no_wait } => {
                 self.cancel(number, tag).await?;
                 if !no_wait {
-                    self.say(number, &Method::CancelOk { tag });
+                    self.write_frame(number, &Method::CancelOk { tag });
                 }
             }
             Method::CancelOk { .. } => {}
@@ -89,7 +94,7 @@ impl AmqpConnection {
                 }
                 channel.confirms.get_or_insert_with(Confirms::default);
                 if !no_wait {
-                    self.say(number, &Method::ConfirmSelectOk {});
+                    self.write_frame(number, &Method::ConfirmSelectOk {});
                 }
             }
             Method::TxSelect {} => {
@@ -98,7 +103,7 @@ impl AmqpConnection {
                     return Err(Refusal::precondition_failed("cannot switch from confirm to tx mode").into());
                 }
                 channel.transaction.get_or_insert_with(Transaction::default);
-                self.say(number, &Method::TxSelectOk {});
+                self.write_frame(number, &Method::TxSelectOk {});
             }
             Method::TxCommit {} => self.commit(number).await?,
             Method::TxRollback {} => {
@@ -106,22 +111,21 @@ impl AmqpConnection {
                 let transaction = channel.transaction.as_mut().map(std::mem::take);
                 let transaction =
                     transaction.ok_or_else(|| Refusal::precondition_failed("channel is not transactional"))?;
-                // The client has its messages still.
-                channel.held.extend(transaction.settled.into_iter().map(|(tag, held, _)| (tag, held)));
-                self.say(number, &Method::TxRollbackOk {});
+                // The messages are unacknowledged again.
+                channel.unacked.extend(transaction.settled.into_iter().map(|(tag, delivery, _)| (tag, delivery)));
+                self.write_frame(number, &Method::TxRollbackOk {});
             }
             _ => return Ok(false),
         }
         Ok(true)
     }
 
-    /// tx.commit: the messages are in their queues and the acknowledged ones are done, or neither. Then follows what is
-    /// to be done with messages that are returned or rejected.
-    async fn commit(&mut self, number: u16) -> Result<(), Stop> {
+    /// tx.commit. Publishes and acknowledgements apply atomically. Requeues and rejections follow afterwards.
+    async fn commit(&mut self, number: u16) -> Result<(), MethodError> {
         let transaction = self.channel(number).transaction.take();
         let transaction = transaction.ok_or_else(|| Refusal::precondition_failed("channel is not transactional"))?;
         if let Err(stop) = self.run_transaction(&transaction).await {
-            // The channel ends, and returns the messages that the client has settled.
+            // The channel closes, which requeues the messages that the transaction had settled.
             self.channel(number).transaction = Some(transaction);
             return Err(stop);
         }
@@ -131,28 +135,28 @@ impl AmqpConnection {
         let channel = self.channel(number);
         channel.transaction = Some(Transaction::default());
         let (mut returned, mut rejected) = (Vec::new(), Vec::new());
-        for (_, held, how) in transaction.settled {
-            channel.release(&held);
+        for (_, delivery, how) in transaction.settled {
+            channel.release(&delivery);
             match how {
-                Settled::Done => {}
-                Settled::Returned => returned.push(held),
-                Settled::Rejected => rejected.push(held),
+                Settlement::Ack => {}
+                Settlement::Requeue => returned.push(delivery),
+                Settlement::Reject => rejected.push(delivery),
             }
         }
-        self.settle(Settled::Returned, returned.into_iter()).await?;
-        self.settle(Settled::Rejected, rejected.into_iter()).await?;
+        self.settle(Settlement::Requeue, returned.into_iter()).await?;
+        self.settle(Settlement::Reject, rejected.into_iter()).await?;
         let (broker, vhost) = (Arc::clone(&self.broker), self.vhost());
-        let queues = transaction.addressed.iter().map(|(_, one)| one.queue());
-        changes::drop_strays(&broker, &vhost, transaction.deletions, queues).await;
-        for (_, one) in transaction.addressed.iter().filter(|(_, one)| one.has_follow_up()) {
-            one.follow_up(&broker, &vhost, false).await;
+        let queues = transaction.targets.iter().map(|(_, one)| one.queue());
+        changes::delete_orphaned_keys(&broker, &vhost, transaction.deletions, queues).await;
+        for (_, one) in transaction.targets.iter().filter(|(_, one)| one.needs_after_publish()) {
+            one.after_publish(&broker, &vhost, false).await;
         }
-        self.say(number, &Method::TxCommitOk {});
+        self.write_frame(number, &Method::TxCommitOk {});
         Ok(())
     }
 
-    /// Runs the command for what must happen together.
-    async fn run_transaction(&mut self, transaction: &Transaction) -> Result<(), Stop> {
+    /// Runs the atomic part of a transaction.
+    async fn run_transaction(&mut self, transaction: &Transaction) -> Result<(), MethodError> {
         // The user's permissions may have changed since it published.
         for (resource, name) in &transaction.destinations {
             self.access().check(Permission::Write, *resource, name)?;
@@ -160,19 +164,19 @@ impl AmqpConnection {
         if !transaction.replies.is_empty() {
             self.access().check_direct_reply()?;
         }
-        let Transaction { messages, addressed, settled, .. } = transaction;
-        let terms: Vec<String> = addressed.iter().map(|(index, one)| format!("{index} {}", one.terms())).collect();
-        let mut words: Vec<&[u8]> = vec![b"AMQP", b"COMMIT", messages];
-        for ((_, one), terms) in addressed.iter().zip(&terms) {
-            words.extend([&one.queue()[..], b"ADD", terms.as_bytes()]);
+        let Transaction { messages, targets, settled, .. } = transaction;
+        let terms: Vec<String> = targets.iter().map(|(index, one)| format!("{index} {}", one.terms())).collect();
+        let mut args: Vec<&[u8]> = vec![b"AMQP", b"COMMIT", messages];
+        for ((_, one), terms) in targets.iter().zip(&terms) {
+            args.extend([&one.queue()[..], b"ADD", terms.as_bytes()]);
         }
-        for (_, held, _) in settled.iter().filter(|(_, _, how)| *how == Settled::Done) {
-            let (_, queue) = parse_id(&held.id).expect("a job gave it this id");
-            words.extend([queue, b"DONE", &held.id]);
+        for (_, delivery, _) in settled.iter().filter(|(_, _, how)| *how == Settlement::Ack) {
+            let (_, queue) = parse_id(&delivery.id).expect("a job gave it this id");
+            args.extend([queue, b"DONE", &delivery.id]);
         }
-        if words.len() == 3 {
+        if args.len() == 3 {
             return Ok(());
         }
-        Ok(self.store_messages(&words).await?)
+        Ok(self.store_messages(&args).await?)
     }
 }

@@ -1,4 +1,4 @@
-//! Names that the server chooses, and those that it keeps for itself.
+//! Server-generated and reserved names.
 
 use crate::topology::Name;
 use service::Server;
@@ -6,7 +6,7 @@ use service::Server;
 const LETTERS: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";
 const LETTER_COUNT: usize = 22;
 
-/// A name that nothing has yet.
+/// A random name that begins with `head`.
 pub fn generated(server: &Server, head: &str) -> Name {
     let mut name = head.as_bytes().to_vec();
     let mut random = u128::from(server.host().random()) << 64 | u128::from(server.host().random());

@@ -1,33 +1,33 @@
-//! The arguments with which a queue was declared, as far as they change what the server does.
+//! Parses the queue arguments that affect the server's behaviour.
 
 use crate::refusal::Refusal;
 use crate::topology::Name;
 use std::time::Duration;
 use wire::amqp::{FieldValue, Table};
 
-/// See the module's text.
+/// The limits, expiry and dead-letter settings of a queue.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Policy {
-    /// How long a message may wait.
+    /// The message TTL.
     pub ttl_ms: Option<u64>,
     /// How long the queue may be unused.
     pub expires: Option<Duration>,
-    /// How many messages may wait.
+    /// The maximum number of ready messages.
     pub length_max: Option<u64>,
-    /// How many bytes their bodies may have together.
+    /// The maximum total size of their bodies.
     pub length_bytes_max: Option<u64>,
     /// A full queue refuses messages instead of dropping the oldest.
     pub refuses: bool,
-    /// Refused messages are dead letters.
-    pub buries_refused: bool,
-    /// The exchange for dead letters.
-    pub dead_letters_to: Option<Name>,
-    /// The routing key that they get; their own if there is none.
+    /// Refused messages are dead-lettered.
+    pub dead_letters_refused: bool,
+    /// The dead-letter exchange.
+    pub dead_letter_exchange: Option<Name>,
+    /// The routing key for dead letters. By default they keep their own.
     pub dead_letter_key: Option<Name>,
     /// Priorities above it count as this one.
     pub priority_max: u8,
-    /// A message that comes back more often is dead.
-    pub returns_max: Option<u64>,
+    /// A message that is requeued more often is dead-lettered.
+    pub delivery_limit: Option<u64>,
     /// Only one consumer gets messages at a time.
     pub has_single_consumer: bool,
     /// It was declared as a quorum queue.
@@ -40,22 +40,22 @@ fn least<T: Ord>(one: Option<T>, other: Option<T>) -> Option<T> {
 }
 
 impl Policy {
-    /// What holds for a queue with these arguments if `rule` holds for it, too: the smaller limits, and from the rule what
-    /// the queue does not say itself.
+    /// Merges a queue's own arguments with a named policy. The smaller of two limits applies. For other settings, the
+    /// queue's own arguments take precedence.
     #[must_use]
-    pub fn with(self, rule: &Policy) -> Policy {
-        let rule = rule.clone();
-        let has_exchange = self.dead_letters_to.is_some();
+    pub fn with(self, named_policy: &Policy) -> Policy {
+        let named_policy = named_policy.clone();
+        let has_exchange = self.dead_letter_exchange.is_some();
         Policy {
-            ttl_ms: least(self.ttl_ms, rule.ttl_ms),
-            expires: least(self.expires, rule.expires),
-            length_max: least(self.length_max, rule.length_max),
-            length_bytes_max: least(self.length_bytes_max, rule.length_bytes_max),
-            refuses: self.refuses || rule.refuses,
-            buries_refused: self.buries_refused || rule.buries_refused,
-            dead_letters_to: self.dead_letters_to.or(rule.dead_letters_to),
-            dead_letter_key: self.dead_letter_key.or(rule.dead_letter_key.filter(|_| !has_exchange)),
-            returns_max: least(self.returns_max, rule.returns_max),
+            ttl_ms: least(self.ttl_ms, named_policy.ttl_ms),
+            expires: least(self.expires, named_policy.expires),
+            length_max: least(self.length_max, named_policy.length_max),
+            length_bytes_max: least(self.length_bytes_max, named_policy.length_bytes_max),
+            refuses: self.refuses || named_policy.refuses,
+            dead_letters_refused: self.dead_letters_refused || named_policy.dead_letters_refused,
+            dead_letter_exchange: self.dead_letter_exchange.or(named_policy.dead_letter_exchange),
+            dead_letter_key: self.dead_letter_key.or(named_policy.dead_letter_key.filter(|_| !has_exchange)),
+            delivery_limit: least(self.delivery_limit, named_policy.delivery_limit),
             priority_max: self.priority_max,
             has_single_consumer: self.has_single_consumer,
             is_quorum: self.is_quorum,
@@ -70,7 +70,7 @@ impl Policy {
     /// Reads the arguments of the queue `queue` in `vhost`.
     ///
     /// # Errors
-    /// RabbitMQ would not accept them, or a kind of queue is asked for that does not exist here.
+    /// The arguments are invalid, or ask for an unsupported queue type.
     pub fn read(arguments: &Table<'_>, queue: &str, vhost: &str) -> Result<Policy, Refusal> {
         let mut policy = Policy::default();
         for (name, value) in arguments.iter() {
@@ -92,16 +92,16 @@ impl Policy {
                     ms => policy.expires = Some(Duration::from_millis(ms)),
                 },
                 "x-max-length" => policy.length_max = Some(number()?),
-                "x-delivery-limit" => policy.returns_max = Some(number()?),
+                "x-delivery-limit" => policy.delivery_limit = Some(number()?),
                 "x-max-priority" => policy.priority_max = number()?.min(255) as u8,
-                "x-dead-letter-exchange" => policy.dead_letters_to = Some(text()?.into()),
+                "x-dead-letter-exchange" => policy.dead_letter_exchange = Some(text()?.into()),
                 "x-dead-letter-routing-key" => policy.dead_letter_key = Some(text()?.into()),
                 "x-single-active-consumer" => policy.has_single_consumer = value == FieldValue::Bool(true),
                 "x-max-length-bytes" => policy.length_bytes_max = Some(number()?),
                 "x-overflow" => match text()? {
                     b"drop-head" => {}
                     b"reject-publish" => policy.refuses = true,
-                    b"reject-publish-dlx" => (policy.refuses, policy.buries_refused) = (true, true),
+                    b"reject-publish-dlx" => (policy.refuses, policy.dead_letters_refused) = (true, true),
                     other => {
                         let other = String::from_utf8_lossy(other);
                         return Err(invalid(&format!("{{unknown_overflow_type,<<\"{other}\">>}}")));
@@ -116,7 +116,7 @@ impl Policy {
                 _ => {}
             }
         }
-        if policy.dead_letter_key.is_some() && policy.dead_letters_to.is_none() {
+        if policy.dead_letter_key.is_some() && policy.dead_letter_exchange.is_none() {
             return Err(Refusal::precondition_failed(format_args!(
                 "invalid arg 'x-dead-letter-routing-key' for queue '{queue}' in vhost '{vhost}': routing_key_but_no_dlx_defined"
             )));

@@ -2,19 +2,19 @@
 //!
 //! ```text
 //! message ─► route ─► AMQP PUBLISH: all queues or none ─► gate ─► basic.ack for all until here, or basic.nack for one
-//!              └─► nobody wants it ─► basic.return if it is mandatory
+//!              └─► unroutable ─► basic.return if it is mandatory
 //! ```
 //!
-//! Invariant: a message of a queue that refuses it is in no other queue either.
+//! Invariant: if one queue refuses a message, no queue stores it.
 
 use crate::access::{Permission, Resource};
-use crate::broker::{Broker, Note, Vhost};
+use crate::broker::{Broker, Notification, Vhost};
 use crate::changes;
 use crate::channel::Incoming;
 use crate::connection::AmqpConnection;
-use crate::dead_letters::{self, Reason, Undertaker};
-use crate::message::{Given, Kept};
-use crate::refusal::{Refusal, Stop};
+use crate::dead_letters::{self, DeadLetterRouter, Reason};
+use crate::message::{Envelope, QueuedMessage};
+use crate::refusal::{MethodError, Refusal};
 use crate::topology::{Name, Route, Routed};
 use base::codec::put_bytes;
 use base::number::parse_u64;
@@ -25,23 +25,23 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 use wire::amqp::{self, FieldValue, Method, Properties};
 
-/// What an answer to a request over `amq.rabbitmq.reply-to` begins with.
+/// The pseudo-queue for direct reply-to, and the prefix of its routing keys.
 pub const REPLY_TO: &[u8] = b"amq.rabbitmq.reply-to";
 
-/// A queue that gets a message, and how.
-pub struct Addressed {
+/// A queue that receives a message, with the options for storing it there.
+pub struct Destination {
     routed: Routed,
     terms: String,
-    /// When it is to be looked for again, because it expires.
+    /// The time after which the message must be dead-lettered.
     ttl: Option<Duration>,
 }
 
-/// How a message is added to a queue.
-pub fn address(routed: &Routed, properties: &Properties<'_>, expiration_ms: Option<u64>) -> Addressed {
+/// Computes the options with which a message is added to a queue.
+pub fn address(routed: &Routed, properties: &Properties<'_>, expiration_ms: Option<u64>) -> Destination {
     let policy = &routed.policy;
     let priority = properties.priority.unwrap_or(0).min(policy.priority_max);
     let ttl_ms = policy.ttl_ms.into_iter().chain(expiration_ms).min();
-    let stays = ttl_ms.is_some() && policy.dead_letters_to.is_some();
+    let stays = ttl_ms.is_some() && policy.dead_letter_exchange.is_some();
     let ttl = ttl_ms.map_or_else(|| "-".to_owned(), |ms| ms.to_string());
     let length = policy.length_max.filter(|_| policy.refuses).map_or_else(|| "-".to_owned(), |limit| limit.to_string());
     let mut terms = format!("{priority} {ttl} {length} {}", u8::from(stays));
@@ -50,49 +50,49 @@ pub fn address(routed: &Routed, properties: &Properties<'_>, expiration_ms: Opti
         terms.push(' ');
         terms.push_str(&if policy.refuses { bytes_max.max(1) } else { 0 }.to_string());
     }
-    Addressed { routed: routed.clone(), terms, ttl: ttl_ms.filter(|_| stays).map(Duration::from_millis) }
+    Destination { routed: routed.clone(), terms, ttl: ttl_ms.filter(|_| stays).map(Duration::from_millis) }
 }
 
-impl Addressed {
+impl Destination {
     /// The queue.
     pub fn queue(&self) -> &Name {
         &self.routed.queue
     }
 
-    /// How the message is added: see AMQP PUBLISH.
+    /// The options, in the format of AMQP PUBLISH.
     pub fn terms(&self) -> &str {
         &self.terms
     }
 
     /// Adds the arguments of AMQP PUBLISH for this queue.
-    pub fn add_words<'a>(&'a self, words: &mut Vec<&'a [u8]>) {
-        words.extend([&self.routed.queue[..], b"ADD", self.terms.as_bytes()]);
+    pub fn add_args<'a>(&'a self, args: &mut Vec<&'a [u8]>) {
+        args.extend([&self.routed.queue[..], b"ADD", self.terms.as_bytes()]);
     }
 
-    /// Does what the message's arrival makes necessary.
-    pub async fn follow_up(&self, broker: &Arc<Broker>, vhost: &Vhost, is_dead_letter: bool) {
+    /// Schedules expiry and enforces the queue's length limit.
+    pub async fn after_publish(&self, broker: &Arc<Broker>, vhost: &Vhost, is_dead_letter: bool) {
         let Routed { queue, policy } = &self.routed;
         if let Some(ttl) = self.ttl {
-            broker.look_at(vhost, queue, Instant::now() + ttl);
+            broker.schedule(vhost, queue, Instant::now() + ttl);
         }
         if policy.drops() {
             if is_dead_letter {
-                // Not at once: one full queue may send its messages to another one.
-                broker.look_at(vhost, queue, Instant::now());
+                // Deferred, because one full queue may dead-letter into another.
+                broker.schedule(vhost, queue, Instant::now());
             } else {
                 Box::pin(dead_letters::cut(broker, vhost, queue, policy)).await;
             }
         }
     }
 
-    /// Whether the message's arrival makes anything necessary.
-    pub fn has_follow_up(&self) -> bool {
+    /// Whether [`Destination::after_publish`] has anything to do.
+    pub fn needs_after_publish(&self) -> bool {
         self.ttl.is_some() || self.routed.policy.drops()
     }
 }
 
 /// The routing keys in the headers `CC` and `BCC`.
-fn further_keys<'p>(properties: &Properties<'p>) -> Result<Vec<&'p [u8]>, Refusal> {
+fn cc_keys<'p>(properties: &Properties<'p>) -> Result<Vec<&'p [u8]>, Refusal> {
     let mut keys = Vec::new();
     for name in ["CC", "BCC"] {
         match properties.headers.and_then(|headers| headers.find(name.as_bytes())) {
@@ -108,63 +108,63 @@ fn further_keys<'p>(properties: &Properties<'p>) -> Result<Vec<&'p [u8]>, Refusa
     Ok(keys)
 }
 
-/// What became of a message.
+/// The outcome of a publish.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Fate {
-    Taken,
+enum PublishResult {
+    Accepted,
     Refused,
-    /// There is no memory or disk for it now.
-    Waits,
+    /// There is no memory or disk space for the message now.
+    Blocked,
 }
 
 impl AmqpConnection {
-    /// A message is complete.
-    pub(super) async fn publish(&mut self, number: u16, message: Incoming) -> Result<(), Stop> {
-        let fate = self.send_message(number, &message).await?;
-        if fate == Fate::Waits {
-            self.hold_back(number, message);
+    /// Publishes a complete message, and records its confirm.
+    pub(super) async fn publish(&mut self, number: u16, message: Incoming) -> Result<(), MethodError> {
+        let result = self.send_message(number, &message).await?;
+        if result == PublishResult::Blocked {
+            self.block_publish(number, message);
             return Ok(());
         }
         let Some(confirms) = &mut self.channel(number).confirms else { return Ok(()) };
         confirms.last += 1;
         let tag = confirms.last;
-        if fate == Fate::Refused {
+        if result == PublishResult::Refused {
             self.confirm(number);
-            self.say(number, &Method::Nack { tag, multiple: false, requeue: false });
+            self.write_frame(number, &Method::Nack { tag, multiple: false, requeue: false });
         }
         if let Some(confirms) = &mut self.channel(number).confirms {
             confirms.done = tag;
-            confirms.told = if fate == Fate::Refused { tag } else { confirms.told };
+            confirms.confirmed = if result == PublishResult::Refused { tag } else { confirms.confirmed };
         }
         Ok(())
     }
 
-    /// Tells a client which messages the queues have.
+    /// Writes basic.ack for the messages that were stored since the last confirm.
     pub(super) fn confirm(&mut self, number: u16) {
         let Some(confirms) = self.channels.get_mut(&number).and_then(|channel| channel.confirms.as_mut()) else {
             return;
         };
-        if confirms.told < confirms.done {
-            let ack = Method::Ack { tag: confirms.done, multiple: confirms.told + 1 < confirms.done };
-            confirms.told = confirms.done;
-            self.say(number, &ack);
+        if confirms.confirmed < confirms.done {
+            let ack = Method::Ack { tag: confirms.done, multiple: confirms.confirmed + 1 < confirms.done };
+            confirms.confirmed = confirms.done;
+            self.write_frame(number, &ack);
         }
     }
 
-    async fn send_message(&mut self, number: u16, message: &Incoming) -> Result<Fate, Stop> {
+    async fn send_message(&mut self, number: u16, message: &Incoming) -> Result<PublishResult, MethodError> {
         let Incoming { exchange, key, properties: bytes, body, .. } = message;
         let properties = Properties::decode(bytes).unwrap_or_default();
         let expiration_ms = self.check(&properties)?;
         if exchange.is_empty() && key.starts_with(REPLY_TO) {
             self.reply_directly(number, message)?;
-            return Ok(Fate::Taken);
+            return Ok(PublishResult::Accepted);
         }
         let (route, deletions) = self.route(message, &properties)?;
         if route.is_empty() {
             if message.is_mandatory {
                 self.return_message(number, message);
             }
-            return Ok(Fate::Taken);
+            return Ok(PublishResult::Accepted);
         }
         let own_key;
         let mut changed = Vec::new();
@@ -175,37 +175,37 @@ impl AmqpConnection {
         } else {
             bytes
         };
-        let mut kept = Vec::with_capacity(exchange.len() + key.len() + bytes.len() + 4);
-        Kept { exchange, key, properties: bytes }.encode(&mut kept);
-        let addressed: Vec<Addressed> = route.iter().map(|one| address(one, &properties, expiration_ms)).collect();
+        let mut envelope = Vec::with_capacity(exchange.len() + key.len() + bytes.len() + 4);
+        Envelope { exchange, key, properties: bytes }.encode(&mut envelope);
+        let targets: Vec<Destination> = route.iter().map(|one| address(one, &properties, expiration_ms)).collect();
         let is_full = |this: &Self| this.executor.server().growth_refusal().is_some();
         if self.channel(number).transaction.is_some() {
             if is_full(self) {
-                return Ok(Fate::Waits);
+                return Ok(PublishResult::Blocked);
             }
-            self.add_to_transaction(number, exchange, (&kept, body), addressed, deletions)?;
-            return Ok(Fate::Taken);
+            self.add_to_transaction(number, exchange, (&envelope, body), targets, deletions)?;
+            return Ok(PublishResult::Accepted);
         }
-        let mut words: Vec<&[u8]> = vec![b"AMQP", b"PUBLISH", &kept, body];
-        for one in &addressed {
-            one.add_words(&mut words);
+        let mut args: Vec<&[u8]> = vec![b"AMQP", b"PUBLISH", &envelope, body];
+        for one in &targets {
+            one.add_args(&mut args);
         }
-        match self.store_messages(&words).await {
+        match self.store_messages(&args).await {
             Ok(()) => {}
-            Err(CallError::Reply(error)) if error.is_out_of_space() => return Ok(Fate::Waits),
+            Err(CallError::Reply(error)) if error.is_out_of_space() => return Ok(PublishResult::Blocked),
             Err(CallError::Reply(error)) if matches!(error.code(), ErrorCode::MaxLen | ErrorCode::Paused) => {
-                let kept = Kept { exchange, key, properties: bytes };
-                self.bury_refused(&addressed, &Given { id: b"", attempts: 0, kept, body }).await;
-                return Ok(Fate::Refused);
+                let envelope = Envelope { exchange, key, properties: bytes };
+                self.dead_letter_refused(&targets, &QueuedMessage { id: b"", attempts: 0, envelope, body }).await;
+                return Ok(PublishResult::Refused);
             }
             Err(error) => return Err(error.into()),
         }
         let (broker, vhost) = (Arc::clone(&self.broker), self.vhost());
-        changes::drop_strays(&broker, &vhost, deletions, route.iter().map(|one| &one.queue)).await;
-        for one in addressed.iter().filter(|one| one.has_follow_up()) {
-            one.follow_up(&broker, &vhost, false).await;
+        changes::delete_orphaned_keys(&broker, &vhost, deletions, route.iter().map(|one| &one.queue)).await;
+        for one in targets.iter().filter(|one| one.needs_after_publish()) {
+            one.after_publish(&broker, &vhost, false).await;
         }
-        Ok(Fate::Taken)
+        Ok(PublishResult::Accepted)
     }
 
     /// Sends a reply over direct reply-to, or keeps it for tx.commit.
@@ -214,7 +214,7 @@ impl AmqpConnection {
         let Incoming { key, properties, body, .. } = message;
         if self.channel(number).transaction.is_some() {
             let bytes = size_of::<Incoming>() + key.len() + properties.len() + body.len();
-            self.ensure_transactions_fit(bytes)?;
+            self.check_transaction_size(bytes)?;
             let transaction = self.channel(number).transaction.get_or_insert_default();
             transaction.replies.push(message.clone());
             transaction.reply_bytes += bytes;
@@ -226,13 +226,13 @@ impl AmqpConnection {
 
     /// Sends a reply over direct reply-to now.
     pub(super) fn send_reply(&mut self, number: u16, message: &Incoming) {
-        if !self.answer_directly(&message.key, &message.properties, &message.body) && message.is_mandatory {
+        if !self.deliver_direct_reply(&message.key, &message.properties, &message.body) && message.is_mandatory {
             self.return_message(number, message);
         }
     }
 
     /// Refuses to add `bytes` to the open transactions if they would become too large.
-    fn ensure_transactions_fit(&self, bytes: usize) -> Result<(), Refusal> {
+    fn check_transaction_size(&self, bytes: usize) -> Result<(), Refusal> {
         let bytes_max = self.executor.server().settings.bulk_bytes_max();
         let open = self.channels.values().filter_map(|channel| channel.transaction.as_ref());
         if bytes_max < open.map(|one| one.messages.len() + one.reply_bytes).sum::<usize>() + bytes {
@@ -248,13 +248,13 @@ impl AmqpConnection {
         &mut self,
         number: u16,
         exchange: &[u8],
-        (kept, body): (&[u8], &[u8]),
-        addressed: Vec<Addressed>,
+        (envelope, body): (&[u8], &[u8]),
+        targets: Vec<Destination>,
         deletions: u64,
     ) -> Result<(), Refusal> {
-        self.ensure_transactions_fit(kept.len() + body.len())?;
+        self.check_transaction_size(envelope.len() + body.len())?;
         let transaction = self.channel(number).transaction.get_or_insert_default();
-        if BATCH_JOBS_MAX < (transaction.addressed.len() + addressed.len()) as u64 {
+        if BATCH_JOBS_MAX < (transaction.targets.len() + targets.len()) as u64 {
             return Err(Refusal::precondition_failed(format_args!(
                 "a transaction may add at most {BATCH_JOBS_MAX} messages to queues"
             )));
@@ -263,36 +263,36 @@ impl AmqpConnection {
             transaction.deletions = deletions;
         }
         if exchange.is_empty() {
-            transaction.destinations.extend(addressed.iter().map(|one| (Resource::Queue, Arc::clone(one.queue()))));
+            transaction.destinations.extend(targets.iter().map(|one| (Resource::Queue, Arc::clone(one.queue()))));
         } else {
             transaction.destinations.insert((Resource::Exchange, exchange.into()));
         }
-        put_bytes(&mut transaction.messages, kept);
+        put_bytes(&mut transaction.messages, envelope);
         put_bytes(&mut transaction.messages, body);
         let index = transaction.message_count;
         transaction.message_count += 1;
-        transaction.addressed.extend(addressed.into_iter().map(|one| (index, one)));
+        transaction.targets.extend(targets.into_iter().map(|one| (index, one)));
         Ok(())
     }
 
-    /// Sends a refused message to the exchanges for dead letters of those queues that are full and want that.
-    async fn bury_refused(&mut self, route: &[Addressed], message: &Given<'_>) {
+    /// Dead-letters a refused message for each full queue that has `reject-publish-dlx`.
+    async fn dead_letter_refused(&mut self, route: &[Destination], message: &QueuedMessage<'_>) {
         let (broker, vhost) = (Arc::clone(&self.broker), self.vhost());
-        for one in route.iter().filter(|one| one.routed.policy.buries_refused) {
+        for one in route.iter().filter(|one| one.routed.policy.dead_letters_refused) {
             let Routed { queue, policy } = &one.routed;
             let mut executor = broker.executor(&vhost);
             let Ok(length) = executor.query(&[b"QLEN", queue]).await else { continue };
             let length = length.integer() as u64;
             let has_many = policy.length_max.is_some_and(|limit| limit <= length);
-            // Its bytes are not asked for: another queue of the message may be the one that is full.
+            // The byte size is not queried, so this can also match if another queue of the route was the full one.
             if has_many || (policy.length_bytes_max.is_some() && length != 0) {
                 let (broker, vhost): (_, &Vhost) = (&broker, &vhost);
-                Undertaker { broker, vhost, queue, policy, executor }.copy(Reason::MaxLength, message).await;
+                DeadLetterRouter { broker, vhost, queue, policy, executor }.copy(Reason::MaxLength, message).await;
             }
         }
     }
 
-    /// Checks the properties that the server reads. Returns how long the message may wait.
+    /// Validates the properties that the server interprets. Returns the message's TTL.
     fn check(&self, properties: &Properties<'_>) -> Result<Option<u64>, Refusal> {
         if let Some(user) = properties.user_id
             && user != self.user.as_bytes()
@@ -313,10 +313,10 @@ impl AmqpConnection {
     /// Also returns how many queues had been deleted by then. Refuses a message that the user may not send.
     fn route(&self, message: &Incoming, properties: &Properties<'_>) -> Result<(Route, u64), Refusal> {
         let (access, exchange, headers) = (self.access(), &message.exchange, properties.headers.as_ref());
-        let further = further_keys(properties)?;
+        let cc = cc_keys(properties)?;
         if exchange.is_empty() {
             // The default exchange has no bindings that anyone has authorized: each routing key names a queue.
-            for queue in std::iter::once(&message.key[..]).chain(further.iter().copied()) {
+            for queue in std::iter::once(&message.key[..]).chain(cc.iter().copied()) {
                 access.check(Permission::Write, Resource::Queue, queue)?;
             }
         } else {
@@ -336,9 +336,9 @@ impl AmqpConnection {
         let route = topology.route(exchange, &message.key, headers);
         let mut route = route
             .ok_or_else(|| Refusal::not_found(format_args!("no exchange '{}' in vhost '{}'", name(), vhost.name)))?;
-        if !further.is_empty() {
+        if !cc.is_empty() {
             let mut all = route.to_vec();
-            for key in further {
+            for key in cc {
                 for routed in topology.route(exchange, key, headers).unwrap_or_default().iter() {
                     if all.iter().all(|one| one.queue != routed.queue) {
                         all.push(routed.clone());
@@ -351,14 +351,14 @@ impl AmqpConnection {
         Ok((route, deletions))
     }
 
-    /// Gives a message back that no queue wants.
+    /// Returns an unroutable message to its publisher.
     fn return_message(&mut self, number: u16, message: &Incoming) {
         let Incoming { exchange, key, properties, body, .. } = message;
         let method = Method::Return { code: 312, text: b"NO_ROUTE", exchange, routing_key: key };
         amqp::write_message(&mut self.out, number, &method, properties, body, self.frame_bytes_max);
     }
 
-    /// The routing key at which a channel gets its answers.
+    /// The routing key at which a channel receives direct replies.
     fn reply_key(&mut self, number: u16) -> Result<Vec<u8>, Refusal> {
         let client = self.executor.client().id();
         if self.channel(number).reply_consumer.is_none() {
@@ -367,19 +367,19 @@ impl AmqpConnection {
         Ok([REPLY_TO, format!(".{client}.{number}.{}", self.reply_secret).as_bytes()].concat())
     }
 
-    /// Sends an answer to the connection that waits for it. Returns false if there is none.
-    fn answer_directly(&self, key: &[u8], properties: &[u8], body: &[u8]) -> bool {
-        let mut words = key[REPLY_TO.len()..].split(|byte| *byte == b'.').skip(1);
-        let mut number = || parse_u64(words.next()?);
+    /// Puts a direct reply into the requester's mailbox. Returns false if the requester is gone or its mailbox is full.
+    fn deliver_direct_reply(&self, key: &[u8], properties: &[u8], body: &[u8]) -> bool {
+        let mut fields = key[REPLY_TO.len()..].split(|byte| *byte == b'.').skip(1);
+        let mut number = || parse_u64(fields.next()?);
         let (Some(client), Some(channel)) = (number(), number().and_then(|number| u16::try_from(number).ok())) else {
             return false;
         };
         let secret = number();
         let connections = self.broker.connections.lock();
-        let Some(shown) = connections.get(&client).filter(|shown| Some(shown.reply_secret) == secret) else {
+        let Some(info) = connections.get(&client).filter(|info| Some(info.reply_secret) == secret) else {
             return false;
         };
         let (key, properties, body) = (key.to_vec(), properties.to_vec(), body.to_vec());
-        shown.mailbox.put(Note::Answer { channel, key, properties, body })
+        info.mailbox.put(Notification::DirectReply { channel, key, properties, body })
     }
 }

@@ -1,14 +1,14 @@
-//! Why the server refuses something: RabbitMQ's codes and texts, which clients read.
+//! AMQP errors, with RabbitMQ's reply codes and texts, which clients parse.
 
 use service::executor::{CallError, ErrorCode, ErrorReply, OrEnded};
 use service::socket::End;
 
-/// See the module's text.
+/// An error that closes a channel or a connection.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Refusal {
-    /// The code.
+    /// The reply code.
     pub code: u16,
-    /// What the client reads, beginning with the code's name.
+    /// The reply text, which begins with the code's name.
     pub text: String,
 }
 
@@ -25,17 +25,17 @@ macro_rules! refusals {
 
 refusals! {
     connection_forced = 320 "CONNECTION_FORCED" "The server ends the connection.";
-    access_refused = 403 "ACCESS_REFUSED" "The user may not do this, or nobody may.";
-    not_found = 404 "NOT_FOUND" "Something is not there.";
-    resource_locked = 405 "RESOURCE_LOCKED" "Another connection has it for itself.";
-    precondition_failed = 406 "PRECONDITION_FAILED" "Something is not as the client says.";
+    access_refused = 403 "ACCESS_REFUSED" "The operation is not permitted.";
+    not_found = 404 "NOT_FOUND" "The queue or exchange does not exist.";
+    resource_locked = 405 "RESOURCE_LOCKED" "The queue is exclusive to another connection.";
+    precondition_failed = 406 "PRECONDITION_FAILED" "An argument or a precondition is invalid.";
     frame_error = 501 "FRAME_ERROR" "A frame cannot be read.";
     syntax_error = 502 "SYNTAX_ERROR" "A method cannot be read.";
-    command_invalid = 503 "COMMAND_INVALID" "The method does not fit.";
+    command_invalid = 503 "COMMAND_INVALID" "The method is invalid at this point.";
     channel_error = 504 "CHANNEL_ERROR" "The channel is not in the state for this.";
-    unexpected_frame = 505 "UNEXPECTED_FRAME" "Another frame should have come.";
+    unexpected_frame = 505 "UNEXPECTED_FRAME" "The frame is out of sequence.";
     not_allowed = 530 "NOT_ALLOWED" "The connection may not do this.";
-    not_implemented = 540 "NOT_IMPLEMENTED" "The server does not have this.";
+    not_implemented = 540 "NOT_IMPLEMENTED" "The feature is not supported.";
     internal_error = 541 "INTERNAL_ERROR" "The server has failed.";
 }
 
@@ -45,7 +45,7 @@ impl Refusal {
         500 <= self.code || self.code == 320
     }
 
-    /// What the error of a command means to these clients.
+    /// Maps the error reply of a command to an AMQP error.
     pub fn of_error(error: &ErrorReply) -> Refusal {
         match error.code() {
             ErrorCode::NoPerm | ErrorCode::NoAuth => Refusal::access_refused(error),
@@ -54,34 +54,34 @@ impl Refusal {
     }
 }
 
-/// Why a method was not carried out.
+/// Why a method failed.
 #[derive(Debug)]
-pub enum Stop {
+pub enum MethodError {
     /// The channel or the connection is closed with this.
     Refused(Refusal),
     /// A command has failed. [`Refusal::of_error`] says what is closed.
     Failed(ErrorReply),
-    /// The connection is over.
+    /// The connection has ended.
     Ended(End),
 }
 
-impl From<Refusal> for Stop {
-    fn from(refusal: Refusal) -> Stop {
-        Stop::Refused(refusal)
+impl From<Refusal> for MethodError {
+    fn from(refusal: Refusal) -> MethodError {
+        MethodError::Refused(refusal)
     }
 }
 
-impl From<End> for Stop {
-    fn from(end: End) -> Stop {
-        Stop::Ended(end)
+impl From<End> for MethodError {
+    fn from(end: End) -> MethodError {
+        MethodError::Ended(end)
     }
 }
 
-impl From<CallError> for Stop {
-    fn from(error: CallError) -> Stop {
+impl From<CallError> for MethodError {
+    fn from(error: CallError) -> MethodError {
         match error {
-            CallError::Reply(error) => Stop::Failed(error),
-            CallError::Ended(end) => Stop::Ended(end),
+            CallError::Reply(error) => MethodError::Failed(error),
+            CallError::Ended(end) => MethodError::Ended(end),
         }
     }
 }

@@ -1,5 +1,5 @@
-//! How exchanges, queues and bindings are kept: as fields of the hash `amqp:topology` in the database of their virtual
-//! host.
+//! The stored format of exchanges, queues and bindings: fields of the hash `amqp:topology` in the database of their
+//! virtual host.
 //!
 //! ```text
 //! field                                                         value
@@ -9,11 +9,11 @@
 //! rule:NAME                                                     1 applies_to:u8 priority:signed pattern:bytes definition
 //! ```
 //!
-//! Arguments are a table of the protocol. A value with another first byte is a later release's.
+//! Arguments are an AMQP field table. A value with another first byte was written by a later release.
 //!
-//! Deliberately not here: the exchanges that are always there, and everything about consumers.
+//! Deliberately not here: the predeclared exchanges, and consumers.
 
-use crate::rules::{AppliesTo, Rule};
+use crate::named_policies::{AppliesTo, NamedPolicy};
 use crate::topology::{Binding, Exchange, ExchangeKind, Name, Target};
 use base::Reader;
 use base::codec::{put_bytes, put_varint_signed};
@@ -31,29 +31,29 @@ const EXCLUSIVE: u8 = 1 << 3;
 /// A field and its value.
 pub type Row = (Vec<u8>, Vec<u8>);
 
-/// What a row says.
+/// A decoded row.
 #[derive(Debug)]
-pub enum Read {
+pub enum DecodedRow {
     /// An exchange, without its bindings.
     Exchange(Name, Exchange),
     /// A queue.
-    Queue(Name, KeptQueue),
+    Queue(Name, StoredQueue),
     /// A binding of this exchange.
     Binding(Name, Binding),
     /// A policy of the management API.
-    Rule(Name, Rule),
+    NamedPolicy(Name, NamedPolicy),
 }
 
-/// What is kept of a queue.
+/// The stored attributes of a queue.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct KeptQueue {
-    /// It is there after a restart.
+pub struct StoredQueue {
+    /// It survives a restart.
     pub is_durable: bool,
-    /// It goes with its last consumer.
+    /// It is deleted with its last consumer.
     pub is_auto_delete: bool,
     /// It belongs to one connection.
     pub is_exclusive: bool,
-    /// Its arguments, as the bytes of a table.
+    /// Its arguments, as an encoded field table.
     pub arguments: Box<[u8]>,
 }
 
@@ -76,7 +76,7 @@ pub fn queue_field(name: &[u8]) -> Vec<u8> {
 }
 
 /// The row of a queue.
-pub fn of_queue(name: &[u8], queue: &KeptQueue) -> Row {
+pub fn of_queue(name: &[u8], queue: &StoredQueue) -> Row {
     let flags = [(DURABLE, queue.is_durable), (AUTO_DELETE, queue.is_auto_delete), (EXCLUSIVE, queue.is_exclusive)];
     (queue_field(name), [&[VERSION, sum(&flags)], &queue.arguments[..]].concat())
 }
@@ -96,34 +96,34 @@ pub fn of_binding(source: &[u8], binding: &Binding) -> Row {
     (field, vec![VERSION])
 }
 
-/// The field of a rule.
-pub fn rule_field(name: &[u8]) -> Vec<u8> {
+/// The field of a named policy.
+pub fn policy_field(name: &[u8]) -> Vec<u8> {
     [b"rule:", name].concat()
 }
 
-/// The row of a rule.
-pub fn of_rule(name: &[u8], rule: &Rule) -> Row {
-    let mut value = vec![VERSION, rule.applies_to as u8];
-    put_varint_signed(&mut value, rule.priority);
-    put_bytes(&mut value, rule.pattern.as_bytes());
-    value.extend_from_slice(&rule.definition);
-    (rule_field(name), value)
+/// The row of a named policy.
+pub fn of_policy(name: &[u8], named_policy: &NamedPolicy) -> Row {
+    let mut value = vec![VERSION, named_policy.applies_to as u8];
+    put_varint_signed(&mut value, named_policy.priority);
+    put_bytes(&mut value, named_policy.pattern.as_bytes());
+    value.extend_from_slice(&named_policy.definition);
+    (policy_field(name), value)
 }
 
-fn read_rule(value: &[u8]) -> Option<Rule> {
+fn decode_policy(value: &[u8]) -> Option<NamedPolicy> {
     let mut reader = Reader::new(value);
     let (applies_to, priority) = (reader.u8().ok()?, reader.varint_signed().ok()?);
     let applies_to = AppliesTo::ALL.into_iter().find(|one| *one as u8 == applies_to)?;
     let pattern = str::from_utf8(reader.bytes().ok()?).ok()?;
-    Rule::new(pattern, applies_to, priority, &Table::of(reader.rest()).ok()?).ok()
+    NamedPolicy::new(pattern, applies_to, priority, &Table::of(reader.rest()).ok()?).ok()
 }
 
 fn sum(flags: &[(u8, bool)]) -> u8 {
     flags.iter().filter(|(_, is_set)| *is_set).map(|(flag, _)| flag).sum()
 }
 
-/// Reads a row. `None` if it is none.
-pub fn read(field: &[u8], value: &[u8]) -> Option<Read> {
+/// Decodes a row. Returns `None` if it is malformed.
+pub fn decode(field: &[u8], value: &[u8]) -> Option<DecodedRow> {
     let value = value.strip_prefix(&[VERSION])?;
     if let Some(name) = field.strip_prefix(b"exchange:") {
         let ([kind, flags], arguments) = value.split_first_chunk()?;
@@ -134,20 +134,20 @@ pub fn read(field: &[u8], value: &[u8]) -> Option<Read> {
             is_internal: flags & INTERNAL != 0,
             ..Exchange::new(kind, table(arguments)?)
         };
-        return Some(Read::Exchange(name.into(), exchange));
+        return Some(DecodedRow::Exchange(name.into(), exchange));
     }
     if let Some(name) = field.strip_prefix(b"queue:") {
         let (flags, arguments) = value.split_first()?;
-        let queue = KeptQueue {
+        let queue = StoredQueue {
             is_durable: flags & DURABLE != 0,
             is_auto_delete: flags & AUTO_DELETE != 0,
             is_exclusive: flags & EXCLUSIVE != 0,
             arguments: table(arguments)?.into(),
         };
-        return Some(Read::Queue(name.into(), queue));
+        return Some(DecodedRow::Queue(name.into(), queue));
     }
     if let Some(name) = field.strip_prefix(b"rule:") {
-        return Some(Read::Rule(name.into(), read_rule(value)?));
+        return Some(DecodedRow::NamedPolicy(name.into(), decode_policy(value)?));
     }
     let mut reader = Reader::new(field.strip_prefix(b"binding:")?);
     let (source, key) = (reader.bytes().ok()?, reader.bytes().ok()?);
@@ -158,7 +158,7 @@ pub fn read(field: &[u8], value: &[u8]) -> Option<Read> {
         _ => return None,
     };
     let binding = Binding { key: key.into(), target, arguments: table(reader.rest())?.into() };
-    Some(Read::Binding(source.into(), binding))
+    Some(DecodedRow::Binding(source.into(), binding))
 }
 
 fn table(bytes: &[u8]) -> Option<&[u8]> {
@@ -178,31 +178,33 @@ mod tests {
         let exchange = Exchange { is_internal: true, ..Exchange::new(ExchangeKind::Topic, &arguments) };
         let (field, value) = of_exchange(b"e:1", &exchange);
         assert_eq!((&field[..], &value[..3]), (&b"exchange:e:1"[..], &[1, 2, 5][..]));
-        let Some(Read::Exchange(name, read_back)) = read(&field, &value) else { panic!("an exchange") };
+        let Some(DecodedRow::Exchange(name, read_back)) = decode(&field, &value) else { panic!("an exchange") };
         assert_eq!((&name[..], of_exchange(&name, &read_back)), (&b"e:1"[..], (field.clone(), value.clone())));
-        let queue = KeptQueue {
+        let queue = StoredQueue {
             is_durable: false,
             is_auto_delete: true,
             is_exclusive: true,
             arguments: arguments.clone().into(),
         };
         let (queue_field, queue_value) = of_queue(b"q", &queue);
-        let Some(Read::Queue(name, read_back)) = read(&queue_field, &queue_value) else { panic!("a queue") };
+        let Some(DecodedRow::Queue(name, read_back)) = decode(&queue_field, &queue_value) else { panic!("a queue") };
         assert_eq!((&name[..], read_back), (&b"q"[..], queue));
         for target in [Target::Queue(b"q"[..].into()), Target::Exchange(b"e"[..].into())] {
             let binding = Binding { key: b"a.b"[..].into(), target, arguments: [].into() };
             let (field, value) = of_binding(b"from", &binding);
-            let Some(Read::Binding(source, read_back)) = read(&field, &value) else { panic!("a binding") };
+            let Some(DecodedRow::Binding(source, read_back)) = decode(&field, &value) else { panic!("a binding") };
             assert_eq!((&source[..], read_back), (&b"from"[..], binding));
         }
         let mut definition = Vec::new();
         put_entry(&mut definition, b"expires", &FieldValue::Int(b'I', 5));
         let definition = Table::of(&definition).expect("a table");
-        let rule = Rule::new("^a", AppliesTo::Queues, -7, &definition).expect("a rule");
-        let (rule_field, rule_value) = of_rule(b"r", &rule);
-        let Some(Read::Rule(name, read_back)) = read(&rule_field, &rule_value) else { panic!("a rule") };
-        assert_eq!((&name[..], of_rule(&name, &read_back)), (&b"r"[..], (rule_field, rule_value)));
-        assert!(read(&field, &[2, 0, 0]).is_none(), "a later release's");
-        assert!(read(b"other", &value).is_none());
+        let named_policy = NamedPolicy::new("^a", AppliesTo::Queues, -7, &definition).expect("a rule");
+        let (policy_field, policy_value) = of_policy(b"r", &named_policy);
+        let Some(DecodedRow::NamedPolicy(name, read_back)) = decode(&policy_field, &policy_value) else {
+            panic!("a rule")
+        };
+        assert_eq!((&name[..], of_policy(&name, &read_back)), (&b"r"[..], (policy_field, policy_value)));
+        assert!(decode(&field, &[2, 0, 0]).is_none(), "a later release's");
+        assert!(decode(b"other", &value).is_none());
     }
 }

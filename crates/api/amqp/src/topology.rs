@@ -1,4 +1,4 @@
-//! The exchanges, queues and bindings of a virtual host, and where a message goes.
+//! The exchanges, queues and bindings of a virtual host, and message routing.
 //!
 //! ```text
 //! publish ─► exchange ─► bindings that match its key ─► queues
@@ -6,15 +6,15 @@
 //!                   └──────────────────────────────────┘ each one once
 //! ```
 //!
-//! Routes are remembered by exchange and key until anything changes. What a headers exchange decides depends on the
-//! message, so routes through one are not.
+//! Routes are cached by exchange and key until the topology changes. Routes through a headers exchange depend on the
+//! message, and are not cached.
 //!
-//! Deliberately not here: messages, which are in queues of the same name; and the rows that keep all this (`rows.rs`).
+//! Deliberately not here: messages, which are in job queues of the same name, and the stored format (`rows.rs`).
 
-use crate::broker::{Mailbox, Note};
+use crate::broker::{Mailbox, Notification};
+use crate::named_policies::NamedPolicies;
 use crate::policy::Policy;
-use crate::rows::KeptQueue;
-use crate::rules::Rules;
+use crate::rows::StoredQueue;
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::sync::Arc;
 use std::time::Instant;
@@ -23,10 +23,10 @@ use wire::amqp::{FieldValue, Table};
 /// The name of a queue or an exchange, or a routing key.
 pub type Name = Arc<[u8]>;
 
-/// Routes that an exchange remembers.
+/// Maximum cached routes of an exchange.
 const ROUTES_MAX: usize = 10_000;
-/// Messages that a consumer without a limit takes at a time, if the queue has others.
-const PART_MESSAGES_SHARED: u32 = 10;
+/// Batch size for a consumer that shares its queue with others.
+const BATCH_MESSAGES_SHARED: u32 = 10;
 
 /// How an exchange chooses among its bindings.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -63,7 +63,7 @@ impl ExchangeKind {
     }
 }
 
-/// What a binding leads to.
+/// The destination of a binding.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Target {
     /// A queue.
@@ -79,26 +79,26 @@ pub struct Binding {
     pub key: Name,
     /// Where messages go.
     pub target: Target,
-    /// Its arguments, as the bytes of a table.
+    /// Its arguments, as an encoded field table.
     pub arguments: Box<[u8]>,
 }
 
 /// An exchange.
 #[derive(Clone, Debug)]
 pub struct Exchange {
-    /// How it chooses.
+    /// Its type.
     pub kind: ExchangeKind,
-    /// It is there after a restart.
+    /// It survives a restart.
     pub is_durable: bool,
-    /// It goes with its last binding.
+    /// It is deleted with its last binding.
     pub is_auto_delete: bool,
     /// Only other exchanges send to it.
     pub is_internal: bool,
-    /// Its arguments, as the bytes of a table.
+    /// Its arguments, as an encoded field table.
     pub arguments: Box<[u8]>,
     /// Its bindings.
     pub bindings: BTreeSet<Binding>,
-    /// Routes that it remembers, by key.
+    /// Cached routes, by routing key.
     pub routes: HashMap<Box<[u8]>, Route>,
 }
 
@@ -110,9 +110,9 @@ impl Exchange {
         Exchange { kind, is_durable, is_auto_delete, is_internal, arguments: arguments.into(), bindings, routes }
     }
 
-    /// The exchange that gets what no binding wants.
+    /// The alternate exchange, which receives unroutable messages.
     fn alternate(&self) -> Option<&[u8]> {
-        // Through the default exchange, messages would reach queues of others.
+        // Through the default exchange, messages could reach other users' queues.
         Table::of(&self.arguments).ok()?.find(b"alternate-exchange")?.as_text().filter(|name| !name.is_empty())
     }
 }
@@ -120,63 +120,63 @@ impl Exchange {
 /// A consumer of a queue.
 #[derive(Clone)]
 pub struct Consumer {
-    /// The connection.
+    /// The connection's client id.
     pub client: u64,
     /// Its channel.
     pub channel: u16,
-    /// The name of the consumer there.
+    /// The consumer tag.
     pub tag: Name,
-    /// Nobody else may consume.
+    /// No other consumer may use the queue.
     pub is_exclusive: bool,
     /// Its messages need no acknowledgement.
     pub no_ack: bool,
-    /// How many messages it takes before it acknowledges one.
+    /// Its prefetch limit; 0 is unlimited.
     pub prefetch: u32,
-    /// While consumers with a higher priority may have messages, it gets none.
+    /// It gets no messages while a consumer with a higher priority has credit.
     pub priority: i32,
-    /// It may have messages now.
+    /// It can receive messages now.
     pub has_credit: bool,
-    /// Reaches the connection.
+    /// The connection's mailbox.
     pub mailbox: Arc<Mailbox>,
 }
 
 impl Consumer {
-    /// Has the connection look again what the consumer may have.
-    fn awake(&self) {
-        self.mailbox.put(Note::Awake { channel: self.channel });
+    /// Makes the connection recompute the consumer's credit.
+    fn wake(&self) {
+        self.mailbox.put(Notification::Wakeup { channel: self.channel });
     }
 }
 
 /// A queue that was declared.
 #[derive(Clone)]
 pub struct Queue {
-    /// It is there after a restart.
+    /// It survives a restart.
     pub is_durable: bool,
-    /// It goes with its last consumer.
+    /// It is deleted with its last consumer.
     pub is_auto_delete: bool,
-    /// The connection that has it for itself, and with which it goes.
+    /// The connection that owns an exclusive queue. The queue is deleted when that connection ends.
     pub owner: Option<u64>,
-    /// Its arguments, as the bytes of a table.
+    /// Its arguments, as an encoded field table.
     pub arguments: Box<[u8]>,
-    /// What the arguments mean.
+    /// Its effective settings.
     pub policy: Arc<Policy>,
-    /// Its consumers, in the order in which they came.
+    /// Its consumers, oldest first.
     pub consumers: Vec<Consumer>,
-    /// When somebody last wanted something of it.
+    /// When a client last used it.
     pub used_at: Instant,
-    /// A consumer with a priority was there.
+    /// It has had a consumer with a priority.
     has_priorities: bool,
 }
 
 impl Queue {
     /// A queue without consumers.
-    pub fn new(kept: KeptQueue, owner: Option<u64>, policy: Policy) -> Queue {
-        let KeptQueue { is_durable, is_auto_delete, arguments, .. } = kept;
+    pub fn new(stored: StoredQueue, owner: Option<u64>, policy: Policy) -> Queue {
+        let StoredQueue { is_durable, is_auto_delete, arguments, .. } = stored;
         let (policy, consumers, used_at) = (Arc::new(policy), Vec::new(), Instant::now());
         Queue { is_durable, is_auto_delete, owner, arguments, policy, consumers, used_at, has_priorities: false }
     }
 
-    /// When it is deleted, unless somebody uses it before. `None` if it may stay, or has consumers.
+    /// When the queue expires unless it is used. `None` if it has no `x-expires`, or has consumers.
     pub fn unused_until(&self) -> Option<Instant> {
         self.policy.expires.filter(|_| self.consumers.is_empty()).map(|limit| self.used_at + limit)
     }
@@ -187,50 +187,51 @@ impl Queue {
         self.has_priorities |= consumer.priority != 0;
         self.consumers.push(consumer);
         if self.has_priorities {
-            self.consumers.iter().for_each(Consumer::awake);
+            self.consumers.iter().for_each(Consumer::wake);
         }
     }
 
     /// Removes a consumer. Returns whether it was the last one.
-    pub fn remove_consumer(&mut self, is_it: impl Fn(&Consumer) -> bool) -> bool {
+    pub fn remove_consumer(&mut self, is_target: impl Fn(&Consumer) -> bool) -> bool {
         let before = self.consumers.len();
-        self.consumers.retain(|one| !is_it(one));
+        self.consumers.retain(|one| !is_target(one));
         self.used_at = Instant::now();
         if self.has_priorities {
-            self.consumers.iter().for_each(Consumer::awake);
+            self.consumers.iter().for_each(Consumer::wake);
         } else if self.policy.has_single_consumer
             && let Some(next) = self.consumers.first()
         {
-            next.awake();
+            next.wake();
         }
         self.consumers.is_empty() && before != 0
     }
 
-    /// Notes whether a consumer may have messages. If that is new, those with a lower priority look again.
-    pub fn note_credit(&mut self, has_credit: bool, is_it: impl Fn(&Consumer) -> bool) {
+    /// Records whether a consumer has credit. A change wakes the consumers with a lower priority.
+    pub fn set_credit(&mut self, has_credit: bool, is_target: impl Fn(&Consumer) -> bool) {
         if !self.has_priorities {
             return;
         }
-        let Some(consumer) = self.consumers.iter_mut().find(|one| is_it(one) && one.has_credit != has_credit) else {
+        let Some(consumer) = self.consumers.iter_mut().find(|one| is_target(one) && one.has_credit != has_credit)
+        else {
             return;
         };
         consumer.has_credit = has_credit;
         let priority = consumer.priority;
-        self.consumers.iter().filter(|other| other.priority < priority).for_each(Consumer::awake);
+        self.consumers.iter().filter(|other| other.priority < priority).for_each(Consumer::wake);
     }
 
     /// How many messages a consumer may take at a time.
-    pub fn part_max(&self, is_it: impl Fn(&Consumer) -> bool) -> u32 {
-        if self.policy.has_single_consumer && !self.consumers.first().is_some_and(&is_it) {
+    pub fn batch_max(&self, is_target: impl Fn(&Consumer) -> bool) -> u32 {
+        if self.policy.has_single_consumer && !self.consumers.first().is_some_and(&is_target) {
             return 0;
         }
         if self.has_priorities {
-            let Some(own) = self.consumers.iter().find(|one| is_it(one)) else { return 0 };
+            let Some(own) = self.consumers.iter().find(|one| is_target(one)) else { return 0 };
             if self.consumers.iter().any(|other| own.priority < other.priority && other.has_credit) {
                 return 0;
             }
         }
-        if self.consumers.len() < 2 { u32::MAX } else { PART_MESSAGES_SHARED }
+        if self.consumers.len() < 2 { u32::MAX } else { BATCH_MESSAGES_SHARED }
     }
 }
 
@@ -239,29 +240,29 @@ impl Queue {
 pub struct Routed {
     /// Its name.
     pub queue: Name,
-    /// What its arguments mean.
+    /// Its effective settings.
     pub policy: Arc<Policy>,
 }
 
 /// The queues that get a message.
 pub type Route = Arc<[Routed]>;
 
-/// See the module's text.
+/// The exchanges, queues and policies of one virtual host, with a route cache.
 #[derive(Default)]
 pub struct Topology {
-    /// By name. The default exchange, which has none, is not among them.
+    /// The exchanges by name, without the default exchange.
     pub exchanges: BTreeMap<Name, Exchange>,
-    /// By name.
+    /// The queues by name.
     pub queues: HashMap<Name, Queue>,
-    /// What holds for queues by their names. After a change, call [`Topology::apply_rules`].
-    pub rules: Rules,
+    /// The named policies. After a change, call [`Topology::apply_policies`].
+    pub policies: NamedPolicies,
     default_routes: HashMap<Box<[u8]>, Route>,
-    /// The queues that belong to one connection, by its number.
+    /// The exclusive queues, by the client id of their connection.
     owned: HashMap<u64, HashSet<Name>>,
 }
 
-/// The exchanges that are always there.
-const GIVEN: [(&str, ExchangeKind); 6] = [
+/// The predeclared exchanges.
+const PREDECLARED: [(&str, ExchangeKind); 6] = [
     ("amq.direct", ExchangeKind::Direct),
     ("amq.fanout", ExchangeKind::Fanout),
     ("amq.headers", ExchangeKind::Headers),
@@ -271,34 +272,34 @@ const GIVEN: [(&str, ExchangeKind); 6] = [
 ];
 
 impl Topology {
-    /// What a virtual host has from the beginning.
+    /// A topology with only the predeclared exchanges.
     pub fn new() -> Topology {
-        let given = GIVEN.iter().map(|(name, kind)| {
+        let predeclared = PREDECLARED.iter().map(|(name, kind)| {
             let is_internal = *name == "amq.rabbitmq.trace";
             (name.as_bytes().into(), Exchange { is_internal, ..Exchange::new(*kind, b"") })
         });
-        Topology { exchanges: given.collect(), ..Topology::default() }
+        Topology { exchanges: predeclared.collect(), ..Topology::default() }
     }
 
     /// Whether anything was declared.
     pub fn is_used(&self) -> bool {
-        !self.queues.is_empty() || self.exchanges.len() != GIVEN.len()
+        !self.queues.is_empty() || self.exchanges.len() != PREDECLARED.len()
     }
 
-    /// Forgets all routes, because something has changed.
-    pub fn forget_routes(&mut self) {
+    /// Clears the route cache.
+    pub fn clear_route_cache(&mut self) {
         self.default_routes.clear();
         self.exchanges.values_mut().for_each(|exchange| exchange.routes.clear());
     }
 
     /// The queues that get a message. `None` if there is no such exchange.
     pub fn route(&mut self, exchange: &[u8], key: &[u8], headers: Option<&Table<'_>>) -> Option<Route> {
-        let remembered = if exchange.is_empty() {
+        let cached = if exchange.is_empty() {
             self.default_routes.get(key)
         } else {
             self.exchanges.get(exchange)?.routes.get(key)
         };
-        if let Some(route) = remembered {
+        if let Some(route) = cached {
             return Some(Arc::clone(route));
         }
         let (names, depends) = self.find_queues(exchange, key, headers);
@@ -342,7 +343,7 @@ impl Topology {
             match exchange.kind {
                 ExchangeKind::Fanout => exchange.bindings.iter().for_each(&mut follow),
                 ExchangeKind::Direct => {
-                    // Bindings are sorted by their key. No target is less than a queue without a name.
+                    // Bindings are sorted by key, and a queue with an empty name is the smallest target.
                     let first = Binding { key: key.into(), target: Target::Queue([][..].into()), arguments: [].into() };
                     let same = exchange.bindings.range(first..).take_while(|binding| *binding.key == *key);
                     same.for_each(&mut follow);
@@ -366,7 +367,7 @@ impl Topology {
     /// Whether a message in these queues can be dead-lettered to the default exchange with `key` as its routing key.
     pub fn dead_letters_to_default(&mut self, route: &[Routed], key: &[u8], headers: Option<&Table<'_>>) -> bool {
         let keeping_key =
-            |one: &Routed| one.policy.dead_letters_to.clone().filter(|_| one.policy.dead_letter_key.is_none());
+            |one: &Routed| one.policy.dead_letter_exchange.clone().filter(|_| one.policy.dead_letter_key.is_none());
         let (mut open, mut visited) = (route.iter().filter_map(keeping_key).collect::<Vec<Name>>(), HashSet::new());
         while let Some(exchange) = open.pop() {
             if exchange.is_empty() {
@@ -381,27 +382,27 @@ impl Topology {
 
     /// Adds a queue.
     pub fn add_queue(&mut self, name: &Name, mut queue: Queue) {
-        if self.rules.of_queue(name).is_some() {
-            queue.policy = Arc::new(self.rules.policy_of(name, &queue.arguments));
+        if self.policies.of_queue(name).is_some() {
+            queue.policy = Arc::new(self.policies.policy_of(name, &queue.arguments));
         }
         if let Some(owner) = queue.owner {
             self.owned.entry(owner).or_default().insert(Arc::clone(name));
         }
         self.queues.insert(Arc::clone(name), queue);
-        self.forget_routes();
+        self.clear_route_cache();
     }
 
-    /// Has each queue follow the rules as they are now. Returns those for which something else holds than before.
-    pub fn apply_rules(&mut self) -> Vec<Name> {
+    /// Recomputes the effective settings of every queue. Returns the queues whose settings changed.
+    pub fn apply_policies(&mut self) -> Vec<Name> {
         let mut changed = Vec::new();
         for (name, queue) in &mut self.queues {
-            let policy = self.rules.policy_of(name, &queue.arguments);
+            let policy = self.policies.policy_of(name, &queue.arguments);
             if *queue.policy != policy {
                 queue.policy = Arc::new(policy);
                 changed.push(Arc::clone(name));
             }
         }
-        self.forget_routes();
+        self.clear_route_cache();
         changed
     }
 
@@ -444,7 +445,7 @@ impl Topology {
         for exchange in self.exchanges.values_mut() {
             exchange.bindings.retain(|binding| binding.target != *target);
         }
-        self.forget_routes();
+        self.clear_route_cache();
     }
 }
 
@@ -454,7 +455,7 @@ fn matches_topic(pattern: &[u8], key: &[u8]) -> bool {
         if text.is_empty() { Vec::new() } else { text.split(|byte| *byte == b'.').collect() }
     }
     let (pattern, key) = (words(pattern), words(key));
-    // As with `*` in file names: the last `#` may take one more word whenever the rest does not fit.
+    // Backtracking as in glob matching: after a mismatch, the last `#` takes one more word.
     let (mut at, mut word, mut again) = (0, 0, None);
     while word < key.len() {
         match pattern.get(at) {
@@ -544,8 +545,8 @@ mod tests {
 
     fn queue(owner: Option<u64>) -> Queue {
         let (is_durable, is_auto_delete, is_exclusive) = (true, false, owner.is_some());
-        let kept = KeptQueue { is_durable, is_auto_delete, is_exclusive, arguments: [].into() };
-        Queue::new(kept, owner, Policy::default())
+        let stored = StoredQueue { is_durable, is_auto_delete, is_exclusive, arguments: [].into() };
+        Queue::new(stored, owner, Policy::default())
     }
 
     #[test]
@@ -591,13 +592,13 @@ mod tests {
                 mailbox: Arc::default(),
             });
         }
-        let may = |queue: &Queue| [1, 2, 3].map(|client| queue.part_max(is(client)) != 0);
+        let may = |queue: &Queue| [1, 2, 3].map(|client| queue.batch_max(is(client)) != 0);
         assert_eq!(may(&queue), [false, true, false]);
-        queue.note_credit(false, is(2));
+        queue.set_credit(false, is(2));
         assert_eq!(may(&queue), [true, true, false]);
-        queue.note_credit(false, is(1));
+        queue.set_credit(false, is(1));
         assert_eq!(may(&queue), [true, true, true]);
-        queue.note_credit(true, is(2));
+        queue.set_credit(true, is(2));
         assert_eq!(may(&queue), [false, true, false]);
         assert!(!queue.remove_consumer(is(2)) && !queue.remove_consumer(is(1)));
         assert_eq!(may(&queue), [false, false, true]);

@@ -23,9 +23,9 @@ use crate::auth::{AuthResult, credentials};
 use crate::problem::status_of;
 use crate::request::Method;
 use api_amqp::access::{Access, Permission, resource_of};
-use api_amqp::broker::{Shown, Vhost};
-use api_amqp::login::enter;
-use api_amqp::refusal::{Refusal, Stop};
+use api_amqp::broker::{ConnectionInfo, Vhost};
+use api_amqp::login::authenticate;
+use api_amqp::refusal::{MethodError, Refusal};
 use api_amqp::topology::{Binding, Consumer, Exchange, ExchangeKind, Name, Queue, Target};
 use percent_encoding::{percent_decode_str, utf8_percent_encode};
 use serde_json::{Map, Value as Json, json};
@@ -48,7 +48,7 @@ pub async fn admit(ctx: &mut RequestContext<'_>) -> Result<Admission, CallError>
     let mut is_known = ctx.login.check(ctx.executor, header).await? == AuthResult::Yes;
     // As over AMQP, `guest` may be the default user.
     if !is_known && let Some((name, password)) = header.and_then(credentials) {
-        is_known = enter(ctx.executor, &name, &password).await?;
+        is_known = authenticate(ctx.executor, &name, &password).await?;
     }
     if !is_known {
         respond(ctx, 401, &json!({"error": "not_authorized", "reason": "Login failed"}));
@@ -153,7 +153,9 @@ fn visible_vhosts(ctx: &mut RequestContext<'_>, segments: &[&str]) -> Vec<Access
 async fn change(ctx: &mut RequestContext<'_>, segments: &[&str]) -> Result<(), CallError> {
     let changed = if let (Method::Delete, ["connections", name]) = (ctx.request.method, segments) {
         let closed = write::close_connection(ctx, name);
-        closed.map(|is_closed| Some(if is_closed { Changed::Done } else { Changed::Missing })).map_err(Stop::from)
+        closed
+            .map(|is_closed| Some(if is_closed { Changed::Done } else { Changed::Missing }))
+            .map_err(MethodError::from)
     } else {
         match segments.get(1).and_then(|name| ctx.broker.vhost(name.as_bytes())) {
             Some(vhost) => Box::pin(write::change(ctx, vhost, segments)).await,
@@ -168,14 +170,16 @@ async fn change(ctx: &mut RequestContext<'_>, segments: &[&str]) -> Result<(), C
         Ok(Some(Changed::Done)) => _ = ctx.response.status(204),
         Ok(Some(Changed::Missing)) => respond(ctx, 404, &json!({"error": "Object Not Found", "reason": "Not Found"})),
         Ok(None) => respond(ctx, 405, &json!({"error": "method_not_allowed", "reason": "nothing here does this"})),
-        Err(Stop::Refused(Refusal { code: 403, text })) => {
+        Err(MethodError::Refused(Refusal { code: 403, text })) => {
             respond(ctx, 403, &json!({"error": "not_authorised", "reason": text}));
         }
-        Err(Stop::Refused(Refusal { text, .. })) => respond(ctx, 400, &json!({"error": "bad_request", "reason": text})),
-        Err(Stop::Failed(error)) => {
+        Err(MethodError::Refused(Refusal { text, .. })) => {
+            respond(ctx, 400, &json!({"error": "bad_request", "reason": text}))
+        }
+        Err(MethodError::Failed(error)) => {
             respond(ctx, status_of(&error), &json!({"error": "failed", "reason": error.to_string()}))
         }
-        Err(Stop::Ended(end)) => return Err(end.into()),
+        Err(MethodError::Ended(end)) => return Err(end.into()),
     }
     Ok(())
 }
@@ -256,7 +260,7 @@ async fn queues(ctx: &mut RequestContext<'_>, access: &Access, only: Option<&str
         let topology = vhost.topology.lock();
         let wanted = topology.queues.iter().filter(|(name, _)| only.is_none_or(|only| only.as_bytes() == &name[..]));
         let wanted = wanted.filter(|(name, _)| access.allows_command(&[b"QSTAT", name]));
-        let rule = |queue: &Name| topology.rules.of_queue(queue).map(|(rule, _)| text(rule));
+        let rule = |queue: &Name| topology.policies.of_queue(queue).map(|(rule, _)| text(rule));
         wanted.map(|(name, queue)| (Arc::clone(name), queue.clone(), rule(name))).collect()
     };
     declared.sort_by(|(one, ..), (other, ..)| one.cmp(other));
@@ -345,9 +349,10 @@ fn policies(access: &Access) -> Vec<Json> {
     let (vhost, topology) = (access.vhost(), access.vhost().topology.lock());
     let governs_visible_queue = |rule: &Name| {
         let mut visible = topology.queues.keys().filter(|queue| access.allows(Permission::List, queue));
-        visible.any(|queue| topology.rules.of_queue(queue).is_some_and(|(name, _)| name == rule))
+        visible.any(|queue| topology.policies.of_queue(queue).is_some_and(|(name, _)| name == rule))
     };
-    let rules = topology.rules.0.iter().filter(|(name, _)| access.allows_listing_all() || governs_visible_queue(name));
+    let rules =
+        topology.policies.0.iter().filter(|(name, _)| access.allows_listing_all() || governs_visible_queue(name));
     let rules = rules.map(|(name, rule)| {
         json!({
             "name": text(name),
@@ -387,7 +392,7 @@ fn connections(ctx: &mut RequestContext<'_>) -> Vec<Json> {
     if !may(session, &[b"CLIENT", b"LIST"]) {
         connections.retain(|_, shown| Arc::ptr_eq(&shown.account, &session.user));
     }
-    let row = |(id, shown): (u64, Shown)| {
+    let row = |(id, shown): (u64, ConnectionInfo)| {
         json!({
             "name": shown.address,
             "pid": id,

@@ -7,7 +7,7 @@
 //! | POST `bindings/vhost/e/source/<q\|e>/target`, DELETE the same with `/properties_key` | binds, unbinds |
 //! | DELETE `connections/name` | closes a connection |
 //!
-//! The rules are those for clients of AMQP (`amqp/declared.rs`, `amqp/access.rs`).
+//! The rules are those for clients of AMQP (`amqp/validation.rs`, `amqp/access.rs`).
 
 use super::listing::flag;
 use super::{properties_key, text};
@@ -16,13 +16,13 @@ use crate::request::{Method, Request};
 use api_amqp::access::{Access, Permission, Resource};
 use api_amqp::broker::Vhost;
 use api_amqp::changes::{self, Changes};
-use api_amqp::declared::{
-    Declared, add_exchange, add_queue, check_declare, compare_exchange, compare_queue, refuse_reserved,
+use api_amqp::named_policies::{AppliesTo, NamedPolicy};
+use api_amqp::refusal::{MethodError, Refusal};
+use api_amqp::topology::{Binding, ExchangeKind, Name, Queue, Target};
+use api_amqp::validation::{
+    Declaration, add_exchange, add_queue, check_declare, compare_exchange, compare_queue, refuse_reserved,
     validate_binding,
 };
-use api_amqp::refusal::{Refusal, Stop};
-use api_amqp::rules::{AppliesTo, Rule};
-use api_amqp::topology::{Binding, ExchangeKind, Name, Queue, Target};
 use commands::engine::host::Clients;
 use serde_json::Value as Json;
 use std::sync::Arc;
@@ -47,7 +47,7 @@ pub async fn change(
     ctx: &mut RequestContext<'_>,
     vhost: &Arc<Vhost>,
     segments: &[&str],
-) -> Result<Option<Changed>, Stop> {
+) -> Result<Option<Changed>, MethodError> {
     let (server, method) = (Arc::clone(ctx.executor.server()), ctx.request.method);
     let access = Access::new(&server, ctx.executor.session(), vhost);
     let body = Body::read(ctx.arguments.body())?;
@@ -106,12 +106,12 @@ pub async fn change(
         (Method::Put, ["policies", _, name]) => {
             // It may concern every queue.
             access.check_all_keys("policies")?;
-            let was_there = changes.set_rule(&name_of(name), Some(rule_of(&body)?)).await?;
+            let was_there = changes.set_policy(&name_of(name), Some(rule_of(&body)?)).await?;
             if was_there { Changed::Done } else { Changed::Created }
         }
         (Method::Delete, ["policies", _, name]) => {
             access.check_all_keys("policies")?;
-            if changes.set_rule(&name_of(name), None).await? { Changed::Done } else { Changed::Missing }
+            if changes.set_policy(&name_of(name), None).await? { Changed::Done } else { Changed::Missing }
         }
         _ => return Ok(None),
     };
@@ -164,7 +164,12 @@ fn consumer_count(vhost: &Vhost, name: &[u8]) -> Result<Option<usize>, Refusal> 
     }
 }
 
-async fn put_queue(access: &Access, changes: &mut Changes<'_>, name: &Name, body: &Body) -> Result<Changed, Stop> {
+async fn put_queue(
+    access: &Access,
+    changes: &mut Changes<'_>,
+    name: &Name,
+    body: &Body,
+) -> Result<Changed, MethodError> {
     check_declare(access, Resource::Queue, name, false)?;
     let (vhost, declared) = (access.vhost(), body.declared()?);
     if body.flag("exclusive", false)? {
@@ -187,7 +192,7 @@ async fn delete_queue(
     changes: &mut Changes<'_>,
     name: &Name,
     conditions: Conditions,
-) -> Result<Changed, Stop> {
+) -> Result<Changed, MethodError> {
     access.check(Permission::Delete, Resource::Queue, name)?;
     let Some(consumers) = consumer_count(access.vhost(), name)? else { return Ok(Changed::Missing) };
     if consumers != 0 && conditions.if_unused {
@@ -200,7 +205,12 @@ async fn delete_queue(
     Ok(Changed::Done)
 }
 
-async fn put_exchange(access: &Access, changes: &mut Changes<'_>, name: &str, body: &Body) -> Result<Changed, Stop> {
+async fn put_exchange(
+    access: &Access,
+    changes: &mut Changes<'_>,
+    name: &str,
+    body: &Body,
+) -> Result<Changed, MethodError> {
     check_declare(access, Resource::Exchange, name.as_bytes(), false)?;
     let (vhost, kind) = (access.vhost(), body.text("type")?.unwrap_or("direct"));
     let (declared, is_internal) = (body.declared()?, body.flag("internal", false)?);
@@ -218,7 +228,7 @@ async fn put_exchange(access: &Access, changes: &mut Changes<'_>, name: &str, bo
 }
 
 /// Adds a binding. Returns false if its source or its destination does not exist.
-async fn bind(access: &Access, changes: &mut Changes<'_>, source: &str, binding: Binding) -> Result<bool, Stop> {
+async fn bind(access: &Access, changes: &mut Changes<'_>, source: &str, binding: Binding) -> Result<bool, MethodError> {
     access.check_bind(source.as_bytes(), &binding)?;
     {
         let topology = access.vhost().topology.lock();
@@ -233,7 +243,7 @@ async fn bind(access: &Access, changes: &mut Changes<'_>, source: &str, binding:
     Ok(true)
 }
 
-fn rule_of(body: &Body) -> Result<Rule, Refusal> {
+fn rule_of(body: &Body) -> Result<NamedPolicy, Refusal> {
     let applies_to = match body.text("apply-to")? {
         None => AppliesTo::All,
         Some(name) => AppliesTo::ALL
@@ -249,7 +259,7 @@ fn rule_of(body: &Body) -> Result<Rule, Refusal> {
     };
     let priority = priority.ok_or_else(|| wrong_type("priority", "an integer"))?;
     let definition = table_field(&body.json, "definition")?;
-    Rule::new(pattern, applies_to, priority, &Table::of(&definition).unwrap_or_default())
+    NamedPolicy::new(pattern, applies_to, priority, &Table::of(&definition).unwrap_or_default())
 }
 
 /// The body of a request.
@@ -289,8 +299,8 @@ impl Body {
         value.ok_or_else(|| wrong_type(name, "true or false"))
     }
 
-    fn declared(&self) -> Result<Declared<'_>, Refusal> {
-        Ok(Declared {
+    fn declared(&self) -> Result<Declaration<'_>, Refusal> {
+        Ok(Declaration {
             is_durable: self.flag("durable", true)?,
             is_exclusive: false,
             is_auto_delete: self.flag("auto_delete", false)?,

@@ -1,35 +1,35 @@
-//! What may be declared: the same rules for clients of AMQP and of the management API.
+//! Validates declarations, in the same way for AMQP and for the management API.
 
 use crate::access::{Access, Permission, Resource};
 use crate::broker::Vhost;
 use crate::changes::Changes;
 use crate::names::is_reserved;
 use crate::policy::Policy;
-use crate::refusal::{Refusal, Stop};
-use crate::rows::{self, KeptQueue};
+use crate::refusal::{MethodError, Refusal};
+use crate::rows::{self, StoredQueue};
 use crate::topology::{Binding, Exchange, ExchangeKind, Name, Queue};
 use wire::amqp::{FieldValue, Table};
 
 /// Longest name of a queue or an exchange.
 const NAME_BYTES_MAX: usize = 255;
 
-/// A name for people.
+/// A name as text, for error messages.
 pub fn text(name: &[u8]) -> String {
     String::from_utf8_lossy(name).into_owned()
 }
 
-/// A queue is not there.
+/// The error for a missing queue.
 pub fn no_queue(name: &[u8], vhost: &Vhost) -> Refusal {
     Refusal::not_found(format_args!("no queue '{}' in vhost '{}'", text(name), vhost.name))
 }
 
-/// An exchange is not there.
+/// The error for a missing exchange.
 pub fn no_exchange(name: &[u8], vhost: &Vhost) -> Refusal {
     Refusal::not_found(format_args!("no exchange '{}' in vhost '{}'", text(name), vhost.name))
 }
 
-/// How a value of an argument is told.
-fn told(value: Option<FieldValue<'_>>) -> String {
+/// Describes the value of an argument as RabbitMQ's errors do.
+fn describe(value: Option<FieldValue<'_>>) -> String {
     match value {
         None => "none".to_owned(),
         Some(FieldValue::Text(value)) => format!("the value '{}' of type 'longstr'", text(value)),
@@ -50,7 +50,7 @@ fn told(value: Option<FieldValue<'_>>) -> String {
     }
 }
 
-/// Compares what is declared again with what is there.
+/// Compares a repeated declaration with the existing queue or exchange.
 struct Comparison<'c> {
     what: &'static str,
     name: &'c [u8],
@@ -67,7 +67,7 @@ impl Comparison<'_> {
         ))
     }
 
-    fn words(&self, argument: &str, received: &str, current: &str) -> Result<(), Refusal> {
+    fn values(&self, argument: &str, received: &str, current: &str) -> Result<(), Refusal> {
         if received == current {
             return Ok(());
         }
@@ -75,10 +75,10 @@ impl Comparison<'_> {
     }
 
     fn flag(&self, argument: &str, received: bool, current: bool) -> Result<(), Refusal> {
-        self.words(argument, &received.to_string(), &current.to_string())
+        self.values(argument, &received.to_string(), &current.to_string())
     }
 
-    /// Compares the arguments that mean something.
+    /// Compares the arguments in `names`.
     fn arguments(&self, names: &[&str], received: &Table<'_>, current: &Table<'_>) -> Result<(), Refusal> {
         for name in names {
             let (received, current) = (received.find(name.as_bytes()), current.find(name.as_bytes()));
@@ -88,7 +88,7 @@ impl Comparison<'_> {
                 _ => false,
             };
             if !is_same {
-                return Err(self.refuse(name, &told(received), &told(current)));
+                return Err(self.refuse(name, &describe(received), &describe(current)));
             }
         }
         Ok(())
@@ -110,43 +110,43 @@ const QUEUE_ARGUMENTS: [&str; 12] = [
     "x-queue-type",
 ];
 
-/// What a client declares.
-pub struct Declared<'d> {
-    /// It is there after a restart.
+/// The flags and arguments with which a client declares a queue or an exchange.
+pub struct Declaration<'d> {
+    /// It survives a restart.
     pub is_durable: bool,
-    /// Only this connection may use it, and it goes with it.
+    /// Only this connection may use it, and it is deleted when the connection ends.
     pub is_exclusive: bool,
-    /// It goes with the last one that uses it.
+    /// It is deleted with its last consumer or binding.
     pub is_auto_delete: bool,
-    /// What else is wanted.
+    /// The optional arguments.
     pub arguments: Table<'d>,
 }
 
-/// Refuses to declare a queue that is there in another way.
-pub fn compare_queue(vhost: &Vhost, name: &[u8], wish: &Declared<'_>, queue: &Queue) -> Result<(), Refusal> {
+/// Refuses a declaration that differs from the existing queue.
+pub fn compare_queue(vhost: &Vhost, name: &[u8], declaration: &Declaration<'_>, queue: &Queue) -> Result<(), Refusal> {
     let comparison = Comparison { what: "queue", name, vhost };
-    comparison.flag("durable", wish.is_durable, queue.is_durable)?;
-    comparison.flag("exclusive", wish.is_exclusive, queue.owner.is_some())?;
-    comparison.flag("auto_delete", wish.is_auto_delete, queue.is_auto_delete)?;
+    comparison.flag("durable", declaration.is_durable, queue.is_durable)?;
+    comparison.flag("exclusive", declaration.is_exclusive, queue.owner.is_some())?;
+    comparison.flag("auto_delete", declaration.is_auto_delete, queue.is_auto_delete)?;
     let current = Table::of(&queue.arguments).unwrap_or_default();
-    comparison.arguments(&QUEUE_ARGUMENTS, &wish.arguments, &current)
+    comparison.arguments(&QUEUE_ARGUMENTS, &declaration.arguments, &current)
 }
 
-/// Refuses to declare an exchange that is there in another way.
+/// Refuses a declaration that differs from the existing exchange.
 pub fn compare_exchange(
     vhost: &Vhost,
     name: &[u8],
     (kind, is_internal): (&[u8], bool),
-    wish: &Declared<'_>,
+    declaration: &Declaration<'_>,
     exchange: &Exchange,
 ) -> Result<(), Refusal> {
     let comparison = Comparison { what: "exchange", name, vhost };
-    comparison.words("type", &text(kind), exchange.kind.name())?;
-    comparison.flag("durable", wish.is_durable, exchange.is_durable)?;
-    comparison.flag("auto_delete", wish.is_auto_delete, exchange.is_auto_delete)?;
+    comparison.values("type", &text(kind), exchange.kind.name())?;
+    comparison.flag("durable", declaration.is_durable, exchange.is_durable)?;
+    comparison.flag("auto_delete", declaration.is_auto_delete, exchange.is_auto_delete)?;
     comparison.flag("internal", is_internal, exchange.is_internal)?;
     let current = Table::of(&exchange.arguments).unwrap_or_default();
-    comparison.arguments(&["alternate-exchange"], &wish.arguments, &current)
+    comparison.arguments(&["alternate-exchange"], &declaration.arguments, &current)
 }
 
 /// Checks the permission to declare something. Declaring what exists changes nothing, so any permission is enough.
@@ -167,10 +167,12 @@ pub async fn add_exchange(
     changes: &mut Changes<'_>,
     name: &Name,
     (kind, is_internal): (ExchangeKind, bool),
-    wish: &Declared<'_>,
-) -> Result<(), Stop> {
+    declaration: &Declaration<'_>,
+) -> Result<(), MethodError> {
     refuse_reserved("exchange", name)?;
-    if let Some(alternate) = wish.arguments.find(b"alternate-exchange").filter(|value| *value != FieldValue::Void) {
+    if let Some(alternate) =
+        declaration.arguments.find(b"alternate-exchange").filter(|value| *value != FieldValue::Void)
+    {
         let alternate = alternate.as_text().filter(|name| !name.is_empty()).ok_or_else(|| {
             Refusal::precondition_failed(format_args!(
                 "invalid arg 'alternate-exchange' for exchange '{}' in vhost '{}': it must name an exchange other than \
@@ -183,10 +185,10 @@ pub async fn add_exchange(
         access.check(Permission::Write, Resource::Exchange, alternate)?;
     }
     let exchange = Exchange {
-        is_durable: wish.is_durable,
-        is_auto_delete: wish.is_auto_delete,
+        is_durable: declaration.is_durable,
+        is_auto_delete: declaration.is_auto_delete,
         is_internal,
-        ..Exchange::new(kind, wish.arguments.as_bytes())
+        ..Exchange::new(kind, declaration.arguments.as_bytes())
     };
     changes.add_exchange(name, exchange).await?;
     Ok(())
@@ -227,15 +229,18 @@ pub async fn add_queue(
     access: &Access,
     changes: &mut Changes<'_>,
     name: &Name,
-    wish: &Declared<'_>,
+    declaration: &Declaration<'_>,
     owner: Option<u64>,
-) -> Result<(), Stop> {
+) -> Result<(), MethodError> {
     let vhost = access.vhost();
-    validate_queue_arguments(vhost, name, &wish.arguments)?;
-    let policy = Policy::read(&wish.arguments, &text(name), &vhost.name)?;
+    validate_queue_arguments(vhost, name, &declaration.arguments)?;
+    let policy = Policy::read(&declaration.arguments, &text(name), &vhost.name)?;
     access.check_dead_letter_exchange(name, &policy)?;
-    let forbidden =
-        [("durable", !wish.is_durable), ("exclusive", wish.is_exclusive), ("auto-delete", wish.is_auto_delete)];
+    let forbidden = [
+        ("durable", !declaration.is_durable),
+        ("exclusive", declaration.is_exclusive),
+        ("auto-delete", declaration.is_auto_delete),
+    ];
     if policy.is_quorum
         && let Some((argument, _)) = forbidden.into_iter().find(|(_, is_so)| *is_so)
     {
@@ -247,17 +252,17 @@ pub async fn add_queue(
         let text = format!("the key '{}' has another type than a queue", text(name));
         return Err(Refusal::precondition_failed(text).into());
     }
-    let kept = KeptQueue {
-        is_durable: wish.is_durable,
-        is_auto_delete: wish.is_auto_delete,
-        is_exclusive: wish.is_exclusive,
-        arguments: wish.arguments.as_bytes().into(),
+    let stored = StoredQueue {
+        is_durable: declaration.is_durable,
+        is_auto_delete: declaration.is_auto_delete,
+        is_exclusive: declaration.is_exclusive,
+        arguments: declaration.arguments.as_bytes().into(),
     };
-    changes.add_queue(name, Queue::new(kept, owner, policy)).await?;
+    changes.add_queue(name, Queue::new(stored, owner, policy)).await?;
     Ok(())
 }
 
-/// Refuses names that are the server's own, or too long.
+/// Refuses names that are reserved or too long.
 pub fn refuse_reserved(what: &str, name: &[u8]) -> Result<(), Refusal> {
     if name.is_empty() && what == "exchange" {
         return Err(Refusal::access_refused("operation not permitted on the default exchange"));

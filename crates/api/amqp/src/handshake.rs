@@ -1,10 +1,10 @@
-//! The way to an open connection, and its end: the methods of channel 0.
+//! The opening and closing handshakes: the methods of channel 0.
 
 use crate::access::Access;
-use crate::broker::Shown;
+use crate::broker::ConnectionInfo;
 use crate::connection::{AmqpConnection, Background, Stage};
 use crate::login;
-use crate::refusal::{Refusal, Stop};
+use crate::refusal::{MethodError, Refusal};
 use env::{Entropy, RealEntropy};
 use service::socket::End;
 use std::sync::Arc;
@@ -13,13 +13,13 @@ use wire::amqp::fields::put_entry;
 use wire::amqp::method::LongText;
 use wire::amqp::{FieldValue, Method, PROTOCOL_HEADER, Table};
 
-/// Largest frame, as RabbitMQ has it.
+/// Maximum frame size, as in RabbitMQ.
 pub const FRAME_BYTES_MAX: u32 = 128 << 10;
 const FRAME_BYTES_MIN: u32 = 4096;
-/// Most channels, as RabbitMQ has them.
+/// Maximum number of channels, as in RabbitMQ.
 const CHANNEL_MAX: u16 = 2047;
 const HEARTBEAT_SECONDS: u16 = 60;
-/// What a client may do that others could not: RabbitMQ's names.
+/// The protocol extensions that the server announces, under RabbitMQ's names.
 const CAPABILITIES: [&str; 9] = [
     "publisher_confirms",
     "exchange_exchange_bindings",
@@ -33,21 +33,21 @@ const CAPABILITIES: [&str; 9] = [
 ];
 
 impl AmqpConnection {
-    /// Answers the first bytes of a client with connection.start. Returns how many they are; `None` if more must arrive.
-    pub(super) async fn answer_header(&mut self, input: &[u8]) -> Result<Option<usize>, End> {
+    /// Answers the protocol header with connection.start. Returns the header's length, or `None` if it is incomplete.
+    pub(super) async fn handle_header(&mut self, input: &[u8]) -> Result<Option<usize>, End> {
         if input.len() < PROTOCOL_HEADER.len() {
             return Ok(None);
         }
         if !input.starts_with(PROTOCOL_HEADER) {
             self.out.extend_from_slice(PROTOCOL_HEADER);
-            return Err(self.say_farewell(End::Protocol).await);
+            return Err(self.close_gracefully(End::Protocol).await);
         }
-        self.introduce();
+        self.write_start();
         Ok(Some(PROTOCOL_HEADER.len()))
     }
 
     /// connection.start.
-    fn introduce(&mut self) {
+    fn write_start(&mut self) {
         let mut capabilities = Vec::new();
         for capability in CAPABILITIES {
             put_entry(&mut capabilities, capability.as_bytes(), &FieldValue::Bool(true));
@@ -60,7 +60,7 @@ impl AmqpConnection {
             ("copyright", ""),
             ("platform", "Larder"),
             ("product", "Larder"),
-            // Some clients choose by RabbitMQ's version what they may use.
+            // Some clients enable features by RabbitMQ's version.
             ("version", "3.10.8"),
             ("larder_version", env!("CARGO_PKG_VERSION")),
         ];
@@ -69,19 +69,19 @@ impl AmqpConnection {
         }
         let properties = Table::of(&properties).expect("it was written here");
         let (mechanisms, locales) = (LongText(b"PLAIN AMQPLAIN"), LongText(b"en_US"));
-        self.say(0, &Method::Start { major: 0, minor: 9, properties, mechanisms, locales });
+        self.write_frame(0, &Method::Start { major: 0, minor: 9, properties, mechanisms, locales });
         self.enter(Stage::Start);
     }
 
-    /// Answers a method of the connection itself.
-    pub(super) async fn answer_on_connection(&mut self, method: &Method<'_>) -> Result<(), Stop> {
+    /// Handles a method on channel 0.
+    pub(super) async fn handle_connection_method(&mut self, method: &Method<'_>) -> Result<(), MethodError> {
         match (*method, self.stage()) {
             (Method::CloseOk {}, _) => return Err(End::Closed.into()),
             (Method::Close { .. }, _) => {
                 self.clean_up().await;
                 self.channels.clear();
-                self.say(0, &Method::CloseOk {});
-                return Err(self.say_farewell(End::Closed).await.into());
+                self.write_frame(0, &Method::CloseOk {});
+                return Err(self.close_gracefully(End::Closed).await.into());
             }
             (_, Stage::Closing) => {}
             (Method::StartOk { properties, mechanism, response, .. }, Stage::Start) => {
@@ -91,14 +91,14 @@ impl AmqpConnection {
                     Some(FieldValue::Table(table)) => table.find(name) == Some(FieldValue::Bool(true)),
                     _ => false,
                 };
-                self.hears_blocked = understands(b"connection.blocked");
-                self.hears_cancel = understands(b"consumer_cancel_notify");
+                self.supports_blocked = understands(b"connection.blocked");
+                self.supports_cancel = understands(b"consumer_cancel_notify");
                 self.user = login::log_in(&mut self.executor, mechanism, response.0).await?;
                 if self.executor.server().must_forward() {
                     return Err(End::Forwarded.into());
                 }
                 let (channel_max, frame_max, heartbeat) = (CHANNEL_MAX, FRAME_BYTES_MAX, HEARTBEAT_SECONDS);
-                self.say(0, &Method::Tune { channel_max, frame_max, heartbeat });
+                self.write_frame(0, &Method::Tune { channel_max, frame_max, heartbeat });
                 self.enter(Stage::Tune);
             }
             (Method::TuneOk { channel_max, frame_max, heartbeat }, Stage::Tune) => {
@@ -115,13 +115,13 @@ impl AmqpConnection {
                 self.enter(Stage::Open);
             }
             (Method::Open { vhost, .. }, Stage::Open) => self.open(vhost).await?,
-            (Method::UpdateSecret { .. }, Stage::Ready) => self.say(0, &Method::UpdateSecretOk {}),
+            (Method::UpdateSecret { .. }, Stage::Ready) => self.write_frame(0, &Method::UpdateSecretOk {}),
             _ => return Err(Refusal::command_invalid("unexpected method on the connection").into()),
         }
         Ok(())
     }
 
-    async fn open(&mut self, name: &[u8]) -> Result<(), Stop> {
+    async fn open(&mut self, name: &[u8]) -> Result<(), MethodError> {
         let broker = Arc::clone(&self.broker);
         let name = String::from_utf8_lossy(name);
         let vhost = broker.vhost(name.as_bytes());
@@ -131,14 +131,14 @@ impl AmqpConnection {
             let user = &self.user;
             return Err(Refusal::not_allowed(format_args!("access to vhost '{name}' refused for user '{user}'")).into());
         }
-        self.reign = broker.server.leader_epoch();
+        self.epoch = broker.server.leader_epoch();
         if !broker.load().await {
             return Err(End::Killed.into());
         }
         self.executor.session().db = vhost.db;
         self.executor.update_registry();
         self.reply_secret = RealEntropy.random_u64().map_err(End::from)?;
-        let shown = Shown {
+        let info = ConnectionInfo {
             address: self.executor.client().address().to_owned(),
             user: self.user.clone(),
             account: Arc::clone(&self.executor.session().user),
@@ -147,11 +147,11 @@ impl AmqpConnection {
             mailbox: Arc::clone(&self.mailbox),
             reply_secret: self.reply_secret,
         };
-        broker.connections.lock().insert(self.executor.client().id(), shown);
+        broker.connections.lock().insert(self.executor.client().id(), info);
         self.background = Some(Background { consumer: self.executor.detached(), system: broker.executor(&vhost) });
         (self.vhost, self.access) = (Some(vhost), Some(access));
         self.enter(Stage::Ready);
-        self.say(0, &Method::OpenOk { reserved: b"" });
+        self.write_frame(0, &Method::OpenOk { reserved: b"" });
         Ok(())
     }
 }
