@@ -1,7 +1,7 @@
-//! Packets of clients: adding jobs, and asking how far they are.
+//! Client packets: submitting jobs and querying their status.
 
 use crate::connection::GearmanConnection;
-use crate::handle::{self, Named};
+use crate::handle::{self, ParsedHandle};
 use crate::hub::Listener;
 use base::number::parse_u64;
 use keyspace::queue::JobNumber;
@@ -11,8 +11,8 @@ use std::sync::Arc;
 use wire::gearman::{Kind, arguments};
 use wire::value::Value;
 
-/// A job that a client adds.
-struct Submitted<'a> {
+/// A job that a client submits.
+struct Submission<'a> {
     function: &'a [u8],
     unique: &'a [u8],
     data: &'a [u8],
@@ -26,12 +26,12 @@ struct Submitted<'a> {
 const LOW: &[u8] = b"0";
 const NORMAL: &[u8] = b"1";
 const HIGH: &[u8] = b"2";
-/// How long the result of a job is kept for a client that waits: until it has been told, which happens at once.
+/// How long the result of a foreground job is kept. The waiting client receives it at once.
 const RESULT_SECONDS: &[u8] = b"1";
 
 impl GearmanConnection {
-    /// Answers a packet of a client. Returns false if it is none.
-    pub(super) async fn answer_client(&mut self, kind: Kind, data: &[u8]) -> Result<bool, End> {
+    /// Handles a client packet. Returns false for any other packet.
+    pub(super) async fn handle_client_packet(&mut self, kind: Kind, data: &[u8]) -> Result<bool, End> {
         let (priority, is_awaited) = match kind {
             Kind::SubmitJob => (NORMAL, true),
             Kind::SubmitJobHigh => (HIGH, true),
@@ -40,11 +40,11 @@ impl GearmanConnection {
             Kind::SubmitJobHighBg => (HIGH, false),
             Kind::SubmitJobLowBg => (LOW, false),
             Kind::GetStatus => {
-                self.tell_status(data).await?;
+                self.write_status(data).await?;
                 return Ok(true);
             }
             Kind::GetStatusUnique => {
-                self.tell_status_of_unique(data).await?;
+                self.write_status_of_unique(data).await?;
                 return Ok(true);
             }
             _ => return Ok(false),
@@ -52,10 +52,10 @@ impl GearmanConnection {
         let read = if kind == Kind::SubmitJobEpoch {
             arguments(data).and_then(|[function, unique, epoch, data]| {
                 let at = format!("{}", parse_u64(epoch)?.saturating_mul(1000));
-                Some(Submitted { function, unique, data, priority, is_awaited, at: Some(at) })
+                Some(Submission { function, unique, data, priority, is_awaited, at: Some(at) })
             })
         } else {
-            arguments(data).map(|[function, unique, data]| Submitted {
+            arguments(data).map(|[function, unique, data]| Submission {
                 function,
                 unique,
                 data,
@@ -71,7 +71,7 @@ impl GearmanConnection {
         Ok(true)
     }
 
-    async fn submit(&mut self, job: &Submitted<'_>) -> Result<(), End> {
+    async fn submit(&mut self, job: &Submission<'_>) -> Result<(), End> {
         // Checked first: the client would be told that its job failed while the job still runs.
         if job.is_awaited && !self.may(&[b"AWAITJOB", &JobNumber(0).id(job.function)]) {
             self.refuse("SERVER_ERROR", "NOPERM No permissions to read results of this function");
@@ -83,17 +83,17 @@ impl GearmanConnection {
             b"-" => [b"-", job.data].concat(),
             unique => unique.to_vec(),
         };
-        let mut words = vec![b"ADDJOB", job.function, job.data, b"0", b"PRIORITY", job.priority];
+        let mut args = vec![b"ADDJOB", job.function, job.data, b"0", b"PRIORITY", job.priority];
         if !key.is_empty() {
-            words.extend([b"KEY", &key[..], b"RUNNING"]);
+            args.extend([b"KEY", &key[..], b"RUNNING"]);
         }
         if job.is_awaited {
-            words.extend([&b"RESULT"[..], RESULT_SECONDS]);
+            args.extend([&b"RESULT"[..], RESULT_SECONDS]);
         }
         if let Some(at) = &job.at {
-            words.extend([b"AT", at.as_bytes()]);
+            args.extend([b"AT", at.as_bytes()]);
         }
-        let id = match self.ask(&words).await? {
+        let id = match self.execute(&args).await? {
             Ok(id) => id.to_bytes(),
             Err(error) => {
                 self.refuse_error(&error);
@@ -103,14 +103,14 @@ impl GearmanConnection {
         if job.is_awaited {
             let (mailbox, wants_exceptions) = (Arc::clone(&self.mailbox), self.wants_exceptions);
             let listener = Listener { mailbox, wants_exceptions };
-            // Any client may add a job with a unique id again, and is told that it is there.
+            // Other clients may submit the same unique id, and then share the job.
             self.hub.listen(&self.executor, &id, key.is_empty(), listener);
         }
-        self.say(Kind::JobCreated, &[&handle::of_id(&id)]);
+        self.write_frame(Kind::JobCreated, &[&handle::of_id(&id)]);
         Ok(())
     }
 
-    /// Passes the error of a command on.
+    /// Writes the error reply of a command as an ERROR packet.
     pub(super) fn refuse_error(&mut self, error: &ErrorReply) {
         match error.code() {
             ErrorCode::MaxLen => self.refuse("JOB_QUEUE_FULL", "Job queue is full"),
@@ -122,8 +122,8 @@ impl GearmanConnection {
     pub(super) async fn id_of(&mut self, handle: &[u8]) -> Result<Option<Vec<u8>>, End> {
         match handle::read(handle) {
             None => Ok(None),
-            Some(Named::Id(id)) => Ok(Some(id)),
-            Some(Named::Hashed(head, hash)) => {
+            Some(ParsedHandle::Id(id)) => Ok(Some(id)),
+            Some(ParsedHandle::Hashed(head, hash)) => {
                 let queues = self.queues().await?;
                 let queue = queues.into_iter().find(|queue| handle::hash(queue) == hash);
                 Ok(queue.map(|queue| [head, queue].concat()))
@@ -131,30 +131,30 @@ impl GearmanConnection {
         }
     }
 
-    /// Whether a job is there, and whether a worker has it.
+    /// Whether a job exists, and whether it is running.
     async fn state_of(&mut self, id: &[u8]) -> Result<(bool, bool), End> {
         let job = self.look_up(&[b"SHOW", id]).await?;
         let state = job.field("state").and_then(Value::as_bytes);
         Ok((state.is_some_and(|state| state != b"dead"), state == Some(b"active")))
     }
 
-    async fn tell_status(&mut self, handle: &[u8]) -> Result<(), End> {
+    async fn write_status(&mut self, handle: &[u8]) -> Result<(), End> {
         let id = self.id_of(handle).await?.unwrap_or_default();
         let (is_known, is_running) = if id.is_empty() { (false, false) } else { self.state_of(&id).await? };
         // A job that the user may not read is unknown, and so is its progress.
         let (done, whole) = self.hub.progress(if is_known { &id } else { b"" });
-        self.say(Kind::StatusRes, &[handle, digit(is_known), digit(is_running), &done, &whole]);
+        self.write_frame(Kind::StatusRes, &[handle, digit(is_known), digit(is_running), &done, &whole]);
         Ok(())
     }
 
-    async fn tell_status_of_unique(&mut self, unique: &[u8]) -> Result<(), End> {
+    async fn write_status_of_unique(&mut self, unique: &[u8]) -> Result<(), End> {
         let mut queues = self.queues().await?;
         queues.retain(|queue| self.may(&[b"GEARMAN", b"FIND", unique, queue]));
         let mut id = Vec::new();
         if !queues.is_empty() {
-            let mut words: Vec<&[u8]> = vec![b"GEARMAN", b"FIND", unique];
-            words.extend(queues.iter().map(Vec::as_slice));
-            if let Value::Bulk(found) = self.look_up(&words).await? {
+            let mut args: Vec<&[u8]> = vec![b"GEARMAN", b"FIND", unique];
+            args.extend(queues.iter().map(Vec::as_slice));
+            if let Value::Bulk(found) = self.look_up(&args).await? {
                 id = found;
             }
         }
@@ -164,21 +164,21 @@ impl GearmanConnection {
         }
         let hub = &self.hub;
         let ((done, whole), listeners) = (hub.progress(&id), hub.listener_count(&id).to_string());
-        let answer = [unique, digit(is_known), digit(is_running), &done, &whole, listeners.as_bytes()];
-        self.say(Kind::StatusResUnique, &answer);
+        let fields = [unique, digit(is_known), digit(is_running), &done, &whole, listeners.as_bytes()];
+        self.write_frame(Kind::StatusResUnique, &fields);
         Ok(())
     }
 
-    /// The connection has ended. If the client has ended it, nobody needs the jobs for which only it has waited, unless a
-    /// worker has them.
-    pub(super) async fn give_up_waiting(&mut self, end: &End) {
+    /// Stops waiting for jobs after the connection has ended. If the client disconnected, deletes the queued jobs that
+    /// only it waited for.
+    pub(super) async fn stop_waiting(&mut self, end: &End) {
         let unwanted = self.hub.leave(&self.mailbox);
         if matches!(end, End::Killed | End::Forwarded) {
             return;
         }
         let mut executor = self.executor.detached();
         for id in unwanted {
-            // Once it is out of line, no worker can get it.
+            // Once the job is dequeued, no worker can take it.
             if executor.query(&[b"DEQUEUE", &id]).await.is_ok_and(|count| count.integer() == 1)
                 && let Err(error) = executor.call(&[b"DELJOB", &id]).await
             {

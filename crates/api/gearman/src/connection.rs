@@ -1,15 +1,15 @@
-//! One connection of gearman's protocol. It may be a client, a worker and an administrator at once.
+//! One gearman connection. It may be a client, a worker and an administrator at once.
 //!
 //! ```text
-//! every whole packet or line ─► answers ─► gate ─► socket ─► listen: bytes │ packets of others │ a job │ the clock
+//! packets and lines ─► responses ─► commit ─► send ─► wait: socket │ mailbox │ job │ timer
 //! ```
 //!
-//! Deliberately not here: what packets do (`client.rs`, `worker.rs`, `text.rs`).
+//! Deliberately not here: the handling of requests (`client.rs`, `worker.rs`, `text.rs`).
 //!
-//! Invariant: answers leave in the order of their packets, and none before the gate.
+//! Invariant: responses are sent in request order, and only after the writes that they reveal are committed.
 
 use crate::hub::{Gearman, Mailbox};
-use crate::worker::Duties;
+use crate::worker::WorkerState;
 use config::Port;
 use service::cluster::{ForwardResult, forward};
 use service::executor::{Completed, ErrorCode, ErrorReply, Executor, OrEnded, may};
@@ -25,8 +25,8 @@ use wire::value::Value;
 const READ_BYTES: usize = 16 << 10;
 /// Delay before a command that a slow script has refused is tried again.
 const BUSY_RETRY_DELAY: Duration = Duration::from_millis(20);
-/// Once answers have this many bytes, they are sent, even if further packets are already there.
-const ANSWERS_BYTES_MAX: usize = 256 << 10;
+/// Output of this size is flushed, even if more packets have arrived.
+const OUTPUT_BYTES_MAX: usize = 256 << 10;
 /// Memory that an idle connection keeps for each of its two buffers.
 const IDLE_BUFFER_BYTES_MAX: usize = 64 << 10;
 
@@ -38,18 +38,18 @@ pub struct GearmanConnection {
     pub(super) mailbox: Arc<Mailbox>,
     /// The client wants WORK_EXCEPTION.
     pub(super) wants_exceptions: bool,
-    pub(super) duties: Duties,
+    pub(super) worker: WorkerState,
     pub(super) out: Vec<u8>,
-    /// It has answered something, so no other node can take the connection over.
-    has_begun: bool,
+    /// A request has been handled here, so the connection can no longer be forwarded.
+    has_handled_request: bool,
 }
 
-/// What ended the listening.
-enum Heard {
-    /// More bytes, or it is time for something.
+/// The event that ended a wait.
+enum Event {
+    /// Input arrived, or a timer expired.
     Nothing,
     Packets,
-    /// The sleeping worker got a job; `None` if it cannot get one here.
+    /// The sleeping worker got a job; `None` if another node leads by now.
     Job(Option<Completed>),
 }
 
@@ -57,19 +57,28 @@ impl GearmanConnection {
     /// A connection that was just accepted.
     pub fn new(hub: Arc<Gearman>, accepted: Accepted) -> Self {
         let (executor, socket) = (accepted.executor("gearman"), accepted.socket);
-        let (mailbox, duties, out) = (Mailbox::new(socket.client()), Duties::default(), Vec::new());
-        GearmanConnection { hub, executor, socket, mailbox, wants_exceptions: false, duties, out, has_begun: false }
+        let (mailbox, worker, out) = (Mailbox::new(socket.client()), WorkerState::default(), Vec::new());
+        GearmanConnection {
+            hub,
+            executor,
+            socket,
+            mailbox,
+            wants_exceptions: false,
+            worker,
+            out,
+            has_handled_request: false,
+        }
     }
 
     /// Serves until the connection ends.
     pub async fn serve(mut self) {
         let (client, address) = (self.executor.client().id(), self.executor.client().address().to_owned());
-        self.hub.change_worker(client, |worker| worker.address = address);
+        self.hub.update_worker(client, |worker| worker.address = address);
         let mut input = Vec::new();
         let end = loop {
             match self.turn(&mut input).await {
                 Ok(()) => {}
-                Err(End::Forwarded) if !self.has_begun => {
+                Err(End::Forwarded) if !self.has_handled_request => {
                     if Box::pin(forward(&mut self.executor, &mut self.socket, Port::Gearman, &mut input)).await
                         != ForwardResult::BecameLeader
                     {
@@ -85,9 +94,9 @@ impl GearmanConnection {
             // The cleanup waits, too. The client must learn now that its connection has ended.
             _ = timeout(CLIENT_MIN_RATE.grace, self.socket.shut()).await;
         }
-        self.give_up_jobs().await;
-        self.give_up_waiting(&end).await;
-        self.hub.forget_worker(client);
+        self.release_jobs().await;
+        self.stop_waiting(&end).await;
+        self.hub.remove_worker(client);
         self.socket.close().await;
     }
 
@@ -98,7 +107,7 @@ impl GearmanConnection {
             self.executor.begin_turn();
         }
         if !input.is_empty() && !self.executor.session().is_authenticated {
-            self.refuse_stranger(input[0] == 0);
+            self.refuse_unauthenticated(input[0] == 0);
             self.flush().await?;
             return Err(End::Protocol);
         }
@@ -112,16 +121,16 @@ impl GearmanConnection {
                     return Err(End::Protocol);
                 }
             };
-            if !self.has_begun && self.executor.server().must_forward() {
+            if !self.has_handled_request && self.executor.server().must_forward() {
                 return Err(End::Forwarded);
             }
             match request {
-                Request::Packet(kind, data) => Box::pin(self.answer(kind, data)).await?,
-                Request::Line(line) => Box::pin(self.answer_line(line)).await?,
+                Request::Packet(kind, data) => Box::pin(self.handle_packet(kind, data)).await?,
+                Request::Line(line) => Box::pin(self.handle_line(line)).await?,
             }
-            self.has_begun = true;
+            self.has_handled_request = true;
             done += bytes;
-            if ANSWERS_BYTES_MAX <= self.out.len() {
+            if OUTPUT_BYTES_MAX <= self.out.len() {
                 self.flush().await?;
             }
         }
@@ -130,37 +139,37 @@ impl GearmanConnection {
             *input = Vec::new();
         }
         self.flush().await?;
-        self.listen(input).await
+        self.wait_for_event(input).await
     }
 
-    async fn answer(&mut self, kind: Kind, data: &[u8]) -> Result<(), End> {
+    async fn handle_packet(&mut self, kind: Kind, data: &[u8]) -> Result<(), End> {
         match kind {
-            Kind::EchoReq => self.say(Kind::EchoRes, &[data]),
+            Kind::EchoReq => self.write_frame(Kind::EchoRes, &[data]),
             Kind::OptionReq if data == b"exceptions" => {
                 self.wants_exceptions = true;
-                self.say(Kind::OptionRes, &[data]);
+                self.write_frame(Kind::OptionRes, &[data]);
             }
             Kind::OptionReq => self.refuse("UNKNOWN_OPTION", "Server does not recognize given option"),
             // It says that a worker uses no other server, which changes nothing.
             Kind::AllYours => {}
-            _ if self.answer_client(kind, data).await? || self.answer_worker(kind, data).await? => {}
+            _ if self.handle_client_packet(kind, data).await? || self.handle_worker_packet(kind, data).await? => {}
             _ => self.refuse("INVALID_COMMAND", "Command not expected"),
         }
         Ok(())
     }
 
-    /// Adds a packet to the answers.
-    pub(super) fn say(&mut self, kind: Kind, arguments: &[&[u8]]) {
+    /// Appends a packet to the output.
+    pub(super) fn write_frame(&mut self, kind: Kind, arguments: &[&[u8]]) {
         gearman::write(&mut self.out, kind, arguments);
     }
 
-    /// Adds an error to the answers.
+    /// Appends an ERROR packet to the output.
     pub(super) fn refuse(&mut self, code: &str, text: &str) {
-        self.say(Kind::Error, &[code.as_bytes(), text.as_bytes()]);
+        self.write_frame(Kind::Error, &[code.as_bytes(), text.as_bytes()]);
     }
 
-    /// Answers the first request of a client that would need a password.
-    fn refuse_stranger(&mut self, sends_packets: bool) {
+    /// Refuses the first request if the default user needs a password.
+    fn refuse_unauthenticated(&mut self, sends_packets: bool) {
         if sends_packets {
             self.refuse("NOAUTH", "The user default needs a password, which this protocol cannot send");
         } else {
@@ -169,14 +178,14 @@ impl GearmanConnection {
     }
 
     /// Runs a command. Returns its result or its error reply.
-    pub(super) async fn ask(&mut self, words: &[&[u8]]) -> Result<Result<Value, ErrorReply>, End> {
-        self.executor.query(words).await.or_ended()
+    pub(super) async fn execute(&mut self, args: &[&[u8]]) -> Result<Result<Value, ErrorReply>, End> {
+        self.executor.query(args).await.or_ended()
     }
 
-    /// As [`GearmanConnection::ask`], but waits while a slow script runs. For requests that clients do not repeat.
-    pub(super) async fn execute_after_script(&mut self, words: &[&[u8]]) -> Result<Result<Value, ErrorReply>, End> {
+    /// As [`GearmanConnection::execute`], but waits while a slow script runs. For requests that clients do not repeat.
+    pub(super) async fn execute_after_script(&mut self, args: &[&[u8]]) -> Result<Result<Value, ErrorReply>, End> {
         loop {
-            match self.ask(words).await? {
+            match self.execute(args).await? {
                 Err(error) if error.code() == ErrorCode::Busy => {}
                 reply => return Ok(reply),
             }
@@ -192,35 +201,35 @@ impl GearmanConnection {
     /// Runs a command that takes a job. If the worker disconnects while the command waits, it does not run.
     pub(super) async fn execute_unless_disconnected(
         &mut self,
-        words: &[&[u8]],
+        args: &[&[u8]],
     ) -> Result<Result<&[u8], ErrorReply>, End> {
         self.executor.begin();
-        let reply = self.executor.execute_own(words, &mut self.socket).await.or_ended()?;
+        let reply = self.executor.execute_own(args, &mut self.socket).await.or_ended()?;
         Ok(reply.map(|range| &self.executor.replies()[range]))
     }
 
     /// Runs a command that only reads. What the user may not read is reported as absent, so an error becomes null.
-    pub(super) async fn look_up(&mut self, words: &[&[u8]]) -> Result<Value, End> {
-        Ok(self.execute_after_script(words).await?.unwrap_or(Value::Null))
+    pub(super) async fn look_up(&mut self, args: &[&[u8]]) -> Result<Value, End> {
+        Ok(self.execute_after_script(args).await?.unwrap_or(Value::Null))
     }
 
-    /// Runs commands that return this connection's jobs to their queues. The user may have lost its permission for them.
+    /// A privileged executor for requeuing this connection's jobs, because the user may have lost the permission.
     pub(super) fn system_executor(&mut self) -> Executor {
         let db = self.executor.session().db;
         Executor::privileged(self.executor.server(), db)
     }
 
     /// Whether the user may run a command.
-    pub(super) fn may(&mut self, words: &[&[u8]]) -> bool {
-        may(self.executor.session(), words)
+    pub(super) fn may(&mut self, args: &[&[u8]]) -> bool {
+        may(self.executor.session(), args)
     }
 
-    /// Waits for the gate, then sends the answers.
+    /// Waits for the commit, then sends the output.
     pub(super) async fn flush(&mut self) -> Result<(), End> {
         if self.out.is_empty() {
             return Ok(());
         }
-        // Otherwise the client cannot know what has happened, and connects again.
+        // The outcome is unknown, so the connection ends and the client reconnects.
         self.executor.wait_committed().await.map_err(|_| End::Io)?;
         self.socket.send(&self.out, CLIENT_MIN_RATE).await?;
         self.out.clear();
@@ -231,14 +240,14 @@ impl GearmanConnection {
         Ok(())
     }
 
-    /// Waits until there is something to do, and does it.
-    async fn listen(&mut self, input: &mut Vec<u8>) -> Result<(), End> {
+    /// Waits for the next event and handles it.
+    async fn wait_for_event(&mut self, input: &mut Vec<u8>) -> Result<(), End> {
         let (client, server) = (Arc::clone(self.executor.client()), Arc::clone(self.executor.server()));
-        let (mailbox, next_time) = (Arc::clone(&self.mailbox), self.duties.next_time());
-        // Such a connection is not idle, however long it is silent.
-        let waits = self.duties.has_any() || mailbox.awaits_jobs();
-        let (socket, sleeping) = (&mut self.socket, self.duties.sleep.as_ref());
-        let listening = async {
+        let (mailbox, next_deadline) = (Arc::clone(&self.mailbox), self.worker.next_deadline());
+        // The idle timeout does not apply to such a connection.
+        let waits = self.worker.is_active() || mailbox.awaits_jobs();
+        let (socket, sleeping) = (&mut self.socket, self.worker.sleep.as_ref());
+        let next_event = async {
             if waits && !server.can_serve_waiters() {
                 return Err(End::Killed);
             }
@@ -249,39 +258,39 @@ impl GearmanConnection {
                 }
             };
             let clock = async {
-                match next_time {
+                match next_deadline {
                     Some(at) => sleep_until(at).await,
                     None => pending().await,
                 }
             };
             tokio::select! {
                 biased;
-                () = mailbox.filled() => Ok(Heard::Packets),
-                outcome = job => Ok(Heard::Job(outcome)),
+                () = mailbox.filled() => Ok(Event::Packets),
+                outcome = job => Ok(Event::Job(outcome)),
                 received = socket.read_more(input, READ_BYTES, None) => match received? {
-                    Received::Bytes(_) | Received::TimedOut => Ok(Heard::Nothing),
+                    Received::Bytes(_) | Received::TimedOut => Ok(Event::Nothing),
                 },
-                () = clock => Ok(Heard::Nothing),
+                () = clock => Ok(Event::Nothing),
             }
         };
-        let heard = if waits {
+        let event = if waits {
             // CLIENT UNBLOCK changes nothing: the protocol has no answer for it.
-            client.blocked(listening).await.unwrap_or(Ok(Heard::Nothing))?
+            client.blocked(next_event).await.unwrap_or(Ok(Event::Nothing))?
         } else {
-            listening.await?
+            next_event.await?
         };
-        match heard {
-            Heard::Nothing => {}
-            Heard::Packets => {
-                let token = mailbox.empty_into(&mut self.out);
+        match event {
+            Event::Nothing => {}
+            Event::Packets => {
+                let token = mailbox.drain_into(&mut self.out);
                 self.executor.depend_on(token);
             }
-            Heard::Job(outcome) => {
-                self.duties.sleep = None;
+            Event::Job(outcome) => {
+                self.worker.sleep = None;
                 let outcome = outcome.ok_or(End::Killed)?;
                 self.wake_worker(outcome);
             }
         }
-        self.keep_time().await
+        self.check_timers().await
     }
 }

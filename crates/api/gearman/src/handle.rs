@@ -1,4 +1,4 @@
-//! Handles: how gearman names jobs.
+//! Conversion between job ids and gearman's job handles.
 //!
 //! ```text
 //! D-0000000c3k9v2-mail   the id        H:0000000c3k9v2:mail                  its handle
@@ -14,9 +14,9 @@ const HANDLE_BYTES_MAX: usize = 63;
 /// Bytes of an id in front of the queue's name: `D-`, 13 digits and `-`.
 const ID_HEAD_BYTES: usize = 16;
 
-/// What a handle says about its job.
+/// A parsed job handle.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Named {
+pub enum ParsedHandle {
     /// The job's id.
     Id(Vec<u8>),
     /// The beginning of its id, and the hash of its queue's name.
@@ -33,13 +33,13 @@ pub fn of_id(id: &[u8]) -> Vec<u8> {
     [b"H:", digits, b"#", hash(queue).as_bytes()].concat()
 }
 
-/// Reads a handle. `None` if it is none of ours.
-pub fn read(handle: &[u8]) -> Option<Named> {
+/// Parses a handle. Returns `None` if it is malformed.
+pub fn read(handle: &[u8]) -> Option<ParsedHandle> {
     let (head, rest) = handle.split_at_checked(ID_HEAD_BYTES)?;
     let head_of_id = |digits: &[u8]| [b"D-", digits, b"-"].concat();
     match head.strip_prefix(b"H:")? {
-        [digits @ .., b':'] => Some(Named::Id([&head_of_id(digits), rest].concat())),
-        [digits @ .., b'#'] => Some(Named::Hashed(head_of_id(digits), String::from_utf8(rest.to_vec()).ok()?)),
+        [digits @ .., b':'] => Some(ParsedHandle::Id([&head_of_id(digits), rest].concat())),
+        [digits @ .., b'#'] => Some(ParsedHandle::Hashed(head_of_id(digits), String::from_utf8(rest.to_vec()).ok()?)),
         _ => None,
     }
 }
@@ -64,8 +64,8 @@ mod tests {
             let handle = of_id(&id);
             assert!(handle.len() <= HANDLE_BYTES_MAX, "{queue_bytes}");
             match read(&handle).expect("a handle") {
-                Named::Id(read) => assert_eq!((read, queue_bytes <= 47), (id, true)),
-                Named::Hashed(head, hashed) => {
+                ParsedHandle::Id(read) => assert_eq!((read, queue_bytes <= 47), (id, true)),
+                ParsedHandle::Hashed(head, hashed) => {
                     assert_eq!(([&head[..], &queue].concat(), queue_bytes <= 47, hashed), (id, false, hash(&queue)));
                 }
             }

@@ -1,14 +1,14 @@
-//! What connections of gearman's protocol know of each other: which clients wait for which jobs, and which workers can do what. Only in the
-//! memory of the node that serves them.
+//! State that all gearman connections share: the clients that wait for each job, job progress, and the workers'
+//! functions. It exists only in the leader's memory.
 //!
 //! ```text
-//! worker ─► tell, end ─► hub ─► mailbox of each waiting client ─► gate ─► socket
+//! worker ─► notify, end ─► hub ─► mailbox of each waiting client ─► gate ─► socket
 //! ```
 //!
-//! A job may also end without a worker of this protocol: another protocol acknowledged it, it was deleted, it expired. So a
-//! task waits for the end of each job for which a client waits (AWAITJOB).
+//! A job can also end without a gearman worker: another protocol acknowledges it, or it is deleted or expires. So a
+//! task runs AWAITJOB for each job that a client waits for.
 //!
-//! Invariants: each waiting client hears exactly once how its job ended. A mailbox that grows beyond
+//! Invariants: each waiting client receives exactly one final packet for its job. A mailbox that grows beyond
 //! [`FEED_BYTES_MAX`] closes its connection.
 
 use crate::connection::GearmanConnection;
@@ -27,10 +27,10 @@ use tokio::task::AbortHandle;
 use wire::gearman::{Kind, write};
 use wire::value::Value;
 
-/// Packets from others for one connection.
+/// Packets that other connections have queued for one connection.
 pub struct Mailbox {
     client: Arc<Client>,
-    /// Packets, and up to where the journal must be safe before they are sent.
+    /// The packets, and what must be committed before they are sent.
     content: Mutex<(Vec<u8>, CommitToken)>,
     filled: Notify,
     awaited_count: AtomicUsize,
@@ -49,8 +49,8 @@ impl Mailbox {
         self.filled.notified().await;
     }
 
-    /// Moves the packets to `out`. Returns up to where the journal must be safe before they are sent.
-    pub fn empty_into(&self, out: &mut Vec<u8>) -> CommitToken {
+    /// Moves the packets to `out`. Returns what must be committed before they are sent.
+    pub fn drain_into(&self, out: &mut Vec<u8>) -> CommitToken {
         let (packets, token) = std::mem::replace(&mut *self.content.lock(), (Vec::new(), CommitToken::default()));
         out.extend_from_slice(&packets);
         token
@@ -76,23 +76,23 @@ impl Mailbox {
 
 /// A client that waits for a job.
 pub struct Listener {
-    /// Where it gets its packets.
+    /// The client's mailbox.
     pub mailbox: Arc<Mailbox>,
     /// It wants WORK_EXCEPTION.
     pub wants_exceptions: bool,
 }
 
 /// A job for which clients wait.
-pub struct Awaited {
+pub struct AwaitedJob {
     listeners: Vec<Listener>,
     /// Waits for the end of the job.
     watch: AbortHandle,
-    /// Nobody else can have added it, so it goes with its client.
-    is_theirs: bool,
+    /// The job has no unique id, so it is deleted if its client disconnects.
+    is_private: bool,
 }
 
-impl Awaited {
-    /// Tells the clients how the job ended.
+impl AwaitedJob {
+    /// Sends the job's final packet to the waiting clients.
     pub fn end(self, token: CommitToken, kind: Kind, arguments: &[&[u8]]) {
         for Listener { mailbox, wants_exceptions } in &self.listeners {
             mailbox.awaited_count.fetch_sub(1, Ordering::Relaxed);
@@ -110,19 +110,19 @@ impl Awaited {
 pub struct Worker {
     /// Its address.
     pub address: String,
-    /// The name that it gave itself.
+    /// The name from `SET_CLIENT_ID`.
     pub name: Vec<u8>,
-    /// What it can do.
+    /// Its registered functions.
     pub functions: BTreeSet<Vec<u8>>,
 }
 
-/// How far a job is: numerator and denominator, as the worker wrote them.
+/// A job's progress: numerator and denominator, as the worker sent them.
 type Progress = (Vec<u8>, Vec<u8>);
 
 /// The state that all gearman connections share.
 #[derive(Default)]
 pub struct Gearman {
-    awaited: Mutex<HashMap<Vec<u8>, Awaited>>,
+    awaited: Mutex<HashMap<Vec<u8>, AwaitedJob>>,
     progress: Mutex<HashMap<Vec<u8>, Progress>>,
     workers: Mutex<BTreeMap<u64, Worker>>,
 }
@@ -138,30 +138,30 @@ impl Protocol for Gearman {
 }
 
 impl Gearman {
-    /// Lets a client wait for a job. `is_theirs` if nobody else can have added it.
-    pub fn listen(self: &Arc<Self>, executor: &Executor, id: &[u8], is_theirs: bool, listener: Listener) {
+    /// Registers a client that waits for a job. `is_private` means that no other client can share the job.
+    pub fn listen(self: &Arc<Self>, executor: &Executor, id: &[u8], is_private: bool, listener: Listener) {
         let mut awaited = self.awaited.lock();
         listener.mailbox.awaited_count.fetch_add(1, Ordering::Relaxed);
         if let Some(job) = awaited.get_mut(id) {
             job.listeners.push(listener);
         } else {
             let watch = watch(Arc::clone(self), executor.detached(), id.to_vec());
-            awaited.insert(id.to_vec(), Awaited { listeners: vec![listener], watch, is_theirs });
+            awaited.insert(id.to_vec(), AwaitedJob { listeners: vec![listener], watch, is_private });
         }
     }
 
-    /// Takes the clients that wait for a job out, to tell them how it ended.
-    pub fn take(&self, id: &[u8]) -> Option<Awaited> {
+    /// Removes and returns the clients that wait for a job.
+    pub fn take(&self, id: &[u8]) -> Option<AwaitedJob> {
         self.awaited.lock().remove(id)
     }
 
     /// Puts back what [`Gearman::take`] returned, because the job has not ended.
-    pub fn put_back(&self, id: &[u8], job: Awaited) {
+    pub fn put_back(&self, id: &[u8], job: AwaitedJob) {
         self.awaited.lock().insert(id.to_vec(), job);
     }
 
-    /// Tells waiting clients something about a job.
-    pub fn tell(&self, id: &[u8], token: CommitToken, kind: Kind, arguments: &[&[u8]]) {
+    /// Sends a packet to the clients that wait for a job.
+    pub fn notify(&self, id: &[u8], token: CommitToken, kind: Kind, arguments: &[&[u8]]) {
         if let Some(job) = self.awaited.lock().get(id) {
             job.listeners.iter().for_each(|listener| listener.mailbox.put(token, kind, arguments));
         }
@@ -172,7 +172,7 @@ impl Gearman {
         self.awaited.lock().get(id).map_or(0, |job| job.listeners.len())
     }
 
-    /// A client has gone. Returns the jobs that nobody wants any more.
+    /// Unregisters a disconnected client. Returns the private jobs that it waited for.
     pub fn leave(&self, mailbox: &Arc<Mailbox>) -> Vec<Vec<u8>> {
         if !mailbox.awaits_jobs() {
             return Vec::new();
@@ -184,7 +184,7 @@ impl Gearman {
                 return true;
             }
             job.watch.abort();
-            if job.is_theirs {
+            if job.is_private {
                 unwanted.push(id.clone());
             }
             false
@@ -192,7 +192,7 @@ impl Gearman {
         unwanted
     }
 
-    /// Notes how far a job is: numerator and denominator.
+    /// Sets or clears a job's progress.
     pub fn set_progress(&self, id: &[u8], progress: Option<(&[u8], &[u8])>) {
         let mut all = self.progress.lock();
         match progress {
@@ -201,22 +201,22 @@ impl Gearman {
         }
     }
 
-    /// How far a job is.
+    /// A job's progress, or 0 of 0.
     pub fn progress(&self, id: &[u8]) -> Progress {
         self.progress.lock().get(id).cloned().unwrap_or_else(|| (b"0".to_vec(), b"0".to_vec()))
     }
 
-    /// Changes what is known of a connection.
-    pub fn change_worker(&self, client: u64, change: impl FnOnce(&mut Worker)) {
+    /// Updates a connection's entry in the worker list.
+    pub fn update_worker(&self, client: u64, change: impl FnOnce(&mut Worker)) {
         change(self.workers.lock().entry(client).or_default());
     }
 
-    /// The connection has gone.
-    pub fn forget_worker(&self, client: u64) {
+    /// Removes a connection from the worker list.
+    pub fn remove_worker(&self, client: u64) {
         self.workers.lock().remove(&client);
     }
 
-    /// All connections by their number.
+    /// All connections, by client id.
     pub fn workers(&self) -> BTreeMap<u64, Worker> {
         self.workers.lock().clone()
     }

@@ -1,4 +1,4 @@
-//! gearman's protocol, on `gearman-port`.
+//! The gearman protocol, on `gearman-port`.
 //!
 //! ```text
 //! client  SUBMIT_JOB ─► ADDJOB ─► JOB_CREATED … WORK_COMPLETE ◄─┐
@@ -10,25 +10,25 @@
 //!
 //! | file | what it does |
 //! |---|---|
-//! | `connection.rs` | one connection: reads, answers, listens |
-//! | `client.rs` | what clients ask for |
-//! | `worker.rs` | what workers ask for, and what becomes of their jobs |
-//! | `text.rs` | lines: `status`, `workers` and others |
-//! | `hub.rs` | which clients wait for which jobs, and what workers can do |
-//! | `handle.rs` | handles of jobs |
+//! | `connection.rs` | the event loop of one connection |
+//! | `client.rs` | client packets |
+//! | `worker.rs` | worker packets and job leases |
+//! | `text.rs` | the administrative text protocol |
+//! | `hub.rs` | shared state: waiting clients, job progress, workers |
+//! | `handle.rs` | job handles |
 //!
-//! Only the node that leads a cluster serves these clients; the others pass them on (`cluster/forwarding.rs`). If another node
-//! leads later, their connections are closed, and they connect again.
+//! In a cluster, only the leader serves gearman clients; followers forward them (`cluster/forwarding.rs`). When the
+//! leader changes, connections are closed and clients reconnect.
 //!
-//! Not done: SUBMIT_JOB_SCHED and reducers, which are refused. The protocol has no passwords, so a server whose default
-//! user needs one refuses these clients.
+//! Not supported: SUBMIT_JOB_SCHED and reducers, which are refused. The protocol has no passwords, so a server whose
+//! default user needs one refuses these clients.
 //!
-//! Different from gearmand on purpose:
-//! - A job for which a client waits is in the journal, too. After a restart it is done, though nobody waits for it.
+//! Deliberate differences from gearmand:
+//! - Foreground jobs are durable, too. After a restart they run, although no client waits for them.
 //! - If a client disconnects, a job with a unique id stays, because others may have added it, too.
 //! - WORK_FAIL removes a job, but a job whose worker disconnected or took too long is subject to the queue's ATTEMPTS.
 //!
-//! Source: gearmand's PROTOCOL, and answers of gearmand 1.1.20 where that says nothing.
+//! Source: gearmand's PROTOCOL file, and the behaviour of gearmand 1.1.20 where that file is silent.
 
 mod client;
 pub mod connection;

@@ -1,4 +1,5 @@
-//! Lines that people and monitoring send: `status`, `workers` and others. Most answers end with a line of one dot.
+//! The administrative text protocol: `status`, `workers` and others. Most responses end with a line that has only a
+//! dot.
 
 use crate::connection::GearmanConnection;
 use crate::handle;
@@ -9,38 +10,38 @@ use std::collections::BTreeSet;
 use std::io::Write;
 use wire::value::Value;
 
-/// Jobs that are read at a time.
+/// Page size for JSCAN.
 const PAGE_JOBS: &[u8] = b"1000";
-/// Keys among which queues are looked for at a time.
+/// Page size for QSCAN.
 const PAGE_KEYS: &[u8] = b"10000";
 
 impl GearmanConnection {
-    /// Answers a line.
-    pub(super) async fn answer_line(&mut self, line: &[u8]) -> Result<(), End> {
-        let words: Vec<&[u8]> = line.split(u8::is_ascii_whitespace).filter(|word| !word.is_empty()).collect();
-        match &words[..] {
-            [b"status"] => self.tell_functions(false).await?,
-            [b"prioritystatus"] => self.tell_functions(true).await?,
-            [b"workers"] => self.tell_workers(),
-            [b"version"] => self.tell(format_args!("OK {}\n", env!("CARGO_PKG_VERSION"))),
-            [b"getpid"] => self.tell(format_args!("OK {}\n", std::process::id())),
+    /// Handles an administrative command.
+    pub(super) async fn handle_line(&mut self, line: &[u8]) -> Result<(), End> {
+        let args: Vec<&[u8]> = line.split(u8::is_ascii_whitespace).filter(|word| !word.is_empty()).collect();
+        match &args[..] {
+            [b"status"] => self.write_functions(false).await?,
+            [b"prioritystatus"] => self.write_functions(true).await?,
+            [b"workers"] => self.write_workers(),
+            [b"version"] => self.write_text(format_args!("OK {}\n", env!("CARGO_PKG_VERSION"))),
+            [b"getpid"] => self.write_text(format_args!("OK {}\n", std::process::id())),
             [b"maxqueue", function] => self.set_length_max(function, b"0").await?,
             [b"maxqueue", function, length] => self.set_length_max(function, length).await?,
-            [b"show", b"jobs"] => self.tell_jobs(false).await?,
-            [b"show", b"unique", b"jobs"] => self.tell_jobs(true).await?,
+            [b"show", b"jobs"] => self.write_jobs(false).await?,
+            [b"show", b"unique", b"jobs"] => self.write_jobs(true).await?,
             [b"cancel", b"job", handle] => self.cancel(handle).await?,
-            [b"maxqueue", ..] => self.tell(format_args!(
+            [b"maxqueue", ..] => self.write_text(format_args!(
                 "ERR INVALID_ARGUMENTS maxqueue+takes+a+function+and+one+length+for+all+priorities\r\n"
             )),
             _ => {
-                let name = String::from_utf8_lossy(words.first().copied().unwrap_or_default()).into_owned();
-                self.tell(format_args!("ERR UNKNOWN_COMMAND Unknown+server+command{name}\r\n"));
+                let name = String::from_utf8_lossy(args.first().copied().unwrap_or_default()).into_owned();
+                self.write_text(format_args!("ERR UNKNOWN_COMMAND Unknown+server+command{name}\r\n"));
             }
         }
         Ok(())
     }
 
-    fn tell(&mut self, line: std::fmt::Arguments<'_>) {
+    fn write_text(&mut self, line: std::fmt::Arguments<'_>) {
         // Writing to memory cannot fail.
         let _ = self.out.write_fmt(line);
     }
@@ -63,7 +64,7 @@ impl GearmanConnection {
     }
 
     /// `status`: function, jobs, running ones, workers. `prioritystatus`: function, waiting jobs by priority, workers.
-    async fn tell_functions(&mut self, by_priority: bool) -> Result<(), End> {
+    async fn write_functions(&mut self, by_priority: bool) -> Result<(), End> {
         let workers = self.hub.workers();
         let mut functions: BTreeSet<Vec<u8>> = self.queues().await?.into_iter().collect();
         functions.extend(workers.values().flat_map(|worker| worker.functions.iter().cloned()));
@@ -73,16 +74,16 @@ impl GearmanConnection {
             self.out.extend_from_slice(&function);
             if by_priority {
                 let [low, normal, high] = self.waiting_counts(&function).await?;
-                self.tell(format_args!("\t{high}\t{normal}\t{low}\t{worker_count}\n"));
+                self.write_text(format_args!("\t{high}\t{normal}\t{low}\t{worker_count}\n"));
             } else {
                 let found = self.look_up(&[b"QSTAT", &function]).await?;
                 let number = |name| found.field(name).map_or(0, Value::integer);
                 let running = number("leased");
                 let all = number("len") + number("delayed") + running;
-                self.tell(format_args!("\t{all}\t{running}\t{worker_count}\n"));
+                self.write_text(format_args!("\t{all}\t{running}\t{worker_count}\n"));
             }
         }
-        self.tell(format_args!(".\n"));
+        self.write_text(format_args!(".\n"));
         Ok(())
     }
 
@@ -96,7 +97,7 @@ impl GearmanConnection {
         Ok(counts)
     }
 
-    fn tell_workers(&mut self) {
+    fn write_workers(&mut self) {
         for (number, mut worker) in self.hub.workers() {
             worker.functions.retain(|function| self.may(&[b"QSTAT", function]));
             let address = worker.address.rsplit_once(':').map_or(&*worker.address, |(address, _)| address);
@@ -115,12 +116,12 @@ impl GearmanConnection {
     }
 
     /// `show jobs`: handle, failures, 0, whether it waits. `show unique jobs`: the unique id.
-    async fn tell_jobs(&mut self, by_unique: bool) -> Result<(), End> {
+    async fn write_jobs(&mut self, by_unique: bool) -> Result<(), End> {
         for queue in self.queues().await? {
             let mut cursor = b"0".to_vec();
             loop {
-                let words = [b"JSCAN", &cursor[..], b"COUNT", PAGE_JOBS, b"QUEUE", &queue, b"REPLY", b"all"];
-                let Value::Array(parts) = self.look_up(&words).await? else { break };
+                let args = [b"JSCAN", &cursor[..], b"COUNT", PAGE_JOBS, b"QUEUE", &queue, b"REPLY", b"all"];
+                let Value::Array(parts) = self.look_up(&args).await? else { break };
                 let [Value::Bulk(next), Value::Array(jobs)] = &parts[..] else { break };
                 for job in jobs {
                     let text = |name| job.field(name).and_then(Value::as_bytes).unwrap_or_default();
@@ -131,7 +132,7 @@ impl GearmanConnection {
                         self.out.extend_from_slice(&handle::of_id(text("id")));
                         let (nacks, waits) =
                             (job.field("nacks").map_or(0, Value::integer), u8::from(text("state") == b"queued"));
-                        self.tell(format_args!("\t{nacks}\t0\t{waits}\n"));
+                        self.write_text(format_args!("\t{nacks}\t0\t{waits}\n"));
                     }
                 }
                 self.flush().await?;
@@ -141,27 +142,27 @@ impl GearmanConnection {
                 }
             }
         }
-        self.tell(format_args!(".\n"));
+        self.write_text(format_args!(".\n"));
         Ok(())
     }
 
     async fn set_length_max(&mut self, function: &[u8], length: &[u8]) -> Result<(), End> {
         let Some(length) = parse_i64(length) else {
-            self.tell(format_args!("ERR INVALID_ARGUMENTS The+length+must+be+an+integer\r\n"));
+            self.write_text(format_args!("ERR INVALID_ARGUMENTS The+length+must+be+an+integer\r\n"));
             return Ok(());
         };
         // A length below 1 is no limit.
         let length = length.max(0).to_string();
-        match self.ask(&[b"QSET", function, b"MAXLEN", length.as_bytes()]).await? {
-            Err(error) => self.tell_error(&error),
-            Ok(_) => self.tell(format_args!("OK\n")),
+        match self.execute(&[b"QSET", function, b"MAXLEN", length.as_bytes()]).await? {
+            Err(error) => self.write_error(&error),
+            Ok(_) => self.write_text(format_args!("OK\n")),
         }
         Ok(())
     }
 
-    fn tell_error(&mut self, error: &ErrorReply) {
+    fn write_error(&mut self, error: &ErrorReply) {
         let text = error.to_string().replace(' ', "+");
-        self.tell(format_args!("ERR SERVER_ERROR {text}\r\n"));
+        self.write_text(format_args!("ERR SERVER_ERROR {text}\r\n"));
     }
 
     async fn cancel(&mut self, handle: &[u8]) -> Result<(), End> {
@@ -170,9 +171,11 @@ impl GearmanConnection {
             None => None,
         };
         match reply {
-            Some(Err(error)) if error.code() == ErrorCode::NoPerm || error.is_out_of_space() => self.tell_error(&error),
-            Some(Ok(count)) if count.integer() == 1 => self.tell(format_args!("OK\r\n")),
-            _ => self.tell(format_args!("ERR UNKNOWN_JOB\r\n")),
+            Some(Err(error)) if error.code() == ErrorCode::NoPerm || error.is_out_of_space() => {
+                self.write_error(&error)
+            }
+            Some(Ok(count)) if count.integer() == 1 => self.write_text(format_args!("OK\r\n")),
+            _ => self.write_text(format_args!("ERR UNKNOWN_JOB\r\n")),
         }
         Ok(())
     }

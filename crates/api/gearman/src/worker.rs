@@ -1,15 +1,14 @@
-//! Packets of workers, and what becomes of their jobs.
+//! Worker packets, and the leases of their jobs.
 //!
 //! ```text
 //! PRE_SLEEP ─► GEARMAN GRAB waits ─► it got a job ─► NOOP ─► GRAB_JOB ─► the worker has the job
-//!                                              │      └ no GRAB_JOB in time ─► the job is back in line
+//!                                              │      └ no GRAB_JOB in time ─► the job is requeued
 //!                                              └ for each job, one worker wakes
 //! ```
 //!
-//! A worker has its jobs as long as it is connected: their leases are renewed. When it disconnects, the next worker gets
-//! them.
+//! The leases of a worker's jobs are renewed while it is connected. When it disconnects, the jobs are requeued.
 //!
-//! Invariant: a job that was taken for a connection ends in `held`, or is put back.
+//! Invariant: a job that was taken for a connection ends up in `assigned`, or is requeued.
 
 use crate::connection::GearmanConnection;
 use crate::handle;
@@ -25,27 +24,27 @@ use wire::gearman::{Kind, arguments};
 use wire::value::Value;
 
 /// How long a worker that was woken may take to ask for the job.
-const OFFER_TIME: Duration = Duration::from_secs(5);
+const OFFER_TIMEOUT: Duration = Duration::from_secs(5);
 /// How often leases are renewed, and for how long. GEARMAN GRAB gives the same time.
 const RENEW_EVERY: Duration = Duration::from_secs(20);
 const LEASE_SECONDS: &[u8] = b"60";
-/// Longest name of a function, as gearmand has it.
+/// Maximum length of a function name, as in gearmand.
 const FUNCTION_BYTES_MAX: usize = 512;
-/// Functions that a worker can do.
+/// Maximum functions of one worker.
 const FUNCTIONS_MAX: usize = 1000;
 
-/// What a connection has to do with jobs as a worker.
+/// The functions and jobs of a connection that acts as a worker.
 #[derive(Default)]
-pub(super) struct Duties {
+pub(super) struct WorkerState {
     name: Vec<u8>,
-    /// What it can do, and how long a job may take.
+    /// Its functions, each with an optional job timeout.
     functions: BTreeMap<Vec<u8>, Option<Duration>>,
-    /// It sleeps until there is a job.
+    /// The blocked GEARMAN GRAB of a sleeping worker.
     pub sleep: Option<Pending>,
-    /// The job for which it was woken, and until when it may ask for it.
+    /// The job for which it was woken, and the deadline for grabbing it.
     offer: Option<(Offer, Instant)>,
-    /// Its jobs by their handles.
-    held: HashMap<Vec<u8>, Held>,
+    /// Its running jobs, by handle.
+    assigned: HashMap<Vec<u8>, AssignedJob>,
     renew_at: Option<Instant>,
 }
 
@@ -57,10 +56,10 @@ pub(super) struct Offer {
     data: Vec<u8>,
 }
 
-struct Held {
+struct AssignedJob {
     id: Vec<u8>,
-    /// When the worker has taken too long.
-    ends: Option<Instant>,
+    /// When the job times out.
+    deadline: Option<Instant>,
 }
 
 impl Offer {
@@ -79,26 +78,26 @@ impl Offer {
     }
 }
 
-impl Duties {
-    /// Whether anything depends on the connection being there.
-    pub fn has_any(&self) -> bool {
-        self.sleep.is_some() || self.offer.is_some() || !self.held.is_empty()
+impl WorkerState {
+    /// Whether the worker sleeps, or has an offered or running job.
+    pub fn is_active(&self) -> bool {
+        self.sleep.is_some() || self.offer.is_some() || !self.assigned.is_empty()
     }
 
-    /// When something must be done though nothing happens.
-    pub fn next_time(&self) -> Option<Instant> {
+    /// The earliest deadline of an offer, a job or a lease renewal.
+    pub fn next_deadline(&self) -> Option<Instant> {
         let offer = self.offer.as_ref().map(|(_, until)| *until);
-        self.held.values().filter_map(|held| held.ends).chain(offer).chain(self.renew_at).min()
+        self.assigned.values().filter_map(|job| job.deadline).chain(offer).chain(self.renew_at).min()
     }
 }
 
 impl GearmanConnection {
-    /// Answers a packet of a worker. Returns false if it is none.
-    pub(super) async fn answer_worker(&mut self, kind: Kind, data: &[u8]) -> Result<bool, End> {
+    /// Handles a worker packet. Returns false for any other packet.
+    pub(super) async fn handle_worker_packet(&mut self, kind: Kind, data: &[u8]) -> Result<bool, End> {
         match kind {
             Kind::SetClientId if data.len() <= NOTE_BYTES_MAX => {
-                self.duties.name = data.to_vec();
-                self.show(|worker| worker.name = data.to_vec());
+                self.worker.name = data.to_vec();
+                self.update_worker_list(|worker| worker.name = data.to_vec());
             }
             Kind::SetClientId => self.refuse("INVALID_ARGUMENTS", "The name is too long"),
             Kind::CanDo => self.add_function(data, None),
@@ -109,29 +108,29 @@ impl GearmanConnection {
                 _ => self.refuse("INVALID_ARGUMENTS", "CAN_DO_TIMEOUT has a function and milliseconds"),
             },
             Kind::CantDo => {
-                self.duties.functions.remove(data);
-                self.show(|worker| _ = worker.functions.remove(data));
+                self.worker.functions.remove(data);
+                self.update_worker_list(|worker| _ = worker.functions.remove(data));
             }
             Kind::ResetAbilities => {
-                self.duties.functions.clear();
-                self.show(|worker| worker.functions.clear());
+                self.worker.functions.clear();
+                self.update_worker_list(|worker| worker.functions.clear());
             }
             Kind::PreSleep => self.sleep().await?,
             Kind::GrabJob | Kind::GrabJobUniq | Kind::GrabJobAll => self.grab(kind != Kind::GrabJob).await?,
-            Kind::WorkData | Kind::WorkWarning | Kind::WorkStatus => self.tell_clients(kind, data),
+            Kind::WorkData | Kind::WorkWarning | Kind::WorkStatus => self.forward_to_clients(kind, data),
             Kind::WorkComplete | Kind::WorkFail | Kind::WorkException => self.end_job(kind, data).await?,
             _ => return Ok(false),
         }
         let changes = matches!(kind, Kind::CanDo | Kind::CanDoTimeout | Kind::CantDo | Kind::ResetAbilities);
-        if changes && self.duties.sleep.is_some() {
+        if changes && self.worker.sleep.is_some() {
             self.sleep().await?;
         }
         Ok(true)
     }
 
     /// Changes what `workers` and `status` show of this connection.
-    fn show(&mut self, change: impl FnOnce(&mut Worker)) {
-        self.hub.change_worker(self.executor.client().id(), change);
+    fn update_worker_list(&mut self, change: impl FnOnce(&mut Worker)) {
+        self.hub.update_worker(self.executor.client().id(), change);
     }
 
     fn add_function(&mut self, function: &[u8], limit: Option<Duration>) {
@@ -140,50 +139,50 @@ impl GearmanConnection {
             self.refuse("SERVER_ERROR", "NOPERM No permissions to take jobs of this function");
             return;
         }
-        let functions = &mut self.duties.functions;
+        let functions = &mut self.worker.functions;
         if FUNCTION_BYTES_MAX < function.len() {
             self.refuse("INVALID_ARGUMENTS", "The function's name is too long");
         } else if functions.len() < FUNCTIONS_MAX || functions.contains_key(function) {
             functions.insert(function.to_vec(), limit);
-            self.show(|worker| _ = worker.functions.insert(function.to_vec()));
+            self.update_worker_list(|worker| _ = worker.functions.insert(function.to_vec()));
         } else {
             self.refuse("INVALID_ARGUMENTS", "The worker can do too many functions");
         }
     }
 
-    /// Ends the sleep. A job that came at this moment is offered.
+    /// Cancels the blocked GEARMAN GRAB. If it has already taken a job, that job is offered.
     async fn wake(&mut self) {
-        let Some(sleep) = self.duties.sleep.take() else { return };
+        let Some(sleep) = self.worker.sleep.take() else { return };
         if let Some(outcome) = sleep.cancel().await
             && let Some(offer) = outcome.reply.as_deref().ok().and_then(Offer::read)
         {
             self.executor.depend_on(outcome.token);
-            self.duties.offer = Some((offer, Instant::now() + OFFER_TIME));
+            self.worker.offer = Some((offer, Instant::now() + OFFER_TIMEOUT));
         }
     }
 
     /// PRE_SLEEP.
     async fn sleep(&mut self) -> Result<(), End> {
         self.wake().await;
-        if self.duties.offer.is_some() {
-            self.say(Kind::Noop, &[]);
+        if self.worker.offer.is_some() {
+            self.write_frame(Kind::Noop, &[]);
             return Ok(());
         }
-        if self.duties.functions.is_empty() {
+        if self.worker.functions.is_empty() {
             return Ok(());
         }
-        let started = self.executor.detached().start_blocking(&self.grab_words(b"1")).await?;
+        let started = self.executor.detached().start_blocking(&self.grab_args(b"1")).await?;
         match started {
-            Started::Waiting(pending) => self.duties.sleep = Some(pending),
+            Started::Waiting(pending) => self.worker.sleep = Some(pending),
             Started::Done(completed) => self.wake_worker(completed),
         }
         Ok(())
     }
 
-    fn grab_words(&self, waits: &'static [u8]) -> Vec<&[u8]> {
-        let mut words: Vec<&[u8]> = vec![b"GEARMAN", b"GRAB", &self.duties.name[..], waits];
-        words.extend(self.duties.functions.keys().map(Vec::as_slice));
-        words
+    fn grab_args(&self, waits: &'static [u8]) -> Vec<&[u8]> {
+        let mut args: Vec<&[u8]> = vec![b"GEARMAN", b"GRAB", &self.worker.name[..], waits];
+        args.extend(self.worker.functions.keys().map(Vec::as_slice));
+        args
     }
 
     /// Wakes the worker for a job that was taken for it.
@@ -191,42 +190,42 @@ impl GearmanConnection {
         self.executor.depend_on(taken.token);
         match taken.reply.map(|reply| Offer::read(&reply)) {
             Ok(Some(offer)) => {
-                self.duties.offer = Some((offer, Instant::now() + OFFER_TIME));
-                self.say(Kind::Noop, &[]);
+                self.worker.offer = Some((offer, Instant::now() + OFFER_TIMEOUT));
+                self.write_frame(Kind::Noop, &[]);
             }
             Ok(None) => self.refuse("SERVER_ERROR", "the server gave no answer"),
             Err(error) => self.refuse_error(&error),
         }
     }
 
-    /// GRAB_JOB and its relatives.
+    /// GRAB_JOB, GRAB_JOB_UNIQ and GRAB_JOB_ALL.
     async fn grab(&mut self, wants_unique: bool) -> Result<(), End> {
         self.wake().await;
-        let offer = match self.duties.offer.take() {
-            Some((offer, _)) if self.duties.functions.contains_key(&offer.function) => Some(offer),
+        let offer = match self.worker.offer.take() {
+            Some((offer, _)) if self.worker.functions.contains_key(&offer.function) => Some(offer),
             Some((offer, _)) => {
-                self.put_back(&offer.id).await;
+                self.requeue(&offer.id).await;
                 None
             }
             None => None,
         };
         let offer = match offer {
             Some(offer) => offer,
-            None if self.duties.functions.is_empty() => {
-                self.say(Kind::NoJob, &[]);
+            None if self.worker.functions.is_empty() => {
+                self.write_frame(Kind::NoJob, &[]);
                 return Ok(());
             }
             None => {
-                let words: Vec<Vec<u8>> = self.grab_words(b"0").into_iter().map(<[u8]>::to_vec).collect();
-                let words: Vec<&[u8]> = words.iter().map(Vec::as_slice).collect();
-                match self.execute_unless_disconnected(&words).await?.map(Offer::read) {
+                let args: Vec<Vec<u8>> = self.grab_args(b"0").into_iter().map(<[u8]>::to_vec).collect();
+                let args: Vec<&[u8]> = args.iter().map(Vec::as_slice).collect();
+                match self.execute_unless_disconnected(&args).await?.map(Offer::read) {
                     Ok(Some(offer)) => offer,
                     Err(error) => {
                         self.refuse_error(&error);
                         return Ok(());
                     }
                     Ok(None) => {
-                        self.say(Kind::NoJob, &[]);
+                        self.write_frame(Kind::NoJob, &[]);
                         return Ok(());
                     }
                 }
@@ -240,37 +239,37 @@ impl GearmanConnection {
         let Offer { unique, function, id, data } = offer;
         let handle = handle::of_id(&id);
         if wants_unique {
-            // Where the data stood for the unique id, the key has both.
+            // If the unique id was `-`, the key is `-` followed by the data.
             let is_data = unique.strip_prefix(b"-").is_some_and(|rest| !rest.is_empty() && rest == data);
             let unique = if is_data { b"-" } else { &unique[..] };
-            self.say(Kind::JobAssignUniq, &[&handle, &function, unique, &data]);
+            self.write_frame(Kind::JobAssignUniq, &[&handle, &function, unique, &data]);
         } else {
-            self.say(Kind::JobAssign, &[&handle, &function, &data]);
+            self.write_frame(Kind::JobAssign, &[&handle, &function, &data]);
         }
-        let limit = self.duties.functions.get(&function).copied().flatten();
-        self.duties.held.insert(handle, Held { id, ends: limit.map(|limit| Instant::now() + limit) });
-        self.duties.renew_at.get_or_insert_with(|| Instant::now() + RENEW_EVERY);
+        let limit = self.worker.functions.get(&function).copied().flatten();
+        self.worker.assigned.insert(handle, AssignedJob { id, deadline: limit.map(|limit| Instant::now() + limit) });
+        self.worker.renew_at.get_or_insert_with(|| Instant::now() + RENEW_EVERY);
     }
 
-    /// A job that was offered and not taken: it gets its old place in line.
-    async fn put_back(&mut self, id: &[u8]) {
+    /// Requeues an offered job at its old position.
+    async fn requeue(&mut self, id: &[u8]) {
         if let Err(error) = self.system_executor().call(&[b"ENQUEUE", id]).await {
             tracing::debug!(%error, "a job was not requeued; that happens when its lease expires");
         }
     }
 
-    /// The id of a job that the worker has. If another one has it by now, what this one says would mix with that.
-    fn held_id(&mut self, handle: &[u8]) -> Option<Vec<u8>> {
-        let id = self.duties.held.get(handle).map(|held| held.id.clone());
+    /// The id of a job that is assigned to this worker. Refuses other handles, because another worker may have the job.
+    fn assigned_id(&mut self, handle: &[u8]) -> Option<Vec<u8>> {
+        let id = self.worker.assigned.get(handle).map(|job| job.id.clone());
         if id.is_none() {
             self.refuse("JOB_NOT_FOUND", "Job given in work result not found");
         }
         id
     }
 
-    fn tell_clients(&mut self, kind: Kind, data: &[u8]) {
+    fn forward_to_clients(&mut self, kind: Kind, data: &[u8]) {
         let handle = data.split(|byte| *byte == 0).next().unwrap_or_default();
-        let Some(id) = self.held_id(handle) else { return };
+        let Some(id) = self.assigned_id(handle) else { return };
         let token = self.executor.commit_token();
         let hub = &self.hub;
         if kind == Kind::WorkStatus
@@ -278,7 +277,7 @@ impl GearmanConnection {
         {
             hub.set_progress(&id, Some((done, whole)));
         }
-        hub.tell(&id, token, kind, &[data]);
+        hub.notify(&id, token, kind, &[data]);
     }
 
     /// WORK_COMPLETE removes the job as done, the others as failed.
@@ -287,8 +286,8 @@ impl GearmanConnection {
             Some([handle, result]) => (handle, result),
             None => (data, &b""[..]),
         };
-        let Some(id) = self.held_id(handle) else { return Ok(()) };
-        // Waiting clients are told from here. Without this, a result that is not kept would be lost.
+        let Some(id) = self.assigned_id(handle) else { return Ok(()) };
+        // Waiting clients are notified from here, because the result is not stored.
         let awaited = self.hub.take(&id);
         let reply = match kind {
             Kind::WorkComplete if awaited.is_none() => {
@@ -300,7 +299,7 @@ impl GearmanConnection {
         let has_ended = matches!(reply, Ok(Ok(_)));
         let hub = &self.hub;
         if has_ended {
-            self.duties.held.remove(handle);
+            self.worker.assigned.remove(handle);
             hub.set_progress(&id, None);
         }
         match awaited {
@@ -318,37 +317,37 @@ impl GearmanConnection {
         Ok(())
     }
 
-    /// Does what is due: renews leases, and takes jobs from a worker that is too slow.
-    pub(super) async fn keep_time(&mut self) -> Result<(), End> {
+    /// Expires offers, times out jobs, and renews leases.
+    pub(super) async fn check_timers(&mut self) -> Result<(), End> {
         let now = Instant::now();
-        if let Some((offer, _)) = self.duties.offer.take_if(|(_, until)| *until <= now) {
-            self.put_back(&offer.id).await;
+        if let Some((offer, _)) = self.worker.offer.take_if(|(_, until)| *until <= now) {
+            self.requeue(&offer.id).await;
         }
-        let is_late = |held: &Held| held.ends.is_some_and(|ends| ends <= now);
+        let is_late = |job: &AssignedJob| job.deadline.is_some_and(|deadline| deadline <= now);
         let late: Vec<Vec<u8>> =
-            self.duties.held.extract_if(|_, held| is_late(held)).map(|(_, held)| held.id).collect();
-        self.return_jobs(&late, b"the worker took too long").await;
-        if self.duties.renew_at.is_some_and(|at| at <= now) {
-            let ids: Vec<Vec<u8>> = self.duties.held.values().map(|held| held.id.clone()).collect();
+            self.worker.assigned.extract_if(|_, job| is_late(job)).map(|(_, job)| job.id).collect();
+        self.nack_jobs(&late, b"the worker took too long").await;
+        if self.worker.renew_at.is_some_and(|at| at <= now) {
+            let ids: Vec<Vec<u8>> = self.worker.assigned.values().map(|job| job.id.clone()).collect();
             for id in &ids {
                 // A job that has ended meanwhile needs no lease.
                 _ = self.execute_after_script(&[b"WORKING", id, b"LEASE", LEASE_SECONDS]).await?;
             }
-            self.duties.renew_at = (!ids.is_empty()).then(|| now + RENEW_EVERY);
+            self.worker.renew_at = (!ids.is_empty()).then(|| now + RENEW_EVERY);
         }
         Ok(())
     }
 
-    /// Gives jobs to the next worker. If one is dead now, those who wait for it are told that it failed.
-    async fn return_jobs(&mut self, ids: &[Vec<u8>], why: &[u8]) {
+    /// Requeues jobs as failed attempts. If a job has no attempts left, its waiting clients receive WORK_FAIL.
+    async fn nack_jobs(&mut self, ids: &[Vec<u8>], why: &[u8]) {
         if ids.is_empty() {
             return;
         }
         let mut executor = self.system_executor();
-        let mut words: Vec<&[u8]> = vec![b"NACK"];
-        words.extend(ids.iter().map(Vec::as_slice));
-        words.extend([b"ERROR", why]);
-        if let Err(error) = executor.call(&words).await {
+        let mut args: Vec<&[u8]> = vec![b"NACK"];
+        args.extend(ids.iter().map(Vec::as_slice));
+        args.extend([b"ERROR", why]);
+        if let Err(error) = executor.call(&args).await {
             tracing::debug!(%error, "jobs were not requeued; that happens when their leases expire");
         }
         for id in ids {
@@ -365,13 +364,13 @@ impl GearmanConnection {
         }
     }
 
-    /// The worker has gone.
-    pub(super) async fn give_up_jobs(&mut self) {
+    /// Requeues the jobs of a disconnected worker.
+    pub(super) async fn release_jobs(&mut self) {
         self.wake().await;
-        if let Some((offer, _)) = self.duties.offer.take() {
-            self.put_back(&offer.id).await;
+        if let Some((offer, _)) = self.worker.offer.take() {
+            self.requeue(&offer.id).await;
         }
-        let ids: Vec<Vec<u8>> = self.duties.held.drain().map(|(_, held)| held.id).collect();
-        self.return_jobs(&ids, b"the worker disconnected").await;
+        let ids: Vec<Vec<u8>> = self.worker.assigned.drain().map(|(_, job)| job.id).collect();
+        self.nack_jobs(&ids, b"the worker disconnected").await;
     }
 }
