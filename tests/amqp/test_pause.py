@@ -9,7 +9,8 @@ from tests.harness import amqp, wait_until
 from tests.harness.amqp import Wire, long, method, short
 from tests.harness.broker import Broker
 
-GET, ACK = (60, 70), (60, 80)
+GET, ACK, REJECT = (60, 70), (60, 80), (60, 90)
+EXCHANGE_DECLARE, EXCHANGE_DECLARE_OK = (40, 10), (40, 11)
 DELETE, CHANNEL_CLOSE = (50, 40), (20, 40)
 
 
@@ -97,3 +98,27 @@ def test_a_paused_delete_blocks_no_declaration_and_sees_new_consumers(broker, wi
         broker.call("CLIENT", "UNPAUSE")
         assert b"in use" in wire.wait(CHANNEL_CLOSE)
         consumer.wait(amqp.DELIVER)
+
+
+def test_a_requeue_does_not_stall_the_connection(broker, wire):
+    wire.consume("work")
+    wire.wait(amqp.DELIVER)
+    pause(broker)
+    wire.socket.sendall(method(1, REJECT, struct.pack(">QB", 1, 1)))
+    wire.call(amqp.QOS, bytes(7), amqp.QOS_OK)
+    broker.call("CLIENT", "UNPAUSE")
+    wire.wait(amqp.DELIVER)
+
+
+@pytest.mark.parametrize(
+    ("name", "kind", "reply"),
+    [(amqp.DECLARE, b"", amqp.DECLARE_OK), (EXCHANGE_DECLARE, short("direct"), EXCHANGE_DECLARE_OK)],
+    ids=["queue", "exchange"],
+)
+def test_a_paused_declaration_does_not_block_a_repeated_one(broker, wire, name, kind, reply):
+    pause(broker)
+    wire.socket.sendall(method(1, name, bytes(2) + short("new") + kind + b"\x02" + long(b"")))
+    with closing(Wire(broker.amqp_port, timeout_s=10)) as other:
+        other.declare("work")
+    broker.call("CLIENT", "UNPAUSE")
+    wire.wait(reply)

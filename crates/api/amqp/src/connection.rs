@@ -368,7 +368,7 @@ impl AmqpConnection {
     }
 
     /// Whether CLIENT PAUSE or a slow script delays writes.
-    fn writes_wait(&self) -> bool {
+    pub(super) fn writes_wait(&self) -> bool {
         let server = self.executor.server();
         server.clients.is_paused(true) || server.scripts().is_busy()
     }

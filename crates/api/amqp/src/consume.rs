@@ -385,8 +385,8 @@ impl AmqpConnection {
                 self.discard(messages.map(|delivery| delivery.id).collect(), Reason::Rejected).await?
             }
         }
-        // The next consumer may be this one.
-        self.flush_settled().await
+        // Flush now, because the next consumer may be this one. During a pause, a later turn does it.
+        if self.writes_wait() { Ok(()) } else { self.flush_settled().await }
     }
 
     /// Dead-letters messages, or deletes them if their queue has no dead-letter exchange.

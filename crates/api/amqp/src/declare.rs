@@ -223,6 +223,9 @@ impl AmqpConnection {
             b"" => generated(&broker.server, "amq.gen-"),
             queue => queue.into(),
         };
+        if !passive && !vhost.topology.lock().queues.contains_key(&name) {
+            self.wait_for_unpause().await?;
+        }
         let mut changes = changes::begin(&broker, &vhost).await;
         check_declare(self.access(), Resource::Queue, &name, passive)?;
         let declaration =
@@ -285,6 +288,9 @@ impl AmqpConnection {
             return Ok(());
         };
         let (vhost, broker) = (self.vhost(), Arc::clone(&self.broker));
+        if !passive && !vhost.topology.lock().exchanges.contains_key(name) {
+            self.wait_for_unpause().await?;
+        }
         let mut changes = changes::begin(&broker, &vhost).await;
         let known = ExchangeKind::of(kind);
         if !passive && known.is_none() {
