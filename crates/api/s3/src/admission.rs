@@ -51,6 +51,6 @@ impl Admission {
 #[async_trait::async_trait]
 impl S3Access for Admission {
     async fn check(&self, request: &mut S3AccessContext<'_>) -> S3Result<()> {
-        self.admit(request).await.map_err(|error| self.0.explained(error))
+        self.admit(request).await.map_err(|error| self.0.annotate_error(error))
     }
 }

@@ -5,7 +5,7 @@
 //! CORS rule of the bucket allows it. A signed request proves its sender, and is never refused here.
 
 use crate::api::Api;
-use crate::cors::Wish;
+use crate::cors::CorsRequest;
 use config::SettingId;
 use hyper::header::{CONTENT_TYPE, HeaderValue};
 use hyper::{HeaderMap, Method, Response, StatusCode};
@@ -15,7 +15,7 @@ use service::browser::{Sandbox, Sender};
 impl Api {
     /// Refuses an unsigned request of a foreign page, or restricts it to public objects.
     pub(super) async fn check_page(&self, operation: &str, method: &Method, headers: &HeaderMap) -> S3Result<()> {
-        if !self.visitor().has_user() {
+        if !self.requester().has_user() {
             return Ok(());
         }
         let text = |name: &str| headers.get(name).map(|value| String::from_utf8_lossy(value.as_bytes()));
@@ -24,8 +24,9 @@ impl Api {
         let listed = self.server.settings.text(const { SettingId::of("http-cors-origins") });
         let mut allowed: Vec<&str> = listed.split_whitespace().collect();
         // The rules of one bucket do not allow a copy, which reads another.
-        if let Some(wish) = Wish::of(method, headers).filter(|_| !headers.contains_key("x-amz-copy-source"))
-            && wish.granted(self, &address.bucket).await.is_some()
+        if let Some(cors_request) =
+            CorsRequest::of(method, headers).filter(|_| !headers.contains_key("x-amz-copy-source"))
+            && cors_request.response_headers(self, &address.bucket).await.is_some()
         {
             allowed.extend(origin.as_deref());
         }
@@ -41,7 +42,7 @@ impl Api {
         if !matches!(operation, "GetObject" | "HeadObject") {
             return Err(s3_error!(AccessDenied, "{reason}"));
         }
-        self.visitor.lock().restrict_to_public(reason);
+        self.requester.lock().restrict_to_public(reason);
         Ok(())
     }
 }

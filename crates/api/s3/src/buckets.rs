@@ -1,11 +1,11 @@
-//! Buckets and their settings: who owns them, tags, and whether they are public.
+//! Buckets and their settings: owner, tags and ACLs.
 
-use crate::access::{Need, OWNER_ENFORCED, creation_time, is_public};
-use crate::api::{Api, Words, wrong};
+use crate::access::{OWNER_ENFORCED, RequiredAccess, creation_time, is_public};
+use crate::api::{Api, ArgsBuilder, bad_request};
+use crate::checksums::PART_CHECKSUMS_BYTES_MAX;
 use crate::listing::owner_named;
 use crate::objects::timestamp;
 use crate::properties::{tagging, tags_text};
-use crate::sums::PART_SUMS_BYTES_MAX;
 use s3s::dto::{
     AccessControlPolicy, Bucket, BucketCannedACL, CreateBucketInput, CreateBucketOutput, DeleteBucketInput,
     DeleteBucketOutput, DeleteBucketTaggingInput, DeleteBucketTaggingOutput, DeleteObjectTaggingInput,
@@ -21,10 +21,10 @@ use service::blob_io::blob_info::number;
 
 /// The region that the server reports for every bucket.
 const REGION: &str = "us-east-1";
-const EVERYBODY: &str = "http://acs.amazonaws.com/groups/global/AllUsers";
-const SIGNED: &str = "http://acs.amazonaws.com/groups/global/AuthenticatedUsers";
+const ALL_USERS: &str = "http://acs.amazonaws.com/groups/global/AllUsers";
+const AUTHENTICATED_USERS: &str = "http://acs.amazonaws.com/groups/global/AuthenticatedUsers";
 
-/// Access rules that a bucket or an object can have. `private` is stored as nothing.
+/// Validates a canned ACL. `private` is stored as an empty string.
 fn canned(name: &str) -> S3Result<&str> {
     match name {
         "private" | "bucket-owner-read" | "bucket-owner-full-control" => Ok(""),
@@ -35,7 +35,7 @@ fn canned(name: &str) -> S3Result<&str> {
 
 /// The canned ACL that these grants amount to.
 fn canned_of(policy: &AccessControlPolicy, owner: &str) -> S3Result<&'static str> {
-    if policy.owner.as_ref().and_then(|said| said.id.as_deref()).is_some_and(|id| !id.is_empty() && id != owner) {
+    if policy.owner.as_ref().and_then(|stated| stated.id.as_deref()).is_some_and(|id| !id.is_empty() && id != owner) {
         return Err(s3_error!(AccessDenied, "an ACL cannot change the owner"));
     }
     let (mut reads, mut writes, mut signed_read) = (false, false, false);
@@ -44,9 +44,9 @@ fn canned_of(policy: &AccessControlPolicy, owner: &str) -> S3Result<&'static str
         let permission = grant.permission.as_ref().map(Permission::as_str);
         match (grantee.uri.as_deref(), grantee.id.as_deref(), permission) {
             (None, Some(id), Some("FULL_CONTROL")) if id == owner => {}
-            (Some(EVERYBODY), _, Some("READ")) => reads = true,
-            (Some(EVERYBODY), _, Some("WRITE")) => writes = true,
-            (Some(SIGNED), _, Some("READ")) => signed_read = true,
+            (Some(ALL_USERS), _, Some("READ")) => reads = true,
+            (Some(ALL_USERS), _, Some("WRITE")) => writes = true,
+            (Some(AUTHENTICATED_USERS), _, Some("READ")) => signed_read = true,
             _ => return Err(s3_error!(NotImplemented, "grants for single users are rules of ACL SETUSER")),
         }
     }
@@ -69,31 +69,34 @@ fn requested<'r>(header: Option<&'r str>, body: Option<&AccessControlPolicy>, ow
     }
 }
 
-/// What these rules are in the words of S3.
+/// The grants that a canned ACL stands for.
 fn grants(acl: Option<&str>, owner: &Owner) -> Vec<Grant> {
     let grant = |grantee: Grantee, permission| Grant {
         grantee: Some(grantee),
         permission: Some(Permission::from_static(permission)),
     };
-    let nobody = |type_| Grantee {
+    let empty_grantee = |type_| Grantee {
         display_name: None,
         email_address: None,
         id: None,
         type_: Type::from_static(type_),
         uri: None,
     };
-    let group = |uri: &str| Grantee { uri: Some(uri.to_owned()), ..nobody(Type::GROUP) };
-    let user =
-        Grantee { display_name: owner.display_name.clone(), id: owner.id.clone(), ..nobody(Type::CANONICAL_USER) };
+    let group = |uri: &str| Grantee { uri: Some(uri.to_owned()), ..empty_grantee(Type::GROUP) };
+    let user = Grantee {
+        display_name: owner.display_name.clone(),
+        id: owner.id.clone(),
+        ..empty_grantee(Type::CANONICAL_USER)
+    };
     let mut grants = Vec::new();
     if is_public(acl, true) {
-        grants.push(grant(group(EVERYBODY), Permission::READ));
+        grants.push(grant(group(ALL_USERS), Permission::READ));
     }
     if acl == Some("public-read-write") {
-        grants.push(grant(group(EVERYBODY), Permission::WRITE));
+        grants.push(grant(group(ALL_USERS), Permission::WRITE));
     }
     if acl == Some("authenticated-read") {
-        grants.push(grant(group(SIGNED), Permission::READ));
+        grants.push(grant(group(AUTHENTICATED_USERS), Permission::READ));
     }
     grants.push(grant(user, Permission::FULL_CONTROL));
     grants
@@ -106,20 +109,20 @@ fn of_owner(owner: Option<&String>) -> Owner {
 pub async fn create(api: &Api, request: S3Request<CreateBucketInput>) -> S3Result<S3Response<CreateBucketOutput>> {
     let input = request.input;
     let acl = canned(input.acl.as_ref().map_or("private", BucketCannedACL::as_str))?;
-    // Such a name is no name of a host. One that was created over another API goes on working.
-    let is_odd = input.bucket.contains(".-") || input.bucket.contains("-.");
-    if is_odd && api.settings(&input.bucket).await.is_err() {
+    // Such a name is not a valid host name. A bucket that was created over another API keeps working.
+    let is_invalid_host = input.bucket.contains(".-") || input.bucket.contains("-.");
+    if is_invalid_host && api.settings(&input.bucket).await.is_err() {
         return Err(s3_error!(InvalidBucketName, "the name has a dot beside a hyphen"));
     }
     // The other kinds of ownership differ only in who owns an object. Here that is always the owner of the bucket.
     let is_enforced = input.object_ownership.is_some_and(|ownership| ownership.as_str() == OWNER_ENFORCED);
     if is_enforced && !acl.is_empty() {
-        return Err(wrong("InvalidBucketAclWithObjectOwnership", "a bucket with BucketOwnerEnforced has no ACL"));
+        return Err(bad_request("InvalidBucketAclWithObjectOwnership", "a bucket with BucketOwnerEnforced has no ACL"));
     }
     match api.create_bucket(&input.bucket, acl, is_enforced).await {
         Ok(()) => {}
         Err(error) if *error.code() == S3ErrorCode::BucketAlreadyExists => {
-            // To create one's own bucket again changes nothing.
+            // Creating one's own bucket again changes nothing.
             let settings = api.settings(&input.bucket).await?;
             if !api.owns(&input.bucket, &settings).await? || settings.get("acl").map_or("", String::as_str) != acl {
                 return Err(error);
@@ -132,7 +135,7 @@ pub async fn create(api: &Api, request: S3Request<CreateBucketInput>) -> S3Resul
 
 pub async fn delete(api: &Api, request: S3Request<DeleteBucketInput>) -> S3Result<S3Response<DeleteBucketOutput>> {
     let bucket = request.input.bucket;
-    let removed = api.run(Need::Owner(&bucket), &[b"BLOB", b"DROP", bucket.as_bytes()]).await?;
+    let removed = api.run(RequiredAccess::Owner(&bucket), &[b"BLOB", b"DROP", bucket.as_bytes()]).await?;
     if number(&removed) == 0 {
         return Err(s3_error!(NoSuchBucket));
     }
@@ -141,7 +144,7 @@ pub async fn delete(api: &Api, request: S3Request<DeleteBucketInput>) -> S3Resul
 
 pub async fn head(api: &Api, request: S3Request<HeadBucketInput>) -> S3Result<S3Response<HeadBucketOutput>> {
     let bucket = request.input.bucket;
-    api.run(Need::List(&bucket), &[b"BLOB", b"STAT", bucket.as_bytes()]).await?;
+    api.run(RequiredAccess::List(&bucket), &[b"BLOB", b"STAT", bucket.as_bytes()]).await?;
     Ok(S3Response::new(HeadBucketOutput { bucket_region: Some(REGION.to_owned()), ..Default::default() }))
 }
 
@@ -150,7 +153,7 @@ pub async fn location(
     request: S3Request<GetBucketLocationInput>,
 ) -> S3Result<S3Response<GetBucketLocationOutput>> {
     let bucket = request.input.bucket;
-    api.run(Need::List(&bucket), &[b"BLOB", b"STAT", bucket.as_bytes()]).await?;
+    api.run(RequiredAccess::List(&bucket), &[b"BLOB", b"STAT", bucket.as_bytes()]).await?;
     Ok(S3Response::new(GetBucketLocationOutput { location_constraint: None }))
 }
 
@@ -159,7 +162,7 @@ pub async fn versioning(
     request: S3Request<GetBucketVersioningInput>,
 ) -> S3Result<S3Response<GetBucketVersioningOutput>> {
     let bucket = request.input.bucket;
-    api.run(Need::List(&bucket), &[b"BLOB", b"STAT", bucket.as_bytes()]).await?;
+    api.run(RequiredAccess::List(&bucket), &[b"BLOB", b"STAT", bucket.as_bytes()]).await?;
     Ok(S3Response::new(GetBucketVersioningOutput::default()))
 }
 
@@ -174,12 +177,14 @@ pub async fn list(api: &Api, request: S3Request<ListBucketsInput>) -> S3Result<S
     names.truncate(count_max);
     let mut buckets = Vec::new();
     for name in names {
-        // One that was removed meanwhile is left out.
-        let Ok(stat) = api.run(Need::List(&name), &[b"BLOB", b"STAT", name.as_bytes()]).await else { continue };
+        // A bucket that was deleted meanwhile is left out.
+        let Ok(stat) = api.run(RequiredAccess::List(&name), &[b"BLOB", b"STAT", name.as_bytes()]).await else {
+            continue;
+        };
         let created = creation_time(&stat);
         buckets.push(Bucket { bucket_region: None, creation_date: created.map(timestamp), name: Some(name) });
     }
-    let owner = Some(owner_named(&api.visitor().name()));
+    let owner = Some(owner_named(&api.requester().name()));
     let prefix = Some(prefix).filter(|prefix| !prefix.is_empty());
     Ok(S3Response::new(ListBucketsOutput { buckets: Some(buckets), continuation_token: next, owner, prefix }))
 }
@@ -187,20 +192,20 @@ pub async fn list(api: &Api, request: S3Request<ListBucketsInput>) -> S3Result<S
 impl Api {
     /// Changes a setting of a bucket.
     pub(super) async fn set(&self, bucket: &str, name: &str, value: &str) -> S3Result<()> {
-        let words: [&[u8]; 5] = [b"BLOB", b"SET", bucket.as_bytes(), name.as_bytes(), value.as_bytes()];
-        self.run(Need::Owner(bucket), &words).await.map(drop)
+        let args: [&[u8]; 5] = [b"BLOB", b"SET", bucket.as_bytes(), name.as_bytes(), value.as_bytes()];
+        self.run(RequiredAccess::Owner(bucket), &args).await.map(drop)
     }
 
     /// A setting of a bucket, for its owner.
     pub(super) async fn setting(&self, bucket: &str, name: &str) -> S3Result<Option<String>> {
-        self.run(Need::Owner(bucket), &[b"BLOB", b"SETTINGS", bucket.as_bytes()]).await?;
+        self.run(RequiredAccess::Owner(bucket), &[b"BLOB", b"SETTINGS", bucket.as_bytes()]).await?;
         Ok(self.settings(bucket).await?.remove(name))
     }
 
     async fn set_field(&self, bucket: &str, key: &str, name: &str, value: &str) -> S3Result<()> {
-        let mut words = Words::blob("FIELD", bucket, key);
-        words.add(name).add(value);
-        self.run(Need::Owner(bucket), &words.slices()).await.map(drop)
+        let mut args = ArgsBuilder::blob("FIELD", bucket, key);
+        args.add(name).add(value);
+        self.run(RequiredAccess::Owner(bucket), &args.slices()).await.map(drop)
     }
 }
 
@@ -281,8 +286,8 @@ pub async fn put_object_tags(
 ) -> S3Result<S3Response<PutObjectTaggingOutput>> {
     let PutObjectTaggingInput { bucket, key, tagging, .. } = request.input;
     let tags = tags_text(&tagging.tag_set)?;
-    if PART_SUMS_BYTES_MAX < tags.len() {
-        // Both may not fit.
+    if PART_CHECKSUMS_BYTES_MAX < tags.len() {
+        // Long tags and part checksums may not fit together.
         api.set_field(&bucket, &key, ":part-checksums", "").await?;
     }
     api.set_field(&bucket, &key, ":tags", &tags).await?;

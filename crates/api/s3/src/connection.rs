@@ -1,23 +1,23 @@
 //! Serves one connection of the S3 API. `hyper` speaks HTTP/1.1.
 //!
-//! Each request is a task of its own: if the client goes, what it has begun still ends, and no file is left over.
+//! Each request runs in its own task. If the client disconnects, the request still finishes and leaves no file behind.
 //!
-//! A member of a cluster that does not lead passes a new connection on to the leader. If another member begins to lead, open
-//! connections end after the present request, and clients connect again.
+//! A follower forwards a new connection to the leader. When the leader changes, open connections end after the current
+//! request, and clients reconnect.
 //!
-//! Limits: a head has at most [`HEAD_BYTES_MAX`] and must arrive within [`HEAD_SECONDS_MAX`]; XML has at most
-//! [`XML_BYTES_MAX`]. Bodies must arrive, and answers be read, as over other HTTP (`http/connection.rs`).
+//! Limits: a request head has at most [`HEAD_BYTES_MAX`] and must arrive within [`HEAD_SECONDS_MAX`]; XML has at most
+//! [`XML_BYTES_MAX`]. Request and response bodies have the same minimum transfer rate as in the HTTP API.
 
-use crate::access::Keys;
+use crate::access::AccessKeys;
 use crate::address::{Address, Hosts};
 use crate::admission::Admission;
-use crate::api::{Api, wrong};
-use crate::cors::Wish;
+use crate::api::{Api, bad_request};
+use crate::cors::CorsRequest;
 use crate::guard::{self, Chunked};
 use crate::query::Query;
 use crate::signature::{self, Signing};
 use crate::table::Table;
-use crate::{browsers, forms, mend, xml_body};
+use crate::{browsers, forms, workarounds, xml_body};
 use hyper::body::Incoming;
 use hyper::header::{CONNECTION, HeaderName, HeaderValue};
 use hyper::http::request::Parts;
@@ -40,16 +40,16 @@ use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::{Sleep, sleep};
 
-/// Most bytes of a head.
+/// Maximum size of a request head.
 const HEAD_BYTES_MAX: usize = 64 << 10;
-/// Longest time between two requests, and for the head of one.
+/// Timeout for an idle connection, and for receiving a request head.
 const HEAD_SECONDS_MAX: u64 = 60;
-/// Most bytes of a request in XML.
+/// Maximum size of an XML request body.
 const XML_BYTES_MAX: usize = 4 << 20;
 
 /// Settings of `s3s`.
 static CONFIG: LazyLock<Arc<StaticConfigProvider>> = LazyLock::new(|| config(None));
-/// The same for forms. They may be signed long before they are sent: until the end that their policy names.
+/// Settings of `s3s` for forms, whose signature is valid until their policy expires.
 static FORM_CONFIG: LazyLock<Arc<StaticConfigProvider>> = LazyLock::new(|| config(Some(u32::MAX)));
 
 fn config(skew_seconds_max: Option<u32>) -> Arc<StaticConfigProvider> {
@@ -61,18 +61,18 @@ fn config(skew_seconds_max: Option<u32>) -> Arc<StaticConfigProvider> {
 }
 
 /// The client's socket: counts its bytes, and ends if the client is killed or reads too slowly.
-struct Watched {
+struct ClientStream {
     stream: Stream,
     client: Arc<Client>,
-    /// Runs while the client takes nothing.
-    patience: Option<Pin<Box<Sleep>>>,
+    /// The write timeout, which runs while the client does not read.
+    timeout: Option<Pin<Box<Sleep>>>,
 }
 
 fn killed() -> io::Error {
     io::ErrorKind::ConnectionAborted.into()
 }
 
-impl AsyncRead for Watched {
+impl AsyncRead for ClientStream {
     fn poll_read(mut self: Pin<&mut Self>, ctx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         if self.client.was_killed() {
             return Poll::Ready(Err(killed()));
@@ -89,17 +89,17 @@ impl AsyncRead for Watched {
     }
 }
 
-impl AsyncWrite for Watched {
+impl AsyncWrite for ClientStream {
     fn poll_write(mut self: Pin<&mut Self>, ctx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         match Pin::new(&mut self.stream).poll_write(ctx, bytes) {
             Poll::Pending if self.client.is_killed(ctx) => Poll::Ready(Err(killed())),
             Poll::Pending => {
-                let patience = || Box::pin(sleep(CLIENT_MIN_RATE.grace));
-                ready!(self.patience.get_or_insert_with(patience).as_mut().poll(ctx));
+                let timeout = || Box::pin(sleep(CLIENT_MIN_RATE.grace));
+                ready!(self.timeout.get_or_insert_with(timeout).as_mut().poll(ctx));
                 Poll::Ready(Err(io::ErrorKind::TimedOut.into()))
             }
             Poll::Ready(written) => {
-                self.patience = None;
+                self.timeout = None;
                 self.client.count_out(*written.as_ref().unwrap_or(&0));
                 Poll::Ready(written)
             }
@@ -127,16 +127,16 @@ pub async fn serve(accepted: Accepted) {
     let api = Arc::new(Api::new(executor, socket.peer().is_some_and(|peer| peer.is_loopback())));
     let (client, stream) = (Arc::clone(socket.client()), socket.into_stream());
     let service = service_of(&api, &CONFIG);
-    let answer = service_fn(move |request| {
-        let answer = tokio::spawn(answer(Arc::clone(&api), service.clone(), request));
-        async { answer.await.expect("a request does not panic") }
+    let handler = service_fn(move |request| {
+        let task = tokio::spawn(respond(Arc::clone(&api), service.clone(), request));
+        async { task.await.expect("a request does not panic") }
     });
-    let stream = TokioIo::new(Watched { stream, client, patience: None });
+    let stream = TokioIo::new(ClientStream { stream, client, timeout: None });
     let served = http1::Builder::new()
         .timer(TokioTimer::new())
         .header_read_timeout(Duration::from_secs(HEAD_SECONDS_MAX))
         .max_buf_size(HEAD_BYTES_MAX)
-        .serve_connection(stream, answer);
+        .serve_connection(stream, handler);
     let mut served = pin!(served);
     let ended = tokio::select! {
         ended = served.as_mut() => ended,
@@ -151,31 +151,31 @@ pub async fn serve(accepted: Accepted) {
 fn service_of(api: &Arc<Api>, config: &Arc<StaticConfigProvider>) -> S3Service {
     let mut builder = S3ServiceBuilder::new(Table(Arc::clone(api)));
     builder.set_config(config.clone());
-    builder.set_auth(Keys(Arc::clone(api)));
+    builder.set_auth(AccessKeys(Arc::clone(api)));
     builder.set_access(Admission(Arc::clone(api)));
     builder.set_host(Hosts(Arc::clone(api)));
     builder.build()
 }
 
-fn refused(error: S3Error) -> Result<Response<Body>, HttpError> {
+fn error_response(error: S3Error) -> Result<Response<Body>, HttpError> {
     error.to_http_response().map_err(|error| HttpError::new(Box::new(error)))
 }
 
-async fn answer(api: Arc<Api>, service: S3Service, request: Request<Incoming>) -> Result<Response<Body>, HttpError> {
+async fn respond(api: Arc<Api>, service: S3Service, request: Request<Incoming>) -> Result<Response<Body>, HttpError> {
     let (parts, body) = request.into_parts();
-    api.welcome();
-    let wish = Wish::of(&parts.method, &parts.headers);
+    api.begin_request();
+    let cors_request = CorsRequest::of(&parts.method, &parts.headers);
     let mut response = if api.server.must_forward() {
-        let mut response = refused(s3_error!(ServiceUnavailable, "another node leads now; connect again"))?;
+        let mut response = error_response(s3_error!(ServiceUnavailable, "another node leads now; connect again"))?;
         response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
         response
     } else {
         match api.address_of(&parts).await {
-            Err(error) => refused(error)?,
+            Err(error) => error_response(error)?,
             Ok(address) => {
                 api.address.lock().clone_from(&address);
                 if parts.method == Method::OPTIONS {
-                    preflight(&api, &address.bucket, wish.as_ref()).await?
+                    preflight(&api, &address.bucket, cors_request.as_ref()).await?
                 } else {
                     call(&api, service, parts, body, &address).await?
                 }
@@ -184,8 +184,8 @@ async fn answer(api: Arc<Api>, service: S3Service, request: Request<Incoming>) -
     };
     browsers::sandbox(&mut response);
     let bucket = api.address.lock().bucket.clone();
-    if let Some(wish) = &wish
-        && let Some(headers) = wish.granted(&api, &bucket).await
+    if let Some(cors_request) = &cors_request
+        && let Some(headers) = cors_request.response_headers(&api, &bucket).await
     {
         response.headers_mut().extend(headers);
     }
@@ -200,7 +200,7 @@ fn prepare(parts: &mut Parts, is_form: bool) -> S3Result<Query> {
     let signing = Signing::of(&parts.headers, &query, is_form);
     signature::prepare(parts, &query, signing)?;
     guard::check(&parts.headers, signing)?;
-    mend::request(parts);
+    workarounds::request(parts);
     Ok(query)
 }
 
@@ -215,17 +215,17 @@ async fn call(
     let boundary = forms::boundary_of(&parts);
     let query = match prepare(&mut parts, boundary.is_some()) {
         Ok(query) => query,
-        Err(error) => return refused(api.explained(error)),
+        Err(error) => return error_response(api.annotate_error(error)),
     };
-    let mut _turn = None;
+    let mut _permit = None;
     let body = if guard::is_chunked(&parts.headers) {
         Body::http_body(Chunked::new(body))
     } else if let Some(boundary) = boundary {
-        _turn = Some(forms::turn().await);
+        _permit = Some(forms::acquire_permit().await);
         service = service_of(api, &FORM_CONFIG);
         match forms::receive(&mut parts, body, &boundary, &address.bucket).await {
             Ok(body) => body,
-            Err(error) => return refused(error),
+            Err(error) => return error_response(error),
         }
     } else {
         xml_body::record(&mut parts, body, address, &query)
@@ -233,17 +233,19 @@ async fn call(
     let asks_for_attributes = parts.method == Method::GET && query.has("attributes");
     let mut response = service.call(Request::from_parts(parts, body)).await?;
     if asks_for_attributes {
-        mend::attributes(&mut response);
+        workarounds::attributes(&mut response);
     }
-    mend::error(&mut response);
+    workarounds::error(&mut response);
     Ok(response)
 }
 
-/// Answers the question of a browser whether a page may send a request.
-async fn preflight(api: &Api, bucket: &str, wish: Option<&Wish>) -> Result<Response<Body>, HttpError> {
-    let Some(wish) = wish else { return refused(wrong("BadRequest", "the request has no origin or no method")) };
-    if wish.granted(api, bucket).await.is_none() {
-        return refused(s3_error!(AccessDenied, "no CORS rule of the bucket allows this"));
+/// Answers a CORS preflight request.
+async fn preflight(api: &Api, bucket: &str, cors_request: Option<&CorsRequest>) -> Result<Response<Body>, HttpError> {
+    let Some(cors_request) = cors_request else {
+        return error_response(bad_request("BadRequest", "the request has no origin or no method"));
+    };
+    if cors_request.response_headers(api, bucket).await.is_none() {
+        return error_response(s3_error!(AccessDenied, "no CORS rule of the bucket allows this"));
     }
     let mut response = Response::new(Body::empty());
     *response.status_mut() = StatusCode::OK;

@@ -1,14 +1,14 @@
-//! Copying objects, and parts of uploads from objects.
+//! `CopyObject` and `UploadPartCopy`.
 //!
-//! Large objects are not copied: both have links to the same files. A range that does not cover whole files is read and
-//! written anew.
+//! The bytes of large objects are not copied: both objects link to the same files. A range that does not cover whole
+//! files is read and written again.
 
-use crate::access::Need;
-use crate::api::{Api, Words};
-use crate::objects::{TRIES_MAX, ensure_version, parts_count, put_conditions, put_sum, strong, timestamp};
-use crate::properties::{Properties, properties, sum_of};
-use crate::receive::{requested_algorithm, unwritable};
-use crate::sums::{Algorithm, BodySums, Kept, Wanted};
+use crate::access::RequiredAccess;
+use crate::api::{Api, ArgsBuilder};
+use crate::checksums::{Algorithm, BodyHasher, ExpectedChecksums, StoredChecksum};
+use crate::objects::{ATTEMPTS_MAX, ensure_version, parts_count, put_conditions, set_checksum, strong_etag, timestamp};
+use crate::properties::{Properties, checksum_of, properties};
+use crate::receive::{requested_algorithm, write_error};
 use crate::uploads::{Part, put_part};
 use hyper::HeaderMap;
 use s3s::dto::{
@@ -52,7 +52,7 @@ macro_rules! conditions {
 }
 
 impl Conditions<'_> {
-    fn ensure_fit(&self, blob: &BlobInfo) -> S3Result<()> {
+    fn check_conditions(&self, blob: &BlobInfo) -> S3Result<()> {
         let is = |wanted: &ETagCondition| {
             wanted.is_any() || wanted.as_etag().is_some_and(|etag| etag.value() == blob.etag.trim_matches('"'))
         };
@@ -65,18 +65,18 @@ impl Conditions<'_> {
     }
 }
 
-/// Links to all files of an object. `None` if it was replaced at this moment.
+/// Links to all files of an object. `None` if it was replaced concurrently.
 async fn linked(api: &Api, blob: &BlobInfo) -> S3Result<Option<Vec<Unnamed>>> {
     match api.server.blob_io().link(&blob.pieces).await {
         Ok(files) => Ok(Some(files)),
         Err(ReadError::Absent(_)) => Ok(None),
-        Err(error) => Err(unreadable(&error)),
+        Err(error) => Err(read_error(&error)),
     }
 }
 
-fn unreadable(error: &ReadError) -> s3s::S3Error {
+fn read_error(error: &ReadError) -> s3s::S3Error {
     if let ReadError::Io(error) = error {
-        return unwritable(error);
+        return write_error(error);
     }
     tracing::error!(%error, "an object cannot be copied");
     s3_error!(InternalError, "the object cannot be copied; see the server's log")
@@ -93,29 +93,29 @@ fn condition(headers: &HeaderMap, name: &str) -> S3Result<Option<ETagCondition>>
 }
 
 /// Whether an object has a checksum of all its bytes with this algorithm.
-fn has_sum(blob: &BlobInfo, algorithm: Algorithm) -> bool {
-    sum_of(blob).is_some_and(|sum| sum.algorithm == algorithm && !sum.is_composite)
+fn has_checksum(blob: &BlobInfo, algorithm: Algorithm) -> bool {
+    checksum_of(blob).is_some_and(|sum| sum.algorithm == algorithm && !sum.is_composite)
 }
 
-/// Opens a range of an object that is in files. `None` if it was replaced at this moment.
+/// Opens a range of an object that is in files. `None` if it was replaced concurrently.
 async fn reader(api: &Api, blob: &BlobInfo, range: Range<u64>) -> S3Result<Option<BlobReader>> {
     let pins = api.server.blob_io().pin(&blob.pieces);
     match api.server.blob_io().read(pins, blob.pieces.clone(), range).await {
         Ok(source) => Ok(Some(source)),
         Err(ReadError::Absent(_)) => Ok(None),
-        Err(error) => Err(unreadable(&error)),
+        Err(error) => Err(read_error(&error)),
     }
 }
 
-/// Reads an object to compute its checksum. `None` if it was replaced at this moment.
-async fn computed_sum(api: &Api, blob: &BlobInfo, algorithm: Algorithm) -> S3Result<Option<Kept>> {
-    let wanted = Wanted { algorithm: Some(algorithm), ..Wanted::default() };
-    let mut sums = BodySums::new(&wanted);
+/// Reads an object to compute its checksum. `None` if it was replaced concurrently.
+async fn compute_checksum(api: &Api, blob: &BlobInfo, algorithm: Algorithm) -> S3Result<Option<StoredChecksum>> {
+    let wanted = ExpectedChecksums { algorithm: Some(algorithm), ..ExpectedChecksums::default() };
+    let mut sums = BodyHasher::new(&wanted);
     if let Some(body) = &blob.body {
         sums.update(body);
     } else {
         let Some(mut source) = reader(api, blob, 0..blob.bytes).await? else { return Ok(None) };
-        while let Some(block) = source.next().await.map_err(|error| unreadable(&error))? {
+        while let Some(block) = source.next().await.map_err(|error| read_error(&error))? {
             sums = run_blocking(move || {
                 sums.update(&block);
                 sums
@@ -143,41 +143,43 @@ pub async fn object(api: &Api, request: S3Request<CopyObjectInput>) -> S3Result<
         return Err(s3_error!(InvalidRequest, "an object is copied to itself only to change what is kept with it"));
     }
     api.ensure_owner(bucket, input.expected_source_bucket_owner.as_deref()).await?;
-    for _ in 0..TRIES_MAX {
+    for _ in 0..ATTEMPTS_MAX {
         let blob = api.open(bucket, key).await?;
-        conditions!(input).ensure_fit(&blob)?;
-        let (said, mut kept) = (properties!(input), Properties::of(&blob));
-        let tagging = if replaces_tags { said.tagging.clone() } else { kept.tagging.take() };
-        let properties = if replaces { said } else { kept.for_copy(said) };
-        let mut options = Words::default();
+        conditions!(input).check_conditions(&blob)?;
+        let (stated, mut kept) = (properties!(input), Properties::of(&blob));
+        let tagging = if replaces_tags { stated.tagging.clone() } else { kept.tagging.take() };
+        let properties = if replaces { stated } else { kept.for_copy(stated) };
+        let mut options = ArgsBuilder::default();
         put_conditions(&mut options, if_match.as_ref(), if_none_match.as_ref());
         Properties { tagging, ..properties }.put(&mut options)?;
-        let mut check = Words::blob("CHECK", &input.bucket, &input.key);
-        match api.run(Need::Write(&input.bucket), &check.append(&options).slices()).await {
-            Err(error) if if_match.is_some() => return Err(api.unfit(&input.bucket, &input.key, error).await),
+        let mut check = ArgsBuilder::blob("CHECK", &input.bucket, &input.key);
+        match api.run(RequiredAccess::Write(&input.bucket), &check.append(&options).slices()).await {
+            Err(error) if if_match.is_some() => {
+                return Err(api.precondition_error(&input.bucket, &input.key, error).await);
+            }
             checked => checked?,
         };
-        let mut sum = sum_of(&blob);
-        if let Some(algorithm) = algorithm.filter(|algorithm| !has_sum(&blob, *algorithm)) {
-            let Some(computed) = computed_sum(api, &blob, algorithm).await? else { continue };
+        let mut sum = checksum_of(&blob);
+        if let Some(algorithm) = algorithm.filter(|algorithm| !has_checksum(&blob, *algorithm)) {
+            let Some(computed) = compute_checksum(api, &blob, algorithm).await? else { continue };
             sum = Some(computed);
         }
-        options.meta(":checksum", sum.as_ref().map(Kept::text)).add("ETAG").add(blob.etag.trim_matches('"'));
+        options.meta(":checksum", sum.as_ref().map(StoredChecksum::text)).add("ETAG").add(blob.etag.trim_matches('"'));
         let etag = if let Some(body) = &blob.body {
-            let mut words = Words::blob("PUT", &input.bucket, &input.key);
-            words.add(body).append(&options);
-            bytes(&api.run(Need::Write(&input.bucket), &words.slices()).await?)
+            let mut args = ArgsBuilder::blob("PUT", &input.bucket, &input.key);
+            args.add(body).append(&options);
+            bytes(&api.run(RequiredAccess::Write(&input.bucket), &args.slices()).await?)
         } else {
             let Some(files) = linked(api, &blob).await? else { continue };
-            let mut words = Words::blob("COMMIT", &input.bucket, &input.key);
-            api.name(&input.bucket, files, words.append(&options), 4).await?
+            let mut args = ArgsBuilder::blob("COMMIT", &input.bucket, &input.key);
+            api.commit_files(&input.bucket, files, args.append(&options), 4).await?
         };
         let mut result = CopyObjectResult {
-            e_tag: Some(strong(&String::from_utf8_lossy(&etag))),
+            e_tag: Some(strong_etag(&String::from_utf8_lossy(&etag))),
             last_modified: Some(timestamp(service::clients::wall_us() / 1000)),
             ..CopyObjectResult::default()
         };
-        put_sum!(result, &sum);
+        set_checksum!(result, &sum);
         return Ok(S3Response::new(CopyObjectOutput {
             copy_object_result: Some(result),
             ..CopyObjectOutput::default()
@@ -202,20 +204,20 @@ fn range_of(text: &str, length: u64) -> S3Result<Range<u64>> {
 
 /// Copies bytes into a new file.
 async fn copied(api: &Api, blob: &BlobInfo, range: Range<u64>, algorithm: Option<Algorithm>) -> S3Result<Option<Part>> {
-    let wanted = Wanted { algorithm, ..Wanted::default() };
-    let _place = upload::acquire_upload_permit().await;
-    let unwritable = |error| unwritable(&error);
-    let mut receiving = BlobWriter::new(&api.server, BodySums::new(&wanted));
-    receiving.begin(Some(range.end - range.start)).await.map_err(unwritable)?;
+    let wanted = ExpectedChecksums { algorithm, ..ExpectedChecksums::default() };
+    let _permit = upload::acquire_upload_permit().await;
+    let write_error = |error| write_error(&error);
+    let mut receiving = BlobWriter::new(&api.server, BodyHasher::new(&wanted));
+    receiving.begin(Some(range.end - range.start)).await.map_err(write_error)?;
     if let Some(body) = &blob.body {
-        receiving.take(&body[range.start as usize..range.end as usize]).await.map_err(unwritable)?;
+        receiving.take(&body[range.start as usize..range.end as usize]).await.map_err(write_error)?;
     } else {
         let Some(mut source) = reader(api, blob, range).await? else { return Ok(None) };
-        while let Some(block) = source.next().await.map_err(|error| unreadable(&error))? {
-            receiving.take(&block).await.map_err(unwritable)?;
+        while let Some(block) = source.next().await.map_err(|error| read_error(&error))? {
+            receiving.take(&block).await.map_err(write_error)?;
         }
     }
-    receiving.finish().await.map_err(unwritable)?;
+    receiving.finish().await.map_err(write_error)?;
     let (files, sums) = receiving.into_parts();
     let (md5, sum) = sums.check(&wanted, None)?;
     Ok(Some(Part { files, md5, sum }))
@@ -226,29 +228,30 @@ pub async fn part(api: &Api, request: S3Request<UploadPartCopyInput>) -> S3Resul
     let (bucket, key) = source_of(&input.copy_source)?;
     let algorithm = api.check_part(&input.bucket, &input.key, &input.upload_id, input.part_number).await?;
     api.ensure_owner(bucket, input.expected_source_bucket_owner.as_deref()).await?;
-    for _ in 0..TRIES_MAX {
+    for _ in 0..ATTEMPTS_MAX {
         let blob = api.open(bucket, key).await?;
-        conditions!(input).ensure_fit(&blob)?;
+        conditions!(input).check_conditions(&blob)?;
         let range = match &input.copy_source_range {
             Some(range) => range_of(range, blob.bytes)?,
             None => 0..blob.bytes,
         };
-        // MD5 of the bytes is known only for an object that was sent at once.
+        // The MD5 is known only for an object that was not a multipart upload.
         let is_whole = range == (0..blob.bytes) && blob.pieces.len() == 1 && parts_count(&blob).is_none();
-        let part = if is_whole && blob.etag.len() == 34 && algorithm.is_none_or(|algorithm| has_sum(&blob, algorithm)) {
-            let md5 = blob.etag.trim_matches('"').to_owned();
-            linked(api, &blob).await?.map(|files| Part { files, md5, sum: sum_of(&blob) })
-        } else {
-            copied(api, &blob, range, algorithm).await?
-        };
+        let part =
+            if is_whole && blob.etag.len() == 34 && algorithm.is_none_or(|algorithm| has_checksum(&blob, algorithm)) {
+                let md5 = blob.etag.trim_matches('"').to_owned();
+                linked(api, &blob).await?.map(|files| Part { files, md5, sum: checksum_of(&blob) })
+            } else {
+                copied(api, &blob, range, algorithm).await?
+            };
         let Some(part) = part else { continue };
         let mut result = CopyPartResult {
             last_modified: Some(timestamp(service::clients::wall_us() / 1000)),
             ..CopyPartResult::default()
         };
-        put_sum!(result, &part.sum);
+        set_checksum!(result, &part.sum);
         let etag = put_part(api, &input.bucket, &input.key, &input.upload_id, input.part_number, part).await?;
-        result.e_tag = Some(strong(&etag));
+        result.e_tag = Some(strong_etag(&etag));
         return Ok(S3Response::new(UploadPartCopyOutput { copy_part_result: Some(result), ..Default::default() }));
     }
     Err(s3_error!(SlowDown, "the source is replaced all the time"))

@@ -95,8 +95,8 @@ pub async fn delete(
     Ok(S3Response::with_status(DeleteBucketCorsOutput::default(), hyper::StatusCode::NO_CONTENT))
 }
 
-/// Whether a pattern with at most one `*` fits.
-fn fits(pattern: &str, value: &str) -> bool {
+/// Whether a pattern with at most one `*` matches.
+fn matches_pattern(pattern: &str, value: &str) -> bool {
     match pattern.split_once('*') {
         None => pattern == value,
         Some((start, end)) => {
@@ -105,22 +105,22 @@ fn fits(pattern: &str, value: &str) -> bool {
     }
 }
 
-/// What a web page wants to do.
-pub struct Wish {
+/// The origin, method and headers of a cross-origin request or its preflight.
+pub struct CorsRequest {
     origin: String,
     method: String,
     headers: Vec<String>,
     is_preflight: bool,
 }
 
-impl Wish {
-    /// `None` if the request does not come from a web page, or does not say what the page wants to do.
-    pub fn of(method: &hyper::Method, headers: &HeaderMap) -> Option<Wish> {
+impl CorsRequest {
+    /// `None` if the request has no origin, or is a preflight without a method.
+    pub fn of(method: &hyper::Method, headers: &HeaderMap) -> Option<CorsRequest> {
         let text = |name| headers.get(name).and_then(|value: &HeaderValue| value.to_str().ok());
         let is_preflight = method == hyper::Method::OPTIONS;
         let wanted = text(ACCESS_CONTROL_REQUEST_METHOD).or(Some(method.as_str()).filter(|_| !is_preflight));
         let names = text(ACCESS_CONTROL_REQUEST_HEADERS).unwrap_or_default().split(',');
-        Some(Wish {
+        Some(CorsRequest {
             origin: text(ORIGIN)?.to_owned(),
             method: wanted?.to_owned(),
             headers: names.map(|name| name.trim().to_ascii_lowercase()).filter(|name| !name.is_empty()).collect(),
@@ -131,15 +131,15 @@ impl Wish {
     fn is_allowed(&self, rule: &CORSRule) -> bool {
         let allows = |name: &String| {
             let patterns = rule.allowed_headers.iter().flatten();
-            patterns.into_iter().any(|pattern| fits(&pattern.to_ascii_lowercase(), name))
+            patterns.into_iter().any(|pattern| matches_pattern(&pattern.to_ascii_lowercase(), name))
         };
-        rule.allowed_origins.iter().any(|pattern| fits(pattern, &self.origin))
+        rule.allowed_origins.iter().any(|pattern| matches_pattern(pattern, &self.origin))
             && rule.allowed_methods.contains(&self.method)
             && (!self.is_preflight || self.headers.iter().all(allows))
     }
 
-    /// The headers that let the page read the answer. `None` if no rule of the bucket does.
-    pub async fn granted(&self, api: &Api, bucket: &str) -> Option<HeaderMap> {
+    /// The CORS response headers. `None` if no rule of the bucket allows the request.
+    pub async fn response_headers(&self, api: &Api, bucket: &str) -> Option<HeaderMap> {
         let rules = decode(api.settings(bucket).await.ok()?.get("cors")?);
         let rule = rules.iter().find(|rule| self.is_allowed(rule))?;
         let is_any = rule.allowed_origins.iter().any(|origin| origin == "*");
@@ -190,7 +190,7 @@ mod tests {
         for (pattern, value, expected) in
             [("*", "x", true), ("a*c", "abc", true), ("a*c", "ac", true), ("ab*b", "ab", false), ("a", "b", false)]
         {
-            assert_eq!(fits(pattern, value), expected, "{pattern} {value}");
+            assert_eq!(matches_pattern(pattern, value), expected, "{pattern} {value}");
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Web forms that store an object: POST to a bucket.
+//! Browser-based uploads: an HTML form that is posted to a bucket.
 //!
 //! ```text
 //! body ─► its fields are read here, and written anew ─► s3s: signature, policy ─► `put`
@@ -7,11 +7,11 @@
 //! `s3s` 0.14 reads forms, but differs from S3. So this file
 //!
 //! - puts the name of the file where the key has `${filename}`,
-//! - lets a signed form be sent for as long as its policy says,
+//! - accepts a signed form until its policy expires,
 //! - answers 403 if the fields are not what the policy demands,
 //! - uses the fields `acl` and `tagging`, and writes the ETag with its quotes.
 //!
-//! `s3s` keeps the file in memory. So few forms are received at a time, each in good time.
+//! `s3s` keeps the file in memory, so the number of concurrent forms and their transfer time are limited.
 //!
 //! Invariant: `s3s` sees exactly the fields that are used here. So the policy covers them.
 
@@ -34,38 +34,38 @@ use std::time::Duration;
 use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::time::{Instant, Sleep, sleep_until, timeout_at};
 
-/// Most bytes of the file.
+/// Maximum size of the file.
 pub const FILE_BYTES_MAX: u64 = 64 << 20;
-/// So many forms are received at a time. Others wait.
-const FORMS_AT_ONCE_MAX: usize = 8;
-/// Most bytes before the file, as in S3.
+/// Maximum forms that are received concurrently. Others wait.
+const CONCURRENT_FORMS_MAX: usize = 8;
+/// Maximum size of the fields before the file, as in S3.
 const FIELDS_BYTES_MAX: usize = 20 << 10;
-/// Longest time in which they arrive.
+/// Timeout for receiving these fields.
 const FIELDS_SECONDS_MAX: u64 = 60;
 
-static FORMS: Semaphore = Semaphore::const_new(FORMS_AT_ONCE_MAX);
+static FORMS: Semaphore = Semaphore::const_new(CONCURRENT_FORMS_MAX);
 
 /// Waits until a form may be received. It counts until the guard is dropped.
-pub async fn turn() -> SemaphorePermit<'static> {
+pub async fn acquire_permit() -> SemaphorePermit<'static> {
     FORMS.acquire().await.expect("it is never closed")
 }
 
-/// The fields before the file. Their names are in small letters.
+/// The fields before the file, with lowercase names.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Form(BTreeMap<String, String>);
 
-/// What separates the parts of a form. `None` if the request is no form.
+/// The multipart boundary. `None` if the request is not a form.
 pub fn boundary_of(parts: &Parts) -> Option<String> {
     let kind = parts.headers.get(CONTENT_TYPE).filter(|_| parts.method == hyper::Method::POST)?.to_str().ok()?;
-    let mut words = kind.split(';').map(str::trim);
-    if !words.next()?.eq_ignore_ascii_case("multipart/form-data") {
+    let mut fields = kind.split(';').map(str::trim);
+    if !fields.next()?.eq_ignore_ascii_case("multipart/form-data") {
         return None;
     }
-    let boundary = words.find_map(|word| word.strip_prefix("boundary="))?.trim_matches('"');
+    let boundary = fields.find_map(|field| field.strip_prefix("boundary="))?.trim_matches('"');
     Some(boundary.to_owned()).filter(|boundary| !boundary.is_empty())
 }
 
-/// Where a pattern ends.
+/// The offset after the first match of `pattern` from `from` on.
 fn end_of(pattern: &str, text: &[u8], from: usize) -> Option<usize> {
     let found = text[from..].windows(pattern.len()).position(|window| window == pattern.as_bytes())?;
     Some(from + found + pattern.len())
@@ -149,17 +149,17 @@ impl Form {
     }
 }
 
-/// A body whose beginning has arrived.
-struct Begun {
+/// A form body whose first bytes have already been read.
+struct FormBody {
     start: Option<Bytes>,
     rest: Incoming,
     since: Instant,
     bytes: usize,
-    /// Ends when the next bytes are late.
-    patience: Pin<Box<Sleep>>,
+    /// The deadline for the next bytes.
+    timeout: Pin<Box<Sleep>>,
 }
 
-impl hyper::body::Body for Begun {
+impl hyper::body::Body for FormBody {
     type Data = Bytes;
     type Error = StdError;
 
@@ -167,13 +167,13 @@ impl hyper::body::Body for Begun {
         match self.start.take() {
             Some(start) => Poll::Ready(Some(Ok(Frame::data(start)))),
             None => match Pin::new(&mut self.rest).poll_frame(ctx) {
-                Poll::Pending if self.patience.as_mut().poll(ctx).is_ready() => {
+                Poll::Pending if self.timeout.as_mut().poll(ctx).is_ready() => {
                     Poll::Ready(Some(Err("the form did not come in time".into())))
                 }
                 Poll::Ready(Some(Ok(frame))) => {
                     self.bytes += frame.data_ref().map_or(0, Bytes::len);
                     let deadline = CLIENT_MIN_RATE.deadline(self.since, self.bytes);
-                    self.patience.as_mut().reset(deadline);
+                    self.timeout.as_mut().reset(deadline);
                     Poll::Ready(Some(Ok(frame)))
                 }
                 polled => polled.map_err(StdError::from),
@@ -210,11 +210,11 @@ pub async fn receive(parts: &mut Parts, mut body: Incoming, boundary: &str, buck
     let content_type = HeaderValue::try_from(format!("multipart/form-data; boundary=\"{boundary}\""));
     parts.headers.insert(CONTENT_TYPE, content_type.map_err(|_| s3_error!(MalformedPOSTRequest))?);
     parts.extensions.insert(form);
-    let patience = Box::pin(sleep_until(CLIENT_MIN_RATE.deadline(begun, 0)));
-    Ok(Body::http_body(Begun { start: Some(start.into()), rest: body, since: begun, bytes: 0, patience }))
+    let timeout = Box::pin(sleep_until(CLIENT_MIN_RATE.deadline(begun, 0)));
+    Ok(Body::http_body(FormBody { start: Some(start.into()), rest: body, since: begun, bytes: 0, timeout }))
 }
 
-/// Stores the object of a PUT, or that of a form, which `s3s` has made a PUT.
+/// Stores the object of a PUT, or of a form that `s3s` has converted to a PUT.
 pub async fn put(api: &Api, mut request: S3Request<PutObjectInput>) -> S3Result<S3Response<PutObjectOutput>> {
     let Some(form) = request.extensions.remove::<Form>() else { return objects::put(api, request).await };
     if let Some(acl) = form.0.get("acl") {
@@ -232,7 +232,7 @@ pub async fn put(api: &Api, mut request: S3Request<PutObjectInput>) -> S3Result<
     if let Some(etag) = response.output.e_tag.take() {
         let quoted = format!("\"{}\"", etag.value());
         response.headers.insert(ETAG, HeaderValue::try_from(&quoted).expect("an ETag is text"));
-        // As it is, `s3s` writes it into the address of the next page, or into XML.
+        // `s3s` copies this value unchanged into the redirect URL or the XML response.
         response.output.e_tag = Some(ETag::Strong(quoted));
     }
     Ok(response)

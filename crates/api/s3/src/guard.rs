@@ -1,6 +1,6 @@
 //! Refuses request bodies that `s3s` 0.14 would misread.
 //!
-//! - An empty Content-MD5 is no checksum.
+//! - An empty Content-MD5 is invalid.
 //! - A chunked body must be signed as one, in the Authorization header. Otherwise `s3s` would store the chunk sizes as data.
 //! - A chunk has at most 16 MiB, because `s3s` keeps a chunk in memory until it has checked it.
 
@@ -32,7 +32,7 @@ pub fn check(headers: &HeaderMap, signing: Signing) -> S3Result<()> {
     Ok(())
 }
 
-/// A body in signed chunks, `size;chunk-signature=…\r\n data \r\n …`, whose sizes are looked at as they pass.
+/// A body in signed chunks, `size;chunk-signature=…\r\n data \r\n …`, whose sizes are checked as it streams.
 pub struct Chunked<B> {
     body: B,
     /// Bytes of data and line ends to pass before the next size.

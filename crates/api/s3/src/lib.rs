@@ -1,5 +1,5 @@
-//! The S3 API, on a port of its own. `s3s` parses requests, checks signatures and writes XML; everything that S3 promises
-//! about buckets and objects is here, on top of the BLOB commands.
+//! The S3 API, on its own port. `s3s` parses requests, verifies signatures and writes XML. This crate implements
+//! buckets and objects on top of the BLOB commands.
 //!
 //! ```text
 //! hyper ─► address, signature, guard ─► s3s: signature, route ─► admission ─► operation ─► BLOB commands, files
@@ -13,24 +13,24 @@
 //! | `guard.rs`, `xml_body.rs` | checks of request bodies that `s3s` omits |
 //! | `admission.rs`, `options.rs` | checks before each operation; the options that it accepts |
 //! | `browsers.rs` | refuses foreign web pages, and sandboxes stored content |
-//! | `mend.rs` | mends small differences between `s3s` and S3 |
+//! | `workarounds.rs` | workarounds for small differences between `s3s` and S3 |
 //! | `api.rs` | runs commands, as the user whose access key has signed |
-//! | `access.rs` | users, access keys, and who may do what |
-//! | `table.rs` | which function answers which request |
-//! | `buckets.rs`, `cors.rs` | buckets, their settings, and answers for web pages |
-//! | `listing.rs` | pages of objects |
+//! | `access.rs` | access keys and permissions |
+//! | `table.rs` | the handler of each operation |
+//! | `buckets.rs`, `cors.rs` | buckets, their settings, and CORS |
+//! | `listing.rs` | object listings |
 //! | `objects.rs`, `copy.rs`, `remove.rs` | storing, reading, copying and removing objects |
-//! | `forms.rs` | web forms that store objects |
-//! | `properties.rs` | what is kept with an object: headers, metadata, tags |
-//! | `receive.rs`, `sums.rs`, `send.rs` | bytes and their checksums |
-//! | `uploads.rs` | uploads in parts |
+//! | `forms.rs` | browser-based uploads |
+//! | `properties.rs` | stored headers, metadata and tags |
+//! | `receive.rs`, `checksums.rs`, `send.rs` | object bodies and their checksums |
+//! | `uploads.rs` | multipart uploads |
 //!
-//! `s3s` is used only here, so that another release of it, or another library, changes only this folder.
+//! `s3s` is used only here, so that upgrading or replacing it changes only this crate.
 //!
-//! Deliberately not: versions, object lock, policies, encryption, lifecycle rules, web sites. They are answered with 501,
-//! because a client that asked for them must know that it does not get them.
+//! Not supported: versioning, object lock, policies, encryption, lifecycle rules and static websites. Requests for them
+//! get status 501, so that no client relies on them unknowingly.
 //!
-//! Invariant: no answer leaves before the journal holds what it reveals as safely as `--sync` promises.
+//! Invariant: no response is sent before the writes that it reveals are as durable as `--sync` promises.
 
 mod access;
 mod address;
@@ -38,13 +38,13 @@ mod admission;
 mod api;
 mod browsers;
 mod buckets;
+mod checksums;
 mod connection;
 mod copy;
 mod cors;
 mod forms;
 mod guard;
 mod listing;
-mod mend;
 mod objects;
 mod options;
 mod properties;
@@ -53,9 +53,9 @@ mod receive;
 mod remove;
 mod send;
 mod signature;
-mod sums;
 mod table;
 mod uploads;
+mod workarounds;
 mod xml_body;
 
 use config::Port;

@@ -1,10 +1,10 @@
-//! Pages of objects: ListObjects, ListObjectsV2 and ListObjectVersions, in which the version of every object is `null`.
+//! ListObjects, ListObjectsV2 and ListObjectVersions. The version of every object is `null`.
 //!
 //! The continuation token is the last name of the page.
 
-use crate::access::Need;
-use crate::api::{Api, Words};
-use crate::objects::{strong, timestamp};
+use crate::access::RequiredAccess;
+use crate::api::{Api, ArgsBuilder};
+use crate::objects::{strong_etag, timestamp};
 use percent_encoding::{AsciiSet, utf8_percent_encode};
 use s3s::dto::{
     CommonPrefix, EncodingType, ListObjectVersionsInput, ListObjectVersionsOutput, ListObjectsInput, ListObjectsOutput,
@@ -15,7 +15,7 @@ use s3s::{S3Request, S3Response, S3Result, s3_error};
 use service::blob_io::blob_info::{bytes, elements, number};
 use wire::http::ESCAPED;
 
-/// Most entries of a page, as in S3.
+/// Maximum entries of a page, as in S3.
 pub const PAGE_COUNT_MAX: i32 = 1000;
 
 /// A page of names, or of uploads, as BLOB LIST and BLOB UPLOADS return it.
@@ -26,7 +26,7 @@ pub struct Page {
     pub next: Option<String>,
 }
 
-/// Writes names as the client wants them.
+/// Whether names in a listing are URL-encoded.
 #[derive(Clone, Copy)]
 pub struct Encoding(bool);
 
@@ -50,9 +50,9 @@ impl Encoding {
     }
 }
 
-/// An empty delimiter is none: restic sends it.
-pub fn delimiter(said: Option<&str>) -> Option<&str> {
-    said.filter(|delimiter| !delimiter.is_empty())
+/// Treats an empty delimiter, which restic sends, as absent.
+pub fn delimiter(stated: Option<&str>) -> Option<&str> {
+    stated.filter(|delimiter| !delimiter.is_empty())
 }
 
 /// How many entries a page may have.
@@ -69,10 +69,10 @@ pub fn text(value: &wire::value::Value) -> String {
 
 impl Api {
     /// Runs a command that returns a page.
-    pub(super) async fn page(&self, bucket: &str, words: &mut Words, count: i32) -> S3Result<Page> {
-        // A page of nothing still says whether the bucket is there.
-        words.add("COUNT").add(count.max(1).to_string());
-        let reply = self.run(Need::List(bucket), &words.slices()).await?;
+    pub(super) async fn page(&self, bucket: &str, args: &mut ArgsBuilder, count: i32) -> S3Result<Page> {
+        // Even an empty page must report a missing bucket.
+        args.add("COUNT").add(count.max(1).to_string());
+        let reply = self.run(RequiredAccess::List(bucket), &args.slices()).await?;
         let [entries, prefixes, next, ..] = elements(&reply) else { return Err(s3_error!(InternalError)) };
         if count == 0 {
             return Ok(Page { entries: Vec::new(), prefixes: Vec::new(), next: None });
@@ -92,16 +92,16 @@ impl Api {
         after: Option<&str>,
         count: i32,
     ) -> S3Result<Page> {
-        let mut words = Words::blob("LIST", bucket, prefix.unwrap_or_default());
-        for (word, value) in [("DELIMITER", delimiter), ("AFTER", after.filter(|after| !after.is_empty()))] {
+        let mut args = ArgsBuilder::blob("LIST", bucket, prefix.unwrap_or_default());
+        for (arg, value) in [("DELIMITER", delimiter), ("AFTER", after.filter(|after| !after.is_empty()))] {
             if let Some(value) = value {
-                words.add(word).add(value);
+                args.add(arg).add(value);
             }
         }
-        self.page(bucket, &mut words, count).await
+        self.page(bucket, &mut args, count).await
     }
 
-    /// Whom listings name as the owner of all objects.
+    /// The bucket's owner, which listings report as the owner of every object.
     pub(super) async fn owner_of(&self, bucket: &str) -> S3Result<Owner> {
         let owner = self.settings(bucket).await?.remove("owner");
         Ok(owner_named(&owner.unwrap_or_else(|| "default".to_owned())))
@@ -115,7 +115,7 @@ pub fn owner_named(name: &str) -> Owner {
 
 fn objects_of(page: &Page, encoding: Encoding, owner: Option<&Owner>) -> Vec<Object> {
     let object = |entry: &Vec<wire::value::Value>| Object {
-        e_tag: Some(strong(&text(&entry[2]))),
+        e_tag: Some(strong_etag(&text(&entry[2]))),
         key: Some(encoding.name(&text(&entry[0]))),
         last_modified: Some(timestamp(number(&entry[3]))),
         owner: owner.cloned(),
@@ -126,7 +126,7 @@ fn objects_of(page: &Page, encoding: Encoding, owner: Option<&Owner>) -> Vec<Obj
     page.entries.iter().map(object).collect()
 }
 
-pub async fn first(api: &Api, request: S3Request<ListObjectsInput>) -> S3Result<S3Response<ListObjectsOutput>> {
+pub async fn list_objects(api: &Api, request: S3Request<ListObjectsInput>) -> S3Result<S3Response<ListObjectsOutput>> {
     let input = request.input;
     let (encoding, count) = (Encoding::of(input.encoding_type.as_ref())?, count_of(input.max_keys)?);
     let delimiter = delimiter(input.delimiter.as_deref());
@@ -136,7 +136,7 @@ pub async fn first(api: &Api, request: S3Request<ListObjectsInput>) -> S3Result<
         contents: Some(objects_of(&page, encoding, Some(&owner))),
         common_prefixes: encoding.prefixes(&page.prefixes),
         is_truncated: Some(page.next.is_some()),
-        // Without a delimiter, clients go on behind the last key.
+        // Without a delimiter, clients continue after the last key.
         next_marker: page.next.as_ref().filter(|_| delimiter.is_some()).map(|next| encoding.name(next)),
         delimiter: delimiter.map(|delimiter| encoding.name(delimiter)),
         marker: Some(encoding.name(input.marker.as_deref().unwrap_or_default())),
@@ -149,7 +149,10 @@ pub async fn first(api: &Api, request: S3Request<ListObjectsInput>) -> S3Result<
     }))
 }
 
-pub async fn second(api: &Api, request: S3Request<ListObjectsV2Input>) -> S3Result<S3Response<ListObjectsV2Output>> {
+pub async fn list_objects_v2(
+    api: &Api,
+    request: S3Request<ListObjectsV2Input>,
+) -> S3Result<S3Response<ListObjectsV2Output>> {
     let input = request.input;
     let (encoding, count) = (Encoding::of(input.encoding_type.as_ref())?, count_of(input.max_keys)?);
     let delimiter = delimiter(input.delimiter.as_deref());
@@ -174,7 +177,7 @@ pub async fn second(api: &Api, request: S3Request<ListObjectsV2Input>) -> S3Resu
     }))
 }
 
-pub async fn versions(
+pub async fn list_object_versions(
     api: &Api,
     request: S3Request<ListObjectVersionsInput>,
 ) -> S3Result<S3Response<ListObjectVersionsOutput>> {

@@ -7,12 +7,12 @@
 //!
 //! Deliberately not here: names and conditions, which the commands check under their lock.
 
-use crate::access::Need;
-use crate::api::{Api, Words};
-use crate::properties::{self, Properties, part_sum_of, properties, sum_of};
-use crate::receive::{Arriving, Received, Stored, algorithm_of_trailer, wanted};
+use crate::access::RequiredAccess;
+use crate::api::{Api, ArgsBuilder};
+use crate::checksums::StoredChecksum;
+use crate::properties::{self, Properties, checksum_of, part_checksum_of, properties};
+use crate::receive::{IncomingBody, Received, Stored, algorithm_of_trailer, expected_checksums};
 use crate::send;
-use crate::sums::Kept;
 use hyper::HeaderMap;
 use hyper::header::{ETAG, HeaderValue, IF_RANGE, LAST_MODIFIED};
 use s3s::dto::{
@@ -26,26 +26,26 @@ use service::blob_io::download::BlobReader;
 use service::blob_io::{ReadError, Unnamed};
 use std::time::{Duration, SystemTime};
 
-/// How often a GET begins again because the object was replaced at that moment.
-pub const TRIES_MAX: usize = 5;
+/// How often a read is attempted if the object is replaced concurrently.
+pub const ATTEMPTS_MAX: usize = 5;
 
-/// A time of the journal.
+/// Converts milliseconds since 1970 to a timestamp.
 pub fn timestamp(ms: i64) -> Timestamp {
     Timestamp::from(SystemTime::UNIX_EPOCH + Duration::from_millis(ms.max(0) as u64))
 }
 
 /// An ETag without its quotes.
-pub fn strong(etag: &str) -> ETag {
+pub fn strong_etag(etag: &str) -> ETag {
     ETag::Strong(etag.trim_matches('"').to_owned())
 }
 
 /// Sets the field of an output that belongs to the algorithm of a checksum.
-macro_rules! put_sum {
-    ($output:expr, $kept:expr) => {
-        if let Some(kept) = $kept {
-            use $crate::sums::Algorithm;
-            let value = Some(kept.value.clone());
-            match kept.algorithm {
+macro_rules! set_checksum {
+    ($output:expr, $checksum:expr) => {
+        if let Some(checksum) = $checksum {
+            use $crate::checksums::Algorithm;
+            let value = Some(checksum.value.clone());
+            match checksum.algorithm {
                 Algorithm::Crc32 => $output.checksum_crc32 = value,
                 Algorithm::Crc32c => $output.checksum_crc32c = value,
                 Algorithm::Crc64Nvme => $output.checksum_crc64nvme = value,
@@ -55,14 +55,14 @@ macro_rules! put_sum {
         }
     };
 }
-pub(super) use put_sum;
+pub(super) use set_checksum;
 
 /// Whether a checksum is that of the bytes or that of the parts' checksums.
-pub fn checksum_type(kept: &Kept) -> s3s::dto::ChecksumType {
-    s3s::dto::ChecksumType::from_static(if kept.is_composite { "COMPOSITE" } else { "FULL_OBJECT" })
+pub fn checksum_type(checksum: &StoredChecksum) -> s3s::dto::ChecksumType {
+    s3s::dto::ChecksumType::from_static(if checksum.is_composite { "COMPOSITE" } else { "FULL_OBJECT" })
 }
 
-/// Refuses any version but the only one that there is.
+/// Refuses any version id but `null`.
 pub fn ensure_version(version: Option<&str>) -> S3Result<()> {
     match version {
         None | Some("" | "null") => Ok(()),
@@ -70,48 +70,54 @@ pub fn ensure_version(version: Option<&str>) -> S3Result<()> {
     }
 }
 
-/// Conditions of a request that stores an object.
-pub fn put_conditions(words: &mut Words, if_match: Option<&ETagCondition>, if_none_match: Option<&ETagCondition>) {
-    for (word, condition) in [("IFMATCH", if_match), ("IFNONEMATCH", if_none_match)] {
+/// Adds the conditions of a write to its command.
+pub fn put_conditions(args: &mut ArgsBuilder, if_match: Option<&ETagCondition>, if_none_match: Option<&ETagCondition>) {
+    for (arg, condition) in [("IFMATCH", if_match), ("IFNONEMATCH", if_none_match)] {
         match condition {
-            Some(ETagCondition::Any) => _ = words.add(word).add("*"),
-            Some(ETagCondition::ETag(etag)) => _ = words.add(word).add(etag.value()),
+            Some(ETagCondition::Any) => _ = args.add(arg).add("*"),
+            Some(ETagCondition::ETag(etag)) => _ = args.add(arg).add(etag.value()),
             None => {}
         }
     }
 }
 
 impl Api {
-    /// Runs the command that names these files. If it is refused, they are removed.
-    pub(super) async fn name(
+    /// Runs the command that commits these files. If it is refused, they are removed.
+    pub(super) async fn commit_files(
         &self,
         bucket: &str,
         files: Vec<Unnamed>,
-        words: &mut Words,
+        args: &mut ArgsBuilder,
         at: usize,
     ) -> S3Result<Vec<u8>> {
         let Some(id) = self.server.blob_io().offer(files).await else {
             return Err(s3_error!(SlowDown, "there are too many uploads"));
         };
-        words.insert(at, &id);
-        let stored = self.run(Need::Write(bucket), &words.slices()).await;
+        args.insert(at, &id);
+        let stored = self.run(RequiredAccess::Write(bucket), &args.slices()).await;
         self.server.blob_io().withdraw(&id).await;
         Ok(bytes(&stored?))
     }
 
-    /// Stores an object that was received. `words` are what follows its name and its bytes.
-    pub(super) async fn store(&self, bucket: &str, key: &str, received: Received, options: &Words) -> S3Result<String> {
+    /// Stores an object that was received. `options` are the command's arguments after the name and the body.
+    pub(super) async fn store(
+        &self,
+        bucket: &str,
+        key: &str,
+        received: Received,
+        options: &ArgsBuilder,
+    ) -> S3Result<String> {
         let Received { stored, md5, .. } = received;
         let etag = match stored {
             Stored::Small(body) => {
-                let mut words = Words::blob("PUT", bucket, key);
-                words.add(&body).append(options).add("ETAG").add(&md5);
-                bytes(&self.run(Need::Write(bucket), &words.slices()).await?)
+                let mut args = ArgsBuilder::blob("PUT", bucket, key);
+                args.add(&body).append(options).add("ETAG").add(&md5);
+                bytes(&self.run(RequiredAccess::Write(bucket), &args.slices()).await?)
             }
             Stored::Files(files) => {
-                let mut words = Words::blob("COMMIT", bucket, key);
-                words.append(options).add("ETAG").add(&md5);
-                self.name(bucket, files, &mut words, 4).await?
+                let mut args = ArgsBuilder::blob("COMMIT", bucket, key);
+                args.append(options).add("ETAG").add(&md5);
+                self.commit_files(bucket, files, &mut args, 4).await?
             }
         };
         Ok(String::from_utf8_lossy(&etag).into_owned())
@@ -120,35 +126,35 @@ impl Api {
 
 pub async fn put(api: &Api, request: S3Request<PutObjectInput>) -> S3Result<S3Response<PutObjectOutput>> {
     let S3Request { input, headers, trailing_headers, .. } = request;
-    let mut options = Words::default();
+    let mut options = ArgsBuilder::default();
     put_conditions(&mut options, input.if_match.as_ref(), input.if_none_match.as_ref());
     properties!(input).put(&mut options)?;
     let (bucket, key) = (&input.bucket, &input.key);
-    // Who may not store it, or only on a condition that does not hold, need not send it.
-    let mut check = Words::blob("CHECK", bucket, key);
-    match api.run(Need::Write(bucket), &check.append(&options).slices()).await {
-        Err(error) if input.if_match.is_some() => return Err(api.unfit(bucket, key, error).await),
+    // Check permissions and conditions first, so that a refused client need not send the body.
+    let mut check = ArgsBuilder::blob("CHECK", bucket, key);
+    match api.run(RequiredAccess::Write(bucket), &check.append(&options).slices()).await {
+        Err(error) if input.if_match.is_some() => return Err(api.precondition_error(bucket, key, error).await),
         checked => checked?,
     };
-    let arriving = Arriving {
-        wanted: wanted!(input, &headers),
+    let incoming = IncomingBody {
+        wanted: expected_checksums!(input, &headers),
         bytes: input.content_length,
         body: input.body,
         trailers: trailing_headers,
         announced: algorithm_of_trailer(&headers),
     };
-    let received = arriving.receive(api, true).await?;
+    let received = incoming.receive(api, true).await?;
     let sum = received.sum.clone();
-    options.meta(":checksum", sum.as_ref().map(Kept::text));
+    options.meta(":checksum", sum.as_ref().map(StoredChecksum::text));
     let etag = api.store(bucket, key, received, &options).await?;
-    let mut output = PutObjectOutput { e_tag: Some(strong(&etag)), ..PutObjectOutput::default() };
+    let mut output = PutObjectOutput { e_tag: Some(strong_etag(&etag)), ..PutObjectOutput::default() };
     output.checksum_type = sum.as_ref().map(checksum_type);
-    put_sum!(output, &sum);
+    set_checksum!(output, &sum);
     Ok(S3Response::new(output))
 }
 
-/// What a GET or HEAD asks for beside the name.
-struct Question {
+/// The conditions and the range of a GET or HEAD.
+struct ReadOptions {
     if_match: Option<ETagCondition>,
     if_none_match: Option<ETagCondition>,
     if_modified_since: Option<Timestamp>,
@@ -158,9 +164,9 @@ struct Question {
     if_range: Option<HeaderValue>,
 }
 
-macro_rules! question {
+macro_rules! read_options {
     ($input:expr, $headers:expr) => {
-        Question {
+        ReadOptions {
             if_match: $input.if_match.clone(),
             if_none_match: $input.if_none_match.clone(),
             if_modified_since: $input.if_modified_since.clone(),
@@ -173,7 +179,7 @@ macro_rules! question {
 }
 
 /// Whether the ETag of an object is the one that a condition names.
-pub fn is(condition: &ETagCondition, blob: &BlobInfo) -> bool {
+pub fn etag_matches(condition: &ETagCondition, blob: &BlobInfo) -> bool {
     condition.is_any() || condition.as_etag().is_some_and(|etag| etag.value() == blob.etag.trim_matches('"'))
 }
 
@@ -189,17 +195,17 @@ fn not_modified(blob: &BlobInfo) -> S3Error {
     error
 }
 
-impl Question {
+impl ReadOptions {
     /// Whether the conditions hold, in the order of RFC 9110 §13.2.2.
-    fn ensure_fit(&self, blob: &BlobInfo) -> S3Result<()> {
+    fn check_conditions(&self, blob: &BlobInfo) -> S3Result<()> {
         let modified = timestamp(blob.modified_ms.div_euclid(1000) * 1000);
         match (&self.if_match, &self.if_unmodified_since) {
-            (Some(wanted), _) if !is(wanted, blob) => return Err(s3_error!(PreconditionFailed)),
+            (Some(wanted), _) if !etag_matches(wanted, blob) => return Err(s3_error!(PreconditionFailed)),
             (None, Some(since)) if *since < modified => return Err(s3_error!(PreconditionFailed)),
             _ => {}
         }
         match (&self.if_none_match, &self.if_modified_since) {
-            (Some(known), _) if is(known, blob) => Err(not_modified(blob)),
+            (Some(known), _) if etag_matches(known, blob) => Err(not_modified(blob)),
             (None, Some(since)) if modified <= *since => Err(not_modified(blob)),
             _ => Ok(()),
         }
@@ -239,13 +245,13 @@ pub fn parts_count(blob: &BlobInfo) -> Option<i32> {
     (blob.pieces.len() == count as usize).then_some(count)
 }
 
-/// Fills what answers to GET and HEAD have in common.
+/// Sets the fields that responses to GET and HEAD have in common.
 macro_rules! describe {
-    ($output:expr, $blob:expr, $part:expr, $is_part:expr, $question:expr, $wants_sum:expr) => {{
+    ($output:expr, $blob:expr, $part:expr, $is_part:expr, $read_options:expr, $wants_checksum:expr) => {{
         let (blob, part) = (&$blob, &$part);
-        let sum = match $question.part_number.filter(|_| parts_count(blob).is_some()) {
-            Some(number) => part_sum_of(blob, number),
-            None => sum_of(blob).filter(|_| !$is_part),
+        let sum = match $read_options.part_number.filter(|_| parts_count(blob).is_some()) {
+            Some(number) => part_checksum_of(blob, number),
+            None => checksum_of(blob).filter(|_| !$is_part),
         };
         let property = |name: &str| blob.property(name);
         $output.accept_ranges = Some("bytes".to_owned());
@@ -258,17 +264,17 @@ macro_rules! describe {
             $is_part.then(|| format!("bytes {}-{}/{}", part.start, part.end.saturating_sub(1), blob.bytes));
         let media_type = String::from_utf8_lossy(&blob.media_type).into_owned();
         $output.content_type = Some(if media_type.is_empty() { "binary/octet-stream".to_owned() } else { media_type });
-        $output.e_tag = Some(strong(&blob.etag));
+        $output.e_tag = Some(strong_etag(&blob.etag));
         $output.expires =
             property("expires").and_then(|date| Timestamp::parse(s3s::dto::TimestampFormat::HttpDate, &date).ok());
         $output.last_modified = Some(timestamp(blob.modified_ms));
         $output.metadata = Some(metadata_of(blob));
-        $output.parts_count = $question.part_number.and(parts_count(blob));
+        $output.parts_count = $read_options.part_number.and(parts_count(blob));
         $output.storage_class = property("storage-class").map(StorageClass::from);
         $output.website_redirect_location = property("redirect");
-        if $wants_sum {
+        if $wants_checksum {
             $output.checksum_type = sum.as_ref().map(checksum_type);
-            put_sum!($output, &sum);
+            set_checksum!($output, &sum);
         }
     }};
 }
@@ -288,11 +294,11 @@ pub async fn head(api: &Api, request: S3Request<HeadObjectInput>) -> S3Result<S3
     let input = request.input;
     let overrides = input.response_content_type.is_some() || input.response_content_disposition.is_some();
     ensure_may_override(overrides, request.credentials.is_some())?;
-    let (blob, question) = (api.open(&input.bucket, &input.key).await?, question!(input, request.headers));
-    question.ensure_fit(&blob)?;
-    let (part, is_part) = question.part_of(&blob)?;
-    let (mut output, wants_sum) = (HeadObjectOutput::default(), input.checksum_mode.is_some());
-    describe!(output, blob, part, is_part, question, wants_sum);
+    let (blob, read_options) = (api.open(&input.bucket, &input.key).await?, read_options!(input, request.headers));
+    read_options.check_conditions(&blob)?;
+    let (part, is_part) = read_options.part_of(&blob)?;
+    let (mut output, wants_checksum) = (HeadObjectOutput::default(), input.checksum_mode.is_some());
+    describe!(output, blob, part, is_part, read_options, wants_checksum);
     // `s3s` applies these overrides only to GET.
     output.cache_control = input.response_cache_control.or(output.cache_control);
     output.content_disposition = input.response_content_disposition.or(output.content_disposition);
@@ -315,13 +321,13 @@ pub async fn get(api: &Api, request: S3Request<GetObjectInput>) -> S3Result<S3Re
     let input = request.input;
     let overrides = input.response_content_type.is_some() || input.response_content_disposition.is_some();
     ensure_may_override(overrides, request.credentials.is_some())?;
-    let question = question!(input, request.headers);
-    for _ in 0..TRIES_MAX {
+    let read_options = read_options!(input, request.headers);
+    for _ in 0..ATTEMPTS_MAX {
         let blob = api.open(&input.bucket, &input.key).await?;
-        question.ensure_fit(&blob)?;
-        let (part, is_part) = question.part_of(&blob)?;
-        let (mut output, wants_sum) = (GetObjectOutput::default(), input.checksum_mode.is_some());
-        describe!(output, blob, part, is_part, question, wants_sum);
+        read_options.check_conditions(&blob)?;
+        let (part, is_part) = read_options.part_of(&blob)?;
+        let (mut output, wants_checksum) = (GetObjectOutput::default(), input.checksum_mode.is_some());
+        describe!(output, blob, part, is_part, read_options, wants_checksum);
         output.tag_count = blob.property("tags").map(|tags| properties::tags_of(&tags).len() as i32);
         output.body = match &blob.body {
             Some(body) => Some(send::from_memory(body[part.start as usize..part.end as usize].to_vec())),
@@ -335,7 +341,7 @@ pub async fn get(api: &Api, request: S3Request<GetObjectInput>) -> S3Result<S3Re
     Err(s3_error!(InternalError, "the bytes of the object are missing; see the server's log"))
 }
 
-/// Opens the files of an object. `None` if it was replaced at this moment.
+/// Opens the files of an object. `None` if it was replaced concurrently.
 async fn open_files(
     api: &Api,
     bucket: &str,
@@ -367,10 +373,10 @@ pub async fn attributes(
     let wants = |name: &str| {
         input.object_attributes.iter().any(|wanted| wanted.as_str().split(',').any(|wanted| wanted.trim() == name))
     };
-    let sum = sum_of(&blob).filter(|_| wants(ObjectAttributes::CHECKSUM));
+    let sum = checksum_of(&blob).filter(|_| wants(ObjectAttributes::CHECKSUM));
     let checksum = sum.as_ref().map(|sum| {
         let mut checksum = Checksum { checksum_type: Some(checksum_type(sum)), ..Checksum::default() };
-        put_sum!(checksum, &Some(sum));
+        set_checksum!(checksum, &Some(sum));
         checksum
     });
     let parts = parts_count(&blob).filter(|_| wants(ObjectAttributes::OBJECT_PARTS)).map(|count| {
@@ -378,7 +384,7 @@ pub async fn attributes(
         let numbered = (1..).zip(&blob.pieces).skip(after.max(0) as usize).take(count_max.max(0) as usize);
         let part = |(number, (_, bytes)): (i32, &(base::PieceId, u64))| {
             let mut part = ObjectPart { part_number: Some(number), size: Some(*bytes as i64), ..ObjectPart::default() };
-            put_sum!(part, &part_sum_of(&blob, number));
+            set_checksum!(part, &part_checksum_of(&blob, number));
             part
         };
         let parts: Vec<ObjectPart> = numbered.map(part).collect();
@@ -395,7 +401,7 @@ pub async fn attributes(
     let class = blob.property("storage-class").unwrap_or_else(|| "STANDARD".to_owned());
     Ok(S3Response::new(GetObjectAttributesOutput {
         checksum,
-        e_tag: Some(strong(&blob.etag)).filter(|_| wants(ObjectAttributes::ETAG)),
+        e_tag: Some(strong_etag(&blob.etag)).filter(|_| wants(ObjectAttributes::ETAG)),
         last_modified: Some(timestamp(blob.modified_ms)),
         object_parts: parts,
         object_size: Some(blob.bytes as i64).filter(|_| wants(ObjectAttributes::OBJECT_SIZE)),

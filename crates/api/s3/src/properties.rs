@@ -1,11 +1,10 @@
-//! What is kept with an object beside its bytes: its content type, headers that come back with it, metadata, tags, and
-//! whether it is public.
+//! The properties that are stored with an object: content type, response headers, metadata, tags and ACL.
 //!
 //! Metadata are fields of the blob, so that `Larder-Meta-Owner` and `x-amz-meta-owner` are the same. Everything else is a
 //! property, whose name begins with a colon.
 
-use crate::api::Words;
-use crate::sums::Kept;
+use crate::api::ArgsBuilder;
+use crate::checksums::StoredChecksum;
 use percent_encoding::utf8_percent_encode;
 use s3s::dto::{Metadata, Tag, Tagging, Timestamp, TimestampFormat};
 use s3s::{S3Result, s3_error};
@@ -13,12 +12,12 @@ use service::blob_io::blob_info::BlobInfo;
 use std::collections::BTreeMap;
 use wire::http::ESCAPED;
 
-/// Most tags of an object, as in S3.
+/// Maximum tags of an object, as in S3.
 const TAGS_MAX: usize = 10;
-/// Most bytes of metadata, as in S3.
+/// Maximum size of metadata, as in S3.
 const METADATA_BYTES_MAX: usize = 2 << 10;
 
-/// What a request says about a new object.
+/// The properties that a request sets on a new object.
 #[derive(Clone, Default)]
 pub struct Properties {
     pub content_type: Option<String>,
@@ -55,7 +54,7 @@ pub(super) use properties;
 
 /// `aws-chunked` says how the request was sent, not how the object is encoded.
 pub fn encoding(value: Option<&str>) -> Option<String> {
-    let kept = value?.split(',').map(str::trim).filter(|word| !word.is_empty() && *word != "aws-chunked");
+    let kept = value?.split(',').map(str::trim).filter(|coding| !coding.is_empty() && *coding != "aws-chunked");
     Some(kept.collect::<Vec<_>>().join(", ")).filter(|kept| !kept.is_empty())
 }
 
@@ -71,40 +70,40 @@ impl Properties {
     ///
     /// # Errors
     /// Something is too long or invalid.
-    pub fn put(&self, words: &mut Words) -> S3Result<()> {
+    pub fn put(&self, args: &mut ArgsBuilder) -> S3Result<()> {
         if let Some(content_type) = &self.content_type {
-            words.add("TYPE").add(content_type);
+            args.add("TYPE").add(content_type);
         }
         let mut metadata_bytes = 0;
         for (name, value) in self.metadata.iter().flatten() {
             metadata_bytes += name.len() + value.len();
-            words.add("META").add(name).add(value);
+            args.add("META").add(name).add(value);
         }
         if METADATA_BYTES_MAX < metadata_bytes {
             return Err(s3_error!(MetadataTooLarge, "metadata have at most 2 KiB"));
         }
         for (name, value) in &self.headers {
-            words.meta(&format!(":{name}"), value.as_ref());
+            args.meta(&format!(":{name}"), value.as_ref());
         }
         if let Some(tagging) = &self.tagging {
-            words.meta(":tags", Some(tags_text(&tags_of(tagging))?).filter(|tags| !tags.is_empty()));
+            args.meta(":tags", Some(tags_text(&tags_of(tagging))?).filter(|tags| !tags.is_empty()));
         }
-        words.meta(":acl", self.acl.as_ref().filter(|acl| *acl != "private"));
+        args.meta(":acl", self.acl.as_ref().filter(|acl| *acl != "private"));
         Ok(())
     }
 
     /// Takes over what a copy request sets even if it keeps the source's metadata.
-    pub fn for_copy(mut self, said: Properties) -> Properties {
-        for (name, value) in said.headers {
+    pub fn for_copy(mut self, stated: Properties) -> Properties {
+        for (name, value) in stated.headers {
             if matches!(name, "redirect" | "storage-class") && value.is_some() {
                 self.headers.retain(|(kept, _)| *kept != name);
                 self.headers.push((name, value));
             }
         }
-        Properties { acl: said.acl, ..self }
+        Properties { acl: stated.acl, ..self }
     }
 
-    /// Those of an existing object, for a copy.
+    /// The properties of an existing object, for a copy.
     pub fn of(blob: &BlobInfo) -> Properties {
         let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
         let names =
@@ -121,17 +120,17 @@ impl Properties {
 }
 
 /// The checksum that is kept with an object.
-pub fn sum_of(blob: &BlobInfo) -> Option<Kept> {
-    Kept::read(&blob.property("checksum")?)
+pub fn checksum_of(blob: &BlobInfo) -> Option<StoredChecksum> {
+    StoredChecksum::read(&blob.property("checksum")?)
 }
 
 /// The checksum of a part of an object, if it is kept. Parts are counted from 1.
-pub fn part_sum_of(blob: &BlobInfo, part: i32) -> Option<Kept> {
+pub fn part_checksum_of(blob: &BlobInfo, part: i32) -> Option<StoredChecksum> {
     let value = blob.property("part-checksums")?.split(' ').nth(usize::try_from(part - 1).ok()?)?.to_owned();
-    Some(Kept { value, ..sum_of(blob)? })
+    Some(StoredChecksum { value, ..checksum_of(blob)? })
 }
 
-/// Reads tags as the header `x-amz-tagging` has them.
+/// Parses tags in the format of `x-amz-tagging`.
 pub fn tags_of(text: &str) -> Vec<Tag> {
     let decoded = |text: &str| {
         let (mut out, text) = (Vec::new(), text.replace('+', " "));
@@ -144,10 +143,10 @@ pub fn tags_of(text: &str) -> Vec<Tag> {
     pairs.map(|(key, value)| Tag { key: Some(decoded(key)), value: Some(decoded(value)) }).collect()
 }
 
-/// Writes tags as the header `x-amz-tagging` has them.
+/// Formats tags as in `x-amz-tagging`.
 ///
 /// # Errors
-/// There are too many, or one is too long, or there twice.
+/// There are too many tags, or a tag is too long or repeated.
 pub fn tags_text(tags: &[Tag]) -> S3Result<String> {
     if TAGS_MAX < tags.len() {
         return Err(s3_error!(InvalidTag, "an object has at most {TAGS_MAX} tags"));
@@ -168,7 +167,7 @@ pub fn tags_text(tags: &[Tag]) -> S3Result<String> {
     Ok(pairs.collect::<Vec<_>>().join("&"))
 }
 
-/// Tags of an object or a bucket, as S3 answers.
+/// The tags of an object or a bucket, for a response.
 pub fn tagging(text: Option<&str>) -> Tagging {
     Tagging { tag_set: text.map(tags_of).unwrap_or_default() }
 }
@@ -179,9 +178,10 @@ mod tests {
 
     #[test]
     fn aws_chunked_is_no_encoding_of_an_object() {
-        for (said, kept) in [("aws-chunked", None), ("gzip,aws-chunked", Some("gzip")), ("aws-chunked, br", Some("br"))]
+        for (stated, kept) in
+            [("aws-chunked", None), ("gzip,aws-chunked", Some("gzip")), ("aws-chunked, br", Some("br"))]
         {
-            assert_eq!(encoding(Some(said)).as_deref(), kept);
+            assert_eq!(encoding(Some(stated)).as_deref(), kept);
         }
     }
 

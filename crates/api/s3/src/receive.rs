@@ -3,10 +3,10 @@
 //! `s3s` has checked the signature of the request, and checks that of each chunk while the body arrives. A checksum that
 //! follows the body is compared here.
 //!
-//! Limits: as for other HTTP, a body must never pause for long, and must arrive with a certain rate on average.
+//! Limits: as in the HTTP API, a body must not stall, and must arrive at a minimum average rate.
 
-use crate::api::{Api, wrong};
-use crate::sums::{Algorithm, BodySums, Kept, Wanted};
+use crate::api::{Api, bad_request};
+use crate::checksums::{Algorithm, BodyHasher, ExpectedChecksums, StoredChecksum};
 use commands::blobs::INLINE_BYTES_MAX;
 use http_body_util::BodyExt;
 use hyper::HeaderMap;
@@ -19,54 +19,54 @@ use service::socket::CLIENT_MIN_RATE;
 use std::io;
 use tokio::time::{Instant, timeout_at};
 
-/// Longest body of an object that is sent at once, as in S3.
+/// Maximum size of a single upload, as in S3.
 const OBJECT_BYTES_MAX: u64 = 5 << 30;
 
 /// The bytes of a body.
 pub enum Stored {
-    /// All of them.
+    /// In memory.
     Small(Vec<u8>),
-    /// In files without a name.
+    /// In files that are not committed yet.
     Files(Vec<Unnamed>),
 }
 
-/// A body that was received and is what the client has sent.
+/// A body that was received and verified.
 pub struct Received {
     pub stored: Stored,
     pub md5: String,
-    pub sum: Option<Kept>,
+    pub sum: Option<StoredChecksum>,
 }
 
 /// A body that is to be received.
-pub struct Arriving {
+pub struct IncomingBody {
     pub body: Option<StreamingBlob>,
     pub bytes: Option<i64>,
-    pub wanted: Wanted,
+    pub wanted: ExpectedChecksums,
     pub trailers: Option<TrailingHeaders>,
     /// The algorithm of the checksum that must follow the body.
     pub announced: Option<Algorithm>,
 }
 
 /// What the headers say about the checksum. `$input` is the input of any request with a body.
-macro_rules! wanted {
+macro_rules! expected_checksums {
     ($input:expr, $headers:expr) => {{
-        use $crate::sums::{Algorithm, Wanted};
-        let said = [
+        use $crate::checksums::{Algorithm, ExpectedChecksums};
+        let stated = [
             (Algorithm::Crc32, &$input.checksum_crc32),
             (Algorithm::Crc32c, &$input.checksum_crc32c),
             (Algorithm::Crc64Nvme, &$input.checksum_crc64nvme),
             (Algorithm::Sha1, &$input.checksum_sha1),
             (Algorithm::Sha256, &$input.checksum_sha256),
         ];
-        let said = said.into_iter().find_map(|(algorithm, value)| Some((algorithm, value.clone()?)));
+        let stated = stated.into_iter().find_map(|(algorithm, value)| Some((algorithm, value.clone()?)));
         let named = $input.checksum_algorithm.as_ref().and_then(|name| Algorithm::named(name.as_str()));
         let named = named.or_else(|| $crate::receive::requested_algorithm($headers));
-        let algorithm = said.as_ref().map(|(algorithm, _)| *algorithm);
+        let algorithm = stated.as_ref().map(|(algorithm, _)| *algorithm);
         let algorithm = algorithm.or_else(|| $crate::receive::algorithm_of_trailer($headers)).or(named);
-        Wanted { md5: $input.content_md5.clone(), algorithm, value: said.map(|(_, value)| value) }
+        ExpectedChecksums { md5: $input.content_md5.clone(), algorithm, value: stated.map(|(_, value)| value) }
     }};
 }
-pub(super) use wanted;
+pub(super) use expected_checksums;
 
 /// The algorithm with which the client wants a checksum to be computed.
 pub fn requested_algorithm(headers: &HeaderMap) -> Option<Algorithm> {
@@ -79,11 +79,11 @@ pub fn algorithm_of_trailer(headers: &HeaderMap) -> Option<Algorithm> {
     headers.get("x-amz-trailer")?.to_str().ok()?.split(',').find_map(Algorithm::of_header)
 }
 
-/// What goes wrong while a body is read has happened to the client's bytes, or is a wrong signature.
-fn broken(error: &(dyn std::error::Error + Send + Sync)) -> S3Error {
+/// Maps an error while reading a body: a wrong hash, a wrong signature, or an incomplete body.
+fn body_error(error: &(dyn std::error::Error + Send + Sync)) -> S3Error {
     let text = error.to_string();
     if text.contains("Sha256Mismatch") {
-        wrong("XAmzContentSHA256Mismatch", "the body is not the one whose SHA-256 was signed")
+        bad_request("XAmzContentSHA256Mismatch", "the body is not the one whose SHA-256 was signed")
     } else if text.contains("SignatureMismatch") {
         s3_error!(SignatureDoesNotMatch)
     } else {
@@ -91,8 +91,8 @@ fn broken(error: &(dyn std::error::Error + Send + Sync)) -> S3Error {
     }
 }
 
-/// An object cannot be stored.
-pub fn unwritable(error: &io::Error) -> S3Error {
+/// Maps an I/O error while storing an object.
+pub fn write_error(error: &io::Error) -> S3Error {
     if error.kind() == io::ErrorKind::StorageFull {
         let mut full = s3_error!(ServiceUnavailable, "the disk has no room for this object");
         full.set_status_code(hyper::StatusCode::INSUFFICIENT_STORAGE);
@@ -122,7 +122,7 @@ impl Reader {
             };
             match frame {
                 None => return Ok(None),
-                Some(Err(error)) => return Err(broken(&*error)),
+                Some(Err(error)) => return Err(body_error(&*error)),
                 Some(Ok(frame)) => {
                     if let Ok(data) = frame.into_data()
                         && !data.is_empty()
@@ -139,7 +139,7 @@ impl Reader {
     }
 }
 
-impl Arriving {
+impl IncomingBody {
     fn length(&self) -> S3Result<Option<u64>> {
         match self.bytes.map(u64::try_from) {
             Some(Ok(bytes)) if bytes <= OBJECT_BYTES_MAX => Ok(Some(bytes)),
@@ -149,19 +149,19 @@ impl Arriving {
         }
     }
 
-    /// Receives it. A short body stays in memory if `may_be_small`.
+    /// Receives the body. A short one stays in memory if `may_be_small`.
     ///
     /// # Errors
-    /// It did not arrive as the client says. No file is left.
+    /// The body does not match its length or checksum. No file is left.
     pub async fn receive(self, api: &Api, may_be_small: bool) -> S3Result<Received> {
         let length = self.length()?;
         let body = self.body.map_or_else(Body::empty, Body::from);
         let mut reader = Reader { body, begun: None, bytes: 0 };
-        let sums = BodySums::new(&self.wanted);
+        let sums = BodyHasher::new(&self.wanted);
         let (stored, sums) = if may_be_small && length.is_some_and(|bytes| bytes <= INLINE_BYTES_MAX as u64) {
             small(&mut reader, sums).await?
         } else {
-            let _place = upload::acquire_upload_permit().await;
+            let _permit = upload::acquire_upload_permit().await;
             let mut receiving = BlobWriter::new(&api.server, sums);
             match into_files(&mut reader, &mut receiving, length).await {
                 Ok(()) => {
@@ -178,7 +178,7 @@ impl Arriving {
             self.trailers.as_ref().and_then(|trailers| trailers.read(|all| self.wanted.trailer(all)).flatten());
         let checked = match length {
             Some(length) if length != reader.bytes => Err(s3_error!(IncompleteBody, "the body did not arrive whole")),
-            _ if self.announced.is_some() && (trailer.is_none() || self.wanted.value.is_some()) => Err(wrong(
+            _ if self.announced.is_some() && (trailer.is_none() || self.wanted.value.is_some()) => Err(bad_request(
                 "MalformedTrailerError",
                 "the checksum that x-amz-trailer names must follow the body, and only there",
             )),
@@ -194,14 +194,14 @@ impl Arriving {
     }
 }
 
-impl Wanted {
+impl ExpectedChecksums {
     fn trailer(&self, trailers: &HeaderMap) -> Option<String> {
         let name = format!("x-amz-checksum-{}", self.algorithm?.name().to_ascii_lowercase());
         Some(trailers.get(name)?.to_str().ok()?.trim().to_owned())
     }
 }
 
-async fn small(reader: &mut Reader, mut sums: BodySums) -> S3Result<(Stored, BodySums)> {
+async fn small(reader: &mut Reader, mut sums: BodyHasher) -> S3Result<(Stored, BodyHasher)> {
     let mut all = Vec::new();
     while let Some(part) = reader.next().await? {
         if INLINE_BYTES_MAX < all.len() + part.len() {
@@ -213,10 +213,10 @@ async fn small(reader: &mut Reader, mut sums: BodySums) -> S3Result<(Stored, Bod
     Ok((Stored::Small(all), sums))
 }
 
-async fn into_files(reader: &mut Reader, receiving: &mut BlobWriter<BodySums>, length: Option<u64>) -> S3Result<()> {
-    receiving.begin(length).await.map_err(|error| unwritable(&error))?;
+async fn into_files(reader: &mut Reader, receiving: &mut BlobWriter<BodyHasher>, length: Option<u64>) -> S3Result<()> {
+    receiving.begin(length).await.map_err(|error| write_error(&error))?;
     while let Some(part) = reader.next().await? {
-        receiving.take(&part).await.map_err(|error| unwritable(&error))?;
+        receiving.take(&part).await.map_err(|error| write_error(&error))?;
     }
-    receiving.finish().await.map_err(|error| unwritable(&error))
+    receiving.finish().await.map_err(|error| write_error(&error))
 }

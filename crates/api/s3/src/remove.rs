@@ -1,8 +1,8 @@
-//! Removing objects, one or many, each on conditions.
+//! `DeleteObject` and `DeleteObjects`, with their conditions.
 
-use crate::access::Need;
-use crate::api::{Api, Words};
-use crate::objects::{ensure_version, is, put_conditions, timestamp};
+use crate::access::RequiredAccess;
+use crate::api::{Api, ArgsBuilder};
+use crate::objects::{ensure_version, etag_matches, put_conditions, timestamp};
 use crate::properties::http_date;
 use s3s::dto::{
     DeleteObjectInput, DeleteObjectOutput, DeleteObjectsInput, DeleteObjectsOutput, DeletedObject, ETagCondition,
@@ -10,61 +10,69 @@ use s3s::dto::{
 };
 use s3s::{S3ErrorCode, S3Request, S3Response, S3Result, s3_error};
 
-/// Most objects that one request removes, as in S3.
+/// Maximum objects that one request deletes, as in S3.
 const REMOVED_MAX: usize = 1000;
 
-/// What a client knows about the object that it wants to remove.
-struct Known {
+/// The conditions under which an object is deleted.
+struct DeleteConditions {
     version: Option<String>,
     etag: Option<ETagCondition>,
     bytes: Option<i64>,
     modified: Option<Timestamp>,
 }
 
-/// Removes an object. That there is none is no error: then there is nothing that could be another one.
-async fn remove(api: &Api, bucket: &str, key: &str, known: &Known) -> S3Result<()> {
-    ensure_version(known.version.as_deref())?;
-    let mut words = Words::blob("DEL", bucket, key);
-    if known.bytes.is_some() || known.modified.is_some() {
-        api.authorize(Need::Write(bucket), &words.slices()).await?;
+/// Deletes an object. A missing object is not an error, whatever the conditions.
+async fn remove(api: &Api, bucket: &str, key: &str, conditions: &DeleteConditions) -> S3Result<()> {
+    ensure_version(conditions.version.as_deref())?;
+    let mut args = ArgsBuilder::blob("DEL", bucket, key);
+    if conditions.bytes.is_some() || conditions.modified.is_some() {
+        api.authorize(RequiredAccess::Write(bucket), &args.slices()).await?;
         let found = match api.open(bucket, key).await {
             Err(error) if *error.code() == S3ErrorCode::NoSuchKey => return Ok(()),
             found => found?,
         };
         let modified = http_date(&timestamp(found.modified_ms));
-        let fits = known.etag.as_ref().is_none_or(|etag| is(etag, &found))
-            && known.bytes.is_none_or(|bytes| bytes == found.bytes as i64)
-            && known.modified.as_ref().is_none_or(|time| http_date(time) == modified);
-        if !fits {
+        let matches = conditions.etag.as_ref().is_none_or(|etag| etag_matches(etag, &found))
+            && conditions.bytes.is_none_or(|bytes| bytes == found.bytes as i64)
+            && conditions.modified.as_ref().is_none_or(|time| http_date(time) == modified);
+        if !matches {
             return Err(s3_error!(PreconditionFailed));
         }
-        // It must still be the one that was looked at.
-        words.add("IFMATCH").add(found.etag.trim_matches('"'));
+        // The object must not have changed since the check.
+        args.add("IFMATCH").add(found.etag.trim_matches('"'));
     } else {
-        put_conditions(&mut words, known.etag.as_ref(), None);
+        put_conditions(&mut args, conditions.etag.as_ref(), None);
     }
-    match api.run(Need::Write(bucket), &words.slices()).await {
-        Err(error) if *error.code() == S3ErrorCode::PreconditionFailed => match api.unfit(bucket, key, error).await {
-            absent if *absent.code() == S3ErrorCode::NoSuchKey => Ok(()),
-            error => Err(error),
-        },
+    match api.run(RequiredAccess::Write(bucket), &args.slices()).await {
+        Err(error) if *error.code() == S3ErrorCode::PreconditionFailed => {
+            match api.precondition_error(bucket, key, error).await {
+                absent if *absent.code() == S3ErrorCode::NoSuchKey => Ok(()),
+                error => Err(error),
+            }
+        }
         removed => removed.map(drop),
     }
 }
 
-pub async fn one(api: &Api, request: S3Request<DeleteObjectInput>) -> S3Result<S3Response<DeleteObjectOutput>> {
+pub async fn delete_object(
+    api: &Api,
+    request: S3Request<DeleteObjectInput>,
+) -> S3Result<S3Response<DeleteObjectOutput>> {
     let input = request.input;
-    let known = Known {
+    let conditions = DeleteConditions {
         version: input.version_id,
         etag: input.if_match,
         bytes: input.if_match_size,
         modified: input.if_match_last_modified_time,
     };
-    remove(api, &input.bucket, &input.key, &known).await?;
+    remove(api, &input.bucket, &input.key, &conditions).await?;
     Ok(S3Response::with_status(DeleteObjectOutput::default(), hyper::StatusCode::NO_CONTENT))
 }
 
-pub async fn several(api: &Api, request: S3Request<DeleteObjectsInput>) -> S3Result<S3Response<DeleteObjectsOutput>> {
+pub async fn delete_objects(
+    api: &Api,
+    request: S3Request<DeleteObjectsInput>,
+) -> S3Result<S3Response<DeleteObjectsOutput>> {
     let DeleteObjectsInput { bucket, delete, .. } = request.input;
     if REMOVED_MAX < delete.objects.len() {
         return Err(s3_error!(MalformedXML, "a request removes at most {REMOVED_MAX} objects"));
@@ -75,13 +83,13 @@ pub async fn several(api: &Api, request: S3Request<DeleteObjectsInput>) -> S3Res
             "*" => ETagCondition::Any,
             _ => ETagCondition::ETag(etag),
         };
-        let known = Known {
+        let conditions = DeleteConditions {
             version: object.version_id.clone(),
             etag: object.e_tag.map(condition),
             bytes: object.size,
             modified: object.last_modified_time,
         };
-        match remove(api, &bucket, &object.key, &known).await {
+        match remove(api, &bucket, &object.key, &conditions).await {
             Ok(()) => {
                 deleted.push(DeletedObject {
                     key: Some(object.key),

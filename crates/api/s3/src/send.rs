@@ -1,4 +1,4 @@
-//! The body of an answer, read from files while it is sent.
+//! Response bodies that are streamed from files.
 //!
 //! ```text
 //! files ─► task: 128 KiB, checksums ─► queue of 2 ─► hyper ─► socket
@@ -17,12 +17,12 @@ use tokio::sync::mpsc;
 /// Blocks that wait for the socket.
 const BLOCKS_WAITING_MAX: usize = 2;
 
-struct Sending {
+struct FileBody {
     blocks: mpsc::Receiver<Result<Vec<u8>, StdError>>,
     left_bytes: u64,
 }
 
-impl Body for Sending {
+impl Body for FileBody {
     type Data = Bytes;
     type Error = StdError;
 
@@ -45,7 +45,7 @@ impl Body for Sending {
     }
 }
 
-/// A body of so many bytes from files.
+/// A body of `bytes` bytes from files.
 pub fn from_files(mut outgoing: BlobReader, bytes: u64) -> StreamingBlob {
     let (sender, blocks) = mpsc::channel(BLOCKS_WAITING_MAX);
     tokio::spawn(async move {
@@ -54,17 +54,17 @@ pub fn from_files(mut outgoing: BlobReader, bytes: u64) -> StreamingBlob {
                 Ok(Some(block)) => Ok(block),
                 Ok(None) => return,
                 Err(error) => {
-                    tracing::error!(%error, "an object cannot be sent whole; its connection ends");
+                    tracing::error!(%error, "cannot read an object; closing the connection");
                     Err(StdError::from(error))
                 }
             };
-            // If the client has gone, nobody receives it.
+            // The client has disconnected.
             if sender.send(block).await.is_err() {
                 return;
             }
         }
     });
-    StreamingBlob::from(s3s::Body::http_body(Sending { blocks, left_bytes: bytes }))
+    StreamingBlob::from(s3s::Body::http_body(FileBody { blocks, left_bytes: bytes }))
 }
 
 /// A body that is in memory.

@@ -10,8 +10,8 @@
 //!
 //! Invariant: the holder of a presigned URL cannot add an `x-amz-*` option to it.
 
+use crate::checksums::Algorithm;
 use crate::query::Query;
-use crate::sums::Algorithm;
 use hyper::header::{AUTHORIZATION, HeaderName, HeaderValue};
 use hyper::http::request::Parts;
 use hyper::{HeaderMap, Method};

@@ -1,4 +1,4 @@
-//! Which function answers which request of S3. Each also needs a row in `options.rs`. All others are answered with 501.
+//! The handler of each S3 operation. Each also needs a row in `options.rs`. All other operations get status 501.
 
 use crate::api::Api;
 use crate::query::Query;
@@ -27,15 +27,15 @@ use std::sync::Arc;
 pub struct Table(pub Arc<Api>);
 
 macro_rules! table {
-    ($($name:ident: $input:ident -> $output:ident = $answer:path;)*) => {
+    ($($name:ident: $input:ident -> $output:ident = $handler:path;)*) => {
         #[async_trait::async_trait]
         impl S3 for Table {
             $(async fn $name(&self, request: S3Request<$input>) -> S3Result<S3Response<$output>> {
-                let answered = async {
+                let result = async {
                     xml_body::check(&request, &Query::of(&request.uri)?)?;
-                    $answer(&self.0, request).await
+                    $handler(&self.0, request).await
                 };
-                answered.await.map_err(|error| self.0.explained(error))
+                result.await.map_err(|error| self.0.annotate_error(error))
             })*
         }
     };
@@ -50,9 +50,9 @@ table! {
     delete_bucket: DeleteBucketInput -> DeleteBucketOutput = buckets::delete;
     delete_bucket_cors: DeleteBucketCorsInput -> DeleteBucketCorsOutput = cors::delete;
     delete_bucket_tagging: DeleteBucketTaggingInput -> DeleteBucketTaggingOutput = buckets::delete_tags;
-    delete_object: DeleteObjectInput -> DeleteObjectOutput = remove::one;
+    delete_object: DeleteObjectInput -> DeleteObjectOutput = remove::delete_object;
     delete_object_tagging: DeleteObjectTaggingInput -> DeleteObjectTaggingOutput = buckets::delete_object_tags;
-    delete_objects: DeleteObjectsInput -> DeleteObjectsOutput = remove::several;
+    delete_objects: DeleteObjectsInput -> DeleteObjectsOutput = remove::delete_objects;
     get_bucket_acl: GetBucketAclInput -> GetBucketAclOutput = buckets::acl;
     get_bucket_cors: GetBucketCorsInput -> GetBucketCorsOutput = cors::get;
     get_bucket_location: GetBucketLocationInput -> GetBucketLocationOutput = buckets::location;
@@ -66,9 +66,9 @@ table! {
     head_object: HeadObjectInput -> HeadObjectOutput = objects::head;
     list_buckets: ListBucketsInput -> ListBucketsOutput = buckets::list;
     list_multipart_uploads: ListMultipartUploadsInput -> ListMultipartUploadsOutput = uploads::list;
-    list_object_versions: ListObjectVersionsInput -> ListObjectVersionsOutput = listing::versions;
-    list_objects: ListObjectsInput -> ListObjectsOutput = listing::first;
-    list_objects_v2: ListObjectsV2Input -> ListObjectsV2Output = listing::second;
+    list_object_versions: ListObjectVersionsInput -> ListObjectVersionsOutput = listing::list_object_versions;
+    list_objects: ListObjectsInput -> ListObjectsOutput = listing::list_objects;
+    list_objects_v2: ListObjectsV2Input -> ListObjectsV2Output = listing::list_objects_v2;
     list_parts: ListPartsInput -> ListPartsOutput = uploads::list_parts;
     put_bucket_acl: PutBucketAclInput -> PutBucketAclOutput = buckets::put_acl;
     put_bucket_cors: PutBucketCorsInput -> PutBucketCorsOutput = cors::put;

@@ -1,4 +1,4 @@
-//! Uploads in parts. They are in the journal, so they go on after a restart of the server.
+//! Multipart uploads. They are in the journal, so they survive a restart.
 //!
 //! ```text
 //! create ─► BLOB BEGIN      part ─► file, synced ─► BLOB PART      complete ─► BLOB PARTS, checks ─► BLOB COMMIT
@@ -6,15 +6,15 @@
 //!
 //! No bytes move when an upload is completed: its files become those of the object.
 //!
-//! Deliberately not here: removing uploads that nobody continues (`idle_uploads.rs`).
+//! Deliberately not here: removing abandoned uploads (`idle_uploads.rs`).
 
-use crate::access::Need;
-use crate::api::{Api, Words};
+use crate::access::RequiredAccess;
+use crate::api::{Api, ArgsBuilder};
+use crate::checksums::{Algorithm, StoredChecksum, combine, multipart_etag, part_checksums_text};
 use crate::listing::{Encoding, count_of, delimiter, owner_named, text};
-use crate::objects::{checksum_type, put_conditions, put_sum, strong, timestamp};
-use crate::properties::{properties, sum_of};
-use crate::receive::{Arriving, Stored, algorithm_of_trailer, requested_algorithm, wanted};
-use crate::sums::{Algorithm, Kept, joined, joined_etag, sums_text};
+use crate::objects::{checksum_type, put_conditions, set_checksum, strong_etag, timestamp};
+use crate::properties::{checksum_of, properties};
+use crate::receive::{IncomingBody, Stored, algorithm_of_trailer, expected_checksums, requested_algorithm};
 use s3s::dto::{
     AbortMultipartUploadInput, AbortMultipartUploadOutput, ChecksumAlgorithm, ChecksumType,
     CompleteMultipartUploadInput, CompleteMultipartUploadOutput, CompletedPart, CreateMultipartUploadInput,
@@ -39,8 +39,8 @@ pub async fn create(
     request: S3Request<CreateMultipartUploadInput>,
 ) -> S3Result<S3Response<CreateMultipartUploadOutput>> {
     let input = request.input;
-    let mut words = Words::blob("BEGIN", &input.bucket, &input.key);
-    properties!(input).put(&mut words)?;
+    let mut args = ArgsBuilder::blob("BEGIN", &input.bucket, &input.key);
+    properties!(input).put(&mut args)?;
     let algorithm = requested_algorithm(&request.headers);
     let kind = input.checksum_type.as_ref().map(ChecksumType::as_str);
     if kind.is_some() && algorithm.is_none() {
@@ -51,14 +51,14 @@ pub async fn create(
         None => algorithm != Algorithm::Crc64Nvme,
     });
     if algorithm.is_some_and(|algorithm| {
-        (!is_composite && !algorithm.is_joined()) || (is_composite && algorithm == Algorithm::Crc64Nvme)
+        (!is_composite && !algorithm.is_combinable()) || (is_composite && algorithm == Algorithm::Crc64Nvme)
     }) {
         return Err(s3_error!(InvalidRequest, "this checksum cannot be computed in this way"));
     }
     let kind = if is_composite { ChecksumType::COMPOSITE } else { ChecksumType::FULL_OBJECT };
-    words.meta("::owner", Some(api.visitor().name()));
-    words.meta("::sum", algorithm.map(|algorithm| format!("{} {kind}", algorithm.name())));
-    let id = api.run(Need::Write(&input.bucket), &words.slices()).await?;
+    args.meta("::owner", Some(api.requester().name()));
+    args.meta("::sum", algorithm.map(|algorithm| format!("{} {kind}", algorithm.name())));
+    let id = api.run(RequiredAccess::Write(&input.bucket), &args.slices()).await?;
     Ok(S3Response::new(CreateMultipartUploadOutput {
         bucket: Some(input.bucket),
         key: Some(input.key),
@@ -73,7 +73,7 @@ pub async fn create(
 pub struct Part {
     pub files: Vec<Unnamed>,
     pub md5: String,
-    pub sum: Option<Kept>,
+    pub sum: Option<StoredChecksum>,
 }
 
 fn ensure_number(number: i32) -> S3Result<()> {
@@ -88,19 +88,19 @@ pub async fn put_part(api: &Api, bucket: &str, key: &str, upload: &str, number: 
     let Some(file) = api.server.blob_io().offer(part.files).await else {
         return Err(s3_error!(SlowDown, "there are too many uploads"));
     };
-    let mut words = Words::blob("PART", bucket, key);
-    words.add(upload).add(number.to_string()).add(&file).add("ETAG").add(&part.md5);
-    words.meta(":checksum", part.sum.as_ref().map(Kept::text));
-    let stored = api.run(Need::Write(bucket), &words.slices()).await;
+    let mut args = ArgsBuilder::blob("PART", bucket, key);
+    args.add(upload).add(number.to_string()).add(&file).add("ETAG").add(&part.md5);
+    args.meta(":checksum", part.sum.as_ref().map(StoredChecksum::text));
+    let stored = api.run(RequiredAccess::Write(bucket), &args.slices()).await;
     api.server.blob_io().withdraw(&file).await;
     Ok(text(&elements(&stored?)[0]))
 }
 
 pub async fn part(api: &Api, request: S3Request<UploadPartInput>) -> S3Result<S3Response<UploadPartOutput>> {
     let S3Request { input, headers, trailing_headers, .. } = request;
-    // A client that may not add it need not send it.
+    // Check first, so that a refused client need not send the body.
     let algorithm = api.check_part(&input.bucket, &input.key, &input.upload_id, input.part_number).await?;
-    let (mut wanted, announced) = (wanted!(input, &headers), algorithm_of_trailer(&headers));
+    let (mut wanted, announced) = (expected_checksums!(input, &headers), algorithm_of_trailer(&headers));
     if wanted.value.is_none() && announced.is_none() {
         wanted.algorithm = algorithm.or(wanted.algorithm);
     }
@@ -108,28 +108,28 @@ pub async fn part(api: &Api, request: S3Request<UploadPartInput>) -> S3Result<S3
         return Err(s3_error!(InvalidRequest, "the upload was created with another checksum algorithm"));
     }
     let (bytes, body) = (input.content_length, input.body);
-    let arriving = Arriving { wanted, bytes, body, trailers: trailing_headers, announced };
-    let received = arriving.receive(api, false).await?;
+    let incoming = IncomingBody { wanted, bytes, body, trailers: trailing_headers, announced };
+    let received = incoming.receive(api, false).await?;
     let Stored::Files(files) = received.stored else { unreachable!("a part is a file") };
     let (sum, part) = (received.sum.clone(), Part { files, md5: received.md5, sum: received.sum });
     let etag = put_part(api, &input.bucket, &input.key, &input.upload_id, input.part_number, part).await?;
-    let mut output = UploadPartOutput { e_tag: Some(strong(&etag)), ..UploadPartOutput::default() };
-    put_sum!(output, &sum);
+    let mut output = UploadPartOutput { e_tag: Some(strong_etag(&etag)), ..UploadPartOutput::default() };
+    set_checksum!(output, &sum);
     Ok(S3Response::new(output))
 }
 
 /// A part as BLOB PARTS describes it.
-struct Listed {
+struct ListedPart {
     number: i32,
     bytes: u64,
     etag: String,
     modified_ms: i64,
-    sum: Option<Kept>,
+    sum: Option<StoredChecksum>,
 }
 
 /// An upload and some of its parts.
 struct Upload {
-    parts: Vec<Listed>,
+    parts: Vec<ListedPart>,
     next: Option<i32>,
     /// The checksum that the object gets, and whether it is composite.
     sum: Option<(Algorithm, bool)>,
@@ -143,19 +143,19 @@ fn property(fields: &[(Vec<u8>, Vec<u8>)], name: &str) -> Option<String> {
     found.map(|(_, value)| String::from_utf8_lossy(value).into_owned())
 }
 
-fn listed(part: &Value) -> Listed {
+fn listed(part: &Value) -> ListedPart {
     let part = elements(part);
-    Listed {
+    ListedPart {
         number: number(&part[0]) as i32,
         bytes: number(&part[1]) as u64,
         etag: text(&part[2]),
         modified_ms: number(&part[3]),
-        sum: property(&pairs(&part[4]), ":checksum").and_then(|sum| Kept::read(&sum)),
+        sum: property(&pairs(&part[4]), ":checksum").and_then(|sum| StoredChecksum::read(&sum)),
     }
 }
 
 impl Api {
-    /// Checks that the visitor may add this part. Returns the checksum algorithm of the upload.
+    /// Checks that the requester may add this part. Returns the checksum algorithm of the upload.
     pub(super) async fn check_part(
         &self,
         bucket: &str,
@@ -164,21 +164,21 @@ impl Api {
         number: i32,
     ) -> S3Result<Option<Algorithm>> {
         ensure_number(number)?;
-        let mut words = Words::blob("PART", bucket, key);
+        let mut args = ArgsBuilder::blob("PART", bucket, key);
         // The file has no name yet.
-        words.add(upload).add(number.to_string()).add("");
-        self.authorize(Need::Write(bucket), &words.slices()).await?;
+        args.add(upload).add(number.to_string()).add("");
+        self.authorize(RequiredAccess::Write(bucket), &args.slices()).await?;
         Ok(self.parts(bucket, key, upload, Some((0, 0))).await?.sum.map(|(algorithm, _)| algorithm))
     }
 
-    /// Looks at an upload without a permission check: all parts, or so many after a number.
+    /// Reads an upload without a permission check: all parts, or a page given as a marker and a count.
     async fn parts(&self, bucket: &str, key: &str, upload: &str, page: Option<(i32, i32)>) -> S3Result<Upload> {
-        let mut words = Words::blob("PARTS", bucket, key);
-        words.add(upload);
+        let mut args = ArgsBuilder::blob("PARTS", bucket, key);
+        args.add(upload);
         if let Some((after, count)) = page {
-            words.add(after.to_string()).add(count.to_string());
+            args.add(after.to_string()).add(count.to_string());
         }
-        let reply = self.call_as(root(), &words.slices()).await?;
+        let reply = self.call_as(root(), &args.slices()).await?;
         let reply = elements(&reply);
         let fields = pairs(&reply[1]);
         let sum = property(&fields, "::sum");
@@ -199,7 +199,7 @@ fn last_of_each(parts: &[CompletedPart]) -> impl Iterator<Item = &CompletedPart>
 }
 
 /// The parts that the client names, in its order.
-fn chosen<'p>(parts: &'p [Listed], wanted: &[CompletedPart]) -> S3Result<Vec<&'p Listed>> {
+fn chosen<'p>(parts: &'p [ListedPart], wanted: &[CompletedPart]) -> S3Result<Vec<&'p ListedPart>> {
     if wanted.is_empty() {
         return Err(s3_error!(MalformedXML, "an object has at least one part"));
     }
@@ -207,15 +207,16 @@ fn chosen<'p>(parts: &'p [Listed], wanted: &[CompletedPart]) -> S3Result<Vec<&'p
     if !wanted.is_sorted_by_key(number_of) {
         return Err(s3_error!(InvalidPartOrder, "parts are named in ascending order"));
     }
-    let mut chosen = Vec::<&Listed>::new();
+    let mut chosen = Vec::<&ListedPart>::new();
     for part in last_of_each(wanted) {
         let number = number_of(part);
         let etag = part.e_tag.as_ref().map(ETag::value);
         let found = parts.iter().find(|found| found.number == number && etag.is_none_or(|etag| etag == found.etag));
         let found = found.ok_or_else(|| s3_error!(InvalidPart, "there is no part {number} with this ETag"))?;
-        let said = [&part.checksum_crc32, &part.checksum_crc32c, &part.checksum_crc64nvme, &part.checksum_sha1];
-        let mut said = said.into_iter().chain([&part.checksum_sha256]).flatten().filter(|said| !said.is_empty());
-        if said.any(|said| found.sum.as_ref().is_none_or(|sum| sum.value != *said)) {
+        let stated = [&part.checksum_crc32, &part.checksum_crc32c, &part.checksum_crc64nvme, &part.checksum_sha1];
+        let mut stated =
+            stated.into_iter().chain([&part.checksum_sha256]).flatten().filter(|stated| !stated.is_empty());
+        if stated.any(|stated| found.sum.as_ref().is_none_or(|sum| sum.value != *stated)) {
             return Err(s3_error!(InvalidPart, "part {number} has another checksum"));
         }
         chosen.push(found);
@@ -227,25 +228,29 @@ fn chosen<'p>(parts: &'p [Listed], wanted: &[CompletedPart]) -> S3Result<Vec<&'p
 }
 
 /// The checksum of the completed object, verified against the one that the client states.
-fn object_sum(input: &CompleteMultipartUploadInput, upload: &Upload, parts: &[&Listed]) -> S3Result<Option<Kept>> {
-    let said = [
+fn object_checksum(
+    input: &CompleteMultipartUploadInput,
+    upload: &Upload,
+    parts: &[&ListedPart],
+) -> S3Result<Option<StoredChecksum>> {
+    let stated = [
         (Algorithm::Crc32, &input.checksum_crc32),
         (Algorithm::Crc32c, &input.checksum_crc32c),
         (Algorithm::Crc64Nvme, &input.checksum_crc64nvme),
         (Algorithm::Sha1, &input.checksum_sha1),
         (Algorithm::Sha256, &input.checksum_sha256),
     ];
-    let said = said.into_iter().find_map(|(algorithm, value)| Some((algorithm, value.as_deref()?)));
-    let said_composite = input.checksum_type.as_ref().map(|kind| kind.as_str() == ChecksumType::COMPOSITE);
-    if upload.sum.zip(said_composite).is_some_and(|((_, is_composite), said)| is_composite != said) {
+    let stated = stated.into_iter().find_map(|(algorithm, value)| Some((algorithm, value.as_deref()?)));
+    let stated_composite = input.checksum_type.as_ref().map(|kind| kind.as_str() == ChecksumType::COMPOSITE);
+    if upload.sum.zip(stated_composite).is_some_and(|((_, is_composite), stated)| is_composite != stated) {
         return Err(s3_error!(InvalidRequest, "the upload was created with another checksum type"));
     }
     // If the upload was created without an algorithm, its parts may still have the stated one.
-    let implied = said.map(|(algorithm, value)| (algorithm, said_composite.unwrap_or(value.contains('-'))));
-    let kind = upload.sum.or(implied).filter(|(algorithm, is_composite)| *is_composite || algorithm.is_joined());
+    let implied = stated.map(|(algorithm, value)| (algorithm, stated_composite.unwrap_or(value.contains('-'))));
+    let kind = upload.sum.or(implied).filter(|(algorithm, is_composite)| *is_composite || algorithm.is_combinable());
     let sums = parts.iter().map(|part| (part.sum.as_ref(), part.bytes));
-    let sum = kind.and_then(|(algorithm, is_composite)| joined(algorithm, is_composite, sums));
-    let Some((algorithm, value)) = said else { return Ok(sum) };
+    let sum = kind.and_then(|(algorithm, is_composite)| combine(algorithm, is_composite, sums));
+    let Some((algorithm, value)) = stated else { return Ok(sum) };
     match sum.filter(|sum| sum.algorithm == algorithm) {
         // Clients state a composite checksum with or without the number of parts.
         Some(sum) if sum.value == value || sum.value.split('-').next() == Some(value) => Ok(Some(sum)),
@@ -265,68 +270,69 @@ pub async fn complete(
 ) -> S3Result<S3Response<CompleteMultipartUploadOutput>> {
     let input = request.input;
     let (bucket, key) = (&input.bucket, &input.key);
-    let mut words = Words::blob("COMMIT", bucket, key);
-    api.authorize(Need::Write(bucket), &words.add(&input.upload_id).slices()).await?;
+    let mut args = ArgsBuilder::blob("COMMIT", bucket, key);
+    api.authorize(RequiredAccess::Write(bucket), &args.add(&input.upload_id).slices()).await?;
     let upload = match api.parts(bucket, key, &input.upload_id, None).await {
         Ok(upload) => upload,
         Err(error) => return completed_before(api, &input).await.ok_or(error),
     };
     let wanted = input.multipart_upload.as_ref().and_then(|upload| upload.parts.as_deref()).unwrap_or_default();
     let parts = chosen(&upload.parts, wanted)?;
-    let etag = joined_etag(parts.iter().map(|part| &*part.etag));
+    let etag = multipart_etag(parts.iter().map(|part| &*part.etag));
     let etag = etag.ok_or_else(|| s3_error!(InvalidPart, "a part was uploaded over another API"))?;
     let bytes: u64 = parts.iter().map(|part| part.bytes).sum();
-    if input.mpu_object_size.is_some_and(|said| u64::try_from(said) != Ok(bytes)) {
+    if input.mpu_object_size.is_some_and(|stated| u64::try_from(stated) != Ok(bytes)) {
         return Err(s3_error!(InvalidRequest, "the parts have {bytes} bytes, not those of x-amz-mp-object-size"));
     }
-    let sum = object_sum(&input, &upload, &parts)?;
-    words.add("ETAG").add(&etag);
-    put_conditions(&mut words, input.if_match.as_ref(), input.if_none_match.as_ref());
-    words.meta(":checksum", sum.as_ref().map(Kept::text));
-    let part_sums = sum.as_ref().and_then(|_| sums_text(parts.iter().map(|part| part.sum.as_ref())));
+    let sum = object_checksum(&input, &upload, &parts)?;
+    args.add("ETAG").add(&etag);
+    put_conditions(&mut args, input.if_match.as_ref(), input.if_none_match.as_ref());
+    args.meta(":checksum", sum.as_ref().map(StoredChecksum::text));
+    let part_sums = sum.as_ref().and_then(|_| part_checksums_text(parts.iter().map(|part| part.sum.as_ref())));
     // Long tags are more important.
     let has_room = upload.property_bytes <= PROPERTY_BYTES_MAX;
-    words.meta(":part-checksums", part_sums.filter(|_| has_room));
+    args.meta(":part-checksums", part_sums.filter(|_| has_room));
     for part in parts {
-        words.add("PART").add(part.number.to_string()).add(&part.etag);
+        args.add("PART").add(part.number.to_string()).add(&part.etag);
     }
-    match api.run(Need::Write(bucket), &words.slices()).await {
-        Err(error) if input.if_match.is_some() => return Err(api.unfit(bucket, key, error).await),
+    match api.run(RequiredAccess::Write(bucket), &args.slices()).await {
+        Err(error) if input.if_match.is_some() => return Err(api.precondition_error(bucket, key, error).await),
         stored => _ = stored?,
     }
     let mut output = CompleteMultipartUploadOutput {
         location: Some(location(api, bucket, key)),
-        e_tag: Some(strong(&etag)),
+        e_tag: Some(strong_etag(&etag)),
         checksum_type: sum.as_ref().map(checksum_type),
         ..CompleteMultipartUploadOutput::default()
     };
-    put_sum!(output, &sum);
+    set_checksum!(output, &sum);
     (output.bucket, output.key) = (Some(input.bucket), Some(input.key));
     Ok(S3Response::new(output))
 }
 
-/// A client that did not get the answer sends the request again. If the object is what it would become, that is an answer.
+/// Answers a repeated `CompleteMultipartUpload`, whose first response was lost. Succeeds if the object has the expected
+/// ETag.
 async fn completed_before(
     api: &Api,
     input: &CompleteMultipartUploadInput,
 ) -> Option<S3Response<CompleteMultipartUploadOutput>> {
     let parts = input.multipart_upload.as_ref()?.parts.as_ref()?;
     let etags: Option<Vec<&str>> = last_of_each(parts).map(|part| part.e_tag.as_ref().map(ETag::value)).collect();
-    let etag = joined_etag(etags?.into_iter())?;
+    let etag = multipart_etag(etags?.into_iter())?;
     let found = api.open(&input.bucket, &input.key).await.ok()?;
     if found.etag.trim_matches('"') != etag {
         return None;
     }
-    let sum = sum_of(&found);
+    let sum = checksum_of(&found);
     let mut output = CompleteMultipartUploadOutput {
         bucket: Some(input.bucket.clone()),
         key: Some(input.key.clone()),
         location: Some(location(api, &input.bucket, &input.key)),
-        e_tag: Some(strong(&etag)),
+        e_tag: Some(strong_etag(&etag)),
         checksum_type: sum.as_ref().map(checksum_type),
         ..CompleteMultipartUploadOutput::default()
     };
-    put_sum!(output, &sum);
+    set_checksum!(output, &sum);
     Some(S3Response::new(output))
 }
 
@@ -335,8 +341,8 @@ pub async fn abort(
     request: S3Request<AbortMultipartUploadInput>,
 ) -> S3Result<S3Response<AbortMultipartUploadOutput>> {
     let input = request.input;
-    let mut words = Words::blob("ABORT", &input.bucket, &input.key);
-    let removed = api.run(Need::Write(&input.bucket), &words.add(&input.upload_id).slices()).await?;
+    let mut args = ArgsBuilder::blob("ABORT", &input.bucket, &input.key);
+    let removed = api.run(RequiredAccess::Write(&input.bucket), &args.add(&input.upload_id).slices()).await?;
     if number(&removed) == 0 {
         return Err(s3_error!(NoSuchUpload));
     }
@@ -346,18 +352,18 @@ pub async fn abort(
 pub async fn list_parts(api: &Api, request: S3Request<ListPartsInput>) -> S3Result<S3Response<ListPartsOutput>> {
     let input = request.input;
     let (after, count) = (input.part_number_marker.unwrap_or_default(), count_of(input.max_parts)?);
-    let mut words = Words::blob("PARTS", &input.bucket, &input.key);
-    api.authorize(Need::Write(&input.bucket), &words.add(&input.upload_id).slices()).await?;
+    let mut args = ArgsBuilder::blob("PARTS", &input.bucket, &input.key);
+    api.authorize(RequiredAccess::Write(&input.bucket), &args.add(&input.upload_id).slices()).await?;
     let upload = api.parts(&input.bucket, &input.key, &input.upload_id, Some((after, count))).await?;
     let parts = upload.parts.iter().map(|part| {
         let mut listed = s3s::dto::Part {
-            e_tag: Some(strong(&part.etag)),
+            e_tag: Some(strong_etag(&part.etag)),
             last_modified: Some(timestamp(part.modified_ms)),
             part_number: Some(part.number),
             size: Some(part.bytes as i64),
             ..s3s::dto::Part::default()
         };
-        put_sum!(listed, &part.sum);
+        set_checksum!(listed, &part.sum);
         listed
     });
     let owner = api.owner_of(&input.bucket).await?;
@@ -385,19 +391,19 @@ pub async fn list(
     let input = request.input;
     let (encoding, count) = (Encoding::of(input.encoding_type.as_ref())?, count_of(input.max_uploads)?);
     let delimiter = delimiter(input.delimiter.as_deref());
-    let mut words = Words::blob("UPLOADS", &input.bucket, input.prefix.as_deref().unwrap_or_default());
+    let mut args = ArgsBuilder::blob("UPLOADS", &input.bucket, input.prefix.as_deref().unwrap_or_default());
     let options = [
         ("DELIMITER", delimiter),
         ("AFTER", input.key_marker.as_deref()),
         // Without a key, S3 ignores the upload.
         ("UPLOAD", input.upload_id_marker.as_deref().filter(|_| input.key_marker.is_some())),
     ];
-    for (word, value) in options {
+    for (arg, value) in options {
         if let Some(value) = value.filter(|value| !value.is_empty()) {
-            words.add(word).add(value);
+            args.add(arg).add(value);
         }
     }
-    let page = api.page(&input.bucket, &mut words, count).await?;
+    let page = api.page(&input.bucket, &mut args, count).await?;
     let upload = |entry: &Vec<Value>| {
         let fields = pairs(&entry[3]);
         let owner = owner_named(&property(&fields, "::owner").unwrap_or_else(|| "default".to_owned()));

@@ -3,9 +3,9 @@
 //! `s3s` passes on only the parsed body, so the bytes are recorded while it reads them. Its size limit bounds the copy.
 
 use crate::address::Address;
+use crate::checksums::{Algorithm, BodyHasher, ExpectedChecksums};
 use crate::options;
 use crate::query::Query;
-use crate::sums::{Algorithm, BodySums, Wanted};
 use http_body_util::BodyExt;
 use hyper::body::Incoming;
 use hyper::http::request::Parts;
@@ -46,17 +46,17 @@ pub fn check<T>(request: &S3Request<T>, query: &Query) -> S3Result<()> {
     let xml = std::mem::take(&mut *recorded.0.lock());
     // The checksum with which an upload is completed is that of the object.
     let wanted = wanted_of(&request.headers, !query.has("uploadId"));
-    let mut sums = BodySums::new(&wanted);
+    let mut sums = BodyHasher::new(&wanted);
     sums.update(&xml);
     sums.check(&wanted, None)?;
     check_elements(&xml)
 }
 
-fn wanted_of(headers: &HeaderMap, has_checksum: bool) -> Wanted {
+fn wanted_of(headers: &HeaderMap, has_checksum: bool) -> ExpectedChecksums {
     let text = |value: &hyper::header::HeaderValue| String::from_utf8_lossy(value.as_bytes()).into_owned();
     let mut sums = headers.iter().filter_map(|(name, value)| Some((Algorithm::of_header(name.as_str())?, text(value))));
     let (algorithm, value) = sums.next().filter(|_| has_checksum).unzip();
-    Wanted { md5: headers.get("content-md5").map(text), algorithm, value }
+    ExpectedChecksums { md5: headers.get("content-md5").map(text), algorithm, value }
 }
 
 fn check_elements(xml: &[u8]) -> S3Result<()> {

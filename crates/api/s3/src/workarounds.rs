@@ -1,8 +1,8 @@
-//! Small differences between `s3s` 0.14 and S3, mended before a request and after its answer.
+//! Workarounds for small differences between `s3s` 0.14 and S3, applied to requests and responses.
 //!
 //! - A signed request may have its time in `Date` instead of `X-Amz-Date`.
-//! - GetObjectAttributes writes the ETag without quotes, unlike all other answers.
-//! - Errors say what is wrong.
+//! - GetObjectAttributes writes the ETag without quotes, unlike all other responses.
+//! - Every client error has a message.
 
 use hyper::Response;
 use hyper::header::{AUTHORIZATION, CONTENT_LENGTH, DATE, HeaderValue};
@@ -11,7 +11,7 @@ use s3s::Body;
 use s3s::dto::{Timestamp, TimestampFormat};
 
 const TIME: &str = "x-amz-date";
-/// What `s3s` gives no text for.
+/// Messages for the error codes that `s3s` sends without one.
 const TEXTS: [(&str, &str); 6] = [
     ("InvalidBucketName", "a bucket has 3 to 63 small letters, digits, dots and hyphens, with no dot beside a hyphen"),
     ("InvalidRange", "the range begins behind the end of the object"),
@@ -21,7 +21,7 @@ const TEXTS: [(&str, &str); 6] = [
     ("SignatureDoesNotMatch", "the signature is wrong: is the secret that of the access key?"),
 ];
 
-/// The time of a request as signatures have it: `20261224T063400Z`.
+/// Converts a `Date` header to the format of signatures: `20261224T063400Z`.
 fn time_of(date: &HeaderValue) -> Option<HeaderValue> {
     // boto3 writes `-0000` instead of `GMT`.
     let date = date.to_str().ok()?.replace("-0000", "GMT");
@@ -44,7 +44,7 @@ pub fn request(parts: &mut Parts) {
     }
 }
 
-/// Removes the quotes around the ETag in an answer to GetObjectAttributes.
+/// Removes the quotes around the ETag in a response to GetObjectAttributes.
 pub fn attributes(response: &mut Response<Body>) {
     if let Some(xml) = response.body().bytes() {
         let xml = String::from_utf8_lossy(&xml).replace("<ETag>\"", "<ETag>").replace("\"</ETag>", "</ETag>");
@@ -52,7 +52,7 @@ pub fn attributes(response: &mut Response<Body>) {
     }
 }
 
-/// Adds a text to an error that has none.
+/// Adds a message to an error that has none.
 pub fn error(response: &mut Response<Body>) {
     if !response.status().is_client_error() {
         return;
