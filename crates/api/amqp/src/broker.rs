@@ -304,7 +304,7 @@ impl Broker {
                 }
                 None => {
                     let field = field.escape_ascii().to_string();
-                    tracing::warn!(%field, "a row of amqp:topology cannot be read; it is ignored");
+                    tracing::warn!(%field, "ignoring a malformed row of amqp:topology");
                 }
             }
         }

@@ -61,7 +61,7 @@ impl AmqpConnection {
         (class, method): (u16, u16),
     ) -> Result<(), End> {
         let Refusal { code, text } = refusal;
-        tracing::debug!(%text, "an AMQP client is refused something");
+        tracing::debug!(%text, "AMQP request refused");
         let text = &text.as_bytes()[..text.floor_char_boundary(TEXT_BYTES_MAX)];
         if refusal.ends_connection() || number == 0 {
             let numbers: Vec<u16> = self.channels.keys().copied().collect();
