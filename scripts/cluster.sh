@@ -32,7 +32,7 @@ done
 
 root=$(cd "$(dirname "$0")/.." && pwd)
 program=${LARDER:-$root/target/release/larder}
-[ -x "$program" ] || program=$(command -v larder) || fail "there is no larder: build it with cargo build --release -p server"
+[ -x "$program" ] || program=$(command -v larder) || fail "there is no larder: build it with cargo build --release"
 
 # Ports that nobody listens on now.
 free_ports() {

@@ -153,7 +153,7 @@ def test_invalid_import_sources(larder: Larder):
     for flags in ((), ("--replace",), ("--merge",)):
         done = larder.run("import", "nothing.rdb", *target, *flags)
         assert_output(done, 1, "nothing.rdb is empty")
-    assert_output(larder.run("import", "empty", *target), 1, "holds nothing to import", "appendonlydir", "dump.rdb")
+    assert_output(larder.run("import", "empty", *target), 1, "contains nothing to import", "appendonlydir", "dump.rdb")
     redis = larder.home / "redis"
     (redis / "appendonlydir").mkdir(parents=True)
     (redis / "dump.rdb").touch()
@@ -220,4 +220,4 @@ def test_config_hides_the_password(larder: Larder):
     assert lines == [shown] and "hush" not in done.stdout, done.stdout
     (larder.home / "copied.toml").write_text(done.stdout)
     done = larder.run("config", "--config", "copied.toml")
-    assert_output(done, USAGE, "`requirepass` (copied.toml:", "is what `larder config` shows")
+    assert_output(done, USAGE, "`requirepass` (copied.toml:", "is the placeholder that `larder config` prints")

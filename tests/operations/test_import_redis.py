@@ -85,7 +85,7 @@ def test_rdb_file(start_redis: StartServer, tmp_path: pathlib.Path):
     source, data_dir = redis.dir / "dump.rdb", tmp_path / "data"
     done = run_import(source, data_dir)
     assert done.returncode == 0
-    assert "left out because their time had come: keys 1" in done.stdout
+    assert "skipped because they had expired: keys 1" in done.stdout
     theirs = read_all(client)
     with serve_copy(data_dir) as ours:
         assert_same_keys(read_all(ours), theirs)
@@ -128,7 +128,7 @@ def test_append_only_files(start_redis: StartServer, tmp_path: pathlib.Path, pre
     single.write_bytes(
         base.read_bytes() + last.read_bytes() + b"*1\r\n$5\r\nMULTI\r\n*3\r\n$3\r\nSET\r\n$4\r\ntorn\r\n$5\r\nval"
     )
-    assert "never written whole: bytes 45" in run_import(single, from_file).stdout
+    assert "transaction at the end: bytes 45" in run_import(single, from_file).stdout
     assert run_import(source, from_file, "--merge").returncode == 2, "commands cannot be merged"
     redis.start()
     theirs = read_all(redis.connect())

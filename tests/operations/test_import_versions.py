@@ -118,7 +118,7 @@ def test_set_members_with_expiry(tmp_path: pathlib.Path):
     source.write_bytes(rdb.file(17, [b"\xfe\x00", rdb.key("set", 35, metadata)]))
     done = run_import(source, data_dir)
     output = done.stdout + done.stderr
-    assert 'member "ends" stays, though it was to expire at 4000000000000' in output, output
+    assert 'member "ends" is kept without its expiry time 4000000000000' in output, output
     with serve_copy(data_dir) as client:
         members = sorted(client.call("SMEMBERS", "set"))
         assert members == [b"ends", b"stays"], str(members)
@@ -133,9 +133,9 @@ def test_lfu_counters(tmp_path: pathlib.Path):
     policy = ("--maxmemory-policy", "allkeys-lfu")
     data_dir = tmp_path / "data"
     output = run_import(source, tmp_path / "default").stdout
-    assert "counters of use (LFU) not kept: keys 1" in output, output
+    assert "access frequencies (LFU) not kept: keys 1" in output, output
     output = run_import(source, data_dir, *policy).stdout
-    assert "counters of use" not in output, output
+    assert "access frequencies" not in output, output
     with serve_copy(data_dir, " ".join(policy)) as client:
         count = client.call("OBJECT", "FREQ", "k")
         assert isinstance(count, int) and 195 <= count <= 200, str(count)

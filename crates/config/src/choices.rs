@@ -1,4 +1,4 @@
-//! The values of settings that have a few words to choose from.
+//! The allowed values of enumerated settings.
 //!
 //! Deliberately not here: what they mean for the running server (`readers.rs`).
 

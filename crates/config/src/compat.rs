@@ -1,10 +1,10 @@
 //! Parameters of Redis and Valkey that Larder accepts without any effect, so that clients and tools keep working.
 //! CONFIG GET returns what CONFIG SET stored, after the same checks.
 //!
-//! Deliberately not a promise: a parameter moves to `table.rs` when it gets an effect.
+//! A parameter moves to `table.rs` when Larder implements it.
 //!
-//! Left out, and why: if a client must notice that a feature is missing (TLS ciphers, modules, replication targets
-//! beyond an empty `replicaof`), its parameters return "unknown option".
+//! Some parameters are omitted on purpose. If a client must notice that a feature is missing (TLS ciphers, modules,
+//! replication targets beyond an empty `replicaof`), its parameters return "unknown option".
 //!
 //! Source: the config table of Valkey 9's `config.c`, and which of its parameters redis-py, RedisInsight,
 //! redis-benchmark and the Tcl test suite read or set.
@@ -26,7 +26,7 @@ const fn row(
     reload: Reload,
 ) -> Setting {
     let (effect, group) = (Effect::Accepted, Group::Compatibility);
-    Setting { name, also, kind, default, reload, effect, group, summary: "Accepted and given back; changes nothing" }
+    Setting { name, also, kind, default, reload, effect, group, summary: "Accepted for compatibility; has no effect" }
 }
 
 /// A row that CONFIG GET returns only for its full name.

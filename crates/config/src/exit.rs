@@ -59,16 +59,16 @@ impl Exit {
     /// What happened and what to do, for `larder --help` and the documentation.
     pub fn meaning(self) -> &'static str {
         match self {
-            Exit::Success => "done, or stopped cleanly when asked",
-            Exit::Failed => "failed; the last line on stderr says why",
-            Exit::Usage => "wrong flag, environment variable or configuration file; nothing was opened",
-            Exit::SyncFailed => "fsync failed; check the disk, then restart to recover from what it holds",
-            Exit::ApplyDiverged => "not used so far; kept for a committed change that cannot be applied",
-            Exit::DataDirLocked => "another process holds the data directory",
-            Exit::DataCorrupt => "corrupt data; `larder check` names it, `larder repair` lets you decide",
-            Exit::AddressUnavailable => "an address is in use or not of this machine",
+            Exit::Success => "success, or a clean shutdown",
+            Exit::Failed => "general error; see the last line on stderr",
+            Exit::Usage => "invalid flag, environment variable or configuration file; nothing was opened",
+            Exit::SyncFailed => "fsync failed; check the disk, then restart to recover",
+            Exit::ApplyDiverged => "reserved for a committed change that cannot be applied",
+            Exit::DataDirLocked => "the data directory is locked by another process",
+            Exit::DataCorrupt => "data is corrupt; run `larder check` for details and `larder repair` to salvage the rest",
+            Exit::AddressUnavailable => "a listen address is in use or does not belong to this machine",
             Exit::DataDirUnusable => "the data directory cannot be created, read or written",
-            Exit::DataDirVersion => "the data directory needs another release of larder",
+            Exit::DataDirVersion => "the data directory requires another release of larder",
             Exit::Incomplete => "incomplete import, export or restore; the output lists what is missing",
         }
     }

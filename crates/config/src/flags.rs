@@ -26,7 +26,7 @@ pub fn config_flag() -> Arg {
         .long("config")
         .value_name("FILE")
         .value_parser(value_parser!(PathBuf))
-        .help(format!("File to read settings from: TOML, or a redis.conf [variable: {FILE_VARIABLE}]"))
+        .help(format!("Configuration file: TOML, or a redis.conf [variable: {FILE_VARIABLE}]"))
 }
 
 /// The flag of a setting. `config::load` checks the values, so the errors are the same wherever a value comes from.

@@ -33,7 +33,7 @@ pub enum Kind {
     },
     /// A byte count, or a percentage of the memory limit. A percentage is stored as a negative number.
     BytesOrPercent,
-    /// One of a few words.
+    /// One of a fixed set of values.
     Choice(&'static [Choice]),
     /// Any text.
     Text,
@@ -48,7 +48,7 @@ pub enum Kind {
     Lines(fn(&str, &str) -> Result<String, String>),
 }
 
-/// One word of a `Choice`, as Larder and as Redis write it.
+/// One value of a `Choice`, in Larder's and in Redis's spelling.
 #[derive(Debug)]
 pub struct Choice {
     /// In flags, files and documentation.
@@ -72,7 +72,7 @@ impl Choice {
     }
 }
 
-/// Whose words are used. This depends on the name by which a setting was found.
+/// Whether values are spelled as in Larder or as in Redis. This depends on the name by which a setting was found.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Spelling {
     /// The setting's own name.
@@ -120,7 +120,7 @@ impl Kind {
         if matches!(self, Kind::Lines(_)) { "\n" } else { " " }
     }
 
-    /// The text that CONFIG GET answers.
+    /// The text that CONFIG GET returns.
     pub fn spelled(&self, value: &Value, spelling: Spelling) -> String {
         match self {
             Kind::Choice(choices) => choices[value.number as usize].spelled(spelling).to_owned(),
@@ -128,7 +128,7 @@ impl Kind {
         }
     }
 
-    /// The text for people: byte counts with a unit.
+    /// The human-readable text, in which byte counts have a unit.
     pub fn for_people(&self, value: &Value) -> String {
         match self {
             Kind::Bytes { .. } | Kind::BytesOrPercent if 0 <= value.number => format_bytes(value.number as u64),

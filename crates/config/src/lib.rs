@@ -54,13 +54,13 @@ pub use shell::shell_word;
 /// One setting. Its flag, variable and TOML key are computed from `name`.
 #[derive(Debug)]
 pub struct Setting {
-    /// Lower case with dashes. Also the flag, the TOML key and a CONFIG parameter.
+    /// Lowercase with dashes. Also the flag, the TOML key and a CONFIG parameter.
     pub name: &'static str,
     /// Other CONFIG parameters for the same setting: its present and former names in Redis.
     pub also: &'static [&'static str],
     /// The type of its value.
     pub kind: Kind,
-    /// The value when nobody says otherwise.
+    /// The default value.
     pub default: &'static str,
     /// When it can be changed.
     pub reload: Reload,
@@ -142,7 +142,7 @@ impl Group {
 }
 
 impl Setting {
-    /// The environment variable: `LARDER_` and the name in capitals with underscores.
+    /// The environment variable: `LARDER_` and the name in uppercase with underscores.
     pub fn variable(&self) -> String {
         format!("LARDER_{}", self.name.to_ascii_uppercase().replace('-', "_"))
     }

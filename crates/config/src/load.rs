@@ -1,8 +1,8 @@
 //! Loads the settings at start. Flags take precedence over environment variables, those over the file, and the file
 //! over defaults.
 //!
-//! Deliberately not here: access to the outside. The caller passes flags, variables and the file's text, so that every
-//! rule can be tested without a process.
+//! This module does no I/O while loading. The caller passes flags, variables and the file's text, so that every rule
+//! can be tested without a process.
 //!
 //! The file is either a `redis.conf` (`redis_conf.rs`) or flat TOML: `name = value`, where values are numbers,
 //! `true`/`false`, strings, or lists of strings. An unknown key in TOML is an error, because silently ignoring a
@@ -119,7 +119,7 @@ impl fmt::Display for ConfigError {
         match self {
             ConfigError::FileUnreadable { path, source } => write!(f, "cannot read {}: {source}", path.display()),
             ConfigError::VariableEncoding { variable } => {
-                write!(f, "the variable {variable} is not UTF-8: set it anew from a terminal or file that is")
+                write!(f, "the variable {variable} is not UTF-8: set it again from a terminal or file that uses UTF-8")
             }
             ConfigError::FileSyntax { path, line, problem } => write!(f, "{}:{line}: {problem}", path.display()),
             ConfigError::KeyUnknown { path, line, key, nearest } => {
@@ -133,9 +133,8 @@ impl fmt::Display for ConfigError {
             ),
             ConfigError::Exposed { address } => write!(
                 f,
-                "refusing to serve {address} without a password: other machines can reach it; \
-                 either set one with --requirepass (or LARDER_REQUIREPASS), \
-                 or say --allow-unprotected if the network itself keeps strangers out"
+                "refusing to serve {address} without a password: other machines can reach it; set a password with \
+                 --requirepass (or LARDER_REQUIREPASS), or pass --allow-unprotected if the network is trusted"
             ),
         }
     }
@@ -231,13 +230,13 @@ impl Draft {
     pub(super) fn take(&mut self, id: SettingId, text: &str, source: Source) -> Result<(), ConfigError> {
         let row = id.row();
         if row.is_secret() && text == MASK {
-            let reason = format!("`{MASK}` is what `larder config` shows for it; write what it is, or leave it out");
+            let reason = format!("`{MASK}` is the placeholder that `larder config` prints; specify the real value, or remove the setting");
             return Err(ConfigError::ValueRefused { name: row.name, source, reason });
         }
         let current = &self.entries[id.index()].value.text;
         match row.kind.parse(text, current, Spelling::Larder) {
             Ok(value) if row.is_fixed() && value != self.entries[id.index()].value => {
-                let reason = format!("is always `{}` here", self.entries[id.index()].value.text);
+                let reason = format!("is always `{}` in larder", self.entries[id.index()].value.text);
                 Err(ConfigError::ValueRefused { name: row.name, source, reason })
             }
             Ok(value) => {
@@ -280,7 +279,7 @@ impl Draft {
                 let nearest = nearest_name(&tail.to_ascii_lowercase().replace('_', "-"))
                     .and_then(SettingId::find_own)
                     .map_or(String::new(), |id| format!("; did you mean {}?", id.row().variable()));
-                self.warnings.push(format!("the variable {variable} names no setting{nearest}"));
+                self.warnings.push(format!("the variable {variable} does not match any setting{nearest}"));
                 Ok(())
             }
         }
@@ -296,7 +295,7 @@ impl Draft {
             http_port.value = no_port();
         }
         if self.has_plaintext_cluster() {
-            self.warnings.push("clients need TLS, but nodes exchange data without it; set `cluster-tls`".to_owned());
+            self.warnings.push("clients must use TLS, but traffic between nodes is not encrypted; set `cluster-tls`".to_owned());
         }
     }
 

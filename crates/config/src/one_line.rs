@@ -1,6 +1,6 @@
-//! Makes text from outside safe to print on one line, in logs and summaries.
+//! Escapes untrusted text so that it prints on one line, in logs and summaries.
 //!
-//! Deliberately not quoting: plain text stays as it is.
+//! Text without control characters is returned unchanged; no quotes are added.
 
 use std::borrow::Cow;
 

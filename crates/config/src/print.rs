@@ -1,6 +1,6 @@
-//! Prints settings for people: `larder config`, and the reference in `docs/configuration.md`.
+//! Prints settings for `larder config`, and generates the reference in `docs/configuration.md`.
 //!
-//! Deliberately not here: the command line's help, which clap formats from the same rows (`cli.rs`).
+//! The command line's help is generated from the same rows by `flags.rs`.
 
 use crate::exit::Exit;
 use crate::kind::{Kind, Spelling, words_of};
@@ -121,24 +121,24 @@ fn upper_bound(max: i64) -> String {
 }
 
 const SAMPLE_HEAD: &str = "\
-# Settings of Larder. Remove the `#` before a setting to change it; what stands there is the default.
-# `larder --config FILE config` shows what is in effect.
+# Larder configuration file. Each setting is shown with its default; to change one, remove the `#` before it.
+# `larder --config FILE config` prints the effective configuration.
 ";
 
 const SIGNALS: &str = "
 ## Signals and limits
 
-SIGTERM and SIGINT stop the server as SHUTDOWN does, also when its disk is full. SIGHUP has no effect.
+SIGTERM and SIGINT shut the server down cleanly, as SHUTDOWN does, even if the disk is full. SIGHUP is ignored.
 
-The server does not start if the system limits files to less than a segment of the journal (`ulimit -f`,
-`segment-bytes`). If a longer file exceeds the limit later, the write is refused as on a full disk.
+The server does not start if the file size limit (`ulimit -f`) is smaller than a journal segment (`segment-bytes`). If a
+file exceeds the limit later, the write is refused as if the disk were full.
 ";
 
 const INTRODUCTION: &str = "\
 # Configuration
 
-<!-- Written from the settings table by a test of the server crate. Do not edit:
-     UPDATE_GOLDEN=1 cargo test -p server rewrites it. -->
+<!-- Generated from the settings table by a test of the config crate. Do not edit:
+     UPDATE_GOLDEN=1 cargo test -p config rewrites it. -->
 
 Every setting has a default. A value is taken from the command line, then from environment variables, then from the file
 named by `--config` (or `LARDER_CONFIG`), and then from the defaults below. `larder config` prints each value and where
@@ -149,13 +149,13 @@ file, and the parameter `log-level` of CONFIG GET and CONFIG SET.
 
 - **Sizes** are plain bytes or have a unit. `k`, `m` and `g` are powers of 1000; `kb`, `mb` and `gb` are powers of 1024.
 - **The file** is TOML, or a `redis.conf` (see below). An unknown key in TOML is an error. The file may have a
-  byte-order mark, be UTF-16, and have the line ends of any system.
+  byte-order mark, be encoded in UTF-16, and use LF, CR LF or CR line endings.
 - **Live settings** can be changed with CONFIG SET while the server runs. CONFIG REWRITE writes such changes into the
   file and keeps everything else in it.
 
-## A redis.conf
+## Using a redis.conf
 
-`larder --config redis.conf` reads the file of Redis (2.8 to 8) or Valkey (7 to 9), with the files that it includes:
+`larder --config redis.conf` reads a Redis (2.8 to 8) or Valkey (7 to 9) configuration file and the files it includes:
 
 | directive | effect |
 |---|---|
@@ -169,10 +169,10 @@ file, and the parameter `log-level` of CONFIG GET and CONFIG SET.
 | `tls-cluster yes`, `tls-replication yes` | an error in a cluster without `cluster-tls` |
 | `unixsocket` with `port 0` | an error if only the default HTTP port would be open |
 | a misspelled security setting | an error |
-| `dir` | does not apply; the log names the `larder import` command for the data in it |
-| one that asks for what Larder does anyway (`daemonize no`, `databases 16`) | none |
-| `cluster-enabled yes`, `cluster-port` | none; a Larder [cluster](cluster.md) begins with `--cluster-port` |
-| any other | none; the log says so at each start, with what to do instead |
+| `dir` | not applied; the log shows the `larder import` command that imports the data in it |
+| a directive that matches Larder's behaviour (`daemonize no`, `databases 16`) | none |
+| `cluster-enabled yes`, `cluster-port` | none; to form a Larder [cluster](cluster.md), use `--cluster-port` |
+| any other directive | none; a warning at each startup suggests an alternative |
 
 `larder --config redis.conf config` prints the result as TOML, without secrets.
 
@@ -188,14 +188,14 @@ GETVER. ACL rules use the old names. COMMAND does not list renamed commands, and
 The console and the `larder` subcommands use the old names. In a cluster, give all nodes the same setting.
 ";
 
-const TABLE_HEAD: &str = "| setting | values | default | live | what it does |\n|---|---|---|---|---|\n";
+const TABLE_HEAD: &str = "| setting | values | default | live | description |\n|---|---|---|---|---|\n";
 
 const COMPATIBILITY: &str = "
 ## Accepted for compatibility
 
-These parameters of Redis have no effect here, but clients, tools and test suites use them. CONFIG GET returns them, and
-CONFIG SET accepts those marked with *yes*, after the same checks as Redis. They have no flag and no variable. In the
-file they cause a warning.
+These Redis parameters have no effect in Larder, but clients, tools and test suites use them. CONFIG GET returns them,
+and CONFIG SET accepts those marked with *yes*, after the same checks as Redis. They have no flag and no environment
+variable. In the configuration file they cause a warning.
 
 | parameter | values | default | CONFIG SET |
 |---|---|---|---|
@@ -264,6 +264,6 @@ mod tests {
             std::fs::write(path, &reference).unwrap();
         }
         let written = std::fs::read_to_string(path).unwrap();
-        assert!(written == reference, "docs/configuration.md is stale: run UPDATE_GOLDEN=1 cargo test -p server");
+        assert!(written == reference, "docs/configuration.md is stale: run UPDATE_GOLDEN=1 cargo test -p config");
     }
 }

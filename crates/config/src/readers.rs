@@ -240,7 +240,7 @@ impl Settings {
         text.split_whitespace().filter_map(special::port_range).flatten().collect()
     }
 
-    /// Those of them that this machine need not have.
+    /// The bind addresses that are skipped if this machine does not have them.
     pub fn optional_addresses(&self) -> Vec<IpAddr> {
         special::optional_addresses(&self.text(BIND))
     }

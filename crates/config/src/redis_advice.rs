@@ -1,27 +1,26 @@
 //! Advice about `redis.conf` directives that have no effect in Larder. It is logged once at start, grouped by remedy.
 //!
-//! Deliberately patterns instead of a list of names: new releases of Redis add directives, and most belong to a known
-//! group.
+//! Directives are matched by pattern, because new Redis releases add directives and most belong to a known group.
 //!
 //! Source: the published `redis.conf` and `valkey.conf` and tables of `config.c`, Redis 2.8 to 8 and Valkey 7 to 9.
 
 use base::glob::{Case, glob_matches};
 
 /// For a name that is not a directive of Redis.
-pub(super) const UNKNOWN: &str = "no directive that larder knows";
+pub(super) const UNKNOWN: &str = "unknown directive";
 
 /// Remedies, and the patterns of the directives they are for. The first match counts.
 const ADVICE: &[(&str, &[&str])] = &[
     (
-        "there are databases 0 to 15, whatever is said here; `larder import` names the keys of others",
+        "larder always has databases 0 to 15; `larder import` lists the keys of other databases",
         &["databases", "cluster-databases"],
     ),
     (
-        "there are no modules: do without, or leave the data that needs one where it is (`larder import` names it)",
+        "modules are not supported; `larder import` lists the data that requires one",
         &["loadmodule*", "enable-module-command", "*.*", "search-*", "ts-*", "bf-*", "cf-*", "vset-*"],
     ),
     (
-        "nodes of a cluster copy each other by themselves: start each further node with `--join ADDRESS` (docs/cluster.md)",
+        "cluster nodes replicate automatically: start each additional node with `--join ADDRESS` (docs/cluster.md)",
         &[
             "replicaof",
             "slaveof",
@@ -38,31 +37,32 @@ const ADVICE: &[(&str, &[&str])] = &[
         ],
     ),
     (
-        "this node holds all slots, so clients need no cluster mode; `--cluster-port` and `--join` make a cluster of several \
-         nodes (docs/cluster.md)",
+        "this node serves all slots, so clients do not need cluster mode; to form a cluster, use `--cluster-port` \
+         and `--join` (docs/cluster.md)",
         &["cluster-*", "slot-migration-*", "tls-cluster"],
     ),
     (
-        "of TLS, larder has `tls-cert-file`, `tls-key-file` (without a passphrase: `openssl pkey` takes it away), \
-         `tls-ca-cert-file` (`cat` makes it of a directory), `tls-auth-clients` and `tls-protocols`; its ciphers are the sound ones",
+        "the supported TLS settings are `tls-cert-file`, `tls-key-file` (remove a passphrase with `openssl pkey`), \
+         `tls-ca-cert-file` (concatenate the files of a CA directory), `tls-auth-clients` and `tls-protocols`; \
+         cipher suites are not configurable",
         &["tls-*"],
     ),
     (
-        "clients connect over TCP, on the addresses of `bind`; point those at `port` that used another way",
+        "clients connect only over TCP; configure them to use an address of `bind` and `port`",
         &["unixsocket*", "bind-source-addr", "socket-mark-id", "rdma-*", "*mptcp", "gopher-enabled"],
     ),
     (
-        "larder stays in the foreground and writes no file about its process; leave both to what starts it (systemd with \
-         Type=exec, a container)",
+        "larder runs in the foreground and writes no PID file; use a service manager (systemd with Type=exec) or a \
+         container",
         &["daemonize", "supervised", "pidfile"],
     ),
     (
-        "the log goes to stderr, from where systemd, a container or `2>> file` takes it",
+        "the log is written to stderr; collect it with systemd, a container runtime or `2>> file`",
         &["logfile", "syslog-*", "log-*", "hide-user-data-from-log"],
     ),
     (
-        "nothing to do: every write is kept in a journal (`sync` says when it is on disk), which is compacted by itself; there \
-         are no other snapshots, and no way to keep nothing",
+        "nothing to do: every write is persisted in a journal, which is compacted automatically (`sync` sets the \
+         fsync policy); there are no separate snapshots, and persistence cannot be disabled",
         &[
             "save",
             "append*",
@@ -80,15 +80,16 @@ const ADVICE: &[(&str, &[&str])] = &[
         ],
     ),
     (
-        "commands for tests and administrators are open to users whose rules allow them: `user default on … -debug` forbids one",
+        "debugging and administrative commands are controlled by ACL rules: for example, `user default on … -debug` \
+         denies DEBUG",
         &["enable-debug-*", "enable-protected-configs", "lua-replicate-commands", "extended-redis-compatibility"],
     ),
     (
-        "memory of clients is bounded for each, by `client-output-buffer-limit` and `client-query-buffer-limit`",
+        "client memory is limited per connection, by `client-output-buffer-limit` and `client-query-buffer-limit`",
         &["maxmemory-clients"],
     ),
     (
-        "nothing to do: larder chooses threads, encodings and housekeeping by itself",
+        "nothing to do: larder manages threads, encodings and background maintenance automatically",
         &[
             "hash-*",
             "list-*",

@@ -28,7 +28,7 @@ const INCLUDES_DEEP_MAX: usize = 16;
 
 /// One directive.
 pub(super) struct Directive {
-    /// In lower case.
+    /// In lowercase.
     pub name: String,
     pub values: Vec<String>,
     pub source: Source,
@@ -40,7 +40,7 @@ impl Directive {
     }
 }
 
-/// Where a `redis.conf` says that its server keeps data.
+/// The data directory that a `redis.conf` names.
 pub(super) struct OldHome {
     /// The name of the file, for messages.
     file: String,
@@ -55,8 +55,8 @@ impl OldHome {
         let old = Path::new(&self.dir).join(&self.saved);
         let (old, new) = (shell_word(&std::path::absolute(&old).unwrap_or(old)), shell_word(Path::new(data_dir)));
         format!(
-            "{}: `dir {}` stays Redis's; data is in {new} here. Stop Redis and take over what it has saved with \
-             `larder import {old} --data-dir {new}`",
+            "{}: `dir {}` is not used; larder stores its data in {new}. To migrate, stop Redis and run `larder \
+             import {old} --data-dir {new}`",
             self.file, self.dir
         )
     }
@@ -141,7 +141,7 @@ impl Draft {
         Ok(true)
     }
 
-    /// Each user is a directive there, but all users are one setting here.
+    /// Joins all `user` directives into the single setting `users`.
     fn take_users(&mut self, directives: &[Directive]) -> Result<(), ConfigError> {
         let lines: Vec<&Directive> = directives.iter().filter(|directive| directive.name == "user").collect();
         let Some(last) = lines.last() else { return Ok(()) };
@@ -214,7 +214,7 @@ fn read(file: &ConfigFile, depth: usize, found: &mut Vec<Directive>) -> Result<(
             continue;
         }
         if depth == INCLUDES_DEEP_MAX {
-            return Err(syntax("files that include each other"));
+            return Err(syntax("circular include"));
         }
         for pattern in &values {
             let path = last(found, "dir").map_or_else(|| pattern.into(), |dir| Path::new(&dir.text()).join(pattern));
@@ -235,7 +235,7 @@ pub(super) fn name_in(line: &str) -> Option<String> {
 
 fn words(line: &str) -> Result<Vec<String>, &'static str> {
     let mut words = Ranges::new();
-    wire::inline::split(line.as_bytes(), &mut words).map_err(|_| "quotes that do not match")?;
+    wire::inline::split(line.as_bytes(), &mut words).map_err(|_| "unbalanced quotes")?;
     let texts = words.args(b"").iter().map(|word| String::from_utf8(word.to_vec()));
     texts.collect::<Result<_, _>>().map_err(|_| "a value that is not UTF-8")
 }
@@ -306,7 +306,7 @@ mod tests {
         for name in ["save", "hz", "unixsocket", "daemonize", "lodmodule", "ft.timeout"] {
             assert_eq!(told.matches(&format!("not applied: {name}: ")).count(), 1, "{name} in {told}");
         }
-        assert!(!told.contains("databases") && told.contains("no directive that larder knows"), "{told}");
+        assert!(!told.contains("databases") && told.contains("unknown directive"), "{told}");
     }
 
     #[test]
@@ -358,7 +358,7 @@ mod tests {
         let cases = [
             ("port 1\nmaxmemory lots", "`maxmemory` (/etc/redis.conf:2): argument must be a memory value"),
             ("port 1 # mine", "`port` (/etc/redis.conf:1): takes one value; a comment needs a line of its own"),
-            ("port 1\n\nrequirepass \"x", "/etc/redis.conf:3: quotes that do not match"),
+            ("port 1\n\nrequirepass \"x", "/etc/redis.conf:3: unbalanced quotes"),
             ("port 1\ninclude /no/such.conf", "cannot read /no/such.conf"),
         ];
         for (text, words) in cases {
@@ -380,7 +380,7 @@ mod tests {
         put("loop", &format!("port 1\ninclude {name}/loop"));
         let file = ConfigFile::read(dir.path().join("loop")).unwrap();
         let problem = load(Inputs { file: Some(file), ..Inputs::default() }).err().unwrap().to_string();
-        assert!(problem.ends_with("loop:2: files that include each other"), "{problem}");
+        assert!(problem.ends_with("loop:2: circular include"), "{problem}");
     }
 
     #[test]

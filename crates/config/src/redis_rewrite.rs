@@ -1,9 +1,9 @@
 //! CONFIG REWRITE of a `redis.conf`: replaces the lines of changed settings, under the names used there. Comments,
 //! order and all other lines stay.
 //!
-//! Deliberately not here: changing included files, because other servers may share them. A setting that may be in one
-//! of them is written at the end of the main file, where it takes precedence. Users add up instead, so changed users are
-//! refused if an included file has some.
+//! Included files are never changed, because other servers may share them. A setting that may be in one of them is
+//! written at the end of the main file, where it takes precedence. `user` lines accumulate instead of overriding each
+//! other, so changes to users are refused if an included file defines any.
 
 use crate::kind::{Kind, Spelling, Value};
 use crate::load::ConfigFile;

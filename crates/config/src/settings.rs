@@ -317,7 +317,7 @@ impl Settings {
         }
         for index in hooked {
             if let Err(reason) = self.call_hooks(requested[*index].id, &before[*index].value) {
-                tracing::warn!(setting = requested[*index].name, reason, "an old setting could not be restored");
+                tracing::warn!(setting = requested[*index].name, reason, "cannot restore the previous value of a setting");
             }
         }
     }

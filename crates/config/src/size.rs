@@ -1,4 +1,4 @@
-//! Byte counts as people and Redis write them: `512`, `64kb`, `1gb`.
+//! Parses and formats byte counts with units: `512`, `64kb`, `1gb`.
 //!
 //! Deliberately not a general unit parser: no fractions, no spaces, no sign. The units are those of Redis's
 //! configuration, where `k` is a thousand and `kb` is 1024.

@@ -72,8 +72,8 @@ fn class_limit(words: &[&str]) -> Result<(u64, u64, u64), String> {
     limit().ok_or_else(|| "Error in hard, soft or soft_seconds setting in buffer limit configuration.".to_owned())
 }
 
-/// Addresses to listen on: IP addresses, `localhost`, or `*` for every interface, separated by commas or spaces. This
-/// machine need not have an address that is preceded by `-`.
+/// Addresses to listen on: IP addresses, `localhost`, or `*` for every interface, separated by commas or spaces. An
+/// address that is preceded by `-` is optional.
 pub fn bind(text: &str, _current: &str) -> Result<String, String> {
     let words = address_words(text);
     if words.is_empty() {
@@ -156,7 +156,7 @@ pub fn bind_addresses(normal: &str) -> Vec<IpAddr> {
     address_words(normal).into_iter().flat_map(addresses_of).collect()
 }
 
-/// Those of them that this machine need not have.
+/// The bind addresses that are skipped if this machine does not have them.
 pub fn optional_addresses(normal: &str) -> Vec<IpAddr> {
     address_words(normal).into_iter().filter(|word| word.starts_with('-')).flat_map(addresses_of).collect()
 }

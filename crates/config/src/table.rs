@@ -1,6 +1,6 @@
 //! The settings that have an effect: one row each, in the order of help and documentation.
 //!
-//! Deliberately not here: parameters that exist only for clients of Redis (`compat.rs`).
+//! Parameters that exist only for Redis clients are in `compat.rs`.
 //!
 //! To add a setting, add a row. If the running server reads it often, add a reader to `readers.rs`.
 
@@ -24,7 +24,7 @@ pub static SETTINGS: &[Setting] = &[
         reload: Live,
         effect: Real,
         group: Network,
-        summary: "Addresses to serve clients on: IP addresses, `localhost`, or `*` for every interface",
+        summary: "Addresses to listen on: IP addresses, `localhost`, or `*` for every interface",
     },
     Setting {
         name: "port",
@@ -34,7 +34,7 @@ pub static SETTINGS: &[Setting] = &[
         reload: Live,
         effect: Real,
         group: Network,
-        summary: "TCP port for clients of the Redis protocol; 0 serves none",
+        summary: "TCP port for the Redis protocol (RESP); 0 disables it",
     },
     Setting {
         name: "tls-port",
@@ -44,7 +44,7 @@ pub static SETTINGS: &[Setting] = &[
         reload: Live,
         effect: Real,
         group: Network,
-        summary: "Port for clients of the Redis protocol over TLS, on the same addresses; 0 serves none",
+        summary: "TCP port for the Redis protocol over TLS, on the same addresses; 0 disables it",
     },
     Setting {
         name: "http-port",
@@ -54,7 +54,7 @@ pub static SETTINGS: &[Setting] = &[
         reload: Live,
         effect: Real,
         group: Network,
-        summary: "TCP port for clients of HTTP; 0 serves none, and is the default if `port` is 0 and a TLS port is set",
+        summary: "TCP port for the HTTP API and the console; 0 disables it, and is the default if `port` is 0 and a TLS port is set",
     },
     Setting {
         name: "http-tls-port",
@@ -64,7 +64,7 @@ pub static SETTINGS: &[Setting] = &[
         reload: Live,
         effect: Real,
         group: Network,
-        summary: "Port for clients of HTTP over TLS, with the certificate of `tls-port` and the same demands on clients; 0 serves none",
+        summary: "TCP port for HTTPS, with the same certificate and client authentication as `tls-port`; 0 disables it",
     },
     Setting {
         name: "http-cors-origins",
@@ -74,7 +74,7 @@ pub static SETTINGS: &[Setting] = &[
         reload: Live,
         effect: Real,
         group: Network,
-        summary: "Web origins whose pages may send requests over HTTP; `*` allows all, empty allows none",
+        summary: "Origins allowed to send cross-origin (CORS) requests; `*` allows all, empty allows none",
     },
     Setting {
         name: "s3-domain",
@@ -84,7 +84,7 @@ pub static SETTINGS: &[Setting] = &[
         reload: Live,
         effect: Real,
         group: Network,
-        summary: "Host names of the S3 API, whose subdomains are buckets (virtual-hosted addressing); `localhost` always is one",
+        summary: "Domains for virtual-hosted-style S3 requests, in which the bucket is a subdomain; `localhost` is always included",
     },
     Setting {
         name: "s3-port",
@@ -94,7 +94,7 @@ pub static SETTINGS: &[Setting] = &[
         reload: Live,
         effect: Real,
         group: Network,
-        summary: "TCP port for clients of the S3 API, which `larder keys add` gives access keys to; 0 serves none",
+        summary: "TCP port for the S3 API; 0 disables it. Create access keys with `larder keys add`",
     },
     Setting {
         name: "s3-tls-port",
@@ -104,7 +104,7 @@ pub static SETTINGS: &[Setting] = &[
         reload: Live,
         effect: Real,
         group: Network,
-        summary: "Port for clients of the S3 API over TLS, with the certificate of `tls-port`; 0 serves none",
+        summary: "TCP port for the S3 API over TLS, with the certificate of `tls-port`; 0 disables it",
     },
     Setting {
         name: "hustdb-port",
@@ -114,7 +114,7 @@ pub static SETTINGS: &[Setting] = &[
         reload: Live,
         effect: Real,
         group: Network,
-        summary: "TCP port for clients of hustdb only; `http-port` serves them, too; 0 serves none",
+        summary: "TCP port that serves only the hustdb API, which `http-port` also serves; 0 disables it",
     },
     Setting {
         name: "hustdb-allow",
@@ -124,7 +124,7 @@ pub static SETTINGS: &[Setting] = &[
         reload: Live,
         effect: Real,
         group: Network,
-        summary: "IP addresses that may use the paths of hustdb and hustcache; connections from others are closed. Empty allows all",
+        summary: "IP addresses allowed to use the hustdb and hustcache APIs; other connections are closed. Empty allows all",
     },
     Setting {
         name: "hustdb-binlog-interval",
@@ -134,7 +134,7 @@ pub static SETTINGS: &[Setting] = &[
         reload: Live,
         effect: Real,
         group: Network,
-        summary: "Seconds between two attempts to deliver the writes in hustdb's binlog",
+        summary: "Seconds between attempts to deliver the writes in the hustdb binlog",
     },
     Setting {
         name: "hustdb-binlog-timeout",
@@ -144,7 +144,7 @@ pub static SETTINGS: &[Setting] = &[
         reload: Live,
         effect: Real,
         group: Network,
-        summary: "Seconds after which an undelivered write in hustdb's binlog is dropped",
+        summary: "Seconds after which an undelivered write in the hustdb binlog is discarded",
     },
     Setting {
         name: "hustdb-binlog-hosts",
@@ -154,7 +154,7 @@ pub static SETTINGS: &[Setting] = &[
         reload: Live,
         effect: Real,
         group: Network,
-        summary: "Servers, as `address:port`, to which hustdb's binlog may deliver. Empty allows all, but sends `hustdb-binlog-auth` to none",
+        summary: "Servers, as `address:port`, to which the hustdb binlog may deliver writes. Empty allows all, but `hustdb-binlog-auth` is then never sent",
     },
     Setting {
         name: "hustdb-binlog-auth",
@@ -164,7 +164,7 @@ pub static SETTINGS: &[Setting] = &[
         reload: Live,
         effect: Secret,
         group: Network,
-        summary: "User and password, as `user:password`, for the servers in `hustdb-binlog-hosts`; empty sends none",
+        summary: "Credentials, as `user:password`, for the servers in `hustdb-binlog-hosts`; empty sends no credentials",
     },
     Setting {
         name: "hustdb-ha-port",
@@ -174,7 +174,7 @@ pub static SETTINGS: &[Setting] = &[
         reload: Live,
         effect: Real,
         group: Network,
-        summary: "TCP port for clients of hustdb's HA module (usually 8082); 0 serves none",
+        summary: "TCP port for the hustdb HA API (usually 8082); 0 disables it",
     },
     Setting {
         name: "hustdb-ha-table",
@@ -184,7 +184,7 @@ pub static SETTINGS: &[Setting] = &[
         reload: Start,
         effect: Real,
         group: Network,
-        summary: "File with the table of servers that keep hustdb's data in pairs, as its HA module has it; empty for a single server or a cluster",
+        summary: "File with the hustdb HA table, which assigns data to pairs of servers; empty for a single server or a cluster",
     },
     Setting {
         name: "hustdb-ha-address",
@@ -194,7 +194,7 @@ pub static SETTINGS: &[Setting] = &[
         reload: Start,
         effect: Real,
         group: Network,
-        summary: "This server's `address:port` in `hustdb-ha-table`; empty for a server that only passes requests on",
+        summary: "This server's `address:port` in `hustdb-ha-table`; empty for a server that only forwards requests",
     },
     Setting {
         name: "hustdb-ha-key",
@@ -204,7 +204,7 @@ pub static SETTINGS: &[Setting] = &[
         reload: Live,
         effect: Real,
         group: Network,
-        summary: "File with the public RSA key of clients that use `set_table` of hustdb's HA module",
+        summary: "File with the RSA public key that authenticates `set_table` requests of the hustdb HA API",
     },
     Setting {
         name: "hustcache-maxmemory",
@@ -214,7 +214,7 @@ pub static SETTINGS: &[Setting] = &[
         reload: Live,
         effect: Real,
         group: Memory,
-        summary: "Memory for hustcache, whose values are not on disk; 0 switches it off",
+        summary: "Memory limit for hustcache, whose values are not persisted; 0 disables hustcache",
     },
     Setting {
         name: "json-port",
@@ -224,7 +224,7 @@ pub static SETTINGS: &[Setting] = &[
         reload: Live,
         effect: Real,
         group: Network,
-        summary: "TCP port for the API of the JSON store; 0 serves none",
+        summary: "TCP port for the JSON store API; 0 disables it",
     },
     Setting {
         name: "gearman-port",
@@ -234,7 +234,7 @@ pub static SETTINGS: &[Setting] = &[
         reload: Live,
         effect: Real,
         group: Network,
-        summary: "TCP port for clients and workers of gearman (usually 4730), which need no password; 0 serves none",
+        summary: "TCP port for gearman clients and workers (usually 4730), without authentication; 0 disables it",
     },
     Setting {
         name: "amqp-port",
@@ -244,7 +244,7 @@ pub static SETTINGS: &[Setting] = &[
         reload: Live,
         effect: Real,
         group: Network,
-        summary: "TCP port for clients of AMQP 0-9-1, as RabbitMQ serves them (usually 5672); 0 serves none",
+        summary: "TCP port for AMQP 0-9-1 (RabbitMQ) clients (usually 5672); 0 disables it",
     },
     Setting {
         name: "amqp-tls-port",
@@ -254,7 +254,7 @@ pub static SETTINGS: &[Setting] = &[
         reload: Live,
         effect: Real,
         group: Network,
-        summary: "As `amqp-port`, over TLS with the certificate of `tls-port` (usually 5671); 0 serves none",
+        summary: "TCP port for AMQP over TLS (usually 5671), with the certificate of `tls-port`; 0 disables it",
     },
     Setting {
         name: "amqp-http-port",
@@ -264,7 +264,7 @@ pub static SETTINGS: &[Setting] = &[
         reload: Live,
         effect: Real,
         group: Network,
-        summary: "TCP port for programs that read RabbitMQ's management API (usually 15672); 0 serves none",
+        summary: "TCP port for the RabbitMQ management API (usually 15672); 0 disables it",
     },
     Setting {
         name: "hustmq-ha-port",
@@ -274,7 +274,7 @@ pub static SETTINGS: &[Setting] = &[
         reload: Live,
         effect: Real,
         group: Network,
-        summary: "TCP port for clients of hustmq's HA module; 0 serves none",
+        summary: "TCP port for the hustmq HA API; 0 disables it",
     },
     Setting {
         name: "hustmq-ha-timeout",
@@ -284,7 +284,7 @@ pub static SETTINGS: &[Setting] = &[
         reload: Live,
         effect: Real,
         group: Network,
-        summary: "Seconds that `evget`, `evsub`, `do_get` and `do_post` of hustmq's HA module wait",
+        summary: "Timeout in seconds for `evget`, `evsub`, `do_get` and `do_post` of the hustmq HA API",
     },
     Setting {
         name: "kalavara-port",
@@ -294,7 +294,7 @@ pub static SETTINGS: &[Setting] = &[
         reload: Live,
         effect: Real,
         group: Network,
-        summary: "TCP port for clients of kalavara (usually 6000): its master; 0 serves none",
+        summary: "TCP port for the kalavara master API (usually 6000); 0 disables it",
     },
     Setting {
         name: "kalavara-volume-port",
@@ -304,7 +304,7 @@ pub static SETTINGS: &[Setting] = &[
         reload: Live,
         effect: Real,
         group: Network,
-        summary: "TCP port to which kalavara's master sends clients (usually 7000): its volume; 0 serves none",
+        summary: "TCP port for the kalavara volume API (usually 7000), to which the master redirects clients; 0 disables it",
     },
     Setting {
         name: "kalavara-volume-hosts",
@@ -314,7 +314,7 @@ pub static SETTINGS: &[Setting] = &[
         reload: Live,
         effect: Real,
         group: Network,
-        summary: "Hosts, separated by spaces, whose volumes anybody may register at kalavara's master; others register themselves",
+        summary: "Space-separated hosts whose volumes any client may register with the kalavara master; other hosts must register themselves",
     },
     Setting {
         name: "kalavara-master",
@@ -324,7 +324,7 @@ pub static SETTINGS: &[Setting] = &[
         reload: Start,
         effect: Real,
         group: Network,
-        summary: "Another master of kalavara, `http://host:port`, at which this server registers its volume",
+        summary: "URL of another kalavara master, as `http://host:port`, with which this server registers its volume",
     },
     Setting {
         name: "minikeyvalue-port",
@@ -334,7 +334,7 @@ pub static SETTINGS: &[Setting] = &[
         reload: Live,
         effect: Real,
         group: Network,
-        summary: "TCP port for clients of minikeyvalue (usually 3000): its master; 0 serves none",
+        summary: "TCP port for the minikeyvalue master API (usually 3000); 0 disables it",
     },
     Setting {
         name: "minikeyvalue-volume-ports",
@@ -344,7 +344,7 @@ pub static SETTINGS: &[Setting] = &[
         reload: Live,
         effect: Real,
         group: Network,
-        summary: "TCP ports to which minikeyvalue's master sends readers, such as `3001-3005`; empty: it sends values itself",
+        summary: "TCP ports to which the minikeyvalue master redirects reads, such as `3001-3005`; if empty, the master returns values itself",
     },
     Setting {
         name: "maxclients",
@@ -354,7 +354,7 @@ pub static SETTINGS: &[Setting] = &[
         reload: Live,
         effect: Real,
         group: Network,
-        summary: "Most connections at a time; a further one gets an error and is closed",
+        summary: "Maximum number of concurrent connections; further connections receive an error and are closed",
     },
     Setting {
         name: "timeout",
@@ -364,7 +364,7 @@ pub static SETTINGS: &[Setting] = &[
         reload: Live,
         effect: Real,
         group: Network,
-        summary: "Seconds after which an idle connection is closed; 0 means never",
+        summary: "Seconds after which an idle connection is closed; 0 disables the timeout",
     },
     Setting {
         name: "tcp-keepalive",
@@ -374,7 +374,7 @@ pub static SETTINGS: &[Setting] = &[
         reload: Live,
         effect: Real,
         group: Network,
-        summary: "Seconds between TCP keep-alive probes on new connections; 0 sends none",
+        summary: "Seconds between TCP keepalive probes on new connections; 0 disables them",
     },
     Setting {
         name: "proto-max-bulk-len",
@@ -384,7 +384,7 @@ pub static SETTINGS: &[Setting] = &[
         reload: Live,
         effect: Real,
         group: Network,
-        summary: "Largest single argument of a command",
+        summary: "Maximum size of a single command argument",
     },
     Setting {
         name: "client-query-buffer-limit",
@@ -394,7 +394,7 @@ pub static SETTINGS: &[Setting] = &[
         reload: Live,
         effect: Real,
         group: Network,
-        summary: "Most bytes of commands that one connection may send before they run",
+        summary: "Maximum size of the commands that a connection has sent and that have not run yet",
     },
     Setting {
         name: "client-output-buffer-limit",
@@ -404,7 +404,7 @@ pub static SETTINGS: &[Setting] = &[
         reload: Live,
         effect: Real,
         group: Network,
-        summary: "Limits of unread replies, after which a client is disconnected. For each class: hard limit in bytes, soft limit in bytes, seconds above the soft limit; 0 is no limit",
+        summary: "Output buffer limits at which a client is disconnected. For each client class: hard limit in bytes, soft limit in bytes, seconds above the soft limit; 0 means no limit",
     },
     Setting {
         name: "notify-keyspace-events",
@@ -414,7 +414,7 @@ pub static SETTINGS: &[Setting] = &[
         reload: Live,
         effect: Real,
         group: Network,
-        summary: "Which events of keys are published, in Redis's letters; empty publishes none",
+        summary: "Classes of keyspace notifications to publish, with the same letters as in Redis; empty disables them",
     },
     Setting {
         name: "tracking-table-max-keys",
@@ -424,7 +424,7 @@ pub static SETTINGS: &[Setting] = &[
         reload: Live,
         effect: Real,
         group: Network,
-        summary: "Most keys that are remembered for CLIENT TRACKING; 0 is no limit",
+        summary: "Maximum number of keys tracked for client-side caching (CLIENT TRACKING); 0 means no limit",
     },
     Setting {
         name: "data-dir",
@@ -434,7 +434,7 @@ pub static SETTINGS: &[Setting] = &[
         reload: Protected,
         effect: Real,
         group: Storage,
-        summary: "Directory for all data; created if it does not exist, used by one process at a time",
+        summary: "Data directory. It is created if it does not exist, and only one process can use it at a time",
     },
     Setting {
         name: "archive",
@@ -444,7 +444,7 @@ pub static SETTINGS: &[Setting] = &[
         reload: Start,
         effect: Real,
         group: Storage,
-        summary: "Backup directory in which the journal is archived, for point-in-time recovery with `larder restore --until`; empty archives nothing",
+        summary: "Backup directory in which the journal is archived, for point-in-time recovery with `larder restore --until`; empty disables archiving",
     },
     Setting {
         name: "sync",
@@ -454,7 +454,7 @@ pub static SETTINGS: &[Setting] = &[
         reload: Live,
         effect: Real,
         group: Storage,
-        summary: "When a write is on disk: `always` before its reply, `everysec` within a second, `os` when the operating system writes it",
+        summary: "When writes are flushed to disk (fsync): `always` before the reply, `everysec` within a second, `os` when the operating system decides",
     },
     Setting {
         name: "partitions",
@@ -464,7 +464,7 @@ pub static SETTINGS: &[Setting] = &[
         reload: Start,
         effect: Real,
         group: Storage,
-        summary: "Partitions of a new data directory; an existing one keeps its number",
+        summary: "Number of partitions in a new data directory; an existing directory keeps its number",
     },
     Setting {
         name: "segment-bytes",
@@ -474,7 +474,7 @@ pub static SETTINGS: &[Setting] = &[
         reload: Start,
         effect: Real,
         group: Storage,
-        summary: "Size at which the journal starts another segment file",
+        summary: "Size at which the journal starts a new segment file",
     },
     Setting {
         name: "blob-free-min",
@@ -484,7 +484,7 @@ pub static SETTINGS: &[Setting] = &[
         reload: Live,
         effect: Real,
         group: Storage,
-        summary: "Space on disk that uploads of blobs leave free",
+        summary: "Minimum free disk space; blob uploads that would leave less are refused",
     },
     Setting {
         name: "maxmemory",
@@ -494,7 +494,7 @@ pub static SETTINGS: &[Setting] = &[
         reload: Live,
         effect: Real,
         group: Memory,
-        summary: "Memory for keys and values; 0 is no limit",
+        summary: "Memory limit for keys and values; 0 means no limit",
     },
     Setting {
         name: "maxmemory-policy",
@@ -504,7 +504,7 @@ pub static SETTINGS: &[Setting] = &[
         reload: Live,
         effect: Real,
         group: Memory,
-        summary: "At the memory limit: `spill` values to disk and lose nothing, refuse writes, or evict keys",
+        summary: "Policy at the memory limit: `spill` moves values to disk without data loss; the others refuse writes or evict keys",
     },
     Setting {
         name: "maxmemory-samples",
@@ -514,7 +514,7 @@ pub static SETTINGS: &[Setting] = &[
         reload: Live,
         effect: Real,
         group: Memory,
-        summary: "Keys that are compared to choose one to spill or evict; more is more exact and slower",
+        summary: "Number of keys sampled to choose one to spill or evict; a higher number is more accurate but slower",
     },
     Setting {
         name: "lfu-log-factor",
@@ -524,7 +524,7 @@ pub static SETTINGS: &[Setting] = &[
         reload: Live,
         effect: Real,
         group: Memory,
-        summary: "How slowly the use counter of a key grows under the lfu policies",
+        summary: "Logarithmic factor of the LFU access counter; with a higher factor, the counter grows more slowly",
     },
     Setting {
         name: "lfu-decay-time",
@@ -534,7 +534,7 @@ pub static SETTINGS: &[Setting] = &[
         reload: Live,
         effect: Real,
         group: Memory,
-        summary: "Minutes after which an unused key's counter falls by one under the lfu policies; 0 means never",
+        summary: "Minutes after which the LFU counter of an idle key is decremented; 0 disables the decay",
     },
     Setting {
         name: "rdb-version-check",
@@ -544,7 +544,7 @@ pub static SETTINGS: &[Setting] = &[
         reload: Live,
         effect: Real,
         group: Storage,
-        summary: "Payloads that RESTORE accepts: `strict` those of known versions, `relaxed` those of any version whose type is known",
+        summary: "RDB versions that RESTORE accepts: `strict` accepts known versions, `relaxed` accepts any version if the value's type is known",
     },
     Setting {
         name: "stream-node-max-bytes",
@@ -554,7 +554,7 @@ pub static SETTINGS: &[Setting] = &[
         reload: Live,
         effect: Real,
         group: Memory,
-        summary: "Largest block of stream entries in bytes; 0 means a megabyte, which is also the maximum",
+        summary: "Maximum size of a block of stream entries; 0 means one megabyte, which is also the upper limit",
     },
     Setting {
         name: "stream-node-max-entries",
@@ -564,7 +564,7 @@ pub static SETTINGS: &[Setting] = &[
         reload: Live,
         effect: Real,
         group: Memory,
-        summary: "Most entries in a block of a stream; XTRIM ~ removes whole blocks; 0 is no limit",
+        summary: "Maximum number of entries in a stream block; XTRIM ~ removes whole blocks; 0 means no limit",
     },
     Setting {
         name: "import-mode",
@@ -574,7 +574,7 @@ pub static SETTINGS: &[Setting] = &[
         reload: Live,
         effect: Real,
         group: Memory,
-        summary: "Keep expired keys and fields: clients that import see them, others do not. Nothing is evicted",
+        summary: "Keep expired keys and fields, visible only to importing clients, and disable eviction",
     },
     Setting {
         name: "lua-enable-insecure-api",
@@ -584,7 +584,7 @@ pub static SETTINGS: &[Setting] = &[
         reload: Live,
         effect: Real,
         group: Security,
-        summary: "Give scripts `getfenv`, `setfenv` and `newproxy`, with which scripts can affect each other",
+        summary: "Allow Lua scripts to use `getfenv`, `setfenv` and `newproxy`, with which scripts can affect each other",
     },
     Setting {
         name: "requirepass",
@@ -594,7 +594,7 @@ pub static SETTINGS: &[Setting] = &[
         reload: Live,
         effect: Secret,
         group: Security,
-        summary: "Password of the default user; empty means none. Other users of the machine can read flags, so use the variable or the file",
+        summary: "Password of the default user; empty means no password. Flags are visible to other users of the machine, so prefer the environment variable or the configuration file",
     },
     Setting {
         name: "aclfile",
@@ -604,7 +604,7 @@ pub static SETTINGS: &[Setting] = &[
         reload: Start,
         effect: Real,
         group: Security,
-        summary: "File with a line for each user, `user name rule …`, read at start and by ACL LOAD, written by ACL SAVE",
+        summary: "ACL file with one line per user, `user name rule …`; read at startup and by ACL LOAD, written by ACL SAVE",
     },
     Setting {
         name: "users",
@@ -614,7 +614,7 @@ pub static SETTINGS: &[Setting] = &[
         reload: Start,
         effect: Secret,
         group: Security,
-        summary: "Users, as a list of `name rule …`; only without `aclfile`",
+        summary: "ACL users, as a list of `name rule …`; cannot be combined with `aclfile`",
     },
     Setting {
         name: "rename-command",
@@ -634,7 +634,7 @@ pub static SETTINGS: &[Setting] = &[
         reload: Live,
         effect: Real,
         group: Security,
-        summary: "Channels that a new user may use if its rules do not say: all or none",
+        summary: "Default Pub/Sub permissions of a new user: all channels or none",
     },
     Setting {
         name: "acllog-max-len",
@@ -644,7 +644,7 @@ pub static SETTINGS: &[Setting] = &[
         reload: Live,
         effect: Real,
         group: Security,
-        summary: "Entries that ACL LOG keeps",
+        summary: "Maximum number of entries in ACL LOG",
     },
     Setting {
         name: "allow-unprotected",
@@ -654,7 +654,7 @@ pub static SETTINGS: &[Setting] = &[
         reload: Start,
         effect: Real,
         group: Security,
-        summary: "Serve without a password on addresses that other machines can reach",
+        summary: "Allow listening without a password on addresses that other machines can reach",
     },
     Setting {
         name: "tls-cert-file",
@@ -664,7 +664,7 @@ pub static SETTINGS: &[Setting] = &[
         reload: Live,
         effect: Real,
         group: Security,
-        summary: "The server's certificate, followed by those of intermediate authorities, PEM; read again when it is replaced",
+        summary: "PEM file with the server certificate, followed by any intermediate CA certificates; reloaded when it is replaced",
     },
     Setting {
         name: "tls-key-file",
@@ -674,7 +674,7 @@ pub static SETTINGS: &[Setting] = &[
         reload: Live,
         effect: Real,
         group: Security,
-        summary: "The key of that certificate, PEM, without a passphrase; read again when it is replaced",
+        summary: "PEM file with the private key of the server certificate, without a passphrase; reloaded when it is replaced",
     },
     Setting {
         name: "tls-ca-cert-file",
@@ -684,7 +684,7 @@ pub static SETTINGS: &[Setting] = &[
         reload: Live,
         effect: Real,
         group: Security,
-        summary: "Authorities that sign the certificates of clients and, with `cluster-tls`, of nodes, PEM; read again when it is replaced",
+        summary: "PEM file with the certificate authorities (CAs) that verify clients and, with `cluster-tls`, nodes; reloaded when it is replaced",
     },
     Setting {
         name: "tls-auth-clients",
@@ -694,7 +694,7 @@ pub static SETTINGS: &[Setting] = &[
         reload: Live,
         effect: Real,
         group: Security,
-        summary: "Whether clients must show a certificate; with `optional` they need not, but a certificate that is shown must be valid",
+        summary: "Whether clients must present a certificate (mutual TLS); with `optional`, a certificate is verified only if the client presents one",
     },
     Setting {
         name: "tls-protocols",
@@ -704,7 +704,7 @@ pub static SETTINGS: &[Setting] = &[
         reload: Live,
         effect: Real,
         group: Security,
-        summary: "Versions of TLS: `TLSv1.2`, `TLSv1.3`; empty means both",
+        summary: "Allowed TLS versions: `TLSv1.2`, `TLSv1.3`; empty allows both",
     },
     Setting {
         name: "admin-bind",
@@ -714,7 +714,7 @@ pub static SETTINGS: &[Setting] = &[
         reload: Start,
         effect: Real,
         group: Observability,
-        summary: "Addresses of the admin port, which has no password",
+        summary: "Addresses on which the admin port listens; it has no authentication",
     },
     Setting {
         name: "admin-port",
@@ -724,7 +724,7 @@ pub static SETTINGS: &[Setting] = &[
         reload: Start,
         effect: Real,
         group: Observability,
-        summary: "HTTP port for /metrics and /health; 0 serves none",
+        summary: "HTTP port for Prometheus metrics (/metrics) and health checks (/health); 0 disables it",
     },
     Setting {
         name: "admin-tls",
@@ -734,7 +734,7 @@ pub static SETTINGS: &[Setting] = &[
         reload: Start,
         effect: Real,
         group: Observability,
-        summary: "Speak TLS on the admin port, with the certificate of `tls-port` and the same demands on clients",
+        summary: "Use TLS on the admin port, with the same certificate and client authentication as `tls-port`",
     },
     Setting {
         name: "log-level",
@@ -744,7 +744,7 @@ pub static SETTINGS: &[Setting] = &[
         reload: Live,
         effect: Real,
         group: Observability,
-        summary: "Least severe line that is logged",
+        summary: "Minimum severity of logged messages",
     },
     Setting {
         name: "log-format",
@@ -754,7 +754,7 @@ pub static SETTINGS: &[Setting] = &[
         reload: Start,
         effect: Real,
         group: Observability,
-        summary: "Log lines on stderr: `text` for people, `json` for machines",
+        summary: "Format of the log on stderr: human-readable `text`, or structured `json`",
     },
     Setting {
         name: "busy-reply-threshold",
@@ -764,7 +764,7 @@ pub static SETTINGS: &[Setting] = &[
         reload: Live,
         effect: Real,
         group: Observability,
-        summary: "Milliseconds after which a script is slow: other clients get BUSY, and it can be killed; 0 means never",
+        summary: "Milliseconds that a script may run before other clients receive BUSY and the script can be killed; 0 means no limit",
     },
     Setting {
         name: "slowlog-log-slower-than",
@@ -774,7 +774,7 @@ pub static SETTINGS: &[Setting] = &[
         reload: Live,
         effect: Real,
         group: Observability,
-        summary: "Microseconds from which a command is added to the slow log; -1 means never",
+        summary: "Execution time in microseconds at which a command is added to the slow log; -1 disables the log",
     },
     Setting {
         name: "slowlog-max-len",
@@ -784,7 +784,7 @@ pub static SETTINGS: &[Setting] = &[
         reload: Live,
         effect: Real,
         group: Observability,
-        summary: "Entries the slow log keeps",
+        summary: "Maximum number of entries in the slow log",
     },
     Setting {
         name: "commandlog-request-larger-than",
@@ -794,7 +794,7 @@ pub static SETTINGS: &[Setting] = &[
         reload: Live,
         effect: Real,
         group: Observability,
-        summary: "Bytes of arguments from which a command is added to the log of large requests; -1 means never",
+        summary: "Request size in bytes at which a command is added to the large request log; -1 disables the log",
     },
     Setting {
         name: "commandlog-large-request-max-len",
@@ -804,7 +804,7 @@ pub static SETTINGS: &[Setting] = &[
         reload: Live,
         effect: Real,
         group: Observability,
-        summary: "Entries the log of large requests keeps",
+        summary: "Maximum number of entries in the large request log",
     },
     Setting {
         name: "commandlog-reply-larger-than",
@@ -814,7 +814,7 @@ pub static SETTINGS: &[Setting] = &[
         reload: Live,
         effect: Real,
         group: Observability,
-        summary: "Bytes of a reply from which its command is added to the log of large replies; -1 means never",
+        summary: "Reply size in bytes at which a command is added to the large reply log; -1 disables the log",
     },
     Setting {
         name: "commandlog-large-reply-max-len",
@@ -824,7 +824,7 @@ pub static SETTINGS: &[Setting] = &[
         reload: Live,
         effect: Real,
         group: Observability,
-        summary: "Entries the log of large replies keeps",
+        summary: "Maximum number of entries in the large reply log",
     },
     Setting {
         name: "latency-monitor-threshold",
@@ -834,7 +834,7 @@ pub static SETTINGS: &[Setting] = &[
         reload: Live,
         effect: Real,
         group: Observability,
-        summary: "Milliseconds from which LATENCY records an event; 0 means never",
+        summary: "Latency in milliseconds at which the latency monitor records an event; 0 disables the monitor",
     },
     Setting {
         name: "cluster-port",
@@ -844,7 +844,7 @@ pub static SETTINGS: &[Setting] = &[
         reload: Start,
         effect: Real,
         group: Cluster,
-        summary: "Port for the other nodes of a cluster. A single node with this setting forms a cluster; 0 means none. A member keeps its port",
+        summary: "TCP port for traffic between cluster nodes. Setting it on a single node forms a cluster; with 0, a single node stays single. A member keeps its port",
     },
     Setting {
         name: "join",
@@ -854,7 +854,7 @@ pub static SETTINGS: &[Setting] = &[
         reload: Start,
         effect: Real,
         group: Cluster,
-        summary: "Node of a cluster to join, as host or host:port; the data directory must be empty",
+        summary: "Address of a node in the cluster to join, as host or host:port; the data directory must be empty",
     },
     Setting {
         name: "cluster-secret",
@@ -864,7 +864,7 @@ pub static SETTINGS: &[Setting] = &[
         reload: Start,
         effect: Secret,
         group: Cluster,
-        summary: "Secret that all nodes of a cluster share; if empty, a new one is stored in the data directory",
+        summary: "Shared secret that authenticates the nodes of a cluster; if empty, one is generated and stored in the data directory",
     },
     Setting {
         name: "cluster-host",
@@ -874,7 +874,7 @@ pub static SETTINGS: &[Setting] = &[
         reload: Start,
         effect: Real,
         group: Cluster,
-        summary: "Name or address at which other nodes and clients reach this one; detected if empty",
+        summary: "Host name or IP address that this node advertises to other nodes and to clients; detected if empty",
     },
     Setting {
         name: "cluster-tls",
@@ -884,7 +884,7 @@ pub static SETTINGS: &[Setting] = &[
         reload: Start,
         effect: Real,
         group: Cluster,
-        summary: "Use TLS between nodes, with the files of `tls-port`. Certificates must name the host of their node",
+        summary: "Use TLS between nodes, with the same certificate files as `tls-port`. Each certificate must name the host of its node",
     },
     Setting {
         name: "cluster-enabled",
@@ -894,6 +894,6 @@ pub static SETTINGS: &[Setting] = &[
         reload: Start,
         effect: Real,
         group: Cluster,
-        summary: "Members of a cluster send clients to the leader with MOVED, as Redis Cluster does, instead of passing commands on",
+        summary: "Redirect clients to the leader with MOVED, as Redis Cluster does, instead of forwarding their commands",
     },
 ];

@@ -7,11 +7,11 @@
 //! GET /health/ready  200 when commands are served, else 503 and why
 //! ```
 //!
-//! Deliberately not: administration. Nothing here changes anything or shows a key or a value, so it needs no password.
-//! It listens on the loopback address unless configured otherwise.
+//! The port is read-only and shows no keys or values, so it needs no password. By default it listens on the loopback
+//! address.
 //!
-//! Limits: one request a connection, `CONNECTIONS_MAX` at a time, `CONNECTION_SECONDS_MAX` each, a head of at most
-//! `HEAD_BYTES_MAX`; request bodies are not read.
+//! Limits: one request per connection, `CONNECTIONS_MAX` connections, each open for at most `CONNECTION_SECONDS_MAX`,
+//! and request headers of at most `HEAD_BYTES_MAX`. Request bodies are not read.
 
 use http_body_util::Full;
 use hyper::body::{Bytes, Incoming};
@@ -46,8 +46,8 @@ const ACCEPT_RETRY_MS: u64 = 100;
 const _: () = assert!(HEAD_SECONDS_MAX < CONNECTION_SECONDS_MAX, "a late head must be answered, not cut off");
 
 const TEXT: &str = "text/plain; charset=utf-8";
-const INDEX: &str = "larder\n\n/metrics       numbers for Prometheus\n/health/live   is the process alive\n\
-                     /health/ready  are commands served\n";
+const INDEX: &str = "larder\n\n/metrics       Prometheus metrics\n/health/live   liveness probe\n\
+                     /health/ready  readiness probe\n";
 
 /// Listens on every address, as the RESP ports do.
 ///
@@ -80,7 +80,7 @@ pub async fn serve(listener: TcpListener, source: Arc<dyn MetricsSource>, tls: O
                 });
             }
             Err(error) => {
-                tracing::warn!(%error, "the admin port cannot accept");
+                tracing::warn!(%error, "cannot accept a connection on the admin port");
                 tokio::time::sleep(Duration::from_millis(ACCEPT_RETRY_MS)).await;
             }
         }
@@ -109,7 +109,7 @@ fn respond<B>(request: &Request<B>, source: &Arc<dyn MetricsSource>) -> Response
     let is_read = [Method::GET, Method::HEAD].contains(request.method());
     match request.uri().path() {
         "/" | "/metrics" | "/health/live" | "/health/ready" if !is_read => {
-            let mut response = answer(StatusCode::METHOD_NOT_ALLOWED, TEXT, "only GET and HEAD here\n".to_owned());
+            let mut response = answer(StatusCode::METHOD_NOT_ALLOWED, TEXT, "method not allowed; use GET or HEAD\n".to_owned());
             response.headers_mut().insert(ALLOW, HeaderValue::from_static("GET, HEAD"));
             response
         }
@@ -123,7 +123,7 @@ fn respond<B>(request: &Request<B>, source: &Arc<dyn MetricsSource>) -> Response
             Health::Ready => answer(StatusCode::OK, TEXT, "ready\n".to_owned()),
             Health::NotReady(why) => answer(StatusCode::SERVICE_UNAVAILABLE, TEXT, format!("{why}\n")),
         },
-        _ => answer(StatusCode::NOT_FOUND, TEXT, format!("nothing here; this is what there is:\n\n{INDEX}")),
+        _ => answer(StatusCode::NOT_FOUND, TEXT, format!("not found; the available paths are:\n\n{INDEX}")),
     }
 }
 

@@ -13,7 +13,7 @@ use std::alloc::{GlobalAlloc, Layout};
 /// it, and freed memory returns to the system at once.
 const LARGE_BYTES_MIN: usize = 4 << 20;
 
-/// See the head of this file.
+/// An allocator that takes small blocks from mimalloc and large blocks from the operating system.
 pub struct Allocator;
 
 #[inline]

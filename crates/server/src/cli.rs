@@ -1,9 +1,9 @@
 //! The command line: flags from the settings table, subcommands and help.
 //!
-//! Deliberately not here: the work itself. `main` passes it in as `Actions`, so this file needs no sockets and no
-//! disks. Each tool defines its own arguments.
+//! `main` passes the subcommands' functions in as `Actions`, so this file needs no sockets and no disks. Each tool
+//! defines its own arguments.
 //!
-//! Invariants: stdout has only what was asked for. Errors go to stderr and end with a status of `Exit`.
+//! Invariants: stdout has only the requested output. Errors go to stderr, and the process exits with an `Exit` status.
 
 use crate::installed;
 use clap::error::{ContextKind, ContextValue, ErrorKind};
@@ -35,13 +35,13 @@ pub struct Actions {
     pub serve: fn(Loaded) -> Exit,
     /// Checks a data directory from end to end and writes a report. Changes nothing.
     pub check: Option<fn(PathBuf, &mut dyn Write) -> Exit>,
-    /// Reports damage, or gives up the damaged data. No server may use the directory.
+    /// Reports damage, or discards the damaged data. No server may use the directory.
     pub repair: Option<fn(RepairRequest, &mut dyn Write) -> Exit>,
     /// Imports a file of Redis or Valkey and writes a summary. No server may use the directory.
     pub import: Option<Import>,
     /// Shows or changes a cluster, and writes the result.
     pub cluster: Option<ClusterAction>,
-    /// Copies all data out of Larder or back, and says what it did.
+    /// Runs a backup, restore or export, and writes the result.
     pub copy: Option<CopyAction>,
     /// Shows or changes access keys, and writes the result.
     pub keys: Option<KeysAction>,
@@ -127,19 +127,19 @@ fn explain(error: &clap::Error, out: &mut dyn Write) -> Exit {
     Exit::Usage
 }
 
-/// What redis-server's words for the same thing are here.
+/// The Larder equivalent of a `redis-server` argument.
 fn redis_advice(error: &clap::Error) -> Option<&'static str> {
     let word = [ContextKind::InvalidArg, ContextKind::InvalidSubcommand].into_iter().find_map(|kind| error.get(kind));
     let Some(ContextValue::String(word)) = word else { return None };
     match word.as_str() {
-        "--dir" => Some("--data-dir names the data directory"),
+        "--dir" => Some("use --data-dir to set the data directory"),
         "--appendonly" | "--save" | "--dbfilename" | "--appendfilename" => {
-            Some("every write is kept in a journal; there is nothing to switch on")
+            Some("every write is persisted in a journal; there is nothing to enable")
         }
-        "--appendfsync" => Some("--sync says when writes are on disk: always, everysec or os"),
+        "--appendfsync" => Some("use --sync to set the fsync policy: always, everysec or os"),
         "--replicaof" | "--slaveof" => Some("--join adds this node to a cluster; see docs/cluster.md"),
         file if Path::new(file).extension().is_some_and(|extension| extension == "conf") => {
-            Some("--config takes a redis.conf")
+            Some("use --config to read a redis.conf")
         }
         _ => None,
     }
@@ -174,25 +174,25 @@ fn flags_of(matches: &ArgMatches) -> Vec<(SettingId, String)> {
 pub fn command(actions: &Actions) -> Command {
     let mut root = with_settings(Command::new("larder"))
         .version(VERSION)
-        .about("A durable database that speaks the Redis protocol, in one binary")
+        .about("A durable, Redis-compatible database in a single binary")
         .long_about(ABOUT)
         .after_help(examples())
         .subcommand_help_heading("Commands")
         .subcommand_value_name("COMMAND")
-        .subcommand(with_settings(Command::new("serve")).about("Serve clients; what `larder` alone does"))
+        .subcommand(with_settings(Command::new("serve")).about("Run the server (the default command)"))
         .subcommand(
             with_settings(Command::new("config"))
-                .about("Print the effective configuration and where each value comes from")
+                .about("Print the effective configuration and the source of each value")
                 .arg(
                     Arg::new("sample")
                         .long("sample")
                         .action(ArgAction::SetTrue)
-                        .help("Print a configuration file that explains every setting instead"),
+                        .help("Print a sample configuration file that describes every setting"),
                 ),
         );
     if actions.check.is_some() {
         root = root.subcommand(
-            with_data_dir(Command::new("check")).about("Read a whole data directory and say if it is sound"),
+            with_data_dir(Command::new("check")).about("Check a data directory, backup or archive for corruption"),
         );
     }
     if actions.repair.is_some() {
@@ -211,7 +211,7 @@ pub fn command(actions: &Actions) -> Command {
         root = root.subcommand(KeysRequest::command());
     }
     let shell = Arg::new("shell").value_name("SHELL").required(true).value_parser(value_parser!(Shell));
-    root.subcommand(Command::new("completions").about("Print the completions of a shell").arg(shell))
+    root.subcommand(Command::new("completions").about("Print a shell completion script").arg(shell))
         .subcommand(Command::new("manual").about("Print the manual page, for `man -l -`"))
         .subcommand(Command::new("version").about("Print the version"))
 }
@@ -222,23 +222,23 @@ fn with_settings(command: Command) -> Command {
 }
 
 const ABOUT: &str = "\
-Larder keeps your data: a durable key-value database in one binary that any Redis client can use. \
-Every acknowledged write survives a crash of the process; how it survives a loss of power is up to --sync. \
-Memory may be limited without losing anything: values spill to disk.
+Larder is a durable, Redis-compatible key-value database in a single binary. \
+Every acknowledged write survives a process crash; --sync controls whether it also survives a power failure. \
+At the memory limit, values spill to disk and no data is lost.
 
-Nothing needs to be configured. Each setting below is a flag (--log-level), an environment variable \
-(LARDER_LOG_LEVEL), a line of the TOML file (log-level = \"info\") and a parameter of CONFIG GET and CONFIG SET; \
-a flag wins over a variable, a variable over the file, the file over the default.";
+No configuration is required. Each setting below is available as a flag (--log-level), an environment variable \
+(LARDER_LOG_LEVEL), a key in the TOML file (log-level = \"info\") and a parameter of CONFIG GET and CONFIG SET. \
+Flags take precedence over environment variables, which take precedence over the file.";
 
 fn examples() -> String {
     let mut text = String::from(
         "Examples:
-  larder                                        serve 127.0.0.1:6379, data in ./larder-data
-  larder --data-dir /srv/larder --sync always   every reply means the write is on disk
+  larder                                        listen on 127.0.0.1:6379, store data in ./larder-data
+  larder --data-dir /srv/larder --sync always   flush every write to disk before replying
   larder --maxmemory 4gb                        keep 4 GiB in memory and the rest on disk
-  larder --config /etc/larder.toml              settings from a file, which may be a redis.conf
-  LARDER_REQUIREPASS=secret larder --bind '*'   serve other machines
-  larder config                                 what is in effect, and why
+  larder --config /etc/larder.toml              read settings from a TOML file or a redis.conf
+  LARDER_REQUIREPASS=secret larder --bind '*'   accept connections from other machines
+  larder config                                 print the effective configuration
 
 Exit statuses:
 ",

@@ -1,5 +1,5 @@
-//! Limits clients to the file descriptors that the system allows. A client beyond that receives a proper error, and the
-//! journal can always open its next segment.
+//! Limits the number of clients to the file descriptors that the system allows. Further clients receive an error, and
+//! the journal can always open its next segment.
 
 use config::{SettingId, Settings};
 
@@ -21,9 +21,9 @@ pub fn follow(settings: &Settings) {
     let wanted = settings.clients_max() as u64;
     let possible = take_for(wanted);
     if possible < wanted {
-        tracing::warn!("maxclients has been reduced from {wanted} to {possible}: the limit of open files is too low");
+        tracing::warn!("maxclients has been reduced from {wanted} to {possible}: the open file limit (`ulimit -n`) is too low");
         if let Err(error) = settings.set(&[("maxclients", possible.to_string())]) {
-            tracing::error!(%error, "maxclients cannot be reduced");
+            tracing::error!(%error, "cannot reduce maxclients");
         }
     }
     settings.on_change(SettingId::of("maxclients"), |value| {

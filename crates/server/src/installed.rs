@@ -1,4 +1,4 @@
-//! Files that a package installs beside the program: the manual page and the completions of shells.
+//! Generates the manual page and the shell completion scripts that packages install.
 //!
 //! Both come from the definition of the command line, so they cannot name flags that do not exist.
 

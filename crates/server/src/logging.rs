@@ -1,5 +1,5 @@
-//! Log lines on stderr: one line of text for people, or one JSON object for machines. The level can change while the
-//! server runs.
+//! Writes the log to stderr, with one line of text or one JSON object per event. The level can change while the server
+//! runs.
 //!
 //! Deliberately not here: files, rotation, syslog. Redirect stderr instead.
 //!
@@ -21,7 +21,7 @@ pub struct LogControl {
 }
 
 impl LogControl {
-    /// Logs events from `level` on.
+    /// Logs events at `level` and above.
     pub fn set_level(&self, level: LogLevel) {
         // This fails only if the log no longer exists, and then the error could not be logged either.
         let _ = self.filter.reload(filter_of(level));

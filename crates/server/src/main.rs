@@ -1,6 +1,6 @@
 //! The binary `larder`: passes the command line to the functions that do the work.
 //!
-//! Deliberately not here: anything that can be tested without a process (the library beside this file).
+//! Everything that can be tested without a process is in the library (`lib.rs`).
 
 use server::allocator::Allocator;
 use server::cli::{self, Actions};

@@ -5,10 +5,10 @@
 //!     ─► close connections ─► finish archive ─► write checkpoint ─► close journal
 //! ```
 //!
-//! A stop waits for scripts, because they hold partitions. A script that has written nothing is stopped at once. One that
-//! has written gets a few seconds; then its changes are dropped, and no last checkpoint is written.
+//! Shutdown waits for scripts, because they hold partition locks. A script that has written nothing is stopped at once.
+//! One that has written gets a few seconds; then its changes are discarded, and no final checkpoint is written.
 //!
-//! Deliberately not here: what a connection does (`resp.rs`, `protocol.rs`), what settings mean (`config`).
+//! Connections are handled in the `service` crate, and settings are defined in the `config` crate.
 
 use crate::admin;
 use crate::descriptors;
@@ -46,9 +46,10 @@ const DRAIN: Duration = Duration::from_millis(200);
 
 /// How long a stopping leader looks for a successor.
 const HANDOVER_MAX: Duration = Duration::from_secs(5);
-/// So long it lets a script run that prevents this.
+/// How long a stopping leader waits for a script that blocks the leadership transfer.
 const SCRIPTS_TIME_MAX: Duration = Duration::from_secs(1);
-/// Longest wait for the leader's word that the end of the log is committed. It comes with each heartbeat.
+/// Longest wait for the leader to confirm that the end of the log is committed. Each heartbeat carries this
+/// confirmation.
 const COMMITS_TIME_MAX: Duration = Duration::from_millis(500);
 
 /// When the server stops, scripts that have written have this long to finish. Others are stopped at once.
@@ -68,7 +69,7 @@ pub fn serve(loaded: Loaded) -> Exit {
     descriptors::follow(&settings);
     config::renamed_commands::apply(&settings);
     if let Err(error) = signals::ignore(&[signals::HANGUP, signals::FILE_TOO_LONG]) {
-        tracing::warn!(%error, "SIGHUP and files past `ulimit -f` will end the server");
+        tracing::warn!(%error, "cannot ignore signals; SIGHUP or a file that exceeds `ulimit -f` will terminate the server");
     }
     let users = match users::load(&settings) {
         Ok(users) => users,
@@ -120,19 +121,20 @@ pub fn serve(loaded: Loaded) -> Exit {
     }
     if !have_scripts_ended {
         tracing::warn!(
-            "a script that has written does not end: it is given up with all it did; there is no last checkpoint"
+            "a script that has written data did not finish; its changes are discarded, and no final checkpoint is \
+             written"
         );
         if let Err(error) = node.journal.sync() {
-            tracing::error!(%error, "the journal could not be synced");
+            tracing::error!(%error, "cannot sync the journal");
         }
         return exit;
     }
     if let Err(error) = running.stop(checkpoint) {
-        tracing::error!(%error, "the last checkpoint was not written; nothing is lost, the next start takes longer");
+        tracing::error!(%error, "cannot write the final checkpoint; no data is lost, but the next startup will take longer");
     }
     if node.journal.written() < node.journal.content_end() {
         tracing::error!(
-            "the last writes found no space on the device and are lost; no client was told that they succeeded"
+            "the disk is full, so the last writes are discarded; none of them was acknowledged to a client"
         );
     }
     if restarts { start_again() } else { exit }
@@ -143,7 +145,7 @@ fn start_again() -> Exit {
     let mut arguments = std::env::args_os();
     let program = std::env::current_exe().ok().or_else(|| arguments.next().map(Into::into)).unwrap_or_default();
     let error = std::process::Command::new(program).args(std::env::args_os().skip(1)).exec();
-    tracing::error!(%error, "cannot start anew; start the server again");
+    tracing::error!(%error, "cannot restart automatically; start the server manually");
     Exit::Failed
 }
 
@@ -187,7 +189,7 @@ async fn serve_node(
     let failed = |exit, checkpoint| Stopped { exit, checkpoint, scripts: Arc::clone(&scripts), restarts: false };
     let credentials = membership.as_ref().map(Membership::credentials);
     let server = Arc::new(Server::new(host, tls, credentials));
-    // A member reads them when it begins to lead.
+    // A cluster member loads them when it becomes the leader.
     if membership.is_none() && !server.read_libraries() {
         return failed(Exit::DataCorrupt, false);
     }
@@ -202,7 +204,7 @@ async fn serve_node(
         return failed(Exit::Usage, true);
     }
     let begun = membership.map(|membership| cluster::start(&server, membership)).transpose();
-    // The other members hear from this one until the end of this function.
+    // This node keeps sending heartbeats until the end of this function.
     let _lines = match begun.and_then(|lines| listener::open(&server, reserved).map(|()| lines)) {
         Ok(lines) => lines,
         Err(refused) => {

@@ -1,4 +1,4 @@
-//! Tells systemd, or who else started the process and asks for it, that the server is ready or stopping.
+//! Notifies systemd, or another service manager, that the server is ready or stopping.
 //!
 //! Source: `sd_notify(3)`: datagrams to the socket that `NOTIFY_SOCKET` names. A name that begins with `@` is not in the
 //! file system.
@@ -11,7 +11,7 @@ use std::os::unix::net::{SocketAddr, UnixDatagram};
 /// The variable that names the socket.
 pub const VARIABLE: &str = "NOTIFY_SOCKET";
 
-/// What a supervisor is told.
+/// The state that is reported to the service manager.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum State {
     /// Clients are served.
@@ -20,11 +20,11 @@ pub enum State {
     Stopping,
 }
 
-/// Tells the supervisor, if there is one. Without an answer from it the server goes on all the same.
+/// Notifies the service manager, if there is one. A failure is only logged.
 pub fn tell(state: State) {
     let Some(name) = std::env::var_os(VARIABLE).filter(|name| !name.is_empty()) else { return };
     if let Err(error) = send(&name, state) {
-        tracing::warn!(%error, "cannot tell the supervisor at {VARIABLE} that the server is {state:?}");
+        tracing::warn!(%error, "cannot notify the service manager at {VARIABLE} that the server is {state:?}");
     }
 }
 

@@ -22,7 +22,7 @@ pub struct KeysRequest {
     pub task: KeysTask,
 }
 
-/// See [`KeysRequest`].
+/// A subcommand of `larder keys`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum KeysTask {
     /// Create one for this user.
@@ -41,16 +41,16 @@ impl KeysRequest {
         };
         let word = |id: &'static str, name: &'static str| Arg::new(id).value_name(name).required(true);
         Command::new("keys")
-            .about("Create, list and remove access keys of the S3 API")
+            .about("Create, list and remove S3 access keys")
             .after_help("If the server has a password, set it in the environment variable LARDER_REQUIREPASS.")
             .subcommand_required(true)
             .arg_required_else_help(true)
             .subcommand(
                 asks("add", "Create an access key, and print it as environment variables")
-                    .arg(word("user", "USER").help("The user whose rights it has; see ACL SETUSER")),
+                    .arg(word("user", "USER").help("The ACL user whose permissions the key has; see ACL SETUSER")),
             )
             .subcommand(asks("list", "Print all access keys and their users"))
-            .subcommand(asks("remove", "Remove an access key").arg(word("key", "KEY").help("Its id")))
+            .subcommand(asks("remove", "Remove an access key").arg(word("key", "KEY").help("The access key ID")))
     }
 
     /// Reads the arguments of [`Self::command`].
@@ -110,17 +110,17 @@ fn ask(connection: &mut Connection, task: &KeysTask, s3_port: i64) -> Result<Str
     let mut said = String::new();
     match task {
         KeysTask::Add(user) => {
-            // Before the key exists: its secret is told only once.
+            // Look this up before the key is created, because its secret is printed only once.
             let endpoint = endpoint(connection, s3_port)?;
             let key = connection.ask(&[b"ACCESSKEY", b"ADD", user.as_bytes()])?;
             let [id, secret] = elements(&key) else { return Ok(said) };
-            // As a shell and a file of credentials take it.
+            // This format works in a shell and in an environment file.
             let (id, secret) = (text(id), text(secret));
             writeln!(said, "export AWS_ACCESS_KEY_ID={id}\nexport AWS_SECRET_ACCESS_KEY={secret}").expect("a string");
             if let Some(url) = endpoint {
                 writeln!(said, "export AWS_ENDPOINT_URL={url}").expect("a string");
             } else {
-                let unknown = "the server names no s3-port, so AWS_ENDPOINT_URL is not set: programs would ask Amazon";
+                let unknown = "the server reports no s3-port, so AWS_ENDPOINT_URL is not set and S3 clients would connect to Amazon";
                 eprintln!("larder: {unknown}");
             }
             writeln!(said, "export AWS_DEFAULT_REGION=us-east-1").expect("a string");

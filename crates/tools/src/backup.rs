@@ -1,4 +1,4 @@
-//! `larder backup`: asks a running server for a backup.
+//! `larder backup`: requests a backup from a running server.
 
 use crate::remote::{ConnectOptions, Failure};
 use config::Loaded;
@@ -8,7 +8,7 @@ use std::io::{self, Write};
 use std::path::Path;
 use wire::value::Value;
 
-/// Has the server write a backup into `target`, and says what it wrote.
+/// Requests a backup into `target`, and prints its path and size.
 pub fn ask(server: &ConnectOptions, target: &Path, loaded: &Loaded, out: &mut dyn Write) -> Exit {
     let place = server.place(&loaded.settings);
     let done = std::path::absolute(target).map_err(Failure::Io).and_then(|target| {

@@ -1,4 +1,4 @@
-//! `larder backup`, `restore` and `export`: their arguments, and the calls that do the work.
+//! The arguments of `larder backup` and `restore`, and the dispatch of these subcommands and of `export`.
 
 use crate::export;
 use crate::export::ExportRequest;
@@ -11,7 +11,7 @@ use service::backup;
 use std::io::Write;
 use std::path::PathBuf;
 
-/// What is copied where.
+/// A backup, restore or export, with its arguments.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum CopyRequest {
     /// A running server writes a backup into this directory.
@@ -28,7 +28,7 @@ pub enum CopyRequest {
         /// The target of a point-in-time recovery.
         until: Option<backup::Until>,
     },
-    /// Everything is written to a file that others read.
+    /// Exports all keys to an RDB or JSON file.
     Export(ExportRequest),
 }
 
@@ -37,13 +37,13 @@ impl CopyRequest {
     pub fn commands() -> [Command; 3] {
         let path = |name| Arg::new("path").value_name(name).required(true).value_parser(value_parser!(PathBuf));
         let backup = ConnectOptions::add_to(Command::new("backup"))
-            .about("Have a running server write a backup of this moment")
-            .arg(path("DIR").help("Directory on the server's machine; each backup is a new folder in it"))
+            .about("Create an online backup of a running server")
+            .arg(path("DIR").help("Directory on the server's machine; each backup is a new subdirectory"))
             .after_help(BACKUP_HELP);
         let until = Arg::new("until").long("until").value_name("TIME").value_parser(backup::Until::parse);
         let restore = with_data_dir(Command::new("restore"))
-            .about("Make a data directory of a backup")
-            .arg(path("BACKUP").help("A backup, or the directory with several: then the last one"))
+            .about("Restore a backup into a data directory, optionally to a point in time")
+            .arg(path("BACKUP").help("A backup, or a directory of backups, of which the latest is used"))
             .arg(until.help(UNTIL_HELP));
         [backup, restore, ExportRequest::command()]
     }
@@ -60,18 +60,18 @@ impl CopyRequest {
 }
 
 const UNTIL_HELP: &str = "\
-Point-in-time recovery to `latest`, the end of the archive, or to an RFC 3339 time such as 2026-12-23T16:20:07Z. BACKUP must \
-be the directory with the backups";
+Point-in-time recovery target: `latest` (the end of the archive), or an RFC 3339 time such as 2026-12-23T16:20:07Z. \
+BACKUP must be the directory of backups";
 
 const BACKUP_HELP: &str = "\
-Each backup is a whole data directory. It shares complete files with the one before, so only what is new takes space.
-Remove old ones with `rm -r`; the others stay whole.
+Each backup is a consistent snapshot and a complete data directory. Backups are incremental: unchanged files are shared
+with the previous backup, so only new data takes space. Remove old backups with `rm -r`; the others remain complete.
 
 Example:
   larder backup /var/backups/larder
   larder restore /var/backups/larder --data-dir /srv/larder";
 
-/// Does what was asked for, and says what was done.
+/// Runs the subcommand and prints its result.
 pub fn copy(request: CopyRequest, loaded: Loaded, out: &mut dyn Write) -> Exit {
     match request {
         CopyRequest::Backup { server, target } => crate::backup::ask(&server, &target, &loaded, out),

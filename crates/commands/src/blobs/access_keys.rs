@@ -44,13 +44,13 @@ pub(super) static COMMANDS: &[Spec] = &[Spec {
     arity: Arity::AtLeast(2),
     flags: Flags::NONE,
     scope: Scope::Nothing,
-    summary: "Access keys of the S3 API.",
+    summary: "Manages S3 access keys.",
     subcommands: &[
         Spec {
             name: "add",
             arity: Arity::AtLeast(3),
             flags: ADMIN.and(Flags::WRITE).and(Flags::DENYOOM),
-            summary: "Creates an access key for a user; returns its id and its secret. Ids and secrets of another server can be kept if there is a capital letter in the id.",
+            summary: "Creates an access key for a user; returns its ID and secret. An existing ID and secret can be imported if the ID contains an uppercase letter.",
             syntax: "user [key-id secret]",
             handler: add,
             touches: Touches::secrets(Secrets::From(4)),
@@ -60,7 +60,7 @@ pub(super) static COMMANDS: &[Spec] = &[Spec {
             name: "del",
             arity: Arity::Exactly(3),
             flags: ADMIN.and(Flags::WRITE),
-            summary: "Removes an access key; returns how many there were.",
+            summary: "Deletes an access key; returns the number of keys deleted.",
             syntax: "key-id",
             handler: delete,
             ..ROW
@@ -81,7 +81,7 @@ pub(super) static COMMANDS: &[Spec] = &[Spec {
             name: "list",
             flags: ADMIN.and(Flags::READONLY),
             complexity: "O(N) for N access keys",
-            summary: "Returns the ids of all access keys, each with its user and the time when it was created.",
+            summary: "Returns the ID, user and creation time of every access key.",
             handler: list,
             ..ROW
         },
@@ -89,7 +89,7 @@ pub(super) static COMMANDS: &[Spec] = &[Spec {
             name: "purge",
             flags: ADMIN.and(Flags::WRITE),
             complexity: "O(N) for N access keys",
-            summary: "Removes the revoked access keys of deleted users; returns how many there were. The server does this by itself.",
+            summary: "Removes the revoked access keys of deleted users; returns their number. The server also does this automatically.",
             handler: purge,
             ..ROW
         },

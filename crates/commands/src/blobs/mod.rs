@@ -80,7 +80,7 @@ static COMMANDS: &[Spec] = &[Spec {
     flags: Flags::NONE,
     keys: Keys::None,
     scope: Scope::Nothing,
-    summary: "Files of any size, by name.",
+    summary: "Stores named objects (blobs) of any size in buckets.",
     touches: Touches::BY_FLAGS,
     subcommands: &[
         Spec {
@@ -88,7 +88,7 @@ static COMMANDS: &[Spec] = &[Spec {
             arity: Arity::Exactly(5),
             flags: Flags::WRITE.and(Flags::FAST),
             complexity: "O(N) for an upload with N parts",
-            summary: "Removes an upload and its parts; returns how many there were.",
+            summary: "Aborts a multipart upload and removes its parts; returns the number of uploads aborted.",
             syntax: "bucket name upload",
             handler: uploads::abort,
             ..WRITE
@@ -96,7 +96,7 @@ static COMMANDS: &[Spec] = &[Spec {
         Spec {
             name: "begin",
             arity: Arity::AtLeast(4),
-            summary: "Begins an upload that comes in parts; returns its id.",
+            summary: "Starts a multipart upload; returns its ID.",
             syntax: "bucket name [TYPE media-type] [META field value [META field value ...]]",
             handler: uploads::begin,
             ..WRITE
@@ -116,7 +116,7 @@ static COMMANDS: &[Spec] = &[Spec {
         Spec {
             name: "check",
             arity: Arity::AtLeast(4),
-            summary: "Answers as PUT and COMMIT would, but stores nothing.",
+            summary: "Checks the conditions of PUT and COMMIT without storing anything.",
             syntax: "bucket name [TYPE media-type] [IFMATCH etag] [IFNONEMATCH etag] [META field value [META field value ...]]",
             handler: write::check,
             ..WRITE
@@ -124,7 +124,7 @@ static COMMANDS: &[Spec] = &[Spec {
         Spec {
             name: "commit",
             complexity: "O(log(N)+M) for a bucket with N blobs and an upload with M parts",
-            summary: "Names a blob that was uploaded over HTTP; returns its ETag. Without PART, it has all parts of the upload.",
+            summary: "Completes an upload made over HTTP; returns the blob's ETag. Without PART, all uploaded parts are used.",
             syntax: "bucket name upload [TYPE media-type] [IFMATCH etag] [IFNONEMATCH etag] [ETAG etag] \
                      [PART number etag [PART number etag ...]] [META field value [META field value ...]]",
             handler: write::commit,
@@ -133,7 +133,7 @@ static COMMANDS: &[Spec] = &[Spec {
         Spec {
             name: "create",
             arity: Arity::AtLeast(3),
-            summary: "Creates a bucket, with these settings.",
+            summary: "Creates a bucket with the given settings.",
             syntax: "bucket [name value [name value ...]]",
             handler: buckets::create,
             ..WRITE
@@ -142,7 +142,7 @@ static COMMANDS: &[Spec] = &[Spec {
             name: "del",
             arity: Arity::AtLeast(4),
             flags: Flags::WRITE.and(Flags::FAST),
-            summary: "Removes a blob; returns how many there were.",
+            summary: "Deletes a blob; returns the number of blobs deleted.",
             syntax: "bucket name [IFMATCH etag]",
             handler: write::delete,
             touches: Touches::keys(&[KeyUse::RM_DELETE]),
@@ -152,7 +152,7 @@ static COMMANDS: &[Spec] = &[Spec {
             name: "drop",
             arity: Arity::Exactly(3),
             flags: Flags::WRITE.and(Flags::FAST),
-            summary: "Removes a bucket without blobs; returns how many there were. Uploads in progress are removed, too.",
+            summary: "Deletes an empty bucket and its incomplete uploads; returns the number of buckets deleted.",
             syntax: "bucket",
             handler: buckets::drop_bucket,
             touches: Touches::keys(&[KeyUse::RM_DELETE]),
@@ -161,7 +161,7 @@ static COMMANDS: &[Spec] = &[Spec {
         Spec {
             name: "field",
             arity: Arity::Exactly(6),
-            summary: "Sets a field of a blob. An empty value removes it.",
+            summary: "Sets a metadata field of a blob. An empty value removes the field.",
             syntax: "bucket name field value",
             handler: write::field,
             touches: Touches::varying(use_of_field),
@@ -171,21 +171,21 @@ static COMMANDS: &[Spec] = &[Spec {
             name: "files",
             flags: Flags::READONLY,
             complexity: "O(log(N)+M) for a bucket with N blobs and a page of M",
-            summary: "Returns a page of the files that the blobs and uploads of a bucket need, and where the next page begins.",
+            summary: "Returns a page of the files that the blobs and uploads of a bucket use, and a cursor for the next page.",
             syntax: "bucket after",
             handler: files::files,
             ..READ
         },
         Spec {
             name: "get",
-            summary: "Returns the bytes of a small blob.",
+            summary: "Returns the contents of a small blob.",
             syntax: "bucket name",
             handler: read::get,
             ..READ
         },
         Spec {
             name: "head",
-            summary: "Returns what is known about a blob: size, etag, time, type, meta.",
+            summary: "Returns the metadata of a blob: size, etag, time, type, meta.",
             syntax: "bucket name",
             handler: read::head,
             ..READ
@@ -196,7 +196,7 @@ static COMMANDS: &[Spec] = &[Spec {
             arity: Arity::AtLeast(4),
             flags: Flags::READONLY,
             complexity: "O(log(N)+M) for a bucket with N blobs and a page of M",
-            summary: "Returns a page of the blobs whose names begin so: blobs, common prefixes, and where the next page begins.",
+            summary: "Lists the blobs with a prefix; returns blobs, common prefixes, and a cursor for the next page.",
             syntax: "bucket prefix [DELIMITER delimiter] [AFTER after] [COUNT count]",
             handler: list::list,
             ..READ
@@ -211,8 +211,7 @@ static COMMANDS: &[Spec] = &[Spec {
         Spec {
             name: "part",
             arity: Arity::AtLeast(7),
-            summary: "Adds a file that was received over HTTP to an upload; returns its ETag, and the size of the upload. \
-                      Number 0 is the next one.",
+            summary: "Adds a part received over HTTP to an upload; returns its ETag and the upload's size. Number 0 means the next part.",
             syntax: "bucket name upload number file [OFFSET offset] [ETAG etag] [META field value [META field value ...]]",
             handler: uploads::part,
             ..WRITE
@@ -221,7 +220,7 @@ static COMMANDS: &[Spec] = &[Spec {
             name: "parts",
             arity: Arity::AtLeast(5),
             complexity: "O(N) for an upload with N parts",
-            summary: "Returns what is known about an upload, and a page of its parts.",
+            summary: "Returns the metadata of a multipart upload, and a page of its parts.",
             syntax: "bucket name upload [after count]",
             handler: uploads::parts,
             ..READ
@@ -253,7 +252,7 @@ static COMMANDS: &[Spec] = &[Spec {
         Spec {
             name: "stat",
             arity: Arity::Exactly(3),
-            summary: "Returns what is known about a bucket: blobs, bytes, time.",
+            summary: "Returns the statistics of a bucket: blobs, bytes, time.",
             syntax: "bucket",
             handler: buckets::stat,
             ..READ
@@ -263,7 +262,7 @@ static COMMANDS: &[Spec] = &[Spec {
             arity: Arity::AtLeast(4),
             flags: Flags::READONLY,
             complexity: "O(log(N)+M) for a bucket with N uploads and a page of M",
-            summary: "Returns a page of the uploads in progress for names that begin so.",
+            summary: "Returns a page of the incomplete multipart uploads whose names have a prefix.",
             syntax: "bucket prefix [DELIMITER delimiter] [AFTER after] [UPLOAD upload] [COUNT count]",
             handler: uploads::uploads,
             ..READ

@@ -79,7 +79,7 @@ pub static COMMANDS: &[Spec] = &[
         arity: Arity::AtLeast(1),
         flags: ROW.flags.and(Flags::OF_CONNECTION).and(Flags::NOSCRIPT).and(Flags::NO_MULTI),
         since: "larder 0.1",
-        summary: "Sets what replies promise in a cluster, for the connection or for one command. Alone, returns the level.",
+        summary: "Sets the consistency level in a cluster, for the connection or for one command. Without arguments, returns it.",
         syntax: "[<ONE | QUORUM | ALL | STRONG> [command [arg [arg ...]]]]",
         handler: level,
         ..ROW

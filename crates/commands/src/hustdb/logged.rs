@@ -29,7 +29,7 @@ pub(crate) const LOGGED: Spec = Spec {
     // Whether memory is short concerns only what it runs.
     flags: Flags::WRITE,
     keys: Keys::Range { first: 2, last: 6, step: 4 },
-    summary: "Runs a subcommand that writes, and leaves a record of it in a log.",
+    summary: "Runs a write subcommand and records it in a log.",
     syntax: "log-key record stamp subcommand key [argument [argument ...]]",
     handler: logged,
     ..WRITE
@@ -40,7 +40,7 @@ pub(crate) const SENT: Spec = Spec {
     arity: Arity::AtLeast(5),
     flags: Flags::WRITE,
     complexity: "O(N) for N records",
-    summary: "Removes records from a log that have not changed since.",
+    summary: "Removes delivered records from a log, unless they have changed since.",
     syntax: "log-key record stamp [record stamp ...]",
     handler: sent,
     ..WRITE
@@ -55,7 +55,7 @@ pub(crate) const RESYNC: Spec = Spec {
     // The key of these facts is no argument.
     scope: Scope::Whole,
     complexity: "O(N) for N items, in the background",
-    summary: "Sends all items again to a server that keeps them in a pair with this one.",
+    summary: "Resends all items to the other server of an HA pair.",
     syntax: "address",
     handler: resync,
     ..WRITE

@@ -103,7 +103,7 @@ pub static COMMANDS: &[Spec] = &[Spec {
         Spec {
             name: "del",
             arity: Arity::AtLeast(4),
-            summary: "Removes a pair.",
+            summary: "Deletes a key-value pair.",
             syntax: "key ver [DUP]",
             handler: delete,
             ..REMOVE
@@ -151,7 +151,7 @@ pub static COMMANDS: &[Spec] = &[Spec {
         Spec {
             name: "put",
             arity: Arity::AtLeast(6),
-            summary: "Sets a pair.",
+            summary: "Sets a key-value pair.",
             syntax: "key value ttl ver [DUP | EXACT]",
             handler: put,
             ..WRITE

@@ -34,7 +34,7 @@ pub static COMMANDS: &[Spec] = &[Spec {
     arity: Arity::AtLeast(4),
     flags: Flags::WRITE.and(Flags::DENYOOM).and(Flags::FAST).and(Flags::MOVABLEKEYS),
     keys: Keys::OneAndBehind { words: &["DEADTO"], from: 4, options: OPTIONS },
-    summary: "Adds a job to a queue, which it creates, and returns the job's id.",
+    summary: "Adds a job to a queue, creating the queue if needed; returns the job's ID.",
     syntax: "queue job timeout [REPLICATE count] [DELAY seconds | AT unix-time-milliseconds] [RETRY seconds] \
              [TTL seconds] [MAXLEN count [DROP]] [ASYNC] [PRIORITY priority] [KEY name [REPLACE] [RUNNING] [FOR seconds]] \
              [ATTEMPTS count] [BACKOFF seconds [max-seconds]] [DEADTO dead-queue] [RESULT seconds]",

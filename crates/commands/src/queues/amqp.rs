@@ -43,7 +43,7 @@ pub static COMMANDS: &[Spec] = &[Spec {
     flags: Flags::NONE,
     keys: Keys::None,
     scope: Scope::Nothing,
-    summary: "Runs what the port for AMQP's clients needs.",
+    summary: "Internal commands of the AMQP listener.",
     touches: Touches::BY_FLAGS,
     handler: help,
     subcommands: &[
@@ -54,7 +54,7 @@ pub static COMMANDS: &[Spec] = &[Spec {
             flags: Flags::WRITE.and(Flags::DENYOOM),
             keys: Keys::Range { first: 3, last: -1, step: 3 },
             complexity: "O(N) for N messages",
-            summary: "Adds messages to queues, and removes those that are done, in one step: all of it or nothing.",
+            summary: "Atomically adds messages to queues and removes acknowledged messages.",
             syntax: "messages queue <ADD index-and-terms | DONE id> [queue <ADD index-and-terms | DONE id> ...]",
             handler: commit,
             ..SUBCOMMAND
@@ -65,7 +65,7 @@ pub static COMMANDS: &[Spec] = &[Spec {
             arity: Arity::AtLeast(5),
             keys: Keys::Range { first: 2, last: 2, step: 1 },
             complexity: "O(N) for N messages returned",
-            summary: "Takes expired messages, and those beyond a length, from the front of a queue; returns when to look again, or 0.",
+            summary: "Removes expired messages, and those over a length limit, from the head of a queue; returns when to check again, or 0.",
             syntax: "queue length count [bytes]",
             handler: cut,
             ..SUBCOMMAND
@@ -78,7 +78,7 @@ pub static COMMANDS: &[Spec] = &[Spec {
             flags: Flags::WRITE.and(Flags::DENYOOM).and(Flags::FAST),
             keys: Keys::Range { first: 4, last: -1, step: 3 },
             complexity: "O(N) for N queues",
-            summary: "Adds a message to all of these queues or to none, and drops others in the same step.",
+            summary: "Atomically adds a message to all of the given queues and discards other messages.",
             syntax: "headers body [queue <ADD terms | DROP id> [queue <ADD terms | DROP id> ...]]",
             handler: publish,
             ..SUBCOMMAND
@@ -89,7 +89,7 @@ pub static COMMANDS: &[Spec] = &[Spec {
             flags: Flags::READONLY,
             keys: Keys::Range { first: 2, last: 2, step: 1 },
             complexity: "O(N) for N messages",
-            summary: "Returns messages of a queue, whatever their state, and for how many of the ids it has looked: long ones need several calls.",
+            summary: "Returns messages of a queue in any state, and the number of IDs examined. Large messages need several calls.",
             syntax: "queue id [id ...]",
             handler: read,
             ..SUBCOMMAND
@@ -100,7 +100,7 @@ pub static COMMANDS: &[Spec] = &[Spec {
             arity: Arity::Exactly(3),
             keys: Keys::Range { first: 2, last: 2, step: 1 },
             complexity: "O(N) for a queue with N messages",
-            summary: "Puts messages back in line whose connections are gone; returns how many.",
+            summary: "Requeues the messages of closed connections; returns their number.",
             syntax: "queue",
             handler: recover,
             ..SUBCOMMAND
@@ -111,7 +111,7 @@ pub static COMMANDS: &[Spec] = &[Spec {
             arity: Arity::AtLeast(7),
             flags: Flags::WRITE.and(Flags::BLOCKING),
             keys: Keys::Range { first: 5, last: -1, step: 2 },
-            summary: "Gives a consumer messages of the first queue that has some. With 1, it waits. A negative count needs no acknowledgement.",
+            summary: "Delivers messages from the first non-empty queue to a consumer. With 1, it blocks. A negative count needs no acknowledgement.",
             syntax: "consumer <0 | 1> bytes queue count [queue count ...]",
             handler: take,
             ..SUBCOMMAND

@@ -22,45 +22,45 @@ const BY_ID: Spec = Spec {
 pub static COMMANDS: &[Spec] = &[
     Spec {
         name: "ackjob",
-        summary: "Says that jobs are done, and removes them; returns how many there were.",
+        summary: "Acknowledges jobs and removes them; returns the number of jobs removed.",
         syntax: "id [id ...] [RESULT result]",
         handler: acknowledge,
         ..BY_ID
     },
     Spec {
         name: "deljob",
-        summary: "Removes jobs, whatever their state; returns how many there were.",
+        summary: "Deletes jobs in any state; returns the number of jobs deleted.",
         handler: delete,
         ..BY_ID
     },
     Spec {
         name: "dequeue",
-        summary: "Takes jobs out of line for the time that a worker would have; returns how many were in line.",
+        summary: "Removes jobs from the queue for their visibility timeout; returns the number of jobs that were queued.",
         handler: dequeue,
         ..BY_ID
     },
     Spec {
         name: "enqueue",
-        summary: "Puts jobs back in line, dead ones too; returns how many were not.",
+        summary: "Requeues jobs, including dead jobs; returns the number of jobs that were not already queued.",
         handler: enqueue,
         ..BY_ID
     },
     Spec {
         name: "fastack",
-        summary: "Says that jobs are done, and removes them; returns how many there were.",
+        summary: "Acknowledges jobs and removes them; returns the number of jobs removed.",
         handler: acknowledge,
         ..BY_ID
     },
     Spec {
         name: "nack",
-        summary: "Says that a worker has failed: its jobs go to the next one, or are dead; returns how many there were.",
+        summary: "Negatively acknowledges jobs, which are requeued or dead-lettered; returns their number.",
         syntax: "id [id ...] [DELAY seconds] [ERROR error]",
         handler: fail,
         ..BY_ID
     },
     Spec {
         name: "working",
-        summary: "Says that a worker needs more time for a job; returns how many seconds it has.",
+        summary: "Extends the visibility timeout of a job; returns the number of seconds that the worker has.",
         syntax: "id [LEASE seconds]",
         handler: work_on,
         ..BY_ID

@@ -30,7 +30,7 @@ pub static COMMANDS: &[Spec] = &[Spec {
     flags: Flags::NONE,
     keys: Keys::None,
     scope: Scope::Nothing,
-    summary: "Runs what the port for gearman's clients and workers needs.",
+    summary: "Internal commands of the gearman listener.",
     touches: Touches::BY_FLAGS,
     handler: help,
     subcommands: &[
@@ -40,7 +40,7 @@ pub static COMMANDS: &[Spec] = &[Spec {
             flags: Flags::READONLY,
             keys: Keys::Range { first: 3, last: -1, step: 1 },
             complexity: "O(N) for N queues",
-            summary: "Returns the id of the job that has this key, in the first of the queues where one has it.",
+            summary: "Returns the ID of the job with a unique key, from the first queue that has such a job.",
             syntax: "key queue [queue ...]",
             handler: find,
             ..SUBCOMMAND
@@ -51,7 +51,7 @@ pub static COMMANDS: &[Spec] = &[Spec {
             arity: Arity::AtLeast(5),
             flags: Flags::WRITE.and(Flags::BLOCKING),
             keys: Keys::Range { first: 4, last: -1, step: 1 },
-            summary: "Gives a worker the job with the highest priority in any of the queues, and its key. With 1, it waits for one.",
+            summary: "Delivers the highest-priority job of the queues, and its key, to a worker. With 1, it blocks until there is one.",
             syntax: "worker <0 | 1> queue [queue ...]",
             handler: grab,
             ..SUBCOMMAND

@@ -72,7 +72,7 @@ pub static COMMANDS: &[Spec] = &[Spec {
     flags: Flags::NONE,
     keys: Keys::None,
     scope: Scope::Nothing,
-    summary: "Runs what hustmq's HTTP API runs.",
+    summary: "Runs the operations of hustmq's HTTP API.",
     touches: Touches::BY_FLAGS,
     handler: help,
     subcommands: &[
@@ -87,7 +87,7 @@ pub static COMMANDS: &[Spec] = &[Spec {
         Spec {
             name: "get",
             arity: Arity::Exactly(5),
-            summary: "Gives a worker the next message. With 1, it needs no acknowledgement.",
+            summary: "Delivers the next message to a worker. With 1, it needs no acknowledgement.",
             syntax: "queue worker <0 | 1>",
             handler: |call| answer(call, get),
             touches: Touches::keys(&[KeyUse::RW_ACCESS_UPDATE]),
@@ -114,7 +114,7 @@ pub static COMMANDS: &[Spec] = &[Spec {
             name: "put",
             arity: Arity::Exactly(5),
             flags: Flags::WRITE.and(Flags::DENYOOM),
-            summary: "Adds a message to a queue, which it creates.",
+            summary: "Adds a message to a queue, creating the queue if needed.",
             syntax: "queue priority message",
             handler: |call| answer(call, put),
             ..WRITE
@@ -122,7 +122,7 @@ pub static COMMANDS: &[Spec] = &[Spec {
         Spec {
             name: "set",
             arity: Arity::Exactly(5),
-            summary: "Sets the time that a worker has, the longest line, or whether messages are refused.",
+            summary: "Sets the acknowledgement timeout or the maximum length of a queue, or whether it refuses messages.",
             syntax: "queue <TIMEOUT minutes | MAX count | LOCK lock>",
             handler: |call| answer(call, set),
             ..WRITE
@@ -130,7 +130,7 @@ pub static COMMANDS: &[Spec] = &[Spec {
         Spec {
             name: "stat",
             arity: Arity::Exactly(3),
-            summary: "Returns what a queue or a stream holds: ready by priority, unacked, max, lock, type, timeout, si, ci, tm.",
+            summary: "Returns the statistics of a queue or a stream: ready by priority, unacked, max, lock, type, timeout, si, ci, tm.",
             syntax: "queue",
             handler: statistics,
             ..READ
@@ -146,7 +146,7 @@ pub static COMMANDS: &[Spec] = &[Spec {
             name: "wait",
             arity: Arity::Exactly(5),
             flags: Flags::READONLY.and(Flags::BLOCKING),
-            summary: "Waits until a queue has messages (index -1), or a stream has this index.",
+            summary: "Blocks until a queue has messages (index -1), or a stream reaches an index.",
             syntax: "queue index timeout",
             handler: wait,
             ..READ

@@ -31,7 +31,7 @@ pub static COMMANDS: &[Spec] = &[
     Spec {
         name: "awaitjob",
         flags: Flags::READONLY.and(Flags::BLOCKING).and(Flags::MOVABLEKEYS),
-        summary: "Waits until a job is gone; returns how it ended and its result, if results are kept.",
+        summary: "Blocks until a job has finished; returns its outcome, and its result if results are kept.",
         syntax: "id [TIMEOUT timeout]",
         handler: await_end,
         ..READ_ID
@@ -47,7 +47,7 @@ pub static COMMANDS: &[Spec] = &[
             options: &[("COUNT", 1), ("STATE", 1), ("REPLY", 1)],
         },
         complexity: "O(N) for N jobs looked at",
-        summary: "Lists the jobs of a queue, page by page, whatever their state.",
+        summary: "Iterates over the jobs of a queue, in any state.",
         syntax: "cursor [COUNT count] [BUSYLOOP] QUEUE queue [STATE state [STATE state ...]] [REPLY <all | id>]",
         handler: scan,
         ..READ
@@ -55,7 +55,7 @@ pub static COMMANDS: &[Spec] = &[
     Spec {
         name: "qlen",
         arity: Arity::Exactly(2),
-        summary: "Returns how many jobs are in line.",
+        summary: "Returns the number of queued jobs.",
         syntax: "queue",
         handler: length,
         ..READ
@@ -67,7 +67,7 @@ pub static COMMANDS: &[Spec] = &[
         keys: Keys::None,
         scope: Scope::Each,
         complexity: "O(COUNT) for each call, O(N) for a walk over N queues",
-        summary: "Walks over the names of the queues that the user may read, some at each call.",
+        summary: "Iterates over the names of the queues that the user may read.",
         syntax: "[cursor] [COUNT count] [BUSYLOOP] [MINLEN length] [MAXLEN length]",
         handler: scan_queues,
         ..READ
@@ -75,7 +75,7 @@ pub static COMMANDS: &[Spec] = &[
     Spec {
         name: "qstat",
         arity: Arity::Exactly(2),
-        summary: "Returns what a queue holds and has done.",
+        summary: "Returns the statistics of a queue.",
         syntax: "queue",
         handler: statistics,
         ..READ
@@ -83,7 +83,7 @@ pub static COMMANDS: &[Spec] = &[
     Spec {
         name: "show",
         arity: Arity::Exactly(2),
-        summary: "Returns a job with everything that is known about it.",
+        summary: "Returns a job and its metadata.",
         handler: show,
         ..READ_ID
     },

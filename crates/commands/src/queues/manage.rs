@@ -21,7 +21,7 @@ pub static COMMANDS: &[Spec] = &[
         name: "pause",
         touches: Touches::keys(&[KeyUse::RW_ACCESS_UPDATE]),
         arity: Arity::AtLeast(3),
-        summary: "Stops a queue from accepting jobs, from giving them out, or both; returns the new state.",
+        summary: "Pauses the input of a queue, its output, or both; returns the new state.",
         syntax: "queue <in | out | all | none | state>",
         handler: pause,
         ..ROW
@@ -31,7 +31,7 @@ pub static COMMANDS: &[Spec] = &[
         touches: Touches::keys(&[KeyUse::RW_DELETE]),
         flags: Flags::WRITE,
         complexity: "O(N) for N jobs",
-        summary: "Removes the jobs that no worker has, the dead ones too; returns how many there were.",
+        summary: "Removes all jobs that no worker holds, including dead jobs; returns the number of jobs removed.",
         syntax: "queue [PRIORITY priority]",
         handler: purge,
         ..ROW
@@ -41,7 +41,7 @@ pub static COMMANDS: &[Spec] = &[
         touches: Touches::keys(&[KeyUse::RW_UPDATE]),
         flags: Flags::WRITE,
         complexity: "O(N) for N jobs that were taken or delayed",
-        summary: "Puts dead jobs back in line, the oldest first; returns how many.",
+        summary: "Requeues dead jobs, oldest first; returns their number.",
         syntax: "queue [COUNT count]",
         handler: revive,
         ..ROW
@@ -52,7 +52,7 @@ pub static COMMANDS: &[Spec] = &[
         arity: Arity::AtLeast(4),
         flags: Flags::WRITE.and(Flags::DENYOOM).and(Flags::FAST).and(Flags::MOVABLEKEYS),
         keys: Keys::OneAndBehind { words: &["DEADTO"], from: 2, options: SETTINGS },
-        summary: "Sets what holds for jobs that do not say otherwise. 0 is none, and so is an empty name.",
+        summary: "Sets the default job options of a queue. 0 or an empty name unsets an option.",
         syntax: "queue [RETRY seconds] [TTL seconds] [MAXLEN count] [ATTEMPTS count] [BACKOFF seconds] \
                  [MAXBACKOFF seconds] [RESULT seconds] [DEADTO dead-queue]",
         handler: set,

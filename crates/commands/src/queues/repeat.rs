@@ -36,7 +36,7 @@ pub static COMMANDS: &[Spec] = &[Spec {
     flags: Flags::WRITE.and(Flags::DENYOOM).and(Flags::MOVABLEKEYS),
     keys: Keys::OneAndBehind { words: &["DEADTO"], from: 4, options: OPTIONS },
     complexity: "O(N) to list N repeated jobs, else O(log(N))",
-    summary: "Has the clock add a job again and again, and returns when it does so next; without a name, lists such jobs.",
+    summary: "Schedules a recurring (cron) job and returns its next run time. Without a name, lists the recurring jobs.",
     syntax: "queue [name <OFF | job CRON line [ZONE zone] [RETRY seconds] [TTL seconds] [PRIORITY priority] [KEY key] \
              [ATTEMPTS count] [BACKOFF seconds [max-seconds]] [DEADTO dead-queue] [RESULT seconds]>]",
     handler: repeat,

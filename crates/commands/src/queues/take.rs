@@ -29,7 +29,7 @@ pub static COMMANDS: &[Spec] = &[
         flags: Flags::WRITE.and(Flags::BLOCKING).and(Flags::MOVABLEKEYS),
         keys: Keys::After { word: "FROM", share: Share::All, from: 1, options: OPTIONS },
         complexity: "O(log(N)) for each job returned, where N is the number of jobs that were taken or delayed",
-        summary: "Gives a worker the next jobs of the first queue that has some; waits until one does.",
+        summary: "Delivers the next jobs of the first non-empty queue to a worker; blocks until a job is available.",
         syntax: "[NOHANG] [TIMEOUT timeout] [COUNT count] [WITHCOUNTERS] [WORKER worker] [LEASE seconds] [NOACK] \
                  FROM queue [queue ...]",
         handler: take,
@@ -40,7 +40,7 @@ pub static COMMANDS: &[Spec] = &[
         arity: Arity::Exactly(3),
         flags: Flags::READONLY,
         complexity: "O(N) for N jobs returned; for the newest ones, N is the number of jobs in line",
-        summary: "Shows the next jobs in line, or the newest if the count is negative.",
+        summary: "Returns the next queued jobs without delivering them, or the newest if the count is negative.",
         syntax: "queue count",
         handler: peek,
         ..ROW

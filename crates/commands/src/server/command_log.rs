@@ -22,7 +22,7 @@ const GET: Spec = Spec {
     ..ROW
 };
 const LEN: Spec = Spec { name: "len", flags: ADMIN, summary: "Returns the number of entries.", ..ROW };
-const RESET: Spec = Spec { name: "reset", flags: ADMIN, complexity: "O(N)", summary: "Forgets all entries.", ..ROW };
+const RESET: Spec = Spec { name: "reset", flags: ADMIN, complexity: "O(N)", summary: "Clears all entries.", ..ROW };
 
 /// The row of SLOWLOG.
 pub const SLOWLOG: Spec = Spec {
@@ -44,7 +44,7 @@ pub const SLOWLOG: Spec = Spec {
             flags: ADMIN,
             since: "larder 0.1",
             complexity: "O(N) where N is the number of entries returned",
-            summary: "Returns slow commands, newest first, with how long each worked and what it waited for.",
+            summary: "Returns slow commands, newest first, with the execution time of each and what it waited for.",
             syntax: "[count]",
             handler: slowlog_why,
             ..ROW

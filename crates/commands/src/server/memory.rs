@@ -56,7 +56,7 @@ pub const MEMORY: Spec = Spec {
             scope: Scope::Each,
             since: "larder 0.1",
             complexity: "O(COUNT) for each call, O(N) for a walk over N keys",
-            summary: "Walks over the keys as SCAN does. Each call returns the largest of those that it has seen, with the bytes that they take in memory.",
+            summary: "Iterates over the keys as SCAN does. Each call returns the largest keys it examined, with their memory usage in bytes.",
             syntax: "cursor [MATCH pattern] [COUNT count] [TYPE type]",
             handler: largest,
             ..ROW
@@ -76,7 +76,7 @@ pub const MEMORY: Spec = Spec {
             scope: Scope::Each,
             since: "larder 0.1",
             complexity: "O(N) for N keys in the database, one partition at a time, or O(SAMPLES)",
-            summary: "Returns how many keys begin with each prefix, and the bytes that they take in memory, most bytes first. With SAMPLES, it looks at about so many keys and estimates the rest.",
+            summary: "Returns the key count and memory usage of each prefix, largest first. With SAMPLES, estimates them from about that many keys.",
             syntax: "[SEPARATOR separator] [DEPTH parts] [COUNT count] [SAMPLES count]",
             handler: prefixes,
             ..ROW

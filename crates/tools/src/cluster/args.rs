@@ -13,7 +13,7 @@ pub struct ClusterRequest {
     pub task: ClusterTask,
 }
 
-/// See [`ClusterRequest`].
+/// A subcommand of `larder cluster`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ClusterTask {
     /// Show the members.
@@ -24,7 +24,7 @@ pub enum ClusterTask {
     Remove {
         /// Its number.
         id: String,
-        /// Also if only this one has some files of blobs.
+        /// Remove it even if it has the only copy of some blob files.
         may_lose_blobs: bool,
     },
     /// Make this member the leader, or any other than the present one.
@@ -37,20 +37,21 @@ impl ClusterRequest {
     /// Defines the subcommand.
     pub fn command() -> Command {
         let asks = |name: &'static str, about: &'static str| ConnectOptions::add_to(Command::new(name).about(about));
-        let member = || Arg::new("member").value_name("MEMBER").help("The number that `status` shows");
+        let member = || Arg::new("member").value_name("MEMBER").help("The member ID that `status` shows");
         Command::new("cluster")
-        .about("Show and change the members of a cluster")
+        .about("Show and change cluster membership")
         .after_help("If the cluster has a password, set it in the environment variable LARDER_REQUIREPASS.")
         .subcommand_required(true)
         .arg_required_else_help(true)
         .subcommand(asks("status", "Show the members, their roles, and whether each is ALIVE, SUSPECT or DEAD"))
         .subcommand(asks("add", "Print the command that starts a new member"))
         .subcommand(asks("remove", "Remove a member permanently").arg(member().required(true)).arg(
-            switch("lose-blobs").help("Remove it even if only this one has some files of blobs: those are lost"),
+            switch("lose-blobs").help("Remove the member even if it has the only copy of some blobs; those blobs are lost"),
         ))
-        .subcommand(asks("transfer", "Make another member the leader, without losing a write").arg(member()))
+        .subcommand(asks("transfer", "Transfer leadership to another member without losing writes").arg(member()))
         .subcommand(with_data_dir(Command::new("rescue")).about(
-            "Continue with one stopped member after the majority was lost permanently. Writes that only the others had are lost",
+            "Form a new cluster from one stopped member after a permanent loss of quorum. Writes that only other \
+             members had are lost",
         ))
     }
 

@@ -28,19 +28,19 @@ impl ImportRequest {
     /// Defines the subcommand.
     pub fn command() -> Command {
         with_data_dir(Command::new("import"))
-            .about("Move in from Redis or Valkey: read an RDB file or an append-only file into a data directory")
+            .about("Import a Redis or Valkey RDB file or append-only file (AOF) into a data directory")
             .long_about(IMPORT_ABOUT)
             .after_help(IMPORT_EXAMPLES)
             .arg(Arg::new("source").value_name("SOURCE").required(true).value_parser(value_parser!(PathBuf)).help(
-                "An RDB file (dump.rdb), the directory of an append-only file (appendonlydir), its manifest, or an \
-             append-only file of before Redis 7",
+                "An RDB file (dump.rdb), an append-only directory (appendonlydir), its manifest, or an append-only \
+                 file from before Redis 7",
             ))
             .arg(switch("merge").conflicts_with("replace").help(
-                "Add to the keys that the data directory holds; a key of the same name is replaced. RDB files only",
+                "Keep the existing keys; imported keys replace those with the same name. RDB files only",
             ))
             .arg(
                 switch("replace")
-                    .help("Remove the keys that the data directory holds, once the source was found sound"),
+                    .help("Remove all existing keys after the source has been verified"),
             )
             .args([setting("maxmemory"), setting("maxmemory-policy"), setting("partitions"), setting("segment-bytes")])
     }
@@ -57,24 +57,27 @@ impl ImportRequest {
 }
 
 const IMPORT_ABOUT: &str = "\
-Reads what Redis 2.6 to 8 or Valkey 7 to 9 have saved into a data directory that no server uses. \
-The source is read twice: once to see that it is whole, changing nothing, and once to import it. \
-It is read as it lies on disk, so stop its server first, or give a copy: the file that BGSAVE leaves is one.
+Imports data saved by Redis 2.6 to 8 or Valkey 7 to 9 into a data directory that no server is using. \
+The source is read twice: first to verify it without changing anything, then to import it. \
+It must not change meanwhile, so stop its server first, or import a copy such as the file that BGSAVE writes.
 
-Keys keep their type, database, time to live and time of last use, or their counter of uses if --maxmemory-policy is one of LFU. \
-Keys whose time has come are left out. \
-Memory stays within --maxmemory: beyond it values spill to the data directory, as in a server. \
-When it is done everything is on disk and checkpointed, and a summary says what was imported and what was not: \
-values of modules, databases above 15, commands this release does not know, each by its name and key.";
+Keys keep their type, database, time to live (TTL) and last access time, or their access frequency if --maxmemory-policy \
+is an LFU policy. Expired keys are skipped. \
+Memory use stays within --maxmemory; beyond it, values spill to the data directory. \
+When the import finishes, all data is on disk and checkpointed. A summary lists, by name and key, what was not imported: \
+module values, databases above 15, and commands that this release does not support.";
 
 const IMPORT_EXAMPLES: &str = "\
 Examples:
   larder import dump.rdb --data-dir /srv/larder             an RDB file
   larder import appendonlydir --data-dir /srv/larder        an append-only file of Redis 7 or Valkey
-  larder import appendonly.aof --data-dir /srv/larder       one of an older Redis
+  larder import appendonly.aof --data-dir /srv/larder       an append-only file of an older Redis
   larder import more.rdb --data-dir /srv/larder --merge     add a second data set
-  larder serve --data-dir /srv/larder                       serve what was imported
+  larder serve --data-dir /srv/larder                       serve the imported data
 
-Exit statuses: 0 everything was imported; 10 not everything was, see the summary; 1 the source cannot be read, or is
-damaged: nothing was changed, unless the message says otherwise; 2 the directory holds keys already, or --maxmemory is
-less than keys alone take; 5 to 9 the data directory, as for `larder serve`.";
+Exit statuses:
+  0       everything was imported
+  1       the source is unreadable or corrupt; nothing was changed, unless the message says otherwise
+  2       the data directory already contains keys, or --maxmemory is too small for the keys alone
+  5 to 9  the data directory cannot be used, as for `larder serve`
+  10      some data was not imported; see the summary";

@@ -37,10 +37,10 @@ impl fmt::Display for ReadError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             ReadError::Io(error) => write!(f, "cannot be read: {error}"),
-            ReadError::Broken { offset_bytes: 0, what } => write!(f, "is damaged where it begins: {what}"),
+            ReadError::Broken { offset_bytes: 0, what } => write!(f, "is damaged at its beginning: {what}"),
             ReadError::Broken { offset_bytes, what } => write!(
                 f,
-                "is damaged at byte {offset_bytes}: {what}; `head -c {offset_bytes}` copies what stands before the damage"
+                "is damaged at byte {offset_bytes}: {what}; `head -c {offset_bytes}` copies the data before the damage"
             ),
         }
     }
@@ -151,7 +151,7 @@ impl<R: Read> CommandsReader<R> {
         }
     }
 
-    /// Reads more bytes behind those of the unfinished command. Returns false at the end of the file.
+    /// Reads more bytes after those of the incomplete command. Returns false at the end of the file.
     fn read_more(&mut self) -> Result<bool, ReadError> {
         self.buffer.drain(..self.start);
         self.passed_bytes += self.start as u64;

@@ -1,9 +1,9 @@
-//! Members of a key that expire on their own, as a source records them.
+//! Imports the expiry times of individual members of a collection.
 //!
 //! Fields of hashes can expire in Larder, too. Members of sets and sorted sets cannot: expired ones are removed, and
 //! the others are kept and listed in the summary.
 //!
-//! KeyDB records them in notes behind the key:
+//! KeyDB records them in auxiliary fields after the key:
 //! ```text
 //! keydb-subexpire-key member   keydb-subexpire-when ms
 //! ```

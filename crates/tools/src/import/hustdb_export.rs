@@ -1,10 +1,10 @@
-//! What huststore's hustdb has exported: JSON objects, one directly behind the other.
+//! Reads hustdb export files, which consist of concatenated JSON objects.
 //!
 //! ```text
 //! EXPORT/db.all@0[0-1024].kv.data     {"key":"base64","val":"base64","ver":3,"ttl":1700000000,"gz":1,"tb":"table","ty":"H"}{…
 //! ```
 //!
-//! Each object becomes a HUSTDB command, which stores the item with its version. An item whose time is over is left out.
+//! Each object becomes a HUSTDB command, which stores the item with its version. Expired items are skipped.
 //!
 //! Source: hustdb's published source (`kv_array_t::export_db`).
 
@@ -46,7 +46,7 @@ pub(super) fn commands(file: impl Read) -> impl Iterator<Item = Result<Ranges, S
     })
 }
 
-/// The words of the command for an item; none if its time is over.
+/// The arguments of the command that stores an item; empty if the item has expired.
 fn command(item: &Value, now_seconds: i64) -> Result<Vec<Vec<u8>>, &'static str> {
     let text = |name: &str| item[name].as_str().unwrap_or_default().as_bytes();
     let (key, tb) = (base64::decode(text("key")).ok_or("a key that is not base64")?, text("tb").to_vec());

@@ -3,7 +3,7 @@
 //! As in Redis, expired keys of an RDB file are left out. If commands follow the file, they are kept, because the
 //! commands were recorded while these keys existed. While commands run, nothing expires.
 //!
-//! How often or how recently keys were used is kept as the `maxmemory-policy` in the settings needs it.
+//! Access frequency or last access time is kept, depending on the `maxmemory-policy` setting.
 //!
 //! Deliberately not here: reading the source.
 //!
@@ -54,7 +54,7 @@ pub(super) struct Report {
     pub missing: Missing,
 }
 
-/// See the module's text.
+/// The visitor of the second pass, which writes the keys and commands of a source to a node.
 pub(super) struct Loader<'l> {
     node: &'l Arc<Node>,
     host: ServerHost,
@@ -93,10 +93,10 @@ impl<'l> Loader<'l> {
         let host = ServerHost::new(Arc::clone(node), settings, clients, statistics, users);
         let refused = |name: &[u8], error: &commands::Error| {
             let (library, error) = (String::from_utf8_lossy(name), error.reply());
-            tracing::warn!(%library, %error, "a library of functions that is there already cannot be loaded; it is kept");
+            tracing::warn!(%library, %error, "cannot load an existing function library; it is kept");
         };
         commands::scripts::libraries::open(&node.keyspace, &node.journal, &host, refused)
-            .map_err(|error| Failure::Target(format!("the libraries of functions cannot be read: {error}")))?;
+            .map_err(|error| Failure::Target(format!("cannot read the function libraries: {error}")))?;
         Ok(Loader {
             node,
             host,
@@ -163,7 +163,7 @@ impl<'l> Loader<'l> {
 
     fn too_little_memory(&self) -> Failure {
         let limit = format_bytes(self.node.memory_limit().bytes_max);
-        Failure::Refused(format!("--maxmemory {limit} is too little: keys stay in memory, and they alone take more"))
+        Failure::Refused(format!("--maxmemory {limit} is too small: keys stay in memory, and the keys alone exceed it"))
     }
 
     fn not_imported(&mut self, key: &[u8], why: &str) {
@@ -180,13 +180,13 @@ impl<'l> Loader<'l> {
                 return Ok(());
             }
             Err(_) => {
-                self.not_imported(key.name, "a value that cannot be one here");
+                self.not_imported(key.name, "the value is not valid in larder");
                 return Ok(());
             }
         };
         let bytes = key.name.len() + image.len();
         if IMAGE_BYTES_MAX < bytes {
-            self.not_imported(key.name, "a value of more than 1 GiB, which no record holds");
+            self.not_imported(key.name, "the value exceeds the record size limit of 1 GiB");
             return Ok(());
         }
         self.wait_for_room(bytes)?;
@@ -224,7 +224,7 @@ impl<'l> Loader<'l> {
             let count = extras.producer_id_count;
             self.not_imported(
                 key.name,
-                &format!("imported without the ids of entries that producers may repeat: {count}"),
+                &format!("imported without its idempotent producer IDs: {count}"),
             );
         }
         let expiries = extras.member_expiries.into_iter();
@@ -239,7 +239,7 @@ impl<'l> Loader<'l> {
             let (member, at) = (shown(&expiry.member), expiry.at.0);
             self.not_imported(
                 &expiry.key,
-                &format!("member {member} stays, though it was to expire at {at} (Unix time in ms)"),
+                &format!("member {member} is kept without its expiry time {at} (Unix time in ms)"),
             );
             return Ok(());
         };
@@ -282,7 +282,7 @@ impl<'l> Loader<'l> {
                 Ran::Elsewhere => unreachable!("a directory that is imported into belongs to no cluster"),
                 Ran::Spilled(wanted) => {
                     let fetched = self.runtime.block_on(self.node.fetch(wanted));
-                    fetched.map_err(|error| Failure::Target(format!("a value cannot be read back: {error}")))?;
+                    fetched.map_err(|error| Failure::Target(format!("cannot read a spilled value: {error}")))?;
                     continue;
                 }
             }
@@ -400,7 +400,7 @@ impl Visitor for Loader<'_> {
                 Err(error) => self.not_imported(key.name, &error.to_string()),
             },
             Value::Module(module) => self.not_imported(key.name, &format!("a value of the module {module}")),
-            Value::Foreign(what) => self.not_imported(key.name, &format!("{what}, a type that is not here")),
+            Value::Foreign(what) => self.not_imported(key.name, &format!("{what}, an unsupported type")),
             Value::TooLarge => self.not_imported(key.name, "a value too large to hold in memory"),
         }
         Ok(())
@@ -412,7 +412,7 @@ impl Visitor for Loader<'_> {
     }
 
     fn module_note(&mut self, module: &str) {
-        self.report.missing.add(format!("data of the module {module} beside keys"));
+        self.report.missing.add(format!("auxiliary data of the module {module}"));
     }
 
     fn command(&mut self, args: Args<'_>) -> Result<(), Failure> {

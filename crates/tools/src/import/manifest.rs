@@ -17,16 +17,16 @@ use wire::args::Ranges;
 pub(super) fn files_in_order(text: &str) -> Result<Vec<String>, String> {
     let mut files: Vec<(bool, u64, String)> = Vec::new();
     for line in text.lines().filter(|line| !line.is_empty() && !line.starts_with('#')) {
-        let (name, number, kind) = file_line(line).ok_or_else(|| format!("has a line that says nothing: {line}"))?;
+        let (name, number, kind) = file_line(line).ok_or_else(|| format!("has an invalid line: {line}"))?;
         match kind {
-            b'b' if files.iter().any(|(is_appended, ..)| !is_appended) => return Err("names two base files".to_owned()),
+            b'b' if files.iter().any(|(is_appended, ..)| !is_appended) => return Err("lists two base files".to_owned()),
             b'b' => files.push((false, number, name)),
             b'i' => files.push((true, number, name)),
             _ => {}
         }
     }
     files.sort();
-    if files.is_empty() { Err("names no file".to_owned()) } else { Ok(files.into_iter().map(|file| file.2).collect()) }
+    if files.is_empty() { Err("lists no files".to_owned()) } else { Ok(files.into_iter().map(|file| file.2).collect()) }
 }
 
 /// Name, number and type of the file in one line.
@@ -53,18 +53,18 @@ pub(super) fn missing(dir: &Path, paths: &[PathBuf]) -> Option<String> {
     let mut files: Vec<Numbered<'_>> = paths.iter().filter_map(|path| numbered(path)).collect();
     files.sort();
     let family = files.first()?.family;
-    let what = "has no manifest, which says how the files of an append-only file belong together: a base, and behind it its \
-                increments in their order";
+    let what = "has no manifest, which lists the base file and the incremental files of an append-only file in order";
     let base_count = files.iter().filter(|file| !file.is_increment).count();
     if base_count == 0 {
         return Some(format!(
-            "{what}. The base is missing too (a file with `.base.` in its name): without it, only what was written since \
-             is left"
+            "{what}. The base file (with `.base.` in its name) is also missing, so only the writes made after it \
+             remain"
         ));
     }
     if 1 < base_count || files.iter().any(|file| file.family != family) {
         return Some(format!(
-            "{what}. These belong to more than one: move away all but the newest one and the increments written since, then ask again"
+            "{what}. The files belong to more than one append-only file: keep only the newest base file and its \
+             incremental files, then try again"
         ));
     }
     let line = |file: &Numbered<'_>| {
@@ -73,7 +73,7 @@ pub(super) fn missing(dir: &Path, paths: &[PathBuf]) -> Option<String> {
     };
     let lines: String = files.iter().map(line).collect();
     let manifest = shell_word(&dir.join(format!("{family}{MANIFEST_SUFFIX}")));
-    Some(format!("{what}. If these are all of them, this writes it: printf '{lines}' > {manifest}"))
+    Some(format!("{what}. If no file is missing, create the manifest with: printf '{lines}' > {manifest}"))
 }
 
 #[cfg(test)]
@@ -118,7 +118,7 @@ mod tests {
         let two = missing(Path::new("/d"), &paths(&["a.aof.1.base.rdb", "a.aof.2.base.aof"])).unwrap();
         assert!(two.contains("more than one"), "{two}");
         let without = missing(Path::new("/d"), &paths(&["a.aof.2.incr.aof"])).unwrap();
-        assert!(without.contains("The base is missing") && !without.contains("printf"), "{without}");
+        assert!(without.contains("is also missing") && !without.contains("printf"), "{without}");
         assert_eq!(missing(Path::new("/d"), &paths(&["dump.rdb", "appendonly.aof", "incr.aof"])), None);
     }
 }

@@ -1,5 +1,5 @@
-//! `larder import`: copies the keys of an RDB file or append-only file of Redis or Valkey, or what huststore has exported, into
-//! a data directory. No server may use the directory.
+//! `larder import`: copies the keys of a Redis or Valkey RDB file or append-only file, or of a hustdb export, into a
+//! data directory. No server may use the directory.
 //!
 //! ```text
 //! source ─► read once without changes: is it complete? ─► open the directory ─► read again, key by key and command
@@ -76,7 +76,7 @@ impl fmt::Display for Failure {
             Failure::Source { path, what } => write!(f, "{} {what}", path.display()),
             Failure::Refused(why) | Failure::Target(why) => f.write_str(why),
             Failure::Open { data_dir, error } => f.write_str(&data_dir::describe_error(error, data_dir)),
-            Failure::NoSpace => f.write_str("the data directory's device is full"),
+            Failure::NoSpace => f.write_str("the disk of the data directory is full"),
         }
     }
 }
@@ -121,8 +121,8 @@ fn run(request: &ImportRequest, loaded: Loaded) -> Result<Summary, Failure> {
     }
     if found.command_count > 0 && request.target == Target::Merge {
         return Err(Failure::Refused(
-            "commands of an append-only file belong to what they were recorded upon, so they are imported into an \
-             empty directory, or with --replace; to merge, import an RDB file of the same data (BGSAVE)"
+            "an append-only file cannot be merged, because its commands depend on the data they ran against; import \
+             it into an empty directory or with --replace, or merge an RDB file of the same data (BGSAVE)"
                 .to_owned(),
         ));
     }
@@ -131,7 +131,8 @@ fn run(request: &ImportRequest, loaded: Loaded) -> Result<Summary, Failure> {
     let limit = MemoryLimit { policy: MemoryPolicy::Spill, ..memory_limit(&settings) };
     if 0 < limit.bytes_max && limit.bytes_max < found.names_bytes {
         return Err(Failure::Refused(format!(
-            "--maxmemory {} is too little: values can leave memory, keys stay, and these {} take at least {} bytes; nothing was changed",
+            "--maxmemory {} is too small: keys cannot spill to disk, and these {} keys need at least {} bytes; \
+             nothing was changed",
             format_bytes(limit.bytes_max),
             found.key_count,
             found.names_bytes
@@ -142,13 +143,14 @@ fn run(request: &ImportRequest, loaded: Loaded) -> Result<Summary, Failure> {
     let node = Arc::new(open_node(&settings, limit).map_err(refused)?);
     if node.cluster.is_some() {
         return Err(Failure::Refused(format!(
-            "{} belongs to a member of a cluster: import into an empty directory, and form the cluster from that",
+            "{} belongs to a member of a cluster: import into an empty directory, then form the cluster from that \
+             directory",
             settings.data_dir().display()
         )));
     }
     if request.target == Target::Empty && 0 < summary::key_count(&node) {
         return Err(Failure::Refused(format!(
-            "{} holds keys already: --merge adds to them, --replace removes them first",
+            "{} already contains keys: use --merge to keep them, or --replace to remove them first",
             settings.data_dir().display()
         )));
     }
@@ -177,7 +179,7 @@ fn run(request: &ImportRequest, loaded: Loaded) -> Result<Summary, Failure> {
 /// Adds to an error what the interrupted import has left behind.
 fn with_leftovers(failure: Failure, node: &Node) -> Failure {
     let kept = summary::key_count(node);
-    let tell = |what: String| format!("{what}; the data directory holds {kept} keys now, import again with --replace");
+    let tell = |what: String| format!("{what}; the data directory now contains {kept} keys; import again with --replace");
     match failure {
         Failure::Source { path, what } => Failure::Source { path, what: tell(what) },
         Failure::Refused(why) => Failure::Refused(tell(why)),
@@ -263,7 +265,7 @@ mod tests {
             assert_eq!(exit, Exit::Failed, "{what}: {told}");
         }
         let (_, told) = bench.import(bench.put("good", &good), Target::Empty, "0");
-        assert!(told.contains("holds keys already"), "the key is still there: {told}");
+        assert!(told.contains("already contains keys"), "the key is still there: {told}");
     }
 
     #[test]
@@ -280,7 +282,7 @@ mod tests {
             let source = bench.put("torn", &[&whole[..], end].concat());
             let (exit, told) = bench.import(source, Target::Replace, "0");
             assert_eq!(exit, Exit::Success, "{what}: {told}");
-            assert!(told.contains(&format!("never written whole: bytes {}", end.len())), "{what}: {told}");
+            assert!(told.contains(&format!("transaction at the end: bytes {}", end.len())), "{what}: {told}");
             assert!(told.contains("database 0: keys 2 (strings 2)"), "{what}: {told}");
         }
         let end = recorded("MULTI; JSON.SET d $ {}; SET c 3");
@@ -327,7 +329,7 @@ mod tests {
         let increment = bench.put("aof/a.aof.1.incr.aof", &recorded("SET b 2"));
         for part in [&base, &increment] {
             let (exit, told) = bench.import(part.clone(), Target::Empty, "0");
-            assert!(exit == Exit::Failed && told.contains("give their directory"), "{told}");
+            assert!(exit == Exit::Failed && told.contains("specify its directory"), "{told}");
         }
         let dir = base.parent().unwrap().to_owned();
         let (exit, told) = bench.import(dir.clone(), Target::Empty, "0");

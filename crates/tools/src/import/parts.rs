@@ -29,8 +29,8 @@ pub(super) fn of(source: &Path) -> Result<Vec<Part>, Failure> {
     let found = std::fs::metadata(source).map_err(|error| failure(format!("cannot be opened: {error}")))?;
     if found.is_file() && is_one_of_several(source) {
         return Err(failure(
-            "is one of the files that make an append-only file, and nothing without the others: give their directory. A copy \
-             with another name, in a directory of its own, is imported alone"
+            "is only one part of a multi-part append-only file: specify its directory. To import this part alone, \
+             copy it to a separate directory under another name"
                 .to_owned(),
         ));
     }
@@ -56,7 +56,7 @@ pub(super) fn of(source: &Path) -> Result<Vec<Part>, Failure> {
 fn part(path: PathBuf, is_last: bool) -> Result<Part, Failure> {
     match std::fs::metadata(&path) {
         Ok(found) if found.is_file() && found.len() == 0 && path.extension().is_some_and(|name| name == "rdb") => {
-            Err(Failure::Source { path, what: "is empty, which no RDB file is".to_owned() })
+            Err(Failure::Source { path, what: "is empty, so it is not a valid RDB file".to_owned() })
         }
         Ok(found) if found.is_file() => Ok(Part { path, bytes: found.len(), is_last }),
         Ok(_) => Err(Failure::Source { path, what: "is not a file".to_owned() }),
@@ -78,7 +78,7 @@ fn manifest_in(dir: &Path) -> Result<PathBuf, Failure> {
     match (manifests.next(), manifests.next()) {
         (Some(one), None) => Ok(one.clone()),
         (None, _) => Err(failure(&without_manifest(dir, &paths))),
-        (Some(_), Some(_)) => Err(failure("has several manifests in it; give one of them")),
+        (Some(_), Some(_)) => Err(failure("contains several manifests; specify one of them")),
     }
 }
 
@@ -93,10 +93,10 @@ fn without_manifest(dir: &Path, paths: &[PathBuf]) -> String {
     let sources = paths.iter().filter(|path| has_usual_name(path) || is_saved(path)).take(SOURCES_SHOWN);
     let sources: Vec<String> = sources.map(|path| path.display().to_string()).collect();
     match sources.as_slice() {
-        [] => "holds nothing to import: neither the manifest of an append-only file, as an appendonlydir does, nor an \
-               RDB file (dump.rdb)"
+        [] => "contains nothing to import: neither the manifest of an append-only file (as in an appendonlydir) nor an RDB \
+         file (dump.rdb)"
             .to_owned(),
-        sources => format!("is not itself something to import; give {}", sources.join(" or ")),
+        sources => format!("cannot be imported itself; specify {}", sources.join(" or ")),
     }
 }
 
@@ -104,7 +104,7 @@ fn manifest_files(path: &Path) -> Result<Vec<PathBuf>, Failure> {
     let failure = |what: String| Failure::Source { path: path.to_owned(), what };
     let bytes = std::fs::metadata(path).map_err(|error| failure(format!("cannot be opened: {error}")))?.len();
     if MANIFEST_BYTES_MAX < bytes {
-        return Err(failure("is longer than any manifest".to_owned()));
+        return Err(failure("is too large to be a manifest".to_owned()));
     }
     let text = text_file::read(path).map_err(|error| failure(format!("cannot be read: {error}")))?;
     let names = manifest::files_in_order(&text).map_err(failure)?;

@@ -1,6 +1,6 @@
 //! Shows the progress of an import on stderr: a bar on a terminal, otherwise a line every few seconds.
 //!
-//! Deliberately not here: what is counted but bytes of the source.
+//! Progress is measured in bytes of the source.
 
 use super::parts::Part;
 use std::cell::Cell;
@@ -12,7 +12,7 @@ const REDRAWN_EVERY: Duration = Duration::from_millis(100);
 const TOLD_EVERY: Duration = Duration::from_secs(5);
 const BAR_CELLS: u64 = 30;
 
-/// See the module's text. Ends its line when it is dropped.
+/// A progress indicator on stderr. Dropping it ends its line.
 pub(super) struct Progress {
     what: &'static str,
     total_bytes: u64,

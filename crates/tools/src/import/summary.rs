@@ -142,7 +142,7 @@ pub(super) fn key_count(node: &Node) -> u64 {
     node.keyspace.figures(node.moment().now).key_count()
 }
 
-/// See the module's text.
+/// The result of an import: what was read, what was skipped, and what the data directory now contains.
 pub(super) struct Summary {
     /// The source.
     pub source: PathBuf,
@@ -161,25 +161,25 @@ pub(super) struct Summary {
 }
 
 impl Summary {
-    /// Writes it down.
+    /// Prints the summary.
     pub(super) fn write(&self, out: &mut dyn Write) -> io::Result<()> {
         writeln!(out, "{}: {}", self.source.display(), one_line(&self.found.describe()))?;
         let Read { keys, ended, uncounted, commands } = self.read;
         let seconds = self.duration.as_secs_f64();
         writeln!(out, "imported in {seconds:.1} s: keys {keys}, commands {commands}")?;
         if 0 < ended {
-            writeln!(out, "left out because their time had come: keys {ended}")?;
+            writeln!(out, "skipped because they had expired: keys {ended}")?;
         }
         if 0 < uncounted {
             let hint = "they are kept under --maxmemory-policy allkeys-lfu or volatile-lfu";
-            writeln!(out, "counters of use (LFU) not kept: keys {uncounted}; {hint}")?;
+            writeln!(out, "access frequencies (LFU) not kept: keys {uncounted}; {hint}")?;
         }
         if 0 < self.found.unfinished_bytes {
             let bytes = self.found.unfinished_bytes;
-            writeln!(out, "left out at the end, a command or transaction never written whole: bytes {bytes}")?;
+            writeln!(out, "skipped an incomplete command or transaction at the end: bytes {bytes}")?;
         }
         self.missing.write(out)?;
-        writeln!(out, "{} holds now, on disk and checkpointed:", self.data_dir.display())?;
+        writeln!(out, "{} now contains, on disk and checkpointed:", self.data_dir.display())?;
         self.holdings.write(out)
     }
 }
@@ -190,7 +190,7 @@ impl SourceFacts {
         if let Some(version) = self.rdb_version {
             words.push(format!("RDB version {version}"));
             words.extend(self.written_by.as_ref().map(|who| format!("written by {who}")));
-            words.push(if self.is_summed { "its checksum holds" } else { "it has no checksum" }.to_owned());
+            words.push(if self.is_summed { "checksum verified" } else { "no checksum" }.to_owned());
         }
         if 0 < self.command_count {
             words.push(format!("{} commands of an append-only file", self.command_count));

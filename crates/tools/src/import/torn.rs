@@ -1,5 +1,5 @@
-//! Checks the end of an append-only file. A crash can leave the beginning of one command there, followed only by zeros,
-//! with which a file system may fill a file after a loss of power.
+//! Checks the end of an append-only file for a torn write. A crash can leave an incomplete command there, followed only
+//! by zeros, with which a file system may fill a file after a power failure.
 //!
 //! Deliberately strict: anything else is damage, and ignoring it would silently lose what follows.
 //!
@@ -34,7 +34,7 @@ pub(super) fn has_lost_cr(bytes: &[u8]) -> bool {
 
 /// The error text for this.
 pub(super) const LOST_CR: &str =
-    "its lines end with LF instead of CR LF, as after a transfer as text; copy the file again, as it is";
+    "its lines end with LF instead of CR LF, as after a text-mode transfer; copy the file again in binary mode";
 
 fn beginning_of_command(bytes: &[u8]) -> Result<(), String> {
     let mut rest = bytes;
@@ -47,13 +47,13 @@ fn beginning_of_command(bytes: &[u8]) -> Result<(), String> {
         match behind {
             [b'\r', b'\n', behind @ ..] => rest = behind,
             [] | [b'\r'] => return Ok(()),
-            _ => return Err("an argument is longer or shorter than its length says".to_owned()),
+            _ => return Err("an argument does not match its declared length".to_owned()),
         }
     }
-    Err("something else stands behind it".to_owned())
+    Err("unexpected data follows it".to_owned())
 }
 
-const SWALLOWED: &str = "the length of an argument would reach beyond the end, over commands that follow it";
+const SWALLOWED: &str = "the declared length of an argument extends over the following commands and past the end of the file";
 
 /// Skips `mark`, digits and a line end. Returns `None` if the bytes end before that.
 fn number(rest: &mut &[u8], mark: u8) -> Result<Option<usize>, String> {
@@ -68,7 +68,7 @@ fn number(rest: &mut &[u8], mark: u8) -> Result<Option<usize>, String> {
             Ok(base::number::parse_u64(number).and_then(|number| usize::try_from(number).ok()))
         }
         [b'\n', ..] if is_number && 0 < digits => Err(LOST_CR.to_owned()),
-        _ => Err(format!("{:?} and a number must stand where a command or an argument begins", char::from(mark))),
+        _ => Err(format!("expected {:?} and a number at the start of a command or an argument", char::from(mark))),
     }
 }
 
@@ -105,10 +105,10 @@ mod tests {
             (b"* milk\n* bread\n", "'*' and a number"),
             (b"*\r", "'*' and a number"),
             (b"*3\r\n+OK\r\n", "'$' and a number"),
-            (b"*1\r\n$2\r\nabc", "an argument is longer"),
+            (b"*1\r\n$2\r\nabc", "an argument does not match"),
             (&lines_of_unix, "its lines end with LF"),
-            (&longer, "the length of an argument"),
-            (&longer[..longer.len() - 20], "the length of an argument"),
+            (&longer, "the declared length of an argument"),
+            (&longer[..longer.len() - 20], "the declared length of an argument"),
         ];
         for (bytes, words) in cases {
             let found = damage(bytes).unwrap_or_default();

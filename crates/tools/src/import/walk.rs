@@ -1,6 +1,6 @@
-//! Reads a whole source and shows each item to a visitor: first to check that it is complete, then to import it.
+//! Reads a whole source and passes each item to a visitor: first to verify the source, then to import it.
 //!
-//! Deliberately not here: changing anything.
+//! This module changes no data; `load.rs` does.
 
 use super::Target;
 use super::commands_file::{CommandsReader, Next};
@@ -96,7 +96,7 @@ fn unknown_format(head: &[u8]) -> Option<String> {
         [0x1f, 0x8b, ..] => "it was compressed by gzip, decompress it first".to_owned(),
         [0x28, 0xb5, 0x2f, 0xfd, ..] => "it was compressed by zstd, decompress it first".to_owned(),
         [b'V', b'C', b'S', ..] => {
-            "Valkey compressed it as a whole, set its rdbcompression to lzf and save again".to_owned()
+            "Valkey compressed the whole file, set its rdbcompression to lzf and save again".to_owned()
         }
         _ => format!("it begins with \"{}\"", head.escape_ascii()),
     };
@@ -198,9 +198,9 @@ impl SourceFacts {
     pub(super) fn is_nothing(&self, source_bytes: u64, target: Target) -> Option<&'static str> {
         match (self.rdb_version, self.command_count, self.known_count) {
             (Some(_), ..) | (None, 1.., 1..) => None,
-            (None, 1.., 0) => Some("holds no command that larder knows, so that it is no append-only file"),
+            (None, 1.., 0) => Some("contains no known command, so it is not an append-only file"),
             (None, 0, _) if source_bytes == 0 && target == Target::Empty => None,
-            (None, 0, _) => Some("holds no whole command: there is nothing to import"),
+            (None, 0, _) => Some("contains no complete command: there is nothing to import"),
         }
     }
 }
@@ -270,7 +270,7 @@ impl Visitor for Check {
         self.found.unfinished_bytes = bytes;
         match self.stranger.take().filter(|_| self.is_in_transaction) {
             None => Ok(()),
-            Some(name) => Err(format!("a transaction begins there that no EXEC ends, and {name} in it is no command")),
+            Some(name) => Err(format!("a transaction begins there without a matching EXEC, and contains the unknown command {name}")),
         }
     }
 

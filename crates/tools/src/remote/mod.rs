@@ -1,4 +1,4 @@
-//! A connection of the command line to a running server, over the Redis protocol.
+//! A blocking RESP client with which the tools connect to a running server.
 //!
 //! `options.rs` has the options that all tools share, `tls.rs` their TLS client.
 
@@ -35,7 +35,7 @@ impl From<io::Error> for Failure {
 }
 
 impl Failure {
-    /// What to tell the user, who asked the server at `place`.
+    /// The error message for the user. `address` is that of the server.
     pub fn told(&self, place: &str) -> String {
         match self {
             Failure::Refused(why) if why.starts_with("NOAUTH") => format!("{place} requires a password: {CREDENTIALS}"),
@@ -49,7 +49,7 @@ impl Failure {
 }
 
 const CREDENTIALS: &str =
-    "set the password in the environment variable LARDER_REQUIREPASS, and name the user with --user";
+    "set the password in the environment variable LARDER_REQUIREPASS, and specify the user with --user";
 
 fn advice(error: &io::Error) -> &'static str {
     match (error.get_ref().and_then(|inner| inner.downcast_ref::<rustls::Error>()), error.kind()) {
@@ -57,7 +57,7 @@ fn advice(error: &io::Error) -> &'static str {
         (None, io::ErrorKind::UnexpectedEof | io::ErrorKind::ConnectionReset | io::ErrorKind::BrokenPipe) => {
             "the server closed the connection. A TLS port needs --tls, and usually --cert and --key"
         }
-        (None, _) => "name a running server with --host and --port",
+        (None, _) => "specify a running server with --host and --port",
     }
 }
 
@@ -118,8 +118,7 @@ impl Connection {
         }
     }
 
-    /// Sends commands and returns their replies, errors among them. Together they should not take more memory than there
-    /// is for the replies.
+    /// Sends commands as a pipeline and returns their replies, including errors. All replies are held in memory.
     ///
     /// # Errors
     /// `Io`: the connection broke.

@@ -1,4 +1,4 @@
-//! The options with which a tool reaches a server: address, user, password and TLS. Names are those of `redis-cli`.
+//! The connection options of the tools: address, user, password and TLS. They have the same names as in `redis-cli`.
 //!
 //! If an option is missing, the server's settings provide it. So `--config` with the server's own file is enough on its
 //! machine.
@@ -50,20 +50,22 @@ impl ConnectOptions {
             option("connect-port", "port", "N")
                 .short('p')
                 .value_parser(value_parser!(u16))
-                .help("Its port. By default the setting `port` (6379), or `tls-port` with TLS"),
+                .help("Port of the server. Defaults to the setting `port` (6379), or to `tls-port` with TLS"),
             option("connect-user", "user", "NAME").help("Authenticate as this ACL user instead of `default`"),
             option("connect-password", "pass", "PASSWORD")
                 .short('a')
                 .alias("password")
                 .allow_hyphen_values(true)
                 .value_parser(value_parser!(OsString))
-                .help("The password. Other users of the machine can read flags, so prefer the variable LARDER_REQUIREPASS or REDISCLI_AUTH"),
+                .help("Password. Flags are visible to other users of the machine, so prefer the environment variable \
+                 LARDER_REQUIREPASS or REDISCLI_AUTH"),
             switch("tls").id("connect-tls").help("Connect with TLS. Each of the following options implies it"),
             file("connect-ca", "cacert")
-                .help("CA certificates that verify the server, PEM. By default the system's and `tls-ca-cert-file`"),
-            file("connect-cert", "cert").requires("connect-key").help("The client certificate, PEM"),
-            file("connect-key", "key").requires("connect-cert").help("Its private key, PEM"),
-            option("connect-sni", "sni", "NAME").help("The name in the server's certificate, if it is not HOST"),
+                .help("PEM file with the CA certificates that verify the server. Defaults to the system's CAs and \
+                 `tls-ca-cert-file`"),
+            file("connect-cert", "cert").requires("connect-key").help("PEM file with the client certificate"),
+            file("connect-key", "key").requires("connect-cert").help("PEM file with the private key of the client certificate"),
+            option("connect-sni", "sni", "NAME").help("Server name to verify in the certificate (SNI), if it differs from HOST"),
         ]
         .map(|arg| arg.help_heading("Connection"))
     }

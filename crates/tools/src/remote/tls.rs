@@ -77,14 +77,14 @@ fn read(path: &Path) -> Result<Vec<u8>, String> {
 fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, String> {
     let contents = read(path)?;
     match CertificateDer::pem_slice_iter(&contents).collect::<Result<Vec<_>, _>>() {
-        Ok(found) if found.is_empty() => Err(unusable(path, "holds no certificate in PEM form")),
+        Ok(found) if found.is_empty() => Err(unusable(path, "contains no certificate in PEM format")),
         found => found.map_err(|error| unusable(path, error)),
     }
 }
 
 fn private_key(path: &Path) -> Result<PrivateKeyDer<'static>, String> {
     PrivateKeyDer::from_pem_slice(&read(path)?)
-        .map_err(|_| unusable(path, "holds no unencrypted private key in PEM form"))
+        .map_err(|_| unusable(path, "contains no unencrypted private key in PEM format"))
 }
 
 /// Suggests the option that can correct a failed handshake.
@@ -92,10 +92,10 @@ pub(super) fn advice(error: &Error) -> &'static str {
     match error {
         Error::InvalidCertificate(
             CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. },
-        ) => "give the name in the server's certificate with --sni",
-        Error::InvalidCertificate(_) => "the server's certificate was refused; name its CA with --cacert",
+        ) => "specify the name in the server's certificate with --sni",
+        Error::InvalidCertificate(_) => "the server's certificate was refused; specify its CA with --cacert",
         Error::AlertReceived(AlertDescription::CertificateRequired) => {
-            "the server requires a client certificate; name it with --cert and --key"
+            "the server requires a client certificate; specify it with --cert and --key"
         }
         Error::AlertReceived(_) => "check that the server accepts the certificate of --cert",
         _ => "check that this port uses TLS",
