@@ -65,7 +65,9 @@ impl Exit {
             Exit::SyncFailed => "fsync failed; check the disk, then restart to recover",
             Exit::ApplyDiverged => "reserved for a committed change that cannot be applied",
             Exit::DataDirLocked => "the data directory is locked by another process",
-            Exit::DataCorrupt => "data is corrupt; run `larder check` for details and `larder repair` to salvage the rest",
+            Exit::DataCorrupt => {
+                "data is corrupt; run `larder check` for details and `larder repair` to salvage the rest"
+            }
             Exit::AddressUnavailable => "a listen address is in use or does not belong to this machine",
             Exit::DataDirUnusable => "the data directory cannot be created, read or written",
             Exit::DataDirVersion => "the data directory requires another release of larder",

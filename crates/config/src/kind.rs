@@ -129,7 +129,7 @@ impl Kind {
     }
 
     /// The human-readable text, in which byte counts have a unit.
-    pub fn for_people(&self, value: &Value) -> String {
+    pub fn human_readable(&self, value: &Value) -> String {
         match self {
             Kind::Bytes { .. } | Kind::BytesOrPercent if 0 <= value.number => format_bytes(value.number as u64),
             _ => value.text.clone(),

@@ -11,10 +11,10 @@
 
 use crate::kind::{Kind, Spelling};
 use crate::print::MASK;
-use crate::redis_conf::{self, OldHome};
+use crate::redis_conf::{self, RedisDataDir};
 use crate::redis_security::Deferred;
 use crate::rewrite::toml_line;
-use crate::settings::{Entry, HTTP_PORT, Settings, Source, exposed_address, is_tls_only, no_port, port_given_twice};
+use crate::settings::{Entry, HTTP_PORT, Settings, Source, exposed_address, is_tls_only, no_port, port_conflict};
 use crate::text_file;
 use crate::{SettingId, nearest_name};
 use base::number::parse_i64;
@@ -188,20 +188,24 @@ pub fn variables_as_text(variables: Vec<(OsString, OsString)>) -> Result<Vec<(St
 /// # Errors
 /// The first error, in the order file, environment, flags.
 pub fn load(inputs: Inputs) -> Result<Loaded, ConfigError> {
-    let mut draft =
-        Draft { entries: default_entries(), warnings: Vec::new(), old_home: None, deferred: Deferred::default() };
+    let mut builder = SettingsBuilder {
+        entries: default_entries(),
+        warnings: Vec::new(),
+        redis_data_dir: None,
+        deferred: Deferred::default(),
+    };
     match &inputs.file {
-        Some(file) if redis_conf::is_one(file) => draft.take_redis_conf(file)?,
-        Some(file) => draft.take_file(file)?,
+        Some(file) if redis_conf::is_redis_conf(file) => builder.apply_redis_conf(file)?,
+        Some(file) => builder.apply_file(file)?,
         None => {}
     }
     for (variable, text) in &inputs.variables {
-        draft.take_variable(variable, text)?;
+        builder.apply_variable(variable, text)?;
     }
     for (id, text) in &inputs.flags {
-        draft.take(*id, text, Source::Flag)?;
+        builder.take(*id, text, Source::Flag)?;
     }
-    draft.finish(inputs.file.map(|file| file.path))
+    builder.finish(inputs.file.map(|file| file.path))
 }
 
 /// The default value of every setting.
@@ -217,20 +221,22 @@ pub(super) fn default_entries() -> Vec<Entry> {
 }
 
 /// The settings while they are being loaded.
-pub(super) struct Draft {
+pub(super) struct SettingsBuilder {
     pub(super) entries: Vec<Entry>,
     pub(super) warnings: Vec<String>,
     /// The data directory that a given `redis.conf` names.
-    pub(super) old_home: Option<OldHome>,
+    pub(super) redis_data_dir: Option<RedisDataDir>,
     /// Directives of a `redis.conf` that are applied when all settings are known.
     pub(super) deferred: Deferred,
 }
 
-impl Draft {
+impl SettingsBuilder {
     pub(super) fn take(&mut self, id: SettingId, text: &str, source: Source) -> Result<(), ConfigError> {
         let row = id.row();
         if row.is_secret() && text == MASK {
-            let reason = format!("`{MASK}` is the placeholder that `larder config` prints; specify the real value, or remove the setting");
+            let reason = format!(
+                "`{MASK}` is the placeholder that `larder config` prints; specify the real value, or remove the setting"
+            );
             return Err(ConfigError::ValueRefused { name: row.name, source, reason });
         }
         let current = &self.entries[id.index()].value.text;
@@ -254,7 +260,7 @@ impl Draft {
         }
     }
 
-    fn take_file(&mut self, file: &ConfigFile) -> Result<(), ConfigError> {
+    fn apply_file(&mut self, file: &ConfigFile) -> Result<(), ConfigError> {
         for line in file_lines(file)? {
             let source = Source::File { path: file.path.clone(), line: line.number };
             if !line.id.row().is_real() {
@@ -265,7 +271,7 @@ impl Draft {
         Ok(())
     }
 
-    fn take_variable(&mut self, variable: &str, text: &str) -> Result<(), ConfigError> {
+    fn apply_variable(&mut self, variable: &str, text: &str) -> Result<(), ConfigError> {
         let Some(tail) = variable.strip_prefix(VARIABLE_PREFIX) else { return Ok(()) };
         let is_meant = |id: &SettingId| id.row().is_real() && id.row().variable() == variable;
         match SettingId::all().find(is_meant) {
@@ -295,7 +301,8 @@ impl Draft {
             http_port.value = no_port();
         }
         if self.has_plaintext_cluster() {
-            self.warnings.push("clients must use TLS, but traffic between nodes is not encrypted; set `cluster-tls`".to_owned());
+            self.warnings
+                .push("clients must use TLS, but traffic between nodes is not encrypted; set `cluster-tls`".to_owned());
         }
     }
 
@@ -309,8 +316,8 @@ impl Draft {
         self.apply_tls_only();
         self.apply_deferred()?;
         let data_dir = &self.entries[const { SettingId::of("data-dir") }.index()].value.text;
-        if let Some(old_home) = self.old_home.take() {
-            self.warnings.insert(0, old_home.told(data_dir));
+        if let Some(redis_data_dir) = self.redis_data_dir.take() {
+            self.warnings.insert(0, redis_data_dir.warning(data_dir));
         }
         let value = |name: &str| SettingId::find(name).map(|(id, _)| &self.entries[id.index()].value);
         let text = |name: &str| value(name).map_or("", |value| value.text.as_str());
@@ -320,7 +327,7 @@ impl Draft {
         if let Some(address) = exposed_address(text("bind"), text("requirepass"), allowed) {
             return Err(ConfigError::Exposed { address });
         }
-        if let Some((port, ids)) = port_given_twice(&self.entries) {
+        if let Some((port, ids)) = port_conflict(&self.entries) {
             let settings = ids.map(|id| (id.row().name, self.entries[id.index()].source.clone()));
             return Err(ConfigError::PortTwice { port, settings });
         }
@@ -341,7 +348,7 @@ pub(super) struct FileLine {
 }
 
 /// The correct TOML for a line in the form of `redis.conf`, or for a value without quotes. Passwords are not shown.
-fn toml_instead_of(line: &str) -> Option<String> {
+fn suggested_toml(line: &str) -> Option<String> {
     let line = line.trim();
     let (name, rest) = line.split_at(line.find(|c: char| c.is_whitespace() || c == '=')?);
     let rest = rest.trim_start();
@@ -368,7 +375,7 @@ pub(super) fn file_lines(file: &ConfigFile) -> Result<Vec<FileLine>, ConfigError
     let table = DeTable::parse(&file.text).map_err(|error| {
         let offset = error.span().map_or(0, |span| span.start);
         let line = file.text.lines().nth(line_of(offset.min(file.text.len())) - 1).unwrap_or("");
-        let hint = toml_instead_of(line).map_or(String::new(), |toml| format!("; write `{toml}`"));
+        let hint = suggested_toml(line).map_or(String::new(), |toml| format!("; write `{toml}`"));
         syntax(offset, format!("{}{hint}", error.message()))
     })?;
     let mut lines = Vec::new();
@@ -465,7 +472,7 @@ pub(super) mod tests {
             ("[door]\ncolour = 1", "larder.toml:1: unknown setting `door`"),
             ("\nport = 1.5", "larder.toml:2: `port` needs text, a number, true or false"),
             ("port = \"x\"", "`port` (larder.toml:1): argument couldn't be parsed into an integer"),
-            ("databases = 4", "`databases` (larder.toml:1): is always `16` here"),
+            ("databases = 4", "`databases` (larder.toml:1): is always `16` in larder"),
             (
                 "maxmemory = \"1gib\"",
                 "`maxmemory` (larder.toml:1): argument must be a memory value, such as 512mb or 20gb",
@@ -534,7 +541,7 @@ pub(super) mod tests {
         let loaded = load(Inputs { variables, ..Inputs::default() }).unwrap();
         assert_eq!(loaded.settings.port(), 6379);
         assert!(loaded.warnings[0].starts_with("LARDER_PORT=tcp://10.0.0.1:6379 was set by the container"));
-        assert!(loaded.warnings[1].ends_with("names no setting; did you mean LARDER_MAXMEMORY?"));
+        assert!(loaded.warnings[1].ends_with("does not match any setting; did you mean LARDER_MAXMEMORY?"));
         assert_eq!(loaded.warnings.len(), 2);
     }
 

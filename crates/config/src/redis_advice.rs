@@ -145,9 +145,9 @@ pub(super) fn of(name: &str) -> &'static str {
 }
 
 /// One sentence for each remedy, with all directives that need it, in order.
-pub(super) fn told(file: &str, idle: &[(&str, String)]) -> Vec<String> {
+pub(super) fn warnings(file: &str, unapplied: &[(&str, String)]) -> Vec<String> {
     let mut groups: Vec<(&str, Vec<&str>)> = Vec::new();
-    for (name, advice) in idle {
+    for (name, advice) in unapplied {
         match groups.iter_mut().find(|(other, _)| other == advice) {
             Some((_, names)) if names.contains(name) => {}
             Some((_, names)) => names.push(name),
@@ -176,12 +176,12 @@ mod tests {
 
     #[test]
     fn what_has_the_same_remedy_is_said_together_and_once() {
-        let idle = ["save", "hz", "save", "appendonly"].map(|name| (name, of(name).to_owned()));
-        let told = told("redis.conf", &idle);
-        assert_eq!(told.len(), 2);
+        let unapplied = ["save", "hz", "save", "appendonly"].map(|name| (name, of(name).to_owned()));
+        let warnings = warnings("redis.conf", &unapplied);
+        assert_eq!(warnings.len(), 2);
         assert!(
-            told[0].starts_with("redis.conf: not applied: save, appendonly: nothing to do: every write"),
-            "{told:?}"
+            warnings[0].starts_with("redis.conf: not applied: save, appendonly: nothing to do: every write"),
+            "{warnings:?}"
         );
     }
 }

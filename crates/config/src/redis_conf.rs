@@ -14,7 +14,7 @@
 //!
 //! Source: `loadServerConfigFromString` of Redis 7 for lines, quotes and paths, which are relative to `dir`.
 
-use crate::load::{ConfigError, ConfigFile, Draft};
+use crate::load::{ConfigError, ConfigFile, SettingsBuilder};
 use crate::redis_advice::{self, UNKNOWN};
 use crate::settings::{BIND, Source};
 use crate::shell_word;
@@ -41,7 +41,7 @@ impl Directive {
 }
 
 /// The data directory that a `redis.conf` names.
-pub(super) struct OldHome {
+pub(super) struct RedisDataDir {
     /// The name of the file, for messages.
     file: String,
     dir: String,
@@ -49,9 +49,9 @@ pub(super) struct OldHome {
     saved: String,
 }
 
-impl OldHome {
+impl RedisDataDir {
     /// The warning, once Larder's own data directory is known.
-    pub(super) fn told(&self, data_dir: &str) -> String {
+    pub(super) fn warning(&self, data_dir: &str) -> String {
         let old = Path::new(&self.dir).join(&self.saved);
         let (old, new) = (shell_word(&std::path::absolute(&old).unwrap_or(old)), shell_word(Path::new(data_dir)));
         format!(
@@ -63,7 +63,7 @@ impl OldHome {
 }
 
 /// Whether `file` has the form of a `redis.conf`: its first directive is a name and a value separated only by blanks.
-pub(super) fn is_one(file: &ConfigFile) -> bool {
+pub(super) fn is_redis_conf(file: &ConfigFile) -> bool {
     let says_something = |line: &&str| !line.is_empty() && !line.starts_with('#');
     let first = file.text.lines().map(str::trim).find(says_something).unwrap_or_default();
     let rest = first.trim_start_matches(|char: char| char.is_ascii_alphanumeric() || "-_.".contains(char));
@@ -79,29 +79,29 @@ pub(super) fn includes_users(file: &ConfigFile) -> Result<bool, ConfigError> {
     Ok(directives.iter().any(|directive| directive.name == "user" && !is_own(&directive.source)))
 }
 
-impl Draft {
+impl SettingsBuilder {
     /// Applies `file`, and collects the directives that have no effect.
-    pub(super) fn take_redis_conf(&mut self, file: &ConfigFile) -> Result<(), ConfigError> {
+    pub(super) fn apply_redis_conf(&mut self, file: &ConfigFile) -> Result<(), ConfigError> {
         let mut directives = Vec::new();
         read(file, 0, &mut directives)?;
         let dir = last(&directives, "dir").map(Directive::text);
-        let mut idle = Vec::new();
+        let mut unapplied = Vec::new();
         for directive in &directives {
-            if !self.take_directive(directive, dir.as_deref())? {
-                idle.push((directive.name.as_str(), advice(directive)));
+            if !self.apply_directive(directive, dir.as_deref())? {
+                unapplied.push((directive.name.as_str(), advice(directive)));
             }
         }
-        self.take_users(&directives)?;
-        self.take_restrictions(&directives)?;
-        self.take_bind(&directives)?;
+        self.apply_users(&directives)?;
+        self.apply_restrictions(&directives)?;
+        self.apply_bind(&directives)?;
         let name = file.path.display().to_string();
-        self.old_home = dir.map(|dir| OldHome { file: name.clone(), saved: saved(&directives, &dir), dir });
-        self.warnings.extend(redis_advice::told(&name, &idle));
+        self.redis_data_dir = dir.map(|dir| RedisDataDir { file: name.clone(), saved: saved(&directives, &dir), dir });
+        self.warnings.extend(redis_advice::warnings(&name, &unapplied));
         Ok(())
     }
 
     /// Returns whether the directive was applied or has a warning of its own.
-    fn take_directive(&mut self, directive: &Directive, dir: Option<&str>) -> Result<bool, ConfigError> {
+    fn apply_directive(&mut self, directive: &Directive, dir: Option<&str>) -> Result<bool, ConfigError> {
         let (name, source) = (directive.name.as_str(), &directive.source);
         let text = directive.text();
         match (name, text.as_str()) {
@@ -126,7 +126,7 @@ impl Draft {
         // Its name in Valkey 9.1 for a while.
         let name = if name == "lua-enable-deprecated-api" { "lua-enable-insecure-api" } else { name };
         let Some((id, _)) = SettingId::find(name).filter(|(id, _)| id.row().is_real()) else {
-            return Ok(name == "databases" && text == id_default("databases"));
+            return Ok(name == "databases" && text == default_of("databases"));
         };
         let kind = &id.row().kind;
         if !matches!(kind, Kind::Words(_) | Kind::Lines(_)) && directive.values.len() != 1 {
@@ -142,7 +142,7 @@ impl Draft {
     }
 
     /// Joins all `user` directives into the single setting `users`.
-    fn take_users(&mut self, directives: &[Directive]) -> Result<(), ConfigError> {
+    fn apply_users(&mut self, directives: &[Directive]) -> Result<(), ConfigError> {
         let lines: Vec<&Directive> = directives.iter().filter(|directive| directive.name == "user").collect();
         let Some(last) = lines.last() else { return Ok(()) };
         // Each by itself first, so that an error names its line.
@@ -155,7 +155,7 @@ impl Draft {
 
     /// Without `bind`, Redis listens on all interfaces, but refuses other machines unless a password or a setting
     /// allows them.
-    fn take_bind(&mut self, directives: &[Directive]) -> Result<(), ConfigError> {
+    fn apply_bind(&mut self, directives: &[Directive]) -> Result<(), ConfigError> {
         let has_password = last(directives, "requirepass").filter(|directive| !directive.text().is_empty());
         let is_open = last(directives, "protected-mode").filter(|directive| directive.text() == "no");
         match has_password.or(is_open).filter(|_| last(directives, "bind").is_none()) {
@@ -165,7 +165,7 @@ impl Draft {
     }
 }
 
-fn id_default(name: &str) -> &'static str {
+fn default_of(name: &str) -> &'static str {
     SettingId::find(name).map_or("", |(id, _)| id.row().default)
 }
 
@@ -177,15 +177,15 @@ pub(super) fn last<'d>(directives: &'d [Directive], name: &str) -> Option<&'d Di
 fn saved(directives: &[Directive], dir: &str) -> String {
     let text = |name: &str| last(directives, name).map(Directive::text).filter(|text| !text.is_empty());
     if text("appendonly").as_deref() != Some("yes") {
-        return text("dbfilename").unwrap_or_else(|| id_default("dbfilename").to_owned());
+        return text("dbfilename").unwrap_or_else(|| default_of("dbfilename").to_owned());
     }
     // Before Redis 7 it was a single file, and no directive named a directory for it.
-    let usual = id_default("appenddirname");
+    let usual = default_of("appenddirname");
     if text("appenddirname").is_none() && Path::new(dir).join(usual).is_dir() {
         return usual.to_owned();
     }
     let names = ["appenddirname", "appendfilename"].into_iter().find_map(text);
-    names.unwrap_or_else(|| id_default("appenddirname").to_owned())
+    names.unwrap_or_else(|| default_of("appenddirname").to_owned())
 }
 
 /// The remedy for a directive that has no effect.
@@ -214,7 +214,7 @@ fn read(file: &ConfigFile, depth: usize, found: &mut Vec<Directive>) -> Result<(
             continue;
         }
         if depth == INCLUDES_DEEP_MAX {
-            return Err(syntax("circular include"));
+            return Err(syntax("files that include each other"));
         }
         for pattern in &values {
             let path = last(found, "dir").map_or_else(|| pattern.into(), |dir| Path::new(&dir.text()).join(pattern));
@@ -235,7 +235,7 @@ pub(super) fn name_in(line: &str) -> Option<String> {
 
 fn words(line: &str) -> Result<Vec<String>, &'static str> {
     let mut words = Ranges::new();
-    wire::inline::split(line.as_bytes(), &mut words).map_err(|_| "unbalanced quotes")?;
+    wire::inline::split(line.as_bytes(), &mut words).map_err(|_| "quotes that do not match")?;
     let texts = words.args(b"").iter().map(|word| String::from_utf8(word.to_vec()));
     texts.collect::<Result<_, _>>().map_err(|_| "a value that is not UTF-8")
 }
@@ -302,17 +302,17 @@ mod tests {
     fn every_directive_of_a_file_is_in_force_or_told_once() {
         let names = "save 900 1\nsave 300 10\nhz 10\nunixsocket /run/x\ndaemonize yes\nport 1\nlodmodule x\nft.timeout 5\ndatabases 16";
         let loaded = loaded(names).unwrap();
-        let told = loaded.warnings.join("\n");
+        let messages = loaded.warnings.join("\n");
         for name in ["save", "hz", "unixsocket", "daemonize", "lodmodule", "ft.timeout"] {
-            assert_eq!(told.matches(&format!("not applied: {name}: ")).count(), 1, "{name} in {told}");
+            assert_eq!(messages.matches(&format!("not applied: {name}: ")).count(), 1, "{name} in {messages}");
         }
-        assert!(!told.contains("databases") && told.contains("unknown directive"), "{told}");
+        assert!(!messages.contains("databases") && messages.contains("unknown directive"), "{messages}");
     }
 
     #[test]
     fn an_error_in_a_users_rules_names_its_line() {
-        let told = loaded("port 1\nuser ann on +@all\nuser bob +nosuch(\nuser eve off").map(|_| ()).unwrap_err();
-        assert!(told.contains("/etc/redis.conf:3"), "{told}");
+        let messages = loaded("port 1\nuser ann on +@all\nuser bob +nosuch(\nuser eve off").map(|_| ()).unwrap_err();
+        assert!(messages.contains("/etc/redis.conf:3"), "{messages}");
     }
 
     #[test]
@@ -326,13 +326,13 @@ mod tests {
     fn a_member_of_a_redis_cluster_starts_alone() {
         let loaded = loaded("port 1\ncluster-enabled yes\ncluster-port 17000\nreplicaof other 1").unwrap();
         assert_eq!((text(&loaded, "cluster-enabled"), text(&loaded, "cluster-port")), ("no".into(), "0".into()));
-        let told = loaded.warnings.join("\n");
-        assert!(told.contains("cluster-enabled, cluster-port: ") && told.contains("replicaof: "), "{told}");
+        let messages = loaded.warnings.join("\n");
+        assert!(messages.contains("cluster-enabled, cluster-port: ") && messages.contains("replicaof: "), "{messages}");
     }
 
     #[test]
     fn the_old_data_is_named_with_the_import_that_takes_it_over() {
-        let told = |text: &str| loaded(text).unwrap().warnings.join("\n");
+        let messages = |text: &str| loaded(text).unwrap().warnings.join("\n");
         let ends = [
             ("dir /var/lib/redis", "`larder import /var/lib/redis/dump.rdb --data-dir "),
             ("dir /r\ndbfilename a.rdb\nappendonly no", "`larder import /r/a.rdb --data-dir "),
@@ -340,9 +340,9 @@ mod tests {
             ("dir /r\nappendonly yes\nappendfilename a.aof\nappenddirname d", "`larder import /r/d --data-dir "),
         ];
         for (text, command) in ends {
-            assert!(told(text).contains(command), "{}", told(text));
+            assert!(messages(text).contains(command), "{}", messages(text));
         }
-        assert!(!told("port 1").contains("import"));
+        assert!(!messages("port 1").contains("import"));
     }
 
     #[test]
@@ -358,7 +358,7 @@ mod tests {
         let cases = [
             ("port 1\nmaxmemory lots", "`maxmemory` (/etc/redis.conf:2): argument must be a memory value"),
             ("port 1 # mine", "`port` (/etc/redis.conf:1): takes one value; a comment needs a line of its own"),
-            ("port 1\n\nrequirepass \"x", "/etc/redis.conf:3: unbalanced quotes"),
+            ("port 1\n\nrequirepass \"x", "/etc/redis.conf:3: quotes that do not match"),
             ("port 1\ninclude /no/such.conf", "cannot read /no/such.conf"),
         ];
         for (text, words) in cases {
@@ -380,12 +380,12 @@ mod tests {
         put("loop", &format!("port 1\ninclude {name}/loop"));
         let file = ConfigFile::read(dir.path().join("loop")).unwrap();
         let problem = load(Inputs { file: Some(file), ..Inputs::default() }).err().unwrap().to_string();
-        assert!(problem.ends_with("loop:2: circular include"), "{problem}");
+        assert!(problem.ends_with("loop:2: files that include each other"), "{problem}");
     }
 
     #[test]
     fn toml_is_never_taken_for_it() {
-        let is_redis = |path: &str, text: &str| is_one(&ConfigFile { path: path.into(), text: text.to_owned() });
+        let is_redis = |path: &str, text: &str| is_redis_conf(&ConfigFile { path: path.into(), text: text.to_owned() });
         assert!(is_redis("redis.conf", "# a comment\n\n  port 7") && is_redis("x", "bind 127.0.0.1"));
         for text in ["port = 7", "port=7", "port", "", "# port 7", "[door]", "\"port\" = 7", "a.b = 1"] {
             assert!(!is_redis("larder.conf", text), "{text}");

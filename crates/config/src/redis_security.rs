@@ -4,7 +4,7 @@
 //! Deliberately not here: directives that are ordinary settings (`redis_conf.rs`), and those that Larder is at least as
 //! strict without (`redis_advice.rs`).
 
-use crate::load::{ConfigError, Draft};
+use crate::load::{ConfigError, SettingsBuilder};
 use crate::redis_conf::{Directive, last};
 use crate::renamed_commands::{SETTING as RENAMES, is_command};
 use crate::settings::{HTTP_PORT, Source, has_tls_port};
@@ -47,9 +47,9 @@ fn demands_256_bits(list: &str) -> bool {
     entries().any(|entry| matches!(entry, "!AES128" | "-AES128")) || (added.peek().is_some() && added.all(has_256_bits))
 }
 
-impl Draft {
+impl SettingsBuilder {
     /// Applies or refuses the restrictions among `directives`.
-    pub(super) fn take_restrictions(&mut self, directives: &[Directive]) -> Result<(), ConfigError> {
+    pub(super) fn apply_restrictions(&mut self, directives: &[Directive]) -> Result<(), ConfigError> {
         let other_than = |name, value| last(directives, name).filter(|found| !found.text().eq_ignore_ascii_case(value));
         for (name, harmless, reason) in UNSUPPORTED {
             if let Some(directive) = other_than(name, harmless) {

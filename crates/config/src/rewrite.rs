@@ -66,7 +66,7 @@ impl Settings {
             .filter(|(_, entry)| entry.source == Source::Runtime)
             .map(|(id, entry)| (id, entry.value))
             .collect();
-        let text = if redis_conf::is_one(&file) {
+        let text = if redis_conf::is_redis_conf(&file) {
             let has_users = changes.iter().any(|(id, _)| *id == SettingId::of("users"));
             if has_users && redis_conf::includes_users(&file).map_err(RewriteError::Unreadable)? {
                 return Err(RewriteError::IncludedUsers);
@@ -119,7 +119,7 @@ pub(super) fn toml_value(id: SettingId, value: &Value) -> String {
         Kind::Flag => (value.number == 1).to_string(),
         Kind::Integer { .. } | Kind::PowerOfTwo { .. } => value.text.clone(),
         Kind::Lines(_) => toml::Value::from(value.text.lines().collect::<Vec<_>>()).to_string(),
-        _ => toml::Value::String(id.row().kind.for_people(value)).to_string(),
+        _ => toml::Value::String(id.row().kind.human_readable(value)).to_string(),
     }
 }
 

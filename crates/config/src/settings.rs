@@ -194,7 +194,7 @@ impl Settings {
         let mut requested = self.requested_changes(pairs)?;
         self.check_exposure(&requested)?;
         requested.extend(self.closing_default_http_port(&requested));
-        self.grant(requested, &Source::Runtime)
+        self.apply(requested, &Source::Runtime)
     }
 
     /// Reverts all changes made by CONFIG SET.
@@ -212,7 +212,7 @@ impl Settings {
             })
             .collect();
         let ids: Vec<SettingId> = requested.iter().map(|change| change.id).collect();
-        let changes = self.grant(requested, &Source::Runtime)?;
+        let changes = self.apply(requested, &Source::Runtime)?;
         for id in ids {
             self.publish(id, self.started_with[id.index()].clone());
         }
@@ -289,7 +289,7 @@ impl Settings {
         closes.then(|| RequestedChange { id: HTTP_PORT, name: HTTP_PORT.row().name.to_owned(), value: no_port() })
     }
 
-    fn grant(&self, requested: Vec<RequestedChange>, source: &Source) -> Result<Vec<ChangedSetting>, SetError> {
+    fn apply(&self, requested: Vec<RequestedChange>, source: &Source) -> Result<Vec<ChangedSetting>, SetError> {
         let before: Vec<Entry> = requested.iter().map(|change| self.entry(change.id)).collect();
         for change in &requested {
             self.publish(change.id, Entry { value: change.value.clone(), source: source.clone() });
@@ -300,7 +300,7 @@ impl Settings {
         let changed: Vec<usize> = (0..requested.len()).filter(changed).collect();
         for (done, index) in changed.iter().enumerate() {
             if let Err(reason) = self.call_hooks(requested[*index].id, &requested[*index].value) {
-                self.take_back(&requested, &before, &changed[..done]);
+                self.revert(&requested, &before, &changed[..done]);
                 return Err(refused(&requested[*index].name, &reason));
             }
         }
@@ -311,13 +311,17 @@ impl Settings {
         Ok(changed.iter().map(report).collect())
     }
 
-    fn take_back(&self, requested: &[RequestedChange], before: &[Entry], hooked: &[usize]) {
+    fn revert(&self, requested: &[RequestedChange], before: &[Entry], hooked: &[usize]) {
         for (change, entry) in requested.iter().zip(before) {
             self.publish(change.id, entry.clone());
         }
         for index in hooked {
             if let Err(reason) = self.call_hooks(requested[*index].id, &before[*index].value) {
-                tracing::warn!(setting = requested[*index].name, reason, "cannot restore the previous value of a setting");
+                tracing::warn!(
+                    setting = requested[*index].name,
+                    reason,
+                    "cannot restore the previous value of a setting"
+                );
             }
         }
     }
@@ -417,7 +421,7 @@ pub const PORTS: [(SettingId, SettingId); 19] = [
 ];
 
 /// A port that two settings use on the same address, and these settings.
-pub(super) fn port_given_twice(entries: &[Entry]) -> Option<(i64, [SettingId; 2])> {
+pub(super) fn port_conflict(entries: &[Entry]) -> Option<(i64, [SettingId; 2])> {
     let number = |port: SettingId| entries[port.index()].value.number;
     let addresses = |bind: SettingId| special::bind_addresses(&entries[bind.index()].value.text);
     let meet = |one: &IpAddr, other: &IpAddr| {

@@ -100,8 +100,8 @@ pub fn addresses(text: &str, _current: &str) -> Result<String, String> {
 /// Any number of addresses with ports, separated by commas or spaces.
 pub fn sockets(text: &str, _current: &str) -> Result<String, String> {
     let words = address_words(text);
-    let is_one = |word: &&str| word.parse::<SocketAddr>().is_ok_and(|address| address.port() != 0);
-    match words.iter().find(|word| !is_one(word)) {
+    let is_valid = |word: &&str| word.parse::<SocketAddr>().is_ok_and(|address| address.port() != 0);
+    match words.iter().find(|word| !is_valid(word)) {
         Some(word) => Err(format!("'{word}' is not an IP address with a port, such as 10.0.0.1:8080")),
         None => Ok(words.join(" ")),
     }
@@ -193,10 +193,10 @@ pub fn notify_events(text: &str, _current: &str) -> Result<String, String> {
     if text.chars().any(|class| class != 'A' && !ALL.contains(class) && !REST.contains(class)) {
         return Err("Invalid event class character. Use 'Ag$lshzxeKEtmdn'.".to_owned());
     }
-    let is_asked = |class: &char| text.contains(*class);
+    let is_requested = |class: &char| text.contains(*class);
     let is_all = text.contains('A') || ALL.chars().all(|class| text.contains(class));
-    let classes: String = if is_all { "A".to_owned() } else { ALL.chars().filter(is_asked).collect() };
-    let rest = REST.chars().filter(is_asked).filter(|class| !(is_all && *class == 'n'));
+    let classes: String = if is_all { "A".to_owned() } else { ALL.chars().filter(is_requested).collect() };
+    let rest = REST.chars().filter(is_requested).filter(|class| !(is_all && *class == 'n'));
     // As in Redis, `n` (new key) is written only if `A` is not.
     Ok(classes.chars().chain(rest).collect())
 }

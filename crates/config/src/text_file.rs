@@ -47,7 +47,7 @@ fn from_utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> std::result::Result<Str
     let units: Vec<u16> = pairs.iter().map(|pair| unit(*pair)).collect();
     match String::from_utf16(&units) {
         Ok(text) if rest.is_empty() => Ok(text),
-        _ => Err("invalid UTF-16; save the file as UTF-8".to_owned()),
+        _ => Err("it begins as UTF-16 and is not; save it as UTF-8".to_owned()),
     }
 }
 
@@ -58,7 +58,7 @@ fn from_utf8(bytes: &[u8]) -> std::result::Result<String, String> {
     })?;
     match text.find('\0') {
         None => Ok(text.to_owned()),
-        Some(at) => Err(format!("line {} contains a zero byte; this is not a text file", line_of(&bytes[..at]))),
+        Some(at) => Err(format!("line {} holds a zero byte, which no text does", line_of(&bytes[..at]))),
     }
 }
 
@@ -93,9 +93,9 @@ mod tests {
     fn what_is_no_text_is_refused_with_its_line() {
         for (bytes, words) in [
             (&b"a\nb\nk\xe4se"[..], "line 3 is not UTF-8"),
-            (b"ab\nc\0", "line 2 contains a zero byte"),
-            (b"\xff\xfea", "invalid UTF-16"),
-            (b"\xff\xfe\x00\xd8", "invalid UTF-16"),
+            (b"ab\nc\0", "line 2 holds a zero byte"),
+            (b"\xff\xfea", "it begins as UTF-16 and is not"),
+            (b"\xff\xfe\x00\xd8", "it begins as UTF-16 and is not"),
         ] {
             let problem = decode(bytes).unwrap_err();
             assert!(problem.starts_with(words), "{problem}");

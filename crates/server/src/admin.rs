@@ -63,7 +63,7 @@ pub async fn serve(listener: TcpListener, source: Arc<dyn MetricsSource>, tls: O
     let free = Arc::new(Semaphore::new(CONNECTIONS_MAX));
     loop {
         // The semaphore is never closed, so this waits and cannot fail.
-        let Ok(place) = Arc::clone(&free).acquire_owned().await else { return };
+        let Ok(permit) = Arc::clone(&free).acquire_owned().await else { return };
         match listener.accept().await {
             Ok((stream, peer)) => {
                 let (source, tls) = (Arc::clone(&source), tls.clone());
@@ -76,7 +76,7 @@ pub async fn serve(listener: TcpListener, source: Arc<dyn MetricsSource>, tls: O
                             }
                         }
                     }
-                    drop(place);
+                    drop(permit);
                 });
             }
             Err(error) => {
@@ -109,25 +109,26 @@ fn respond<B>(request: &Request<B>, source: &Arc<dyn MetricsSource>) -> Response
     let is_read = [Method::GET, Method::HEAD].contains(request.method());
     match request.uri().path() {
         "/" | "/metrics" | "/health/live" | "/health/ready" if !is_read => {
-            let mut response = answer(StatusCode::METHOD_NOT_ALLOWED, TEXT, "method not allowed; use GET or HEAD\n".to_owned());
+            let mut response =
+                text_response(StatusCode::METHOD_NOT_ALLOWED, TEXT, "method not allowed; use GET or HEAD\n".to_owned());
             response.headers_mut().insert(ALLOW, HeaderValue::from_static("GET, HEAD"));
             response
         }
-        "/" => answer(StatusCode::OK, TEXT, INDEX.to_owned()),
+        "/" => text_response(StatusCode::OK, TEXT, INDEX.to_owned()),
         "/metrics" => match metrics::render(source) {
-            Ok(text) => answer(StatusCode::OK, metrics::CONTENT_TYPE, text),
-            Err(error) => answer(StatusCode::INTERNAL_SERVER_ERROR, TEXT, format!("{error}\n")),
+            Ok(text) => text_response(StatusCode::OK, metrics::CONTENT_TYPE, text),
+            Err(error) => text_response(StatusCode::INTERNAL_SERVER_ERROR, TEXT, format!("{error}\n")),
         },
-        "/health/live" => answer(StatusCode::OK, TEXT, "alive\n".to_owned()),
+        "/health/live" => text_response(StatusCode::OK, TEXT, "alive\n".to_owned()),
         "/health/ready" => match source.health() {
-            Health::Ready => answer(StatusCode::OK, TEXT, "ready\n".to_owned()),
-            Health::NotReady(why) => answer(StatusCode::SERVICE_UNAVAILABLE, TEXT, format!("{why}\n")),
+            Health::Ready => text_response(StatusCode::OK, TEXT, "ready\n".to_owned()),
+            Health::NotReady(why) => text_response(StatusCode::SERVICE_UNAVAILABLE, TEXT, format!("{why}\n")),
         },
-        _ => answer(StatusCode::NOT_FOUND, TEXT, format!("not found; the available paths are:\n\n{INDEX}")),
+        _ => text_response(StatusCode::NOT_FOUND, TEXT, format!("not found; the available paths are:\n\n{INDEX}")),
     }
 }
 
-fn answer(status: StatusCode, content_type: &'static str, text: String) -> Response<Full<Bytes>> {
+fn text_response(status: StatusCode, content_type: &'static str, text: String) -> Response<Full<Bytes>> {
     let mut response = Response::new(Full::new(Bytes::from(text)));
     *response.status_mut() = status;
     response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(content_type));
@@ -141,8 +142,22 @@ mod tests {
     use tokio::net::TcpStream;
 
     use super::*;
-    use service::stats::metrics::Opening;
-    use service::stats::metrics::tests::Sample;
+    use service::stats::metrics::{Metric, Opening, Readings};
+
+    /// A source with one metric and a fixed health.
+    struct Sample(Health);
+
+    impl MetricsSource for Sample {
+        fn read(&self, metric: Metric, readings: &mut Readings) {
+            if matches!(metric, Metric::Connections) {
+                readings.number(2.0);
+            }
+        }
+
+        fn health(&self) -> Health {
+            self.0.clone()
+        }
+    }
 
     fn started(health: Health) -> SocketAddr {
         started_with(Arc::new(Sample(health)))
@@ -155,7 +170,7 @@ mod tests {
         address
     }
 
-    async fn ask(address: SocketAddr, request: &str) -> String {
+    async fn send_request(address: SocketAddr, request: &str) -> String {
         let mut stream = TcpStream::connect(address).await.unwrap();
         stream.write_all(request.as_bytes()).await.unwrap();
         let mut reply = String::new();
@@ -164,7 +179,7 @@ mod tests {
     }
 
     async fn get(address: SocketAddr, path: &str) -> String {
-        ask(address, &format!("GET {path} HTTP/1.1\r\nhost: larder\r\n\r\n")).await
+        send_request(address, &format!("GET {path} HTTP/1.1\r\nhost: larder\r\n\r\n")).await
     }
 
     #[tokio::test]
@@ -195,18 +210,20 @@ mod tests {
     async fn what_is_not_served_is_refused_by_name() {
         let address = started(Health::Ready);
         assert!(get(address, "/favicon.ico").await.starts_with("HTTP/1.1 404 "));
-        let post = ask(address, "POST /metrics HTTP/1.1\r\nhost: larder\r\ncontent-length: 3\r\n\r\nabc").await;
+        let post =
+            send_request(address, "POST /metrics HTTP/1.1\r\nhost: larder\r\ncontent-length: 3\r\n\r\nabc").await;
         assert!(post.starts_with("HTTP/1.1 405 ") && post.contains("allow: GET, HEAD\r\n"), "{post}");
-        let head = ask(address, "HEAD /metrics HTTP/1.1\r\nhost: larder\r\n\r\n").await;
+        let head = send_request(address, "HEAD /metrics HTTP/1.1\r\nhost: larder\r\n\r\n").await;
         assert!(head.starts_with("HTTP/1.1 200 ") && head.ends_with("\r\n\r\n"), "{head}");
     }
 
     #[tokio::test]
     async fn a_head_past_its_limit_and_nonsense_are_cut_off() {
         let address = started(Health::Ready);
-        let long = ask(address, &format!("GET / HTTP/1.1\r\nhost: {}\r\n\r\n", "x".repeat(HEAD_BYTES_MAX))).await;
+        let long =
+            send_request(address, &format!("GET / HTTP/1.1\r\nhost: {}\r\n\r\n", "x".repeat(HEAD_BYTES_MAX))).await;
         assert!(long.starts_with("HTTP/1.1 431 "), "{long}");
-        assert!(ask(address, "PING\r\n\r\n").await.starts_with("HTTP/1.1 400 "));
+        assert!(send_request(address, "PING\r\n\r\n").await.starts_with("HTTP/1.1 400 "));
     }
 
     #[tokio::test]

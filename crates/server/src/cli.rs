@@ -5,7 +5,7 @@
 //!
 //! Invariants: stdout has only the requested output. Errors go to stderr, and the process exits with an `Exit` status.
 
-use crate::installed;
+use crate::packaging;
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::{Arg, ArgAction, ArgMatches, Command, value_parser};
 use clap_complete::Shell;
@@ -21,7 +21,7 @@ use std::io::Write;
 use std::path::{Path, PathBuf};
 use tools::access_keys::KeysRequest;
 use tools::cluster::ClusterRequest;
-use tools::copy::CopyRequest;
+use tools::data_transfer::DataRequest;
 use tools::import::ImportRequest;
 use tools::inspect::RepairRequest;
 
@@ -38,11 +38,11 @@ pub struct Actions {
     /// Reports damage, or discards the damaged data. No server may use the directory.
     pub repair: Option<fn(RepairRequest, &mut dyn Write) -> Exit>,
     /// Imports a file of Redis or Valkey and writes a summary. No server may use the directory.
-    pub import: Option<Import>,
+    pub import: Option<ImportAction>,
     /// Shows or changes a cluster, and writes the result.
     pub cluster: Option<ClusterAction>,
     /// Runs a backup, restore or export, and writes the result.
-    pub copy: Option<CopyAction>,
+    pub data_transfer: Option<DataAction>,
     /// Shows or changes access keys, and writes the result.
     pub keys: Option<KeysAction>,
 }
@@ -51,13 +51,13 @@ pub struct Actions {
 pub type KeysAction = fn(KeysRequest, Loaded, &mut dyn Write) -> Exit;
 
 /// Runs `larder backup`, `restore` or `export` with these settings and writes the result.
-pub type CopyAction = fn(CopyRequest, Loaded, &mut dyn Write) -> Exit;
+pub type DataAction = fn(DataRequest, Loaded, &mut dyn Write) -> Exit;
 
 /// Runs `larder cluster` with these settings and writes the result.
 pub type ClusterAction = fn(ClusterRequest, Loaded, &mut dyn Write) -> Exit;
 
 /// Runs an import with these settings and writes its summary.
-pub type Import = fn(ImportRequest, Loaded, &mut dyn Write) -> Exit;
+pub type ImportAction = fn(ImportRequest, Loaded, &mut dyn Write) -> Exit;
 
 /// Runs what the command line asks for. `arguments` starts with the program's name.
 pub fn run(
@@ -68,22 +68,22 @@ pub fn run(
 ) -> Exit {
     let matches = match command(&actions).try_get_matches_from(arguments) {
         Ok(matches) => matches,
-        Err(error) => return explain(&error, out),
+        Err(error) => return report_parse_error(&error, out),
     };
     let (name, sub) = matches.subcommand().unwrap_or(("serve", &matches));
     match name {
-        "version" => return written(writeln!(out, "larder {VERSION}")),
-        "manual" => return written(installed::manual(command(&actions), out)),
+        "version" => return exit_status(writeln!(out, "larder {VERSION}")),
+        "manual" => return exit_status(packaging::manual(command(&actions), out)),
         "completions" => {
             let shell = sub.get_one::<Shell>("shell").copied().unwrap_or(Shell::Bash);
-            return written(installed::completions(command(&actions), shell, out));
+            return exit_status(packaging::completions(command(&actions), shell, out));
         }
-        "config" if sub.get_flag("sample") => return written(out.write_all(sample_toml().as_bytes())),
+        "config" if sub.get_flag("sample") => return exit_status(out.write_all(sample_toml().as_bytes())),
         _ => {}
     }
     // The flags of `larder cluster status` are flags of `status`.
     let innermost = sub.subcommand().map_or(sub, |(_, inner)| inner);
-    match settled(&matches, innermost, variables) {
+    match load_settings(&matches, innermost, variables) {
         Ok(loaded) => dispatch(name, sub, loaded, actions, out),
         Err(error) => {
             eprintln!("larder: {error}");
@@ -99,16 +99,17 @@ fn dispatch(name: &str, sub: &ArgMatches, loaded: Loaded, actions: Actions, out:
         "import" => actions.import.zip(ImportRequest::of(sub)).map(|(import, request)| import(request, loaded, out)),
         "cluster" => actions.cluster.zip(ClusterRequest::of(sub)).map(|(run, request)| run(request, loaded, out)),
         "keys" => actions.keys.zip(KeysRequest::of(sub)).map(|(run, request)| run(request, loaded, out)),
-        "backup" | "restore" | "export" => {
-            actions.copy.zip(CopyRequest::of(name, sub)).map(|(copy, request)| copy(request, loaded, out))
-        }
+        "backup" | "restore" | "export" => actions
+            .data_transfer
+            .zip(DataRequest::of(name, sub))
+            .map(|(data_transfer, request)| data_transfer(request, loaded, out)),
         "check" => actions.check.map(|check| check(data_dir, out)),
         "repair" => actions.repair.map(|repair| repair(RepairRequest::of(sub, data_dir), out)),
         "config" => {
             for warning in &loaded.warnings {
                 eprintln!("larder: {warning}");
             }
-            Some(written(write!(out, "{}", effective_toml(&loaded.settings))))
+            Some(exit_status(write!(out, "{}", effective_toml(&loaded.settings))))
         }
         _ => Some((actions.serve)(loaded)),
     };
@@ -116,9 +117,9 @@ fn dispatch(name: &str, sub: &ArgMatches, loaded: Loaded, actions: Actions, out:
 }
 
 /// Help and version go to `out`, usage errors to stderr.
-fn explain(error: &clap::Error, out: &mut dyn Write) -> Exit {
+fn report_parse_error(error: &clap::Error, out: &mut dyn Write) -> Exit {
     if matches!(error.kind(), ErrorKind::DisplayHelp | ErrorKind::DisplayVersion) {
-        return written(write!(out, "{}", error.render()));
+        return exit_status(write!(out, "{}", error.render()));
     }
     eprint!("{}", error.render());
     if let Some(advice) = redis_advice(error) {
@@ -145,11 +146,15 @@ fn redis_advice(error: &clap::Error) -> Option<&'static str> {
     }
 }
 
-fn written(result: std::io::Result<()>) -> Exit {
+fn exit_status(result: std::io::Result<()>) -> Exit {
     if result.is_ok() { Exit::Success } else { Exit::Failed }
 }
 
-fn settled(root: &ArgMatches, sub: &ArgMatches, variables: Vec<(OsString, OsString)>) -> Result<Loaded, ConfigError> {
+fn load_settings(
+    root: &ArgMatches,
+    sub: &ArgMatches,
+    variables: Vec<(OsString, OsString)>,
+) -> Result<Loaded, ConfigError> {
     let named = |matches: &ArgMatches| matches.try_get_one::<PathBuf>("config").ok().flatten().cloned();
     let from_variable =
         || variables.iter().find(|(name, _)| name == FILE_VARIABLE).map(|(_, path)| PathBuf::from(path));
@@ -204,8 +209,8 @@ pub fn command(actions: &Actions) -> Command {
     if actions.cluster.is_some() {
         root = root.subcommand(ClusterRequest::command());
     }
-    if actions.copy.is_some() {
-        root = root.subcommands(CopyRequest::commands());
+    if actions.data_transfer.is_some() {
+        root = root.subcommands(DataRequest::commands());
     }
     if actions.keys.is_some() {
         root = root.subcommand(KeysRequest::command());
@@ -255,7 +260,7 @@ Exit statuses:
 mod tests {
     use super::*;
 
-    fn ask(line: &str, variables: &[(&str, &str)], actions: Actions) -> (Exit, String) {
+    fn run_cli(line: &str, variables: &[(&str, &str)], actions: Actions) -> (Exit, String) {
         let variables = variables.iter().map(|(name, text)| (name.into(), text.into())).collect();
         let mut out = Vec::new();
         let exit = run(line.split_whitespace().map(OsString::from), variables, actions, &mut out);
@@ -268,28 +273,28 @@ mod tests {
     }
 
     fn check(data_dir: PathBuf, out: &mut dyn Write) -> Exit {
-        written(writeln!(out, "{}", data_dir.display()))
+        exit_status(writeln!(out, "{}", data_dir.display()))
     }
 
     fn repair(request: RepairRequest, out: &mut dyn Write) -> Exit {
-        written(writeln!(out, "{:?}", request.salvage))
+        exit_status(writeln!(out, "{:?}", request.salvage))
     }
 
     fn import(request: ImportRequest, loaded: Loaded, out: &mut dyn Write) -> Exit {
         let ImportRequest { source, target } = request;
-        written(writeln!(out, "{} {target:?} {}", source.display(), loaded.settings.data_dir().display()))
+        exit_status(writeln!(out, "{} {target:?} {}", source.display(), loaded.settings.data_dir().display()))
     }
 
-    fn cluster_shown(request: ClusterRequest, loaded: Loaded, out: &mut dyn Write) -> Exit {
-        let place = request.server.map(|server| server.place(&loaded.settings)).unwrap_or_default();
-        written(writeln!(out, "{place} {:?}", request.task))
+    fn print_cluster_request(request: ClusterRequest, loaded: Loaded, out: &mut dyn Write) -> Exit {
+        let address = request.server.map(|server| server.address(&loaded.settings)).unwrap_or_default();
+        exit_status(writeln!(out, "{address} {:?}", request.task))
     }
 
-    fn copy_shown(request: CopyRequest, loaded: Loaded, out: &mut dyn Write) -> Exit {
-        if let CopyRequest::Backup { server, target } = &request {
-            return written(writeln!(out, "{} {}", server.place(&loaded.settings), target.display()));
+    fn print_data_request(request: DataRequest, loaded: Loaded, out: &mut dyn Write) -> Exit {
+        if let DataRequest::Backup { server, target } = &request {
+            return exit_status(writeln!(out, "{} {}", server.address(&loaded.settings), target.display()));
         }
-        written(writeln!(out, "{} {request:?}", loaded.settings.port()))
+        exit_status(writeln!(out, "{} {request:?}", loaded.settings.port()))
     }
 
     const ALL: Actions = Actions {
@@ -297,12 +302,12 @@ mod tests {
         check: Some(check),
         repair: Some(repair),
         import: Some(import),
-        cluster: Some(cluster_shown),
-        copy: Some(copy_shown),
+        cluster: Some(print_cluster_request),
+        data_transfer: Some(print_data_request),
         keys: None,
     };
     const SERVE_ONLY: Actions =
-        Actions { serve, check: None, repair: None, import: None, cluster: None, copy: None, keys: None };
+        Actions { serve, check: None, repair: None, import: None, cluster: None, data_transfer: None, keys: None };
 
     #[test]
     fn the_definition_is_consistent() {
@@ -312,16 +317,16 @@ mod tests {
     #[test]
     fn serving_is_what_happens_unless_something_else_is_asked_for() {
         for line in ["larder --port 7000", "larder serve --port=7000", "larder --port 7000 serve"] {
-            assert_eq!(ask(line, &[], ALL).0, Exit::Success, "{line}");
+            assert_eq!(run_cli(line, &[], ALL).0, Exit::Success, "{line}");
         }
-        assert_eq!(ask("larder", &[("LARDER_PORT", "7000")], ALL).0, Exit::Success);
-        assert_eq!(ask("larder", &[], ALL).0, Exit::Failed, "another port than expected");
+        assert_eq!(run_cli("larder", &[("LARDER_PORT", "7000")], ALL).0, Exit::Success);
+        assert_eq!(run_cli("larder", &[], ALL).0, Exit::Failed, "another port than expected");
     }
 
     #[test]
     fn config_prints_what_is_in_effect_and_why() {
         let line = "larder config --bind 127.0.0.1 --bind ::1 --slowlog-log-slower-than -1 --allow-unprotected";
-        let (exit, text) = ask(line, &[("LARDER_SYNC", "always")], ALL);
+        let (exit, text) = run_cli(line, &[("LARDER_SYNC", "always")], ALL);
         assert_eq!(exit, Exit::Success);
         for (start, end) in [
             ("bind = \"127.0.0.1 ::1\" ", "# flag"),
@@ -350,63 +355,63 @@ mod tests {
 
     #[test]
     fn check_and_repair_get_the_directory_and_the_sacrifice() {
-        assert_eq!(ask("larder check --data-dir /srv/x", &[], ALL), (Exit::Success, "/srv/x\n".to_owned()));
-        assert_eq!(ask("larder repair", &[], ALL).1, "None\n");
-        assert_eq!(ask("larder repair --report", &[], ALL).1, "None\n");
-        assert_eq!(ask("larder repair --salvage records", &[], ALL).1, "Some(Records)\n");
-        assert_eq!(ask("larder repair --salvage tail", &[], ALL).1, "Some(Tail)\n");
-        assert_eq!(ask("larder repair --salvage everything", &[], ALL).0, Exit::Usage);
-        assert_eq!(ask("larder repair --report --salvage tail", &[], ALL).0, Exit::Usage);
+        assert_eq!(run_cli("larder check --data-dir /srv/x", &[], ALL), (Exit::Success, "/srv/x\n".to_owned()));
+        assert_eq!(run_cli("larder repair", &[], ALL).1, "None\n");
+        assert_eq!(run_cli("larder repair --report", &[], ALL).1, "None\n");
+        assert_eq!(run_cli("larder repair --salvage records", &[], ALL).1, "Some(Records)\n");
+        assert_eq!(run_cli("larder repair --salvage tail", &[], ALL).1, "Some(Tail)\n");
+        assert_eq!(run_cli("larder repair --salvage everything", &[], ALL).0, Exit::Usage);
+        assert_eq!(run_cli("larder repair --report --salvage tail", &[], ALL).0, Exit::Usage);
     }
 
     #[test]
     fn import_gets_the_source_and_what_becomes_of_keys_there() {
         assert_eq!(
-            ask("larder import a.rdb --data-dir /srv/x", &[], ALL),
+            run_cli("larder import a.rdb --data-dir /srv/x", &[], ALL),
             (Exit::Success, "a.rdb Empty /srv/x\n".to_owned())
         );
-        assert_eq!(ask("larder import --merge a.rdb --data-dir /d", &[], ALL).1, "a.rdb Merge /d\n");
+        assert_eq!(run_cli("larder import --merge a.rdb --data-dir /d", &[], ALL).1, "a.rdb Merge /d\n");
         assert_eq!(
-            ask("larder import a.rdb --replace --maxmemory 1gb --data-dir /d", &[], ALL).1,
+            run_cli("larder import a.rdb --replace --maxmemory 1gb --data-dir /d", &[], ALL).1,
             "a.rdb Replace /d\n"
         );
         for line in
             ["larder import", "larder import a b", "larder import a --merge --replace", "larder import a --port 1"]
         {
-            assert_eq!(ask(line, &[], ALL).0, Exit::Usage, "{line}");
+            assert_eq!(run_cli(line, &[], ALL).0, Exit::Usage, "{line}");
         }
-        let (exit, help) = ask("larder import --help", &[], ALL);
+        let (exit, help) = run_cli("larder import --help", &[], ALL);
         assert_eq!(exit, Exit::Success);
         assert!(help.contains("appendonlydir") && help.contains("--replace"), "{help}");
     }
 
     #[test]
     fn cluster_commands_have_a_host_and_a_port() {
-        assert_eq!(ask("larder cluster status", &[], ALL).1, "127.0.0.1:6379 Status\n");
+        assert_eq!(run_cli("larder cluster status", &[], ALL).1, "127.0.0.1:6379 Status\n");
         for (line, may_lose_blobs) in
             [("larder cluster remove 3 --port 7000", false), ("larder cluster remove 3 --lose-blobs --port 7000", true)]
         {
             let expected = format!("127.0.0.1:7000 Remove {{ id: \"3\", may_lose_blobs: {may_lose_blobs} }}\n");
-            assert_eq!(ask(line, &[], ALL).1, expected);
+            assert_eq!(run_cli(line, &[], ALL).1, expected);
         }
-        assert_eq!(ask("larder cluster transfer --host b", &[], ALL).1, "b:6379 Transfer(None)\n");
-        assert_eq!(ask("larder cluster transfer 2", &[], ALL).1, "127.0.0.1:6379 Transfer(Some(\"2\"))\n");
-        assert_eq!(ask("larder cluster rescue --data-dir /srv/x", &[], ALL).1, " Rescue\n");
+        assert_eq!(run_cli("larder cluster transfer --host b", &[], ALL).1, "b:6379 Transfer(None)\n");
+        assert_eq!(run_cli("larder cluster transfer 2", &[], ALL).1, "127.0.0.1:6379 Transfer(Some(\"2\"))\n");
+        assert_eq!(run_cli("larder cluster rescue --data-dir /srv/x", &[], ALL).1, " Rescue\n");
         for line in
             ["larder cluster", "larder cluster remove", "larder cluster leave", "larder cluster rescue --port 1"]
         {
-            assert_eq!(ask(line, &[], ALL).0, Exit::Usage, "{line}");
+            assert_eq!(run_cli(line, &[], ALL).0, Exit::Usage, "{line}");
         }
     }
 
     #[test]
     fn copies_go_where_the_command_line_says() {
-        assert_eq!(ask("larder backup /b --port 7000", &[], ALL).1, "127.0.0.1:7000 /b\n");
+        assert_eq!(run_cli("larder backup /b --port 7000", &[], ALL).1, "127.0.0.1:7000 /b\n");
         assert_eq!(
-            ask("larder restore /b --data-dir /d", &[], ALL).1,
+            run_cli("larder restore /b --data-dir /d", &[], ALL).1,
             "6379 Restore { source: \"/b\", until: None }\n"
         );
-        let until = ask("larder restore /b --until 1970-01-01T00:01:00Z", &[], ALL).1;
+        let until = run_cli("larder restore /b --until 1970-01-01T00:01:00Z", &[], ALL).1;
         assert!(until.ends_with("until: Some(Millisecond(60999)) }\n"), "{until}");
         for (line, part) in [
             ("larder export a.rdb", "is_offline: false, is_json: false, version_max: None"),
@@ -416,7 +421,7 @@ mod tests {
             ),
             ("larder export - --format json --port 1", "is_offline: false, is_json: true"),
         ] {
-            assert!(ask(line, &[], ALL).1.contains(part), "{line}");
+            assert!(run_cli(line, &[], ALL).1.contains(part), "{line}");
         }
         for line in [
             "larder backup",
@@ -424,15 +429,15 @@ mod tests {
             "larder export a --rdb-version 9",
             "larder restore a --until noon",
         ] {
-            assert_eq!(ask(line, &[], ALL).0, Exit::Usage, "{line}");
+            assert_eq!(run_cli(line, &[], ALL).0, Exit::Usage, "{line}");
         }
     }
 
     #[test]
     fn what_nobody_does_is_not_offered() {
-        assert_eq!(ask("larder import a.rdb", &[], SERVE_ONLY).0, Exit::Usage);
-        assert_eq!(ask("larder check", &[], SERVE_ONLY).0, Exit::Usage);
-        assert!(!ask("larder --help", &[], SERVE_ONLY).1.contains("repair "));
+        assert_eq!(run_cli("larder import a.rdb", &[], SERVE_ONLY).0, Exit::Usage);
+        assert_eq!(run_cli("larder check", &[], SERVE_ONLY).0, Exit::Usage);
+        assert!(!run_cli("larder --help", &[], SERVE_ONLY).1.contains("repair "));
     }
 
     #[test]
@@ -446,7 +451,7 @@ mod tests {
             "larder check --port 1",
         ];
         for line in lines {
-            assert_eq!(ask(line, &[], ALL).0, Exit::Usage, "{line}");
+            assert_eq!(run_cli(line, &[], ALL).0, Exit::Usage, "{line}");
         }
     }
 
@@ -473,26 +478,26 @@ mod tests {
 
     #[test]
     fn help_names_every_setting_group_and_status() {
-        let (exit, help) = ask("larder --help", &[], ALL);
+        let (exit, help) = run_cli("larder --help", &[], ALL);
         assert_eq!(exit, Exit::Success);
         for id in SettingId::all().filter(|id| id.row().is_real()) {
             assert!(help.contains(&format!("--{}", id.row().name)), "{}", id.row().name);
             assert!(help.contains(&format!("{}:\n", id.row().group.title())));
         }
         assert!(Exit::ALL.iter().all(|exit| help.contains(exit.meaning())));
-        assert_eq!(ask("larder version", &[], ALL).1, format!("larder {VERSION}\n"));
+        assert_eq!(run_cli("larder version", &[], ALL).1, format!("larder {VERSION}\n"));
     }
 
     #[test]
     fn what_packages_install_names_every_setting() {
-        let manual = ask("larder manual", &[], ALL).1;
-        let sample = ask("larder config --sample", &[("LARDER_PORT", "7")], ALL).1;
-        let shells = ["bash", "zsh", "fish"].map(|shell| ask(&format!("larder completions {shell}"), &[], ALL).1);
+        let manual = run_cli("larder manual", &[], ALL).1;
+        let sample = run_cli("larder config --sample", &[("LARDER_PORT", "7")], ALL).1;
+        let shells = ["bash", "zsh", "fish"].map(|shell| run_cli(&format!("larder completions {shell}"), &[], ALL).1);
         for name in SettingId::all().map(SettingId::row).filter(|row| row.is_real()).map(|row| row.name) {
             assert!(manual.contains(&name.replace('-', "\\-")), "{name} in the manual");
             assert!(sample.contains(&format!("\n#{name} = ")), "{name} in the sample");
             assert!(shells.iter().all(|text| text.contains(name)), "{name} in completions");
         }
-        assert_eq!(ask("larder completions tcsh", &[], ALL).0, Exit::Usage);
+        assert_eq!(run_cli("larder completions tcsh", &[], ALL).0, Exit::Usage);
     }
 }

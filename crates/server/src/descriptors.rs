@@ -11,24 +11,26 @@ fn clients_possible(descriptors: u64) -> u64 {
     descriptors - RESERVED_MAX.min(descriptors / 2)
 }
 
-fn take_for(clients: u64) -> u64 {
+fn reserve_for(clients: u64) -> u64 {
     clients_possible(env::take_descriptors(clients + RESERVED_MAX))
 }
 
 /// Asks the system for the descriptors that `maxclients` needs. If it allows fewer, lowers `maxclients`, and refuses to
 /// raise it beyond that later.
-pub fn follow(settings: &Settings) {
+pub fn limit_clients(settings: &Settings) {
     let wanted = settings.clients_max() as u64;
-    let possible = take_for(wanted);
+    let possible = reserve_for(wanted);
     if possible < wanted {
-        tracing::warn!("maxclients has been reduced from {wanted} to {possible}: the open file limit (`ulimit -n`) is too low");
+        tracing::warn!(
+            "maxclients has been reduced from {wanted} to {possible}: the open file limit (`ulimit -n`) is too low"
+        );
         if let Err(error) = settings.set(&[("maxclients", possible.to_string())]) {
             tracing::error!(%error, "cannot reduce maxclients");
         }
     }
     settings.on_change(SettingId::of("maxclients"), |value| {
         let wanted = value.number.max(0) as u64;
-        match take_for(wanted) {
+        match reserve_for(wanted) {
             possible if possible < wanted => Err(format!(
                 "The operating system is not able to handle the specified number of clients, try with {possible}"
             )),
@@ -51,7 +53,7 @@ mod tests {
     #[test]
     fn more_clients_than_the_system_allows_are_refused_and_the_limit_stays() {
         let settings = config::load(config::Inputs::default()).unwrap().settings;
-        follow(&settings);
+        limit_clients(&settings);
         let before = settings.clients_max();
         let refused = settings.set(&[("maxclients", u32::MAX.to_string())]).expect_err("nobody has so many");
         assert!(refused.to_string().contains("try with"), "{refused}");

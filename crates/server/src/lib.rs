@@ -5,7 +5,7 @@
 //! | the command line | `main.rs`, [`cli`] |
 //! | how the server starts and stops, and registers its protocols | [`serve`] |
 //! | the log, the admin port, systemd | [`logging`], [`admin`], [`supervisor`] |
-//! | what a package installs besides the program | [`installed`] |
+//! | what a package installs besides the program | [`packaging`] |
 //!
 //! Deliberately not here: settings (`config`), running commands (`service`), protocols (`api/`), and the other
 //! subcommands (`tools`).
@@ -14,7 +14,7 @@ pub mod admin;
 pub mod allocator;
 pub mod cli;
 pub mod descriptors;
-pub mod installed;
 pub mod logging;
+pub mod packaging;
 pub mod serve;
 pub mod supervisor;

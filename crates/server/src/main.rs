@@ -6,7 +6,7 @@ use server::allocator::Allocator;
 use server::cli::{self, Actions};
 use server::serve;
 use std::process::ExitCode;
-use tools::{access_keys, cluster, copy, import, inspect};
+use tools::{access_keys, cluster, data_transfer, import, inspect};
 
 #[global_allocator]
 static ALLOCATOR: Allocator = Allocator;
@@ -17,9 +17,9 @@ fn main() -> ExitCode {
         check: Some(inspect::check),
         repair: Some(inspect::repair),
         import: Some(import::import),
-        cluster: Some(cluster::operate),
-        copy: Some(copy::copy),
-        keys: Some(access_keys::operate),
+        cluster: Some(cluster::run),
+        data_transfer: Some(data_transfer::run),
+        keys: Some(access_keys::run),
     };
     cli::run(std::env::args_os(), std::env::vars_os().collect(), actions, &mut std::io::stdout().lock()).into()
 }

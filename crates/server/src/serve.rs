@@ -66,7 +66,7 @@ pub fn serve(loaded: Loaded) -> Exit {
     for warning in loaded.warnings {
         tracing::warn!("{warning}");
     }
-    descriptors::follow(&settings);
+    descriptors::limit_clients(&settings);
     config::renamed_commands::apply(&settings);
     if let Err(error) = signals::ignore(&[signals::HANGUP, signals::FILE_TOO_LONG]) {
         tracing::warn!(%error, "cannot ignore signals; SIGHUP or a file that exceeds `ulimit -f` will terminate the server");
@@ -137,11 +137,11 @@ pub fn serve(loaded: Loaded) -> Exit {
             "the disk is full, so the last writes are discarded; none of them was acknowledged to a client"
         );
     }
-    if restarts { start_again() } else { exit }
+    if restarts { restart_process() } else { exit }
 }
 
 /// Replaces this process with a new one of the same program and arguments.
-fn start_again() -> Exit {
+fn restart_process() -> Exit {
     let mut arguments = std::env::args_os();
     let program = std::env::current_exe().ok().or_else(|| arguments.next().map(Into::into)).unwrap_or_default();
     let error = std::process::Command::new(program).args(std::env::args_os().skip(1)).exec();
@@ -220,9 +220,9 @@ async fn serve_node(
     tokio::spawn(idle_uploads::follow(Arc::downgrade(&server)));
     tokio::spawn(Arc::clone(&server.tls).follow(Arc::clone(&server.settings)));
     opening.done(Arc::new(service::host::NodeMetrics::new(&server)));
-    supervisor::tell(supervisor::State::Ready);
+    supervisor::notify(supervisor::State::Ready);
     let exit = wait_for_stop(&server).await;
-    supervisor::tell(supervisor::State::Stopping);
+    supervisor::notify(supervisor::State::Stopping);
     if let Some(cluster) = &node.cluster {
         // Clients continue with another leader while this node finishes. A slow script would prevent that, and ends anyway.
         let end_scripts = async {

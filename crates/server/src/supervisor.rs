@@ -21,7 +21,7 @@ pub enum State {
 }
 
 /// Notifies the service manager, if there is one. A failure is only logged.
-pub fn tell(state: State) {
+pub fn notify(state: State) {
     let Some(name) = std::env::var_os(VARIABLE).filter(|name| !name.is_empty()) else { return };
     if let Err(error) = send(&name, state) {
         tracing::warn!(%error, "cannot notify the service manager at {VARIABLE} that the server is {state:?}");

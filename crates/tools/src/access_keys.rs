@@ -36,7 +36,7 @@ pub enum KeysTask {
 impl KeysRequest {
     /// Defines the subcommand.
     pub fn command() -> Command {
-        let asks = |name: &'static str, about: &'static str| {
+        let online = |name: &'static str, about: &'static str| {
             ConnectOptions::add_to(Command::new(name).about(about).arg(setting("s3-port")))
         };
         let word = |id: &'static str, name: &'static str| Arg::new(id).value_name(name).required(true);
@@ -46,11 +46,11 @@ impl KeysRequest {
             .subcommand_required(true)
             .arg_required_else_help(true)
             .subcommand(
-                asks("add", "Create an access key, and print it as environment variables")
+                online("add", "Create an access key, and print it as environment variables")
                     .arg(word("user", "USER").help("The ACL user whose permissions the key has; see ACL SETUSER")),
             )
-            .subcommand(asks("list", "Print all access keys and their users"))
-            .subcommand(asks("remove", "Remove an access key").arg(word("key", "KEY").help("The access key ID")))
+            .subcommand(online("list", "Print all access keys and their users"))
+            .subcommand(online("remove", "Remove an access key").arg(word("key", "KEY").help("The access key ID")))
     }
 
     /// Reads the arguments of [`Self::command`].
@@ -71,18 +71,18 @@ fn text(value: &Value) -> String {
 }
 
 /// Runs `larder keys …`.
-pub fn operate(request: KeysRequest, loaded: Loaded, out: &mut dyn Write) -> Exit {
+pub fn run(request: KeysRequest, loaded: Loaded, out: &mut dyn Write) -> Exit {
     let (settings, server) = (&loaded.settings, &request.server);
     let asked = server
         .connect(settings, Some(ANSWER_TIME_MAX))
-        .and_then(|mut connection| ask(&mut connection, &request.task, settings.number(SettingId::of("s3-port"))));
+        .and_then(|mut connection| run_task(&mut connection, &request.task, settings.number(SettingId::of("s3-port"))));
     match asked {
-        Ok(said) => match out.write_all(said.as_bytes()) {
+        Ok(output) => match out.write_all(output.as_bytes()) {
             Ok(()) => Exit::Success,
             Err(_) => Exit::Failed,
         },
         Err(failure) => {
-            eprintln!("larder: {}", failure.told(&server.place(settings)));
+            eprintln!("larder: {}", failure.message(&server.address(settings)));
             Exit::Failed
         }
     }
@@ -99,42 +99,42 @@ fn endpoint(connection: &mut Connection, s3_port: i64) -> Result<Option<String>,
 
 /// The server's value of a port setting. 0 if it does not report it.
 fn port_of_server(connection: &mut Connection, name: &str) -> Result<i64, Failure> {
-    match connection.ask(&[b"CONFIG", b"GET", name.as_bytes()]) {
+    match connection.execute(&[b"CONFIG", b"GET", name.as_bytes()]) {
         Ok(setting) => Ok(elements(&setting).get(1).and_then(|port| text(port).parse().ok()).unwrap_or(0)),
         Err(Failure::Refused(_)) => Ok(0),
         Err(failure) => Err(failure),
     }
 }
 
-fn ask(connection: &mut Connection, task: &KeysTask, s3_port: i64) -> Result<String, Failure> {
-    let mut said = String::new();
+fn run_task(connection: &mut Connection, task: &KeysTask, s3_port: i64) -> Result<String, Failure> {
+    let mut output = String::new();
     match task {
         KeysTask::Add(user) => {
             // Look this up before the key is created, because its secret is printed only once.
             let endpoint = endpoint(connection, s3_port)?;
-            let key = connection.ask(&[b"ACCESSKEY", b"ADD", user.as_bytes()])?;
-            let [id, secret] = elements(&key) else { return Ok(said) };
+            let key = connection.execute(&[b"ACCESSKEY", b"ADD", user.as_bytes()])?;
+            let [id, secret] = elements(&key) else { return Ok(output) };
             // This format works in a shell and in an environment file.
             let (id, secret) = (text(id), text(secret));
-            writeln!(said, "export AWS_ACCESS_KEY_ID={id}\nexport AWS_SECRET_ACCESS_KEY={secret}").expect("a string");
+            writeln!(output, "export AWS_ACCESS_KEY_ID={id}\nexport AWS_SECRET_ACCESS_KEY={secret}").expect("a string");
             if let Some(url) = endpoint {
-                writeln!(said, "export AWS_ENDPOINT_URL={url}").expect("a string");
+                writeln!(output, "export AWS_ENDPOINT_URL={url}").expect("a string");
             } else {
                 let unknown = "the server reports no s3-port, so AWS_ENDPOINT_URL is not set and S3 clients would connect to Amazon";
                 eprintln!("larder: {unknown}");
             }
-            writeln!(said, "export AWS_DEFAULT_REGION=us-east-1").expect("a string");
+            writeln!(output, "export AWS_DEFAULT_REGION=us-east-1").expect("a string");
         }
         KeysTask::Remove(id) => {
-            if number(&connection.ask(&[b"ACCESSKEY", b"DEL", id.as_bytes()])?) == 0 {
+            if number(&connection.execute(&[b"ACCESSKEY", b"DEL", id.as_bytes()])?) == 0 {
                 return Err(Failure::Refused(format!("there is no access key {id}")));
             }
         }
         KeysTask::List => {
-            for key in elements(&connection.ask(&[b"ACCESSKEY", b"LIST"])?).iter().map(elements) {
-                writeln!(said, "{}  {}", text(&key[0]), text(&key[1])).expect("a string");
+            for key in elements(&connection.execute(&[b"ACCESSKEY", b"LIST"])?).iter().map(elements) {
+                writeln!(output, "{}  {}", text(&key[0]), text(&key[1])).expect("a string");
             }
         }
     }
-    Ok(said)
+    Ok(output)
 }

@@ -9,29 +9,29 @@ use std::path::Path;
 use wire::value::Value;
 
 /// Requests a backup into `target`, and prints its path and size.
-pub fn ask(server: &ConnectOptions, target: &Path, loaded: &Loaded, out: &mut dyn Write) -> Exit {
-    let place = server.place(&loaded.settings);
+pub fn request(server: &ConnectOptions, target: &Path, loaded: &Loaded, out: &mut dyn Write) -> Exit {
+    let address = server.address(&loaded.settings);
     let done = std::path::absolute(target).map_err(Failure::Io).and_then(|target| {
         let target = target.into_os_string().into_encoded_bytes();
-        server.connect(&loaded.settings, None)?.ask(&[b"BACKUP", &target])
+        server.connect(&loaded.settings, None)?.execute(&[b"BACKUP", &target])
     });
     match done {
-        Ok(reply) => written(out, &reply),
+        Ok(reply) => print_result(out, &reply),
         Err(failure) => {
-            eprintln!("larder: {}", failure.told(&place));
+            eprintln!("larder: {}", failure.message(&address));
             Exit::Failed
         }
     }
 }
 
-fn written(out: &mut dyn Write, reply: &Value) -> Exit {
+fn print_result(out: &mut dyn Write, reply: &Value) -> Exit {
     let Value::Array(parts) = reply else { return Exit::Failed };
     let text = |at: usize| parts.get(at).and_then(Value::as_bytes).map(String::from_utf8_lossy).unwrap_or_default();
     let bytes = |at: usize| match parts.get(at) {
         Some(Value::Integer(bytes)) => format_bytes(*bytes as u64),
         _ => String::new(),
     };
-    let told: io::Result<()> =
+    let result: io::Result<()> =
         writeln!(out, "{}: {} copied, {} shared with earlier files", text(1), bytes(3), bytes(5));
-    if told.is_ok() { Exit::Success } else { Exit::Failed }
+    if result.is_ok() { Exit::Success } else { Exit::Failed }
 }

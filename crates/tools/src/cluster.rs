@@ -37,7 +37,7 @@ fn open(server: &ConnectOptions, loaded: &Loaded) -> Result<Connection, Failure>
 }
 
 /// Runs `larder cluster …`.
-pub fn operate(request: ClusterRequest, loaded: Loaded, out: &mut dyn Write) -> Exit {
+pub fn run(request: ClusterRequest, loaded: Loaded, out: &mut dyn Write) -> Exit {
     let ClusterRequest { server, task } = request;
     let Some(server) = server.filter(|_| task != ClusterTask::Rescue) else {
         return rescue(&loaded.settings.data_dir(), out);
@@ -45,8 +45,8 @@ pub fn operate(request: ClusterRequest, loaded: Loaded, out: &mut dyn Write) -> 
     let done = match &task {
         ClusterTask::Status => status(&server, &loaded),
         ClusterTask::Add => open(&server, &loaded)
-            .and_then(|mut connection| connection.ask(&[b"CLUSTER", b"INVITE"]))
-            .map(|command| invitation(&command)),
+            .and_then(|mut connection| connection.execute(&[b"CLUSTER", b"INVITE"]))
+            .map(|command| join_instructions(&command)),
         ClusterTask::Remove { id, may_lose_blobs } => {
             let words: [&[u8]; 4] = [b"CLUSTER", b"FORGET", id.as_bytes(), b"LOSEBLOBS"];
             change(&server, &loaded, if *may_lose_blobs { &words } else { &words[..3] })
@@ -55,27 +55,27 @@ pub fn operate(request: ClusterRequest, loaded: Loaded, out: &mut dyn Write) -> 
         ClusterTask::Transfer(Some(id)) => change(&server, &loaded, &[b"CLUSTER", b"FAILOVER", b"TO", id.as_bytes()]),
         ClusterTask::Rescue => unreachable!("it asks no node"),
     };
-    let place = server.place(&loaded.settings);
+    let address = server.address(&loaded.settings);
     let single = format!(
-        "{place} is a single node, not a member of a cluster. To form a cluster, restart it with --cluster-port {}; it keeps \
+        "{address} is a single node, not a member of a cluster. To form a cluster, restart it with --cluster-port {}; it keeps \
          its data",
         service::cluster::address::PORT_DEFAULT
     );
     match done {
-        Ok(text) => said(out, &text),
+        Ok(text) => print(out, &text),
         Err(Failure::Refused(why)) if why == DISABLED && task == ClusterTask::Status => {
-            said(out, &format!("{single}\n"))
+            print(out, &format!("{single}\n"))
         }
         Err(Failure::Refused(why)) if why == DISABLED => failed(&single),
         Err(Failure::Io(error)) if error.kind() == io::ErrorKind::UnexpectedEof => failed(&format!(
-            "{place} closed the connection before it replied; `larder cluster status` shows the result. A TLS port needs \
+            "{address} closed the connection before it replied; `larder cluster status` shows the result. A TLS port needs \
              --tls"
         )),
-        Err(failure) => failed(&failure.told(&place)),
+        Err(failure) => failed(&failure.message(&address)),
     }
 }
 
-fn said(out: &mut dyn Write, text: &str) -> Exit {
+fn print(out: &mut dyn Write, text: &str) -> Exit {
     if out.write_all(text.as_bytes()).is_ok() { Exit::Success } else { Exit::Failed }
 }
 
@@ -84,7 +84,7 @@ fn failed(why: &str) -> Exit {
     Exit::Failed
 }
 
-fn invitation(command: &Value) -> String {
+fn join_instructions(command: &Value) -> String {
     let command = String::from_utf8_lossy(command.as_bytes().unwrap_or_default()).into_owned();
     let hint = if joins_loopback(&command) {
         "\nOther machines cannot reach this address. To add one, first restart this node with --bind '*' and with \
@@ -99,15 +99,15 @@ fn invitation(command: &Value) -> String {
 }
 
 fn joins_loopback(command: &str) -> bool {
-    let place = command.split(' ').skip_while(|word| *word != "--join").nth(1).unwrap_or_default();
-    host_and_port(place).is_ok_and(|(host, _)| host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback()))
+    let address = command.split(' ').skip_while(|word| *word != "--join").nth(1).unwrap_or_default();
+    host_and_port(address).is_ok_and(|(host, _)| host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback()))
 }
 
 fn change(server: &ConnectOptions, loaded: &Loaded, words: &[&[u8]]) -> Result<String, Failure> {
     let mut connection = open(server, loaded)?;
-    connection.ask(words)?;
+    connection.execute(words)?;
     // The leader serves this connection. A new one could reach a member that was just removed.
-    shown(&mut connection).or_else(|_| status(server, loaded))
+    read_status(&mut connection).or_else(|_| status(server, loaded))
 }
 
 /// The members as a table. During an election, the node may ask a leader that is gone. Then this tries again.
@@ -115,9 +115,9 @@ fn status(server: &ConnectOptions, loaded: &Loaded) -> Result<String, Failure> {
     let mut attempts = 0;
     loop {
         attempts += 1;
-        match open(server, loaded).and_then(|mut connection| shown(&mut connection)) {
+        match open(server, loaded).and_then(|mut connection| read_status(&mut connection)) {
             Err(failure) if is_leaderless(&failure) && attempts < ATTEMPTS_MAX => std::thread::sleep(RETRY),
-            shown => return shown,
+            read_status => return read_status,
         }
     }
 }
@@ -129,8 +129,8 @@ fn is_leaderless(failure: &Failure) -> bool {
     }
 }
 
-fn shown(connection: &mut Connection) -> Result<String, Failure> {
-    let mut text = table(&connection.ask(&[b"CLUSTER", b"MEMBERS"])?);
+fn read_status(connection: &mut Connection) -> Result<String, Failure> {
+    let mut text = table(&connection.execute(&[b"CLUSTER", b"MEMBERS"])?);
     if !text.contains(" leader ") {
         text.push_str(&leaderless(connection)?);
     }
@@ -139,7 +139,7 @@ fn shown(connection: &mut Connection) -> Result<String, Failure> {
 
 /// Explains what to do if no member leads.
 fn leaderless(connection: &mut Connection) -> Result<String, Failure> {
-    let info = connection.ask(&[b"CLUSTER", b"INFO"])?;
+    let info = connection.execute(&[b"CLUSTER", b"INFO"])?;
     let info = String::from_utf8_lossy(info.as_bytes().unwrap_or_default()).into_owned();
     let figure = |name: &str| info.lines().find_map(|line| line.strip_prefix(name)).unwrap_or("?").to_owned();
     Ok(format!(
@@ -147,7 +147,7 @@ fn leaderless(connection: &mut Connection) -> Result<String, Failure> {
          permanently, choose the member with the longest log, stop it, and run `larder cluster rescue` there.\nThe log of {} \
          ends with term {}, entry {}. The longest log has the highest term and, within that, the highest entry.\nNever do this if \
          the other members still serve clients, or if this node was removed: there would be two databases.\n",
-        connection.place,
+        connection.address,
         figure("cluster_log_term:"),
         figure("cluster_log_entry:"),
     ))
@@ -195,7 +195,7 @@ fn rescue(data_dir: &Path, out: &mut dyn Write) -> Exit {
                 .map(|member| format!("member {} ({})", member.id, member.address))
                 .collect();
             let others = if others.is_empty() { "none".to_owned() } else { others.join(", ") };
-            said(
+            print(
                 out,
                 &format!(
                     "Member {me} is now the only member of a new cluster. Removed: {others}.\nStart it as before, and add nodes \
@@ -217,12 +217,12 @@ mod tests {
 
     #[test]
     fn an_address_that_only_this_machine_reaches_is_explained() {
-        for (place, is_explained) in
+        for (address, is_explained) in
             [("127.0.0.1:7379", true), ("[::1]:7379", true), ("10.0.0.1:7379", false), ("db", false)]
         {
-            let command = format!("larder serve --join {place} --cluster-secret s");
-            let text = invitation(&Value::Bulk(command.into_bytes()));
-            assert_eq!(text.contains("--cluster-host"), is_explained, "{place}");
+            let command = format!("larder serve --join {address} --cluster-secret s");
+            let text = join_instructions(&Value::Bulk(command.into_bytes()));
+            assert_eq!(text.contains("--cluster-host"), is_explained, "{address}");
         }
     }
 

@@ -1,6 +1,6 @@
 //! `larder check` and `larder repair`: report the damage in a data directory, a backup or an archive.
 //!
-//! Deliberately not here: finding and removing damage (`node::inspect`, `backup::verify`).
+//! Deliberately not here: finding and removing damage (`node::inspect`, `service::backup::verify`).
 
 mod args;
 
@@ -18,7 +18,7 @@ use service::open::exit_of;
 use std::io::Write;
 use std::path::{Path, PathBuf};
 
-fn tell(out: &mut dyn Write, lines: impl IntoIterator<Item = String>) -> Result<(), Exit> {
+fn print_lines(out: &mut dyn Write, lines: impl IntoIterator<Item = String>) -> Result<(), Exit> {
     lines.into_iter().try_for_each(|line| writeln!(out, "{line}")).map_err(|_| Exit::Failed)
 }
 
@@ -53,7 +53,7 @@ fn report_backups(report: verify::Report, dir: &Path, out: &mut dyn Write) -> Ex
     let notices = report.notices.iter().map(|notice| format!("NOTICE {notice}"));
     let problems = report.problems.iter().map(|problem| format!("PROBLEM {problem}"));
     let lines = report.facts.into_iter().chain(notices).chain(problems).chain([format!("{}: {end}", dir.display())]);
-    tell(out, lines).err().unwrap_or(exit)
+    print_lines(out, lines).err().unwrap_or(exit)
 }
 
 fn check_data_dir(data_dir: &Path, out: &mut dyn Write) -> Exit {
@@ -62,7 +62,7 @@ fn check_data_dir(data_dir: &Path, out: &mut dyn Write) -> Exit {
         if report.problems.is_empty() {
             report.problems.extend(verify::missing_journal(data_dir));
         }
-        // Names are in the journal, so that must be sound first.
+        // Blob names are in the journal, so the journal must be intact first.
         let blobs = if report.problems.is_empty() {
             blob_files::check(&disk, files_of)?
         } else {
@@ -72,8 +72,8 @@ fn check_data_dir(data_dir: &Path, out: &mut dyn Write) -> Exit {
     });
     match found {
         Ok((report, blobs)) => {
-            let is_sound = report.problems.is_empty() && blobs.problems.is_empty();
-            let exit = if is_sound { Exit::Success } else { Exit::DataCorrupt };
+            let is_intact = report.problems.is_empty() && blobs.problems.is_empty();
+            let exit = if is_intact { Exit::Success } else { Exit::DataCorrupt };
             report_to(&report, &blobs, data_dir, out).err().unwrap_or(exit)
         }
         Err(error) => refused(&error, data_dir),
@@ -81,26 +81,28 @@ fn check_data_dir(data_dir: &Path, out: &mut dyn Write) -> Exit {
 }
 
 fn report_to(report: &Report, blobs: &blob_files::Report, data_dir: &Path, out: &mut dyn Write) -> Result<(), Exit> {
-    tell(out, report.facts.iter().chain(&blobs.facts).cloned())?;
-    tell(out, report.problems.iter().chain(&blobs.problems).map(|problem| format!("PROBLEM {problem}")))?;
+    print_lines(out, report.facts.iter().chain(&blobs.facts).cloned())?;
+    print_lines(out, report.problems.iter().chain(&blobs.problems).map(|problem| format!("PROBLEM {problem}")))?;
     let dir = data_dir.display();
     let end = match report.problems.len() {
         0 if !blobs.problems.is_empty() => format!(
-            "{dir}: everything but {} files of blobs is sound. The server starts. Store those blobs again, or remove them; \
-             a file that no blob has can be removed",
+            "{dir}: only {} blob files are damaged. The server can start. Upload those blobs again, or delete them; \
+             a file that belongs to no blob can be removed",
             blobs.problems.len()
         ),
         0 => format!("{dir}: no problem found"),
         count => {
             let problems = if count == 1 { "problem" } else { "problems" };
             let word = shell_word(data_dir);
-            format!("{dir}: {count} {problems}; `larder repair --data-dir {word} --report` says what can be given up")
+            format!(
+                "{dir}: {count} {problems}; `larder repair --data-dir {word} --report` shows what a repair would discard"
+            )
         }
     };
-    tell(out, [end])
+    print_lines(out, [end])
 }
 
-/// Reports what can be given up, or gives it up.
+/// Reports what a repair would discard, or discards it.
 pub fn repair(request: RepairRequest, out: &mut dyn Write) -> Exit {
     let RepairRequest { data_dir, salvage } = request;
     let mismatches = match verify::mismatches(&data_dir) {
@@ -112,7 +114,7 @@ pub fn repair(request: RepairRequest, out: &mut dyn Write) -> Exit {
         None => {
             lines.extend(proposal(&inspect::check(&disk)?));
             if !mismatches.is_empty() {
-                lines.push("--salvage would make a data directory of what is left of this backup".to_owned());
+                lines.push("--salvage would turn the intact part of this backup into a data directory".to_owned());
             }
             Ok(lines)
         }
@@ -121,32 +123,37 @@ pub fn repair(request: RepairRequest, out: &mut dyn Write) -> Exit {
                 let file = data_dir.display().to_string();
                 OpenError::Io { op: "copy files that backups share with", file, source }
             })?;
-            lines.extend(inspect::repair(&disk, words_of(salvage), RealEntropy.random_u64().unwrap_or(1))?);
+            lines.extend(inspect::repair(&disk, salvage_mode(salvage), RealEntropy.random_u64().unwrap_or(1))?);
             if !mismatches.is_empty() {
                 backup::adopt_unverified(&data_dir)?;
-                lines.push("what is left of this backup is now a data directory; it may lack data".to_owned());
+                lines.push(
+                    "the intact part of this backup is now a data directory; some data may be missing".to_owned(),
+                );
             }
             Ok(lines)
         }
     });
     match done {
-        Ok(lines) if lines.is_empty() => written(tell(out, ["nothing is damaged, nothing was given up".to_owned()])),
-        Ok(lines) => written(tell(out, lines)),
+        Ok(lines) if lines.is_empty() => {
+            exit_status(print_lines(out, ["nothing is damaged, nothing was discarded".to_owned()]))
+        }
+        Ok(lines) => exit_status(print_lines(out, lines)),
         Err(error) => refused(&error, &data_dir),
     }
 }
 
-fn written(told: Result<(), Exit>) -> Exit {
-    told.err().unwrap_or(Exit::Success)
+fn exit_status(result: Result<(), Exit>) -> Exit {
+    result.err().unwrap_or(Exit::Success)
 }
 
-fn words_of(salvage: Salvage) -> inspect::Salvage {
+fn salvage_mode(salvage: Salvage) -> inspect::Salvage {
     match salvage {
         Salvage::Records => inspect::Salvage::Records,
         Salvage::Tail => inspect::Salvage::Tail,
     }
 }
 
+/// The lines of `--report`. Scripts match `--salvage MODE would give up`, so that wording must not change.
 fn proposal(report: &Report) -> Vec<String> {
     let mut lines: Vec<String> = report.problems.iter().map(|problem| format!("PROBLEM {problem}")).collect();
     let journal = report.losses.iter().map(|loss| format!("--salvage records would give up: {loss}"));
@@ -155,7 +162,7 @@ fn proposal(report: &Report) -> Vec<String> {
         lines.push(format!("--salvage tail would give up: everything from {} on", first.from()));
     }
     if let Some(end) = report.ends_early {
-        lines.push(format!("what followed {end} in the journal is gone; restore from a backup"));
+        lines.push(format!("the journal after {end} is missing; restore from a backup"));
     }
     for (id, replaceable) in &report.checkpoints {
         lines.push(match replaceable {

@@ -4,7 +4,7 @@
 //! |---|---|
 //! | `import`, `export` | [`import`], [`export`] |
 //! | `check`, `repair` | [`inspect`] |
-//! | `backup`, `restore` | [`copy`], [`backup`] |
+//! | `backup`, `restore` | [`data_transfer`], [`backup`] |
 //! | `keys`, `cluster` | [`access_keys`], [`cluster`] |
 //!
 //! [`remote`] connects to a running server. Offline tools open the data directory themselves.
@@ -12,7 +12,7 @@
 pub mod access_keys;
 pub mod backup;
 pub mod cluster;
-pub mod copy;
+pub mod data_transfer;
 pub mod export;
 pub mod import;
 pub mod inspect;

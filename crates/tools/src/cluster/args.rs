@@ -36,23 +36,26 @@ pub enum ClusterTask {
 impl ClusterRequest {
     /// Defines the subcommand.
     pub fn command() -> Command {
-        let asks = |name: &'static str, about: &'static str| ConnectOptions::add_to(Command::new(name).about(about));
+        let online = |name: &'static str, about: &'static str| ConnectOptions::add_to(Command::new(name).about(about));
         let member = || Arg::new("member").value_name("MEMBER").help("The member ID that `status` shows");
         Command::new("cluster")
-        .about("Show and change cluster membership")
-        .after_help("If the cluster has a password, set it in the environment variable LARDER_REQUIREPASS.")
-        .subcommand_required(true)
-        .arg_required_else_help(true)
-        .subcommand(asks("status", "Show the members, their roles, and whether each is ALIVE, SUSPECT or DEAD"))
-        .subcommand(asks("add", "Print the command that starts a new member"))
-        .subcommand(asks("remove", "Remove a member permanently").arg(member().required(true)).arg(
-            switch("lose-blobs").help("Remove the member even if it has the only copy of some blobs; those blobs are lost"),
-        ))
-        .subcommand(asks("transfer", "Transfer leadership to another member without losing writes").arg(member()))
-        .subcommand(with_data_dir(Command::new("rescue")).about(
-            "Form a new cluster from one stopped member after a permanent loss of quorum. Writes that only other \
+            .about("Show and change cluster membership")
+            .after_help("If the cluster has a password, set it in the environment variable LARDER_REQUIREPASS.")
+            .subcommand_required(true)
+            .arg_required_else_help(true)
+            .subcommand(online("status", "Show the members, their roles, and whether each is ALIVE, SUSPECT or DEAD"))
+            .subcommand(online("add", "Print the command that starts a new member"))
+            .subcommand(
+                online("remove", "Remove a member permanently").arg(member().required(true)).arg(
+                    switch("lose-blobs")
+                        .help("Remove the member even if it has the only copy of some blobs; those blobs are lost"),
+                ),
+            )
+            .subcommand(online("transfer", "Transfer leadership to another member without losing writes").arg(member()))
+            .subcommand(with_data_dir(Command::new("rescue")).about(
+                "Form a new cluster from one stopped member after a permanent loss of quorum. Writes that only other \
              members had are lost",
-        ))
+            ))
     }
 
     /// Reads the arguments of [`Self::command`].

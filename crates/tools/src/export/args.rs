@@ -16,7 +16,7 @@ pub struct ExportRequest {
     pub is_offline: bool,
     /// Write lines of JSON instead of an RDB file.
     pub is_json: bool,
-    /// The newest RDB version that the reader of the file knows.
+    /// The newest RDB version that the target server supports.
     pub version_max: Option<u16>,
 }
 
@@ -27,11 +27,14 @@ impl ExportRequest {
         let format = Arg::new("format").long("format").value_name("FORMAT").value_parser(["rdb", "json"]);
         let version = Arg::new("rdb-version").long("rdb-version").value_name("N").value_parser(rdb_version);
         ConnectOptions::add_to(Command::new("export"))
-            .about("Write all keys to a file that Redis or Valkey loads, or to lines of JSON")
+            .about("Export all keys to an RDB file for Redis or Valkey, or to JSON Lines")
             .args([
-                file.help("The new file"),
-                format.default_value("rdb").help("`rdb`, or a line of `json` for each key"),
-                version.help("Write for a reader of this RDB version, without attributes that it cannot hold; Redis 7.0 reads 10"),
+                file.help("The file to create, or `-` for standard output (JSON only)"),
+                format.default_value("rdb").help("Output format: `rdb`, or `json` with one line per key"),
+                version.help(
+                    "Newest RDB version that the target supports (10 for Redis 7.0); attributes that need a newer \
+                 version are omitted",
+                ),
                 setting("data-dir").conflicts_with_all(ConnectOptions::args().map(|arg| arg.get_id().clone())),
             ])
             .after_help(EXPORT_HELP)
@@ -49,16 +52,16 @@ impl ExportRequest {
     }
 }
 
-/// The version of an RDB file. People write that of the server instead.
+/// Parses an RDB version. The error explains the numbers, because users often give the server's version instead.
 fn rdb_version(text: &str) -> Result<u16, String> {
-    let hint = "write the version of the file: 10 for Redis 7.0, 11 for Redis 7.2 and Valkey 8, 12 for Redis 7.4 \
-                and later, 80 for Valkey 9";
+    let hint = "specify an RDB version: 10 for Redis 7.0, 11 for Redis 7.2 and Valkey 8, 12 for Redis 7.4 and later, 80 for \
+     Valkey 9";
     text.parse().ok().filter(|version| 10 <= *version).ok_or_else(|| hint.to_owned())
 }
 
 const EXPORT_HELP: &str = "\
-A running server is read key by key while it works, so the file has each key as it was when its turn came. For one moment of
-all keys, export a backup: --data-dir names it, or a data directory that no server uses.
+A running server is read key by key, so the export is not a consistent snapshot. For a consistent snapshot, use --data-dir
+to export a backup, or a data directory that no server is using.
 
 Examples:
   larder export dump.rdb                                    from the server on this machine

@@ -1,4 +1,4 @@
-//! A key as a line of JSON.
+//! Encodes a key as one line of JSON.
 //!
 //! ```json
 //! {"db":0,"key":"user:1","type":"hash","value":[["name","Ada"]],"expires_ms":1766505600000}
@@ -13,7 +13,7 @@ use base::number::format_f64;
 use rdb::{Object, StreamId};
 use std::fmt::Write;
 
-/// The line, with its end.
+/// The JSON object for a key, followed by a newline.
 pub(super) fn line(db: u64, name: &[u8], object: &Object, expires: Option<TimeMs>) -> String {
     let kind = match object {
         Object::String(_) => "string",

@@ -1,15 +1,15 @@
-//! `larder export`: writes all keys to a file that Redis or Valkey loads, or to lines of JSON.
+//! `larder export`: writes all keys to an RDB file for Redis or Valkey, or to JSON Lines.
 //!
 //! ```text
 //! running server ─┐
 //!                 ├─► SCAN, DUMP, PEXPIRETIME ─► RDB file, or a line of JSON for each key ─► summary
 //! data directory ─┘ served by a child process (`offline.rs`)
 //! ```
-//! Deliberately not here: one moment for all keys. Each is written as it was when its turn came. Who needs one moment exports a
-//! backup.
+//! An export of a running server is not a consistent snapshot, because keys are read one by one. An export of a backup
+//! is.
 //!
-//! Invariants: every key that existed all the time is in the file once, or in the summary. So is every attribute that
-//! `output.rs` leaves out. A file that is not complete has no name that another program would load.
+//! Invariants: every key that exists throughout the export is in the file once, or in the summary. The summary also
+//! lists every attribute that `output.rs` omits. The file gets its final name only when it is complete.
 
 mod args;
 mod lines;
@@ -26,7 +26,7 @@ use base::number::parse_u64;
 use commands::keys::scan;
 use config::Loaded;
 use config::exit::Exit;
-use offline::Served;
+use offline::ChildServer;
 use output::Output;
 use report::{Loss, Report};
 use std::collections::{HashSet, VecDeque};
@@ -35,9 +35,9 @@ use std::io::{self, BufWriter, Write};
 use std::path::{Path, PathBuf};
 use wire::value::Value;
 
-/// Names asked for at once.
+/// Key names requested per SCAN.
 const NAMES_COUNT: &[u8] = b"1000";
-/// Values asked for at once: more while together they are smaller than this.
+/// The number of values per request grows while their total size stays below this.
 const VALUES_BYTES: usize = 4 << 20;
 const VALUES_COUNT_MAX: usize = 500;
 const BUFFER_BYTES: usize = 1 << 20;
@@ -50,14 +50,14 @@ const TYPE_STRING: u8 = 0;
 pub fn export(request: &ExportRequest, loaded: &Loaded, out: &mut dyn Write) -> Exit {
     match run(request, loaded) {
         // Standard output may be the export.
-        Ok((told, is_whole)) => {
-            let is_told = if is_standard(&request.file) {
-                eprint!("{told}");
+        Ok((summary, is_complete)) => {
+            let is_told = if is_stdout(&request.file) {
+                eprint!("{summary}");
                 true
             } else {
-                out.write_all(told.as_bytes()).is_ok()
+                out.write_all(summary.as_bytes()).is_ok()
             };
-            match (is_told, is_whole) {
+            match (is_told, is_complete) {
                 (false, _) => Exit::Failed,
                 (true, true) => Exit::Success,
                 (true, false) => Exit::Incomplete,
@@ -70,36 +70,37 @@ pub fn export(request: &ExportRequest, loaded: &Loaded, out: &mut dyn Write) -> 
     }
 }
 
-fn is_standard(path: &Path) -> bool {
+fn is_stdout(path: &Path) -> bool {
     path.as_os_str() == "-"
 }
 
 fn run(request: &ExportRequest, loaded: &Loaded) -> Result<(String, bool), String> {
     let file = &request.file;
-    let told = |error: io::Error| format!("{}: {error}", file.display());
+    let file_error = |error: io::Error| format!("{}: {error}", file.display());
     if file.exists() {
-        return Err(format!("{} exists already; name a new file", file.display()));
+        return Err(format!("{} exists already; specify a new file", file.display()));
     }
     let work_dir = match file.parent() {
-        Some(parent) if !is_standard(file) => Path::new(".").join(parent),
+        Some(parent) if !is_stdout(file) => Path::new(".").join(parent),
         _ => std::env::temp_dir(),
     };
-    let served = request.is_offline.then(|| Served::start(&loaded.settings, &work_dir)).transpose()?;
-    let connected = served.as_ref().map_or_else(|| request.server.connect(&loaded.settings, None), Served::connect);
+    let child_server = request.is_offline.then(|| ChildServer::start(&loaded.settings, &work_dir)).transpose()?;
+    let connected =
+        child_server.as_ref().map_or_else(|| request.server.connect(&loaded.settings, None), ChildServer::connect);
     // The first command shows whether the server accepts the client's certificate and credentials.
     let (info, mut connection) = connected
-        .and_then(|mut connection| Ok((connection.ask(&[b"INFO", b"keyspace"])?, connection)))
-        .map_err(|failure| failure.told(&request.server.place(&loaded.settings)))?;
+        .and_then(|mut connection| Ok((connection.execute(&[b"INFO", b"keyspace"])?, connection)))
+        .map_err(|failure| failure.message(&request.server.address(&loaded.settings)))?;
     let info = String::from_utf8_lossy(info.as_bytes().unwrap_or_default());
 
     let draft = PathBuf::from(format!("{}.part", file.display()));
-    let create = || File::create(&draft).map(|file| BufWriter::with_capacity(BUFFER_BYTES, file)).map_err(told);
-    let mut output = match (request.is_json, is_standard(file)) {
+    let create = || File::create(&draft).map(|file| BufWriter::with_capacity(BUFFER_BYTES, file)).map_err(file_error);
+    let mut output = match (request.is_json, is_stdout(file)) {
         (true, true) => Output::Json(Box::new(BufWriter::with_capacity(BUFFER_BYTES, io::stdout()))),
         (true, false) => Output::Json(Box::new(create()?)),
         (false, true) => return Err("only `--format json` can be written to standard output".to_owned()),
         (false, false) => {
-            let writer = Box::new(rdb::FileWriter::new(create()?).map_err(told)?);
+            let writer = Box::new(rdb::FileWriter::new(create()?).map_err(file_error)?);
             Output::Rdb { writer, version_max: request.version_max }
         }
     };
@@ -107,16 +108,16 @@ fn run(request: &ExportRequest, loaded: &Loaded) -> Result<(String, bool), Strin
     let done =
         write_all(&mut connection, &info, &mut output, &mut report).and_then(|count| Ok((count, output.finish()?)));
     let (count, version) = done.map_err(|failure| {
-        // What is left of the draft is no export.
+        // Remove the incomplete temporary file.
         let _ = std::fs::remove_file(&draft);
         match failure {
-            Failure::Io(error) => told(error),
+            Failure::Io(error) => file_error(error),
             Failure::Refused(why) => why,
         }
     })?;
-    if !is_standard(file) {
-        File::open(&draft).and_then(|draft| draft.sync_all()).map_err(told)?;
-        std::fs::rename(&draft, file).map_err(told)?;
+    if !is_stdout(file) {
+        File::open(&draft).and_then(|draft| draft.sync_all()).map_err(file_error)?;
+        std::fs::rename(&draft, file).map_err(file_error)?;
     }
     Ok((report.summary(file, count, version), report.is_complete()))
 }
@@ -128,7 +129,7 @@ fn write_all(
     output: &mut Output,
     report: &mut Report,
 ) -> Result<u64, Failure> {
-    match connection.ask(&[b"FUNCTION", b"DUMP"]) {
+    match connection.execute(&[b"FUNCTION", b"DUMP"]) {
         Ok(libraries) => output.libraries(libraries.as_bytes().unwrap_or_default(), report)?,
         Err(Failure::Refused(why)) => {
             let loss = if matches!(output, Output::Json(_)) { Loss::Note } else { Loss::Whole };
@@ -136,7 +137,7 @@ fn write_all(
         }
         Err(failure) => return Err(failure),
     }
-    match connection.ask(&[b"BLOB", b"BUCKETS"]) {
+    match connection.execute(&[b"BLOB", b"BUCKETS"]) {
         Ok(Value::Array(buckets)) => {
             for bucket in buckets.iter().filter_map(Value::as_bytes) {
                 report.add(Loss::Whole, "buckets of blobs; read them over HTTP", bucket);
@@ -148,7 +149,7 @@ fn write_all(
     }
     let mut total = 0;
     for (db, keys, expiring) in databases(info) {
-        connection.ask(&[b"SELECT", db.to_string().as_bytes()])?;
+        connection.execute(&[b"SELECT", db.to_string().as_bytes()])?;
         output.database(db, keys, expiring)?;
         total += write_database(connection, db, output, report)?;
     }
@@ -180,7 +181,7 @@ fn write_database(
     let mut values_count = 10;
     loop {
         let part = scan::part_of(cursor);
-        let page = connection.ask(&[b"SCAN", cursor.to_string().as_bytes(), b"COUNT", NAMES_COUNT])?;
+        let page = connection.execute(&[b"SCAN", cursor.to_string().as_bytes(), b"COUNT", NAMES_COUNT])?;
         let Value::Array(page) = page else { return Err(unexpected()) };
         let [next, Value::Array(names)] = &page[..] else { return Err(unexpected()) };
         cursor = next.as_bytes().and_then(parse_u64).ok_or_else(unexpected)?;
@@ -205,7 +206,7 @@ fn write_database(
 }
 
 fn unexpected() -> Failure {
-    Failure::Refused("the server gave an answer that is none of Larder's".to_owned())
+    Failure::Refused("the server sent an unexpected reply".to_owned())
 }
 
 /// Writes these keys. Returns how many still existed, and the bytes of their values.
@@ -219,7 +220,7 @@ fn write_keys(
     let commands: Vec<[&[u8]; 2]> =
         names.iter().flat_map(|name| [[&b"DUMP"[..], name], [&b"PEXPIRETIME"[..], name]]).collect();
     let commands: Vec<&[&[u8]]> = commands.iter().map(|words| &words[..]).collect();
-    let mut replies = connection.ask_all(&commands)?.into_iter();
+    let mut replies = connection.execute_pipeline(&commands)?.into_iter();
     let (mut count, mut bytes, mut strings) = (0, 0, Vec::new());
     for name in names {
         let (payload, expires) = match (replies.next(), replies.next()) {
@@ -229,7 +230,7 @@ fn write_keys(
                 report.add(Loss::Whole, String::from_utf8_lossy(&why).trim_start_matches("ERR "), name);
                 continue;
             }
-            // The key has gone meanwhile, perhaps between the two commands.
+            // The key was deleted meanwhile, perhaps between the two commands.
             _ => continue,
         };
         bytes += payload.len();
@@ -246,7 +247,7 @@ fn write_keys(
 fn note_media_types(connection: &mut Connection, names: &[&[u8]], report: &mut Report) -> Result<(), Failure> {
     let commands: Vec<[&[u8]; 3]> = names.iter().map(|name| [&b"GETVER"[..], name, &b"MEDIATYPE"[..]]).collect();
     let commands: Vec<&[&[u8]]> = commands.iter().map(|words| &words[..]).collect();
-    for (name, reply) in names.iter().zip(connection.ask_all(&commands)?) {
+    for (name, reply) in names.iter().zip(connection.execute_pipeline(&commands)?) {
         if let Value::Array(parts) = reply
             && parts.get(2).and_then(Value::as_bytes).is_some_and(|media_type| !media_type.is_empty())
         {

@@ -19,20 +19,20 @@ use std::time::Duration;
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// A server in a child process. Dropping this value stops it.
-pub(super) struct Served {
+pub(super) struct ChildServer {
     process: Child,
     port: u16,
     password: String,
     _scratch: Scratch,
 }
 
-impl Served {
+impl ChildServer {
     /// Starts the server and waits until it serves the data. The scratch copy is made in `work_dir`.
-    pub fn start(settings: &Settings, work_dir: &Path) -> Result<Served, String> {
+    pub fn start(settings: &Settings, work_dir: &Path) -> Result<ChildServer, String> {
         let data_dir = settings.data_dir();
         let disk = data_dir::existing(&data_dir).map_err(|error| data_dir::describe_error(&error, &data_dir))?;
         if let Some(held) = inspect::holder(&*disk) {
-            return Err(format!("{held}; without --data-dir, `larder export` asks that server"));
+            return Err(format!("{held}; without --data-dir, `larder export` connects to that server"));
         }
         let dir = shell_word(&data_dir);
         if !inspect::holds_data(&*disk).map_err(|error| error.to_string())? {
@@ -49,18 +49,19 @@ impl Served {
         let rescued = data_dir::existing(scratch.path())
             .and_then(|copy| node::cluster::files::rescue(&copy, &RealEntropy))
             .map_err(|error| data_dir::describe_error(&error, &data_dir))?;
-        let mut served = Served::spawn(settings, scratch, rescued.is_some()).map_err(|error| error.to_string())?;
+        let mut child_server =
+            ChildServer::spawn(settings, scratch, rescued.is_some()).map_err(|error| error.to_string())?;
         // A member refuses commands until it has elected itself.
-        while served.connect().and_then(|mut connection| connection.ask(&[b"DBSIZE"])).is_err() {
-            if let Ok(Some(status)) = served.process.try_wait() {
+        while child_server.connect().and_then(|mut connection| connection.execute(&[b"DBSIZE"])).is_err() {
+            if let Ok(Some(status)) = child_server.process.try_wait() {
                 return Err(format!("{dir} could not be opened ({status})"));
             }
             std::thread::sleep(POLL_INTERVAL);
         }
-        Ok(served)
+        Ok(child_server)
     }
 
-    fn spawn(settings: &Settings, scratch: Scratch, is_member: bool) -> io::Result<Served> {
+    fn spawn(settings: &Settings, scratch: Scratch, is_member: bool) -> io::Result<ChildServer> {
         let [port, cluster_port] = free_ports()?;
         let password = format!("{:016x}{:016x}", RealEntropy.random_u64()?, RealEntropy.random_u64()?);
         let mut command = Command::new(std::env::current_exe()?);
@@ -75,18 +76,18 @@ impl Served {
             command.env_remove(name);
         }
         command.env("LARDER_REQUIREPASS", &password).stdin(Stdio::null()).stdout(Stdio::null());
-        Ok(Served { process: command.spawn()?, port, password, _scratch: scratch })
+        Ok(ChildServer { process: command.spawn()?, port, password, _scratch: scratch })
     }
 
     /// Opens an authenticated connection to the server.
     pub fn connect(&self) -> Result<Connection, Failure> {
         let mut connection = Connection::open("127.0.0.1", self.port, None, None)?;
-        connection.ask(&[b"AUTH", self.password.as_bytes()])?;
+        connection.execute(&[b"AUTH", self.password.as_bytes()])?;
         Ok(connection)
     }
 }
 
-impl Drop for Served {
+impl Drop for ChildServer {
     fn drop(&mut self) {
         // It has written only to the scratch copy, which is removed next.
         let _ = self.process.kill();

@@ -38,7 +38,7 @@ impl Scratch {
         }
         for dir in COPIED_DIRS.into_iter().filter(|dir| root.join(dir).exists()) {
             fs::create_dir(scratch.path.join(dir))?;
-            // The server writes drafts anew under the same names.
+            // The server recreates temporary files under the same names.
             let mut names = source.list(dir)?;
             names.retain(|name| Path::new(name).extension().is_some_and(|kind| kind == "seg" || kind == "ckpt"));
             let copied_count = if dir == journal::JOURNAL_DIR { OPEN_SEGMENTS_COUNT } else { 0 };

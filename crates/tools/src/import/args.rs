@@ -35,13 +35,12 @@ impl ImportRequest {
                 "An RDB file (dump.rdb), an append-only directory (appendonlydir), its manifest, or an append-only \
                  file from before Redis 7",
             ))
-            .arg(switch("merge").conflicts_with("replace").help(
-                "Keep the existing keys; imported keys replace those with the same name. RDB files only",
-            ))
             .arg(
-                switch("replace")
-                    .help("Remove all existing keys after the source has been verified"),
+                switch("merge")
+                    .conflicts_with("replace")
+                    .help("Keep the existing keys; imported keys replace those with the same name. RDB files only"),
             )
+            .arg(switch("replace").help("Remove all existing keys after the source has been verified"))
             .args([setting("maxmemory"), setting("maxmemory-policy"), setting("partitions"), setting("segment-bytes")])
     }
 

@@ -87,10 +87,10 @@ mod tests {
     use super::*;
 
     fn read(text: &str) -> Result<Vec<String>, String> {
-        let shown = |ranges: Ranges| {
+        let printable = |ranges: Ranges| {
             ranges.args(b"").iter().map(|arg| arg.escape_ascii().to_string()).collect::<Vec<_>>().join(" ")
         };
-        commands(text.as_bytes()).map(|command| command.map(shown)).collect()
+        commands(text.as_bytes()).map(|command| command.map(printable)).collect()
     }
 
     #[test]

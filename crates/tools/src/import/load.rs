@@ -11,7 +11,7 @@
 //! never run.
 
 use super::extras::{LastKey, MemberExpiry};
-use super::summary::{Missing, Read, shown};
+use super::summary::{Missing, Read, printable};
 use super::translate::translated;
 use super::walk::{SourceFacts, Visitor};
 use super::{Failure, slots};
@@ -138,7 +138,7 @@ impl<'l> Loader<'l> {
 
     /// Waits until there is memory. Fails if the disk is full, or if the keys alone need too much memory after all
     /// values were spilled.
-    fn wait_for_room(&self, bytes: usize) -> Result<(), Failure> {
+    fn wait_for_capacity(&self, bytes: usize) -> Result<(), Failure> {
         let has_room = || u32::try_from(bytes).is_ok_and(|bytes| self.node.journal.ensure_room(bytes).is_ok());
         let mut searched_at = None;
         loop {
@@ -167,7 +167,7 @@ impl<'l> Loader<'l> {
     }
 
     fn not_imported(&mut self, key: &[u8], why: &str) {
-        self.report.missing.add(format!("database {}, key {}: {why}", self.db, shown(key)));
+        self.report.missing.add(format!("database {}, key {}: {why}", self.db, printable(key)));
     }
 
     fn put(&mut self, key: &Key<'_>, db: DbId, object: Object) -> Result<(), Failure> {
@@ -189,7 +189,7 @@ impl<'l> Loader<'l> {
             self.not_imported(key.name, "the value exceeds the record size limit of 1 GiB");
             return Ok(());
         }
-        self.wait_for_room(bytes)?;
+        self.wait_for_capacity(bytes)?;
         let id = self.node.keyspace.partition_of(key.name);
         let mut tx = begin(self.node, self.frequency, &[id], db, &mut self.effects);
         if self.keeps_expired {
@@ -222,10 +222,7 @@ impl<'l> Loader<'l> {
         }
         if 0 < extras.producer_id_count {
             let count = extras.producer_id_count;
-            self.not_imported(
-                key.name,
-                &format!("imported without its idempotent producer IDs: {count}"),
-            );
+            self.not_imported(key.name, &format!("imported without its idempotent producer IDs: {count}"));
         }
         let expiries = extras.member_expiries.into_iter();
         let expiries: Vec<MemberExpiry> =
@@ -236,7 +233,7 @@ impl<'l> Loader<'l> {
     fn expire_member(&mut self, expiry: &MemberExpiry) -> Result<(), Failure> {
         let has_expired = !self.keeps_expired && expiry.at <= self.node.moment().now;
         let Some(command) = expiry.command(has_expired) else {
-            let (member, at) = (shown(&expiry.member), expiry.at.0);
+            let (member, at) = (printable(&expiry.member), expiry.at.0);
             self.not_imported(
                 &expiry.key,
                 &format!("member {member} is kept without its expiry time {at} (Unix time in ms)"),
@@ -244,13 +241,13 @@ impl<'l> Loader<'l> {
             return Ok(());
         };
         let db = std::mem::replace(&mut self.session.db, DbId(self.db as u8));
-        let done = self.run_words(command.iter().map(Vec::as_slice));
+        let done = self.run_internal(command.iter().map(Vec::as_slice));
         self.session.db = db;
         done
     }
 
     /// Runs a command that is not from the source.
-    fn run_words<'w>(&mut self, words: impl Iterator<Item = &'w [u8]>) -> Result<(), Failure> {
+    fn run_internal<'w>(&mut self, words: impl Iterator<Item = &'w [u8]>) -> Result<(), Failure> {
         let mut ranges = Ranges::new();
         ranges.begin_own();
         words.for_each(|word| ranges.add(word));
@@ -266,7 +263,7 @@ impl<'l> Loader<'l> {
 
     /// Runs a command of the source. Errors are listed.
     fn run(&mut self, resolved: Resolved, args: Args<'_>) -> Result<(), Failure> {
-        self.wait_for_room(args.source_bytes())?;
+        self.wait_for_capacity(args.source_bytes())?;
         loop {
             self.reply.clear();
             let Node { keyspace, journal, .. } = &**self.node;
@@ -276,7 +273,7 @@ impl<'l> Loader<'l> {
             match run::run(engine, resolved, &mut self.session, args, &moment, &mut self.reply, &mut self.scratch) {
                 Ran::Done { verdict, .. } if verdict.is_error() => {
                     let why = String::from_utf8_lossy(&self.reply).trim_start_matches('-').trim_end().to_owned();
-                    self.report.missing.add(told(self.session.db, resolved, &args, &why));
+                    self.report.missing.add(summary_line(self.session.db, resolved, &args, &why));
                 }
                 Ran::Done { .. } | Ran::Queued => {}
                 Ran::Elsewhere => unreachable!("a directory that is imported into belongs to no cluster"),
@@ -333,21 +330,21 @@ impl Observer for Refused {
     fn ran(&self, inner: &Inner<'_>) {
         if inner.verdict.is_error() && inner.origin == Origin::Queue {
             let why = String::from_utf8_lossy(inner.reply);
-            let line = told(inner.db, inner.resolved, &inner.args, why.trim_start_matches('-').trim_end());
+            let line = summary_line(inner.db, inner.resolved, &inner.args, why.trim_start_matches('-').trim_end());
             self.0.borrow_mut().push(line);
         }
     }
 }
 
 /// A line for the summary: a command, its first key, and why it was not run.
-fn told(db: DbId, resolved: Resolved, args: &Args<'_>, why: &str) -> String {
+fn summary_line(db: DbId, resolved: Resolved, args: &Args<'_>, why: &str) -> String {
     let mut key = None;
     resolved.spec.keys.each(args, |index| {
         key.get_or_insert(index);
     });
     let name = resolved.row.spec.name.to_ascii_uppercase();
     match key.and_then(|index| args.nth(index)) {
-        Some(key) => format!("database {}, command {name}, key {}: {why}", db.0, shown(key)),
+        Some(key) => format!("database {}, command {name}, key {}: {why}", db.0, printable(key)),
         None => format!("database {}, command {name}: {why}", db.0),
     }
 }
@@ -408,7 +405,7 @@ impl Visitor for Loader<'_> {
 
     /// Loads it with the command FUNCTION LOAD.
     fn library(&mut self, code: &[u8]) -> Result<(), Failure> {
-        self.run_words([&b"FUNCTION"[..], b"LOAD", b"REPLACE", code].into_iter())
+        self.run_internal([&b"FUNCTION"[..], b"LOAD", b"REPLACE", code].into_iter())
     }
 
     fn module_note(&mut self, module: &str) {
@@ -453,12 +450,12 @@ impl Loader<'_> {
         }
         if !is_for_import(resolved) {
             let why = "not a command that changes data";
-            self.report.missing.add(told(self.session.db, resolved, &args, why));
+            self.report.missing.add(summary_line(self.session.db, resolved, &args, why));
             return Ok(());
         }
         if args.iter().any(|arg| STRING_BYTES_MAX < arg.len()) {
             let why = format!("an argument is larger than {}", format_bytes(STRING_BYTES_MAX as u64));
-            self.report.missing.add(told(self.session.db, resolved, &args, &why));
+            self.report.missing.add(summary_line(self.session.db, resolved, &args, &why));
             return Ok(());
         }
         match resolved.row.spec.name {

@@ -107,10 +107,10 @@ mod tests {
     #[test]
     fn where_it_is_missing_a_line_is_told_that_writes_it() {
         let paths = |names: &[&str]| names.iter().map(|name| Path::new("/d").join(name)).collect::<Vec<_>>();
-        let told =
+        let message =
             missing(Path::new("/d"), &paths(&["a.aof.10.incr.aof", "a.aof.2.base.rdb", "a.aof.9.incr.aof", "x"]));
-        let told = told.unwrap();
-        let (_, command) = told.split_once("printf '").unwrap();
+        let message = message.unwrap();
+        let (_, command) = message.split_once("printf '").unwrap();
         let (text, file) = command.split_once("' > ").unwrap();
         let files = files_in_order(&text.replace("\\n", "\n")).unwrap();
         assert_eq!((files.len(), &*files[0], &*files[2]), (3, "a.aof.2.base.rdb", "a.aof.10.incr.aof"));

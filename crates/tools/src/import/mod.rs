@@ -116,7 +116,7 @@ fn run(request: &ImportRequest, loaded: Loaded) -> Result<Summary, Failure> {
     let mut check = Check::default();
     walk::walk(&parts, &Progress::new("checking", &parts), &mut check)?;
     let found = check.found();
-    if let Some(what) = found.is_nothing(parts.iter().map(|part| part.bytes).sum(), request.target) {
+    if let Some(what) = found.empty_reason(parts.iter().map(|part| part.bytes).sum(), request.target) {
         return Err(Failure::Source { path: request.source.clone(), what: what.to_owned() });
     }
     if found.command_count > 0 && request.target == Target::Merge {
@@ -161,7 +161,7 @@ fn run(request: &ImportRequest, loaded: Loaded) -> Result<Summary, Failure> {
     }
     let loaded = walk::walk(&parts, &Progress::new("importing", &parts), &mut loader);
     let report = loader.finish();
-    let holdings = summary::Holdings::of(&node);
+    let key_counts = summary::KeyCounts::of(&node);
     let stopped = running.stop(true).map_err(|error| Failure::Target(format!("the checkpoint failed: {error}")));
     loaded.map_err(|failure| with_leftovers(failure, &node))?;
     stopped?;
@@ -171,7 +171,7 @@ fn run(request: &ImportRequest, loaded: Loaded) -> Result<Summary, Failure> {
         found,
         read: report.read,
         missing: report.missing,
-        holdings,
+        key_counts,
         duration: started.elapsed(),
     })
 }
@@ -179,11 +179,12 @@ fn run(request: &ImportRequest, loaded: Loaded) -> Result<Summary, Failure> {
 /// Adds to an error what the interrupted import has left behind.
 fn with_leftovers(failure: Failure, node: &Node) -> Failure {
     let kept = summary::key_count(node);
-    let tell = |what: String| format!("{what}; the data directory now contains {kept} keys; import again with --replace");
+    let with_hint =
+        |what: String| format!("{what}; the data directory now contains {kept} keys; import again with --replace");
     match failure {
-        Failure::Source { path, what } => Failure::Source { path, what: tell(what) },
-        Failure::Refused(why) => Failure::Refused(tell(why)),
-        other => Failure::Target(tell(other.to_string())),
+        Failure::Source { path, what } => Failure::Source { path, what: with_hint(what) },
+        Failure::Refused(why) => Failure::Refused(with_hint(why)),
+        other => Failure::Target(with_hint(other.to_string())),
     }
 }
 
@@ -261,11 +262,11 @@ mod tests {
             ("hole", [&many[..100], &[0; 4096], &many[4196..]].concat()),
         ];
         for (what, bytes) in sources {
-            let (exit, told) = bench.import(bench.put("bad", &bytes), Target::Replace, "0");
-            assert_eq!(exit, Exit::Failed, "{what}: {told}");
+            let (exit, output) = bench.import(bench.put("bad", &bytes), Target::Replace, "0");
+            assert_eq!(exit, Exit::Failed, "{what}: {output}");
         }
-        let (_, told) = bench.import(bench.put("good", &good), Target::Empty, "0");
-        assert!(told.contains("already contains keys"), "the key is still there: {told}");
+        let (_, output) = bench.import(bench.put("good", &good), Target::Empty, "0");
+        assert!(output.contains("already contains keys"), "the key is still there: {output}");
     }
 
     #[test]
@@ -280,14 +281,14 @@ mod tests {
             ("a command and zeros", &[&begun[15..begun.len() - 4], &[0; 5000]].concat()),
         ] {
             let source = bench.put("torn", &[&whole[..], end].concat());
-            let (exit, told) = bench.import(source, Target::Replace, "0");
-            assert_eq!(exit, Exit::Success, "{what}: {told}");
-            assert!(told.contains(&format!("transaction at the end: bytes {}", end.len())), "{what}: {told}");
-            assert!(told.contains("database 0: keys 2 (strings 2)"), "{what}: {told}");
+            let (exit, output) = bench.import(source, Target::Replace, "0");
+            assert_eq!(exit, Exit::Success, "{what}: {output}");
+            assert!(output.contains(&format!("transaction at the end: bytes {}", end.len())), "{what}: {output}");
+            assert!(output.contains("database 0: keys 2 (strings 2)"), "{what}: {output}");
         }
         let end = recorded("MULTI; JSON.SET d $ {}; SET c 3");
-        let (exit, told) = bench.import(bench.put("torn", &[&whole[..], &end].concat()), Target::Replace, "0");
-        assert!(exit == Exit::Incomplete && told.contains("keys 2 (strings 2)"), "a module's command: {told}");
+        let (exit, output) = bench.import(bench.put("torn", &[&whole[..], &end].concat()), Target::Replace, "0");
+        assert!(exit == Exit::Incomplete && output.contains("keys 2 (strings 2)"), "a module's command: {output}");
     }
 
     #[test]
@@ -296,30 +297,30 @@ mod tests {
         let lines = "RPUSH a 1 2; BRPOPLPUSH a b 0; PFADD h x; PFCOUNT h; SET k v IFDEQ 0; XADD s 1-1 f v; XDELEX s IDS 1 1-1; \
                      PUBLISH c m; BLMOVE a c LEFT LEFT 0; SET foo 1; SET bar 2; SET hello 3; \
                      TRIMSLOTS RANGES 2 12182 12182 0 9; SFLUSH 5061 5061 SYNC";
-        let (exit, told) = bench.import(bench.put("aof", &recorded(lines)), Target::Empty, "0");
-        assert_eq!(exit, Exit::Success, "{told}");
-        assert!(told.contains("keys 6 (strings 3, lists 2, streams 1)"), "{told}");
+        let (exit, output) = bench.import(bench.put("aof", &recorded(lines)), Target::Empty, "0");
+        assert_eq!(exit, Exit::Success, "{output}");
+        assert!(output.contains("keys 6 (strings 3, lists 2, streams 1)"), "{output}");
         let lost = recorded("SADD s m; EXPIREMEMBER s m 10; XDELEX s DELREF IDS 1 1-1");
-        let (exit, told) = bench.import(bench.put("aof", &lost), Target::Replace, "0");
-        assert!(exit == Exit::Incomplete && told.contains("EXPIREMEMBER") && told.contains("XDELEX"), "{told}");
+        let (exit, output) = bench.import(bench.put("aof", &lost), Target::Replace, "0");
+        assert!(exit == Exit::Incomplete && output.contains("EXPIREMEMBER") && output.contains("XDELEX"), "{output}");
     }
 
     #[test]
     fn all_databases_are_emptied_from_any() {
         let bench = Bench::new();
         let lines = recorded("SELECT 0; SET a 1; SELECT 20; SET b 2; FLUSHALL; SELECT 0; SET c 3");
-        let (exit, told) = bench.import(bench.put("aof", &lines), Target::Empty, "0");
-        assert!(exit == Exit::Incomplete && told.contains("database 0: keys 1 (strings 1)"), "{told}");
+        let (exit, output) = bench.import(bench.put("aof", &lines), Target::Empty, "0");
+        assert!(exit == Exit::Incomplete && output.contains("database 0: keys 1 (strings 1)"), "{output}");
     }
 
     #[test]
     fn keys_are_merged_beside_every_kind_of_value() {
         let bench = Bench::new();
         let every_kind = "SET a 1; RPUSH b 1; SADD c 1; ZADD d 1 1; HSET e f 1; XADD f 1-1 f 1; ADDJOB g job 0";
-        let (_, told) = bench.import(bench.put("aof", &recorded(every_kind)), Target::Empty, "0");
-        assert!(told.contains("keys 7") && told.contains("queues 1"), "{told}");
-        let (exit, told) = bench.import(bench.put("rdb", b"REDIS0003\xfe\x00\x00\x01h\x011\xff"), Target::Merge, "0");
-        assert!(exit == Exit::Success && told.contains("keys 8"), "{told}");
+        let (_, output) = bench.import(bench.put("aof", &recorded(every_kind)), Target::Empty, "0");
+        assert!(output.contains("keys 7") && output.contains("queues 1"), "{output}");
+        let (exit, output) = bench.import(bench.put("rdb", b"REDIS0003\xfe\x00\x00\x01h\x011\xff"), Target::Merge, "0");
+        assert!(exit == Exit::Success && output.contains("keys 8"), "{output}");
     }
 
     #[test]
@@ -328,16 +329,16 @@ mod tests {
         let base = bench.put("aof/a.aof.1.base.aof", &recorded("SET a 1"));
         let increment = bench.put("aof/a.aof.1.incr.aof", &recorded("SET b 2"));
         for part in [&base, &increment] {
-            let (exit, told) = bench.import(part.clone(), Target::Empty, "0");
-            assert!(exit == Exit::Failed && told.contains("specify its directory"), "{told}");
+            let (exit, output) = bench.import(part.clone(), Target::Empty, "0");
+            assert!(exit == Exit::Failed && output.contains("specify its directory"), "{output}");
         }
         let dir = base.parent().unwrap().to_owned();
-        let (exit, told) = bench.import(dir.clone(), Target::Empty, "0");
-        assert!(exit == Exit::Failed && told.contains("printf 'file a.aof.1.base.aof seq 1 type b"), "{told}");
+        let (exit, output) = bench.import(dir.clone(), Target::Empty, "0");
+        assert!(exit == Exit::Failed && output.contains("printf 'file a.aof.1.base.aof seq 1 type b"), "{output}");
         let lines = "\u{feff}file a.aof.1.base.aof seq 1 type b\r\nfile a.aof.1.incr.aof seq 1 type i\r\n";
         bench.put("aof/a.aof.manifest", lines.as_bytes());
-        let (exit, told) = bench.import(dir, Target::Empty, "0");
-        assert!(exit == Exit::Success && told.contains("database 0: keys 2"), "{told}");
+        let (exit, output) = bench.import(dir, Target::Empty, "0");
+        assert!(exit == Exit::Success && output.contains("database 0: keys 2"), "{output}");
     }
 
     #[test]
@@ -345,8 +346,8 @@ mod tests {
         let bench = Bench::new();
         let lines: Vec<String> = (0..40_000).map(|number| format!("SET key:{number:028} {number:0100}")).collect();
         let source = bench.put("aof", &recorded(&lines.join("; ")));
-        let (exit, told) = bench.import(source, Target::Empty, "4mb");
-        assert!(exit == Exit::Success && told.contains("keys 40000"), "{told}");
+        let (exit, output) = bench.import(source, Target::Empty, "4mb");
+        assert!(exit == Exit::Success && output.contains("keys 40000"), "{output}");
     }
 
     #[test]
@@ -354,7 +355,7 @@ mod tests {
         let bench = Bench::new();
         let lines: Vec<String> = (0..40_000).map(|number| format!("SET key:{number:064} v")).collect();
         let source = bench.put("aof", &recorded(&lines.join("; ")));
-        let (exit, told) = bench.import(source, Target::Empty, "1mb");
-        assert!(exit == Exit::Usage && told.contains("--maxmemory 1mb is too little"), "{told}");
+        let (exit, output) = bench.import(source, Target::Empty, "1mb");
+        assert!(exit == Exit::Usage && output.contains("--maxmemory 1mb is too small"), "{output}");
     }
 }

@@ -18,7 +18,7 @@ pub(super) struct Progress {
     total_bytes: u64,
     done_bytes: Cell<u64>,
     started: Instant,
-    told: Cell<Instant>,
+    last_printed: Cell<Instant>,
     is_drawn: Cell<bool>,
     is_terminal: bool,
 }
@@ -32,7 +32,7 @@ impl Progress {
             total_bytes: parts.iter().map(|part| part.bytes).sum(),
             done_bytes: Cell::new(0),
             started: now,
-            told: Cell::new(now),
+            last_printed: Cell::new(now),
             is_drawn: Cell::new(false),
             is_terminal: std::io::stderr().is_terminal(),
         }
@@ -41,14 +41,14 @@ impl Progress {
     fn add(&self, bytes: u64) {
         self.done_bytes.set(self.done_bytes.get() + bytes);
         let interval = if self.is_terminal { REDRAWN_EVERY } else { TOLD_EVERY };
-        if self.told.get().elapsed() >= interval {
-            self.told.set(Instant::now());
-            self.tell();
+        if self.last_printed.get().elapsed() >= interval {
+            self.last_printed.set(Instant::now());
+            self.print();
         }
     }
 
     #[cold]
-    fn tell(&self) {
+    fn print(&self) {
         let line = line(self.what, self.done_bytes.get(), self.total_bytes, self.started.elapsed());
         let mut err = std::io::stderr().lock();
         // Errors are ignored: stderr may be closed.

@@ -79,7 +79,7 @@ impl Missing {
 }
 
 /// Makes `bytes` readable on a terminal, in quotes if necessary.
-pub(super) fn shown(bytes: &[u8]) -> String {
+pub(super) fn printable(bytes: &[u8]) -> String {
     let mut out = Vec::new();
     wire::inline::put_quoted(&bytes[..bytes.len().min(SHOWN_BYTES_MAX)], &mut out);
     if SHOWN_BYTES_MAX < bytes.len() {
@@ -90,12 +90,12 @@ pub(super) fn shown(bytes: &[u8]) -> String {
 
 /// The number of keys of each type in each database.
 #[derive(Debug, Default)]
-pub(super) struct Holdings([[u64; KINDS.len()]; DB_COUNT]);
+pub(super) struct KeyCounts([[u64; KINDS.len()]; DB_COUNT]);
 
 const KINDS: [&str; 7] = ["strings", "lists", "sets", "sorted sets", "hashes", "streams", "queues"];
 
 /// The position in [`KINDS`].
-fn place(kind: Kind) -> usize {
+fn kind_index(kind: Kind) -> usize {
     match kind {
         Kind::String => 0,
         Kind::List => 1,
@@ -108,20 +108,20 @@ fn place(kind: Kind) -> usize {
     }
 }
 
-impl Holdings {
+impl KeyCounts {
     /// Counts the keys of `node` that have not expired. Cost: looks at every key.
     pub(super) fn of(node: &Node) -> Self {
         let now = node.moment().now;
-        let mut holdings = Holdings::default();
+        let mut key_counts = KeyCounts::default();
         for id in node.keyspace.ids() {
             let partition = node.keyspace.lock(id);
-            for (number, counts) in holdings.0.iter_mut().enumerate() {
+            for (number, counts) in key_counts.0.iter_mut().enumerate() {
                 partition.index(partition.physical(DbId(number as u8))).each(|entry| {
-                    counts[place(entry.kind())] += u64::from(!has_expired(entry.expires(), now));
+                    counts[kind_index(entry.kind())] += u64::from(!has_expired(entry.expires(), now));
                 });
             }
         }
-        holdings
+        key_counts
     }
 
     fn write(&self, out: &mut dyn Write) -> io::Result<()> {
@@ -155,7 +155,7 @@ pub(super) struct Summary {
     /// What was not imported.
     pub missing: Missing,
     /// What the directory holds now.
-    pub holdings: Holdings,
+    pub key_counts: KeyCounts,
     /// How long everything took.
     pub duration: Duration,
 }
@@ -180,7 +180,7 @@ impl Summary {
         }
         self.missing.write(out)?;
         writeln!(out, "{} now contains, on disk and checkpointed:", self.data_dir.display())?;
-        self.holdings.write(out)
+        self.key_counts.write(out)
     }
 }
 

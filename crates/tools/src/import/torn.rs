@@ -42,7 +42,7 @@ fn beginning_of_command(bytes: &[u8]) -> Result<(), String> {
     for _ in 0..arg_count.min(ARGS_COUNT_MAX) {
         let Some(arg_bytes) = number(&mut rest, b'$')? else { return Ok(()) };
         let Some((_, behind)) = rest.split_at_checked(arg_bytes) else {
-            return if holds_commands(rest) { Err(SWALLOWED.to_owned()) } else { Ok(()) };
+            return if holds_commands(rest) { Err(LENGTH_OVERRUN.to_owned()) } else { Ok(()) };
         };
         match behind {
             [b'\r', b'\n', behind @ ..] => rest = behind,
@@ -53,7 +53,8 @@ fn beginning_of_command(bytes: &[u8]) -> Result<(), String> {
     Err("unexpected data follows it".to_owned())
 }
 
-const SWALLOWED: &str = "the declared length of an argument extends over the following commands and past the end of the file";
+const LENGTH_OVERRUN: &str =
+    "the declared length of an argument extends over the following commands and past the end of the file";
 
 /// Skips `mark`, digits and a line end. Returns `None` if the bytes end before that.
 fn number(rest: &mut &[u8], mark: u8) -> Result<Option<usize>, String> {
@@ -102,9 +103,9 @@ mod tests {
         let lines_of_unix = COMMAND.iter().copied().filter(|byte| *byte != b'\r').collect::<Vec<_>>();
         let longer = [&b"*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$900\r\nv\r\n"[..], COMMAND].concat();
         let cases: [(&[u8], &str); 7] = [
-            (b"* milk\n* bread\n", "'*' and a number"),
-            (b"*\r", "'*' and a number"),
-            (b"*3\r\n+OK\r\n", "'$' and a number"),
+            (b"* milk\n* bread\n", "expected '*' and a number"),
+            (b"*\r", "expected '*' and a number"),
+            (b"*3\r\n+OK\r\n", "expected '$' and a number"),
             (b"*1\r\n$2\r\nabc", "an argument does not match"),
             (&lines_of_unix, "its lines end with LF"),
             (&longer, "the declared length of an argument"),

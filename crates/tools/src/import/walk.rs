@@ -6,7 +6,7 @@ use super::Target;
 use super::commands_file::{CommandsReader, Next};
 use super::parts::Part;
 use super::progress::{Counted, Progress};
-use super::summary::shown;
+use super::summary::printable;
 use super::translate::is_known;
 use super::{Failure, hustdb_export};
 use rdb::{FileError, FileReader, Item, Key};
@@ -195,7 +195,7 @@ pub(super) struct SourceFacts {
 impl SourceFacts {
     /// Why the source has nothing to import, and nothing should be changed or removed. The files of an unused server
     /// are empty; they are accepted if they replace nothing.
-    pub(super) fn is_nothing(&self, source_bytes: u64, target: Target) -> Option<&'static str> {
+    pub(super) fn empty_reason(&self, source_bytes: u64, target: Target) -> Option<&'static str> {
         match (self.rdb_version, self.command_count, self.known_count) {
             (Some(_), ..) | (None, 1.., 1..) => None,
             (None, 1.., 0) => Some("contains no known command, so it is not an append-only file"),
@@ -211,7 +211,7 @@ pub(super) struct Check {
     found: SourceFacts,
     is_in_transaction: bool,
     /// The first unknown command of the open transaction. It may have been its EXEC.
-    stranger: Option<String>,
+    unknown_command: Option<String>,
 }
 
 impl Check {
@@ -256,10 +256,12 @@ impl Visitor for Check {
         let is_known = is_known(&args);
         self.found.known_count += u64::from(is_known);
         match args.at(0) {
-            name if name.eq_ignore_ascii_case(b"multi") => (self.is_in_transaction, self.stranger) = (true, None),
+            name if name.eq_ignore_ascii_case(b"multi") => {
+                (self.is_in_transaction, self.unknown_command) = (true, None)
+            }
             name if name.eq_ignore_ascii_case(b"exec") => self.is_in_transaction = false,
-            name if !is_known && !name.contains(&b'.') && self.is_in_transaction && self.stranger.is_none() => {
-                self.stranger = Some(shown(name));
+            name if !is_known && !name.contains(&b'.') && self.is_in_transaction && self.unknown_command.is_none() => {
+                self.unknown_command = Some(printable(name));
             }
             _ => {}
         }
@@ -268,9 +270,11 @@ impl Visitor for Check {
 
     fn unfinished(&mut self, bytes: u64) -> Result<(), String> {
         self.found.unfinished_bytes = bytes;
-        match self.stranger.take().filter(|_| self.is_in_transaction) {
+        match self.unknown_command.take().filter(|_| self.is_in_transaction) {
             None => Ok(()),
-            Some(name) => Err(format!("a transaction begins there without a matching EXEC, and contains the unknown command {name}")),
+            Some(name) => Err(format!(
+                "a transaction begins there without a matching EXEC, and contains the unknown command {name}"
+            )),
         }
     }
 

@@ -9,16 +9,16 @@ use std::path::PathBuf;
 pub struct RepairRequest {
     /// The data directory.
     pub data_dir: PathBuf,
-    /// What to give up; `None` only reports.
+    /// What to discard; `None` only reports.
     pub salvage: Option<Salvage>,
 }
 
-/// What the operator gives up so that the rest can be used.
+/// Which data a repair discards so that the rest can be used.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Salvage {
     /// Only the damaged records. Keys that they changed return to an older value or disappear.
     Records,
-    /// Everything from the first damaged record on. What remains is a state that the database once had.
+    /// Everything from the first damaged record on. What remains is a consistent earlier state of the database.
     Tail,
 }
 
@@ -26,17 +26,18 @@ impl RepairRequest {
     /// Defines the subcommand.
     pub fn command() -> Command {
         with_data_dir(Command::new("repair"))
-            .about("Say what is damaged in a data directory, or give it up and save the rest")
+            .about("Report corruption in a data directory, or discard the damaged data and salvage the rest")
             .arg(
                 Arg::new("report")
                     .long("report")
                     .action(ArgAction::SetTrue)
                     .conflicts_with("salvage")
-                    .help("Only say what is damaged and what each way of salvaging would lose; the default"),
+                    .help("Only report the damage and what each salvage mode would discard (the default)"),
             )
             .arg(Arg::new("salvage").long("salvage").value_name("WHAT").value_parser(["records", "tail"]).help(
-                "Give up `records`: the damaged ones alone, so that keys they changed go back or are gone; \
-                     or `tail`: everything from the first damaged one on, so that what is left once was so",
+                "Data to discard. `records`: only the damaged records; keys that they changed revert to an older \
+                 value or disappear. `tail`: everything from the first damaged record on, which leaves a consistent \
+                 earlier state",
             ))
     }
 

@@ -36,14 +36,16 @@ impl From<io::Error> for Failure {
 
 impl Failure {
     /// The error message for the user. `address` is that of the server.
-    pub fn told(&self, place: &str) -> String {
+    pub fn message(&self, address: &str) -> String {
         match self {
-            Failure::Refused(why) if why.starts_with("NOAUTH") => format!("{place} requires a password: {CREDENTIALS}"),
+            Failure::Refused(why) if why.starts_with("NOAUTH") => {
+                format!("{address} requires a password: {CREDENTIALS}")
+            }
             Failure::Refused(why) if why.starts_with("WRONGPASS") => {
-                format!("{place} refused the password, or the user is unknown or disabled: {CREDENTIALS}")
+                format!("{address} refused the password, or the user is unknown or disabled: {CREDENTIALS}")
             }
             Failure::Refused(why) => why.clone(),
-            Failure::Io(error) => format!("{place}: {error}; {}", advice(error)),
+            Failure::Io(error) => format!("{address}: {error}; {}", advice(error)),
         }
     }
 }
@@ -70,7 +72,7 @@ impl<T: Read + Write> Transport for T {}
 pub struct Connection {
     stream: Box<dyn Transport>,
     /// Host and port, for messages.
-    pub place: String,
+    pub address: String,
     received: Vec<u8>,
     /// Bytes at the front of `received` that were returned.
     read_bytes: usize,
@@ -87,28 +89,28 @@ impl Connection {
         tls: Option<ClientConnection>,
         time_max: Option<Duration>,
     ) -> Result<Connection, Failure> {
-        let place = service::cluster::address::joined(host, port);
+        let address = service::cluster::address::joined(host, port);
         let mut socket = TcpStream::connect((host, port))?;
-        let tls = tls.map(|client| handshake(client, &mut socket, &place)).transpose()?;
+        let tls = tls.map(|client| handshake(client, &mut socket, &address)).transpose()?;
         socket.set_read_timeout(time_max)?;
         let stream: Box<dyn Transport> = match tls {
             Some(client) => Box::new(StreamOwned::new(client, socket)),
             None => Box::new(socket),
         };
-        Ok(Connection { stream, place, received: Vec::new(), read_bytes: 0 })
+        Ok(Connection { stream, address, received: Vec::new(), read_bytes: 0 })
     }
 
     /// The host, without the port.
     pub fn host(&self) -> &str {
-        self.place.rsplit_once(':').map_or(&self.place, |(host, _)| host)
+        self.address.rsplit_once(':').map_or(&self.address, |(host, _)| host)
     }
 
     /// Sends one command and returns its reply.
     ///
     /// # Errors
     /// See [`Failure`].
-    pub fn ask(&mut self, words: &[&[u8]]) -> Result<Value, Failure> {
-        let mut replies = self.ask_all(&[words])?;
+    pub fn execute(&mut self, words: &[&[u8]]) -> Result<Value, Failure> {
+        let mut replies = self.execute_pipeline(&[words])?;
         match replies.pop_front() {
             Some(Value::Error(error)) => {
                 let text = String::from_utf8_lossy(&error).into_owned();
@@ -122,7 +124,7 @@ impl Connection {
     ///
     /// # Errors
     /// `Io`: the connection broke.
-    pub fn ask_all(&mut self, commands: &[&[&[u8]]]) -> Result<VecDeque<Value>, Failure> {
+    pub fn execute_pipeline(&mut self, commands: &[&[&[u8]]]) -> Result<VecDeque<Value>, Failure> {
         let mut request = Vec::new();
         let mut writer = Reply::new(&mut request, Protocol::Resp2);
         for words in commands {
@@ -164,14 +166,14 @@ impl Connection {
     }
 }
 
-fn handshake(mut client: ClientConnection, socket: &mut TcpStream, place: &str) -> Result<ClientConnection, Failure> {
+fn handshake(mut client: ClientConnection, socket: &mut TcpStream, address: &str) -> Result<ClientConnection, Failure> {
     socket.set_read_timeout(Some(HANDSHAKE_TIME_MAX))?;
     // A pipeline is sent as several TLS records, which must not wait for each other's acknowledgment.
     socket.set_nodelay(true)?;
     while client.is_handshaking() {
         client.complete_io(socket).map_err(|error| match error.kind() {
             io::ErrorKind::InvalidData => Failure::Io(error),
-            _ => Failure::Refused(format!("{place} did not answer the TLS handshake; check that this port uses TLS")),
+            _ => Failure::Refused(format!("{address} did not answer the TLS handshake; check that this port uses TLS")),
         })?;
     }
     Ok(client)

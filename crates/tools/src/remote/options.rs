@@ -57,15 +57,21 @@ impl ConnectOptions {
                 .alias("password")
                 .allow_hyphen_values(true)
                 .value_parser(value_parser!(OsString))
-                .help("Password. Flags are visible to other users of the machine, so prefer the environment variable \
-                 LARDER_REQUIREPASS or REDISCLI_AUTH"),
+                .help(
+                    "Password. Flags are visible to other users of the machine, so prefer the environment variable \
+                 LARDER_REQUIREPASS or REDISCLI_AUTH",
+                ),
             switch("tls").id("connect-tls").help("Connect with TLS. Each of the following options implies it"),
-            file("connect-ca", "cacert")
-                .help("PEM file with the CA certificates that verify the server. Defaults to the system's CAs and \
-                 `tls-ca-cert-file`"),
+            file("connect-ca", "cacert").help(
+                "PEM file with the CA certificates that verify the server. Defaults to the system's CAs and \
+                 `tls-ca-cert-file`",
+            ),
             file("connect-cert", "cert").requires("connect-key").help("PEM file with the client certificate"),
-            file("connect-key", "key").requires("connect-cert").help("PEM file with the private key of the client certificate"),
-            option("connect-sni", "sni", "NAME").help("Server name to verify in the certificate (SNI), if it differs from HOST"),
+            file("connect-key", "key")
+                .requires("connect-cert")
+                .help("PEM file with the private key of the client certificate"),
+            option("connect-sni", "sni", "NAME")
+                .help("Server name to verify in the certificate (SNI), if it differs from HOST"),
         ]
         .map(|arg| arg.help_heading("Connection"))
     }
@@ -104,7 +110,7 @@ impl ConnectOptions {
     }
 
     /// Host and port, for messages.
-    pub fn place(&self, settings: &Settings) -> String {
+    pub fn address(&self, settings: &Settings) -> String {
         joined(&self.host, self.endpoint(settings).0)
     }
 
@@ -127,13 +133,13 @@ impl ConnectOptions {
         if let Some(user) = &self.user {
             // `requirepass` comes last, because in the server's own file it is the password of another user.
             let password = flag.or(variable).or(setting).unwrap_or_default();
-            connection.ask(&[b"AUTH", user.as_bytes(), &password])?;
+            connection.execute(&[b"AUTH", user.as_bytes(), &password])?;
         } else if let Some(password) = flag.or(setting) {
-            connection.ask(&[b"AUTH", &password])?;
+            connection.execute(&[b"AUTH", &password])?;
         } else if let Some(password) = variable {
             // The variable may be meant for another server, so it is sent only to a server that requires a password.
-            if matches!(connection.ask(&[b"PING"]), Err(Failure::Refused(why)) if why.starts_with("NOAUTH")) {
-                connection.ask(&[b"AUTH", &password])?;
+            if matches!(connection.execute(&[b"PING"]), Err(Failure::Refused(why)) if why.starts_with("NOAUTH")) {
+                connection.execute(&[b"AUTH", &password])?;
             }
         }
         Ok(())

@@ -13,7 +13,7 @@ use std::path::PathBuf;
 
 /// A backup, restore or export, with its arguments.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum CopyRequest {
+pub enum DataRequest {
     /// A running server writes a backup into this directory.
     Backup {
         /// How to reach the server.
@@ -32,7 +32,7 @@ pub enum CopyRequest {
     Export(ExportRequest),
 }
 
-impl CopyRequest {
+impl DataRequest {
     /// Defines the three subcommands.
     pub fn commands() -> [Command; 3] {
         let path = |name| Arg::new("path").value_name(name).required(true).value_parser(value_parser!(PathBuf));
@@ -52,9 +52,9 @@ impl CopyRequest {
     pub fn of(name: &str, matches: &ArgMatches) -> Option<Self> {
         let path = matches.get_one::<PathBuf>("path")?.clone();
         Some(match name {
-            "backup" => CopyRequest::Backup { server: ConnectOptions::of(matches)?, target: path },
-            "restore" => CopyRequest::Restore { source: path, until: matches.get_one("until").copied() },
-            _ => CopyRequest::Export(ExportRequest::of(matches)?),
+            "backup" => DataRequest::Backup { server: ConnectOptions::of(matches)?, target: path },
+            "restore" => DataRequest::Restore { source: path, until: matches.get_one("until").copied() },
+            _ => DataRequest::Export(ExportRequest::of(matches)?),
         })
     }
 }
@@ -72,10 +72,10 @@ Example:
   larder restore /var/backups/larder --data-dir /srv/larder";
 
 /// Runs the subcommand and prints its result.
-pub fn copy(request: CopyRequest, loaded: Loaded, out: &mut dyn Write) -> Exit {
+pub fn run(request: DataRequest, loaded: Loaded, out: &mut dyn Write) -> Exit {
     match request {
-        CopyRequest::Backup { server, target } => crate::backup::ask(&server, &target, &loaded, out),
-        CopyRequest::Restore { source, until } => backup::restore(&source, until, &loaded.settings.data_dir(), out),
-        CopyRequest::Export(request) => export::export(&request, &loaded, out),
+        DataRequest::Backup { server, target } => crate::backup::request(&server, &target, &loaded, out),
+        DataRequest::Restore { source, until } => backup::restore(&source, until, &loaded.settings.data_dir(), out),
+        DataRequest::Export(request) => export::export(&request, &loaded, out),
     }
 }
