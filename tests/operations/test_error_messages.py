@@ -88,13 +88,13 @@ def test_unusable_addresses_and_ports(larder: Larder):
         taken.listen()
         port = taken.getsockname()[1]
         for name in ("--port", "--http-port", "--admin-port"):
-            assert_output(larder.serve(new, name, port), ADDRESS, f"127.0.0.1:{port}", question, f"{name} names")
+            assert_output(larder.serve(new, name, port), ADDRESS, f"127.0.0.1:{port}", question, f"{name} sets")
         with socket.socket() as other:
             other.bind(("127.0.0.1", 0))
             other.listen()
             both = (port, other.getsockname()[1])
             done = larder.serve(new, "--port", both[0], "--http-port", both[1])
-            assert_output(done, ADDRESS, *(f"127.0.0.1:{one}" for one in both), "--http-port names")
+            assert_output(done, ADDRESS, *(f"127.0.0.1:{one}" for one in both), "--http-port sets")
     args = ("--bind", FOREIGN_ADDRESS, "--allow-unprotected", "--port", free_port())
     assert_output(
         larder.serve(new, *args),

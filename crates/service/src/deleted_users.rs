@@ -171,9 +171,9 @@ async fn purge(server: Arc<Server>) {
 }
 
 /// Runs a command, and repeats it until it succeeds.
-async fn run(server: &Arc<Server>, words: &[&[u8]]) -> Value {
+async fn run(server: &Arc<Server>, args: &[&[u8]]) -> Value {
     loop {
-        if let Ok(reply) = Executor::maintenance(server, DbId(0)).query(words).await {
+        if let Ok(reply) = Executor::maintenance(server, DbId(0)).query(args).await {
             return reply;
         }
         tokio::time::sleep(RETRY_AFTER).await;

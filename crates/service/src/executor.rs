@@ -45,7 +45,7 @@ mod waits;
 pub use self::blocking::{Completed, Pending, Started};
 pub use self::commit::{CommitError, CommitToken};
 pub use self::error::{CallError, ErrorCode, ErrorReply, OrEnded};
-pub(crate) use self::observe::Watching;
+pub(crate) use self::observe::NestedObserver;
 pub use self::permissions::{may, may_with_other_keys, readable_keys};
 pub use self::resolve::renamed_refusal;
 pub(crate) use self::run::Progress;

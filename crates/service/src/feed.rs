@@ -117,7 +117,7 @@ impl FeedState {
         self.waiting.len() + self.taken_bytes
     }
 
-    fn is_too_much(&mut self, bounds: Bounds, now_ns: u64) -> bool {
+    fn exceeds(&mut self, bounds: Bounds, now_ns: u64) -> bool {
         if self.bytes() <= bounds.soft_bytes {
             self.over_since_ns = None;
         } else {
@@ -153,7 +153,7 @@ impl Feed {
         let was_empty = state.waiting.is_empty();
         write(&mut state.waiting);
         state.revealed = state.revealed.max(revealed);
-        if state.is_too_much(bounds, now_ns) {
+        if state.exceeds(bounds, now_ns) {
             state.overrun();
             return Pushed::Overran;
         }
@@ -164,7 +164,7 @@ impl Feed {
     /// Checks whether bytes have waited for too long. Returns whether the connection must be closed.
     pub fn overruns(&self, bounds: Bounds, now_ns: u64) -> bool {
         let state = &mut *self.state.lock();
-        let overruns = !state.has_overrun && state.is_too_much(bounds, now_ns);
+        let overruns = !state.has_overrun && state.exceeds(bounds, now_ns);
         if overruns {
             state.overrun();
         }
@@ -234,7 +234,7 @@ mod tests {
     }
 
     #[test]
-    fn too_much_for_too_long_is_noticed_with_and_without_more_of_it() {
+    fn the_soft_limit_applies_with_and_without_further_pushes() {
         let one = Feed::default();
         assert_eq!(push(&one, 1000, 6), Pushed::First);
         assert_eq!(push(&one, 1100, 1), Pushed::Waits);
@@ -247,7 +247,7 @@ mod tests {
     }
 
     #[test]
-    fn who_catches_up_in_between_has_all_the_time_again() {
+    fn catching_up_resets_the_soft_limit_timer() {
         let (feed, mut out) = (Feed::default(), Vec::new());
         push(&feed, 1000, 6);
         feed.take_into(&mut out);
@@ -258,7 +258,7 @@ mod tests {
     }
 
     #[test]
-    fn no_limit_is_a_limit_of_ours() {
+    fn an_unlimited_feed_has_the_built_in_limit() {
         let bounds = Bounds::of_limit(0, 0, 0);
         assert_eq!((bounds.hard_bytes, bounds.soft_bytes), (FEED_BYTES_MAX, usize::MAX));
         assert_eq!(Bounds::of_limit(8, 4, 2), Bounds { hard_bytes: 8, soft_bytes: 4, soft_ns: 2_000_000_000 });

@@ -11,12 +11,12 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 use wire::value::Value;
 
-const LOOK_EVERY: Duration = Duration::from_hours(1);
+const POLL_INTERVAL: Duration = Duration::from_hours(1);
 
 /// Looks for such uploads as long as the server runs.
 pub async fn follow(server: Weak<Server>) {
     loop {
-        tokio::time::sleep(LOOK_EVERY).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
         let Some(server) = server.upgrade() else { return };
         // In a cluster, the leader does it.
         if !server.must_forward()
@@ -43,8 +43,8 @@ async fn sweep(server: &Arc<Server>, before_ms: i64) -> Result<(), CallError> {
 async fn sweep_bucket(executor: &mut Executor, bucket: &[u8], before_ms: i64) -> Result<(), CallError> {
     let mut after = Some((Vec::new(), Vec::new()));
     while let Some((name, upload)) = after {
-        let words: [&[u8]; 8] = [b"BLOB", b"UPLOADS", bucket, b"", b"AFTER", &name, b"UPLOAD", &upload];
-        let page = executor.query(if name.is_empty() { &words[..4] } else { &words[..] }).await?;
+        let args: [&[u8]; 8] = [b"BLOB", b"UPLOADS", bucket, b"", b"AFTER", &name, b"UPLOAD", &upload];
+        let page = executor.query(if name.is_empty() { &args[..4] } else { &args[..] }).await?;
         let [uploads, _, next, next_upload] = page.elements() else { break };
         for upload in uploads.elements().iter().map(Value::elements).filter(|upload| upload[2].integer() < before_ms) {
             executor.call(&[b"BLOB", b"ABORT", bucket, &upload[0].to_bytes(), &upload[1].to_bytes()]).await?;

@@ -40,14 +40,14 @@ fn addresses(port: Port, settings: &Settings) -> Vec<SocketAddr> {
 }
 
 /// An address that the server listens on.
-pub(crate) struct Listening {
+pub(crate) struct ActiveListener {
     port: Port,
     address: SocketAddr,
     socket: Arc<TcpListener>,
     task: AbortHandle,
 }
 
-impl Listening {
+impl ActiveListener {
     /// Closes the port at once, so that another socket can listen there next.
     fn stop(&self) {
         // The task closes the socket, perhaps later. `shutdown` fails if it no longer listens, which is fine.
@@ -112,7 +112,8 @@ impl Reserved {
 }
 
 /// The HTTP answer when there are too many clients.
-const HTTP_TOO_MANY: &[u8] = b"HTTP/1.1 503 Service Unavailable\r\nconnection: close\r\ncontent-length: 0\r\n\r\n";
+const HTTP_TOO_MANY_CLIENTS: &[u8] =
+    b"HTTP/1.1 503 Service Unavailable\r\nconnection: close\r\ncontent-length: 0\r\n\r\n";
 
 /// Binds all addresses on which `settings` want `ports`, except those for which `is_new` is false.
 ///
@@ -138,19 +139,19 @@ pub fn reserve(
 /// # Errors
 /// The address that another process took in between. Nothing is opened then.
 pub fn open(server: &Arc<Server>, reserved: Vec<Reserved>) -> Result<(), Unavailable> {
-    open_beside(server, &mut server.listeners.lock(), reserved)
+    open_additional(server, &mut server.listeners.lock(), reserved)
 }
 
-fn open_beside(
+fn open_additional(
     server: &Arc<Server>,
-    listeners: &mut Vec<Listening>,
+    listeners: &mut Vec<ActiveListener>,
     reserved: Vec<Reserved>,
 ) -> Result<(), Unavailable> {
     let added: Vec<_> = reserved.into_iter().map(Reserved::listen).collect::<Result<_, _>>()?;
     for (port, address, socket) in added {
         tracing::info!(%address, "listening for {}", port.name());
         let task = tokio::spawn(accept(Arc::clone(server), Arc::clone(&socket), port)).abort_handle();
-        listeners.push(Listening { port, address, socket, task });
+        listeners.push(ActiveListener { port, address, socket, task });
     }
     Ok(())
 }
@@ -164,8 +165,8 @@ pub fn listen(server: &Arc<Server>, ports: &[Port]) -> Result<(), Unavailable> {
     let mut listeners = server.listeners.lock();
     let is_new = |port, address: &SocketAddr| listeners.iter().all(|old| (old.port, old.address) != (port, *address));
     let reserved = reserve(&server.settings, ports, is_new)?;
-    open_beside(server, &mut listeners, reserved)?;
-    let is_old = |old: &mut Listening| {
+    open_additional(server, &mut listeners, reserved)?;
+    let is_old = |old: &mut ActiveListener| {
         ports.contains(&old.port) && !addresses(old.port, &server.settings).contains(&old.address)
     };
     for old in listeners.extract_if(.., is_old) {
@@ -232,7 +233,7 @@ pub fn listen_on(socket: Socket) -> io::Result<TcpListener> {
 async fn accept(server: Arc<Server>, listener: Arc<TcpListener>, port: Port) {
     loop {
         match listener.accept().await {
-            Ok((stream, peer)) => welcome(&server, stream, peer, port),
+            Ok((stream, peer)) => spawn_connection(&server, stream, peer, port),
             Err(error) => {
                 tracing::warn!(%error, "cannot accept a connection");
                 tokio::time::sleep(ACCEPT_PAUSE).await;
@@ -241,8 +242,8 @@ async fn accept(server: Arc<Server>, listener: Arc<TcpListener>, port: Port) {
     }
 }
 
-fn welcome(server: &Arc<Server>, mut stream: TcpStream, peer: SocketAddr, port: Port) {
-    if let Err(error) = tune(server, &stream) {
+fn spawn_connection(server: &Arc<Server>, mut stream: TcpStream, peer: SocketAddr, port: Port) {
+    if let Err(error) = set_socket_options(server, &stream) {
         tracing::debug!(%error, "a client disconnected before it was served");
         return;
     }
@@ -252,7 +253,7 @@ fn welcome(server: &Arc<Server>, mut stream: TcpStream, peer: SocketAddr, port: 
         server.statistics.count(Counter::ConnectionsRejected, 1);
         let refusal: &[u8] = match port {
             Port::Resp => b"-ERR max number of clients reached\r\n",
-            _ if port.is_plain_http() => HTTP_TOO_MANY,
+            _ if port.is_plain_http() => HTTP_TOO_MANY_CLIENTS,
             // Before its handshake the client could not read the reason, and the others would not expect one.
             _ => return,
         };
@@ -282,7 +283,7 @@ async fn accept_tls(server: &Server, client: &Client, stream: TcpStream, peer: S
     Some(Stream::Tls(Box::new(stream.await?.into())))
 }
 
-fn tune(server: &Server, stream: &TcpStream) -> io::Result<()> {
+fn set_socket_options(server: &Server, stream: &TcpStream) -> io::Result<()> {
     stream.set_nodelay(true)?;
     let seconds = server.settings.keepalive_seconds();
     if seconds > 0 {
@@ -316,7 +317,7 @@ mod tests {
     }
 
     #[test]
-    fn what_an_address_is_refused_for_is_said_and_who_else_is_asked_for_only_where_somebody_is() {
+    fn a_bind_error_names_its_cause_and_the_setting() {
         let said = |setting, kind: io::ErrorKind| {
             let address = "10.0.0.1:80".parse().expect("an address");
             Unavailable { setting, address, error: kind.into() }.to_string()
@@ -354,7 +355,7 @@ mod tests {
     }
 
     #[test]
-    fn no_door_is_forgotten_where_ports_are_compared() {
+    fn the_port_conflict_check_covers_every_port() {
         let is_compared = |port: &Port| config::PORTS.iter().any(|(setting, _)| *setting == port.setting());
         // The volumes of minikeyvalue have several ports in one setting.
         assert!(Port::ALL.iter().all(|port| is_compared(port) != (*port == Port::MinikeyvalueVolume)));
@@ -367,7 +368,7 @@ mod tests {
     }
 
     #[test]
-    fn every_address_means_those_there_are_and_a_named_one_must_be_there() {
+    fn a_wildcard_skips_a_missing_family_and_an_explicit_address_must_exist() {
         let every = parsed(&["0.0.0.0:1", "[::]:1"]);
         assert_eq!(bind_each(&every, |_| true, only_ipv4).expect("IPv4 is enough"), [(every[0], every[0])]);
         for named in [&["[::]:1"][..], &["0.0.0.0:1", "[::1]:1"], &["127.0.0.1:1", "[::]:1"]] {

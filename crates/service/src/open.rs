@@ -42,7 +42,7 @@ pub fn open_node(settings: &Settings, memory: MemoryLimit) -> Result<Node, OpenE
         fatal: Box::new(|error| exit::stop(exit_of_journal(error), &error.to_string())),
     };
     let started = Instant::now();
-    let log = OpeningLog { last: Mutex::new(started) };
+    let log = ProgressLog { last: Mutex::new(started) };
     let node = Node::open(disk, Arc::new(RealClock::new()), &RealEntropy, options, &log)?;
     if let Some(torn) = &node.recovered.torn {
         tracing::warn!("the journal ends with a torn write, as after a crash: {torn} were truncated");
@@ -59,11 +59,11 @@ pub fn open_node(settings: &Settings, memory: MemoryLimit) -> Result<Node, OpenE
 }
 
 /// Logs once a second how far opening the data directory has come.
-struct OpeningLog {
+struct ProgressLog {
     last: Mutex<Instant>,
 }
 
-impl OpeningLog {
+impl ProgressLog {
     fn log(&self, what: &str, done: u64, total: u64) {
         const INTERVAL: Duration = Duration::from_secs(1);
         let mut last = self.last.lock();
@@ -74,7 +74,7 @@ impl OpeningLog {
     }
 }
 
-impl Progress for OpeningLog {
+impl Progress for ProgressLog {
     fn checkpoints(&self, done: u64, total: u64) {
         self.log("loading checkpoints", done, total);
     }

@@ -18,7 +18,7 @@ use memchr::memmem;
 
 const BEGIN: &[u8] = b"-----BEGIN ";
 const DASHES: &[u8] = b"-----";
-const MARK: &[u8] = "\u{feff}".as_bytes();
+const BOM: &[u8] = "\u{feff}".as_bytes();
 
 /// Puts the first line of every section on a line of its own, and renames outdated labels.
 pub fn normalize(contents: &[u8]) -> Vec<u8> {
@@ -30,7 +30,7 @@ pub fn normalize(contents: &[u8]) -> Vec<u8> {
         out.extend_from_slice(&contents[copied..at]);
         copied = at;
         let line = contents[..at].iter().rposition(|byte| b"\r\n".contains(byte)).map_or(0, |end| end + 1);
-        let before = without_mark(&contents[line..at]);
+        let before = strip_bom(&contents[line..at]);
         if line < at && (before.is_empty() || before.ends_with(DASHES)) {
             out.push(b'\n');
         }
@@ -39,9 +39,9 @@ pub fn normalize(contents: &[u8]) -> Vec<u8> {
     renamed(&out, b" X509 CERTIFICATE-----", b" CERTIFICATE-----")
 }
 
-fn without_mark(text: &[u8]) -> &[u8] {
+fn strip_bom(text: &[u8]) -> &[u8] {
     let text = text.trim_ascii();
-    text.strip_suffix(MARK).unwrap_or(text).trim_ascii()
+    text.strip_suffix(BOM).unwrap_or(text).trim_ascii()
 }
 
 fn renamed(text: &[u8], old: &[u8], new: &[u8]) -> Vec<u8> {

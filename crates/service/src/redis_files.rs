@@ -56,7 +56,7 @@ pub fn is_saved(path: &Path) -> bool {
     let found = if path.is_dir() {
         paths_in(path).map(|paths| has_usual_name(path) || paths.iter().any(|path| belongs_to_aof(path)))
     } else {
-        head_of(path).map(|head| begins_as_saved(&head))
+        head_of(path).map(|head| has_redis_signature(&head))
     };
     found.unwrap_or_else(|_| has_usual_name(path))
 }
@@ -77,7 +77,7 @@ fn head_of(path: &Path) -> std::io::Result<Vec<u8>> {
 }
 
 /// Whether these are the first bytes of an RDB file, or of an append-only file: a command or a timestamp.
-fn begins_as_saved(head: &[u8]) -> bool {
+fn has_redis_signature(head: &[u8]) -> bool {
     let after_number = |prefix: &[u8]| {
         let rest = head.strip_prefix(prefix)?;
         let digit_count = rest.iter().take_while(|byte| byte.is_ascii_digit()).count();

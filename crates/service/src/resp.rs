@@ -42,7 +42,7 @@ const REPLIES_BYTES_MAX: usize = 256 << 10;
 /// One RESP connection.
 struct Connection {
     executor: Executor,
-    link: Link,
+    link: RespTransport,
     input: Vec<u8>,
     /// Bytes of `input` that are processed.
     done: usize,
@@ -50,9 +50,9 @@ struct Connection {
 }
 
 /// The socket of a RESP connection. Unlike those of other protocols, it takes replies as the executor writes them.
-struct Link(Socket);
+struct RespTransport(Socket);
 
-impl Transport for Link {
+impl Transport for RespTransport {
     fn poll_disconnect(&mut self, ctx: &mut Context<'_>) -> Poll<End> {
         self.0.poll_disconnect(ctx)
     }
@@ -91,7 +91,7 @@ pub(crate) async fn serve(Accepted { server, mut socket, forwarded, .. }: Accept
         executor.update_registry();
     }
     let input = std::mem::take(&mut socket.read_ahead);
-    Connection { executor, link: Link(socket), input, done: 0, parser: RequestParser::new() }.serve().await;
+    Connection { executor, link: RespTransport(socket), input, done: 0, parser: RequestParser::new() }.serve().await;
 }
 
 impl Connection {
@@ -124,9 +124,9 @@ impl Connection {
 
     /// Runs every command that has arrived whole.
     async fn run_buffered(&mut self, batch: &mut Batch) -> Result<Next, End> {
-        let input = self.lend_input();
+        let input = self.share_input();
         let next = self.run_batches(&input, batch).await;
-        self.input = self.take_back(input);
+        self.input = self.reclaim_input(input);
         if self.done == self.input.len() {
             self.input.clear();
             self.done = 0;

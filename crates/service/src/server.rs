@@ -4,7 +4,7 @@ use crate::clients::ClientRegistry;
 use crate::cluster::Credentials;
 use crate::deleted_users::UserRecord;
 use crate::host::ServerHost;
-use crate::listener::Listening;
+use crate::listener::ActiveListener;
 use crate::protocol::Protocol;
 use crate::stats::statistics::Statistics;
 use crate::tls::Tls;
@@ -35,24 +35,24 @@ pub struct Server {
     pub statistics: Arc<Statistics>,
     protocols: Mutex<Vec<Arc<dyn Protocol>>>,
     host: ServerHost,
-    output_bytes_max: OnGeneration,
+    output_bytes_max: CachedSetting,
     stopping: Notify,
     stop_checkpoint: Mutex<Option<bool>>,
     restarts: AtomicBool,
     cluster_credentials: Option<Credentials>,
     /// Certificates and keys.
     pub tls: Arc<Tls>,
-    pub(crate) listeners: Mutex<Vec<Listening>>,
+    pub(crate) listeners: Mutex<Vec<ActiveListener>>,
 }
 
 /// A number that is computed from settings, and computed again when a setting changes.
 #[derive(Default)]
-struct OnGeneration {
+struct CachedSetting {
     generation_next: AtomicU64,
     value: AtomicU64,
 }
 
-impl OnGeneration {
+impl CachedSetting {
     fn get(&self, settings: &Settings, compute: impl FnOnce() -> u64) -> u64 {
         let wanted = settings.generation() + 1;
         if self.generation_next.load(Ordering::Acquire) != wanted {
@@ -73,7 +73,7 @@ impl Server {
             statistics: Arc::clone(&host.statistics),
             protocols: Mutex::default(),
             host,
-            output_bytes_max: OnGeneration::default(),
+            output_bytes_max: CachedSetting::default(),
             stopping: Notify::new(),
             stop_checkpoint: Mutex::new(None),
             restarts: AtomicBool::new(false),

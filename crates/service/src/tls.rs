@@ -42,9 +42,9 @@ use tokio_rustls::{TlsAcceptor, TlsConnector, client};
 /// Longest handshake.
 const HANDSHAKE_SECONDS_MAX: u64 = 10;
 /// How often files are checked for changes.
-const LOOK_EVERY: Duration = Duration::from_secs(2);
+const POLL_INTERVAL: Duration = Duration::from_secs(2);
 /// At most one failed handshake is logged in this time.
-const FAILURES_LOGGED_EVERY: Duration = Duration::from_secs(1);
+const FAILURE_LOG_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The settings that name files. A change of one replaces the configuration in force.
 pub const FILES: [SettingId; 3] = [CERT_FILE, KEY_FILE, CA_FILE];
@@ -114,17 +114,17 @@ pub struct Tls {
     /// For connections to other nodes.
     connector: RwLock<Option<TlsConnector>>,
     /// Stamps of the files that were read last, whether they were usable or not. Locked while files are read.
-    stamps: Mutex<[Stamp; FILES.len()]>,
-    failures: Mutex<Failures>,
+    stamps: Mutex<[FileStamp; FILES.len()]>,
+    failures: Mutex<FailureLog>,
 }
 
 /// What changes when a file is replaced or written: device, inode, size, and the time of the last change in seconds and
 /// nanoseconds. `None` if there is no such file.
-type Stamp = Option<(u64, u64, u64, i64, i64)>;
+type FileStamp = Option<(u64, u64, u64, i64, i64)>;
 
 /// Failed handshakes since the last one that was logged.
 #[derive(Default)]
-struct Failures {
+struct FailureLog {
     logged: Option<Instant>,
     unlogged_count: u64,
 }
@@ -139,12 +139,12 @@ impl Tls {
         let mut stamps = self.stamps.lock();
         // Taken before the files are read, so that a change in between is noticed next time.
         let found = stamps_of(settings);
-        self.put_in_force(settings)?;
+        self.activate(settings)?;
         *stamps = found;
         Ok(())
     }
 
-    fn put_in_force(&self, settings: &Settings) -> Result<(), TlsError> {
+    fn activate(&self, settings: &Settings) -> Result<(), TlsError> {
         let has_port = |port: &Port| port.is_tls() && settings.number(port.setting()) != 0;
         let has_nodes = is_between_nodes(settings);
         let is_wanted = Port::ALL.iter().any(has_port) || settings.admin_tls() || has_nodes;
@@ -163,7 +163,7 @@ impl Tls {
             return;
         }
         *stamps = found;
-        match self.put_in_force(settings) {
+        match self.activate(settings) {
             Ok(()) => tracing::info!("the TLS files have changed; new connections get the new certificate"),
             Err(error) => {
                 tracing::warn!("the TLS files have changed but are invalid; keeping the previous ones: {error}")
@@ -175,10 +175,10 @@ impl Tls {
     /// disconnected.
     pub async fn accept(&self, stream: TcpStream, peer: SocketAddr) -> Option<TlsStream<TcpStream>> {
         let config = self.config.read().clone()?;
-        let handshake = shake_hands(config, stream);
+        let handshake = handshake(config, stream);
         let why = match tokio::time::timeout(Duration::from_secs(HANDSHAKE_SECONDS_MAX), handshake).await {
             Ok(Ok(stream)) => return Some(stream),
-            Ok(Err(error)) => why_failed(&error),
+            Ok(Err(error)) => failure_reason(&error),
             Err(_) => Some("timed out".to_owned()),
         };
         if let Some(why) = why {
@@ -200,7 +200,7 @@ impl Tls {
     /// Reloads files when they change. Runs forever: drop the future to stop.
     pub async fn follow(self: Arc<Self>, settings: Arc<Settings>) {
         loop {
-            tokio::time::sleep(LOOK_EVERY).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
             let (tls, settings) = (Arc::clone(&self), Arc::clone(&settings));
             // A disk may be slow, and connections must not wait for it. If this fails, the next round tries again.
             drop(tokio::task::spawn_blocking(move || tls.load_if_changed(&settings)).await);
@@ -209,7 +209,7 @@ impl Tls {
 }
 
 /// A client of another protocol gets no answer, because it could not read rustls's.
-async fn shake_hands(config: Arc<ServerConfig>, stream: TcpStream) -> io::Result<TlsStream<TcpStream>> {
+async fn handshake(config: Arc<ServerConfig>, stream: TcpStream) -> io::Result<TlsStream<TcpStream>> {
     /// First byte of every TLS connection: the type of a handshake record.
     const HANDSHAKE: u8 = 22;
     let mut first = [HANDSHAKE];
@@ -221,9 +221,9 @@ async fn shake_hands(config: Arc<ServerConfig>, stream: TcpStream) -> io::Result
     TlsAcceptor::from(config).accept(stream).await
 }
 
-impl Failures {
+impl FailureLog {
     fn log(&mut self, peer: SocketAddr, why: &str) {
-        if self.logged.is_some_and(|logged| logged.elapsed() < FAILURES_LOGGED_EVERY) {
+        if self.logged.is_some_and(|logged| logged.elapsed() < FAILURE_LOG_INTERVAL) {
             self.unlogged_count += 1;
             return;
         }
@@ -234,7 +234,7 @@ impl Failures {
 }
 
 /// Why a client could not be served; `None` if it only disconnected, as health checks do.
-fn why_failed(error: &io::Error) -> Option<String> {
+fn failure_reason(error: &io::Error) -> Option<String> {
     let Some(error) = error.get_ref().and_then(|inner| inner.downcast_ref::<Error>()) else {
         let is_gone = matches!(error.kind(), io::ErrorKind::UnexpectedEof | io::ErrorKind::ConnectionReset);
         return (!is_gone).then(|| error.to_string());
@@ -244,19 +244,21 @@ fn why_failed(error: &io::Error) -> Option<String> {
         Error::NoCertificatesPresented => {
             "the client sent no certificate, but tls-auth-clients requires one".to_owned()
         }
-        Error::InvalidCertificate(reason) => format!("the client's certificate is refused: {}", words_of(reason)),
+        Error::InvalidCertificate(reason) => {
+            format!("the client's certificate is refused: {}", describe_certificate_error(reason))
+        }
         Error::AlertReceived(alert) => format!("the client refused this server: {alert:?}"),
         other => other.to_string(),
     })
 }
 
 /// What is wrong with a certificate.
-fn words_of(error: &CertificateError) -> String {
-    let words = error.to_string();
-    if words.contains("UnsupportedCertVersion") { "it is not an X.509 version 3 certificate".to_owned() } else { words }
+fn describe_certificate_error(error: &CertificateError) -> String {
+    let text = error.to_string();
+    if text.contains("UnsupportedCertVersion") { "it is not an X.509 version 3 certificate".to_owned() } else { text }
 }
 
-fn stamps_of(settings: &Settings) -> [Stamp; FILES.len()] {
+fn stamps_of(settings: &Settings) -> [FileStamp; FILES.len()] {
     FILES.map(|file| {
         let path = settings.text(file);
         let metadata = std::fs::metadata(path).ok()?;
@@ -267,7 +269,8 @@ fn stamps_of(settings: &Settings) -> [Stamp; FILES.len()] {
 /// A node shows the same certificate when it connects and when it is connected to.
 fn connector(settings: &Settings) -> Result<TlsConnector, TlsError> {
     let (certificates, key) = certificate_and_key(settings)?;
-    let roots = authorities(settings, "`cluster-tls` needs the certificate authority (CA) of the nodes' certificates")?;
+    let roots =
+        ca_certificates(settings, "`cluster-tls` needs the certificate authority (CA) of the nodes' certificates")?;
     let config = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()))
         .with_protocol_versions(&versions(settings))
         .expect("every version has ciphers in this provider")
@@ -299,7 +302,7 @@ fn configured(settings: &Settings) -> Result<ServerConfig, TlsError> {
                 key.unusable(format!("is not the key of the certificate in {}", certificates.path))
             }
             Error::InvalidCertificate(reason) => {
-                certificates.unusable(format!("cannot be used: {}", words_of(&reason)))
+                certificates.unusable(format!("cannot be used: {}", describe_certificate_error(&reason)))
             }
             other => key.unusable(format!("cannot be used: {other}")),
         })
@@ -313,7 +316,7 @@ fn verifier(settings: &Settings, provider: &Arc<CryptoProvider>) -> Result<Arc<d
     }
     let needed_by = "`tls-auth-clients` needs a certificate authority (CA) to verify client certificates; set \
      `tls-auth-clients no` to require none";
-    let roots = authorities(settings, needed_by)?;
+    let roots = ca_certificates(settings, needed_by)?;
     let builder = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), Arc::clone(provider));
     let builder = if asked == TlsAuthClients::Optional { builder.allow_unauthenticated() } else { builder };
     builder.build().map_err(|error| TlsError::Unusable {
@@ -324,7 +327,7 @@ fn verifier(settings: &Settings, provider: &Arc<CryptoProvider>) -> Result<Arc<d
 }
 
 /// The certificates of `tls-ca-cert-file`.
-fn authorities(settings: &Settings, needed_by: &'static str) -> Result<RootCertStore, TlsError> {
+fn ca_certificates(settings: &Settings, needed_by: &'static str) -> Result<RootCertStore, TlsError> {
     let file = NamedFile::read(settings, CA_FILE, needed_by)?;
     let mut roots = RootCertStore::empty();
     for certificate in file.certificates()? {
@@ -335,11 +338,11 @@ fn authorities(settings: &Settings, needed_by: &'static str) -> Result<RootCertS
 
 /// The TLS versions to offer. An empty setting means all versions.
 fn versions(settings: &Settings) -> Vec<&'static SupportedProtocolVersion> {
-    let words = settings.text(SettingId::of("tls-protocols"));
-    let is_spoken = |name: &str| words.is_empty() || words.split(' ').any(|word| word == name);
+    let text = settings.text(SettingId::of("tls-protocols"));
+    let is_enabled = |name: &str| text.is_empty() || text.split(' ').any(|version| version == name);
     [("TLSv1.3", &TLS13), ("TLSv1.2", &TLS12)]
         .into_iter()
-        .filter_map(|(name, version)| is_spoken(name).then_some(version))
+        .filter_map(|(name, version)| is_enabled(name).then_some(version))
         .collect()
 }
 
@@ -407,7 +410,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_is_read_while_there_is_no_door() {
+    fn no_file_is_read_without_a_tls_port() {
         let tls = Tls::default();
         let named = [("tls-cert-file", "/nowhere/cert.pem"), ("tls-key-file", "/nowhere/key.pem")];
         tls.load(&settings(&named)).expect("nobody asked for TLS");
@@ -417,7 +420,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_wrong_is_said_with_setting_and_file() {
+    fn an_error_names_the_setting_and_the_file() {
         let directory = tempfile::tempdir().unwrap();
         let path = |name: &str| directory.path().join(name).into_os_string().into_string().unwrap();
         let section =
@@ -442,13 +445,13 @@ mod tests {
             ("cert", "key", "no", format!("`tls-key-file`: {} cannot be used: ", path("key"))),
             ("cert", "key", "yes", "`tls-ca-cert-file` is not set: `tls-auth-clients` needs".to_owned()),
         ];
-        for (cert, key, auth, words) in cases {
+        for (cert, key, auth, text) in cases {
             let named = |name: &str| if name.is_empty() { String::new() } else { path(name) };
             let (cert, key) = (named(cert), named(key));
             let flags =
                 [("tls-port", "1"), ("tls-cert-file", &cert), ("tls-key-file", &key), ("tls-auth-clients", auth)];
             let refusal = Tls::default().load(&settings(&flags)).unwrap_err().to_string();
-            assert!(refusal.starts_with(&words), "{refusal:?} and not {words:?}");
+            assert!(refusal.starts_with(&text), "{refusal:?} and not {text:?}");
         }
     }
 
@@ -461,7 +464,7 @@ mod tests {
 
     #[test]
     fn many_failures_are_counted_and_not_all_logged() {
-        let mut failures = Failures::default();
+        let mut failures = FailureLog::default();
         for _ in 0..5 {
             failures.log("127.0.0.1:1".parse().unwrap(), "a test");
         }
@@ -469,10 +472,10 @@ mod tests {
     }
 
     #[test]
-    fn who_only_went_away_is_no_failure() {
-        assert_eq!(why_failed(&io::Error::from(io::ErrorKind::UnexpectedEof)), None);
+    fn a_disconnect_is_not_a_handshake_failure() {
+        assert_eq!(failure_reason(&io::Error::from(io::ErrorKind::UnexpectedEof)), None);
         let plain = Error::InvalidMessage(InvalidMessage::InvalidContentType);
         let plain = io::Error::new(io::ErrorKind::InvalidData, plain);
-        assert_eq!(why_failed(&plain).as_deref(), Some("the client does not speak TLS"));
+        assert_eq!(failure_reason(&plain).as_deref(), Some("the client does not speak TLS"));
     }
 }

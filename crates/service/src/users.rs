@@ -48,7 +48,7 @@ fn named_users(settings: &Settings) -> Result<Option<Vec<NamedUser>>, String> {
             parse_users(&file, &read(&file)?, defaults).map(Some)
         }
         (true, false) => {
-            tell_foreign("users", &lines);
+            warn_of_unknown_commands("users", &lines);
             parse_users("users", &as_file(&lines), defaults).map(Some)
         }
     }
@@ -70,11 +70,11 @@ fn create_if_missing(path: &str) -> Result<(), String> {
 pub fn read(path: &str) -> Result<String, String> {
     let text = text_file::read(path.as_ref())
         .map_err(|error| format!("Error loading ACLs, opening file '{path}': {error}"))?;
-    tell_foreign(path, &text);
+    warn_of_unknown_commands(path, &text);
     Ok(text)
 }
 
-fn tell_foreign(source: &str, text: &str) {
+fn warn_of_unknown_commands(source: &str, text: &str) {
     let rules = foreign_rules(table(), text);
     if !rules.is_empty() {
         let rules = rules.join(" ");
@@ -128,7 +128,7 @@ mod tests {
     }
 
     #[test]
-    fn users_are_written_anew_only_if_they_changed() {
+    fn users_are_rewritten_only_if_they_changed() {
         let settings = with_flags(&[("users", "bob on >pw +@read ~a\nalice off"), ("requirepass", "x")]);
         let users = load(&settings).expect("good users");
         assert_eq!(changed_setting(&users, &settings), None);
@@ -176,7 +176,7 @@ mod tests {
     }
 
     #[test]
-    fn strangers_are_kept_out_by_rules_as_well_as_by_a_password() {
+    fn acl_rules_protect_a_server_as_a_password_does() {
         assert!(refused(&[("bind", "*"), ("users", "bob on >pw +@all")]).contains("needs no password"));
         assert!(load(&with_flags(&[("bind", "*"), ("users", "default off")])).is_ok());
     }

@@ -40,7 +40,7 @@ pub struct Written {
 
 impl Written {
     /// Writes it as a reply.
-    pub fn tell(&self, reply: &mut Reply<'_>) {
+    pub fn write_reply(&self, reply: &mut Reply<'_>) {
         reply.map(3);
         reply.bulk(b"folder");
         reply.bulk(self.dir.as_os_str().as_encoded_bytes());

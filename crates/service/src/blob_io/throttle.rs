@@ -16,39 +16,39 @@ use std::time::Duration;
 use tokio::sync::Semaphore;
 
 /// One transfer copies for every two processors, so the others serve commands.
-static TURNS: LazyLock<Turns> =
-    LazyLock::new(|| Turns::new(std::thread::available_parallelism().map_or(1, |count| count.get().div_ceil(2))));
+static THROTTLE: LazyLock<Throttle> =
+    LazyLock::new(|| Throttle::new(std::thread::available_parallelism().map_or(1, |count| count.get().div_ceil(2))));
 /// A thread that has a long command to run keeps the turn of a transfer that long. Then others go on without one.
 const WAIT_MAX: Duration = Duration::from_millis(100);
 
 /// Runs `work`, which copies a part of a body, and waits for it. A transfer that waits for its client or for the disk has no turn.
 pub async fn throttled<R>(work: impl Future<Output = R>) -> R {
-    TURNS.run(work).await
+    THROTTLE.run(work).await
 }
 
-struct Turns {
+struct Throttle {
     free: Semaphore,
     /// Transfers that copy, or wait for something.
     transfers: AtomicUsize,
 }
 
 /// Counts a transfer until it is dropped.
-struct Counted<'a>(&'a AtomicUsize);
+struct TransferGuard<'a>(&'a AtomicUsize);
 
-impl Drop for Counted<'_> {
+impl Drop for TransferGuard<'_> {
     fn drop(&mut self) {
         self.0.fetch_sub(1, Ordering::Relaxed);
     }
 }
 
-impl Turns {
-    const fn new(count: usize) -> Turns {
-        Turns { free: Semaphore::const_new(count), transfers: AtomicUsize::new(0) }
+impl Throttle {
+    const fn new(count: usize) -> Throttle {
+        Throttle { free: Semaphore::const_new(count), transfers: AtomicUsize::new(0) }
     }
 
     async fn run<R>(&self, work: impl Future<Output = R>) -> R {
         self.transfers.fetch_add(1, Ordering::Relaxed);
-        let _counted = Counted(&self.transfers);
+        let _counted = TransferGuard(&self.transfers);
         let mut work = pin!(work);
         loop {
             let turn = match self.free.try_acquire() {
@@ -76,8 +76,8 @@ mod tests {
     use tokio::sync::watch;
 
     #[tokio::test]
-    async fn a_transfer_that_waits_for_its_client_has_no_turn() {
-        static ONE: Turns = Turns::new(1);
+    async fn a_transfer_that_waits_for_its_client_holds_no_permit() {
+        static ONE: Throttle = Throttle::new(1);
         let (client, mut sends) = watch::channel(false);
         let transfer = tokio::spawn(ONE.run(async move { *sends.wait_for(|sends| *sends).await.unwrap() }));
         tokio::task::yield_now().await;
@@ -89,7 +89,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_command_waits_for_few_of_many_parts() {
-        static THREE: Turns = Turns::new(3);
+        static THREE: Throttle = Throttle::new(3);
         static COPIED: AtomicUsize = AtomicUsize::new(0);
         let (client, sends) = watch::channel(false);
         let copy = |mut sends: watch::Receiver<bool>| {

@@ -59,7 +59,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn addresses_localhost_and_names_without_a_dot_are_nobodys_else() {
+    fn addresses_localhost_and_names_without_a_dot_are_not_public() {
         for host in
             ["127.0.0.1:8080", "10.1.2.3", "[::1]:8080", "localhost", "localhost:1", "larder:8080", "a.localhost", ""]
         {

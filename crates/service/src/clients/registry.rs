@@ -250,7 +250,7 @@ impl ClientRegistry {
     }
 
     /// Begins or ends holding back all commands, for a debugging session.
-    pub fn hold_back(&self, holds: bool) {
+    pub fn set_debug_pause(&self, holds: bool) {
         self.pauses.hold_all(holds);
     }
 

@@ -80,7 +80,7 @@ async fn greet(coordinator: Arc<Coordinator>, stream: TcpStream, peer: SocketAdd
 
 async fn serve(coordinator: Arc<Coordinator>, stream: Stream, peer: SocketAddr, purpose: Purpose) {
     let served = async {
-        let stream = stream.taken_over()?;
+        let stream = stream.move_to_current_runtime()?;
         match purpose {
             Purpose::Urgent | Purpose::Bulk => receive(&coordinator, stream).await,
             Purpose::Join => join::serve(&coordinator, stream).await,

@@ -26,8 +26,8 @@ use wire::value::Value;
 pub(super) fn ranges_of(args: &[&[u8]]) -> Ranges {
     let mut ranges = Ranges::new();
     ranges.begin_own();
-    for word in args {
-        ranges.add(word);
+    for arg in args {
+        ranges.add(arg);
     }
     ranges
 }

@@ -77,7 +77,7 @@ impl Executor {
         let held_ns = self.server.node.settle(self.epoch, self.session.revealed).await?;
         if held_ns != 0 {
             let wait = if self.server.node.cluster.is_some() { Wait::Network } else { Wait::Sync };
-            self.server.statistics.note_held(wait, held_ns, &self.client);
+            self.server.statistics.record_commit_wait(wait, held_ns, &self.client);
         }
         if self.written_first != Position::ZERO {
             let (journal, end) =

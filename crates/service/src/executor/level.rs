@@ -27,7 +27,7 @@ use wire::args::Args;
 /// Longest wait for all members. Then the reply is an error.
 const ALL_WAIT_MAX: Duration = Duration::from_secs(5);
 /// How often the number of voting members is read again meanwhile.
-const MEMBERS_READ_EVERY: Duration = Duration::from_millis(500);
+const MEMBERS_POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 impl Executor {
     /// Runs one command at a level of its own.
@@ -67,7 +67,7 @@ impl Executor {
             }
             Level::Strong => self.unless_closed(cluster.confirm_leadership()).await?.map_err(|_| End::Io)?,
             Level::All => {
-                let copied = copied_everywhere(cluster, self.session.revealed);
+                let copied = wait_for_all_replicas(cluster, self.session.revealed);
                 if let Err(missing) = self.unless_closed(copied).await? {
                     self.out.truncate(start);
                     self.scratch.apart.truncate(start);
@@ -91,13 +91,13 @@ impl Executor {
 }
 
 /// Waits until all voting members have everything before `end` on disk. The error is the reply.
-async fn copied_everywhere(cluster: &Cluster, end: Position) -> Result<(), String> {
+async fn wait_for_all_replicas(cluster: &Cluster, end: Position) -> Result<(), String> {
     let begun = Instant::now();
     loop {
         let members = cluster.members();
         let is_other = |member: &&Member| member.role == Role::Voter && member.id != cluster.me();
         let others = members.list().iter().filter(is_other).count();
-        if timeout(MEMBERS_READ_EVERY, cluster.copies(end, others)).await.is_ok() {
+        if timeout(MEMBERS_POLL_INTERVAL, cluster.copies(end, others)).await.is_ok() {
             return Ok(());
         }
         if ALL_WAIT_MAX <= begun.elapsed() {

@@ -3,7 +3,7 @@
 use super::Executor;
 use crate::Server;
 use crate::clients::{self, Client};
-use crate::stats::monitor::{SAMPLE_EVERY, Shown};
+use crate::stats::monitor::{MonitoredCommand, SAMPLE_INTERVAL};
 use crate::stats::statistics::{Finished, Timer};
 use base::DbId;
 use commands::engine::hot_keys::{Cost, uses_keys};
@@ -22,14 +22,14 @@ impl Executor {
         let may_run = self.session.is_authenticated || resolved.spec.flags.has(Flags::NO_AUTH);
         if may_run && !self.session.queues(resolved.spec) {
             let Session { db, .. } = self.session;
-            let shown = Shown { time_us: clients::wall_us(), db, source: self.client.address(), args };
+            let shown = MonitoredCommand { time_us: clients::wall_us(), db, source: self.client.address(), args };
             show(&self.server, resolved, &shown);
         }
     }
 }
 
 /// Shows a command to all monitors. Administrative commands are not shown.
-fn show(server: &Server, resolved: Resolved, shown: &Shown<'_>) {
+fn show(server: &Server, resolved: Resolved, shown: &MonitoredCommand<'_>) {
     let flags = resolved.spec.flags;
     if !server.clients.monitors().any() || flags.has(Flags::ADMIN) || flags.has(Flags::SKIP_MONITOR) {
         return;
@@ -39,7 +39,7 @@ fn show(server: &Server, resolved: Resolved, shown: &Shown<'_>) {
 
 /// Tells HOTKEYS and OBJECT FREQ of the keys of a command that has run, if they want to know.
 #[cold]
-pub(super) fn note_keys(server: &Server, resolved: &Resolved, args: &Args<'_>, db: DbId, cost: Cost) {
+pub(super) fn record_keys(server: &Server, resolved: &Resolved, args: &Args<'_>, db: DbId, cost: Cost) {
     let (monitors, hot) = (server.clients.monitors(), server.host().hot_keys());
     if monitors.measures() && !hot.note(resolved, args, cost, clients::wall_us() / 1000) {
         monitors.measure(false);
@@ -49,21 +49,21 @@ pub(super) fn note_keys(server: &Server, resolved: &Resolved, args: &Args<'_>, d
         hot.sample(resolved, args, db);
         let clients = Arc::clone(&server.clients);
         tokio::spawn(async move {
-            tokio::time::sleep(SAMPLE_EVERY).await;
+            tokio::time::sleep(SAMPLE_INTERVAL).await;
             clients.monitors().want_sample();
         });
     }
 }
 
 /// Counts, logs and shows commands that run inside another one.
-pub(crate) struct Watching<'a> {
+pub(crate) struct NestedObserver<'a> {
     pub(crate) server: &'a Server,
     pub(crate) client: &'a Client,
     /// Started when the current command could begin.
     pub(crate) timer: Cell<Timer>,
 }
 
-impl Observer for Watching<'_> {
+impl Observer for NestedObserver<'_> {
     fn begins(&self) {
         self.timer.set(self.server.statistics.timer());
     }
@@ -76,13 +76,19 @@ impl Observer for Watching<'_> {
         if self.server.clients.monitors().is_watched() {
             if *origin == Origin::Queue {
                 let net_bytes = (args.iter().map(<[u8]>::len).sum::<usize>() + reply.len()) as u64;
-                note_keys(self.server, resolved, args, *db, Cost { run_ns: begun.until(self.timer.get()), net_bytes });
+                record_keys(
+                    self.server,
+                    resolved,
+                    args,
+                    *db,
+                    Cost { run_ns: begun.until(self.timer.get()), net_bytes },
+                );
             }
             let source = match origin {
                 Origin::Client | Origin::Queue => self.client.address(),
                 Origin::Script => "lua",
             };
-            show(self.server, *resolved, &Shown { time_us: clients::wall_us(), db: *db, source, args });
+            show(self.server, *resolved, &MonitoredCommand { time_us: clients::wall_us(), db: *db, source, args });
         }
     }
 

@@ -11,7 +11,7 @@
 //!
 //! Deliberately not here: what commands mean (`commands`), and how the connection waits (`waits.rs`).
 
-use super::observe::{Watching, note_keys};
+use super::observe::{NestedObserver, record_keys};
 use super::{BoxFuture, Origin};
 use super::{Executor, Transport};
 use crate::socket::End;
@@ -32,7 +32,7 @@ use wire::args::Args;
 use wire::reply::Reply;
 
 /// How often a detached executor checks whether a slow script has ended.
-const BUSY_PAUSE: Duration = Duration::from_millis(20);
+const BUSY_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// How far a command has come without waiting.
 pub(crate) enum Progress {
@@ -65,7 +65,7 @@ impl Executor {
         if self.may_have_to_wait() || self.server.scripts().is_busy() || !self.session.is_replied_to() {
             return Progress::NotBegun;
         }
-        self.weigh_again(moment);
+        self.recheck_memory(moment);
         let (start, revealed) = (self.out.len(), self.session.revealed);
         match self.try_run(resolved, args, moment) {
             Ok(Flow::Done) if !self.has_more_to_do() => Progress::Finished,
@@ -86,7 +86,7 @@ impl Executor {
 
     /// Earlier commands may have taken or freed memory since the moment began.
     #[inline]
-    fn weigh_again(&self, moment: &mut Moment) {
+    fn recheck_memory(&self, moment: &mut Moment) {
         if moment.weighs || moment.refuse_growth.is_some() {
             moment.refuse_growth = self.server.node.refuse_growth();
         }
@@ -117,7 +117,7 @@ impl Executor {
     ) -> Result<Option<(usize, Position, Flow)>, End> {
         let ran = match progress {
             Progress::Finished => return Ok(None),
-            Progress::NotBegun => Box::pin(self.execute_in_turn(args, resolved, moment, transport)).await?,
+            Progress::NotBegun => Box::pin(self.execute_when_admitted(args, resolved, moment, transport)).await?,
             Progress::Stopped { start, revealed, ran: Ok(flow) } => (start, revealed, flow),
             Progress::Stopped { start, revealed, ran: Err(ran) } => {
                 let resolved = resolved.as_ref().expect("only a known command has run");
@@ -169,7 +169,7 @@ impl Executor {
             Flow::Await(Await::AtLevel(level)) => return self.execute_at(level, args.skip(2), moment, transport).await,
             Flow::Await(what) => {
                 let waited = matches!(what, Await::Keys(_));
-                let end = Box::pin(self.await_for(what, transport)).await?;
+                let end = Box::pin(self.perform_await(what, transport)).await?;
                 // A RESP connection has sent the replies that were in `out` before the wait.
                 if self.origin == Origin::Resp {
                     start = 0;
@@ -207,7 +207,7 @@ impl Executor {
     /// Runs a command, after it has waited until it may run, or refuses it. Returns where its reply begins, and what earlier
     /// replies have revealed.
     #[cold]
-    async fn execute_in_turn(
+    async fn execute_when_admitted(
         &mut self,
         args: &Args<'_>,
         resolved: &Result<Resolved, commands::Error>,
@@ -216,11 +216,13 @@ impl Executor {
     ) -> Result<(usize, Position, Flow), End> {
         // No client could retry after BUSY, so the command waits for the script.
         while self.is_detached() && self.server.scripts().is_busy() {
-            tokio::time::sleep(BUSY_PAUSE).await;
+            tokio::time::sleep(BUSY_POLL_INTERVAL).await;
             self.refresh_clock(moment);
         }
         let refused = match resolved {
-            Ok(resolved) if self.may_have_to_wait() => self.wait_for_turn(resolved, args, moment, transport).await?,
+            Ok(resolved) if self.may_have_to_wait() => {
+                self.wait_for_admission(resolved, args, moment, transport).await?
+            }
             Ok(_) => None,
             Err(_) if is_http(args.at(0)) => {
                 tracing::warn!(client = self.client.id(), "an HTTP request on the RESP port: connection closed");
@@ -228,7 +230,7 @@ impl Executor {
             }
             Err(_) => None,
         };
-        self.weigh_again(moment);
+        self.recheck_memory(moment);
         self.session.begin_reply();
         let (start, revealed) = (self.out.len(), self.session.revealed);
         let flow = match resolved {
@@ -291,7 +293,7 @@ impl Executor {
             return self.try_run_watched(resolved, args, moment);
         }
         let (start, ran) = self.run_once(*resolved, *args, moment);
-        self.conclude(ran, start, resolved, args)
+        self.record_completion(ran, start, resolved, args)
     }
 
     /// Whether MONITOR, HOTKEYS or OBJECT FREQ wants to see this executor's commands.
@@ -310,19 +312,19 @@ impl Executor {
         let (db, begun) = (self.session.db, self.timer);
         let (start, ran) = self.run_once(*resolved, *args, moment);
         let is_queued = matches!(ran, Ran::Queued);
-        let flow = self.conclude(ran, start, resolved, args)?;
+        let flow = self.record_completion(ran, start, resolved, args)?;
         if !is_queued {
-            self.note_use(resolved, args, db, begun, start);
+            self.record_key_usage(resolved, args, db, begun, start);
         }
         Ok(flow)
     }
 
     /// Notes the keys of a command that has run since `begun`, and whose reply begins at `start`.
     #[cold]
-    fn note_use(&self, resolved: &Resolved, args: &Args<'_>, db: DbId, begun: Timer, start: usize) {
+    fn record_key_usage(&self, resolved: &Resolved, args: &Args<'_>, db: DbId, begun: Timer, start: usize) {
         let reply_bytes = self.out.len() - start + self.scratch.apart.bytes();
         let net_bytes = (args.iter().map(<[u8]>::len).sum::<usize>() + reply_bytes) as u64;
-        note_keys(&self.server, resolved, args, db, Cost { run_ns: begun.until(self.timer), net_bytes });
+        record_keys(&self.server, resolved, args, db, Cost { run_ns: begun.until(self.timer), net_bytes });
     }
 
     /// Continues where [`Executor::try_run`] stopped: waits, and runs the command again, until it has finished.
@@ -370,10 +372,10 @@ impl Executor {
                 (start, ran) = self.run_once(*resolved, *args, moment);
             }
             let begun = self.timer;
-            match self.conclude(ran, start, resolved, args) {
+            match self.record_completion(ran, start, resolved, args) {
                 Ok(flow) => {
                     if self.is_watched() {
-                        self.note_use(resolved, args, self.session.db, begun, start);
+                        self.record_key_usage(resolved, args, self.session.db, begun, start);
                     }
                     return Ok(flow);
                 }
@@ -391,7 +393,7 @@ impl Executor {
 
     /// Counts a finished command and passes its leftovers on. Returns `Err` if the command has not finished.
     #[inline]
-    fn conclude(&mut self, ran: Ran, start: usize, resolved: &Resolved, args: &Args<'_>) -> Result<Flow, Ran> {
+    fn record_completion(&mut self, ran: Ran, start: usize, resolved: &Resolved, args: &Args<'_>) -> Result<Flow, Ran> {
         if self.session.transaction.is_some() || self.client.has_transaction() {
             self.client.set_transaction(self.session.transaction.as_deref());
         }
@@ -482,7 +484,7 @@ impl Executor {
     #[inline]
     fn with_engine<R>(&mut self, work: impl FnOnce(Engine<'_>, &mut Session, &mut Vec<u8>, &mut Scratch) -> R) -> R {
         let server = &*self.server;
-        let observer = Watching { server, client: &self.client, timer: Cell::new(self.timer) };
+        let observer = NestedObserver { server, client: &self.client, timer: Cell::new(self.timer) };
         let (keyspace, journal) = (&server.node.keyspace, &server.node.journal);
         let engine = Engine { table: table(), keyspace, journal, host: server.host(), observer: &observer };
         work(engine, &mut self.session, &mut self.out, &mut self.scratch)

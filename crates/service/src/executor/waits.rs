@@ -28,7 +28,7 @@ use wire::args::Args;
 use wire::reply::Reply;
 
 /// While memory is far over its limit, each write waits this long.
-const CROWDED_PAUSE: Duration = Duration::from_millis(2);
+const MEMORY_THROTTLE_DELAY: Duration = Duration::from_millis(2);
 /// A command waits this long for a leader. An election usually takes 1 to 3 seconds.
 const LEADER_WAIT_MAX: Duration = Duration::from_secs(10);
 /// The error when no leader was elected in time.
@@ -72,7 +72,7 @@ impl Transport for NoSocket {
 }
 
 impl Executor {
-    /// Whether [`Executor::wait_for_turn`] must be called.
+    /// Whether [`Executor::wait_for_admission`] must be called.
     #[inline]
     pub(super) fn may_have_to_wait(&self) -> bool {
         self.server.clients.is_pausing() || self.server.node.is_crowded() || self.server.node.must_forward()
@@ -80,7 +80,7 @@ impl Executor {
 
     /// Waits while this node does not lead, while CLIENT PAUSE holds the command back, and briefly while memory is far
     /// over its limit. Returns the reply if the command cannot run here.
-    pub(super) async fn wait_for_turn(
+    pub(super) async fn wait_for_admission(
         &mut self,
         resolved: &Resolved,
         args: &Args<'_>,
@@ -109,7 +109,7 @@ impl Executor {
         }
         if is_write && self.server.node.is_crowded() {
             transport.flush(self).await?;
-            tokio::time::sleep(CROWDED_PAUSE).await;
+            tokio::time::sleep(MEMORY_THROTTLE_DELAY).await;
             self.refresh_clock(moment);
         }
         Ok(None)
@@ -247,10 +247,14 @@ impl Executor {
     }
 
     /// Does what the handler asked for, and writes the command's reply.
-    pub(super) async fn await_for(&mut self, what: Await, transport: &mut dyn Transport) -> Result<Option<End>, End> {
+    pub(super) async fn perform_await(
+        &mut self,
+        what: Await,
+        transport: &mut dyn Transport,
+    ) -> Result<Option<End>, End> {
         let server = Arc::clone(&self.server);
         let _queued = match &what {
-            Await::Keys(waiter) => Some(Queued { server: &server, waiter }),
+            Await::Keys(waiter) => Some(WaiterGuard { server: &server, waiter }),
             _ => None,
         };
         let written = self.session.written;
@@ -295,7 +299,7 @@ impl Executor {
                 let (server, target) = (Arc::clone(&server), target.clone());
                 let done = tokio::task::spawn_blocking(move || backup::write(&server, &target)).await;
                 match done {
-                    Ok(Ok(written)) => written.tell(&mut Reply::new(&mut self.out, self.session.protocol)),
+                    Ok(Ok(written)) => written.write_reply(&mut Reply::new(&mut self.out, self.session.protocol)),
                     Ok(Err(why)) => self.reply_error(&format!("ERR {why}")),
                     Err(_) => self.reply_error("ERR the backup was interrupted"),
                 }
@@ -371,12 +375,12 @@ impl Executor {
 }
 
 /// Removes a waiter from all queues when it is dropped.
-struct Queued<'a> {
+struct WaiterGuard<'a> {
     server: &'a Server,
     waiter: &'a Waiter,
 }
 
-impl Drop for Queued<'_> {
+impl Drop for WaiterGuard<'_> {
     fn drop(&mut self) {
         self.waiter.withdraw(&self.server.node.keyspace);
     }

@@ -20,7 +20,7 @@
 use super::output::flush;
 use crate::Server;
 use crate::clients::Client;
-use crate::executor::{Executor, Watching};
+use crate::executor::{Executor, NestedObserver};
 use crate::socket::{End, READ_BYTES, Socket, poll_read_into};
 use commands::engine::run::Engine;
 use commands::groups::table;
@@ -43,7 +43,7 @@ const READ_OVERHEAD_BYTES: usize = 64;
 /// that the client runs while the script pauses.
 const STACK_BYTES: usize = 16 << 20;
 /// Answers that may wait for the client.
-const ANSWERS_COUNT_MAX: usize = 4;
+const REPLIES_COUNT_MAX: usize = 4;
 
 /// Output of the script's thread for the client.
 struct ScriptOutput {
@@ -52,13 +52,13 @@ struct ScriptOutput {
 }
 
 /// The thread's end of the channels.
-struct ScriptLine {
+struct ScriptChannel {
     to_client: mpsc::Sender<ScriptOutput>,
     from_client: mpsc::UnboundedReceiver<Vec<u8>>,
     waiting_bytes: Arc<AtomicUsize>,
 }
 
-impl DebugLine for ScriptLine {
+impl DebugLine for ScriptChannel {
     fn send(&mut self, bytes: &[u8], revealed: Position) {
         // A disconnect is noticed when the script next waits for the client.
         drop(self.to_client.blocking_send(ScriptOutput { bytes: bytes.to_vec(), revealed }));
@@ -76,18 +76,18 @@ impl DebugLine for ScriptLine {
 }
 
 /// Holds other clients back until it is dropped.
-struct Alone(Arc<Server>);
+struct ExclusiveGuard(Arc<Server>);
 
-impl Alone {
-    fn of(server: &Arc<Server>) -> Alone {
-        server.clients.hold_back(true);
-        Alone(Arc::clone(server))
+impl ExclusiveGuard {
+    fn of(server: &Arc<Server>) -> ExclusiveGuard {
+        server.clients.set_debug_pause(true);
+        ExclusiveGuard(Arc::clone(server))
     }
 }
 
-impl Drop for Alone {
+impl Drop for ExclusiveGuard {
     fn drop(&mut self) {
-        self.0.clients.hold_back(false);
+        self.0.clients.set_debug_pause(false);
     }
 }
 
@@ -97,12 +97,12 @@ fn run(
     client: &Client,
     mut session: Session,
     debugging: &Debugging,
-    line: ScriptLine,
-    alone: Option<Alone>,
+    line: ScriptChannel,
+    alone: Option<ExclusiveGuard>,
 ) {
     tracing::info!(client = client.id(), mode = ?debugging.mode, "script debugging session started");
     let to_client = line.to_client.clone();
-    let observer = Watching { server, client, timer: Cell::new(server.statistics.timer()) };
+    let observer = NestedObserver { server, client, timer: Cell::new(server.statistics.timer()) };
     let (keyspace, journal) = (&server.node.keyspace, &server.node.journal);
     let engine = Engine { table: table(), keyspace, journal, host: server.host(), observer: &observer };
     let mut debugged = debugging.run(engine, &mut session, &|| server.node.moment(), Box::new(line));
@@ -123,13 +123,13 @@ pub(super) async fn debug(
         executor.reply_error("ERR too many scripts are debugged");
         return Ok(None);
     };
-    let (to_client, mut told) = mpsc::channel(ANSWERS_COUNT_MAX);
+    let (to_client, mut told) = mpsc::channel(REPLIES_COUNT_MAX);
     let (to_script, from_client) = mpsc::unbounded_channel();
     let waiting_bytes = Arc::new(AtomicUsize::new(0));
-    let line = ScriptLine { to_client, from_client, waiting_bytes: Arc::clone(&waiting_bytes) };
+    let line = ScriptChannel { to_client, from_client, waiting_bytes: Arc::clone(&waiting_bytes) };
     let (server, client) = (Arc::clone(&executor.server), Arc::clone(&executor.client));
     let (session, debugging) = (executor.session.clone(), debugging.clone());
-    let alone = (debugging.mode == DebugMode::Sync).then(|| Alone::of(&server));
+    let alone = (debugging.mode == DebugMode::Sync).then(|| ExclusiveGuard::of(&server));
     let thread = std::thread::Builder::new().name("debugged".to_owned()).stack_size(STACK_BYTES).spawn(move || {
         run(&server, &client, session, &debugging, line, alone);
         // The process waits for this thread to finish, so the server's state must be dropped first.

@@ -22,24 +22,24 @@ use std::task::Poll;
 /// Bytes requested after reads that filled the buffer. More commands at a time share a sync.
 const READ_BYTES_MAX: usize = IDLE_BUFFER_BYTES_MAX;
 /// Once one eighth of an announced argument has arrived, there is room for all of it.
-const AHEAD_PART: usize = 8;
+const PREALLOCATE_DIVISOR: usize = 8;
 
 /// The input while its commands run.
-pub(super) enum Lent {
+pub(super) enum SharedInput {
     /// Small input: no key can share it.
     Own(Vec<u8>),
     /// Large input: keys may share it.
     Shared(Arc<Vec<u8>>),
 }
 
-impl Deref for Lent {
+impl Deref for SharedInput {
     type Target = [u8];
 
     #[inline]
     fn deref(&self) -> &[u8] {
         match self {
-            Lent::Own(input) => input,
-            Lent::Shared(input) => input,
+            SharedInput::Own(input) => input,
+            SharedInput::Shared(input) => input,
         }
     }
 }
@@ -47,23 +47,23 @@ impl Deref for Lent {
 impl Connection {
     /// Takes the input out before its commands run, and lets keys share it if it may hold a large argument.
     #[inline]
-    pub(super) fn lend_input(&mut self) -> Lent {
+    pub(super) fn share_input(&mut self) -> SharedInput {
         let input = std::mem::take(&mut self.input);
         if input.len() < SHARED_BYTES_MIN {
-            return Lent::Own(input);
+            return SharedInput::Own(input);
         }
         let input = Arc::new(input);
         self.executor.scratch.source = Some(Arc::clone(&input));
-        Lent::Shared(input)
+        SharedInput::Shared(input)
     }
 
     /// Puts the input back after its commands have run. If a key shares it now, only the unprocessed rest is copied
     /// back.
     #[inline]
-    pub(super) fn take_back(&mut self, input: Lent) -> Vec<u8> {
+    pub(super) fn reclaim_input(&mut self, input: SharedInput) -> Vec<u8> {
         match input {
-            Lent::Own(input) => input,
-            Lent::Shared(input) => {
+            SharedInput::Own(input) => input,
+            SharedInput::Shared(input) => {
                 self.executor.scratch.source = None;
                 Arc::try_unwrap(input).unwrap_or_else(|shared| shared[std::mem::take(&mut self.done)..].to_vec())
             }
@@ -123,7 +123,7 @@ impl Connection {
             self.input = Vec::new();
         }
         let come = self.input.len();
-        let ahead = if bytes_missing / AHEAD_PART <= come { bytes_missing } else { come.max(READ_BYTES) };
+        let ahead = if bytes_missing / PREALLOCATE_DIVISOR <= come { bytes_missing } else { come.max(READ_BYTES) };
         let wanted = bytes_missing.min(ahead).max(READ_BYTES / 2);
         if self.input.capacity() - come < wanted {
             self.input.reserve(wanted.max(READ_BYTES));

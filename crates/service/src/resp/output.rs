@@ -23,7 +23,7 @@ use std::task::Poll;
 use tokio::io::AsyncWrite;
 
 /// Bytes to send, from several buffers.
-struct Outgoing<'o> {
+struct WriteBuffers<'o> {
     out: &'o [u8],
     /// Strings to insert into `out`, with their positions; only those that are not sent yet.
     apart: std::vec::IntoIter<(usize, SharedBytes)>,
@@ -34,10 +34,10 @@ struct Outgoing<'o> {
     bytes: usize,
 }
 
-impl<'o> Outgoing<'o> {
+impl<'o> WriteBuffers<'o> {
     #[inline]
     fn new(out: &'o [u8], apart: Vec<(usize, SharedBytes)>) -> Self {
-        Outgoing { out, apart: apart.into_iter(), out_done: 0, apart_done: 0, bytes: 0 }
+        WriteBuffers { out, apart: apart.into_iter(), out_done: 0, apart_done: 0, bytes: 0 }
     }
 
     /// The next bytes to send; empty when everything is sent.
@@ -50,7 +50,7 @@ impl<'o> Outgoing<'o> {
         }
     }
 
-    /// `count` bytes of [`Outgoing::rest`] were sent.
+    /// `count` bytes of [`WriteBuffers::rest`] were sent.
     #[inline]
     fn advance(&mut self, count: usize) {
         self.bytes += count;
@@ -93,11 +93,11 @@ pub(super) async fn flush(executor: &mut Executor, socket: &mut Socket) -> Resul
 
 async fn write(executor: &mut Executor, socket: &mut Socket) -> Result<(), End> {
     let apart = executor.scratch.apart.take();
-    let mut outgoing = Outgoing::new(&executor.out, apart);
-    while !write_turn(&executor.client, &mut socket.stream, &mut outgoing).await? {
+    let mut buffers = WriteBuffers::new(&executor.out, apart);
+    while !write_slice(&executor.client, &mut socket.stream, &mut buffers).await? {
         tokio::task::yield_now().await;
     }
-    executor.client.count_out(outgoing.bytes);
+    executor.client.count_out(buffers.bytes);
     executor.out.clear();
     if std::mem::take(&mut executor.has_pushes) {
         executor.client.feed.written();
@@ -109,23 +109,23 @@ async fn write(executor: &mut Executor, socket: &mut Socket) -> Result<(), End> 
 }
 
 /// Writes until the stream has taken everything or the turn is over. Returns whether everything was sent.
-async fn write_turn(client: &Client, stream: &mut Stream, outgoing: &mut Outgoing<'_>) -> Result<bool, End> {
-    let turn_end = outgoing.bytes + TURN_BYTES_MAX;
+async fn write_slice(client: &Client, stream: &mut Stream, buffers: &mut WriteBuffers<'_>) -> Result<bool, End> {
+    let turn_end = buffers.bytes + TURN_BYTES_MAX;
     poll_fn(|ctx| {
-        while !outgoing.rest().is_empty() && !client.was_killed() {
-            if turn_end <= outgoing.bytes {
+        while !buffers.rest().is_empty() && !client.was_killed() {
+            if turn_end <= buffers.bytes {
                 return Poll::Ready(Ok(false));
             }
-            let rest = outgoing.rest();
+            let rest = buffers.rest();
             match Pin::new(&mut *stream).poll_write(ctx, &rest[..rest.len().min(TURN_BYTES_MAX)]) {
                 Poll::Ready(Ok(0)) => return Poll::Ready(Err(End::Closed)),
-                Poll::Ready(Ok(count)) => outgoing.advance(count),
+                Poll::Ready(Ok(count)) => buffers.advance(count),
                 Poll::Ready(Err(error)) => return Poll::Ready(Err(error.into())),
                 Poll::Pending if client.is_killed(ctx) => break,
                 Poll::Pending => return Poll::Pending,
             }
         }
-        if !outgoing.rest().is_empty() {
+        if !buffers.rest().is_empty() {
             return Poll::Ready(Err(End::Killed));
         }
         // A stream may hold bytes back, as TLS does.
@@ -142,19 +142,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_apart_goes_out_in_its_place_whatever_the_socket_takes() {
+    fn shared_values_are_sent_in_order_despite_partial_writes() {
         let shared = |bytes: &[u8]| SharedBytes::from(bytes.to_vec());
         let out = b"*2\r\n$3\r\n\r\n$2\r\n\r\n+OK\r\n";
         let apart = [(8, shared(b"abc")), (14, shared(b"de"))];
         let whole = b"*2\r\n$3\r\nabc\r\n$2\r\nde\r\n+OK\r\n";
         for step in 1..=whole.len() {
-            let (mut outgoing, mut sent) = (Outgoing::new(out, apart.to_vec()), Vec::new());
-            while !outgoing.rest().is_empty() {
-                let count = outgoing.rest().len().min(step);
-                sent.extend_from_slice(&outgoing.rest()[..count]);
-                outgoing.advance(count);
+            let (mut buffers, mut sent) = (WriteBuffers::new(out, apart.to_vec()), Vec::new());
+            while !buffers.rest().is_empty() {
+                let count = buffers.rest().len().min(step);
+                sent.extend_from_slice(&buffers.rest()[..count]);
+                buffers.advance(count);
             }
-            assert_eq!((&sent[..], outgoing.bytes), (&whole[..], whole.len()), "{step}");
+            assert_eq!((&sent[..], buffers.bytes), (&whole[..], whole.len()), "{step}");
         }
     }
 }

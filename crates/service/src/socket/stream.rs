@@ -28,7 +28,7 @@ impl Stream {
     }
 
     /// Has the current runtime watch the connection. With TLS, the runtime that accepted it continues to do that.
-    pub(crate) fn taken_over(self) -> io::Result<Stream> {
+    pub(crate) fn move_to_current_runtime(self) -> io::Result<Stream> {
         match self {
             Stream::Plain(stream) => TcpStream::from_std(stream.into_std()?).map(Stream::Plain),
             Stream::Tls(_) => Ok(self),

@@ -28,7 +28,7 @@ struct Section {
     name: &'static str,
     /// Whether INFO without arguments shows it.
     is_default: bool,
-    write: fn(&Facts<'_>, &mut String),
+    write: fn(&InfoContext<'_>, &mut String),
 }
 
 /// The sections, in the order in which they appear.
@@ -46,7 +46,7 @@ static SECTIONS: [Section; 14] = [
     Section { name: "Latencystats", is_default: false, write: latencystats },
     Section { name: "Cluster", is_default: true, write: cluster },
     Section { name: "Keyspace", is_default: true, write: keyspace },
-    Section { name: HISTORY, is_default: false, write: |facts, out| facts.host.history.write(out) },
+    Section { name: HISTORY, is_default: false, write: |ctx, out| ctx.host.history.write(out) },
 ];
 
 /// The samples of the last minutes, see `history.rs`. The only section that `all` leaves out: it is as long as the others
@@ -63,7 +63,7 @@ impl Section {
 }
 
 /// Figures that several sections use.
-struct Facts<'h> {
+struct InfoContext<'h> {
     host: &'h ServerHost,
     figures: &'h Figures,
     totals: Totals,
@@ -71,14 +71,14 @@ struct Facts<'h> {
 
 /// Appends the requested sections.
 pub fn write(host: &ServerHost, asked: &[&[u8]], figures: &Figures, out: &mut Vec<u8>) {
-    let facts = Facts { host, figures, totals: host.statistics.since_reset() };
+    let ctx = InfoContext { host, figures, totals: host.statistics.since_reset() };
     let mut text = String::new();
     for section in SECTIONS.iter().filter(|section| section.is_wanted(asked)) {
         if !text.is_empty() {
             text.push_str("\r\n");
         }
         let _ = write!(text, "# {}\r\n", section.name);
-        (section.write)(&facts, &mut text);
+        (section.write)(&ctx, &mut text);
     }
     out.extend_from_slice(text.as_bytes());
 }
@@ -104,8 +104,8 @@ fn flag(is_set: bool) -> u8 {
     u8::from(is_set)
 }
 
-fn server(facts: &Facts<'_>, out: &mut String) {
-    let host = facts.host;
+fn server(ctx: &InfoContext<'_>, out: &mut String) {
+    let host = ctx.host;
     let uptime_seconds = host.statistics.uptime_seconds() as u64;
     let executable = std::env::current_exe().map(|path| path.display().to_string()).unwrap_or_default();
     fields! { out,
@@ -136,9 +136,9 @@ fn server(facts: &Facts<'_>, out: &mut String) {
     }
 }
 
-fn clients(facts: &Facts<'_>, out: &mut String) {
-    let (clients, pause) = (facts.host.clients.totals(), facts.host.clients.pause_now());
-    let now_ms = facts.host.wall_us() / 1000;
+fn clients(ctx: &InfoContext<'_>, out: &mut String) {
+    let (clients, pause) = (ctx.host.clients.totals(), ctx.host.clients.pause_now());
+    let now_ms = ctx.host.wall_us() / 1000;
     let actions = pause.map_or("none", |pause| match pause.mode {
         PauseMode::Write => "write",
         PauseMode::All => "all",
@@ -146,30 +146,30 @@ fn clients(facts: &Facts<'_>, out: &mut String) {
     fields! { out,
         "connected_clients": clients.connected,
         "cluster_connections": 0,
-        "maxclients": facts.host.settings.clients_max(),
+        "maxclients": ctx.host.settings.clients_max(),
         "client_recent_max_input_buffer": clients.query_bytes_max,
         "client_recent_max_output_buffer": clients.output_bytes_max,
         "blocked_clients": clients.blocked,
-        "tracking_clients": facts.host.clients.tracking().totals().client_count,
-        "pubsub_clients": facts.host.clients.channels().subscriber_count(),
+        "tracking_clients": ctx.host.clients.tracking().totals().client_count,
+        "pubsub_clients": ctx.host.clients.channels().subscriber_count(),
         "watching_clients": clients.watching,
         "clients_in_timeout_table": 0,
         "total_watched_keys": clients.watched_count,
-        "total_blocking_keys": facts.figures.waited_key_count,
-        "total_blocking_keys_on_nokey": facts.figures.waited_or_gone_count,
+        "total_blocking_keys": ctx.figures.waited_key_count,
+        "total_blocking_keys_on_nokey": ctx.figures.waited_or_gone_count,
         "paused_reason": if pause.is_some() { "client_pause" } else { "none" },
         "paused_actions": actions,
         "paused_timeout_milliseconds": pause.map_or(0, |pause| (pause.until.0 - now_ms).max(0)),
     }
 }
 
-fn memory(facts: &Facts<'_>, out: &mut String) {
-    let memory = facts.host.memory(facts.figures);
+fn memory(ctx: &InfoContext<'_>, out: &mut String) {
+    let memory = ctx.host.memory(ctx.figures);
     let system_bytes = process::system_memory_bytes();
-    let scripts = facts.host.scripts.figures();
+    let scripts = ctx.host.scripts.figures();
     let libraries =
-        |count: fn(&commands::scripts::libraries::Catalog) -> usize| facts.host.scripts.libraries().read(count);
-    let policy = facts.host.setting("maxmemory-policy").unwrap_or_default();
+        |count: fn(&commands::scripts::libraries::Catalog) -> usize| ctx.host.scripts.libraries().read(count);
+    let policy = ctx.host.setting("maxmemory-policy").unwrap_or_default();
     let Memory { used_bytes, peak_bytes, process_bytes, clients_bytes, limit_bytes, .. } = memory;
     fields! { out,
         "used_memory": used_bytes,
@@ -226,8 +226,8 @@ fn memory(facts: &Facts<'_>, out: &mut String) {
     }
 }
 
-fn persistence(facts: &Facts<'_>, out: &mut String) {
-    let node = &facts.host.node;
+fn persistence(ctx: &InfoContext<'_>, out: &mut String) {
+    let node = &ctx.host.node;
     let is_running = node.is_checkpointing();
     let status = if node.checkpoint_failed() { "err" } else { "ok" };
     let seconds = |duration: Option<Duration>| duration.map_or(-1, |duration| duration.as_secs() as i64);
@@ -239,7 +239,7 @@ fn persistence(facts: &Facts<'_>, out: &mut String) {
         "async_loading": 0,
         "current_save_keys_processed": 0,
         "current_save_keys_total": 0,
-        "rdb_changes_since_last_save": node.batches_since_checkpoint(&facts.figures.versions),
+        "rdb_changes_since_last_save": node.batches_since_checkpoint(&ctx.figures.versions),
         "rdb_bgsave_in_progress": flag(is_running),
         "rdb_last_save_time": node.checkpoint_finished().0 / 1000,
         "rdb_last_bgsave_status": status,
@@ -268,9 +268,9 @@ fn persistence(facts: &Facts<'_>, out: &mut String) {
     }
 }
 
-fn stats(facts: &Facts<'_>, out: &mut String) {
-    let (host, totals) = (facts.host, &facts.totals);
-    let (clients, node) = (host.clients.totals(), host.node_counts(facts.figures));
+fn stats(ctx: &InfoContext<'_>, out: &mut String) {
+    let (host, totals) = (ctx.host, &ctx.totals);
+    let (clients, node) = (host.clients.totals(), host.node_counts(ctx.figures));
     let tracking = host.clients.tracking().totals();
     let denied = host.users.counts();
     let now = Flow { commands: totals.calls(), received: clients.received_bytes, sent: clients.sent_bytes };
@@ -295,7 +295,7 @@ fn stats(facts: &Facts<'_>, out: &mut String) {
         "expired_stale_perc": "0.00",
         "expired_time_cap_reached_count": 0,
         "evicted_keys": node.evicted,
-        "evicted_scripts": facts.host.scripts.figures().evicted_count,
+        "evicted_scripts": ctx.host.scripts.figures().evicted_count,
         "spilled_values": node.spilled,
         "fetched_values": node.fetched,
         "evicted_clients": 0,
@@ -303,9 +303,9 @@ fn stats(facts: &Facts<'_>, out: &mut String) {
         "current_eviction_exceeded_time": 0,
         "keyspace_hits": totals.counter(Counter::Hits),
         "keyspace_misses": totals.counter(Counter::Misses),
-        "pubsub_channels": facts.host.clients.channels().name_count(ChannelKind::Channel),
-        "pubsub_patterns": facts.host.clients.channels().name_count(ChannelKind::Pattern),
-        "pubsubshard_channels": facts.host.clients.channels().name_count(ChannelKind::Shard),
+        "pubsub_channels": ctx.host.clients.channels().name_count(ChannelKind::Channel),
+        "pubsub_patterns": ctx.host.clients.channels().name_count(ChannelKind::Pattern),
+        "pubsubshard_channels": ctx.host.clients.channels().name_count(ChannelKind::Shard),
         "latest_fork_usec": 0,
         "total_forks": 0,
         "migrate_cached_sockets": 0,
@@ -332,9 +332,9 @@ fn stats(facts: &Facts<'_>, out: &mut String) {
 }
 
 /// Offsets are entries of the cluster's log.
-fn replication(facts: &Facts<'_>, out: &mut String) {
-    let node_id = u128::from_be_bytes(facts.host.node.manifest.node_id);
-    let view = facts.host.cluster();
+fn replication(ctx: &InfoContext<'_>, out: &mut String) {
+    let node_id = u128::from_be_bytes(ctx.host.node.manifest.node_id);
+    let view = ctx.host.cluster();
     match &view {
         Some(view) if !view.leads() => replica(view, out),
         Some(view) => leader(view, out),
@@ -388,7 +388,7 @@ fn replica(view: &ClusterView, out: &mut String) {
     }
 }
 
-fn cpu(facts: &Facts<'_>, out: &mut String) {
+fn cpu(ctx: &InfoContext<'_>, out: &mut String) {
     let cpu = process::cpu_seconds();
     let seconds = |seconds: f64| format!("{seconds:.6}");
     fields! { out,
@@ -397,12 +397,12 @@ fn cpu(facts: &Facts<'_>, out: &mut String) {
         "used_cpu_sys_children": seconds(cpu.system_children),
         "used_cpu_user_children": seconds(cpu.user_children),
         // There is no main thread. This is the run time of commands on all threads.
-        "used_active_time_main_thread": seconds(facts.host.statistics.ever().duration_ns() as f64 / 1e9),
+        "used_active_time_main_thread": seconds(ctx.host.statistics.ever().duration_ns() as f64 / 1e9),
     }
 }
 
-fn commandstats(facts: &Facts<'_>, out: &mut String) {
-    for (number, command) in facts.totals.called() {
+fn commandstats(ctx: &InfoContext<'_>, out: &mut String) {
+    for (number, command) in ctx.totals.called() {
         let (calls, duration_us) = (command.calls(), command.duration_ns / 1000);
         let _ = write!(
             out,
@@ -415,18 +415,18 @@ fn commandstats(facts: &Facts<'_>, out: &mut String) {
     }
 }
 
-fn errorstats(facts: &Facts<'_>, out: &mut String) {
-    for (code, count) in &facts.totals.errors {
+fn errorstats(ctx: &InfoContext<'_>, out: &mut String) {
+    for (code, count) in &ctx.totals.errors {
         let _ = write!(out, "errorstat_{}:count={count}\r\n", code.replace([':', '\r', '\n'], "_"));
     }
 }
 
-fn latencystats(facts: &Facts<'_>, out: &mut String) {
-    if facts.host.setting("latency-tracking").is_some_and(|tracking| tracking == "no") {
+fn latencystats(ctx: &InfoContext<'_>, out: &mut String) {
+    if ctx.host.setting("latency-tracking").is_some_and(|tracking| tracking == "no") {
         return;
     }
-    let percentiles = facts.host.setting("latency-tracking-info-percentiles").unwrap_or_default();
-    for (number, command) in facts.totals.called().filter(|(_, command)| 0 < command.calls()) {
+    let percentiles = ctx.host.setting("latency-tracking-info-percentiles").unwrap_or_default();
+    for (number, command) in ctx.totals.called().filter(|(_, command)| 0 < command.calls()) {
         let value = |text: &str| {
             let percent = text.parse().unwrap_or(100.0);
             format!("p{text}={:.3}", percentile_ns(&command.buckets, percent) as f64 / 1000.0)
@@ -441,12 +441,12 @@ fn has_cluster_mode(host: &ServerHost) -> bool {
     host.cluster().is_some_and(|view| view.has_cluster_mode)
 }
 
-fn cluster(facts: &Facts<'_>, out: &mut String) {
-    fields! { out, "cluster_enabled": flag(has_cluster_mode(facts.host)), }
+fn cluster(ctx: &InfoContext<'_>, out: &mut String) {
+    fields! { out, "cluster_enabled": flag(has_cluster_mode(ctx.host)), }
 }
 
-fn keyspace(facts: &Facts<'_>, out: &mut String) {
-    for (number, db) in facts.figures.dbs.iter().enumerate().filter(|(_, db)| 0 < db.key_count) {
+fn keyspace(ctx: &InfoContext<'_>, out: &mut String) {
+    for (number, db) in ctx.figures.dbs.iter().enumerate().filter(|(_, db)| 0 < db.key_count) {
         let (keys, expires, fields) = (db.key_count, db.expiring_count, db.expiring_fields_count);
         let ttl_ms = db.average_left_ms();
         let _ = write!(
@@ -518,12 +518,12 @@ mod tests {
     }
 
     #[test]
-    fn bytes_for_people_have_two_decimals_and_a_letter() {
+    fn human_readable_sizes_have_two_decimals_and_a_unit() {
         assert_eq!([0, 1023, 1024, 1_572_864, 5 << 30].map(human), ["0B", "1023B", "1.00K", "1.50M", "5.00G"]);
     }
 
     #[test]
-    fn rates_are_measured_between_questions_a_second_apart() {
+    fn rates_are_measured_between_requests_a_second_apart() {
         let rates = Rates::default();
         let start = Instant::now();
         let flow = |commands| Flow { commands, received: 0, sent: 0 };

@@ -5,7 +5,7 @@
 //! ```
 //!
 //! HOTKEYS and OBJECT FREQ learn of commands in the same way: while nobody watches, a command reads one number and no more.
-//! For OBJECT FREQ, one command is sampled every `SAMPLE_EVERY`.
+//! For OBJECT FREQ, one command is sampled every `SAMPLE_INTERVAL`.
 //!
 //! A command never waits for a monitor. A monitor that reads too slowly is closed (`feed.rs`).
 //! Deliberately not here: which commands are shown (`executor/observe.rs`), and which arguments are secrets (`redact`).
@@ -25,7 +25,7 @@ use wire::args::Args;
 use wire::inline::put_quoted;
 
 /// A command to show.
-pub struct Shown<'a> {
+pub struct MonitoredCommand<'a> {
     /// Microseconds since the Unix epoch.
     pub time_us: i64,
     /// The database it runs in.
@@ -36,7 +36,7 @@ pub struct Shown<'a> {
     pub args: &'a Args<'a>,
 }
 
-impl Shown<'_> {
+impl MonitoredCommand<'_> {
     /// `+1339518083.107412 [0 127.0.0.1:60866] "keys" "*"` and a line end.
     fn line(&self) -> Vec<u8> {
         let mut line = Vec::new();
@@ -58,7 +58,7 @@ const MEASURES: usize = 1 << 62;
 /// Set there when the next command is to be sampled for OBJECT FREQ.
 const SAMPLES: usize = 1 << 61;
 /// The time between two samples. There are none while no commands run.
-pub const SAMPLE_EVERY: Duration = Duration::from_millis(10);
+pub const SAMPLE_INTERVAL: Duration = Duration::from_millis(10);
 
 /// The connections in MONITOR mode, and who else wants to know of commands.
 #[derive(Default)]
@@ -124,7 +124,7 @@ impl Monitors {
 
     /// Shows a command to all monitors.
     #[cold]
-    pub fn show(&self, shown: &Shown<'_>) {
+    pub fn show(&self, shown: &MonitoredCommand<'_>) {
         let line = shown.line();
         for client in self.watching.lock().iter() {
             client.show(&line);
@@ -150,7 +150,7 @@ mod tests {
         let (line, mut ranges) = (format!("{line}\r\n"), Ranges::new());
         RequestParser::new().parse(line.as_bytes(), &Limits::standard(Login::Done), &mut ranges).expect("a command");
         let args = &ranges.args(line.as_bytes());
-        monitors.show(&Shown { time_us: 1_339_518_083_007_412, db: DbId(3), source: "[::1]:9", args });
+        monitors.show(&MonitoredCommand { time_us: 1_339_518_083_007_412, db: DbId(3), source: "[::1]:9", args });
     }
 
     fn taken(client: &Client) -> String {
@@ -174,12 +174,12 @@ mod tests {
             r#""HELLO" "3" "AUTH" "(redacted)" "(redacted)" "SETNAME" "x""#,
             r#""config" "set" "requirepass" "(redacted)""#,
         ];
-        let expected = expected.map(|words| format!("+1339518083.007412 [3 [::1]:9] {words}\r\n"));
+        let expected = expected.map(|args| format!("+1339518083.007412 [3 [::1]:9] {args}\r\n"));
         assert_eq!(taken(&client), expected.concat());
     }
 
     #[test]
-    fn who_stops_watching_is_shown_nothing_more() {
+    fn a_stopped_monitor_receives_nothing_more() {
         let registry = ClientRegistry::new();
         let (monitors, one, two) = (Monitors::default(), client(&registry), client(&registry));
         assert!(!monitors.is_watched());

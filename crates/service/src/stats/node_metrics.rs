@@ -158,7 +158,7 @@ impl MetricsSource for NodeMetrics {
             Metric::ClusterMembers => self.read_members(readings),
             Metric::QueueJobs => {
                 // The first of these metrics looks for all.
-                self.statistics.queues.look(&node.keyspace);
+                self.statistics.queues.refresh(&node.keyspace);
                 self.read_queues(readings, |queue| queue.waiting);
             }
             Metric::QueueJobsLeased => self.read_queues(readings, |queue| queue.leased),

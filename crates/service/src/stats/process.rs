@@ -54,15 +54,15 @@ fn kib_of(text: &str, name: &str) -> Option<u64> {
 
 /// Name, release and architecture of the operating system.
 pub fn os_name() -> String {
-    format!("{} {} {}", kernel_word("ostype"), kernel_word("osrelease"), std::env::consts::ARCH)
+    format!("{} {} {}", kernel_value("ostype"), kernel_value("osrelease"), std::env::consts::ARCH)
 }
 
 /// The name of this machine. Empty if it is not known.
 pub fn host_name() -> String {
-    kernel_word("hostname")
+    kernel_value("hostname")
 }
 
-fn kernel_word(name: &str) -> String {
+fn kernel_value(name: &str) -> String {
     fs::read_to_string(format!("/proc/sys/kernel/{name}")).map(|text| text.trim_end().to_owned()).unwrap_or_default()
 }
 

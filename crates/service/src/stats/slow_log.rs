@@ -30,7 +30,7 @@ struct Entries {
 
 /// What a log says of a command in numbers; see [`LogEntry`].
 #[derive(Clone, Copy, Debug)]
-pub struct Figures {
+pub struct Measurement {
     /// Microseconds or bytes.
     pub measure: u64,
     /// When it finished.
@@ -47,13 +47,13 @@ pub struct SlowLog {
 
 impl SlowLog {
     /// Adds a command, and removes the oldest entries beyond `entries_max`.
-    pub fn note(&self, figures: Figures, args: &Args<'_>, client: &Client, entries_max: usize) {
-        self.note_as(figures, shortened(args), client, entries_max);
+    pub fn record(&self, measurement: Measurement, args: &Args<'_>, client: &Client, entries_max: usize) {
+        self.record_args(measurement, shortened(args), client, entries_max);
     }
 
-    /// As [`SlowLog::note`], with `args` as the log shows them.
-    pub fn note_as(&self, figures: Figures, args: Vec<Vec<u8>>, client: &Client, entries_max: usize) {
-        let Figures { measure, time_seconds, waits } = figures;
+    /// As [`SlowLog::record`], with `args` as the log shows them.
+    pub fn record_args(&self, measurement: Measurement, args: Vec<Vec<u8>>, client: &Client, entries_max: usize) {
+        let Measurement { measure, time_seconds, waits } = measurement;
         let (address, name) = (client.address().to_owned(), client.name());
         let mut entries = self.entries.lock();
         let id = entries.id_next;
@@ -107,7 +107,7 @@ mod tests {
     use wire::args::Ranges;
     use wire::request::{Limits, Login, Parsed, RequestParser};
 
-    fn note(log: &SlowLog, command: &[&[u8]], entries_max: usize) {
+    fn record(log: &SlowLog, command: &[&[u8]], entries_max: usize) {
         let mut bytes = format!("*{}\r\n", command.len()).into_bytes();
         for arg in command {
             bytes.extend(format!("${}\r\n", arg.len()).into_bytes());
@@ -119,8 +119,8 @@ mod tests {
         assert!(matches!(parsed, Ok(Parsed::Command { .. })));
         let address = SocketAddr::from(([10, 0, 0, 1], 5));
         let client = ClientRegistry::new().register(address, address, &std::io::stdin(), 1).expect("there is room");
-        let figures = Figures { measure: 42, time_seconds: 1000, waits: Waits::default() };
-        log.note(figures, &ranges.args(&bytes), &client, entries_max);
+        let measurement = Measurement { measure: 42, time_seconds: 1000, waits: Waits::default() };
+        log.record(measurement, &ranges.args(&bytes), &client, entries_max);
     }
 
     fn newest(log: &SlowLog) -> Vec<Vec<u8>> {
@@ -131,36 +131,36 @@ mod tests {
     fn the_newest_entries_stay_and_numbers_grow_even_when_cleared() {
         let log = SlowLog::default();
         for _ in 0..5 {
-            note(&log, &[b"ping"], 3);
+            record(&log, &[b"ping"], 3);
         }
         assert_eq!(log.entries(None).iter().map(|entry| entry.id).collect::<Vec<_>>(), [4, 3, 2]);
         assert_eq!((log.entries(Some(2)).len(), log.count()), (2, 3));
         log.clear();
-        note(&log, &[b"ping"], 3);
+        record(&log, &[b"ping"], 3);
         assert_eq!(log.entries(None)[0].id, 5);
-        note(&log, &[b"ping"], 0);
+        record(&log, &[b"ping"], 0);
         assert_eq!(log.count(), 0);
     }
 
     #[test]
     fn long_commands_are_shortened_as_redis_does() {
         let log = SlowLog::default();
-        note(&log, &[&b"mget"[..]; 32], 9);
+        record(&log, &[&b"mget"[..]; 32], 9);
         assert_eq!(newest(&log).len(), 32);
-        note(&log, &[&b"mget"[..]; 33], 9);
+        record(&log, &[&b"mget"[..]; 33], 9);
         assert_eq!((newest(&log).len(), newest(&log)[31].clone()), (32, b"... (2 more arguments)".to_vec()));
-        note(&log, &[b"echo", &[b'A'; 128]], 9);
+        record(&log, &[b"echo", &[b'A'; 128]], 9);
         assert_eq!(newest(&log)[1], [b'A'; 128]);
-        note(&log, &[b"echo", &[b'A'; 129]], 9);
+        record(&log, &[b"echo", &[b'A'; 129]], 9);
         assert_eq!(newest(&log)[1], [&[b'A'; 128][..], b"... (1 more bytes)"].concat());
     }
 
     #[test]
     fn passwords_do_not_enter_a_log() {
         let log = SlowLog::default();
-        note(&log, &[b"CONFIG", b"SET", b"maxmemory", b"1", b"requirepass", b"hush"], 9);
+        record(&log, &[b"CONFIG", b"SET", b"maxmemory", b"1", b"requirepass", b"hush"], 9);
         assert_eq!(newest(&log)[3..], [&b"1"[..], b"requirepass", b"(redacted)"]);
-        note(&log, &[b"ACL", b"SETUSER", b"bob", b"on", b">hush"], 9);
+        record(&log, &[b"ACL", b"SETUSER", b"bob", b"on", b">hush"], 9);
         assert_eq!(newest(&log)[2..], [&b"bob"[..], b"(redacted)", b"(redacted)"]);
     }
 }

@@ -21,7 +21,7 @@ use self::queues::QueueCounts;
 use crate::clients::{self, Client};
 use crate::stats::distribution::bucket_of;
 use crate::stats::latency_monitor::LatencyMonitor;
-use crate::stats::slow_log::{Figures, SlowLog};
+use crate::stats::slow_log::{Measurement, SlowLog};
 use base::{Wait, Waits};
 use commands::Flags;
 use commands::engine::host::LogKind;
@@ -257,29 +257,29 @@ impl Statistics {
             return;
         }
         let duration_us = duration_ns / 1000;
-        if is_from(self.settings.slowlog_from_us(), duration_us) {
-            self.note(LogKind::Slow, duration_us, finished);
+        if reaches_threshold(self.settings.slowlog_from_us(), duration_us) {
+            self.record(LogKind::Slow, duration_us, finished);
         }
         let request_from_bytes = self.settings.large_request_from_bytes();
         // The arguments are at most as large as the buffer that holds them, so they seldom need to be added up.
-        if is_from(request_from_bytes, finished.args.within_bytes() as u64) {
+        if reaches_threshold(request_from_bytes, finished.args.within_bytes() as u64) {
             let request_bytes = finished.args.iter().map(<[u8]>::len).sum::<usize>() as u64;
-            if is_from(request_from_bytes, request_bytes) {
-                self.note(LogKind::LargeRequest, request_bytes, finished);
+            if reaches_threshold(request_from_bytes, request_bytes) {
+                self.record(LogKind::LargeRequest, request_bytes, finished);
             }
         }
         let reply_bytes = (finished.reply.len() + finished.apart_bytes) as u64;
-        if is_from(self.settings.large_reply_from_bytes(), reply_bytes) {
-            self.note(LogKind::LargeReply, reply_bytes, finished);
+        if reaches_threshold(self.settings.large_reply_from_bytes(), reply_bytes) {
+            self.record(LogKind::LargeReply, reply_bytes, finished);
         }
         let spike_from_ms = self.settings.latency_from_ms();
         if spike_from_ms != 0 && spike_from_ms <= duration_us / 1000 {
-            self.note_spike(duration_us / 1000, finished);
+            self.record_spike(duration_us / 1000, finished);
         }
     }
 
     #[cold]
-    fn note(&self, kind: LogKind, measure: u64, finished: &Finished<'_>) {
+    fn record(&self, kind: LogKind, measure: u64, finished: &Finished<'_>) {
         let entries_max = match kind {
             LogKind::Slow | LogKind::Held => self.settings.slowlog_count_max(),
             LogKind::LargeRequest => self.settings.large_request_count_max(),
@@ -289,25 +289,30 @@ impl Statistics {
             LogKind::Slow => env::waits_since(env::monotonic_ns().saturating_sub(measure * 1000 + 999)),
             _ => Waits::default(),
         };
-        let figures = Figures { measure, time_seconds: clients::wall_us() / 1_000_000, waits };
-        self.logs[kind as usize].note(figures, finished.args, finished.client, entries_max);
+        let measurement = Measurement { measure, time_seconds: clients::wall_us() / 1_000_000, waits };
+        self.logs[kind as usize].record(measurement, finished.args, finished.client, entries_max);
     }
 
     /// The replies of a connection were held back for so long, for a sync or for other members of the cluster. They are
     /// logged under the name of their last command, because its arguments are gone by now.
     #[cold]
-    pub fn note_held(&self, wait: Wait, held_ns: u64, client: &Client) {
-        if !is_from(self.settings.slowlog_from_us(), held_ns / 1000) {
+    pub fn record_commit_wait(&self, wait: Wait, held_ns: u64, client: &Client) {
+        if !reaches_threshold(self.settings.slowlog_from_us(), held_ns / 1000) {
             return;
         }
         let name = client.command().map(|number| table().full_name(number).into_bytes()).unwrap_or_default();
         let waits = Waits::of(wait, held_ns);
-        let figures = Figures { measure: held_ns / 1000, time_seconds: clients::wall_us() / 1_000_000, waits };
-        self.logs[LogKind::Held as usize].note_as(figures, vec![name], client, self.settings.slowlog_count_max());
+        let measurement = Measurement { measure: held_ns / 1000, time_seconds: clients::wall_us() / 1_000_000, waits };
+        self.logs[LogKind::Held as usize].record_args(
+            measurement,
+            vec![name],
+            client,
+            self.settings.slowlog_count_max(),
+        );
     }
 
     #[cold]
-    fn note_spike(&self, duration_ms: u64, finished: &Finished<'_>) {
+    fn record_spike(&self, duration_ms: u64, finished: &Finished<'_>) {
         let is_fast = finished.resolved.spec.flags.has(Flags::FAST);
         let event = if is_fast { "fast-command" } else { "command" };
         self.spikes.add(event, clients::wall_us() / 1_000_000, duration_ms);
@@ -370,7 +375,7 @@ impl Statistics {
 
 /// Whether a value reaches a log's threshold. A negative threshold disables the log.
 #[inline]
-fn is_from(threshold: i64, measure: u64) -> bool {
+fn reaches_threshold(threshold: i64, measure: u64) -> bool {
     // As an unsigned number, a negative threshold is larger than any value.
     threshold.cast_unsigned() <= measure
 }
@@ -392,26 +397,26 @@ mod tests {
     use wire::args::Ranges;
     use wire::request::{Limits, Login, RequestParser};
 
-    struct Bed {
+    struct Fixture {
         settings: Arc<Settings>,
         statistics: Statistics,
         client: Arc<Client>,
     }
 
-    fn bed() -> Bed {
+    fn fixture() -> Fixture {
         let settings = Arc::new(load(Inputs::default()).expect("defaults are sound").settings);
         let address = SocketAddr::from(([127, 0, 0, 1], 1));
         let client = ClientRegistry::new().register(address, address, &std::io::stdin(), 1).expect("there is room");
-        Bed { statistics: Statistics::new(&settings), settings, client }
+        Fixture { statistics: Statistics::new(&settings), settings, client }
     }
 
-    impl Bed {
+    impl Fixture {
         /// Counts a command, typed in one line, with this reply.
         fn run(&self, line: &str, reply: &str) {
-            self.run_judged(line, reply, Verdict::of_reply(reply.as_bytes()));
+            self.run_with_verdict(line, reply, Verdict::of_reply(reply.as_bytes()));
         }
 
-        fn run_judged(&self, line: &str, reply: &str, verdict: Verdict) {
+        fn run_with_verdict(&self, line: &str, reply: &str, verdict: Verdict) {
             with_args(line, |args| {
                 let resolved = resolve(table(), args).expect("a command there is");
                 let timer = self.statistics.timer();
@@ -436,37 +441,37 @@ mod tests {
 
     #[test]
     fn calls_failures_and_rejections_are_told_apart() {
-        let bed = bed();
-        bed.run("get key", "$1\r\nx\r\n");
-        bed.run("get key", "-WRONGTYPE of another kind\r\n");
-        bed.run("set key x", "-OOM command not allowed\r\n");
-        bed.run("client id", ":1\r\n");
-        with_args("get", |args| bed.statistics.refused(args, "ERR wrong number"));
-        bed.run_judged("eval script 0", "-OOM of a command in it", Verdict::Relayed);
-        let (get, set) = (bed.of("get"), bed.of("set"));
+        let fixture = fixture();
+        fixture.run("get key", "$1\r\nx\r\n");
+        fixture.run("get key", "-WRONGTYPE of another kind\r\n");
+        fixture.run("set key x", "-OOM command not allowed\r\n");
+        fixture.run("client id", ":1\r\n");
+        with_args("get", |args| fixture.statistics.refused(args, "ERR wrong number"));
+        fixture.run_with_verdict("eval script 0", "-OOM of a command in it", Verdict::Relayed);
+        let (get, set) = (fixture.of("get"), fixture.of("set"));
         assert_eq!(
-            bed.statistics.command_since_reset(table().number_of_name(b"get").expect("a row")),
+            fixture.statistics.command_since_reset(table().number_of_name(b"get").expect("a row")),
             Some(get.clone())
         );
         assert_eq!((get.calls(), get.failed, get.rejected), (2, 1, 1));
         assert_eq!((set.calls(), set.failed, set.rejected), (0, 0, 1));
-        assert_eq!(bed.of("client|id").calls(), 1);
-        let eval = bed.of("eval");
+        assert_eq!(fixture.of("client|id").calls(), 1);
+        let eval = fixture.of("eval");
         assert_eq!((eval.calls(), eval.failed, eval.rejected), (1, 1, 0));
-        let totals = bed.statistics.since_reset();
+        let totals = fixture.statistics.since_reset();
         assert_eq!((totals.calls(), totals.counter(Counter::Errors)), (4, 3));
         assert_eq!(totals.errors.keys().collect::<Vec<_>>(), ["ERR", "OOM", "WRONGTYPE"]);
     }
 
     #[test]
     fn a_reset_starts_info_anew_and_leaves_what_was_ever_counted() {
-        let bed = bed();
-        bed.statistics.count(Counter::Connections, 2);
-        bed.run("ping", "+PONG\r\n");
-        bed.run("get key", "-ERR\r\n");
-        bed.statistics.reset();
-        bed.run("ping", "+PONG\r\n");
-        let (since, ever) = (bed.statistics.since_reset(), bed.statistics.ever());
+        let fixture = fixture();
+        fixture.statistics.count(Counter::Connections, 2);
+        fixture.run("ping", "+PONG\r\n");
+        fixture.run("get key", "-ERR\r\n");
+        fixture.statistics.reset();
+        fixture.run("ping", "+PONG\r\n");
+        let (since, ever) = (fixture.statistics.since_reset(), fixture.statistics.ever());
         assert_eq!((since.calls(), since.counter(Counter::Connections), since.errors.len()), (1, 0, 0));
         assert_eq!((ever.calls(), ever.counter(Counter::Connections)), (3, 2));
         assert_eq!(since.called().map(|(number, _)| table().full_name(number)).collect::<Vec<_>>(), ["ping"]);
@@ -474,29 +479,29 @@ mod tests {
 
     #[test]
     fn threads_count_together_more_of_them_than_there_are_shards() {
-        let bed = bed();
+        let fixture = fixture();
         std::thread::scope(|scope| {
             for _ in 0..SHARD_COUNT + 8 {
-                scope.spawn(|| (0..100).for_each(|_| bed.statistics.count(Counter::Hits, 1)));
+                scope.spawn(|| (0..100).for_each(|_| fixture.statistics.count(Counter::Hits, 1)));
             }
         });
-        assert_eq!(bed.statistics.ever().counter(Counter::Hits), 100 * (SHARD_COUNT as u64 + 8));
+        assert_eq!(fixture.statistics.ever().counter(Counter::Hits), 100 * (SHARD_COUNT as u64 + 8));
     }
 
     #[test]
     fn error_codes_beyond_a_bound_are_counted_together() {
-        let bed = bed();
+        let fixture = fixture();
         for number in 0..ERROR_CODES_MAX + 5 {
-            with_args("nosuch", |args| bed.statistics.refused(args, &format!("CODE{number} text")));
+            with_args("nosuch", |args| fixture.statistics.refused(args, &format!("CODE{number} text")));
         }
-        let errors = bed.statistics.since_reset().errors;
+        let errors = fixture.statistics.since_reset().errors;
         assert_eq!((errors.len(), errors[ERROR_CODES_OVERFLOW]), (ERROR_CODES_MAX + 1, 5));
     }
 
     #[test]
     fn a_body_that_comes_last_is_measured_with_the_name_and_the_key_behind_it() {
-        let bed = bed();
-        drop(bed.settings.set(&[("commandlog-request-larger-than", "9")]).expect("it can be set"));
+        let fixture = fixture();
+        drop(fixture.settings.set(&[("commandlog-request-larger-than", "9")]).expect("it can be set"));
         let mut ranges = Ranges::new();
         ranges.begin_placed();
         for (offset, bytes) in [(4, 3), (7, 2), (0, 4)] {
@@ -505,37 +510,37 @@ mod tests {
         let args = &ranges.args(b"bodysetk1");
         assert_eq!(args.iter().collect::<Vec<_>>(), [&b"set"[..], b"k1", b"body"]);
         let resolved = &resolve(table(), args).expect("a command there is");
-        let (client, reply, verdict) = (&*bed.client, &b"+OK\r\n"[..], Verdict::Answered);
+        let (client, reply, verdict) = (&*fixture.client, &b"+OK\r\n"[..], Verdict::Answered);
         let finished = Finished { resolved, args, client, reply, apart_bytes: 0, verdict, waits: false };
-        bed.statistics.finish(bed.statistics.timer(), &finished);
-        assert_eq!(bed.statistics.log(LogKind::LargeRequest).count(), 1);
+        fixture.statistics.finish(fixture.statistics.timer(), &finished);
+        assert_eq!(fixture.statistics.log(LogKind::LargeRequest).count(), 1);
     }
 
     #[test]
-    fn thresholds_decide_what_is_remarkable() {
-        let bed = bed();
-        let set = |name: &str, value: &str| drop(bed.settings.set(&[(name, value)]).expect("it can be set"));
-        let counts = || LogKind::ALL.map(|kind| bed.statistics.log(kind).count());
-        bed.run("echo hello", "$5\r\nhello\r\n");
+    fn thresholds_decide_what_is_logged() {
+        let fixture = fixture();
+        let set = |name: &str, value: &str| drop(fixture.settings.set(&[(name, value)]).expect("it can be set"));
+        let counts = || LogKind::ALL.map(|kind| fixture.statistics.log(kind).count());
+        fixture.run("echo hello", "$5\r\nhello\r\n");
         assert_eq!(counts(), [0, 0, 0]);
         set("slowlog-log-slower-than", "0");
         set("commandlog-request-larger-than", "9");
         set("commandlog-reply-larger-than", "11");
-        bed.run("echo hello", "$5\r\nhello\r\n");
-        bed.run("echo hell", "$4\r\nhell\r\n");
+        fixture.run("echo hello", "$5\r\nhello\r\n");
+        fixture.run("echo hell", "$4\r\nhell\r\n");
         assert_eq!(counts(), [2, 1, 1]);
         with_args("blpop list 0", |args| {
             let resolved = resolve(table(), args).expect("a command there is");
-            let (resolved, client, reply) = (&resolved, &*bed.client, &b""[..]);
+            let (resolved, client, reply) = (&resolved, &*fixture.client, &b""[..]);
             let waits =
                 Finished { resolved, args, client, reply, apart_bytes: 0, verdict: Verdict::Answered, waits: true };
-            bed.statistics.finish(bed.statistics.timer(), &waits);
+            fixture.statistics.finish(fixture.statistics.timer(), &waits);
             assert_eq!(counts(), [2, 1, 1], "it is not done yet");
-            bed.statistics.finish_waiting(1_000, &Finished { waits: false, ..waits });
+            fixture.statistics.finish_waiting(1_000, &Finished { waits: false, ..waits });
         });
         assert_eq!(counts(), [3, 2, 1]);
         set("slowlog-log-slower-than", "-1");
-        bed.run("ping", "+PONG\r\n");
+        fixture.run("ping", "+PONG\r\n");
         assert_eq!(counts(), [3, 2, 1]);
     }
 }

@@ -39,12 +39,12 @@ type Name = (DbId, Box<[u8]>);
 pub struct QueueCounts {
     counts: RwLock<BTreeMap<Name, Counts>>,
     others: Counts,
-    walk: Mutex<Place>,
+    walk: Mutex<ScanCursor>,
 }
 
 /// Where the walk goes on.
 #[derive(Clone, Copy, Default)]
-struct Place {
+struct ScanCursor {
     partition: u16,
     db: u8,
     cursor: u64,
@@ -103,8 +103,8 @@ impl QueueCounts {
     }
 
     /// Looks for queues, and forgets those that are gone if there are too many.
-    pub fn look(&self, keyspace: &Keyspace) {
-        let (found, mut gone) = (self.walk_on(keyspace), self.names());
+    pub fn refresh(&self, keyspace: &Keyspace) {
+        let (found, mut gone) = (self.continue_scan(keyspace), self.names());
         if gone.len() < QUEUES_MAX {
             gone.clear();
         }
@@ -124,32 +124,32 @@ impl QueueCounts {
         self.counts.read().keys().cloned().collect()
     }
 
-    fn walk_on(&self, keyspace: &Keyspace) -> Vec<Name> {
-        let (mut place, mut found, mut seen) = (self.walk.lock(), Vec::new(), 0);
+    fn continue_scan(&self, keyspace: &Keyspace) -> Vec<Name> {
+        let (mut cursor, mut found, mut seen) = (self.walk.lock(), Vec::new(), 0);
         let partitions: Vec<PartitionId> = keyspace.ids().collect();
         let mut steps_left = partitions.len() * DB_COUNT;
         while 0 < steps_left && seen < KEYS_MAX {
-            let db = DbId(place.db);
-            let partition = keyspace.lock(partitions[usize::from(place.partition) % partitions.len()]);
+            let db = DbId(cursor.db);
+            let partition = keyspace.lock(partitions[usize::from(cursor.partition) % partitions.len()]);
             let index = partition.index(partition.physical(db));
             // One chain at a time would take the lock too often, and a whole table would keep it too long.
             for _ in 0..1000 {
-                place.cursor = index.scan(place.cursor, |entry| {
+                cursor.cursor = index.scan(cursor.cursor, |entry| {
                     seen += 1;
                     if matches!(entry.stored(), Stored::Boxed(Value::Queue(_))) && found.len() < QUEUES_MAX {
                         found.push((db, entry.key().into()));
                     }
                 });
-                if place.cursor == 0 {
+                if cursor.cursor == 0 {
                     break;
                 }
             }
             drop(partition);
-            if place.cursor == 0 {
+            if cursor.cursor == 0 {
                 steps_left -= 1;
-                place.db = (place.db + 1) % DB_COUNT as u8;
-                if place.db == 0 {
-                    place.partition = (place.partition + 1) % partitions.len() as u16;
+                cursor.db = (cursor.db + 1) % DB_COUNT as u8;
+                if cursor.db == 0 {
+                    cursor.partition = (cursor.partition + 1) % partitions.len() as u16;
                 }
             }
         }
@@ -196,7 +196,7 @@ mod tests {
             drop(partition);
         });
         assert_eq!(counts.counted(JobEvent::Added).len(), QUEUES_MAX);
-        counts.look(&keyspace);
+        counts.refresh(&keyspace);
         assert!(counts.counted(JobEvent::Added).is_empty(), "queues that are gone make room");
     }
 
