@@ -42,14 +42,14 @@ def submit_dialog(page, **fields):
 def test_overview_shows_status_and_warnings(console):
     console.redis.set("greeting", "hello")
     with console.page() as page:
-        expect(page.get_by_role("heading", level=1)).to_have_text("All is well.")
-        expect(page.get_by_role("region", name="Commands a second")).to_contain_text(re.compile(r"\d"))
-        expect(page.get_by_role("region", name="Time for a command")).to_contain_text("median")
+        expect(page.get_by_role("heading", level=1)).to_have_text("No problems detected.")
+        expect(page.get_by_role("region", name="Commands per second")).to_contain_text(re.compile(r"\d"))
+        expect(page.get_by_role("region", name="Command latency")).to_contain_text("median")
     console.redis.execute_command("ADDJOB", "mail", "welcome", 0, "ATTEMPTS", 1)
     fail_jobs(console, "mail", 1)
     with console.page() as page:
         expect(page.get_by_role("heading", level=1)).to_have_text("One thing needs attention.", timeout=60_000)
-        page.get_by_role("link", name="Look at the jobs").click()
+        page.get_by_role("link", name="View jobs").click()
         expect(page.get_by_role("heading", name="mail")).to_be_visible()
 
 
@@ -78,7 +78,7 @@ def test_keys_are_found_read_changed_and_deleted(console):
         expect(detail.locator("pre")).to_have_text(re.compile(r'"user": 12'))
         detail.get_by_role("button", name="Delete").click()
         submit_dialog(page)
-        expect(page.get_by_text("No key has such a name.")).to_be_visible()
+        expect(page.get_by_text("No matching keys.")).to_be_visible()
         assert console.redis.exists("session:12") == 0
 
 
@@ -155,14 +155,14 @@ def test_failed_jobs_are_retried_and_queues_paused(console):
         console.redis.execute_command("ADDJOB", "mail", f"welcome:{number}", 0, "ATTEMPTS", 1)
     fail_jobs(console, "mail", 2)
     with console.page("queues") as page:
-        expect(page.get_by_role("row", name="mail")).to_contain_text("2 jobs failed for good")
+        expect(page.get_by_role("row", name="mail")).to_contain_text("2 dead jobs")
         page.get_by_role("link", name="mail").click()
         expect(page.get_by_role("row", name="welcome:0")).to_contain_text("mailbox unavailable")
         page.get_by_role("row", name="welcome:0").get_by_role("button", name="Retry").click()
         expect(page.get_by_role("button", name="Waiting: 2")).to_be_visible()
-        page.get_by_role("row", name="welcome:1").get_by_role("button", name="Drop").click()
+        page.get_by_role("row", name="welcome:1").get_by_role("button", name="Delete").click()
         submit_dialog(page)
-        expect(page.get_by_role("button", name="Failed for good: 0")).to_be_visible()
+        expect(page.get_by_role("button", name="Dead: 0")).to_be_visible()
         page.get_by_role("button", name="Pause").click()
         expect(page.get_by_role("button", name="Resume")).to_be_visible()
     assert console.redis.execute_command("GETJOB", "NOHANG", "FROM", "mail") in (None, [])
@@ -205,7 +205,7 @@ def test_slow_commands_and_clients_are_listed(console):
     console.redis.client_setname("shop")
     run_as_slow_command(console, "EVAL", "for n = 1, 1000 do redis.sha1hex('slow') end", 0)
     with console.page("activity") as page:
-        expect(page.locator(".slow").get_by_role("row", name="EVAL")).to_contain_text("had much to do")
+        expect(page.locator(".slow").get_by_role("row", name="EVAL")).to_contain_text("spent its time executing")
         expect(page.get_by_role("row", name="shop 127.0.0.1")).to_be_visible()
         page.get_by_role("button", name="Clear").click()
         expect(page.locator(".slow")).not_to_contain_text("EVAL")
@@ -218,7 +218,7 @@ def test_hot_keys_and_large_prefixes_are_listed(console):
         hot = page.locator("section", has=page.get_by_role("heading", name="Hot keys"))
         expect(page.get_by_role("row", name="customer:…")).to_contain_text("30")
         page.get_by_role("button", name="Measure").click()
-        expect(page.get_by_text("The server measures")).to_be_visible()
+        expect(page.get_by_text("Measuring…")).to_be_visible()
         console.redis.mget(["customer:7"] * 1000)
         expect(hot.get_by_role("row", name="customer:7")).to_contain_text("%")
         console.redis.execute_command("HOTKEYS", "STOP")
@@ -240,7 +240,7 @@ def test_nodes_page_transfers_leadership_and_shows_a_failed_node(cluster: Cluste
 
         def leads() -> bool:
             # A busy leader may refuse, and an election may undo it. The button is there only for followers.
-            hand_over = row(target).get_by_role("button", name="Make it the leader")
+            hand_over = row(target).get_by_role("button", name="Make leader")
             hand_over.evaluate_all("buttons => buttons.forEach((button) => button.click())")
             page.wait_for_timeout(1000)
             return row(target).get_by_role("cell", name="leader", exact=True).is_visible()
@@ -248,8 +248,8 @@ def test_nodes_page_transfers_leadership_and_shows_a_failed_node(cluster: Cluste
         wait_until(leads, "the node is the leader")
         wait_until(lambda: seen_from.try_call("SET", "note", "text") == b"OK", "writes succeed")
         other.kill()
-        expect(row(other)).to_contain_text(re.compile("Silent|Does not answer"))
-        expect(page.get_by_text("If one more node fails, the others stop.")).to_be_visible()
+        expect(row(other)).to_contain_text(re.compile("Suspect|Unreachable"))
+        expect(page.get_by_text("If one more node fails, the cluster loses its quorum.")).to_be_visible()
 
 
 def test_stored_data_cannot_inject_scripts(console):
@@ -293,14 +293,14 @@ def test_read_only_user_sees_no_write_controls(console):
         page.get_by_label("User").fill("reader")
         page.get_by_label("Password").fill("wrong")
         page.get_by_role("button", name="Log in").click()
-        expect(page.get_by_text("User or password is wrong.")).to_be_visible()
+        expect(page.get_by_text("Invalid user name or password.")).to_be_visible()
         page.get_by_label("Password").fill("read")
         page.get_by_role("button", name="Log in").click()
-        expect(page.get_by_text("You are reader")).to_be_visible()
+        expect(page.get_by_text("Logged in as reader")).to_be_visible()
         for path in (*PAGES[1:], "keys//note", "keys//hash", "queues/mail", ""):
             console.show(page, path)
             writes = re.compile(
-                "Edit|Delete|Remove|Add|New|Save|Pause|Retry|Drop|Upload|Set expiry|Back up|Clear|Disconnect"
+                "Edit|Delete|Remove|Add|New|Save|Pause|Retry|Upload|Set expiry|Back up|Clear|Disconnect"
             )
             expect(page.get_by_role("button", name=writes)).to_have_count(0)
         assert page.context.cookies() == [], "there is no cookie that another page could use"

@@ -21,16 +21,16 @@ PREFIXES = [b"session:"] * 5 + [b"customer:"] * 3 + [b"order:2026:", b"page:/sho
 VALUE = b"v" * 64
 # Paths of the console, and a text that appears with the data.
 PLACES = {
-    "": "running for",
+    "": "uptime",
     "keys": "session:",
     "keys/order%3A": "order:2026:",
     "keys//customer%3A00000005": "Delete",
     "queues": "jobs:",
-    "queues/jobs%3A7": "Failed for good: ",
+    "queues/jobs%3A7": "Dead: ",
     "blobs": "There are no buckets.",
     "commands": "",
     "activity": "connection",
-    "nodes": "This server is alone.",
+    "nodes": "This server is not in a cluster.",
 }
 # Opens a place. Returns the milliseconds until the page is there with this text.
 OPEN = """([path, text]) => new Promise((shown) => {
@@ -110,7 +110,7 @@ def measure_pages(console: Console, keys: int, queues: int, seconds: float) -> l
         begun = time.monotonic()
         console.show(page, "keys")
         page.get_by_role("button", name="Find the largest keys").click()
-        page.get_by_text("These are the largest of all.").wait_for(timeout=600_000)
+        page.get_by_text("Scan complete.").wait_for(timeout=600_000)
         lines.append(f"{'the largest keys':<28}{1000 * (time.monotonic() - begun):6.0f} ms")
     return lines
 

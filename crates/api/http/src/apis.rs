@@ -1,4 +1,4 @@
-//! Chooses the API that answers a request. `http/mod.rs` describes how to add one.
+//! Dispatches each request to an API. `lib.rs` describes how to add one.
 
 use crate::arguments::Arguments;
 use crate::auth::Login;
@@ -19,7 +19,7 @@ use std::ops::Range;
 use std::pin::pin;
 use std::sync::Arc;
 
-/// A request and everything that an API needs to answer it.
+/// A request and everything that a handler needs to serve it.
 pub struct RequestContext<'v> {
     /// The request.
     pub request: &'v Request<'v>,
@@ -33,7 +33,7 @@ pub struct RequestContext<'v> {
     pub broker: &'v Arc<Broker>,
     /// The body, and the arguments of commands.
     pub arguments: &'v mut Arguments,
-    /// The answer, for the API to fill.
+    /// The response, for the API to fill.
     pub response: &'v mut Response,
     /// The port at which the request arrived.
     pub port: Port,
@@ -51,7 +51,7 @@ impl RequestContext<'_> {
     }
 }
 
-/// The API that answers a request, and what it found in the path.
+/// The API that handles a request, and what it found in the path.
 #[derive(Clone, Copy, Debug)]
 pub enum Api {
     /// The native API.
@@ -60,7 +60,7 @@ pub enum Api {
     Hustdb(hustdb::HustdbPath),
     /// The API of hustdb's HA module.
     HustdbHa(&'static hustdb::ha::Endpoint),
-    /// What servers of hustdb's HA module ask each other.
+    /// The internal API between the servers of hustdb's HA module.
     HustdbPeer(hustdb::ha::peer::PeerPath),
     /// hustcache's API.
     Hustcache(hustcache::Endpoint),
@@ -78,7 +78,7 @@ pub enum Api {
     Minikeyvalue,
 }
 
-/// Who receives a body that is not an argument of commands.
+/// An API that reads the request body as a stream.
 #[derive(Clone, Copy, Debug)]
 pub enum StreamingApi {
     /// The native API.
@@ -96,16 +96,16 @@ pub enum StreamingApi {
 pub enum Admission {
     /// It is accepted.
     Yes {
-        /// The API that answers it.
+        /// The API that handles it.
         api: Api,
         /// Largest body that it may have.
         body_bytes_max: usize,
-        /// It may block. Answers to earlier requests are sent first.
+        /// It may block. Responses to earlier requests are sent first.
         may_wait: bool,
     },
     /// It is accepted, and receives its body itself.
     Streams(StreamingApi),
-    /// It is refused. The answer says why.
+    /// It is refused. The error response is set.
     No,
 }
 
@@ -189,7 +189,7 @@ fn has_v1(port: Port) -> bool {
     matches!(port, Port::Http | Port::HttpTls)
 }
 
-/// Answers a request whose body has arrived.
+/// Handles a request whose body has arrived.
 ///
 /// # Errors
 /// The connection must end.
@@ -227,7 +227,7 @@ pub async fn handle(api: Api, ctx: &mut RequestContext<'_>) -> Result<(), End> {
     Ok(())
 }
 
-/// Answers a request that receives its body in parts.
+/// Handles a request that receives its body in parts.
 ///
 /// # Errors
 /// The connection must end.

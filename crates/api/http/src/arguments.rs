@@ -14,12 +14,12 @@ use std::sync::Arc;
 use wire::args::{Args, Ranges};
 use wire::http::percent_decode;
 
-/// Space kept for small arguments behind a body, so that adding them does not move it.
+/// Space kept for small arguments after a body, so that adding them does not move it.
 pub const ARGUMENTS_BYTES: usize = 4 << 10;
 /// Memory that is kept from one request to the next.
 const KEPT_BYTES_MAX: usize = 64 << 10;
 
-/// See the module's text.
+/// One buffer for the request body and the arguments of the current command.
 #[derive(Default)]
 pub struct Arguments {
     bytes: Vec<u8>,

@@ -1,19 +1,20 @@
-//! One HTTP/1.1 connection: it receives requests, has an API answer them, and sends the answers in order.
+//! One HTTP/1.1 connection: it receives requests, passes them to an API, and sends the responses in order.
 //!
 //! ```text
-//! read ─► every whole request in the buffer: head ─► admitted? ─► body ─► API ─► answer ─► gate ─► write ─► read …
+//! read ─► every whole request in the buffer: head ─► admission ─► body ─► API ─► response ─► commit ─► write ─► read …
 //! ```
 //!
-//! Pipelined requests pass the gate together, and their answers are sent in one write. A body is received directly into
-//! the buffer from which commands take their arguments. Bodies of blobs stream through instead (`incoming.rs`, `blob_io/download.rs`). If a body is refused (too large, no permission), the connection
-//! closes after the answer. For up to [`LINGER_SECONDS_MAX`], bytes that the client still sends are read and dropped.
+//! Pipelined requests wait for one commit, and their responses are sent in one write. A body is received directly into
+//! the buffer from which commands take their arguments. Blob bodies are streamed instead (`incoming.rs`,
+//! `service::blob_io::download`). If a body is refused (too large, no permission), the connection
+//! closes after the response. For up to [`LINGER_SECONDS_MAX`], bytes that the client still sends are read and dropped.
 //!
 //! Deliberately not here: the meaning of paths (`apis.rs`), and the syntax of HTTP (`wire::http`).
 //!
 //! Limits:
 //! - A head has at most `wire::http::HEAD_BYTES_MAX` and must arrive within [`HEAD_SECONDS_MAX`].
 //! - The API limits the size of a body. A body must never pause for the grace time of [`CLIENT_MIN_RATE`], and after that time it must arrive with
-//!   its minimum rate on average. A client must read answers at the same rate.
+//!   its minimum rate on average. A client must read responses at the same rate.
 //! - A connection that is idle between two requests is closed after `timeout`, as over RESP.
 
 use crate::Http;
@@ -46,18 +47,18 @@ pub const HEAD_SECONDS_MAX: u64 = 10;
 const READ_BYTES: [usize; 2] = [2 << 10, 16 << 10];
 /// Largest part of a body for which memory is allocated before it arrives.
 const BODY_AHEAD_BYTES_MAX: usize = 1 << 20;
-/// Once answers have this many bytes, they are sent, even if further requests are already in the buffer.
+/// Once responses have this many bytes, they are sent, even if further requests are already in the buffer.
 const RESPONSES_BYTES_MAX: usize = 256 << 10;
 /// Larger bodies are sent without being copied.
 const BODY_COPIED_BYTES_MAX: usize = 64 << 10;
 /// Memory that an idle connection keeps for each of its two buffers.
 const IDLE_BUFFER_BYTES_MAX: usize = 64 << 10;
-/// How long the remaining bytes of a refused client are read, so that it can read the answer. It must keep sending
+/// How long the remaining bytes of a refused client are read, so that it can read the response. It must keep sending
 /// meanwhile.
 pub const LINGER_SECONDS_MAX: u64 = 30;
-const LINGER_PACE: MinRate = MinRate { grace: Duration::from_secs(1), bytes_per_second_min: 64 << 10 };
+const LINGER_MIN_RATE: MinRate = MinRate { grace: Duration::from_secs(1), bytes_per_second_min: 64 << 10 };
 
-/// See the module's text.
+/// The state of one HTTP/1.1 client connection.
 pub struct HttpConnection {
     http: Arc<Http>,
     executor: Executor,
@@ -83,7 +84,7 @@ struct RequestsRun {
 
 /// A body that was received.
 struct Body {
-    /// How many of the bytes that had arrived behind the head belong to it.
+    /// How many of the bytes that had arrived after the head belong to it.
     taken: usize,
     /// All of it had arrived then.
     arrived_with_head: bool,
@@ -127,7 +128,7 @@ impl HttpConnection {
         self.socket.close().await;
     }
 
-    /// Answers a request that no leader was there for, and ends the connection.
+    /// Responds that the cluster has no leader, and closes the connection.
     async fn respond_no_leader(&mut self, input: &mut Vec<u8>) -> End {
         let mut response = Response::new();
         response.begin(input.starts_with(b"HEAD "));
@@ -167,7 +168,7 @@ impl HttpConnection {
         self.read(input).await
     }
 
-    /// Answers every request that has arrived.
+    /// Handles every request that has arrived.
     async fn run_requests(
         &mut self,
         buffers: &mut Box<RequestBuffers>,
@@ -210,7 +211,7 @@ impl HttpConnection {
                 return match Box::pin(events::serve(&mut self.executor, &mut self.socket, events, CLIENT_MIN_RATE))
                     .await
                 {
-                    // Another answer would land among the events.
+                    // Another response would land among the events.
                     End::Forwarded => Err(End::Killed),
                     end => Err(end),
                 };
@@ -223,10 +224,10 @@ impl HttpConnection {
         Ok(RequestsRun { bytes: start, closes: false, needs_forwarding: false })
     }
 
-    /// Answers a request. Returns how many bytes behind its head belong to it, and whether its whole body was received.
+    /// Handles a request. Returns how many bytes after its head belong to it, and whether its whole body was received.
     ///
     /// # Errors
-    /// `Forwarded`: nothing of it has run, and the node that leads the cluster must answer it.
+    /// `Forwarded`: nothing of it has run, and the node that leads the cluster must serve it.
     async fn request(
         &mut self,
         buffers: &mut RequestBuffers,
@@ -295,8 +296,8 @@ impl HttpConnection {
         }
     }
 
-    /// Whether the leader of the cluster must answer this request. Only the leader hears from all members, so it answers
-    /// `/v1/cluster`, too. Without a leader, any member does. Any member also answers reads at level ONE.
+    /// Whether the leader of the cluster must serve this request. Only the leader hears from all members, so it serves
+    /// `/v1/cluster`, too. Without a leader, any member does. Any member also serves reads at level ONE.
     fn needs_leader(&self, request: &Request<'_>) -> bool {
         let server = self.executor.server();
         let is_at_one = || request.header("larder-level").and_then(Level::named) == Some(Level::One);
@@ -416,7 +417,7 @@ impl HttpConnection {
         Ok(Some(Body { taken, arrived_with_head }))
     }
 
-    /// Appends the answer to those that wait to be sent. A large one is sent at once.
+    /// Appends the response to those that wait to be sent. A large one is sent at once.
     async fn finish(&mut self, response: &mut Response, closes: bool, is_http11: bool) -> Result<(), End> {
         let date = self.date.at(self.executor.clock_ns());
         response.put_head(&mut self.out, date, closes, is_http11);
@@ -449,17 +450,17 @@ impl HttpConnection {
         Ok(())
     }
 
-    /// Waits for the gate, then sends the answers.
+    /// Waits until the writes are committed, then sends the responses.
     async fn flush(&mut self) -> Result<(), End> {
         if self.out.is_empty() {
             return Ok(());
         }
         if let Err(error) = self.executor.wait_committed().await {
-            // These answers may claim writes that the journal does not hold. None of them may be sent.
+            // These responses may claim writes that the journal does not hold. None of them may be sent.
             let mut response = Response::new();
             let detail = match error {
                 CommitError::Journal(error) => {
-                    tracing::error!(%error, "answers dropped: the journal cannot get their writes where they belong");
+                    tracing::error!(%error, "HTTP responses discarded: cannot commit their writes to the journal");
                     "the journal cannot be written; the outcome of the last requests is unknown"
                 }
                 CommitError::Deposed => "another node leads now; the outcome of the last requests is unknown",
@@ -503,8 +504,8 @@ impl HttpConnection {
         Ok(())
     }
 
-    /// Lets a client that is still sending read its answer. If the connection closed at once, the system would drop the
-    /// answer, and the client would only see a broken pipe (RFC 9112, section 9.6).
+    /// Lets a client that is still sending read its response. If the connection closed at once, the system would drop the
+    /// response, and the client would only see a broken pipe (RFC 9112, section 9.6).
     async fn linger(&mut self, input: &mut Vec<u8>) {
         let begun = Instant::now();
         let last = begun + Duration::from_secs(LINGER_SECONDS_MAX);
@@ -514,7 +515,7 @@ impl HttpConnection {
         let mut bytes = 0;
         loop {
             input.clear();
-            let deadline = LINGER_PACE.deadline(begun, bytes).min(last);
+            let deadline = LINGER_MIN_RATE.deadline(begun, bytes).min(last);
             match self.socket.read_more(input, READ_BYTES[1], Some(deadline)).await {
                 Ok(Received::Bytes(count)) if Instant::now() < last => bytes += count,
                 Ok(_) | Err(_) => return,
@@ -523,7 +524,7 @@ impl HttpConnection {
     }
 }
 
-/// Whether a path is about the node itself. Every member of a cluster answers such requests.
+/// Whether a path is about the node itself. Every member of a cluster serves such requests.
 fn is_about_node(path: &str) -> bool {
     matches!(path, "/" | "/v1" | "/v1/docs" | "/v1/openapi.json" | "/status.html")
 }

@@ -1,4 +1,4 @@
-//! Refuses requests that foreign web pages send through a browser. A browser sends this machine whatever a page asks it
+//! Protects against cross-site request forgery (CSRF). A browser sends this machine whatever a page asks it
 //! to. Without these checks, a page could delete the data of a developer's local server. It could also read the data,
 //! by giving its own host name this machine's address (DNS rebinding).
 //!
@@ -29,7 +29,7 @@ const PAGES: [&str; 3] = ["/", "/v1/docs", "/v1/openapi.json"];
 #[derive(Default)]
 pub struct NonBrowser(bool);
 
-/// Whether the request comes from a page that is not allowed. If so, the answer says that.
+/// Whether the request comes from a page that is not allowed. If so, the error response is set.
 ///
 /// # Cost
 /// Tests a flag if a program repeats its headers. Otherwise looks up four headers and checks the host.

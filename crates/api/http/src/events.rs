@@ -1,4 +1,4 @@
-//! Server-sent events: an endless answer with the messages of the connection's subscriptions.
+//! Server-sent events: an streaming response with the messages of the connection's subscriptions.
 //!
 //! ```text
 //! id: 7
@@ -13,8 +13,8 @@
 //!
 //! Deliberately not here: permissions, which the subscribing commands have checked.
 //!
-//! Invariants: every event passes the gate. A slow reader is closed by the limits for subscribers over RESP
-//! (`client-output-buffer-limit pubsub`), and by the minimum rate of all answers.
+//! Invariants: an event is sent only after its write is committed. A slow reader is closed by the limits for subscribers over RESP
+//! (`client-output-buffer-limit pubsub`), and by the minimum rate of all responses.
 //!
 //! Source: the HTML standard, "Server-sent events".
 
@@ -44,12 +44,12 @@ pub enum Events {
     Jobs(Arc<JobStream>),
 }
 
-/// Sends events until the connection ends. The connection has subscribed, and the head of the answer has been sent.
-pub async fn serve(executor: &mut Executor, socket: &mut Socket, events: Events, pace: MinRate) -> End {
+/// Sends events until the connection ends. The connection has subscribed, and the head of the response has been sent.
+pub async fn serve(executor: &mut Executor, socket: &mut Socket, events: Events, min_rate: MinRate) -> End {
     if let Events::Jobs(jobs) = &events {
-        return job_stream::serve(executor, socket, jobs, pace).await;
+        return job_stream::serve(executor, socket, jobs, min_rate).await;
     }
-    let end = match stream(executor, socket, &events, pace).await {
+    let end = match stream(executor, socket, &events, min_rate).await {
         Ok(never) => match never {},
         Err(end) => end,
     };
@@ -61,7 +61,7 @@ async fn stream(
     executor: &mut Executor,
     socket: &mut Socket,
     events: &Events,
-    pace: MinRate,
+    min_rate: MinRate,
 ) -> Result<std::convert::Infallible, End> {
     let (mut out, mut count) = (Vec::new(), 0);
     loop {
@@ -70,7 +70,7 @@ async fn stream(
         executor.begin();
         if !out.is_empty() {
             executor.wait_committed().await.map_err(|_| End::Io)?;
-            socket.send(&out, pace).await?;
+            socket.send(&out, min_rate).await?;
             out = Vec::new();
         }
         executor.pushes_are_written();

@@ -1,13 +1,13 @@
 //! The body of a request that is received in parts, so that its size does not matter.
 //!
 //! ```text
-//! behind the head ─┐
+//! after the head ─┐
 //! socket ──────────┴► part ► the API takes it ► the next part replaces it …
 //! ```
 //!
 //! Deliberately not here: bodies that are arguments of commands. They are received whole (`connection.rs`).
 //!
-//! Invariant: bytes behind the body belong to the next request, and are given back to the connection.
+//! Invariant: bytes after the body belong to the next request, and are given back to the connection.
 
 use md5::{Digest, Md5};
 use service::blob_io::PART_BYTES_MAX;
@@ -19,11 +19,11 @@ use wire::http::{BodyLength, Chunks};
 /// Why the next part cannot be received. The connection must close.
 #[derive(Debug)]
 pub enum BodyError {
-    /// The client has gone.
+    /// The client disconnected.
     Disconnected(End),
     /// The body did not come in time.
     TooSlow,
-    /// The chunks of the body are not spelled as HTTP/1.1 has them.
+    /// The chunked encoding is malformed.
     Syntax,
 }
 
@@ -33,7 +33,7 @@ impl From<End> for BodyError {
     }
 }
 
-/// See the module's text.
+/// A request body that the handler reads in parts.
 pub struct Incoming {
     /// Bytes still to come, if the length is known.
     left: Option<u64>,
@@ -41,9 +41,9 @@ pub struct Incoming {
     part: Vec<u8>,
     /// Of a chunked body: what has arrived and is not decoded.
     encoded: Vec<u8>,
-    /// How many of the bytes behind the head belong to the body.
+    /// How many of the bytes after the head belong to the body.
     taken: usize,
-    /// The client waits for a word before it sends.
+    /// The client waits for `100 Continue` before it sends the body.
     awaits_continue: bool,
     received_bytes: u64,
     has_received: bool,
@@ -51,12 +51,12 @@ pub struct Incoming {
     begun: Option<Instant>,
     /// Of all parts so far, if an API needs it.
     md5: Option<Md5>,
-    /// Clients of S3 send chunks within the body. What has arrived of them and is not decoded.
+    /// S3 clients send chunks within the body. What has arrived of them and is not decoded.
     wrapped: Option<(Chunks, Vec<u8>)>,
 }
 
 impl Incoming {
-    /// A body of which `behind` may be the beginning: all bytes that had arrived behind the head.
+    /// A body of which `after_head` may be the beginning: all bytes that had arrived after the head.
     pub(super) fn new(length: BodyLength, after_head: &[u8], expects_continue: bool) -> Incoming {
         let mut incoming = Incoming {
             left: None,
@@ -93,12 +93,12 @@ impl Incoming {
         self.md5.clone().map(|md5| base::hex::encode_array(&md5.finalize()))
     }
 
-    /// The body consists of chunks, as clients of S3 send them (`aws-chunked`). Their checksums are left out.
+    /// The body consists of chunks, as S3 clients send them (`aws-chunked`). Their checksums are left out.
     pub fn unwrap_chunks(&mut self) {
         self.wrapped = Some((Chunks::default(), Vec::new()));
     }
 
-    /// The client has had to wait: its time begins anew with the next part.
+    /// Restarts the read timeout at the next part. Call this after the server made the client wait.
     pub fn restart_timer(&mut self) {
         self.begun = None;
     }
@@ -113,7 +113,7 @@ impl Incoming {
         self.left.map(|left| left + self.received_bytes + self.part.len() as u64)
     }
 
-    /// How many of the bytes behind the head belong to the body.
+    /// How many of the bytes after the head belong to the body.
     pub(super) fn taken(&self) -> usize {
         self.taken
     }
@@ -186,7 +186,7 @@ impl Incoming {
         let decoded = self.chunks.decode(&self.encoded, &mut self.part, usize::MAX).map_err(|_| BodyError::Syntax)?;
         self.encoded.drain(..decoded);
         if self.chunks.is_done() {
-            // What had arrived behind the head was taken whole.
+            // What had arrived after the head was taken whole.
             socket.unread(&std::mem::take(&mut self.encoded));
         } else if self.part.is_empty() {
             read(socket, &mut self.encoded, PART_BYTES_MAX, begun, self.received_bytes).await?;

@@ -1,25 +1,25 @@
 //! HTTP/1.1 APIs. They run the same commands as RESP connections.
 //!
-//! | file                 | what it does                                                            |
-//! |----------------------|-------------------------------------------------------------------------|
-//! | `connection.rs`      | one connection: receives requests, sends answers, enforces limits       |
-//! | `client.rs`          | the client for requests to other servers                                |
-//! | `request.rs`         | a parsed request                                                        |
-//! | `arguments.rs`       | the body of a request, and the arguments of its commands                |
-//! | `response.rs`          | the answer to a request                                                 |
-//! | `incoming.rs`        | a body that is received in parts, of any size                           |
-//! | `request_buffers.rs` | memory for these, which connections borrow in turn                      |
-//! | `media_type.rs`      | content types of values, and protection against scripts in them         |
-//! | `options.rs`         | headers that change the meaning of a request                            |
-//! | `auth.rs`            | the user of a request                                                   |
-//! | `events.rs`          | server-sent events                                                      |
-//! | `problem.rs`         | error answers, and the status of each error                             |
-//! | `cross_site.rs`   | refuses requests of foreign web pages                                   |
-//! | `apis.rs`            | chooses the API for a path                                              |
-//! | `console/`           | the console, a page for people                                          |
-//! | `v1/`                | the native API                                                          |
-//! | `compat/`            | the APIs of hustdb, hustmq, kalavara and others                         |
-//! | `rabbitmq/`           | RabbitMQ's management API, on its own port                              |
+//! | file                 | what it does                                                        |
+//! |----------------------|---------------------------------------------------------------------|
+//! | `connection.rs`      | one connection: receives requests, sends responses, enforces limits |
+//! | `client.rs`          | the client for requests to other servers                            |
+//! | `request.rs`         | a parsed request                                                    |
+//! | `arguments.rs`       | the body of a request, and the arguments of its commands            |
+//! | `response.rs`        | the response to a request                                           |
+//! | `incoming.rs`        | a body that is received in parts, of any size                       |
+//! | `request_buffers.rs` | a per-thread pool of buffers for these                              |
+//! | `media_type.rs`      | content types of values, and protection against scripts in them     |
+//! | `options.rs`         | headers that change the meaning of a request                        |
+//! | `auth.rs`            | the user of a request                                               |
+//! | `events.rs`          | server-sent events                                                  |
+//! | `problem.rs`         | error responses, and the status of each error                       |
+//! | `cross_site.rs`      | protection against cross-site requests and DNS rebinding            |
+//! | `apis.rs`            | chooses the API for a path                                          |
+//! | `console/`           | the web console                                                     |
+//! | `v1/`                | the native API                                                      |
+//! | `compat/`            | the APIs of hustdb, hustmq, kalavara and others                     |
+//! | `rabbitmq/`          | RabbitMQ's management API, on its own port                          |
 //!
 //! # How to add an API
 //!
@@ -31,11 +31,12 @@
 //!    `admit` has found out about the path.
 //! 3. To run a command, call `ctx.arguments.begin(b"SET").add(key).add_body()` and then
 //!    `ctx.execute().await?`. It returns where the reply is in `ctx.executor.replies()`, in
-//!    RESP3; an error reply is an `Err`, which `apis.rs` turns into a response. Decode it with `Value::of_reply`, or call `ctx.response.body_is_reply(part)` to send a part of it without
-//!    copying. `execute_atomic` runs several commands as one transaction. Set database and protocol in
+//!    RESP3; an error reply is an `Err`, which `apis.rs` turns into a response. Decode the reply with
+//!    `Value::of_reply`, or call `ctx.response.body_is_reply(part)` to send a part of it without copying.
+//!    `execute_atomic` runs several commands as one transaction. Set database and protocol in
 //!    `ctx.executor.session()` for every request.
 //! 4. Fill `ctx.response` with status, headers and body. The connection adds date and length, and handles HEAD,
-//!    keep-alive and the gate.
+//!    keep-alive and the wait for the commit.
 //!
 //! The futures are `Send`: do not hold a lock across an `await`.
 //!

@@ -13,7 +13,7 @@ use crate::response::Response;
 use base::media_type::essence;
 use service::browser::Sandbox;
 
-/// The answer depends on `Accept`: bytes or JSON.
+/// The response depends on `Accept`: bytes or JSON.
 pub const VARY: &str = "vary: accept\r\n";
 /// Header lines for a value without a media type.
 const BYTES: &str = "content-type: application/octet-stream\r\nvary: accept\r\n";
@@ -26,7 +26,7 @@ pub fn of_request<'r>(request: &Request<'r>) -> Option<&'r [u8]> {
     (!of_request.is_empty() && !essence(of_request).eq_ignore_ascii_case(FORM)).then_some(of_request)
 }
 
-/// Sets the content type of an answer whose body is a value.
+/// Sets the content type of a response whose body is a value.
 #[inline]
 pub fn put(response: &mut Response, media_type: Option<&[u8]>) {
     match media_type {

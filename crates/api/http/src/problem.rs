@@ -1,4 +1,4 @@
-//! Error answers: problem documents (RFC 9457), and the status of each error.
+//! Error responses: problem documents (RFC 9457), and the status of each error.
 //!
 //! ```text
 //! {"type":"about:blank","title":"Conflict","status":409,"code":"WRONGTYPE","detail":"Operation against a key …","error":"WRONGTYPE Operation …"}
@@ -58,12 +58,12 @@ pub fn unless_absent<T>(result: Result<T, CallError>) -> Result<Option<T>, CallE
     }
 }
 
-/// Answers with a problem document. This replaces the previous contents of the answer.
+/// Responds with a problem document. This replaces the previous contents of the response.
 pub fn refuse<'a>(response: &'a mut Response, status: u16, detail: &str) -> &'a mut Response {
     put(response, status, None, detail.as_bytes())
 }
 
-/// Answers with a problem document for a command's error.
+/// Responds with a problem document for a command's error.
 pub fn refuse_error<'a>(response: &'a mut Response, error: &ErrorReply) -> &'a mut Response {
     put(response, status_of(error), Some(error.code_name()), error.detail())
 }

@@ -64,14 +64,14 @@ impl Method {
     }
 }
 
-/// See the module's text.
+/// The method, path, query and headers of a request, borrowed from the receive buffer.
 #[derive(Debug)]
 pub struct Request<'r> {
     /// The method.
     pub method: Method,
     /// The path as it was sent: `/v1/kv/a%2Fb`.
     pub path: &'r str,
-    /// The part behind the `?`, as it was sent.
+    /// The part after the `?`, as it was sent.
     pub query: &'r str,
     headers: Headers<'r, 'r>,
 }

@@ -1,4 +1,4 @@
-//! Memory that a request needs while it is served: for its arguments, the replies to its commands and its answer.
+//! Memory that a request needs while it is served: for its arguments, the replies to its commands and its response.
 //!
 //! Each thread keeps a few sets of buffers. A connection takes the set that was used last, since that is still in the
 //! processor's cache, and gives it back after its requests. While a request waits, its connection keeps the set. Idle connections
@@ -22,14 +22,14 @@ type Free = RefCell<Vec<Box<RequestBuffers>>>;
 
 thread_local!(static FREE: Free = const { RefCell::new(Vec::new()) });
 
-/// See the module's text.
+/// The reusable buffers that a connection borrows while it serves requests.
 #[derive(Default)]
 pub struct RequestBuffers {
-    /// The body of the request, and the arguments of the command in hand.
+    /// The body of the request, and the arguments of the current command.
     pub arguments: Arguments,
     /// Replies to its commands.
     pub replies: Vec<u8>,
-    /// What it is answered with.
+    /// The response to the request.
     pub response: Response,
 }
 

@@ -1,10 +1,10 @@
-//! The answer to a request, and its HTTP form: `HTTP/1.1 200 OK`, headers, body.
+//! The response to a request, and its HTTP form: `HTTP/1.1 200 OK`, headers, body.
 //!
-//! An API fills an [`Response`], and the connection writes it. The body is either the answer's own bytes or a part of the
+//! An API fills an [`Response`], and the connection writes it. The body is either the response's own bytes or a part of the
 //! commands' replies, so that a large value is not copied again.
 //!
-//! An answer is complete before its first byte is sent (the gate). There are two exceptions, of which this file only has the
-//! head: `events.rs` sends events, and `blob_io/download.rs` a body that is in files.
+//! A response is complete before its first byte is sent, with two exceptions for which this file writes only the head:
+//! `events.rs` streams events, and `service::blob_io::download` streams a body from files.
 
 use crate::events::Events;
 use base::SharedBytes;
@@ -57,10 +57,10 @@ pub fn reason(status: u16) -> &'static str {
     REASONS.binary_search_by_key(&status, |(status, _)| *status).map_or("", |index| REASONS[index].1)
 }
 
-/// Where the body of an answer is.
+/// Where the body of a response is.
 #[derive(Clone, Debug, PartialEq)]
 enum Body {
-    /// In the answer itself.
+    /// In the response itself.
     Buffered,
     /// In the replies to the request's commands.
     Reply(Range<usize>),
@@ -68,7 +68,7 @@ enum Body {
     Shared(SharedBytes, Range<usize>),
 }
 
-/// See the module's text.
+/// An HTTP response that a handler fills in: status, headers and body.
 #[derive(Debug)]
 pub struct Response {
     status: u16,
@@ -85,7 +85,7 @@ pub struct Response {
     blob: Option<Box<BlobReader>>,
 }
 
-/// Memory that is kept from one answer to the next.
+/// Memory that is kept from one response to the next.
 const KEPT_BYTES_MAX: usize = 64 << 10;
 
 impl Default for Response {
@@ -126,19 +126,19 @@ impl Response {
         self.blob = None;
     }
 
-    /// Starts the answer anew with this status.
+    /// Resets the response and sets its status.
     pub fn status(&mut self, status: u16) -> &mut Self {
         self.begin(self.is_head);
         self.status = status;
         self
     }
 
-    /// The status that the answer has now.
+    /// The current status.
     pub fn current_status(&self) -> u16 {
         self.status
     }
 
-    /// Whether the answer has this status now.
+    /// Whether the response has this status now.
     pub fn has_status(&self, status: u16) -> bool {
         self.status == status
     }
@@ -197,7 +197,7 @@ impl Response {
         self
     }
 
-    /// Closes the connection after this answer.
+    /// Closes the connection after this response.
     pub fn close(&mut self) -> &mut Self {
         self.closes = true;
         self
@@ -296,7 +296,7 @@ impl Response {
         }
     }
 
-    /// The answer's own bytes that are sent as the body.
+    /// The response's own bytes that are sent as the body.
     pub(super) fn buffered_part(&self) -> &[u8] {
         if self.body == Body::Buffered && self.has_body() { &self.buffer } else { &[] }
     }

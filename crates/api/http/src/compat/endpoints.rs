@@ -13,7 +13,7 @@ pub const GET_PUT_POST: &[Method] = &[Method::Get, Method::Put, Method::Post];
 
 /// A row of such a table.
 pub trait Endpoint: 'static {
-    /// The path behind the API's prefix.
+    /// The path after the API's prefix.
     fn name(&self) -> &'static str;
     /// The methods that it accepts.
     fn methods(&self) -> &'static [Method];

@@ -46,7 +46,7 @@ fn respond_json(ctx: &mut RequestContext<'_>, json: &[u8]) {
 /// Decides whether to accept a request.
 ///
 /// # Errors
-/// The connection must end.
+/// [`CallError::Ended`] if the connection must close.
 pub async fn admit(ctx: &mut RequestContext<'_>) -> Result<Admission, CallError> {
     if ctx.login.check(ctx.executor, ctx.request.header("authorization")).await? != AuthResult::Yes {
         refuse(ctx, 401, "a user and a password are needed");
@@ -68,10 +68,10 @@ pub async fn admit(ctx: &mut RequestContext<'_>) -> Result<Admission, CallError>
     Ok(Admission::Yes { api: Api::Json(action), body_bytes_max, may_wait: false })
 }
 
-/// Answers a request.
+/// Handles a request.
 ///
 /// # Errors
-/// The connection must end.
+/// A command returned an error reply, or the connection must close.
 pub async fn handle(action: KeyAction, ctx: &mut RequestContext<'_>) -> Result<(), CallError> {
     let key = ctx.request.path.strip_prefix('/').unwrap_or_default();
     if key.is_empty() {

@@ -20,7 +20,7 @@ pub mod minikeyvalue;
 use self::hustcache::store::Store;
 use parking_lot::Mutex;
 
-/// What the connections of these APIs share.
+/// The state that all connections of the compatibility APIs share.
 #[derive(Default)]
 pub struct CompatState {
     /// hustcache's store.
@@ -39,8 +39,8 @@ pub struct CompatState {
     pub wait_queues: hustmq::waiters::WaitQueues,
     /// Held while the volumes of kalavara change.
     pub kalavara: tokio::sync::Mutex<()>,
-    /// Uploads in parts by clients of minikeyvalue.
+    /// Multipart uploads by clients of minikeyvalue.
     pub minikeyvalue: minikeyvalue::multipart::MultipartUploads,
-    /// Tasks that hustmq's clients have others do.
+    /// hustmq's `do_get` tasks.
     pub tasks: hustmq::tasks::Tasks,
 }

@@ -1,8 +1,8 @@
-// Activity: slow commands, what is used most, clients, checkpoints and backups.
+// Activity: slow commands, hot keys, clients, checkpoints and backups.
 
-import { ask, button, every, fill, h, list, notice, say } from "./dom.js";
+import { showDialog, button, every, fill, h, list, notice, setText } from "./dom.js";
 import { count, duration, moment, show, size, some, time } from "./format.js";
-import { all, fieldsOf, may, Refused, run } from "./server.js";
+import { all, fieldsOf, may, ServerError, run } from "./server.js";
 import { reasonOf } from "./slow.js";
 import { hotKeys, prefixes } from "./used.js";
 
@@ -23,30 +23,30 @@ export async function activity(element, _, signal) {
 
   fill(element, h("header", {}, h("h1", {}, "Activity")),
     h("section", {}, h("div", { class: "row" }, h("h2", {}, "Slow commands"), mayReset && button("Clear", async () => { await run("SLOWLOG", "RESET"); await update(); }, "quiet")), slowNone,
-      h("div", { class: "scroll" }, h("table", { class: "slow" }, h("thead", {}, h("tr", {}, h("th", {}, "Command"), h("th", { class: "number" }, "Took"), h("th", {}, "Because it"), h("th", { class: "number" }, "When"), h("th", {}, "Client"))), slow)), advice),
+      h("div", { class: "scroll" }, h("table", { class: "slow" }, h("thead", {}, h("tr", {}, h("th", {}, "Command"), h("th", { class: "number" }, "Duration"), h("th", {}, "Cause"), h("th", { class: "number" }, "Time"), h("th", {}, "Client"))), slow)), advice),
     h("div", { class: "halves" }, hot, prefixes(signal)),
     h("section", {}, h("h2", {}, "Clients"), clientsNote,
       h("div", { class: "scroll" }, h("table", {}, h("thead", {}, h("tr", {}, h("th", {}, "Client"), h("th", {}, "User"), h("th", {}, "Last command"), h("th", { class: "number" }, "Idle"), h("th", { class: "number" }, "Memory"), h("th", {}, h("span", { class: "unseen" }, "Change")))), clients))),
     h("section", {}, h("h2", {}, "Checkpoints and backups"), saved,
-      h("div", { class: "buttons actions" }, mayBackUp && button("Back up", backUp), maySave && button("Write a checkpoint", () => act("The server writes a checkpoint.", "BGSAVE")))));
+      h("div", { class: "buttons actions" }, mayBackUp && button("Back up", backUp), maySave && button("Write a checkpoint", () => act("Checkpoint started.", "BGSAVE")))));
 
-  async function act(text, ...words) {
+  async function act(text, ...args) {
     try {
-      await run(...words);
+      await run(...args);
       notice(text);
     } catch (error) {
-      if (!(error instanceof Refused)) throw error;
+      if (!(error instanceof ServerError)) throw error;
       notice(error.message, "wrong");
     }
     await update();
   }
 
   async function backUp() {
-    const said = await ask({ title: "Back up", action: "Back up", text: "The server writes a new folder into this directory of its own machine. Clients are served meanwhile.", fields: [{ name: "directory", label: "Directory", required: true, value: "/var/backups/larder" }] });
-    if (!said) return;
-    notice("The backup has begun.");
-    const reply = await run("BACKUP", said.directory).catch((error) => error);
-    notice(reply instanceof Refused ? reply.message : `The backup is complete: ${show(reply.folder)}`, reply instanceof Refused ? "wrong" : "");
+    const values = await showDialog({ title: "Back up", action: "Back up", text: "The server creates the backup in a new subdirectory of this directory on its own machine. It keeps serving clients during the backup.", fields: [{ name: "directory", label: "Directory", required: true, value: "/var/backups/larder" }] });
+    if (!values) return;
+    notice("Backup started.");
+    const reply = await run("BACKUP", values.directory).catch((error) => error);
+    notice(reply instanceof ServerError ? reply.message : `The backup is complete: ${show(reply.folder)}`, reply instanceof ServerError ? "wrong" : "");
   }
 
   function slowRow(entry) {
@@ -60,10 +60,10 @@ export async function activity(element, _, signal) {
 
   function clientRow({ id }) {
     const cells = ["", "", "data", "number", "number"].map((kind) => h("td", { class: kind }));
-    const row = h("tr", {}, cells, h("td", { class: "tools" }, mayKill && button("Disconnect", () => act("The client is disconnected.", "CLIENT", "KILL", "ID", id), "quiet")));
+    const row = h("tr", {}, cells, h("td", { class: "tools" }, mayKill && button("Disconnect", () => act("Disconnected the client.", "CLIENT", "KILL", "ID", id), "quiet")));
     row.update = (client) => {
       const texts = [`${client.name || client["lib-name"] || "client"} ${client.addr}`, client.user, client.cmd === "NULL" ? "" : client.cmd.replace("|", " ").toUpperCase(), time(Number(client.idle)), size(Number(client["tot-mem"]))];
-      cells.forEach((cell, index) => say(cell, texts[index]));
+      cells.forEach((cell, index) => setText(cell, texts[index]));
     };
     return row;
   }
@@ -71,23 +71,23 @@ export async function activity(element, _, signal) {
   async function update() {
     const [log, setting, connected, info, hottest] = await all([["SLOWLOG", "WHY", 30], ["CONFIG", "GET", "slowlog-log-slower-than"], ["CLIENT", "LIST"], ["INFO", "persistence"], ["HOTKEYS", "GET"]], signal);
     drawHot(hottest);
-    const entries = log instanceof Refused ? [] : log;
-    const limit = setting instanceof Refused ? null : Number(setting["slowlog-log-slower-than"]);
-    say(slowNone, log instanceof Refused ? log.message : `${entries.length === 0 ? "None. " : ""}${limit >= 0 && limit !== null ? `Commands that took more than ${duration(limit)}, newest first.` : ""}`);
+    const entries = log instanceof ServerError ? [] : log;
+    const limit = setting instanceof ServerError ? null : Number(setting["slowlog-log-slower-than"]);
+    setText(slowNone, log instanceof ServerError ? log.message : `${entries.length === 0 ? "None. " : ""}${limit >= 0 && limit !== null ? `Commands that took more than ${duration(limit)}, newest first.` : ""}`);
     slow.closest("table").hidden = entries.length === 0;
     list(slow, entries, (entry) => JSON.stringify(entry), slowRow);
     const reasons = new Map(entries.map(reasonOf).map((reason) => [reason.name, reason]));
     list(advice, [...reasons.values()], ({ name }) => name, ({ did, helps }) => h("li", {}, `If a command ${did}: ${helps}`));
 
-    const lines = connected instanceof Refused ? [] : connected.trim().split("\n").map((line) => Object.fromEntries(line.split(" ").map((part) => [part.slice(0, part.indexOf("=")), part.slice(part.indexOf("=") + 1)])));
+    const lines = connected instanceof ServerError ? [] : connected.trim().split("\n").map((line) => Object.fromEntries(line.split(" ").map((part) => [part.slice(0, part.indexOf("=")), part.slice(part.indexOf("=") + 1)])));
     lines.sort((one, other) => Number(other["tot-mem"]) - Number(one["tot-mem"]) || Number(one.id) - Number(other.id));
-    say(clientsNote, connected instanceof Refused ? connected.message : `${some(lines.length, "connection")}${lines.length > CLIENTS ? `; these ${CLIENTS} take the most memory` : ""}.`);
+    setText(clientsNote, connected instanceof ServerError ? connected.message : `${some(lines.length, "connection")}${lines.length > CLIENTS ? `; showing the ${CLIENTS} that use the most memory` : ""}.`);
     list(clients, lines.slice(0, CLIENTS), (client) => client.id, clientRow);
 
-    const fields = info instanceof Refused ? {} : fieldsOf(info);
-    say(saved, fields.rdb_bgsave_in_progress === "1" ? "The server is writing a checkpoint."
+    const fields = info instanceof ServerError ? {} : fieldsOf(info);
+    setText(saved, fields.rdb_bgsave_in_progress === "1" ? "The server is writing a checkpoint."
       : `The last checkpoint was written ${moment(Number(fields.rdb_last_save_time) * 1000)}. Since then, there were ${count(Number(fields.rdb_changes_since_last_save))} changes; they are in the journal.`);
   }
 
-  await every(3, signal, () => update().catch((error) => { if (!(error instanceof Refused) && error.name !== "AbortError") throw error; }));
+  await every(3, signal, () => update().catch((error) => { if (!(error instanceof ServerError) && error.name !== "AbortError") throw error; }));
 }

@@ -1,8 +1,8 @@
 // Blobs: buckets, the files in them, upload by dropping files, and a preview.
 
-import { ask, button, empty, fill, h, notice } from "./dom.js";
-import { count, moment, pathOf, show, size, wordAt } from "./format.js";
-import { all, isLoggedIn, may, Refused, request, run } from "./server.js";
+import { showDialog, button, empty, fill, h, notice } from "./dom.js";
+import { count, moment, pathOf, show, size, decodePath } from "./format.js";
+import { all, isLoggedIn, may, ServerError, request, run } from "./server.js";
 
 const PAGE = 200;
 /** Larger files are not shown; they can still be saved. */
@@ -10,7 +10,7 @@ const PREVIEW = { image: 32 << 20, text: 64 << 10 };
 
 export async function blobs(element, [bucket, prefix, name], signal) {
   if (!bucket) return buckets(element);
-  return files(element, wordAt(bucket), wordAt(prefix ?? ""), name && wordAt(name), signal);
+  return files(element, decodePath(bucket), decodePath(prefix ?? ""), name && decodePath(name), signal);
 }
 
 async function buckets(element) {
@@ -18,16 +18,16 @@ async function buckets(element) {
   const stats = await all(names.map((name) => ["BLOB", "STAT", name]));
   const [mayCreate] = await may([["BLOB", "CREATE", "a"]]);
   async function create() {
-    const said = await ask({ title: "New bucket", action: "Create", fields: [{ name: "name", label: "Name", required: true, note: "Small letters, digits, dots and dashes." }] });
-    if (!said) return;
-    await act(() => run("BLOB", "CREATE", said.name)) && (location.hash = `#/blobs/${pathOf(said.name)}`);
+    const values = await showDialog({ title: "New bucket", action: "Create", fields: [{ name: "name", label: "Name", required: true, note: "Lowercase letters, digits, dots and hyphens." }] });
+    if (!values) return;
+    await act(() => run("BLOB", "CREATE", values.name)) && (location.hash = `#/blobs/${pathOf(values.name)}`);
   }
   fill(element, h("header", { class: "row" }, h("h1", {}, "Blobs"), mayCreate && button("New bucket", create, "main")),
     names.length === 0
       ? empty("There are no buckets.", h("p", {}, "A bucket holds files of any size. Press “New bucket”, or create one with curl:"), h("pre", {}, "curl -X PUT localhost:8080/v1/blobs/photos\ncurl -T cat.jpg localhost:8080/v1/blobs/photos/cat.jpg"))
       : h("table", {}, h("thead", {}, h("tr", {}, h("th", {}, "Bucket"), h("th", { class: "number" }, "Files"), h("th", { class: "number" }, "Size"), h("th", { class: "number" }, "Created"))),
         h("tbody", {}, names.map((name, index) => {
-          const stat = stats[index] instanceof Refused ? {} : stats[index];
+          const stat = stats[index] instanceof ServerError ? {} : stats[index];
           return h("tr", {}, h("th", { scope: "row" }, h("a", { class: "data", href: `#/blobs/${pathOf(name)}` }, show(name))),
             h("td", { class: "number" }, count(stat.blobs ?? 0)), h("td", { class: "number" }, size(stat.bytes ?? 0)), h("td", { class: "number" }, stat.time ? moment(stat.time) : ""));
         }))));
@@ -39,7 +39,7 @@ async function act(task) {
     await task();
     return true;
   } catch (error) {
-    if (!(error instanceof Refused)) throw error;
+    if (!(error instanceof ServerError)) throw error;
     notice(error.message, "wrong");
     return false;
   }
@@ -57,7 +57,7 @@ async function files(element, bucket, prefix, name, signal) {
   const detail = h("section", { class: "detail" });
   const input = h("input", { type: "file", multiple: true, hidden: true, onchange: () => upload(input.files) });
   const steps = [...prefix.matchAll(/[^/]*\//g)];
-  const table = h("table", { class: "keys-found" }, h("thead", {}, h("tr", {}, h("th", {}, "Name"), h("th", { class: "number" }, "Size"), h("th", { class: "number" }, "Stored"))), body);
+  const table = h("table", { class: "keys-found" }, h("thead", {}, h("tr", {}, h("th", {}, "Name"), h("th", { class: "number" }, "Size"), h("th", { class: "number" }, "Modified"))), body);
 
   fill(element,
     h("header", { class: "row" }, h("h1", { class: "data" }, show(bucket)), mayPut && [button("Upload files", () => input.click(), "main"), input],
@@ -68,7 +68,7 @@ async function files(element, bucket, prefix, name, signal) {
       detail));
 
   async function dropBucket() {
-    if (await ask({ title: `Delete the bucket ${show(bucket)}?`, text: "Only an empty bucket can be deleted.", action: "Delete", kind: "danger" }) && await act(() => run("BLOB", "DROP", bucket))) location.hash = "#/blobs";
+    if (await showDialog({ title: `Delete the bucket ${show(bucket)}?`, text: "Only an empty bucket can be deleted.", action: "Delete", kind: "danger" }) && await act(() => run("BLOB", "DROP", bucket))) location.hash = "#/blobs";
   }
 
   async function page(after) {
@@ -94,7 +94,7 @@ async function files(element, bucket, prefix, name, signal) {
       const bar = h("progress", { max: Math.max(file.size, 1), value: 0 });
       const line = h("p", {}, h("span", { class: "data" }, file.name), bar);
       progress.append(line);
-      await act(() => request(urlOf(bucket, prefix + file.name), { method: "PUT", body: file, headers: file.type ? { "content-type": file.type } : {}, signal })) && notice(`${file.name} is stored.`);
+      await act(() => request(urlOf(bucket, prefix + file.name), { method: "PUT", body: file, headers: file.type ? { "content-type": file.type } : {}, signal })) && notice(`Uploaded ${file.name}.`);
       line.remove();
     }
     await again();
@@ -116,7 +116,7 @@ async function files(element, bucket, prefix, name, signal) {
   await page();
   await open(name);
   return async ([otherBucket, otherPrefix = "", file]) => {
-    return wordAt(otherBucket ?? "") === bucket && wordAt(otherPrefix) === prefix && open(file && wordAt(file));
+    return decodePath(otherBucket ?? "") === bucket && decodePath(otherPrefix) === prefix && open(file && decodePath(file));
   };
 }
 
@@ -124,7 +124,7 @@ async function preview(element, { bucket, file, back, mayDelete, signal, again }
   const head = await run("BLOB", "HEAD", bucket, file).catch((error) => error);
   const closing = h("a", { class: "back", href: back }, "Back to the list");
   const title = h("h2", { class: "data name" }, show(file));
-  if (head === null || head instanceof Refused) {
+  if (head === null || head instanceof ServerError) {
     fill(element, closing, title, empty("This file does not exist."));
     return;
   }
@@ -138,9 +138,9 @@ async function preview(element, { bucket, file, back, mayDelete, signal, again }
       setTimeout(() => URL.revokeObjectURL(address), 60000);
     })
     : h("a", { class: "button", href: url, download: show(file).split("/").pop() }, "Save");
-  fill(element, closing, title, h("p", { class: "facts" }, h("span", {}, size(head.size)), h("span", {}, head.type || "no type"), h("span", {}, `stored ${moment(head.time)}`)),
+  fill(element, closing, title, h("p", { class: "facts" }, h("span", {}, size(head.size)), h("span", {}, head.type || "no type"), h("span", {}, `modified ${moment(head.time)}`)),
     h("div", { class: "buttons actions" }, save, mayDelete && button("Delete", async () => {
-      if (await ask({ title: `Delete ${show(file)}?`, text: "This cannot be undone.", action: "Delete", kind: "danger" }) && await act(() => run("BLOB", "DEL", bucket, file))) {
+      if (await showDialog({ title: `Delete ${show(file)}?`, text: "This cannot be undone.", action: "Delete", kind: "danger" }) && await act(() => run("BLOB", "DEL", bucket, file))) {
         location.hash = back;
         again();
       }
@@ -155,8 +155,8 @@ async function preview(element, { bucket, file, back, mayDelete, signal, again }
   }
   const bytes = head.size === 0 ? new Uint8Array() : new Uint8Array(await (await request(url, { headers: { range: `bytes=0-${PREVIEW.text - 1}` }, signal })).arrayBuffer());
   if (bytes.some((byte) => byte === 0)) {
-    fill(content, h("p", { class: "soft" }, "There is no preview for this kind of file."));
+    fill(content, h("p", { class: "soft" }, "No preview is available for this file type."));
     return;
   }
-  fill(content, h("pre", { tabindex: 0, "aria-label": "Beginning of the file" }, new TextDecoder().decode(bytes)), head.size > bytes.length && h("p", { class: "soft" }, `These are the first ${size(bytes.length)}.`));
+  fill(content, h("pre", { tabindex: 0, "aria-label": "Beginning of the file" }, new TextDecoder().decode(bytes)), head.size > bytes.length && h("p", { class: "soft" }, `Showing the first ${size(bytes.length)}.`));
 }

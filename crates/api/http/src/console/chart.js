@@ -1,6 +1,6 @@
-// Lines over time, drawn as SVG. A chart stands on its shelf: the thick line below it is zero.
+// Time series charts, drawn as SVG. The thick baseline is zero.
 
-import { h, say, fill } from "./dom.js";
+import { h, setText, fill } from "./dom.js";
 import { moment, unitOf } from "./format.js";
 
 /** Seconds that a chart shows at first, and at most. */
@@ -55,14 +55,14 @@ export function chart({ title, lines, format, least = 1 }) {
   let from = 0;
   let span = 1;
 
-  function tell() {
+  function showValues() {
     const sample = pointed === null ? samples.at(-1) : nearest(pointed);
-    say(when, pointed === null || !sample ? "" : moment(sample.time));
+    setText(when, pointed === null || !sample ? "" : moment(sample.time));
     for (const figure of figures) {
       const value = sample && figure.of(sample);
       const [text, unit] = value === null || value === undefined ? ["–", ""] : unitOf(format(value));
-      say(figure.value, text);
-      say(figure.unit, unit);
+      setText(figure.value, text);
+      setText(figure.unit, unit);
     }
     cursor.setAttribute("d", pointed === null || !sample ? "" : `M${x(sample.time)} 0V100`);
   }
@@ -78,7 +78,7 @@ export function chart({ title, lines, format, least = 1 }) {
     from = now - span;
     const shown = all.filter((sample) => sample.time >= from - 5000);
     const top = roundUp(Math.max(...lines.flatMap((line) => shown.map((sample) => line.of(sample) ?? 0)), 0), least);
-    say(scale, format(top));
+    setText(scale, format(top));
     lines.forEach((line, index) => {
       const parts = unbroken(shown, line.of).map((part) => part.map((sample) => `${x(sample.time)} ${(100 - (line.of(sample) / top) * 96).toFixed(2)}`));
       paths[index].setAttribute("d", parts.map((points) => `M${points.join("L")}`).join(""));
@@ -86,23 +86,23 @@ export function chart({ title, lines, format, least = 1 }) {
         area.setAttribute("d", parts.map((points) => `M${points[0].split(" ")[0]} 100L${points.join("L")}L${points.at(-1).split(" ")[0]} 100Z`).join(""));
       }
     });
-    tell();
+    showValues();
   }
 
   plot.addEventListener("pointermove", (event) => {
     const box = picture.getBoundingClientRect();
     pointed = from + ((event.clientX - box.left) / box.width) * span;
-    if (samples.length > 0) tell();
+    if (samples.length > 0) showValues();
   });
   plot.addEventListener("pointerleave", () => {
     pointed = null;
-    tell();
+    showValues();
   });
   return { element, draw };
 }
 
-/** Shares of a whole as jars on a shelf, each as wide as its share. `jars` are {name, share, text, href}. */
-export function jars(element, items) {
+/** Shares of a whole as jars on a shelf, each as wide as its share. `shareBar` are {name, share, text, href}. */
+export function shareBar(element, items) {
   fill(element, items.map((item) => {
     const jar = h("a", { class: "jar", href: item.href, title: `${item.name}: ${item.text}` },
       h("span", { class: "label" }, h("strong", {}, item.name), h("span", {}, item.text)));

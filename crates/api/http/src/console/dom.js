@@ -33,7 +33,7 @@ export function fill(element, ...children) {
 }
 
 /** Sets text only if it is different, so that a selection survives. */
-export function say(element, text) {
+export function setText(element, text) {
   if (element.textContent !== text) element.textContent = text;
 }
 
@@ -68,7 +68,7 @@ export function empty(title, ...rest) {
 }
 
 /** A dialog with a form. Resolves to the form's values, or to null if it was closed. */
-export function ask({ title, text, fields = [], action, kind = "main" }) {
+export function showDialog({ title, text, fields = [], action, kind = "main" }) {
   return new Promise((resolve) => {
     const inputs = fields.map((field) => {
       const input = field.options
@@ -99,7 +99,7 @@ export function ask({ title, text, fields = [], action, kind = "main" }) {
   });
 }
 
-/** Says something at the bottom of the window for a moment. */
+/** Shows a temporary notification at the bottom of the window. */
 export function notice(text, kind = "") {
   const line = h("p", { class: `notice ${kind}` }, text);
   document.getElementById("notices").append(line);

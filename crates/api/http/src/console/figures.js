@@ -1,6 +1,6 @@
-// What the server measures, as a series of samples. It goes on where it was when somebody returns to the overview.
+// The server's metrics as a time series. The samples are kept when the user leaves the overview.
 
-import { all, fieldsOf, partsOf, Refused } from "./server.js";
+import { all, fieldsOf, partsOf, ServerError } from "./server.js";
 
 /** Samples that are kept: ten minutes. */
 const KEPT = 420;
@@ -15,10 +15,10 @@ const SECTIONS = ["server", "clients", "memory", "persistence", "stats", "replic
 export async function measure() {
   const isFirst = last === null;
   const [info, histogram] = await all([["INFO", ...SECTIONS, ...(isFirst ? ["history"] : [])], ["LATENCY", "HISTOGRAM"]]);
-  if (info instanceof Refused) throw info;
+  if (info instanceof ServerError) throw info;
   const time = Date.now();
   const fields = fieldsOf(info);
-  const buckets = histogram instanceof Refused ? {} : histogram;
+  const buckets = histogram instanceof ServerError ? {} : histogram;
   const now = { time, run: fields.run_id, calls: Number(fields.total_commands_processed), buckets, commands: commandsOf(fields) };
   // A restart sets all counters to zero.
   if (isFirst) samples.push(...past(fields));

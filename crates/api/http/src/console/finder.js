@@ -1,14 +1,14 @@
-// Finds keys without reading all of them: walks with SCAN, a page at a time, and groups the names by their beginnings.
+// Searches for keys incrementally with SCAN, and groups them by prefix.
 //
-// The keys of a page are a fair sample, because SCAN walks in the order of hashes. So shares are right long before the
-// walk has ended.
+// The keys of a page are a fair sample, because SCAN walks in the order of hashes. Estimates are therefore accurate long
+// before the scan ends.
 
-import { jars } from "./chart.js";
+import { shareBar } from "./chart.js";
 import { about, pathOf, size } from "./format.js";
-import { all, Refused, run } from "./server.js";
+import { all, ServerError, run } from "./server.js";
 
 /** Keys that the server looks at for one request: few if all of them are returned, many if it picks a few. */
-const LOOKED = { all: 1000, some: 20000 };
+const SCAN_COUNT = { all: 1000, some: 20000 };
 /** A search stops after this time, or with this many keys, until somebody asks for more. */
 const PAUSE = { milliseconds: 1500, names: 2000 };
 const SEPARATORS = [":", "/", ".", "-", "_"];
@@ -21,39 +21,39 @@ export function search(place, type = "") {
 }
 
 /** Goes on with a search. Calls `progress` after each request. */
-export async function goOn(found, { pages = Infinity, progress = () => {}, signal } = {}) {
+export async function continueSearch(found, { pages = Infinity, progress = () => {}, signal } = {}) {
   const { place, type } = found;
   const begun = performance.now();
   const [from, pattern] = [found.keys.size, place.startsWith("*") ? place : `${literal(place)}*`];
   const options = [...(place ? ["MATCH", pattern] : []), ...(type ? ["TYPE", type] : [])];
-  let count = LOOKED.all;
+  let count = SCAN_COUNT.all;
   for (let page = 0; page < pages && !found.ended && !signal?.aborted; page += 1) {
     const [total, reply] = await all([["DBSIZE"], ["SCAN", found.cursor, "COUNT", count, ...options]], signal);
-    if (reply instanceof Refused) throw reply;
+    if (reply instanceof ServerError) throw reply;
     const [cursor, names] = reply;
-    await weigh(found, names, signal);
+    await addKeySizes(found, names, signal);
     found.cursor = cursor;
-    found.total = total instanceof Refused ? 0 : total;
+    found.total = total instanceof ServerError ? 0 : total;
     found.ended = cursor === "0";
     found.seen = found.ended ? found.total : Math.min(found.total, found.seen + Math.max(count, names.length));
     progress(found);
-    if (options.length > 0) count = Math.min(LOOKED.some, count * 4);
+    if (options.length > 0) count = Math.min(SCAN_COUNT.some, count * 4);
     if (performance.now() - begun > PAUSE.milliseconds || found.keys.size - from >= PAUSE.names) break;
   }
   return found;
 }
 
 /** Adds keys to what was found, with the memory that each takes. */
-async function weigh(found, names, signal) {
+async function addKeySizes(found, names, signal) {
   const sizes = await all(names.map((name) => ["MEMORY", "USAGE", name]), signal);
   names.forEach((name, index) => {
     const bytes = sizes[index];
-    if (bytes !== null) found.keys.set(pathOf(name), { name, bytes: bytes instanceof Refused ? 0 : bytes });
+    if (bytes !== null) found.keys.set(pathOf(name), { name, bytes: bytes instanceof ServerError ? 0 : bytes });
   });
 }
 
 /** The first page of the keys below `place`. */
-export const look = (place, options) => goOn(search(place), options);
+export const scanPrefix = (place, options) => continueSearch(search(place), options);
 
 /** What is below a place: groups of keys whose names go on in the same way, and single keys. */
 export function levelOf(found) {
@@ -88,7 +88,7 @@ export function levelOf(found) {
 }
 
 /** Draws the groups as jars on a shelf. Returns false if there is nothing to compare. */
-export function shelf(element, found) {
+export function drawShares(element, found) {
   const { groups, single, scale } = levelOf(found);
   const rest = { name: "other keys", bytes: single.reduce((sum, key) => sum + key.bytes, 0) * scale, count: single.length * scale };
   const total = groups.reduce((sum, group) => sum + group.bytes, rest.bytes);
@@ -102,7 +102,7 @@ export function shelf(element, found) {
   const one = (group, href) => ({ name: group.name, share: group.bytes / total, text: `${size(group.bytes)}, ${about(group.count)}`, href });
   const items = large.map((group) => one(group, `#/keys/${pathOf(group.name)}`));
   if (rest.bytes > 0) items.push({ ...one(rest, `#/keys/${pathOf(found.place)}`), isRest: true });
-  jars(element, items);
+  shareBar(element, items);
   return true;
 }
 
@@ -112,9 +112,9 @@ export async function largest(place, { progress, signal }) {
   const total = await run("DBSIZE");
   const options = place ? ["MATCH", `${literal(place)}*`] : [];
   do {
-    const [next, found] = await run("MEMORY", "LARGEST", cursor, "COUNT", LOOKED.some, ...options);
+    const [next, found] = await run("MEMORY", "LARGEST", cursor, "COUNT", SCAN_COUNT.some, ...options);
     best = [...best, ...found.map(([name, bytes]) => ({ name, bytes }))].sort((one, other) => other.bytes - one.bytes).slice(0, 20);
-    seen += LOOKED.some;
+    seen += SCAN_COUNT.some;
     cursor = next;
     progress(best, cursor === "0" ? 1 : Math.min(0.99, seen / total));
   } while (cursor !== "0" && !signal.aborted);

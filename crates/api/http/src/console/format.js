@@ -57,26 +57,26 @@ export function moment(milliseconds) {
   return date.toLocaleString("en-GB", isToday ? { timeStyle: "medium" } : { dateStyle: "medium", timeStyle: "short" });
 }
 
-// A word of the API is a string, or {base64: "…"} if its bytes are not text.
+// In the API, an argument or value is a string, or {base64: "…"} if its bytes are not text.
 
-/** A word as text. Bytes that are not text, and characters that cannot be seen, become \xNN. */
-export function show(word) {
-  if (word === null || word === undefined) return "";
-  if (typeof word !== "object") return String(word).replace(/[\0-\x1f\x7f-\x9f\u200b-\u200f\u2028-\u202e\u2066-\u2069\ufeff]/g, escaped);
-  return Array.from(bytesOf(word), (byte) => (byte > 31 && byte < 127 ? String.fromCharCode(byte) : escape(byte))).join("");
+/** A value as text. Bytes that are not text, and characters that cannot be seen, become \xNN. */
+export function show(value) {
+  if (value === null || value === undefined) return "";
+  if (typeof value !== "object") return String(value).replace(/[\0-\x1f\x7f-\x9f\u200b-\u200f\u2028-\u202e\u2066-\u2069\ufeff]/g, escaped);
+  return Array.from(bytesOf(value), (byte) => (byte > 31 && byte < 127 ? String.fromCharCode(byte) : escape(byte))).join("");
 }
 
 const escape = (code) => `\\x${code.toString(16).padStart(2, "0")}`;
 const escaped = (character) => (character === "\n" ? "\\n" : character.charCodeAt(0) < 256 ? escape(character.charCodeAt(0)) : `\\u${character.charCodeAt(0).toString(16)}`);
 
-/** The bytes of a word. */
-export function bytesOf(word) {
-  if (word === null || typeof word !== "object") return new TextEncoder().encode(String(word ?? ""));
-  return Uint8Array.from(atob(word.base64), (character) => character.charCodeAt(0));
+/** The bytes of a value. */
+export function bytesOf(value) {
+  if (value === null || typeof value !== "object") return new TextEncoder().encode(String(value ?? ""));
+  return Uint8Array.from(atob(value.base64), (character) => character.charCodeAt(0));
 }
 
-/** The word with these bytes. */
-export function wordOf(bytes) {
+/** The value with these bytes. */
+export function fromBytes(bytes) {
   try {
     return new TextDecoder("utf-8", { fatal: true, ignoreBOM: true }).decode(bytes);
   } catch {
@@ -84,13 +84,13 @@ export function wordOf(bytes) {
   }
 }
 
-/** A word as a part of an address, and back. */
-export function pathOf(word) {
-  if (typeof word === "string") return encodeURIComponent(word.toWellFormed?.() ?? word);
-  return Array.from(bytesOf(word), (byte) => `%${byte.toString(16).padStart(2, "0")}`).join("");
+/** A value as a part of an address, and back. */
+export function pathOf(value) {
+  if (typeof value === "string") return encodeURIComponent(value.toWellFormed?.() ?? value);
+  return Array.from(bytesOf(value), (byte) => `%${byte.toString(16).padStart(2, "0")}`).join("");
 }
 
-export function wordAt(path) {
+export function decodePath(path) {
   const bytes = [];
   for (let at = 0; at < path.length; at += 1) {
     if (path[at] === "%") {
@@ -100,7 +100,7 @@ export function wordAt(path) {
       bytes.push(...new TextEncoder().encode(path[at]));
     }
   }
-  return wordOf(Uint8Array.from(bytes));
+  return fromBytes(Uint8Array.from(bytes));
 }
 
 /** Bytes as lines of 16: place, hexadecimal digits, text. */

@@ -1,6 +1,6 @@
 // Asks for user and password. They are those of ACL SETUSER and of requirepass.
 
-import { fill, h, say } from "./dom.js";
+import { fill, h, setText } from "./dom.js";
 import { logIn, request } from "./server.js";
 
 let isOpen = false;
@@ -19,7 +19,7 @@ export function login(main, done) {
       await request("/v1/allowed", { method: "POST", body: "[]" });
     } catch (error) {
       logIn(null);
-      say(wrong, error.status === 401 ? "User or password is wrong." : error.message);
+      setText(wrong, error.status === 401 ? "Invalid user name or password." : error.message);
       password.select();
       return;
     }
@@ -28,7 +28,7 @@ export function login(main, done) {
   }
   fill(main, h("form", { class: "login", onsubmit: submit },
     h("h1", {}, "Log in"),
-    h("p", {}, "This server asks for a password. Without a user of your own, you are ", h("code", {}, "default"), "."),
+    h("p", {}, "This server requires a password. If you have no ACL user, log in as ", h("code", {}, "default"), "."),
     h("label", {}, h("span", {}, "User"), user),
     h("label", {}, h("span", {}, "Password"), password),
     wrong,

@@ -1,19 +1,19 @@
 // Starts the console: chooses the page for the address, and keeps the menu.
 //
-//   main.js      this file                     overview.js  charts, what needs attention
+//   main.js      this file                     overview.js  charts, warnings
 //   server.js    requests                      keys.js      finding keys        value.js  one key
 //   dom.js       elements, lists, dialogs      terminal.js  commands
 //   format.js    numbers, sizes, bytes         queues.js    queues and their jobs
 //   chart.js     charts                        blobs.js     buckets and files
-//   figures.js   what the server measures      nodes.js     members of the cluster
-//   login.js     user and password             activity.js  what goes on, clients, backups
+//   figures.js   metrics                        nodes.js     members of the cluster
+//   login.js     user and password             activity.js  slow log, clients, backups
 //   slow.js      reasons of slow commands      used.js      hot keys, memory by prefix
 //
 // An address is #/page/part/part. Each page is a function that receives its element, the parts and a signal that ends
 // what it has begun.
 
 import { fill, h } from "./dom.js";
-import { isLoggedIn, logIn, Refused, userName, watch } from "./server.js";
+import { isLoggedIn, logIn, ServerError, userName, watch } from "./server.js";
 import { login } from "./login.js";
 import { overview } from "./overview.js";
 import { keys } from "./keys.js";
@@ -65,7 +65,7 @@ async function open() {
     if (!signal.aborted) move = next;
   } catch (error) {
     if (signal.aborted) return;
-    if (!(error instanceof Refused)) throw error;
+    if (!(error instanceof ServerError)) throw error;
     fill(element, h("h1", {}, name), h("p", { class: "wrong" }, error.message));
   }
   if (!signal.aborted) {
@@ -76,7 +76,7 @@ async function open() {
 }
 
 function showUser() {
-  fill(who, h("span", {}, "You are ", h("strong", {}, userName())),
+  fill(who, h("span", {}, "Logged in as ", h("strong", {}, userName())),
     isLoggedIn() && h("button", { type: "button", class: "quiet", onclick: () => { logIn(null); start(); } }, "Log out"),
     h("a", { href: "/v1/docs" }, "HTTP API"));
 }
@@ -87,7 +87,7 @@ function start() {
   open();
 }
 
-function askForLogin() {
+function showLogin() {
   page.abort();
   shown = null;
   for (const link of links) link.removeAttribute("aria-current");
@@ -95,8 +95,8 @@ function askForLogin() {
   login(main, start);
 }
 
-const lost = h("p", { class: "lost", hidden: true }, "The server does not answer. Trying again …");
+const lost = h("p", { class: "lost", hidden: true }, "The server is not responding. Retrying…");
 document.body.append(lost);
-watch({ login: askForLogin, answer: (isThere) => { lost.hidden = isThere; } });
+watch({ login: showLogin, response: (isReachable) => { lost.hidden = isReachable; } });
 addEventListener("hashchange", open);
 start();

@@ -1,10 +1,10 @@
-//! The console: a page for people, at `/`, with its scripts, style and fonts below `/console/`.
+//! The web console, at `/`, with its scripts, style and fonts below `/console/`.
 //!
 //! ```text
 //! GET / with Accept: text/html ─► page.html ─► /console/*.js ─► the native API, /v1, as the user who has logged in
 //! ```
 //!
-//! The files are in the program and hold no data, so anybody may load them. What the page shows comes from `/v1`, with
+//! The files are in the program and hold no data, so loading them needs no login. What the page shows comes from `/v1`, with
 //! that API's checks. There is no session here: the page sends `Authorization` with each request, which pages of other
 //! origins cannot do. `main.js` lists the scripts.
 //!
@@ -64,7 +64,7 @@ const HEADERS: &str = concat!(
     "vary: accept\r\n",
 );
 
-/// Answers the request if it is for the console. Programs that do not ask for HTML get something else at `/`.
+/// Responds if it is for the console. Programs that do not ask for HTML get something else at `/`.
 pub fn try_serve(ctx: &mut RequestContext<'_>) -> bool {
     let request = ctx.request;
     if !matches!(request.method, Method::Get | Method::Head) {

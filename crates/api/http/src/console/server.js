@@ -1,20 +1,20 @@
-// Asks the server: runs commands through /v1 as the user who has logged in.
+// The API client: runs commands through /v1 as the logged-in user.
 //
 // The login stays in this tab and is sent as a header with each request. There is no cookie, so pages of other origins
 // cannot use it.
 
-import { bytesOf, show, wordOf } from "./format.js";
+import { bytesOf, show, fromBytes } from "./format.js";
 
 const KEPT = "larder-login";
 let authorization = sessionStorage.getItem(KEPT);
 let onLogin = () => {};
-let onAnswer = () => {};
+let onResponse = () => {};
 
 /** The database that commands use. */
 export const selected = { db: Number(sessionStorage.getItem("larder-db") ?? 0) };
 
-/** What the server refused, in its words. `code` is the first word of the error, such as WRONGTYPE. */
-export class Refused extends Error {
+/** An error from the server. `code` is the error code, such as WRONGTYPE. */
+export class ServerError extends Error {
   constructor(text, status = 0) {
     const code = /^([A-Z][A-Z0-9]*) /.exec(text)?.[1] ?? "";
     super(code === "ERR" ? text.slice(4) : text);
@@ -23,10 +23,10 @@ export class Refused extends Error {
   }
 }
 
-/** Calls `login` when a password is needed, and `answer(isThere)` after each request. */
-export function watch({ login, answer }) {
+/** Calls `login` when a password is needed, and `response(isReachable)` after each request. */
+export function watch({ login, response }) {
   onLogin = login;
-  onAnswer = answer;
+  onResponse = response;
 }
 
 export function select(db) {
@@ -34,7 +34,7 @@ export function select(db) {
   sessionStorage.setItem("larder-db", db);
 }
 
-/** Sets who asks from now on. Without a user, nobody is logged in. */
+/** Sets the credentials for later requests. Without a user, logs out. */
 export function logIn(user, password) {
   const bytes = new TextEncoder().encode(`${user}:${password}`);
   authorization = user ? `Basic ${btoa(Array.from(bytes, (byte) => String.fromCharCode(byte)).join(""))}` : null;
@@ -44,8 +44,8 @@ export function logIn(user, password) {
 
 export const isLoggedIn = () => authorization !== null;
 
-/** Who asks. Without a login, that is the user `default`. */
-export const userName = () => (authorization ? show(wordOf(bytesOf({ base64: authorization.slice(6) }))).split(":")[0] : "default");
+/** The current user name. Without a login, that is the user `default`. */
+export const userName = () => (authorization ? show(fromBytes(bytesOf({ base64: authorization.slice(6) }))).split(":")[0] : "default");
 
 /** A request to /v1. `credentials: "omit"` keeps the browser's own password dialog away. */
 export async function request(path, options = {}) {
@@ -55,14 +55,14 @@ export async function request(path, options = {}) {
     response = await fetch(path, { ...options, headers, credentials: "omit", cache: "no-store" });
   } catch (error) {
     if (error.name === "AbortError") throw error;
-    onAnswer(false);
-    throw new Refused("The server does not answer.");
+    onResponse(false);
+    throw new ServerError("The server is not responding.");
   }
-  onAnswer(true);
+  onResponse(true);
   if (response.status === 401) onLogin();
   if (!response.ok && response.status !== 304) {
     const problem = await response.json().catch(() => ({}));
-    throw new Refused(problem.error ?? problem.detail ?? `The server answers ${response.status}.`, response.status);
+    throw new ServerError(problem.error ?? problem.detail ?? `The server returned status ${response.status}.`, response.status);
   }
   return response;
 }
@@ -75,20 +75,20 @@ async function post(path, body, signal) {
 /** Commands in one request. */
 const AT_ONCE = 10000;
 
-/** Runs commands. Returns their replies; a refusal is a `Refused` in its place. */
+/** Runs commands. Returns their replies; a refusal is a `ServerError` in its place. */
 export async function all(commands, signal) {
   const replies = [];
   for (let from = 0; from < commands.length; from += AT_ONCE) {
     const { results } = await post("/v1/batch", { commands: commands.slice(from, from + AT_ONCE) }, signal);
-    for (const reply of results) replies.push("error" in reply ? new Refused(reply.error) : reply.result);
+    for (const reply of results) replies.push("error" in reply ? new ServerError(reply.error) : reply.result);
   }
   return replies;
 }
 
 /** Runs one command. Throws what the server refuses. */
-export async function run(...words) {
-  const [reply] = await all([words]);
-  if (reply instanceof Refused) throw reply;
+export async function run(...args) {
+  const [reply] = await all([args]);
+  if (reply instanceof ServerError) throw reply;
   return reply;
 }
 
@@ -102,11 +102,11 @@ const STRING_OR_INTEGER = /"[^"\\]*(?:\\.[^"\\]*)*"|-?\d+/g;
  * their order, and large numbers are rounded. This returns the RESP2 reply instead: a map is a flat array, a score is a
  * string, and an integer is `{integer: digits}`. The only other objects are `{base64}` and, in an array, `{error}`.
  */
-export async function runExact(...words) {
-  const response = await request(`/v1/pipeline?db=${selected.db}`, { method: "POST", body: JSON.stringify([words]) });
+export async function runExact(...args) {
+  const response = await request(`/v1/pipeline?db=${selected.db}`, { method: "POST", body: JSON.stringify([args]) });
   const text = (await response.text()).replace(STRING_OR_INTEGER, (token) => (token[0] === '"' ? token : `{"integer":"${token}"}`));
   const [reply] = JSON.parse(text);
-  if ("error" in reply) throw new Refused(reply.error);
+  if ("error" in reply) throw new ServerError(reply.error);
   return reply.result;
 }
 
@@ -125,13 +125,13 @@ return reply`;
 
 /**
  * Runs commands on a key, as one change, only if the key is still at this version; null means that it must not exist.
- * Throws `Refused` with the code CHANGED if somebody else was faster.
+ * Throws `ServerError` with the code CHANGED if another client changed the key first.
  */
 export async function change(key, version, ...commands) {
   try {
-    return await run("EVAL", GUARDED, 1, key, version ?? "", ...commands.flatMap((words) => [words.length, ...words]));
+    return await run("EVAL", GUARDED, 1, key, version ?? "", ...commands.flatMap((args) => [args.length, ...args]));
   } catch (error) {
-    if (error instanceof Refused && error.message.includes("CHANGED")) error.code = "CHANGED";
+    if (error instanceof ServerError && error.message.includes("CHANGED")) error.code = "CHANGED";
     throw error;
   }
 }

@@ -1,15 +1,15 @@
-// Slow commands: in words, what each of them has waited for, and what helps.
+// Explains the cause of each slow command and suggests a remedy.
 
 import { count } from "./format.js";
-import { all, Refused } from "./server.js";
+import { all, ServerError } from "./server.js";
 
 /** The parts of a command's time, as SLOWLOG WHY names them. */
 const REASONS = {
-  "working-us": ["had much to do", "ask for less at a time: a range of a list, HSCAN, no KEYS."],
-  "lock-us": ["waited for another command on the same keys", "look for a long command or script among the others here."],
-  "disk-us": ["waited for the disk", "values that were moved to the disk take longer. More maxmemory helps, or a faster disk."],
-  "sync-us": ["waited until the write was on the disk", "the setting sync=always asks for this. A faster disk helps, or sync=everysec."],
-  "network-us": ["waited for other nodes", "look whether one of the nodes is slow or far away."],
+  "working-us": ["spent its time executing", "request less data at a time. Use ranges and HSCAN, and avoid KEYS."],
+  "lock-us": ["waited for a lock", "look for a long-running command or script on the same keys."],
+  "disk-us": ["waited for the disk", "values that spilled to disk are slower to read. Raise maxmemory or use a faster disk."],
+  "sync-us": ["waited for fsync", "sync=always requires this. Use a faster disk or sync=everysec."],
+  "network-us": ["waited for replication", "check for a slow node or high network latency."],
 };
 
 /** What most of the time went into: {name, did, helps, time}. `helps` goes on after a colon. */
@@ -22,9 +22,9 @@ export function reasonOf(entry) {
 const RECENT = { seconds: 300, least: 20 };
 
 /** Whether many commands were slow lately, for the overview. */
-export async function trouble() {
+export async function findWarnings() {
   const [log, now] = await all([["SLOWLOG", "WHY", 100], ["TIME"]]);
-  if (log instanceof Refused || now instanceof Refused) return [];
+  if (log instanceof ServerError || now instanceof ServerError) return [];
   const recent = log.filter((entry) => entry.timestamp > Number(now[0]) - RECENT.seconds);
   if (recent.length < RECENT.least) return [];
   const sums = new Map();

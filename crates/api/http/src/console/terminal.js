@@ -1,14 +1,14 @@
 // The command line: any command, with completion and help from the server's own table of commands.
 
-import { ask, fill, h, say } from "./dom.js";
-import { bytesOf, duration, show, wordOf } from "./format.js";
-import { Refused, request, runExact, selected } from "./server.js";
+import { showDialog, fill, h, setText } from "./dom.js";
+import { bytesOf, duration, show, fromBytes } from "./format.js";
+import { ServerError, request, runExact, selected } from "./server.js";
 
 /** Lines that were entered, in this tab. Lines with passwords are left out. */
 const history = [];
 const SECRET = /^\s*(auth|hello|acl\s+setuser|config\s+set\s+.*(pass|secret|key))/i;
 /** Commands that destroy much at once, or stop the server. */
-const GRAVE = /^(flushall|flushdb|shutdown|swapdb|qpurge|cluster forget|script flush|function flush)\b/i;
+const DESTRUCTIVE = /^(flushall|flushdb|shutdown|swapdb|qpurge|cluster forget|script flush|function flush)\b/i;
 const LINES_MAX = 2000;
 /** What an empty command line offers. */
 const EXAMPLES = ["INFO memory", "SCAN 0 COUNT 10", "SET greeting hello", "GET greeting", "SLOWLOG GET 5"];
@@ -31,8 +31,8 @@ async function commands() {
 const ESCAPES = { n: "\n", r: "\r", t: "\t", b: "\b", a: "\x07" };
 
 /** Splits a line as redis-cli does: "a b", 'a b', and \n or \xff within double quotes. Returns null if a quote is open. */
-export function wordsOf(line) {
-  const words = [];
+export function splitArgs(line) {
+  const args = [];
   const pattern = /\s*(?:"((?:\\.|[^"\\])*)"|'((?:\\'|[^'])*)'|([^\s"']\S*))(?=\s|$)/suy;
   const text = line.trimEnd();
   while (pattern.lastIndex < text.length) {
@@ -40,14 +40,14 @@ export function wordsOf(line) {
     if (found === null) return null;
     const [, double, single, plain] = found;
     if (double === undefined) {
-      words.push(plain ?? single.replaceAll("\\'", "'"));
+      args.push(plain ?? single.replaceAll("\\'", "'"));
     } else {
       const parts = double.match(/\\x[0-9a-f]{2}|\\.|[^\\]+/gisu) ?? [];
       const bytes = parts.map((part) => (part[0] !== "\\" ? bytesOf(part) : part.length === 4 ? [parseInt(part.slice(2), 16)] : bytesOf(ESCAPES[part[1]] ?? part.slice(1))));
-      words.push(wordOf(Uint8Array.from(bytes.flatMap((part) => [...part]))));
+      args.push(fromBytes(Uint8Array.from(bytes.flatMap((part) => [...part]))));
     }
   }
-  return words;
+  return args;
 }
 
 /** A reply of `runExact` as redis-cli writes it. */
@@ -72,7 +72,7 @@ export async function terminal(element, _, signal) {
   let known = new Map();
   let [place, draft, chosen] = [history.length, "", -1];
 
-  fill(element, h("header", {}, h("h1", {}, "Command line"), h("p", { class: "details" }, "The server runs what you type, as with redis-cli. Tab completes, the arrow keys bring back earlier lines.")),
+  fill(element, h("header", {}, h("h1", {}, "Command line"), h("p", { class: "details" }, "Run commands as in redis-cli. Press Tab to complete a command, and the arrow keys to browse the history.")),
     output, h("form", { class: "prompt", onsubmit: enter }, h("span", { class: "data", "aria-hidden": "true" }, `${selected.db === 0 ? "" : `[${selected.db}]`}>`), input, h("button", { type: "submit", class: "main" }, "Run")), choices, help);
 
   function complete() {
@@ -82,8 +82,8 @@ export async function terminal(element, _, signal) {
       fill(choices, output.children.length === 0 && EXAMPLES.map((line) => h("li", { role: "option", "aria-selected": "false", onclick: () => { input.value = line; input.focus(); complete(); } }, line)));
       return;
     }
-    const words = text.split(/\s+/);
-    const name = known.has(words.slice(0, 2).join(" ")) ? words.slice(0, 2).join(" ") : words[0];
+    const args = text.split(/\s+/);
+    const name = known.has(args.slice(0, 2).join(" ")) ? args.slice(0, 2).join(" ") : args[0];
     const matches = (known.has(name) && text.length > name.length) ? [] : [...known.keys()].filter((other) => other.startsWith(text) && other !== text).slice(0, 8);
     chosen = Math.min(chosen, matches.length - 1);
     const command = known.get(matches[chosen] ?? name);
@@ -129,21 +129,21 @@ export async function terminal(element, _, signal) {
       fill(output);
       return;
     }
-    if (GRAVE.test(line) && !(await ask({ title: `Run ${line.split(" ")[0].toUpperCase()}?`, text: "This concerns all clients of the server, and cannot be undone.", action: "Run", kind: "danger" }))) return;
+    if (DESTRUCTIVE.test(line) && !(await showDialog({ title: `Run ${line.split(" ")[0].toUpperCase()}?`, text: "This affects all clients and cannot be undone.", action: "Run", kind: "danger" }))) return;
     const reply = h("pre", {}, "…");
     output.append(h("p", { class: "entered" }, h("code", {}, SECRET.test(line) ? `${line.split(" ")[0]} …` : line)), reply);
     while (output.children.length > LINES_MAX) output.firstChild.remove();
-    const words = wordsOf(line);
+    const args = splitArgs(line);
     const begun = performance.now();
     try {
-      if (words === null) throw new Refused("A quote is not closed.");
-      const text = written(await runExact(...words));
-      say(reply, text.length > 200000 ? `${text.slice(0, 200000)}\n… and ${text.length - 200000} characters more` : text);
-      reply.title = `Answered in ${duration((performance.now() - begun) * 1000)}`;
+      if (args === null) throw new ServerError("A quote is not closed.");
+      const text = written(await runExact(...args));
+      setText(reply, text.length > 200000 ? `${text.slice(0, 200000)}\n… and ${text.length - 200000} more characters` : text);
+      reply.title = `Completed in ${duration((performance.now() - begun) * 1000)}`;
     } catch (error) {
-      if (!(error instanceof Refused)) throw error;
+      if (!(error instanceof ServerError)) throw error;
       reply.classList.add("wrong");
-      say(reply, error.message);
+      setText(reply, error.message);
     }
     output.scrollTop = output.scrollHeight;
   }

@@ -1,8 +1,8 @@
-// What is used most: the keys that commands work on, and the memory of keys by the beginning of their names.
+// Hot keys, and memory usage by key prefix.
 
-import { button, fill, h, list, notice, say } from "./dom.js";
+import { button, fill, h, list, notice, setText } from "./dom.js";
 import { about, count, pathOf, show, size, some } from "./format.js";
-import { all, Refused, run } from "./server.js";
+import { all, ServerError, run } from "./server.js";
 
 const SECONDS = 10;
 /** Keys that the server looks at to estimate the memory of all. */
@@ -18,12 +18,12 @@ const keyCell = (name) => h("th", { scope: "row", class: "word" }, h("a", { clas
  */
 export function hotKeys(mayMeasure) {
   const body = h("tbody");
-  const found = table(["Key", "Processor", "Network"], body);
+  const found = table(["Key", "CPU time", "Network"], body);
   const state = h("p", { class: "soft" });
   const start = button(`Measure for ${SECONDS} seconds`, async () => {
     start.disabled = true;
     const reply = await run("HOTKEYS", "START", "METRICS", 2, "CPU", "NET", "DURATION", SECONDS).catch((error) => error);
-    if (reply instanceof Refused) notice(reply.message, "wrong");
+    if (reply instanceof ServerError) notice(reply.message, "wrong");
     draw([{ "tracking-active": 1 }]);
   });
   const section = h("section", { hidden: !mayMeasure }, h("h2", {}, "Hot keys"), state, found, h("div", { class: "buttons actions" }, start));
@@ -43,15 +43,15 @@ export function hotKeys(mayMeasure) {
     const whole = { time: report?.["all-commands-all-slots-us"], bytes: report?.["net-bytes-all-commands-all-slots"] };
     const share = (key, field) => (whole[field] > 0 ? `${((100 * key[field]) / whole[field]).toFixed(1)} %` : "");
     start.disabled = isActive;
-    say(state, isActive ? "The server measures …"
-      : report === null ? "Which keys take most of the processor’s time and of the network? Measuring costs a little, so it runs only when you ask."
-        : keys.size === 0 ? "No command used a key meanwhile." : `Shares of what all commands took in ${some(report["collection-duration-ms"] / 1000, "second")}.`);
+    setText(state, isActive ? "Measuring…"
+      : report === null ? "Finds the keys that use the most CPU time and network bandwidth. Measuring adds some overhead, so it runs only on request."
+        : keys.size === 0 ? "No keys were accessed during the measurement." : `Share of the total for all commands over ${some(report["collection-duration-ms"] / 1000, "second")}.`);
     found.hidden = keys.size === 0;
     const rows = [...keys.values()].sort((one, other) => other.time - one.time || other.bytes - one.bytes).slice(0, 10);
     list(body, rows, (key) => pathOf(key.name), ({ name }) => {
       const cells = [0, 1].map(() => h("td", { class: "number" }));
       const row = h("tr", {}, keyCell(name), cells);
-      row.update = (key) => ["time", "bytes"].forEach((field, index) => say(cells[index], share(key, field)));
+      row.update = (key) => ["time", "bytes"].forEach((field, index) => setText(cells[index], share(key, field)));
       return row;
     });
   }
@@ -66,10 +66,10 @@ export function prefixes(signal) {
   const state = h("p", { class: "soft" });
   const section = h("section", { hidden: true }, h("h2", {}, "Memory by prefix"), state, found);
   all([["DBSIZE"], ["MEMORY", "PREFIXES", "SAMPLES", SAMPLES, "COUNT", PREFIXES]], signal).then(([total, rows]) => {
-    section.hidden = rows instanceof Refused;
+    section.hidden = rows instanceof ServerError;
     if (section.hidden) return;
     found.hidden = rows.length === 0;
-    say(state, rows.length === 0 ? "There are no keys in this database." : total > SAMPLES ? `Estimated from ${count(SAMPLES)} of ${about(total)} keys.` : "");
+    setText(state, rows.length === 0 ? "There are no keys in this database." : total > SAMPLES ? `Estimated from ${count(SAMPLES)} of ${about(total)} keys.` : "");
     fill(body, rows.map(([prefix, keys, bytes]) => h("tr", {},
       h("th", { scope: "row", class: "word" }, prefix === "" ? "Names without a colon" : h("a", { class: "data", href: `#/keys/${pathOf(prefix)}` }, show(prefix), "…")),
       [about(keys), size(bytes), size(bytes / keys)].map((text) => h("td", { class: "number" }, text)))));

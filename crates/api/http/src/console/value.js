@@ -1,11 +1,11 @@
-// One key: its value in the form that suits it, and what may be done with it.
+// The viewer and editor for one key.
 //
-// Large values come in pages. Each change names the version that was shown, so nobody's change is overwritten unseen.
+// Large values come in pages. Each change names the version that was shown, so a concurrent change is never overwritten.
 // An editor holds the stored text, not its formatted view, and writes nothing if the user changed nothing.
 
-import { ask, button, empty, every, fill, h, notice, say } from "./dom.js";
-import { bytesOf, count, hex, pathOf, show, size, some, time, wordOf } from "./format.js";
-import { all, change, may, Refused, run, runExact } from "./server.js";
+import { showDialog, button, empty, every, fill, h, notice, setText } from "./dom.js";
+import { bytesOf, count, hex, pathOf, show, size, some, time, fromBytes } from "./format.js";
+import { all, change, may, ServerError, run, runExact } from "./server.js";
 import { indentJson, restoreLineEndings } from "./text.js";
 
 /** Bytes of a string, and elements of a collection, that one page shows. */
@@ -27,7 +27,7 @@ const TYPES = {
     add: { fields: [["field", "Field"], ["value", "Value"]], command: (key, { field, value }) => setField(key, field, value) },
   },
   list: {
-    names: ["Place", "Element"], one: "element", size: "LLEN",
+    names: ["Index", "Element"], one: "element", size: "LLEN",
     page: (key, at) => ["LRANGE", key, at ?? 0, (at ?? 0) + PAGE.elements - 1],
     rows: (key, elements, at = 0) => ({
       next: elements.length < PAGE.elements ? null : at + PAGE.elements,
@@ -80,13 +80,13 @@ export async function value(element, key, { back, signal, changed }) {
   if (signal.aborted) return;
   const closing = h("a", { class: "back", href: back }, "Back to the list");
   const title = h("h2", { class: "data name" }, show(key));
-  if (type instanceof Refused || type === "none") {
-    fill(element, closing, title, type instanceof Refused ? h("p", { class: "wrong" }, type.message) : empty("This key does not exist.", h("p", {}, "It has expired or was deleted.")));
+  if (type instanceof ServerError || type === "none") {
+    fill(element, closing, title, type instanceof ServerError ? h("p", { class: "wrong" }, type.message) : empty("This key does not exist.", h("p", {}, "It has expired or was deleted.")));
     return;
   }
   const [mayDelete, mayExpire] = await may([["DEL", key], ["PEXPIRE", key, 1]]);
-  const stale = h("p", { class: "stale", role: "status", hidden: true }, "Somebody has changed this key. ", button("Show the new value", again));
-  const facts = [h("span", { class: "tag" }, type), !(bytes instanceof Refused) && `${size(bytes)} of memory`, h("span", {}, ttl > 0 ? `expires in ${time(ttl / 1000)}` : "never expires")];
+  const stale = h("p", { class: "stale", role: "status", hidden: true }, "Another client changed this key. ", button("Show the new value", again));
+  const facts = [h("span", { class: "tag" }, type), !(bytes instanceof ServerError) && `${size(bytes)} of memory`, h("span", {}, ttl > 0 ? `expires in ${time(ttl / 1000)}` : "never expires")];
   const content = h("div", { class: "content" });
   const reopen = { again, key, version, signal, changed };
   fill(element, closing, title, h("p", { class: "facts" }, facts),
@@ -112,15 +112,15 @@ export async function value(element, key, { back, signal, changed }) {
 
 /** Tells why a change did not happen. */
 function explain(error) {
-  if (!(error instanceof Refused)) throw error;
-  notice(error.code === "CHANGED" ? "Nothing was changed: somebody else has changed this key meanwhile." : error.message, "wrong");
+  if (!(error instanceof ServerError)) throw error;
+  notice(error.code === "CHANGED" ? "Nothing was changed: another client modified this key first." : error.message, "wrong");
 }
 
 async function remove(key, back, changed) {
-  if (!(await ask({ title: `Delete ${show(key)}?`, text: "This cannot be undone.", action: "Delete", kind: "danger" }))) return;
+  if (!(await showDialog({ title: `Delete ${show(key)}?`, text: "This cannot be undone.", action: "Delete", kind: "danger" }))) return;
   try {
     await run("DEL", key);
-    notice(`${show(key)} is deleted.`);
+    notice(`Deleted ${show(key)}.`);
     location.hash = back;
     changed();
   } catch (error) {
@@ -130,12 +130,12 @@ async function remove(key, back, changed) {
 
 async function expire(key, ttl, again) {
   const shown = ttl > 0 ? String(Math.ceil(ttl / 1000)) : "";
-  const said = await ask({
-    title: "When does this key expire?", action: "Set",
-    fields: [{ name: "seconds", label: "Seconds from now", type: "number", min: 1, step: 1, value: shown, note: "Leave it empty to keep the key for ever." }],
+  const values = await showDialog({
+    title: "Set the time to live (TTL)", action: "Set",
+    fields: [{ name: "seconds", label: "Seconds from now", type: "number", min: 1, step: 1, value: shown, note: "Leave this empty to remove the expiry." }],
   });
-  if (!said || said.seconds === shown) return;
-  await run(...(said.seconds ? ["EXPIRE", key, said.seconds] : ["PERSIST", key])).catch(explain);
+  if (!values || values.seconds === shown) return;
+  await run(...(values.seconds ? ["EXPIRE", key, values.seconds] : ["PERSIST", key])).catch(explain);
   again();
 }
 
@@ -156,13 +156,13 @@ async function text(element, { key, version, again }) {
   let form = typeof page === "string" && UNSEEN.test(page) ? forms.at(-1) : forms[0];
   const draw = () => {
     fill(tabs, forms.map((one) => h("button", { type: "button", "aria-pressed": String(one === form), onclick: () => { form = one; draw(); } }, one[0])));
-    say(shown, form[1]());
+    setText(shown, form[1]());
   };
   draw();
   const more = h("div", { class: "foot" });
   const drawMore = () => fill(more, at < bytesCount && [h("span", { class: "soft" }, `${size(at)} of ${size(bytesCount)}`), button("Show the next part", async () => {
     const next = bytesOf(await run("GETRANGE", key, at, at + PAGE.bytes - 1));
-    raw = wordOf(Uint8Array.from([...bytesOf(raw), ...next]));
+    raw = fromBytes(Uint8Array.from([...bytesOf(raw), ...next]));
     at += PAGE.bytes;
     draw();
     drawMore();
@@ -183,7 +183,7 @@ async function text(element, { key, version, again }) {
         }
         const media = (await run("GETVER", key, "MEDIATYPE"))?.[2];
         const reply = await run("SET", key, edited, "IFVER", version, "KEEPTTL", ...(media ? ["MEDIATYPE", media] : []));
-        if (reply === null) throw Object.assign(new Refused("changed"), { code: "CHANGED" });
+        if (reply === null) throw Object.assign(new ServerError("changed"), { code: "CHANGED" });
         notice("Saved.");
         again();
       } catch (error) {
@@ -214,14 +214,14 @@ async function collection(element, type, { key, version, again }) {
 
   async function edit(row) {
     const at = type.names.length - 1;
-    const said = await ask({ title: `Change “${show(row.cells[0])}”`, action: "Save", fields: [{ name: "value", label: type.names[at], large: at > 0 && type !== TYPES.zset, value: row.cells[at] }] });
-    const edited = said ? restoreLineEndings(row.cells[at], said.value) : row.cells[at];
+    const values = await showDialog({ title: `Change “${show(row.cells[0])}”`, action: "Save", fields: [{ name: "value", label: type.names[at], large: at > 0 && type !== TYPES.zset, value: row.cells[at] }] });
+    const edited = values ? restoreLineEndings(row.cells[at], values.value) : row.cells[at];
     if (edited !== row.cells[at]) apply(...row.edit(edited));
   }
 
   async function add() {
-    const said = await ask({ title: `Add ${type.one === "element" || type.one === "entry" ? "an" : "a"} ${type.one}`, action: "Add", fields: type.add.fields.map(([name, label]) => ({ name, label, required: name !== "value" })) });
-    if (said) apply(type.add.command(key, said));
+    const values = await showDialog({ title: `Add ${type.one === "element" || type.one === "entry" ? "an" : "a"} ${type.one}`, action: "Add", fields: type.add.fields.map(([name, label]) => ({ name, label, required: name !== "value" })) });
+    if (values) apply(type.add.command(key, values));
   }
 
   async function next(at) {

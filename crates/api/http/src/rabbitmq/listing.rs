@@ -1,6 +1,6 @@
 //! Query parameters of listings: `name`, `use_regex`, `sort`, `sort_reverse`, `page` and `page_size`.
 //!
-//! `columns` and the parameters for statistics only make RabbitMQ's answer smaller, so they have no effect here.
+//! `columns` and the parameters for statistics only make RabbitMQ's response smaller, so they have no effect here.
 
 use crate::request::Request;
 use api_amqp::refusal::Refusal;

@@ -3,16 +3,16 @@
 //! | GET under `/api/` | |
 //! |---|---|
 //! | `overview`, `whoami`, `nodes`, `vhosts`, `cluster-name` | the server |
-//! | `queues[/vhost[/name]]`, `exchanges[/vhost[/name]]`, `bindings[/vhost]` | what was declared |
-//! | `policies[/vhost[/name]]` | what holds for queues by their names |
+//! | `queues[/vhost[/name]]`, `exchanges[/vhost[/name]]`, `bindings[/vhost]` | the topology |
+//! | `policies[/vhost[/name]]` | policies, which apply to queues by name |
 //! | `connections`, `consumers[/vhost]` | clients |
-//! | `health/checks/*`, `aliveness-test/vhost` | that it answers |
+//! | `health/checks/*`, `aliveness-test/vhost` | health checks |
 //!
-//! Listings and totals include only what the user may see (`amqp/access.rs`). `listing.rs` filters and paginates them.
+//! Listings and totals include only what the user may see (`api_amqp::access`). `listing.rs` filters and paginates them.
 //!
-//! Deliberately not here: what changes something (`write.rs`), users, and rates. `message_stats` has totals.
+//! Deliberately not here: requests that make changes (`write.rs`), users, and rates. `message_stats` has totals.
 //!
-//! Source: RabbitMQ's description of its HTTP API, and answers of 3.10.8.
+//! Source: RabbitMQ's description of its HTTP API, and the responses of 3.10.8.
 
 mod listing;
 mod write;
@@ -42,7 +42,7 @@ const BODY_BYTES_MAX: usize = 1 << 20;
 /// Decides whether to accept a request.
 ///
 /// # Errors
-/// The connection must end.
+/// [`CallError::Ended`] if the connection must close.
 pub async fn admit(ctx: &mut RequestContext<'_>) -> Result<Admission, CallError> {
     let header = ctx.request.header("authorization");
     let mut is_known = ctx.login.check(ctx.executor, header).await? == AuthResult::Yes;
@@ -64,10 +64,10 @@ fn respond(ctx: &mut RequestContext<'_>, status: u16, json: &Json) {
     ctx.response.body().extend_from_slice(json.to_string().as_bytes());
 }
 
-/// Answers a request.
+/// Handles a request.
 ///
 /// # Errors
-/// The connection must end.
+/// A command returned an error reply, or the connection must close.
 pub async fn handle(ctx: &mut RequestContext<'_>) -> Result<(), CallError> {
     let path = ctx.request.path.strip_prefix("/api/").unwrap_or_default().trim_end_matches('/');
     let segments: Vec<String> =
@@ -149,7 +149,7 @@ fn visible_vhosts(ctx: &mut RequestContext<'_>, segments: &[&str]) -> Vec<Access
     vhosts.into_iter().map(|vhost| Access::new(&server, session, vhost)).filter(Access::allows_vhost).collect()
 }
 
-/// Answers a request that changes something.
+/// Handles a request that changes something.
 async fn change(ctx: &mut RequestContext<'_>, segments: &[&str]) -> Result<(), CallError> {
     let changed = if let (Method::Delete, ["connections", name]) = (ctx.request.method, segments) {
         let closed = write::close_connection(ctx, name);

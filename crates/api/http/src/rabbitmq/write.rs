@@ -1,4 +1,4 @@
-//! What the management API changes: queues, exchanges, bindings and policies.
+//! The management API's write requests: for queues, exchanges, bindings and policies.
 //!
 //! | request under `/api/` | |
 //! |---|---|
@@ -7,7 +7,7 @@
 //! | POST `bindings/vhost/e/source/<q\|e>/target`, DELETE the same with `/properties_key` | binds, unbinds |
 //! | DELETE `connections/name` | closes a connection |
 //!
-//! The rules are those for clients of AMQP (`amqp/validation.rs`, `amqp/access.rs`).
+//! The same validation and permissions apply as for AMQP clients.
 
 use super::listing::flag;
 use super::{properties_key, text};
@@ -29,16 +29,16 @@ use std::sync::Arc;
 use wire::amqp::fields::put_short_text;
 use wire::amqp::{FieldValue, Table};
 
-/// What a change has come to.
+/// The result of a change.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Changed {
-    /// Something is there that was not.
+    /// The resource was created.
     Created,
-    /// A binding is there, with this name in paths.
+    /// The binding exists and has this properties key.
     Bound(String),
-    /// It is as wanted.
+    /// The resource is in the requested state.
     Done,
-    /// What it is about is not there.
+    /// The resource does not exist.
     Missing,
 }
 

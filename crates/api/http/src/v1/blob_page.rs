@@ -1,4 +1,4 @@
-//! Pages of the names in a bucket: `GET /v1/blobs/{bucket}`.
+//! Paginated blob listings: `GET /v1/blobs/{bucket}`.
 //!
 //! A page has up to a thousand names, so the reply of BLOB LIST is rewritten as JSON in one pass.
 

@@ -1,15 +1,15 @@
 //! Blobs: `/v1/blobs/{bucket}/{name}`. Their bytes stream through in both directions.
 //!
 //! ```text
-//! PUT     ─► may it? ─► parts of the body ─► files ─► synced ─► BLOB COMMIT
+//! PUT     ─► BLOB CHECK ─► parts of the body ─► files ─► synced ─► BLOB COMMIT
 //!            (small: the whole body ─► BLOB PUT)
-//! GET     ─► BLOB OPEN ─► files ─► parts of the answer
+//! GET     ─► BLOB OPEN ─► files ─► parts of the response
 //! PUT, Larder-Copy-From ─► BLOB OPEN ─► links to the same files ─► BLOB COMMIT
 //!
-//! POST                 ─► {"upload": id}      an upload without a name, which may come in several parts
+//! POST                 ─► {"upload": id}      starts a resumable upload
 //! PUT  …?upload=id&offset=n
-//! HEAD …?upload=id     ─► Upload-Offset: n    where to go on after a broken connection
-//! POST …?upload=id                            names it; so does BLOB COMMIT, also within a transaction
+//! HEAD …?upload=id     ─► Upload-Offset: n    where to resume after a broken connection
+//! POST …?upload=id                            completes it; so does BLOB COMMIT, also within a transaction
 //! ```
 //!
 //! Deliberately not here: names and conditions, which the commands check under their lock.
@@ -30,7 +30,7 @@ use base::number::parse_u64;
 use commands::blobs::INLINE_BYTES_MAX;
 use commands::blobs::record::is_property;
 use md5::{Digest, Md5};
-use service::blob_io::blob_info::{BlobInfo, elements, number};
+use service::blob_io::blob_info::BlobInfo;
 use service::blob_io::upload::{self, BlobWriter, run_blocking};
 use service::blob_io::{ReadError, Unnamed};
 use service::executor::{CallError, ErrorCode, OrEnded};
@@ -39,10 +39,10 @@ use std::ops::Range;
 use wire::http::percent_decode;
 use wire::value::Value;
 
-/// What an owner says about a blob, in headers.
+/// The prefix of headers with user metadata.
 pub(super) const FIELD_PREFIX: &str = "larder-meta-";
 /// The field with the MD5 of a blob, where an API needs it.
-pub const MD5_FIELD: &[u8] = b"md5";
+pub const MD5_FIELD: &str = "md5";
 /// How often a GET begins again because the blob was replaced at that moment.
 const TRIES_MAX: usize = 5;
 
@@ -83,7 +83,7 @@ impl<'p> BlobRef<'p> {
         BlobRef { is_new: true, ..self }
     }
 
-    /// Adds both parts to the command that was begun. Returns false if one has an invalid escape, and answers that.
+    /// Adds both parts to the command that was begun. Returns false if one has an invalid escape, and sets the error response.
     fn put(self, ctx: &mut RequestContext<'_>) -> bool {
         for part in [self.bucket, self.name] {
             if !self.is_native {
@@ -124,11 +124,11 @@ fn put_conditions(blob_ref: BlobRef<'_>, ctx: &mut RequestContext<'_>) {
     }
 }
 
-/// Adds what is said about the blob.
+/// Adds the blob's conditions and metadata.
 fn put_options(blob_ref: BlobRef<'_>, ctx: &mut RequestContext<'_>) {
     put_conditions(blob_ref, ctx);
     if let Some(md5) = &blob_ref.md5 {
-        ctx.arguments.add(b"META").add(MD5_FIELD).add(md5);
+        ctx.arguments.add(b"META").add(MD5_FIELD.as_bytes()).add(md5);
     }
     if blob_ref.is_native {
         put_properties(ctx);
@@ -175,18 +175,18 @@ async fn execute_store(ctx: &mut RequestContext<'_>) -> Result<(), CallError> {
 /// Creates a bucket if it does not exist.
 ///
 /// # Errors
-/// The connection must end.
+/// [`CallError::Ended`] if the connection must close.
 pub async fn ensure_bucket(ctx: &mut RequestContext<'_>, bucket: &[u8]) -> Result<(), CallError> {
     ctx.arguments.begin(b"BLOB").add(b"CREATE").add(bucket);
     if let Err(error) = ctx.execute().await.or_ended()?
         && error.code() != ErrorCode::BucketExists
     {
-        tracing::warn!(%error, "a bucket cannot be created");
+        tracing::warn!(%error, "cannot create the bucket");
     }
     Ok(())
 }
 
-/// Why an upload ended before its end. The answer says so, unless the client has gone.
+/// Why an upload ended before its end. The error response is set, unless the client has gone.
 enum Failed {
     Call(CallError),
     Responded,
@@ -218,7 +218,7 @@ fn unwritable(ctx: &mut RequestContext<'_>, error: &io::Error) -> Failed {
     if error.kind() == io::ErrorKind::NotConnected {
         return fail(ctx, 503, "too few members of the cluster could store this blob");
     }
-    tracing::error!(%error, "a blob cannot be written");
+    tracing::error!(%error, "cannot write the blob");
     fail(ctx, 500, "the blob cannot be written; see the server's log")
 }
 
@@ -226,7 +226,7 @@ const TOO_MANY: &str = "there are too many uploads, or another node leads now; s
 pub(super) const MD5_MALFORMED: &str = "Content-MD5 is 16 bytes in base64";
 pub(super) const WRONG_MD5: &str = "the body is not the one that Content-MD5 describes";
 
-/// The MD5 that the body must have, if the client says.
+/// The MD5 that the body must have, from `Content-MD5`.
 fn md5_wanted(ctx: &mut RequestContext<'_>) -> Result<Option<[u8; 16]>, Failed> {
     let Some(value) = ctx.request.header("content-md5") else { return Ok(None) };
     match base64::decode(value.trim_ascii()).map(<[u8; 16]>::try_from) {
@@ -287,7 +287,7 @@ async fn receive(
 /// Stores a blob with the bytes and the fields of another one.
 ///
 /// # Errors
-/// The connection must end.
+/// [`CallError::Ended`] if the connection must close.
 pub async fn put_copy_of(
     blob_ref: BlobRef<'_>,
     ctx: &mut RequestContext<'_>,
@@ -297,10 +297,10 @@ pub async fn put_copy_of(
     finish_response(ctx, done)
 }
 
-/// Gives these files a name, and answers as PUT does.
+/// Gives these files a name, and responds as PUT does.
 ///
 /// # Errors
-/// The connection must end.
+/// [`CallError::Ended`] if the connection must close.
 pub async fn put_files(
     blob_ref: BlobRef<'_>,
     ctx: &mut RequestContext<'_>,
@@ -310,10 +310,10 @@ pub async fn put_files(
     finish_response(ctx, done)
 }
 
-/// Receives a body into files without a name. `None` if that failed; the answer says why.
+/// Receives a body into files without a name. `None` if that failed; the error response is set.
 ///
 /// # Errors
-/// The connection must end.
+/// [`CallError::Ended`] if the connection must close.
 pub async fn receive_files(
     ctx: &mut RequestContext<'_>,
     incoming: &mut Incoming,
@@ -356,7 +356,7 @@ pub async fn put(
 }
 
 async fn put_whole(blob_ref: BlobRef<'_>, ctx: &mut RequestContext<'_>, incoming: &mut Incoming) -> Result<(), Failed> {
-    // Who may not store it, or only on a condition that does not hold, need not send it.
+    // Check permissions and preconditions first, so that a refused client need not send the body.
     if !may_store(blob_ref, ctx).await? {
         return Err(Failed::Responded);
     }
@@ -404,7 +404,7 @@ async fn copy(blob_ref: BlobRef<'_>, ctx: &mut RequestContext<'_>, source: BlobR
             Err(ReadError::Absent(_)) => {}
             Err(ReadError::Io(error)) => return Err(unwritable(ctx, &error)),
             Err(error) => {
-                tracing::error!(%error, "a blob cannot be copied");
+                tracing::error!(%error, "cannot copy the blob");
                 return Err(fail(ctx, 500, "the blob cannot be copied; see the server's log"));
             }
         }
@@ -461,7 +461,7 @@ async fn commit(
     execute_store(ctx).await
 }
 
-/// Bytes of an upload. `None` if there is none; the answer says so.
+/// Bytes of an upload. `None` if there is none; the error response is set.
 async fn upload_bytes(
     blob_ref: BlobRef<'_>,
     ctx: &mut RequestContext<'_>,
@@ -472,7 +472,7 @@ async fn upload_bytes(
     }
     ctx.arguments.add(upload).add(b"0").add(b"0");
     let reply = ctx.execute().await?;
-    Ok(Some(number(&elements(&Value::of_reply(&ctx.executor.replies()[reply]))[2]) as u64))
+    Ok(Some(Value::of_reply(&ctx.executor.replies()[reply]).elements()[2].integer() as u64))
 }
 
 fn refuse_offset(ctx: &mut RequestContext<'_>, bytes: u64) -> Failed {
@@ -605,7 +605,7 @@ async fn delete_upload(blob_ref: BlobRef<'_>, ctx: &mut RequestContext<'_>, uplo
     Ok(())
 }
 
-/// Writes the headers of an answer with this blob.
+/// Writes the headers of a response with this blob.
 fn put_headers(ctx: &mut RequestContext<'_>, blob: &BlobInfo) {
     let mut modified = Vec::new();
     put_date(blob.modified_ms.div_euclid(1_000), &mut modified);
@@ -667,13 +667,13 @@ async fn send(blob_ref: BlobRef<'_>, ctx: &mut RequestContext<'_>) -> Result<(),
             // It was replaced at this moment.
             Err(ReadError::Absent(_)) => {}
             Err(error) => {
-                tracing::error!(%error, path = ctx.request.path, "a blob cannot be read");
+                tracing::error!(%error, path = ctx.request.path, "cannot read the blob");
                 refuse(ctx.response, 500, "the blob is damaged or cannot be read; see the server's log");
                 return Ok(());
             }
         }
     }
-    tracing::error!(path = ctx.request.path, "a blob has a name but no file");
+    tracing::error!(path = ctx.request.path, "the blob's data file is missing");
     refuse(ctx.response, 500, "the bytes of the blob are missing; see the server's log");
     Ok(())
 }
@@ -688,7 +688,7 @@ async fn opened(ctx: &mut RequestContext<'_>) -> Result<Option<BlobInfo>, CallEr
     Ok(Some(BlobInfo::of(&Value::of_reply(&ctx.executor.replies()[reply]))))
 }
 
-/// The part of a blob that the request wants. `None` if there is no such part; the answer says so.
+/// The part of a blob that the request wants. `None` if there is no such part; the error response is set.
 fn part_of(ctx: &mut RequestContext<'_>, blob: &BlobInfo) -> Option<Range<u64>> {
     let is_current = ctx.request.header("if-range").is_none_or(|known| known == blob.etag.as_bytes());
     let has_ranges = ctx.request.method == Method::Get && is_current;

@@ -11,7 +11,7 @@ use std::borrow::Cow;
 use std::collections::BTreeMap;
 use wire::args::ArgsQueue;
 
-/// Why a request cannot be converted to a command. This is the text of the answer.
+/// Why a request cannot be converted to a command. This is the text of the response.
 pub type BadRequest = String;
 
 /// Most commands in one request.

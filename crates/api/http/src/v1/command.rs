@@ -1,9 +1,9 @@
 //! Runs any command: as a JSON array such as `["SET", "k", "v"]`, several at once, several as one transaction, or one
 //! whose arguments are in the path.
 //!
-//! Except for `/v1/batch`, answers have the format of hosted Redis services, so that their clients work: `{"result":
+//! Except for `/v1/batch`, responses have the format of hosted Redis services, so that their clients work: `{"result":
 //! …}` or `{"error": …}`, with replies as in RESP2 (a hash is a flat list of fields and values). With
-//! `Upstash-Encoding: base64`, strings are in base64. `/v1/batch` answers with replies as in RESP3, where a hash is an
+//! `Upstash-Encoding: base64`, strings are in base64. `/v1/batch` responds with replies as in RESP3, where a hash is an
 //! object.
 
 use super::body::{self, BadRequest};
@@ -32,7 +32,7 @@ pub async fn one(ctx: &mut RequestContext<'_>) -> Result<(), CallError> {
     Ok(())
 }
 
-/// Answers with the reply of a command.
+/// Responds with the reply of a command.
 fn respond(ctx: &mut RequestContext<'_>, reply: Result<Range<usize>, ErrorReply>) {
     let reply = match reply {
         Ok(reply) => reply,
@@ -167,7 +167,7 @@ fn encoding(ctx: &RequestContext<'_>) -> Bytes {
     if wanted.is_some_and(|encoding| encoding.eq_ignore_ascii_case(b"base64")) { Bytes::Base64 } else { Bytes::Marked }
 }
 
-/// The commands that `read` finds in the body. If it finds none, the answer says why.
+/// The commands that `read` finds in the body. If it finds none, the error response is set.
 fn parse_body(ctx: &mut RequestContext<'_>, read: fn(&[u8]) -> Result<ArgsQueue, BadRequest>) -> Option<ArgsQueue> {
     let parsed = read(ctx.arguments.body());
     parsed.map_err(|message| respond_error(ctx, 400, &format!("ERR {message}"))).ok()

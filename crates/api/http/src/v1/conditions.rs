@@ -1,8 +1,8 @@
-//! Conditions of GET and HEAD: answers with 304 if the client already has the value, or with 412 if the value is not
+//! Conditions of GET and HEAD: responds with 304 if the client already has the value, or with 412 if the value is not
 //! the one it wants.
 //!
 //! ```text
-//! If-Match fails ─► 412        else If-None-Match fails ─► 304        else the answer
+//! If-Match fails ─► 412        else If-None-Match fails ─► 304        else the response
 //! ```
 //!
 //! Deliberately not here: conditions of writes, which commands check under their locks; `If-Modified-Since`, because
@@ -23,7 +23,7 @@ pub fn are_given(request: &Request<'_>) -> bool {
     request.header("if-match").is_some() || request.header("if-none-match").is_some()
 }
 
-/// Whether the request's conditions hold for a value with this `etag`, which includes its quotes. If not, the answer
+/// Whether the request's conditions hold for a value with this `etag`, which includes its quotes. If not, the response
 /// says why. If that is 304, it includes `lines`, the headers that caches need.
 pub fn hold(request: &Request<'_>, response: &mut Response, etag: &str, lines: &'static str) -> bool {
     if let Some(wanted) = request.header("if-match")

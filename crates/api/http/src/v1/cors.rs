@@ -15,7 +15,7 @@ const REQUEST_HEADERS: &str = "authorization, content-type, if-match, if-none-ma
 /// Headers that a page may read.
 const RESPONSE_HEADERS: &str = "etag, content-range, larder-durability";
 
-/// Lets the requesting page read the answer, if its origin is allowed.
+/// Lets the requesting page read the response, if its origin is allowed.
 ///
 /// # Cost
 /// Looks up `Origin`; more only for requests that have it.
@@ -37,7 +37,7 @@ fn allow_origin(ctx: &mut RequestContext<'_>, origin: &str) {
     }
 }
 
-/// Answers a browser's preflight request: which methods and headers are allowed.
+/// Handles a browser's preflight request: which methods and headers are allowed.
 pub fn allow_methods(ctx: &mut RequestContext<'_>, methods: &str) {
     if ctx.request.header("access-control-request-method").is_some() {
         ctx.response.header("access-control-allow-methods", methods);

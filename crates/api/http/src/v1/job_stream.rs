@@ -12,7 +12,7 @@
 //!
 //! Deliberately not here: acknowledging, which is a request of its own.
 //!
-//! Invariant: each job passes the gate before it is sent.
+//! Invariant: a job is sent only after its lease is committed.
 
 use super::body::BadRequest;
 use super::jobs::{put_object, put_seconds};
@@ -63,7 +63,7 @@ pub async fn open(found: RouteMatch, ctx: &mut RequestContext<'_>) -> Result<(),
             return Ok(());
         }
     };
-    // An error must be known before the answer begins. Otherwise the client would connect again and again.
+    // An error must be known before the response begins. Otherwise the client would connect again and again.
     let (queue, id) = (&stream.queue, JobNumber(0).id(&stream.queue));
     let needed: [&[&[u8]]; 4] =
         [&[b"GETJOB", b"FROM", queue], &[b"AWAITJOB", &id], &[b"SHOW", &id], &[b"JSCAN", b"0", b"QUEUE", queue]];
@@ -106,10 +106,10 @@ fn read(found: RouteMatch, ctx: &mut RequestContext<'_>) -> Result<JobStream, Ba
     Ok(JobStream { queue, worker, prefetch: prefetch as usize, lease, last })
 }
 
-/// Sends jobs until the connection ends. The head of the answer has been sent.
-pub async fn serve(executor: &mut Executor, socket: &mut Socket, stream: &JobStream, pace: MinRate) -> End {
+/// Sends jobs until the connection ends. The head of the response has been sent.
+pub async fn serve(executor: &mut Executor, socket: &mut Socket, stream: &JobStream, min_rate: MinRate) -> End {
     let mut leased = LeasedJobs { jobs: Vec::new(), ended: JoinSet::new(), polled_at: Instant::now() };
-    match send_jobs(executor, socket, stream, &mut leased, pace).await {
+    match send_jobs(executor, socket, stream, &mut leased, min_rate).await {
         Ok(never) => match never {},
         Err(end) => end,
     }
@@ -121,7 +121,7 @@ struct LeasedJobs {
     jobs: Vec<(Vec<u8>, AbortHandle)>,
     /// Each task returns the id of its job.
     ended: JoinSet<Option<Vec<u8>>>,
-    /// When it was looked for jobs that were returned.
+    /// The time of the last check for returned jobs.
     polled_at: Instant,
 }
 
@@ -130,7 +130,7 @@ async fn send_jobs(
     socket: &mut Socket,
     stream: &JobStream,
     leased: &mut LeasedJobs,
-    pace: MinRate,
+    min_rate: MinRate,
 ) -> Result<Infallible, End> {
     let mut jobs = leased.resume(executor, socket, stream).await?;
     let mut sent_at = Instant::now();
@@ -149,7 +149,7 @@ async fn send_jobs(
         }
         if !out.is_empty() {
             executor.wait_committed().await.map_err(|_| End::Io)?;
-            socket.send(&out, pace).await?;
+            socket.send(&out, min_rate).await?;
             sent_at = Instant::now();
         }
         executor.begin_turn();
@@ -181,7 +181,7 @@ impl LeasedJobs {
         // All workers without a name would have the same jobs.
         let Some(last) = stream.last.as_ref().filter(|_| !stream.worker.is_empty()) else { return Ok(Vec::new()) };
         let seen: BTreeSet<&[u8]> = last.split(|byte| *byte == b',').collect();
-        let id_of = |job: &[Value]| job[1].as_bytes().unwrap_or_default().to_vec();
+        let id_of = |job: &[Value]| job[1].to_bytes();
         let (known, mut missed): (Vec<_>, Vec<_>) =
             held(executor, socket, stream).await?.into_iter().partition(|job| seen.contains(job_number(&id_of(job))));
         for job in &known {
@@ -256,7 +256,7 @@ async fn execute(executor: &mut Executor, socket: &mut Socket, args: &[&[u8]]) -
     match executor.execute_own(args, socket).await.or_ended()? {
         Ok(reply) => Ok(Value::of_reply(&executor.replies()[reply])),
         Err(error) => {
-            tracing::debug!(%error, "a stream of jobs ends");
+            tracing::debug!(%error, "job stream closed after a command error");
             Err(End::Closed)
         }
     }
@@ -264,11 +264,8 @@ async fn execute(executor: &mut Executor, socket: &mut Socket, args: &[&[u8]]) -
 
 /// Whether the worker has this job, as SHOW has it.
 fn has(job: &Value, stream: &JobStream) -> bool {
-    let Value::Map(fields) = job else { return false };
-    let is = |name: &[u8], wanted: &[u8]| {
-        fields.iter().any(|(key, value)| key.as_bytes() == Some(name) && value.as_bytes() == Some(wanted))
-    };
-    is(b"state", b"active") && is(b"worker", &stream.worker)
+    let is = |name: &str, wanted: &[u8]| job.field(name).and_then(Value::as_bytes) == Some(wanted);
+    is("state", b"active") && is("worker", &stream.worker)
 }
 
 /// Takes the next jobs, and waits for one. Each is `[queue, id, body]`.
@@ -298,12 +295,8 @@ async fn held(executor: &mut Executor, socket: &mut Socket, stream: &JobStream) 
         let Value::Array(parts) = execute(executor, socket, &args).await? else { break };
         let [Value::Bulk(next), Value::Array(page)] = &parts[..] else { break };
         for job in page.iter().filter(|job| has(job, stream)) {
-            let Value::Map(fields) = job else { continue };
-            let text = |name: &[u8]| {
-                let found = fields.iter().find(|(key, _)| key.as_bytes() == Some(name));
-                Value::Bulk(found.and_then(|(_, value)| value.as_bytes()).unwrap_or_default().to_vec())
-            };
-            jobs.push(vec![text(b"queue"), text(b"id"), text(b"body")]);
+            let text = |name: &str| Value::Bulk(job.field(name).map(Value::to_bytes).unwrap_or_default());
+            jobs.push(vec![text("queue"), text("id"), text("body")]);
         }
         cursor.clone_from(next);
         if cursor == b"0" {

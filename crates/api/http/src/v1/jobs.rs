@@ -1,5 +1,5 @@
-//! Jobs whose requests have options: adding, taking, failing, and waiting for a result. What needs none is in the table of
-//! routes.
+//! Handlers for the job routes that have options: add, take, nack and result. The other job routes need only their row
+//! in `routes.rs`.
 //!
 //! ```text
 //! POST /v1/queues/mail/jobs          ─► 201 {"id": …}
@@ -112,7 +112,7 @@ pub async fn take(found: RouteMatch, ctx: &mut RequestContext<'_>) -> Result<(),
     Ok(())
 }
 
-/// Builds the command. Returns whether a number of jobs was asked for, so that the answer is a list.
+/// Builds the command. Returns whether a number of jobs was asked for, so that the response is a list.
 fn put_take(found: RouteMatch, ctx: &mut RequestContext<'_>) -> Result<bool, BadRequest> {
     let (wait_ms, count) = (time(ctx, "wait")?.filter(|ms| *ms != 0), integer(ctx, "count")?);
     if count.as_deref().and_then(parse_i64).is_some_and(|count| count < 1) {
@@ -164,7 +164,7 @@ fn put_fail(found: RouteMatch, ctx: &mut RequestContext<'_>) -> Result<(), BadRe
 
 /// GET /v1/jobs/{id}/result
 pub async fn result(found: RouteMatch, ctx: &mut RequestContext<'_>) -> Result<(), CallError> {
-    // For the command, a time of 0 would mean "for ever".
+    // For the command, a time of 0 would mean "forever".
     let wait_ms = match time(ctx, "wait") {
         Ok(wait_ms) => wait_ms.unwrap_or(0).max(1),
         Err(message) => {

@@ -1,26 +1,26 @@
 //! The native API, `/v1`: keys and their values as resources, and any command.
 //!
-//! | file         | what it is                                                |
-//! |--------------|-----------------------------------------------------------|
-//! | `routes.rs`  | the table of all routes                                   |
-//! | `route.rs`   | what a row of it consists of                              |
-//! | `routing.rs` | finds the route of a request                              |
-//! | `validation.rs` | refuses options that a route would ignore              |
-//! | `run.rs`     | routes that run one command                               |
-//! | `kv.rs`      | strings as raw bytes                                      |
-//! | `jobs.rs`    | adding and taking jobs                                    |
-//! | `job_stream.rs` | jobs as a stream                                       |
-//! | `blobs.rs`   | blobs, of any size                                        |
-//! | `blob_page.rs` | pages of their names                                    |
-//! | `part_senders.rs` | who sends parts of uploads now                       |
-//! | `command.rs` | any command as a JSON array, and several of them          |
-//! | `body.rs`    | JSON to arguments                                         |
-//! | `conditions.rs` | `If-Match` and `If-None-Match` of reads                |
-//! | `reply.rs`   | replies to JSON                                           |
-//! | `cors.rs`    | requests of pages from other origins                      |
-//! | `subscribe.rs` | messages and changes of keys, as streams                |
-//! | `openapi.rs` | the API's description, computed from the tables           |
-//! | `page.rs`    | the description as a page                                 |
+//! | file              | what it is                                       |
+//! |-------------------|--------------------------------------------------|
+//! | `routes.rs`       | the table of all routes                          |
+//! | `route.rs`        | the types of that table                          |
+//! | `routing.rs`      | finds the route of a request                     |
+//! | `validation.rs`   | refuses options that a route would ignore        |
+//! | `run.rs`          | routes that run one command                      |
+//! | `kv.rs`           | strings as raw bytes                             |
+//! | `jobs.rs`         | adding and taking jobs                           |
+//! | `job_stream.rs`   | jobs as a stream                                 |
+//! | `blobs.rs`        | blobs, of any size                               |
+//! | `blob_page.rs`    | blob listings                                    |
+//! | `part_senders.rs` | detects concurrent senders of one upload         |
+//! | `command.rs`      | any command as a JSON array, and several of them |
+//! | `body.rs`         | JSON to arguments                                |
+//! | `conditions.rs`   | `If-Match` and `If-None-Match` of reads          |
+//! | `reply.rs`        | replies to JSON                                  |
+//! | `cors.rs`         | requests of pages from other origins             |
+//! | `subscribe.rs`    | messages and changes of keys, as streams         |
+//! | `openapi.rs`      | the API's description, computed from the tables  |
+//! | `page.rs`         | the description as a page                        |
 //!
 //! Deliberately not here: what commands do, and which user may run them.
 
@@ -63,7 +63,7 @@ use wire::reply::Protocol;
 /// Decides whether to accept a request: checks its path, user and database.
 ///
 /// # Errors
-/// The connection must end.
+/// [`CallError::Ended`] if the connection must close.
 #[inline]
 pub async fn admit(ctx: &mut RequestContext<'_>) -> Result<Admission, CallError> {
     let Some(found) = find(ctx) else {
@@ -89,7 +89,7 @@ pub async fn admit(ctx: &mut RequestContext<'_>) -> Result<Admission, CallError>
     Ok(Admission::No)
 }
 
-/// The route of a request. If there is none, the answer says why.
+/// The route of a request. If there is none, the error response is set.
 fn find(ctx: &mut RequestContext<'_>) -> Option<RouteMatch> {
     let (method, path) = (ctx.request.method, ctx.request.path);
     match routing::find(method, path) {
@@ -118,7 +118,7 @@ fn find(ctx: &mut RequestContext<'_>) -> Option<RouteMatch> {
     }
 }
 
-/// Sets the session's user to that of the request. Returns false if that fails; the answer says why.
+/// Sets the session's user to that of the request. Returns false if that fails; the error response is set.
 async fn log_in(ctx: &mut RequestContext<'_>) -> Result<bool, CallError> {
     let detail = match ctx.login.check(ctx.executor, ctx.request.header("authorization")).await? {
         AuthResult::Yes => return Ok(true),
@@ -131,7 +131,7 @@ async fn log_in(ctx: &mut RequestContext<'_>) -> Result<bool, CallError> {
     Ok(false)
 }
 
-/// Whether a check has passed. If not, the answer says why.
+/// Whether a check has passed. If not, the error response is set.
 #[inline]
 fn passes(checked: Result<(), body::BadRequest>, ctx: &mut RequestContext<'_>) -> bool {
     checked.map_err(|message| _ = refuse(ctx.response, 400, &message)).is_ok()
@@ -191,10 +191,10 @@ fn select(ctx: &mut RequestContext<'_>) -> bool {
     db.is_some()
 }
 
-/// Answers a request.
+/// Handles a request.
 ///
 /// # Errors
-/// The connection must end.
+/// A command returned an error reply, or the connection must close.
 #[inline]
 pub async fn handle(found: RouteMatch, ctx: &mut RequestContext<'_>) -> Result<(), CallError> {
     if !passes(validation::check_body(found.route(), ctx.request, ctx.arguments.body()), ctx) {
@@ -254,10 +254,10 @@ pub async fn handle(found: RouteMatch, ctx: &mut RequestContext<'_>) -> Result<(
     Ok(())
 }
 
-/// Answers a request that receives its body in parts.
+/// Handles a request that receives its body in parts.
 ///
 /// # Errors
-/// The connection must end.
+/// A command returned an error reply, or the connection must close.
 pub async fn receive(
     found: RouteMatch,
     ctx: &mut RequestContext<'_>,

@@ -106,18 +106,18 @@ pub fn describe() -> Json {
             "schemas": schemas(),
             "headers": headers(),
             "securitySchemes": {
-                "basic": { "type": "http", "scheme": "basic", "description": "A user and a password, as AUTH takes them." },
+                "basic": { "type": "http", "scheme": "basic", "description": "A user name and a password, as for AUTH." },
                 "bearer": { "type": "http", "scheme": "bearer", "description": "`user:password`, or a password of the user `default`." },
             },
         },
     })
 }
 
-const INTRODUCTION: &str = "Keys and their values as resources, and every command as a JSON array of its words. \
-    Routes that take GET take HEAD as well. Keys, fields and members are any bytes; what a path cannot hold is written %XX, the slash %2F. \
-    In JSON, bytes that are not UTF-8 are `{\"base64\": …}`, in both directions.";
+const INTRODUCTION: &str = "The API exposes keys and their values as resources, and runs any command that is sent as a JSON array. \
+    Every GET route also supports HEAD. Keys, fields and members can contain any bytes; percent-encode them in paths (a slash is %2F). \
+    In JSON, bytes that are not UTF-8 are `{\"base64\": …}`, in requests and in responses.";
 
-/// The tags of routes: the first words of their paths, in order.
+/// The tags of routes: the first segments of their paths, in order.
 fn tags() -> Vec<Json> {
     let mut tags: Vec<&str> = Vec::new();
     for route in ROUTES {
@@ -175,11 +175,11 @@ fn operation(route: &Route) -> Json {
     operation
 }
 
-/// HEAD answers as GET does, without bodies and ranges.
+/// HEAD responds as GET does, without bodies and ranges.
 fn head_operation(route: &Route) -> Json {
     let mut operation = operation(route);
     operation["operationId"] = json!(operation_id(route).replace("get_", "head_"));
-    operation["summary"] = json!("The same without the bytes: whether there is a key, and its version.");
+    operation["summary"] = json!("Checks whether a key exists and returns its version as the ETag, without the value.");
     operation["x-codeSamples"][0]["source"] = json!(format!("curl -I {EXAMPLE_ORIGIN}{}", example_path(route)));
     if let Some(parameters) = operation["parameters"].as_array_mut() {
         parameters.retain(|parameter| parameter["name"] != "Range" && parameter["name"] != "If-Range");
@@ -320,7 +320,7 @@ fn response_headers(route: &Route, status: u16) -> impl Iterator<Item = &'static
     named.into_iter().filter(|(_, exists)| *exists).map(|(name, _)| name)
 }
 
-/// Bodies of successful answers.
+/// Bodies of successful responses.
 fn content(route: &Route) -> Json {
     let value = json!({ "$ref": "#/components/schemas/Value" });
     let is_bytes =
@@ -437,9 +437,9 @@ fn schemas() -> Json {
                 "type": { "type": "string" },
                 "title": { "type": "string" },
                 "status": { "type": "integer", "minimum": 400, "maximum": 599 },
-                "code": { "type": "string", "description": "The first word of a command's error: WRONGTYPE, OOM, …" },
-                "detail": { "type": "string", "description": "What was wrong." },
-                "error": { "type": "string", "description": "Code and detail as Redis says them, `ERR` where there is no code." },
+                "code": { "type": "string", "description": "The error code of a failed command: WRONGTYPE, OOM, …" },
+                "detail": { "type": "string", "description": "A description of the error." },
+                "error": { "type": "string", "description": "The code and the detail in Redis's error format. The default code is `ERR`." },
             },
         },
         "Error": {
@@ -449,7 +449,7 @@ fn schemas() -> Json {
             "properties": { "error": { "type": "string" } },
         },
         "Result": {
-            "description": "What became of one command.",
+            "description": "The result or the error of one command.",
             "anyOf": [
                 { "type": "object", "required": ["result"], "properties": { "result": { "$ref": "#/components/schemas/Value" } } },
                 { "$ref": "#/components/schemas/Error" },
@@ -468,7 +468,7 @@ fn schemas() -> Json {
             "anyOf": [{ "type": "string" }, { "$ref": "#/components/schemas/Base64" }],
         },
         "Word": {
-            "description": "A word of a command.",
+            "description": "A command argument.",
             "anyOf": [{ "type": ["string", "number", "boolean"] }, { "$ref": "#/components/schemas/Base64" }],
         },
         "Command": {
@@ -479,8 +479,8 @@ fn schemas() -> Json {
             "items": { "$ref": "#/components/schemas/Word" },
         },
         "CommandName": {
-            "description": "The name of a command, in any case. `x-commands` has what each takes and does. \
-                Those that act on a connection (SUBSCRIBE, MULTI, SELECT, AUTH and the like) are refused.",
+            "description": "The name of a command, in any case. `x-commands` lists the syntax and a summary of each command. \
+                Commands that change the connection's state (SUBSCRIBE, MULTI, SELECT, AUTH and the like) are refused.",
             "anyOf": [{ "enum": names }, { "type": "string" }],
             "x-commands": commands_described(),
         },
@@ -504,14 +504,14 @@ fn command_described(spec: &Spec) -> Json {
 
 fn headers() -> Json {
     json!({
-        "ETag": { "description": "The version, of bytes and of JSON another one.", "schema": { "type": "string" } },
-        "Vary": { "description": "That `Accept` chooses between bytes and JSON.", "schema": { "type": "string" } },
-        "Content-Range": { "description": "Which bytes of how many these are.", "schema": { "type": "string" } },
+        "ETag": { "description": "The version of the value. The raw and the JSON representation have different ETags.", "schema": { "type": "string" } },
+        "Vary": { "description": "Indicates that `Accept` selects raw bytes or JSON.", "schema": { "type": "string" } },
+        "Content-Range": { "description": "The byte range in the response, and the total size.", "schema": { "type": "string" } },
         "Larder-Durability": {
-            "description": "Where the write is: `os` survives the end of the process, `disk` a loss of power. In a cluster, `majority` and `all` are disks of that many voting members. Absent if nothing was written.",
+            "description": "The durability of the write: `os` survives a process crash, and `disk` survives a power failure. In a cluster, `majority` and `all` mean that it is on the disks of that many voting members. Absent if nothing was written.",
             "schema": { "type": "string", "enum": ["os", "disk", "majority", "all"] },
         },
-        "WWW-Authenticate": { "description": "That a user is asked for.", "schema": { "type": "string" } },
+        "WWW-Authenticate": { "description": "The authentication scheme that the server requires.", "schema": { "type": "string" } },
     })
 }
 

@@ -16,7 +16,7 @@ const STYLE: &str = include_str!("page.css");
 /// `LARDER_UPDATE_ANSWERS` is set.
 const EXAMPLE_RESPONSES: &str = include_str!("answers.json");
 
-/// The answers by the names of their operations.
+/// The example responses by operation ID.
 fn example_responses() -> &'static Json {
     static PARSED: LazyLock<Json> = LazyLock::new(|| serde_json::from_str(EXAMPLE_RESPONSES).unwrap_or_default());
     &PARSED
@@ -31,7 +31,7 @@ pub fn write(document: &Json) -> String {
     put(&mut page, &format!("<title>{title} {version}: HTTP API</title>\n<style>\n{STYLE}</style>\n</head>\n<body>\n"));
     put(&mut page, &format!("<header>\n<h1>{title} <small>{version}</small></h1>\n"));
     put(&mut page, &format!("<p>{}</p>\n", prose(&document["info"]["description"])));
-    put(&mut page, "<p>The same for programs: <a href=\"/v1/openapi.json\">openapi.json</a>.</p>\n");
+    put(&mut page, "<p>The OpenAPI document: <a href=\"/v1/openapi.json\">openapi.json</a>.</p>\n");
     put_contents(&mut page, document);
     put_login(&mut page);
     put(&mut page, "</header>\n<main>\n");
@@ -83,11 +83,11 @@ fn put_contents(page: &mut String, document: &Json) {
 fn put_login(page: &mut String) {
     put(
         page,
-        "<section id=\"log-in\">\n<h2>log in</h2>\n<p>If the server has a password, each request needs it: as a user and ",
+        "<section id=\"log-in\">\n<h2>log in</h2>\n<p>If the server has a password, each request needs credentials: a user name and ",
     );
     put(
         page,
-        "a password, or as a token. The user <code>default</code> has the password of <code>--requirepass</code>.</p>\n",
+        "a password (Basic), or a bearer token. The user <code>default</code> has the password of <code>--requirepass</code>.</p>\n",
     );
     let url = "http://localhost:8080/v1/kv/greeting";
     let _ = writeln!(page, "<pre><code>curl -u default:PASSWORD {url}");
@@ -123,7 +123,7 @@ fn put_operation(page: &mut String, method: &str, path: &str, operation: &Json, 
     if let Some(example) = example_responses().get(operation["operationId"].as_str().unwrap_or_default()) {
         let _ = writeln!(page, "<pre class=\"answer\"><code>{}</code></pre>", text(example));
     }
-    put(page, "<details><summary>Parameters, body and answers</summary>\n");
+    put(page, "<details><summary>Parameters, request body and responses</summary>\n");
     put_parameters(page, &operation["parameters"]);
     put_body(page, &operation["requestBody"]);
     put_responses(page, &operation["responses"]);
@@ -156,7 +156,7 @@ fn put_body(page: &mut String, body: &Json) {
 }
 
 fn put_responses(page: &mut String, responses: &Json) {
-    put(page, "<h4>Answers</h4>\n<dl>\n");
+    put(page, "<h4>Responses</h4>\n<dl>\n");
     for (status, response) in responses.as_object().into_iter().flatten() {
         let types = response["content"].as_object().into_iter().flatten().map(|(name, _)| escaped(name));
         let headers = response["headers"].as_object().into_iter().flatten().map(|(name, _)| escaped(name));
@@ -212,7 +212,7 @@ mod tests {
         assert!(page.find("<h3 id=\"group-sorted-set\">") < page.find("<dt><code>ZADD "));
         assert!(page.contains("curl -u default:PASSWORD"));
         assert!(
-            example_responses().as_object().is_some_and(|example_responses| example_responses.len() > 30),
+            example_responses().as_object().is_some_and(|examples| examples.len() > 30),
             "each example shows its answer"
         );
         for foreign in ["<script", "src=", "@import", "url(", "href=\"http"] {

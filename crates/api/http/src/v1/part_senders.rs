@@ -1,7 +1,7 @@
-//! Who sends parts of uploads at this moment.
+//! Counts the requests that are currently sending a part of each upload.
 //!
-//! A client whose connection hangs may send everything again over another one. What the first connection has sent must not be kept
-//! then: the bytes of the second would no longer follow.
+//! A client whose connection hangs may send everything again over another one. The bytes from the first
+//! connection must then be discarded, or the offset of the second one would be wrong.
 
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
@@ -17,7 +17,7 @@ impl<'a> PartSender<'a> {
         PartSender(upload)
     }
 
-    /// Whether nobody else sends a part of this upload.
+    /// Whether no other request sends a part of this upload.
     pub(super) fn is_alone(&self) -> bool {
         SENDERS.lock().get(self.0) == Some(&1)
     }

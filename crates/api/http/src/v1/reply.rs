@@ -19,7 +19,7 @@ pub fn bulk_of(replies: &[u8], reply: Range<usize>) -> Option<Range<usize>> {
     Some(bulk)
 }
 
-/// As [`bulk_of`], for a part of a reply that begins at `start`. The next part begins two bytes behind its end.
+/// As [`bulk_of`], for a part of a reply that begins at `start`. The next part begins two bytes after its end.
 #[inline]
 pub fn bulk_at(replies: &[u8], start: usize) -> Option<Range<usize>> {
     let (bytes, from) = number_at(replies, start, b'$')?;

@@ -1,4 +1,4 @@
-//! What a row of the table of routes consists of.
+//! The types that describe a route.
 //!
 //! Deliberately not here: the rows (`routes.rs`).
 
@@ -75,7 +75,7 @@ impl Action {
 /// Where an argument, or several, come from.
 #[derive(Clone, Copy, Debug)]
 pub enum ArgSource {
-    /// This word.
+    /// This literal.
     Is(&'static str),
     /// A captured part of the path.
     Path(usize),
@@ -120,7 +120,7 @@ pub enum Location {
 pub struct Parameter {
     /// Its name.
     pub name: &'static str,
-    /// Where it is said.
+    /// Where the request carries it.
     pub place: Location,
     /// Its type in JSON schema.
     pub kind: &'static str,

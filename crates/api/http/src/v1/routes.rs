@@ -1,6 +1,6 @@
 //! Every route of `/v1`, one row each: method, path, action, parameters and statuses.
 //!
-//! Routing (`routing.rs`), 405 answers and the OpenAPI document are computed from this table.
+//! Routing (`routing.rs`), 405 responses and the OpenAPI document are computed from this table.
 //!
 //! # How to add a route
 //!
@@ -12,39 +12,31 @@ use super::route::parameter;
 pub use super::route::{Action, ArgSource, Location, Parameter, ReplyFormat, Route};
 use crate::request::Method;
 
-const KEY: Parameter =
-    parameter("key", Location::Path, "string", "The key. Write bytes that a path cannot hold as %XX.");
-const FIELD: Parameter =
-    parameter("field", Location::Path, "string", "The field. Write bytes that a path cannot hold as %XX.");
-const MEMBER: Parameter =
-    parameter("member", Location::Path, "string", "The member. Write bytes that a path cannot hold as %XX.");
+const KEY: Parameter = parameter("key", Location::Path, "string", "The key. Percent-encode reserved bytes.");
+const FIELD: Parameter = parameter("field", Location::Path, "string", "The field. Percent-encode reserved bytes.");
+const MEMBER: Parameter = parameter("member", Location::Path, "string", "The member. Percent-encode reserved bytes.");
 const INDEX: Parameter =
     parameter("index", Location::Path, "integer", "The position of the element: 0 is the first, -1 the last.");
 const START: Parameter = parameter("start", Location::Query, "integer", "The first element to return; by default 0.");
 const STOP: Parameter =
     parameter("stop", Location::Query, "integer", "The last element to return; by default -1, which is the last.");
 const SIDE: Parameter = parameter("side", Location::Query, "string", "`left` or `right`; by default `left`.");
-const QUEUE: Parameter =
-    parameter("queue", Location::Path, "string", "The queue. Write bytes that a path cannot hold as %XX.");
+const QUEUE: Parameter = parameter("queue", Location::Path, "string", "The queue. Percent-encode reserved bytes.");
 const BUCKET: Parameter = parameter("bucket", Location::Path, "string", "The bucket.");
 const BLOB: Parameter = parameter(
     "name",
     Location::Path,
     "string",
-    "The blob. Slashes are a part of its name; other bytes are written %XX.",
+    "The blob's name, which may contain slashes. Percent-encode other reserved bytes.",
 );
-const UPLOAD: Parameter = parameter(
-    "upload",
-    Location::Query,
-    "string",
-    "An upload that has no name yet: the id that POST with `?upload` returned.",
-);
-const JOB: Parameter = parameter("id", Location::Path, "string", "The job's id.");
+const UPLOAD: Parameter =
+    parameter("upload", Location::Query, "string", "The ID of a resumable upload, as returned by POST with `?upload`.");
+const JOB: Parameter = parameter("id", Location::Path, "string", "The job ID.");
 const SYNC: Parameter = parameter(
     "Larder-Sync",
     Location::Header,
     "string",
-    "When to answer a write: `disk` when it is on disk, `os` when the operating system has it. By default `os`.",
+    "When to acknowledge a write: `disk` after fsync, `os` when the operating system has it. By default `os`.",
 );
 const IF_MATCH: Parameter = parameter(
     "If-Match",
@@ -63,21 +55,21 @@ pub const COMMON_PARAMETERS: &[Parameter] = &[
         "Larder-Level",
         Location::Header,
         "string",
-        "In a cluster, what must be true before the answer: see docs/cluster.md. A single node ignores it.",
+        "The consistency level in a cluster; see docs/cluster.md. A single node ignores it.",
     ),
 ];
 
 /// Statuses that all routes can return.
 pub const COMMON_STATUSES: &[(u16, &str)] = &[
-    (400, "The request is wrong; `detail` says why."),
-    (401, "The user or the password is missing or wrong."),
-    (403, "The user may not do this."),
-    (404, "It does not exist."),
-    (408, "The request came too slowly."),
+    (400, "The request is invalid; `detail` gives the reason."),
+    (401, "The credentials are missing or invalid."),
+    (403, "Permission denied."),
+    (404, "The resource does not exist."),
+    (408, "The request timed out."),
     (409, "The key has another type, or the server's state does not allow the request."),
     (413, "The body is larger than proto-max-bulk-len; blobs have no such limit."),
     (415, "The body has a Content-Encoding."),
-    (503, "The server cannot do this now."),
+    (503, "The server is temporarily unavailable."),
     (507, "Memory or disk is full."),
 ];
 
@@ -95,17 +87,22 @@ const ROW: Route = Route {
 
 const OK_JSON: &[(u16, &str)] = &[(200, "JSON; bytes that are not text are `{\"base64\": …}`.")];
 const OK_BYTES: &[(u16, &str)] = &[(200, "The bytes, or JSON if `Accept` asks for it.")];
-const DONE: &[(u16, &str)] = &[(204, "It is done.")];
+const DONE: &[(u16, &str)] = &[(204, "The request succeeded.")];
 const RESULT: &[(u16, &str)] = &[(200, "`{\"result\": …}`; errors are `{\"error\": …}`.")];
 const RESULTS: &[(u16, &str)] = &[(200, "A list of `{\"result\": …}` and `{\"error\": …}`, one for each command.")];
 
-const BASE64: Parameter =
-    parameter("Upstash-Encoding", Location::Header, "string", "`base64` answers with strings in base64.");
-const EVENTS: &[(u16, &str)] = &[(200, "An endless stream, with a comment after 15 seconds without events.")];
+const BASE64: Parameter = parameter(
+    "Upstash-Encoding",
+    Location::Header,
+    "string",
+    "With `base64`, strings in the response are base64-encoded.",
+);
+const EVENTS: &[(u16, &str)] =
+    &[(200, "A stream of server-sent events, with a heartbeat comment after 15 seconds without events.")];
 const DOCUMENTS: &[(u16, &str)] = &[
-    (200, "The description, with its version as ETag."),
-    (304, "It has not changed."),
-    (412, "If-Match does not hold."),
+    (200, "The API description, with its version as the ETag."),
+    (304, "Not modified."),
+    (412, "The If-Match precondition failed."),
 ];
 const CHANNELS: Parameter = parameter("channel", Location::Query, "array", "A channel; may be repeated.");
 const PATTERNS: Parameter =
@@ -119,9 +116,9 @@ const PATH_ARGS: Parameter = parameter(
     "The command and its arguments, separated by slashes. Parameters other than `db` are arguments, too: `?EX=60`.",
 );
 const IF_SAME: Parameter =
-    parameter("If-Match", Location::Header, "string", "Answers 412 if it no longer has this ETag.");
+    parameter("If-Match", Location::Header, "string", "Returns 412 if the resource no longer has this ETag.");
 const IF_CHANGED: Parameter =
-    parameter("If-None-Match", Location::Header, "string", "Answers 304 if it still has this ETag.");
+    parameter("If-None-Match", Location::Header, "string", "Returns 304 if the resource still has this ETag.");
 
 use ArgSource::{Body, Elements, Is, Pairs, PairsReversed, Path, Query};
 
@@ -133,21 +130,21 @@ pub static ROUTES: &[Route] = &[
         parameters: &[
             KEY,
             IF_MATCH,
-            parameter("If-None-Match", Location::Header, "string", "Answers 304 if the key still has this ETag."),
+            parameter("If-None-Match", Location::Header, "string", "Returns 304 if the key still has this ETag."),
             parameter("Range", Location::Header, "string", "One range of bytes, such as `bytes=0-99`."),
             parameter(
                 "If-Range",
                 Location::Header,
                 "string",
-                "The range only if the key has this ETag, otherwise the whole value.",
+                "Returns the range if the key has this ETag, and otherwise the whole value.",
             ),
         ],
         statuses: &[
             (200, "The bytes, or JSON if `Accept` asks for it."),
-            (206, "The range."),
-            (304, "It has not changed."),
-            (412, "If-Match does not hold."),
-            (416, "The range begins after the end."),
+            (206, "The requested range."),
+            (304, "Not modified."),
+            (412, "The If-Match precondition failed."),
+            (416, "The range starts beyond the end of the value."),
         ],
         ..ROW
     },
@@ -162,14 +159,17 @@ pub static ROUTES: &[Route] = &[
                 "ttl",
                 Location::Query,
                 "string",
-                "When it expires: in seconds, or with a unit (`500ms`, `30s`, `5m`, `1h`, `1d`).",
+                "The time to live (TTL): in seconds, or with a unit (`500ms`, `30s`, `5m`, `1h`, `1d`).",
             ),
             IF_MATCH,
             parameter("If-None-Match", Location::Header, "string", "`*`: only if the key does not exist."),
             SYNC,
         ],
         body: BYTES,
-        statuses: &[(204, "It is set; ETag is its version."), (412, "If-Match or If-None-Match does not hold.")],
+        statuses: &[
+            (204, "The value was set. The ETag is its version."),
+            (412, "The If-Match or If-None-Match precondition failed."),
+        ],
         ..ROW
     },
     Route {
@@ -178,20 +178,20 @@ pub static ROUTES: &[Route] = &[
         action: Action::KvDelete,
         summary: "Removes a key of any type.",
         parameters: &[KEY, IF_MATCH, SYNC],
-        statuses: &[(204, "The key does not exist any more."), (412, "If-Match does not hold.")],
+        statuses: &[(204, "The key was deleted."), (412, "The If-Match precondition failed.")],
         ..ROW
     },
     Route {
         path: "/v1/keys",
         action: Action::Keys,
-        summary: "Returns some of the keys, and the cursor for the next request. After the last keys, the cursor is \"0\".",
+        summary: "Returns a page of keys and the cursor for the next page. On the last page, the cursor is \"0\".",
         parameters: &[
             parameter("prefix", Location::Query, "string", "Only keys that begin with this text."),
             parameter(
                 "cursor",
                 Location::Query,
                 "string",
-                "The cursor of the previous answer; without it, the first keys.",
+                "The cursor from the previous response. Omit it for the first page.",
             ),
             parameter("count", Location::Query, "integer", "About how many keys to examine; by default 100."),
         ],
@@ -270,9 +270,9 @@ pub static ROUTES: &[Route] = &[
     Route {
         path: "/v1/sets/{key}/{member}",
         action: Action::Run(&[Is("SISMEMBER"), Path(0), Path(1)], ReplyFormat::Found),
-        summary: "Says whether a member is in a set.",
+        summary: "Checks whether a member is in a set.",
         parameters: &[KEY, MEMBER],
-        statuses: &[(204, "It is in the set.")],
+        statuses: &[(204, "The member is in the set.")],
         ..ROW
     },
     Route {
@@ -367,7 +367,7 @@ pub static ROUTES: &[Route] = &[
         method: Method::Post,
         path: "/v1/lists/{key}/pop",
         action: Action::ListPop,
-        summary: "Removes an element from one end and returns it. With `wait`, waits for one.",
+        summary: "Removes an element from one end and returns it. With `wait`, blocks until there is one.",
         parameters: &[
             KEY,
             SIDE,
@@ -404,7 +404,7 @@ pub static ROUTES: &[Route] = &[
     Route {
         path: "/v1/queues/{queue}",
         action: Action::Run(&[Is("QSTAT"), Path(0)], ReplyFormat::Json),
-        summary: "Returns what a queue holds and has done.",
+        summary: "Returns the statistics of a queue.",
         parameters: &[QUEUE],
         statuses: OK_JSON,
         ..ROW
@@ -413,25 +413,55 @@ pub static ROUTES: &[Route] = &[
         method: Method::Post,
         path: "/v1/queues/{queue}/jobs",
         action: Action::JobAdd,
-        summary: "Adds a job: the bytes of the body.",
+        summary: "Adds a job. The request body is the payload.",
         parameters: &[
             QUEUE,
-            parameter("delay", Location::Query, "string", "When it joins the line: `10s`; at once unless said."),
-            parameter("retry", Location::Query, "string", "How long a worker may take, `5m` unless said."),
-            parameter("ttl", Location::Query, "string", "When it is removed, done or not; never unless said."),
-            parameter("result", Location::Query, "string", "How long its result is kept; not at all unless said."),
-            parameter("priority", Location::Query, "integer", "0 to 255: higher ones go first."),
-            parameter("attempts", Location::Query, "integer", "After so many failures it is dead; never unless said."),
+            parameter(
+                "delay",
+                Location::Query,
+                "string",
+                "The delay before the job is queued, such as `10s`; by default none.",
+            ),
+            parameter("retry", Location::Query, "string", "The lease time (visibility timeout); by default `5m`."),
+            parameter(
+                "ttl",
+                Location::Query,
+                "string",
+                "The time after which the job is removed, even if it is unfinished; by default never.",
+            ),
+            parameter("result", Location::Query, "string", "How long the result is kept; by default it is not kept."),
+            parameter(
+                "priority",
+                Location::Query,
+                "integer",
+                "0 to 255. Jobs with a higher priority are delivered first.",
+            ),
+            parameter(
+                "attempts",
+                Location::Query,
+                "integer",
+                "The number of failed attempts after which the job is dead; by default unlimited.",
+            ),
             parameter(
                 "backoff",
                 Location::Query,
                 "string",
-                "The pause after a failure: `10s`. It doubles each time; none unless said.",
+                "The first delay of the exponential backoff after a failure, such as `10s`; by default none.",
             ),
-            parameter("backoff-max", Location::Query, "string", "The longest such pause."),
-            parameter("deadto", Location::Query, "string", "The queue that gets the job when it is dead."),
-            parameter("key", Location::Query, "string", "Adds nothing while a job with the same key waits."),
-            parameter("for", Location::Query, "string", "Nor while it runs, nor for so long after it is done."),
+            parameter("backoff-max", Location::Query, "string", "The maximum backoff delay."),
+            parameter("deadto", Location::Query, "string", "The dead-letter queue."),
+            parameter(
+                "key",
+                Location::Query,
+                "string",
+                "A deduplication key. The job is not added while a job with the same key is waiting.",
+            ),
+            parameter(
+                "for",
+                Location::Query,
+                "string",
+                "Extends deduplication to the time while the job runs, and to this long after it finishes.",
+            ),
             SYNC,
         ],
         body: BYTES,
@@ -442,13 +472,23 @@ pub static ROUTES: &[Route] = &[
         method: Method::Post,
         path: "/v1/queues/{queue}/take",
         action: Action::JobTake,
-        summary: "Gives a worker the next job, and waits for one if told to. Who does not acknowledge it in time loses it.",
+        summary: "Leases the next job to a worker. A job that is not acknowledged before its lease expires is delivered again.",
         parameters: &[
             QUEUE,
-            parameter("wait", Location::Query, "string", "How long to wait for a job: `30s`; not at all unless said."),
-            parameter("count", Location::Query, "integer", "How many at most; then the answer is a list."),
-            parameter("worker", Location::Query, "string", "The worker's name, for those who look at the job."),
-            parameter("lease", Location::Query, "string", "How long it may take; as the job says unless said."),
+            parameter(
+                "wait",
+                Location::Query,
+                "string",
+                "How long to wait for a job (long polling), such as `30s`. By default, the request does not wait.",
+            ),
+            parameter(
+                "count",
+                Location::Query,
+                "integer",
+                "The maximum number of jobs. With this parameter, the response is a list.",
+            ),
+            parameter("worker", Location::Query, "string", "The worker's name, which is shown in the job's details."),
+            parameter("lease", Location::Query, "string", "The lease time; by default the job's `retry`."),
             SYNC,
         ],
         statuses: &[(200, "`{\"queue\": …, \"id\": …, \"body\": …}`, or a list of them.")],
@@ -458,17 +498,27 @@ pub static ROUTES: &[Route] = &[
     Route {
         path: "/v1/queues/{queue}/stream",
         action: Action::JobStream,
-        summary: "Gives a worker jobs as server-sent events: `{\"queue\": …, \"id\": …, \"body\": …}`. An event's id lists the jobs that the worker has.",
+        summary: "Delivers jobs to a worker as server-sent events: `{\"queue\": …, \"id\": …, \"body\": …}`. An event's id lists the jobs that the worker has.",
         parameters: &[
             QUEUE,
-            parameter("worker", Location::Query, "string", "The worker's name, by which it gets its jobs again."),
-            parameter("prefetch", Location::Query, "integer", "How many it may have at a time; 1 unless said."),
-            parameter("lease", Location::Query, "string", "How long a job may take; as the job says unless said."),
+            parameter(
+                "worker",
+                Location::Query,
+                "string",
+                "The worker's name, which identifies its jobs after a reconnect.",
+            ),
+            parameter(
+                "prefetch",
+                Location::Query,
+                "integer",
+                "The maximum number of unacknowledged jobs; by default 1.",
+            ),
+            parameter("lease", Location::Query, "string", "The lease time; by default the job's `retry`."),
             parameter(
                 "Last-Event-ID",
                 Location::Header,
                 "string",
-                "The last id that the worker has seen: jobs that it has and that are not in this list are sent again. \
+                "The last event ID that the worker received. Its leased jobs that are not in this list are sent again. \
                  Browsers send it.",
             ),
         ],
@@ -497,7 +547,7 @@ pub static ROUTES: &[Route] = &[
         method: Method::Put,
         path: "/v1/blobs/{bucket}/{name}",
         action: Action::BlobPut,
-        summary: "Stores a blob of any size, or a part of an upload. Headers `Larder-Meta-*` are kept with a blob.",
+        summary: "Stores a blob of any size, or a part of an upload. `Larder-Meta-*` headers are stored as metadata.",
         parameters: &[
             BUCKET,
             BLOB,
@@ -510,11 +560,11 @@ pub static ROUTES: &[Route] = &[
                 "Copies this blob, `bucket/name`, instead of taking a body.",
             ),
             UPLOAD,
-            parameter("offset", Location::Query, "integer", "Where in the upload the body begins; by default 0."),
+            parameter("offset", Location::Query, "integer", "The offset of the body in the upload; by default 0."),
             SYNC,
         ],
         body: BYTES,
-        statuses: &[(204, "It is stored; its ETag."), (412, "The condition does not hold.")],
+        statuses: &[(204, "The data was stored. A complete blob has an ETag."), (412, "The precondition failed.")],
         ..ROW
     },
     Route {
@@ -531,17 +581,17 @@ pub static ROUTES: &[Route] = &[
                 "If-Range",
                 Location::Header,
                 "string",
-                "The range only if the blob has this ETag, otherwise all of it.",
+                "Returns the range if the blob has this ETag, and otherwise the whole blob.",
             ),
             UPLOAD,
         ],
         statuses: &[
             (200, "The bytes."),
-            (206, "The range."),
-            (204, "With `upload`: how much has arrived, as `Upload-Offset`."),
-            (304, "It has not changed."),
-            (412, "If-Match does not hold."),
-            (416, "The range begins after the end."),
+            (206, "The requested range."),
+            (204, "With `upload`: `Upload-Offset` has the number of bytes received."),
+            (304, "Not modified."),
+            (412, "The If-Match precondition failed."),
+            (416, "The range starts beyond the end of the value."),
         ],
         ..ROW
     },
@@ -551,15 +601,25 @@ pub static ROUTES: &[Route] = &[
         summary: "Returns a page of the blobs in a bucket, by name.",
         parameters: &[
             BUCKET,
-            parameter("prefix", Location::Query, "string", "Only names that begin so."),
+            parameter("prefix", Location::Query, "string", "Only names with this prefix."),
             parameter(
                 "delimiter",
                 Location::Query,
                 "string",
-                "Names that are alike up to the next one count as one: a folder.",
+                "Groups names that are equal up to the next delimiter into one prefix (a folder).",
             ),
-            parameter("after", Location::Query, "string", "Only names behind this one: `next` of the page before."),
-            parameter("count", Location::Query, "integer", "How many at most; by default 1000, which is the most."),
+            parameter(
+                "after",
+                Location::Query,
+                "string",
+                "Only names after this one. Use `next` from the previous page.",
+            ),
+            parameter(
+                "count",
+                Location::Query,
+                "integer",
+                "The page size; by default 1000, which is also the maximum.",
+            ),
         ],
         statuses: &[(
             200,
@@ -571,7 +631,7 @@ pub static ROUTES: &[Route] = &[
         method: Method::Post,
         path: "/v1/blobs/{bucket}/{name}",
         action: Action::BlobPost,
-        summary: "Begins an upload that has no name yet, or names one.",
+        summary: "Starts or completes a resumable upload.",
         parameters: &[
             BUCKET,
             BLOB,
@@ -579,7 +639,7 @@ pub static ROUTES: &[Route] = &[
                 "upload",
                 Location::Query,
                 "string",
-                "The id of an upload that is complete, to name it. Without it, a new upload begins.",
+                "The ID of the upload to complete. Without an ID, a new upload starts.",
             ),
             parameter("If-Match", Location::Header, "string", "Only if the blob has this ETag."),
             parameter("If-None-Match", Location::Header, "string", "`*`: only if there is no such blob."),
@@ -587,8 +647,8 @@ pub static ROUTES: &[Route] = &[
         ],
         statuses: &[
             (201, "`{\"upload\": id}`."),
-            (204, "It has its name; its ETag."),
-            (412, "The condition does not hold."),
+            (204, "The upload was completed. The response has the blob's ETag."),
+            (412, "The precondition failed."),
         ],
         ..ROW
     },
@@ -596,7 +656,7 @@ pub static ROUTES: &[Route] = &[
         method: Method::Delete,
         path: "/v1/blobs/{bucket}/{name}",
         action: Action::BlobDelete,
-        summary: "Removes a blob, or an upload that has no name yet.",
+        summary: "Removes a blob, or aborts a resumable upload.",
         parameters: &[
             BUCKET,
             BLOB,
@@ -605,7 +665,7 @@ pub static ROUTES: &[Route] = &[
             UPLOAD,
             SYNC,
         ],
-        statuses: &[(204, "It is removed."), (412, "If-Match does not hold.")],
+        statuses: &[(204, "The blob or the upload was removed."), (412, "The If-Match precondition failed.")],
         ..ROW
     },
     Route {
@@ -620,7 +680,7 @@ pub static ROUTES: &[Route] = &[
     Route {
         path: "/v1/jobs/{id}",
         action: Action::Run(&[Is("SHOW"), Path(0)], ReplyFormat::Json),
-        summary: "Returns a job with everything that is known about it.",
+        summary: "Returns the details of a job.",
         parameters: &[JOB],
         statuses: OK_JSON,
         ..ROW
@@ -638,7 +698,7 @@ pub static ROUTES: &[Route] = &[
         method: Method::Post,
         path: "/v1/jobs/{id}/ack",
         action: Action::Run(&[Is("ACKJOB"), Path(0), Is("RESULT"), Body], ReplyFormat::Found),
-        summary: "Says that a job is done. The body is its result.",
+        summary: "Acknowledges a job. The body is its result.",
         parameters: &[JOB, SYNC],
         body: BYTES,
         statuses: DONE,
@@ -648,14 +708,14 @@ pub static ROUTES: &[Route] = &[
         method: Method::Post,
         path: "/v1/jobs/{id}/nack",
         action: Action::JobFail,
-        summary: "Says that a worker has failed: the next one gets the job. The body says why.",
+        summary: "Reports that a job failed, so that it is retried. The body is the error message.",
         parameters: &[
             JOB,
             parameter(
                 "delay",
                 Location::Query,
                 "string",
-                "When it joins the line again: `10s`; as the job says unless said.",
+                "The delay before the retry, such as `10s`; by default the job's backoff.",
             ),
             SYNC,
         ],
@@ -667,7 +727,7 @@ pub static ROUTES: &[Route] = &[
         method: Method::Post,
         path: "/v1/jobs/{id}/working",
         action: Action::Run(&[Is("WORKING"), Path(0)], ReplyFormat::Json),
-        summary: "Says that a worker needs more time; returns how many seconds it has.",
+        summary: "Extends the lease of a job. Returns the lease time in seconds.",
         parameters: &[JOB, SYNC],
         statuses: OK_JSON,
         ..ROW
@@ -675,10 +735,15 @@ pub static ROUTES: &[Route] = &[
     Route {
         path: "/v1/jobs/{id}/result",
         action: Action::JobResult,
-        summary: "Returns how a job ended, and waits for that if told to.",
+        summary: "Returns the outcome and the result of a job.",
         parameters: &[
             JOB,
-            parameter("wait", Location::Query, "string", "How long to wait: `30s`; not at all unless said."),
+            parameter(
+                "wait",
+                Location::Query,
+                "string",
+                "How long to wait for the job to finish, such as `30s`. By default, the request does not wait.",
+            ),
         ],
         statuses: &[(200, "`{\"outcome\": \"done\", \"result\": …}`.")],
         may_wait: true,
@@ -688,7 +753,7 @@ pub static ROUTES: &[Route] = &[
         method: Method::Post,
         path: "/v1/command",
         action: Action::Command,
-        summary: "Runs any command. The body is an array of its words.",
+        summary: "Runs any command. The body is an array of its name and arguments.",
         parameters: &[SYNC, BASE64],
         body: JSON,
         statuses: RESULT,
@@ -718,7 +783,7 @@ pub static ROUTES: &[Route] = &[
         method: Method::Post,
         path: "/v1/allowed",
         action: Action::Allowed,
-        summary: "Says whether the user may run each of these commands, and runs none of them.",
+        summary: "Checks whether the user has permission for each command, without running any.",
         parameters: &[],
         body: JSON,
         statuses: &[(200, "A list of `true` and `false`, one for each command.")],
@@ -766,7 +831,7 @@ pub static ROUTES: &[Route] = &[
         method: Method::Post,
         path: "/v1/subscribe/{channel}",
         action: Action::SubscribeHosted,
-        summary: "The same in the format of hosted Redis services: `message,channel,payload`.",
+        summary: "Sends the messages of channels in the format of hosted Redis services: `message,channel,payload`.",
         parameters: &[CHANNEL],
         statuses: EVENTS,
         may_wait: true,
@@ -776,7 +841,7 @@ pub static ROUTES: &[Route] = &[
         method: Method::Post,
         path: "/v1/psubscribe/{pattern}",
         action: Action::SubscribeHosted,
-        summary: "The same for channels that match a pattern: `pmessage,pattern,channel,payload`.",
+        summary: "Sends the messages of channels that match a pattern: `pmessage,pattern,channel,payload`.",
         parameters: &[parameter("pattern", Location::Path, "string", "The pattern, or several separated by commas.")],
         statuses: EVENTS,
         may_wait: true,
@@ -785,7 +850,7 @@ pub static ROUTES: &[Route] = &[
     Route {
         path: "/v1/changes",
         action: Action::Changes,
-        summary: "Sends changes of keys as server-sent events: `{\"key\": …, \"event\": …}`. `notify-keyspace-events` selects them.",
+        summary: "Sends keyspace notifications as server-sent events: `{\"key\": …, \"event\": …}`. `notify-keyspace-events` selects them.",
         parameters: &[parameter("prefix", Location::Query, "string", "Only keys that begin with this text.")],
         statuses: EVENTS,
         may_wait: true,
@@ -794,7 +859,7 @@ pub static ROUTES: &[Route] = &[
     Route {
         path: "/v1/openapi.json",
         action: Action::Document,
-        summary: "Returns this description: OpenAPI 3.1.",
+        summary: "Returns the OpenAPI 3.1 document.",
         parameters: &[IF_SAME, IF_CHANGED],
         statuses: DOCUMENTS,
         ..ROW
@@ -802,7 +867,7 @@ pub static ROUTES: &[Route] = &[
     Route {
         path: "/v1/docs",
         action: Action::Reference,
-        summary: "Returns this description as a page.",
+        summary: "Returns the API reference as an HTML page.",
         parameters: &[IF_SAME, IF_CHANGED],
         statuses: DOCUMENTS,
         ..ROW
@@ -821,7 +886,7 @@ pub static ROUTES: &[Route] = &[
         method: Method::Post,
         path: "/v1/{words}",
         action: Action::PathCommand,
-        summary: "The same. The body is the last argument.",
+        summary: "Runs the command in the path. The body is the last argument.",
         parameters: &[PATH_ARGS, SYNC, BASE64],
         body: BYTES,
         statuses: RESULT,
@@ -831,7 +896,7 @@ pub static ROUTES: &[Route] = &[
         method: Method::Put,
         path: "/v1/{words}",
         action: Action::PathCommand,
-        summary: "The same as POST.",
+        summary: "Runs the command in the path, as POST does.",
         parameters: &[PATH_ARGS, SYNC, BASE64],
         body: BYTES,
         statuses: RESULT,

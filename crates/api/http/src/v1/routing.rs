@@ -91,7 +91,7 @@ fn find_after_slashes(method: Method, path: &str) -> Match {
     }
 }
 
-/// Whether the first of these words is a command.
+/// Whether the first path segment is a command name.
 fn names_command(args: &[u8]) -> bool {
     args.split(|byte| *byte == b'/').next().is_some_and(|name| table().find(name).is_some())
 }

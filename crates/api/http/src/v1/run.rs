@@ -194,7 +194,7 @@ pub async fn list_pop(found: RouteMatch, ctx: &mut RequestContext<'_>) -> Result
 /// Builds the command of a pop. Returns whether it blocks.
 fn put_pop(found: RouteMatch, ctx: &mut RequestContext<'_>) -> Result<bool, BadRequest> {
     let is_left = is_left(ctx, "left")?;
-    // For the command, a time of 0 would mean "for ever".
+    // For the command, a time of 0 would mean "forever".
     let wait_ms = time(ctx, "wait")?.filter(|ms| *ms != 0);
     ctx.arguments.begin(match (wait_ms.is_some(), is_left) {
         (false, true) => b"LPOP",

@@ -1,6 +1,6 @@
 //! Subscriptions as server-sent events: messages of channels, and changes of keys.
 //!
-//! Deliberately not here: the stream itself (`http/events.rs`); changes of keys without `notify-keyspace-events`,
+//! Deliberately not here: the stream itself (`events.rs`); changes of keys without `notify-keyspace-events`,
 //! because without it the server creates no events.
 
 use super::body::BadRequest;
@@ -85,7 +85,7 @@ pub async fn changes(ctx: &mut RequestContext<'_>) -> Result<(), CallError> {
     open(ctx, &names, Events::Changes).await
 }
 
-/// Subscribes and turns the answer into a stream. HEAD only checks the permissions, and subscribes to nothing.
+/// Subscribes and turns the response into a stream. HEAD only checks the permissions, and subscribes to nothing.
 async fn open(ctx: &mut RequestContext<'_>, names: &Names, events: Events) -> Result<(), CallError> {
     let commands: [(&[u8], &[Vec<u8>]); 2] = [(b"SUBSCRIBE", &names.channels), (b"PSUBSCRIBE", &names.patterns)];
     for (command, names) in commands {

@@ -76,7 +76,7 @@ fn check_header(
     };
     let is_copy = request.header("larder-copy-from").is_some();
     let is_supported = match option {
-        // Without an ETag nothing matches, and the whole response is the right answer.
+        // Without an ETag nothing matches, and the whole response is the right response.
         HeaderOption::IfNoneMatch if is_read => true,
         HeaderOption::IfMatch | HeaderOption::IfNoneMatch => {
             let count = options::of(request).filter(|(other, ..)| *other == option).count();

@@ -1,6 +1,6 @@
 //! hustcache's HTTP API, `/hustcache/*`, over a store of its own in memory ([`store`]).
 //!
-//! `hustcache-maxmemory 0` switches it off: then every answer is 500, as with hustdb. Deliberately without versions and
+//! `hustcache-maxmemory 0` switches it off: then every response is 500, as with hustdb. Deliberately without versions and
 //! without the journal: a restart loses all values. A user needs the same permissions as for a hustdb key of that name.
 
 pub mod store;
@@ -72,7 +72,7 @@ pub fn find(name: &str) -> Option<Endpoint> {
 /// Decides whether to accept a request.
 ///
 /// # Errors
-/// The connection must end.
+/// [`CallError::Ended`] if the connection must close.
 pub async fn admit(name: &str, ctx: &mut RequestContext<'_>) -> Result<Admission, CallError> {
     ensure_address(ctx)?;
     if bytes_max(ctx) == 0 {
@@ -97,7 +97,7 @@ pub fn bytes_max(ctx: &RequestContext<'_>) -> usize {
     ctx.executor.server().settings.number(const { SettingId::of("hustcache-maxmemory") }) as usize
 }
 
-/// Answers a request.
+/// Handles a request.
 pub fn handle(endpoint: Endpoint, ctx: &mut RequestContext<'_>) {
     let now = TimeMs(clients::wall_us() / 1000);
     let bytes_max = bytes_max(ctx);
@@ -171,7 +171,7 @@ fn parse_request<'v>(endpoint: Endpoint, ctx: &'v RequestContext<'_>) -> Result<
     Ok(CacheRequest { key, table, value, ttl })
 }
 
-/// Runs the request. Returns the body of the answer, if it has one.
+/// Runs the request. Returns the body of the response, if it has one.
 ///
 /// # Errors
 /// The status of the error.

@@ -78,7 +78,7 @@ pub enum Refusal {
 #[must_use]
 pub struct Evicted(#[expect(dead_code, reason = "it is only dropped")] Generation);
 
-/// See the module's text.
+/// An in-memory cache of strings and hashes with approximate LRU eviction.
 #[derive(Debug, Default)]
 pub struct Store {
     young: Generation,

@@ -1,4 +1,4 @@
-//! hustdb's binlog: writes that another hustdb server has missed. They are sent to it once it answers again.
+//! hustdb's binlog: writes that another hustdb server has missed. They are sent to it once it is reachable again.
 //!
 //! ```text
 //! GET binlog?host=…&method=…  ─►  hash `hustdb:binlog` of database 2:   "host letter table key" ─► "1700000000000-17-3"
@@ -7,11 +7,11 @@
 //! current value  ─►  POST /hustdb/put?key=…&ver=…&ttl=…&is_dup=true  ─►  host
 //! ```
 //!
-//! Some clients send each write to two servers, as hustdb's HA module does. If one server does not answer, the client
+//! Some clients send each write to two servers, as hustdb's HA module does. If one server does not respond, the client
 //! leaves a record on the other one. A record names a pair or an element, not its value. When the record is processed,
-//! the current value is sent with its version, and the other server keeps whichever is newer. A capital letter means a
-//! missed write: if the value is gone by now, the version that it had is removed there, too. A small letter means a
-//! missed removal: it is sent first, then the current value, because versions begin anew after a removal.
+//! the current value is sent with its version, and the other server keeps whichever is newer. An uppercase letter means a
+//! missed write: if the value is gone by now, the version that it had is removed there, too. A lowercase letter means a
+//! missed removal: it is sent first, then the current value, because versions restart after a removal.
 //!
 //! The log is an ordinary hash. It is as durable as other data, and a user who may not write its key cannot leave
 //! records.
@@ -19,7 +19,7 @@
 //! Deliberately not here: TLS to other servers; and noticing that a server has missed a write, which is the client's
 //! part.
 //!
-//! Invariant: a record is removed only when its server has answered and the data has not changed since. If a record
+//! Invariant: a record is removed only when its server has responded and the data has not changed since. If a record
 //! cannot be sent at all, it is removed and logged.
 //!
 //! Source: hustdb's published API and source (`binlog_scan`); `docs/adr/0022-hustdbs-binlog.md`.
@@ -130,10 +130,10 @@ pub fn hosts(server: &Server, compat: &CompatState) -> Vec<SocketAddr> {
     if listed.is_empty() { compat.pairing.hosts() } else { listed }
 }
 
-/// Answers `binlog`, which leaves a record.
+/// Handles `binlog`, which leaves a record.
 ///
 /// # Errors
-/// The connection must end.
+/// A command returned an error reply, or the connection must close.
 pub async fn handle(ctx: &mut RequestContext<'_>) -> Result<(), CallError> {
     let parameters = Parameters(ctx.request.query);
     let key = match parameters.decoded("key") {
@@ -175,7 +175,7 @@ pub async fn handle(ctx: &mut RequestContext<'_>) -> Result<(), CallError> {
 /// left; if that was an error, it has been answered.
 ///
 /// # Errors
-/// The connection must end.
+/// A command returned an error reply, or the connection must close.
 pub async fn add_record(
     ctx: &mut RequestContext<'_>,
     record: &Record<'_>,

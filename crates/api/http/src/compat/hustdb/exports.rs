@@ -52,7 +52,7 @@ struct ExportState {
     done: VecDeque<Snapshot>,
 }
 
-/// See the module's text.
+/// The most recent export snapshots, and whether an export is running.
 #[derive(Default)]
 pub struct Exports(Mutex<ExportState>);
 

@@ -1,19 +1,19 @@
-//! The API of hustdb's HA module, on `hustdb-ha-port`. It had several hustdb servers behind it, of which two kept each item.
+//! The API of hustdb's HA module, on `hustdb-ha-port`. The original is a proxy that stores each item on two servers.
 //!
 //! | file | what it does |
 //! |---|---|
-//! | `ha/standalone.rs` | answers from this server or its cluster, which is one to the client (`peer` 0) |
-//! | `ha/paired.rs` | answers from the servers of a table, of which two keep each item |
-//! | `ha/placement.rs` | that table |
+//! | `ha/standalone.rs` | serves requests from this server or its cluster, which clients see as `peer` 0 |
+//! | `ha/paired.rs` | serves requests from the master pairs of an HA table |
+//! | `ha/placement.rs` | the HA table |
 //! | `ha/set_table.rs` | `set_table`, with the one-time ids of its clients |
-//! | `ha/pairing.rs` | what this server knows of the others, and which of two masters leads |
-//! | `ha/leader.rs` | writes of the master that leads |
-//! | `ha/resync.rs` | how two masters get equal that were apart |
-//! | `ha/peer.rs` | what servers ask each other |
+//! | `ha/pairing.rs` | the state of each master pair, and its leader |
+//! | `ha/leader.rs` | the leader's write path |
+//! | `ha/resync.rs` | resynchronization after an outage |
+//! | `ha/peer.rs` | the internal API between servers |
 //! | `ha/peer_client.rs` | connections to other servers |
 //!
 //! A client sees 200 or 404: every error of a server is 404 with `Version: 0`. Where the module closed the connection without
-//! an answer (an unknown path, a missing argument), the answer is 404, too. The module asked its servers by GET, whatever the
+//! a response (an unknown path, a missing argument), the response is 404, too. The module asked its servers by GET, whatever the
 //! client's method was, and with the client's body. So a body has the same meaning with each method.
 //!
 //! Source: the module's published API and source.
@@ -52,7 +52,7 @@ use wire::reply::Protocol;
 /// Largest body, as the module's default has it.
 const BODY_BYTES_MAX: usize = 64 << 20;
 
-/// What the answer to a request for one item has.
+/// What the response to a request for one item has.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum ResponseKind {
     /// The version.
@@ -191,7 +191,7 @@ fn table_path(server: &Server) -> Option<PathBuf> {
     (!path.is_empty()).then(|| PathBuf::from(path))
 }
 
-/// This server's address in a table; `None` if it only passes requests on.
+/// This server's address in a table; `None` if it only forwards requests.
 fn own_address(server: &Server, placement: &Placement) -> Result<Option<SocketAddr>, String> {
     let text = server.settings.text(const { SettingId::of("hustdb-ha-address") });
     match text.parse() {
@@ -204,7 +204,7 @@ fn own_address(server: &Server, placement: &Placement) -> Result<Option<SocketAd
 /// Decides whether to accept a request.
 ///
 /// # Errors
-/// The connection must end.
+/// [`CallError::Ended`] if the connection must close.
 pub async fn admit(name: &str, ctx: &mut RequestContext<'_>) -> Result<Admission, CallError> {
     ensure_address(ctx)?;
     if !is_logged_in(ctx).await? {
@@ -222,10 +222,10 @@ pub async fn admit(name: &str, ctx: &mut RequestContext<'_>) -> Result<Admission
     Ok(Admission::Yes { api: Api::HustdbHa(endpoint), body_bytes_max: BODY_BYTES_MAX, may_wait: false })
 }
 
-/// Answers a request.
+/// Handles a request.
 ///
 /// # Errors
-/// The connection must end.
+/// A command returned an error reply, or the connection must close.
 pub async fn handle(endpoint: &Endpoint, ctx: &mut RequestContext<'_>) -> Result<(), CallError> {
     handle_forwarded(endpoint, Hops::None, ctx).await
 }
@@ -287,7 +287,7 @@ fn respond(ctx: &mut RequestContext<'_>, text: &str) {
     ctx.response.header("Content-Type", "text/plain").body().extend_from_slice(text.as_bytes());
 }
 
-/// Answers with 404 and version 0, as for every error of a server.
+/// Responds with 404 and version 0, as for every error of a server.
 fn refuse(ctx: &mut RequestContext<'_>) {
     ctx.response.status(NOT_FOUND).header("Version", "0");
 }

@@ -108,10 +108,10 @@ impl From<CallError> for Failed {
     }
 }
 
-/// Answers a request.
+/// Handles a request.
 ///
 /// # Errors
-/// The connection must end.
+/// A command returned an error reply, or the connection must close.
 pub async fn handle(listing: Listing, ctx: &mut RequestContext<'_>) -> Result<(), CallError> {
     let handled = match listing {
         Listing::Keys | Listing::Hash | Listing::Set | Listing::ByRank | Listing::ByScore => page(listing, ctx).await,
@@ -335,12 +335,8 @@ async fn totals(ctx: &mut RequestContext<'_>) -> Result<(String, Vec<String>), F
     Ok((totals, tables.collect()))
 }
 
-fn number(value: &Value) -> i64 {
-    if let Value::Integer(number) = value { *number } else { 0 }
-}
-
 fn counts_json(count: &Value, bytes: &Value) -> String {
-    let (count, bytes) = (number(count), number(bytes));
+    let (count, bytes) = (count.integer(), bytes.integer());
     let capacity = (bytes + CAPACITY_PAGE_BYTES - 1) / CAPACITY_PAGE_BYTES * CAPACITY_PAGE_BYTES;
     format!("\"count\":{count},\"size\":{bytes},\"capacity\":{capacity}")
 }
@@ -349,7 +345,7 @@ fn table_json(name: &[u8], kind: &Value, count: &Value, bytes: &Value) -> String
     let mut quoted = Vec::new();
     put_string(&mut quoted, &String::from_utf8_lossy(name));
     let (name, kind) = (String::from_utf8_lossy(&quoted), kind.as_bytes().unwrap_or_default());
-    let counts = if kind == b"H" { counts_json(count, bytes) } else { format!("\"count\":{}", number(count)) };
+    let counts = if kind == b"H" { counts_json(count, bytes) } else { format!("\"count\":{}", count.integer()) };
     format!("{{\"table\":{name},\"type\":\"{}\",{counts}}}", String::from_utf8_lossy(kind))
 }
 

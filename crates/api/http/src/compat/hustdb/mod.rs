@@ -1,12 +1,12 @@
 //! hustdb's HTTP API, `/hustdb/*`: converts parameters to HUSTDB commands, and replies to statuses and headers.
 //!
-//! | file            | what it is                                                   |
-//! |-----------------|--------------------------------------------------------------|
-//! | `parameters.rs` | parameters in a query                                        |
-//! | `listing.rs`    | pages of tables and files, and counts                        |
-//! | `exports.rs`    | snapshots of listings                                        |
-//! | `binlog.rs`     | writes that another server has missed                        |
-//! | `ha.rs`         | the API of hustdb's HA module, on a port of its own          |
+//! | file            | what it is                                          |
+//! |-----------------|-----------------------------------------------------|
+//! | `parameters.rs` | parameters in a query                               |
+//! | `listing.rs`    | pages of tables and files, and counts               |
+//! | `exports.rs`    | snapshots of listings                               |
+//! | `binlog.rs`     | writes that another server has missed               |
+//! | `ha.rs`         | the API of hustdb's HA module, on a port of its own |
 //!
 //! Checks run in hustdb's order: address, password, method, missing parameters (404), invalid parameters (400).
 //!
@@ -68,7 +68,7 @@ enum Arg {
     Ver,
 }
 
-/// What an answer has in addition to status and version.
+/// What a response has in addition to status and version.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum ResponseFields {
     Version,
@@ -156,10 +156,10 @@ pub fn ensure_address(ctx: &RequestContext<'_>) -> Result<(), CallError> {
     if allowed.split_whitespace().any(is_it) { Ok(()) } else { Err(End::Closed.into()) }
 }
 
-/// Checks the password. If it is missing or wrong, answers the request and returns false.
+/// Checks the password. If it is missing or wrong, responds and returns false.
 ///
 /// # Errors
-/// The connection must end.
+/// [`CallError::Ended`] if the connection must close.
 pub async fn is_logged_in(ctx: &mut RequestContext<'_>) -> Result<bool, CallError> {
     let logged_in = ctx.login.check(ctx.executor, ctx.request.header("authorization")).await? == AuthResult::Yes;
     if !logged_in {
@@ -168,7 +168,7 @@ pub async fn is_logged_in(ctx: &mut RequestContext<'_>) -> Result<bool, CallErro
     Ok(logged_in)
 }
 
-/// Answers that the login is missing, or that the user may not do this.
+/// Responds that the login is missing, or that the user may not do this.
 pub fn unauthorized(response: &mut Response) {
     response.status(401).header("WWW-Authenticate", "Basic realm=\"libevhtp\"");
 }
@@ -176,7 +176,7 @@ pub fn unauthorized(response: &mut Response) {
 /// Decides whether to accept a request.
 ///
 /// # Errors
-/// The connection must end.
+/// [`CallError::Ended`] if the connection must close.
 pub async fn admit(name: &str, ctx: &mut RequestContext<'_>) -> Result<Admission, CallError> {
     ensure_address(ctx)?;
     if !is_logged_in(ctx).await? {
@@ -200,10 +200,10 @@ pub async fn admit(name: &str, ctx: &mut RequestContext<'_>) -> Result<Admission
     Ok(Admission::Yes { api: Api::Hustdb(found), body_bytes_max: BODY_BYTES_MAX, may_wait: false })
 }
 
-/// Answers a request.
+/// Handles a request.
 ///
 /// # Errors
-/// The connection must end.
+/// A command returned an error reply, or the connection must close.
 pub async fn handle(found: HustdbPath, ctx: &mut RequestContext<'_>) -> Result<(), CallError> {
     match found {
         HustdbPath::Item(item) => handle_item(item, ctx).await,
@@ -337,7 +337,7 @@ fn put_value(ctx: &mut RequestContext<'_>, part: Range<usize>, may_deflate: bool
     *ctx.response.body() = deflated;
 }
 
-/// Answers with the error of a command.
+/// Responds with the error of a command.
 pub fn refuse_error(response: &mut Response, error: &ErrorReply) {
     match error.code() {
         ErrorCode::NoPerm | ErrorCode::NoAuth => unauthorized(response),

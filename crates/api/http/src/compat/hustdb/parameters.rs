@@ -11,7 +11,7 @@ use wire::http::{percent_decode, query_pairs};
 /// Longest name of a table, queue or token.
 const NAME_BYTES_MAX: usize = 64;
 
-/// See the module's text.
+/// A query string, parsed by hustdb's rules.
 #[derive(Clone, Copy)]
 pub struct Parameters<'r>(pub &'r str);
 

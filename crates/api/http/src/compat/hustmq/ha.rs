@@ -1,15 +1,15 @@
-//! The API of hustmq's HA module, on `hustmq-ha-port`. It had several hustmq servers behind it; here, the cluster is one, so
+//! The API of hustmq's HA module, on `hustmq-ha-port`. The original is a proxy for several hustmq servers. A Larder cluster counts as one server, so
 //! the number of a message's server (`peer`) is always 0.
 //!
 //! | endpoint | what it does |
 //! |---|---|
 //! | `put` `get` `ack` `timeout` `lock` `max` `purge` `worker` `pub` `sub` | as in hustmq's own API; all errors are 404 |
-//! | `stat` `stat_all` `autost` | figures, which are always up to date |
+//! | `stat` `stat_all` `autost` | statistics, which are always up to date |
 //! | `evget` `evsub` | wait for a message, then redirect to `get` or `sub` |
-//! | `do_get` `do_post` | one client has another one do something ([`tasks`]) |
+//! | `do_get` `do_post` | remote procedure calls between clients ([`tasks`]) |
 //!
 //! Different on purpose: `evsub` waits for the message after the last one. The original answers 403, whereupon a client that
-//! has read everything begins anew.
+//! has read everything restarts.
 //!
 //! If hustdb's HA module has a table of servers, messages are spread over them (`distributed`).
 //!
@@ -41,7 +41,7 @@ use wire::value::Value;
 
 /// Largest body, as the module's default has it.
 const BODY_BYTES_MAX: usize = 64 << 20;
-/// The order of fields in the answers to `stat` and `stat_all`.
+/// The order of fields in the responses to `stat` and `stat_all`.
 const ORDER: [&str; 9] = ["type", "ready", "max", "lock", "si", "ci", "tm", "unacked", "timeout"];
 
 /// What a path means.
@@ -96,7 +96,7 @@ static ENDPOINTS: &[Endpoint] = &[
 /// Decides whether to accept a request.
 ///
 /// # Errors
-/// The connection must end.
+/// [`CallError::Ended`] if the connection must close.
 pub async fn admit(name: &str, ctx: &mut RequestContext<'_>) -> Result<Admission, CallError> {
     ensure_address(ctx)?;
     if !is_logged_in(ctx).await? {
@@ -114,10 +114,10 @@ pub async fn admit(name: &str, ctx: &mut RequestContext<'_>) -> Result<Admission
     Ok(Admission::Yes { api: Api::HustmqHa(endpoint), body_bytes_max: BODY_BYTES_MAX, may_wait: endpoint.may_wait })
 }
 
-/// Answers a request.
+/// Handles a request.
 ///
 /// # Errors
-/// The connection must end.
+/// A command returned an error reply, or the connection must close.
 pub async fn handle(endpoint: &Endpoint, ctx: &mut RequestContext<'_>) -> Result<(), CallError> {
     match ctx.compat.pairing.get() {
         Some(pairing) if endpoint.name != "version" => Box::pin(distributed::handle(&pairing, endpoint, ctx)).await,
@@ -130,10 +130,10 @@ pub fn find(name: &str) -> Option<&'static Endpoint> {
     ENDPOINTS.iter().find(|endpoint| endpoint.name == name)
 }
 
-/// Answers a request from this server's queues.
+/// Handles a request from this server's queues.
 ///
 /// # Errors
-/// The connection must end.
+/// A command returned an error reply, or the connection must close.
 pub async fn handle_locally(endpoint: &Endpoint, ctx: &mut RequestContext<'_>) -> Result<(), CallError> {
     match endpoint.name {
         "version" => respond(ctx, "hustmqha 1.7\n"),
@@ -185,7 +185,7 @@ fn map_errors_to_404(ctx: &mut RequestContext<'_>) {
     }
 }
 
-/// Answers with 404.
+/// Responds with 404.
 fn refuse(ctx: &mut RequestContext<'_>) {
     ctx.response.status(NOT_FOUND);
 }
@@ -203,7 +203,7 @@ fn accepts(name: &str, parameters: Parameters<'_>) -> bool {
     }
 }
 
-/// Answers as hustmq would, with 404 for every error. Returns whether nothing was wrong but that there was no message.
+/// Responds as hustmq would, with 404 for every error. Returns whether nothing was wrong but that there was no message.
 async fn handle_as_hustmq(name: &str, ctx: &mut RequestContext<'_>) -> Result<bool, CallError> {
     if !accepts(name, Parameters(ctx.request.query)) || (name == "max" && is_locked(ctx).await?) {
         ctx.response.status(NOT_FOUND);
@@ -251,7 +251,7 @@ fn redirect(ctx: &mut RequestContext<'_>, name: &str) {
     ctx.response.status(307).header("Location", place);
 }
 
-/// evget. With `direct=true`, it answers with the message instead of a redirection.
+/// evget. With `direct=true`, it responds with the message instead of a redirection.
 async fn wait_for_message(ctx: &mut RequestContext<'_>) -> Result<(), CallError> {
     let Some(queue) = queue(ctx) else {
         refuse(ctx);
@@ -272,7 +272,7 @@ async fn wait_for_message(ctx: &mut RequestContext<'_>) -> Result<(), CallError>
             redirect(ctx, "get");
             return Ok(());
         }
-        // The last round has answered with 404.
+        // The last round has responded with 404.
         ctx.response.status(200);
         if !handle_as_hustmq("get", ctx).await? {
             return Ok(());
@@ -300,7 +300,7 @@ async fn wait_for_index(ctx: &mut RequestContext<'_>) -> Result<(), CallError> {
     Ok(())
 }
 
-/// do_get: has a worker do something, and answers with the result.
+/// do_get: has a worker do something, and responds with the result.
 async fn call(ctx: &mut RequestContext<'_>) -> Result<(), CallError> {
     let Some(queue) = queue(ctx) else {
         refuse(ctx);
@@ -316,7 +316,7 @@ async fn call(ctx: &mut RequestContext<'_>) -> Result<(), CallError> {
         refuse(ctx);
         return Ok(());
     };
-    // The time begins anew when a worker takes the task.
+    // The time restarts when a worker takes the task.
     let (receiver, claimed) = (&mut called.result, &mut called.claimed);
     let handled = async {
         let waits = tokio::time::timeout(limit, async {

@@ -71,7 +71,7 @@ static ENDPOINTS: &[Endpoint] = &[
 /// Decides whether to accept a request.
 ///
 /// # Errors
-/// The connection must end.
+/// [`CallError::Ended`] if the connection must close.
 pub async fn admit(name: &str, ctx: &mut RequestContext<'_>) -> Result<Admission, CallError> {
     ensure_address(ctx)?;
     if !is_logged_in(ctx).await? {
@@ -89,10 +89,10 @@ pub async fn admit(name: &str, ctx: &mut RequestContext<'_>) -> Result<Admission
     Ok(Admission::Yes { api: Api::Hustmq(endpoint), body_bytes_max: BODY_BYTES_MAX, may_wait: false })
 }
 
-/// Answers a request.
+/// Handles a request.
 ///
 /// # Errors
-/// The connection must end.
+/// A command returned an error reply, or the connection must close.
 pub async fn handle(endpoint: Endpoint, ctx: &mut RequestContext<'_>) -> Result<(), CallError> {
     match endpoint.name {
         "stat_all" => return all_statistics(ctx, &ORDER).await,
@@ -128,7 +128,7 @@ struct HustmqReply {
     header: Vec<u8>,
 }
 
-/// Runs the command that was built. `None` if it could not run; the answer says why.
+/// Runs the command that was built. `None` if it could not run; the error response is set.
 async fn run(ctx: &mut RequestContext<'_>) -> Result<Option<HustmqReply>, CallError> {
     let reply = ctx.execute().await?;
     let reply = &ctx.executor.replies()[reply];
@@ -146,7 +146,7 @@ async fn run(ctx: &mut RequestContext<'_>) -> Result<Option<HustmqReply>, CallEr
     Ok(Some(HustmqReply { status, body, header }))
 }
 
-/// The name of the queue. If it is missing or no name, answers the request.
+/// The name of the queue. If it is missing or no name, responds.
 fn queue(ctx: &mut RequestContext<'_>) -> Option<Vec<u8>> {
     let found = match Parameters(ctx.request.query).name("queue") {
         Ok(Some(queue)) => Ok(queue.to_vec()),
@@ -214,9 +214,9 @@ fn put_args(name: &str, ctx: &mut RequestContext<'_>) -> Result<(), u16> {
     Ok(())
 }
 
-/// Names of the figures that HUSTMQ STAT returns behind the numbers of ready messages.
+/// Names of the statistics that HUSTMQ STAT returns after the numbers of ready messages.
 const STATISTICS: [&str; 8] = ["unacked", "max", "lock", "type", "timeout", "si", "ci", "tm"];
-/// The order of fields in the answers to `stat` and `stat_all`.
+/// The order of fields in the responses to `stat` and `stat_all`.
 const ORDER: [&str; 9] = ["ready", "unacked", "max", "lock", "type", "timeout", "si", "ci", "tm"];
 
 /// Appends what is known of a queue. Returns the status.
@@ -257,7 +257,7 @@ async fn statistics(ctx: &mut RequestContext<'_>, queue: &[u8], order: &[&str]) 
     Ok(())
 }
 
-/// The names of all queues and streams. `None` if they cannot be read; the answer says why.
+/// The names of all queues and streams. `None` if they cannot be read; the error response is set.
 async fn names(ctx: &mut RequestContext<'_>) -> Result<Option<Vec<Vec<u8>>>, CallError> {
     let (mut names, mut cursor) = (Vec::new(), b"0".to_vec());
     for kind in [&b"queue"[..], b"stream"] {

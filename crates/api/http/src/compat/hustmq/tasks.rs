@@ -1,4 +1,4 @@
-//! Tasks that one client has another one do (`do_get` and `do_post`), only in the memory of this node.
+//! Remote procedure calls between clients (`do_get` and `do_post`). Tasks exist only in this node's memory.
 //!
 //! ```text
 //! caller  do_get?queue=q  ─► unclaimed ─► claimed ─► answered
@@ -6,7 +6,7 @@
 //! worker  do_post?token=t ───────────────────┴───────────┘
 //! ```
 //!
-//! A task that its caller gives up is gone. Tasks are claimed in the order in which they came.
+//! A task is removed when its caller stops waiting. Tasks are claimed in the order in which they came.
 //!
 //! Deliberately not here: HTTP, time limits, and which user may do what: workers say which names they want.
 
@@ -23,7 +23,7 @@ pub const CONTENT_BYTES_MAX: usize = 8 << 20;
 /// What a worker gets.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Task {
-    /// Identifies the answer.
+    /// Identifies the response.
     pub token: u64,
     /// Its name.
     pub queue: Vec<u8>,
@@ -59,7 +59,7 @@ struct State {
     workers: VecDeque<Worker>,
 }
 
-/// See the module's text.
+/// The pending `do_get` tasks and the workers that wait for one.
 #[derive(Default)]
 pub struct Tasks(Mutex<State>);
 
@@ -67,7 +67,7 @@ pub struct Tasks(Mutex<State>);
 pub struct PendingTask<'t> {
     tasks: &'t Tasks,
     token: u64,
-    /// The answer.
+    /// The response.
     pub result: oneshot::Receiver<Vec<u8>>,
     /// Whether a worker has it.
     pub claimed: watch::Receiver<bool>,
@@ -153,7 +153,7 @@ impl Tasks {
         Some(receiver)
     }
 
-    /// Answers a task, if the worker may do those of its name. Returns whether its caller still waits.
+    /// Completes a task, if the worker may do those of its name. Returns whether its caller still waits.
     pub fn complete(&self, token: u64, result: &[u8], may: impl Fn(&[u8]) -> bool) -> bool {
         let mut state = self.0.lock();
         if !state.claimed.get(&token).is_some_and(|caller| may(&caller.queue)) {

@@ -1,16 +1,16 @@
-//! Clients that wait for messages of a queue without taking them (`evget`). As many wake as there are messages, the first
-//! to come first.
+//! Long polling for `evget`: clients wait for messages without taking them. One client is woken per message, in FIFO
+//! order.
 //!
 //! ```text
-//! evget ─► line of its queue          one task for each line: HUSTMQ WAIT ─► count ─► wakes as many ─► a short pause ─► …
+//! evget ─► wait queue          one task per wait queue: HUSTMQ WAIT ─► count ─► wake that many ─► short pause ─► …
 //! ```
 //!
-//! A client that was woken fetches its message with a second request. The pause gives it time for that; otherwise the same
-//! message would wake the next one.
+//! A woken client fetches its message with a second request. The pause gives it time to do so; otherwise the same
+//! message would wake the next client.
 //!
-//! Deliberately not here: taking messages, time limits.
+//! Callers take the messages and enforce timeouts.
 //!
-//! Invariant: a client only waits for queues that its user may read.
+//! Invariant: a client waits only for queues that its user may read.
 
 use crate::compat::CompatState;
 use base::number::parse_i64;

@@ -1,4 +1,4 @@
-//! Which workers have asked for messages lately. Only in memory: after a restart they are known once they ask again.
+//! Tracks the workers that recently requested messages. The list is in memory, so it is empty after a restart.
 
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, HashMap};
@@ -12,7 +12,7 @@ const QUEUES_MAX: usize = 8192;
 /// When each worker asked last, by queue.
 type Seen = HashMap<Vec<u8>, BTreeMap<Vec<u8>, i64>>;
 
-/// See the module's text.
+/// The time of the last request of each worker, by queue.
 #[derive(Default)]
 pub struct Workers(Mutex<Seen>);
 

@@ -1,4 +1,4 @@
-//! kalavara's master: sends each client on to the volume that has its key.
+//! kalavara's master: redirects each client to the volume that has its key.
 //!
 //! Our own volume has a value before its key is known, because both are one blob. A foreign volume gets the value from
 //! the client, which the master cannot see. So the key is known as soon as the client was sent there, as in kalavara,
@@ -22,7 +22,7 @@ const DISCARDED_BYTES_MAX: u64 = 1 << 20;
 const VOLUME_PATH: &str = "add-volume";
 
 /// The field of a blob that stands for a value on a foreign volume.
-const VOLUME_FIELD: &[u8] = b"volume";
+const VOLUME_FIELD: &str = "volume";
 
 /// Where a key is.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -55,13 +55,9 @@ pub(super) fn admit(ctx: &mut RequestContext<'_>) -> Admission {
 pub(super) async fn locate(ctx: &mut RequestContext<'_>) -> Result<Found, CallError> {
     begin(BlobRef::named(BUCKET, key_of(ctx.request.path)), ctx, b"HEAD");
     let Some(reply) = unless_absent(ctx.execute().await)? else { return Ok(Found::Nowhere) };
-    let Value::Map(facts) = Value::of_reply(&ctx.executor.replies()[reply]) else { return Ok(Found::Here) };
-    let fields = facts.iter().find_map(|(name, value)| match value {
-        Value::Map(fields) if name.as_bytes() == Some(b"meta") => Some(fields),
-        _ => None,
-    });
-    let volume = fields.into_iter().flatten().find(|(name, _)| name.as_bytes() == Some(VOLUME_FIELD));
-    Ok(match volume.and_then(|(_, url)| url.as_bytes()) {
+    let head = Value::of_reply(&ctx.executor.replies()[reply]);
+    let volume = head.field("meta").and_then(|meta| meta.field(VOLUME_FIELD));
+    Ok(match volume.and_then(Value::as_bytes) {
         None => Found::Here,
         Some(url) => Found::At(String::from_utf8_lossy(url).into_owned()),
     })
@@ -95,7 +91,7 @@ pub(super) async fn find(ctx: &mut RequestContext<'_>) -> Result<(), CallError> 
 /// PUT and POST. The value goes to the volume, so what comes of it here is not kept.
 ///
 /// # Errors
-/// The connection must end.
+/// A command returned an error reply, or the connection must close.
 pub async fn receive(ctx: &mut RequestContext<'_>, incoming: &mut Incoming) -> Result<(), CallError> {
     let volume = match locate(ctx).await? {
         Found::Nowhere => choose(ctx).await?,
@@ -144,7 +140,7 @@ async fn choose(ctx: &mut RequestContext<'_>) -> Result<Option<String>, CallErro
     volumes.0[index].key_count += 1;
     ensure_bucket(ctx, BUCKET).await?;
     begin(BlobRef::named(BUCKET, key_of(ctx.request.path)), ctx, b"PUT");
-    ctx.arguments.add(b"").add(b"META").add(VOLUME_FIELD).add(url.as_bytes());
+    ctx.arguments.add(b"").add(b"META").add(VOLUME_FIELD.as_bytes()).add(url.as_bytes());
     ctx.execute().await?;
     volumes.write_counts(ctx).await?;
     Ok(Some(url))
@@ -153,9 +149,7 @@ async fn choose(ctx: &mut RequestContext<'_>) -> Result<Option<String>, CallErro
 async fn bucket_count(ctx: &mut RequestContext<'_>) -> Result<u64, CallError> {
     ctx.arguments.begin(b"BLOB").add(b"STAT").add(BUCKET);
     let Some(reply) = unless_absent(ctx.execute().await)? else { return Ok(0) };
-    let Value::Map(facts) = Value::of_reply(&ctx.executor.replies()[reply]) else { return Ok(0) };
-    let count = facts.iter().find(|(name, _)| name.as_bytes() == Some(b"blobs"));
-    Ok(if let Some((_, Value::Integer(count))) = count { *count as u64 } else { 0 })
+    Ok(Value::of_reply(&ctx.executor.replies()[reply]).field("blobs").map_or(0, Value::integer) as u64)
 }
 
 /// DELETE.

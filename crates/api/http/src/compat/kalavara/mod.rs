@@ -9,8 +9,8 @@
 //!
 //! | file | what it does |
 //! |---|---|
-//! | `master.rs` | answers at `kalavara-port` |
-//! | `volume.rs` | answers at `kalavara-volume-port`, and registers there |
+//! | `master.rs` | serves `kalavara-port` |
+//! | `volume.rs` | serves `kalavara-volume-port`, and registers there |
 //! | `volumes.rs` | the volumes that have registered, and who may register |
 //!
 //! Deliberately not here: kalavara's errors. Its volume answered 500 for an absent key.
@@ -58,7 +58,7 @@ fn respond(ctx: &mut RequestContext<'_>, (status, text): (u16, &str)) {
 /// Decides whether to accept a request.
 ///
 /// # Errors
-/// The connection must end.
+/// [`CallError::Ended`] if the connection must close.
 pub async fn admit(ctx: &mut RequestContext<'_>) -> Result<Admission, CallError> {
     if ctx.login.check(ctx.executor, ctx.request.header("authorization")).await? != AuthResult::Yes {
         respond(ctx, (401, "A user and a password are needed"));
@@ -70,10 +70,10 @@ pub async fn admit(ctx: &mut RequestContext<'_>) -> Result<Admission, CallError>
     Ok(if ctx.port == Port::KalavaraVolume { volume::admit(ctx) } else { master::admit(ctx) })
 }
 
-/// Answers a request without a value.
+/// Handles a request without a value.
 ///
 /// # Errors
-/// The connection must end.
+/// A command returned an error reply, or the connection must close.
 pub async fn handle(endpoint: Endpoint, ctx: &mut RequestContext<'_>) -> Result<(), CallError> {
     match endpoint {
         Endpoint::Find => master::find(ctx).await,

@@ -32,7 +32,7 @@ fn blob_ref<'v>(ctx: &RequestContext<'v>) -> BlobRef<'v> {
     BlobRef::named(BUCKET, key_of(ctx.request.path))
 }
 
-/// Whether this volume has the key. If not, the answer says so.
+/// Whether this volume has the key. If not, the error response is set.
 async fn has(ctx: &mut RequestContext<'_>) -> Result<bool, CallError> {
     match master::locate(ctx).await? {
         Found::Here => return Ok(true),
@@ -58,7 +58,7 @@ pub(super) async fn remove(ctx: &mut RequestContext<'_>) -> Result<(), CallError
 /// PUT and POST.
 ///
 /// # Errors
-/// The connection must end.
+/// A command returned an error reply, or the connection must close.
 pub async fn receive(ctx: &mut RequestContext<'_>, incoming: &mut Incoming) -> Result<(), CallError> {
     blobs::put(blob_ref(ctx), ctx, incoming).await?;
     if ctx.response.has_status(404) {
@@ -84,14 +84,18 @@ pub async fn register(server: Arc<Server>) {
         let registered = async {
             let volume = format!("http://{}:{port}", volumes::own_address(master).await?);
             let status = volumes::register_at(master, &volume).await?;
-            if status == 200 { Ok(volume) } else { Err(volumes::RequestError::from(format!("it answers {status}"))) }
+            if status == 200 {
+                Ok(volume)
+            } else {
+                Err(volumes::RequestError::from(format!("the master returned status {status}")))
+            }
         };
         match registered.await {
             Ok(volume) => {
-                tracing::info!(master, volume, "registered as a volume of kalavara");
+                tracing::info!(master, volume, "registered as a kalavara volume");
                 return;
             }
-            Err(error) => tracing::warn!(master, %error, "cannot register as a volume of kalavara yet"),
+            Err(error) => tracing::warn!(master, %error, "cannot register as a kalavara volume; retrying"),
         }
         tokio::time::sleep(RETRY_TIME).await;
     }

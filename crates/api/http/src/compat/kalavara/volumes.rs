@@ -28,14 +28,14 @@ const NAME: &[u8] = b"list";
 /// Most volumes, and longest URL of one. The list fits a small blob.
 pub(super) const VOLUMES_MAX: usize = 128;
 pub(super) const URL_BYTES_MAX: usize = 300;
-/// Longest time for another server to answer.
+/// Longest time for another server to respond.
 const RESPONSE_TIME_MAX: Duration = Duration::from_secs(3);
-/// Longest body of its answer.
+/// Longest body of its response.
 const RESPONSE_BYTES_MAX: usize = 1 << 20;
 
 const _: () = assert!(VOLUMES_MAX * (URL_BYTES_MAX + 22) < commands::blobs::INLINE_BYTES_MAX);
 
-/// Why another server has not answered.
+/// Why another server has not responded.
 pub(super) type RequestError = Box<dyn std::error::Error + Send + Sync>;
 
 /// A foreign volume.
@@ -87,12 +87,12 @@ impl Volumes {
     /// Stores the list after a key count has changed. The counts only balance the volumes, so an error is only logged.
     pub(super) async fn write_counts(&self, ctx: &mut RequestContext<'_>) -> Result<(), CallError> {
         if let Err(error) = self.write(ctx).await.or_ended()? {
-            tracing::debug!(%error, "the key counts of kalavara's volumes were not stored");
+            tracing::debug!(%error, "cannot store the key counts of the kalavara volumes");
         }
         Ok(())
     }
 
-    /// The index of a volume, drawn by `dice`: with half the keys, it is twice as likely.
+    /// The index of a volume, drawn by `random`: with half the keys, it is twice as likely.
     pub(super) fn draw(&self, random: u64) -> usize {
         assert!(!self.0.is_empty(), "there is a volume to draw");
         let weights = self.0.iter().map(|volume| 1.0 / (volume.key_count as f64 + 1.0));
@@ -132,7 +132,7 @@ pub(super) fn ensure_allowed(url: &str, sender: Option<IpAddr>, hosts: &str) -> 
     if hosts.split_whitespace().any(|listed| listed.eq_ignore_ascii_case(host)) {
         return Ok(());
     }
-    // Other names would be looked up anew each time, and could then mean another machine.
+    // Other names would be resolved again each time, and could then mean another machine.
     let is_sender = sender.map(|sender| sender.to_canonical()).is_some_and(|sender| match host {
         "localhost" => sender.is_loopback(),
         _ => host.parse().is_ok_and(|address: IpAddr| address.to_canonical() == sender),
@@ -144,7 +144,7 @@ pub(super) fn ensure_allowed(url: &str, sender: Option<IpAddr>, hosts: &str) -> 
     }
 }
 
-/// Registers a volume at another master. Returns the status of its answer.
+/// Registers a volume at another master. Returns the status of its response.
 pub(super) async fn register_at(master: &str, volume: &str) -> Result<u16, RequestError> {
     let authority = authority_of(master).ok_or("it is not http://host:port")?;
     let address = host_and_port(authority).ok_or("it has no host")?;

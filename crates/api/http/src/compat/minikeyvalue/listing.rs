@@ -1,4 +1,4 @@
-//! Pages of keys: GET `/prefix?list` as JSON, GET `/bucket?list-type=2` as the XML that some clients of S3 read.
+//! Pages of keys: GET `/prefix?list` as JSON, GET `/bucket?list-type=2` as the XML that some S3 clients read.
 
 use super::xml::put_text;
 use super::{BUCKET, UNLINKED_BUCKET, is_permitted};
@@ -9,7 +9,7 @@ use base::json::put_string;
 use service::executor::CallError;
 use wire::value::Value;
 
-/// Most keys of an answer. minikeyvalue refuses to list more.
+/// Most keys of a response. minikeyvalue refuses to list more.
 const KEYS_MAX: usize = 1_000_000;
 
 pub(super) async fn handle(path: &[u8], ctx: &mut RequestContext<'_>) -> Result<(), CallError> {
@@ -83,7 +83,7 @@ async fn keys(
 ) -> Result<Vec<Vec<u8>>, CallError> {
     let (mut keys, mut after) = (Vec::new(), start.to_vec());
     if start.starts_with(prefix) && !start.is_empty() {
-        // A page begins behind a name.
+        // A page begins after a name.
         begin(BlobRef::named(bucket, start), ctx, b"HEAD");
         if unless_absent(ctx.execute().await)?.is_some() {
             keys.push(start.to_vec());

@@ -11,7 +11,7 @@ use crate::v1::blobs::{self, BlobRef, MD5_FIELD, begin, ensure_bucket};
 use service::executor::CallError;
 use wire::value::Value;
 
-/// The headers that tell a signed request of a client of S3. Such clients do not follow redirects.
+/// The headers that identify a signed request of an S3 client. Such clients do not follow redirects.
 const S3_HEADERS: [&str; 3] = ["x-amz-date", "x-amz-content-sha256", "amz-sdk-invocation-id"];
 
 pub(super) async fn handle(key: &[u8], ctx: &mut RequestContext<'_>) -> Result<(), CallError> {
@@ -38,13 +38,9 @@ pub(super) async fn handle(key: &[u8], ctx: &mut RequestContext<'_>) -> Result<(
 async fn md5_of(key: &[u8], ctx: &mut RequestContext<'_>) -> Result<Option<Vec<u8>>, CallError> {
     begin(BlobRef::named(BUCKET, key), ctx, b"HEAD");
     let Some(reply) = unless_absent(ctx.execute().await)? else { return Ok(None) };
-    let Value::Map(facts) = Value::of_reply(&ctx.executor.replies()[reply]) else { return Ok(None) };
-    let fields = facts.into_iter().find_map(|(name, value)| match value {
-        Value::Map(fields) if name.as_bytes() == Some(b"meta") => Some(fields),
-        _ => None,
-    });
-    let md5 = fields.into_iter().flatten().find(|(name, _)| name.as_bytes() == Some(MD5_FIELD));
-    Ok(Some(md5.and_then(|(_, value)| value.as_bytes().map(<[u8]>::to_vec)).unwrap_or_default()))
+    let head @ Value::Map(_) = Value::of_reply(&ctx.executor.replies()[reply]) else { return Ok(None) };
+    let md5 = head.field("meta").and_then(|meta| meta.field(MD5_FIELD));
+    Ok(Some(md5.map(Value::to_bytes).unwrap_or_default()))
 }
 
 /// GET and HEAD.
@@ -69,7 +65,7 @@ async fn find(key: &[u8], ctx: &mut RequestContext<'_>) -> Result<(), CallError>
     Ok(())
 }
 
-/// Leaves only the status of an answer, and makes it that of minikeyvalue.
+/// Leaves only the status of a response, and makes it that of minikeyvalue.
 fn map_status(ctx: &mut RequestContext<'_>) {
     let status = match ctx.response.current_status() {
         // It was stored. Nothing is ever replaced.
@@ -101,7 +97,7 @@ pub(super) async fn put(key: &[u8], ctx: &mut RequestContext<'_>, incoming: &mut
     stored(key, ctx).await
 }
 
-/// Answers after a value was stored or refused. What UNLINK has kept of the key goes.
+/// Responds after a value was stored or refused. What UNLINK has kept of the key goes.
 async fn stored(key: &[u8], ctx: &mut RequestContext<'_>) -> Result<(), CallError> {
     map_status(ctx);
     if ctx.response.has_status(201) {

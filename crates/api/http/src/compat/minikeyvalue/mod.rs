@@ -6,14 +6,14 @@
 //! UNLINK master/key ─► hidden: moved to the bucket `minikeyvalue-unlinked`, where DELETE finds it
 //! ```
 //! A key is the decoded path with its first slash. Every volume port has every value, so the ports only share the load.
-//! Which of them a key is said to be on follows minikeyvalue's rule (`placement.rs`).
+//! The master assigns keys to ports with minikeyvalue's algorithm (`placement.rs`).
 //!
 //! | file | what it does |
 //! |---|---|
-//! | `master.rs` | answers at `minikeyvalue-port` |
+//! | `master.rs` | serves `minikeyvalue-port` |
 //! | `listing.rs` | pages of keys, as JSON and as XML |
-//! | `multipart.rs` | uploads in parts |
-//! | `volume.rs` | answers at `minikeyvalue-volume-ports` |
+//! | `multipart.rs` | multipart uploads |
+//! | `volume.rs` | serves `minikeyvalue-volume-ports` |
 //! | `placement.rs` | volumes and paths of a key |
 //! | `xml.rs` | reads the few documents that clients send |
 //!
@@ -47,9 +47,9 @@ const DOCUMENT_BYTES_MAX: usize = 4 << 20;
 /// Decides whether to accept a request.
 ///
 /// # Errors
-/// The connection must end.
+/// [`CallError::Ended`] if the connection must close.
 pub async fn admit(ctx: &mut RequestContext<'_>) -> Result<Admission, CallError> {
-    // minikeyvalue has no users. Clients of S3 sign their requests with any key.
+    // minikeyvalue has no users. S3 clients sign their requests with any key.
     let authorization = ctx.request.header("authorization").filter(|header| !header.starts_with(b"AWS"));
     if ctx.login.check(ctx.executor, authorization).await? != AuthResult::Yes {
         ctx.response.status(401).header("WWW-Authenticate", "Basic realm=\"larder\"");
@@ -64,10 +64,10 @@ pub async fn admit(ctx: &mut RequestContext<'_>) -> Result<Admission, CallError>
     })
 }
 
-/// Answers a request without a value.
+/// Handles a request without a value.
 ///
 /// # Errors
-/// The connection must end.
+/// A command returned an error reply, or the connection must close.
 pub async fn handle(ctx: &mut RequestContext<'_>) -> Result<(), CallError> {
     match key(ctx) {
         None => Ok(()),
@@ -76,10 +76,10 @@ pub async fn handle(ctx: &mut RequestContext<'_>) -> Result<(), CallError> {
     }
 }
 
-/// Answers PUT.
+/// Handles PUT.
 ///
 /// # Errors
-/// The connection must end.
+/// A command returned an error reply, or the connection must close.
 pub async fn receive(ctx: &mut RequestContext<'_>, incoming: &mut Incoming) -> Result<(), CallError> {
     if ctx.request.header("x-amz-decoded-content-length").is_some() {
         incoming.unwrap_chunks();
@@ -91,7 +91,7 @@ pub async fn receive(ctx: &mut RequestContext<'_>, incoming: &mut Incoming) -> R
     }
 }
 
-/// Whether the user may run this subcommand of BLOB on a key. If not, answers with 403.
+/// Whether the user may run this subcommand of BLOB on a key. If not, responds with 403.
 fn is_permitted(ctx: &mut RequestContext<'_>, subcommand: &[u8], bucket: &[u8], key: &[u8]) -> bool {
     let is_permitted = may(ctx.executor.session(), &[b"BLOB", subcommand, bucket, key]);
     if !is_permitted {
@@ -100,7 +100,7 @@ fn is_permitted(ctx: &mut RequestContext<'_>, subcommand: &[u8], bucket: &[u8], 
     is_permitted
 }
 
-/// The key in the path. `None` if that names none; the answer says so.
+/// The key in the path. `None` if that names none; the error response is set.
 fn key(ctx: &mut RequestContext<'_>) -> Option<Vec<u8>> {
     let mut path = Vec::new();
     if percent_decode(ctx.request.path.as_bytes(), &mut path).is_none() {

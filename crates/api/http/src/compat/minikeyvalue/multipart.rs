@@ -1,4 +1,4 @@
-//! Uploads in parts, as some clients of S3 send them to minikeyvalue.
+//! Multipart uploads, as some S3 clients send them to minikeyvalue.
 //!
 //! Each part is in files without a name. When the upload is completed, its parts are copied into one file after the
 //! other, because the MD5 of a value needs all its bytes in their order. A restart forgets uploads, as minikeyvalue's
@@ -86,7 +86,7 @@ pub(super) async fn put(key: &[u8], ctx: &mut RequestContext<'_>, incoming: &mut
     Ok(())
 }
 
-/// POST `?uploadId=u`. Returns whether the value was received whole. If not, the answer says so.
+/// POST `?uploadId=u`. Returns whether the value was received whole. If not, the error response is set.
 pub(super) async fn complete(
     key: &[u8],
     blob_ref: BlobRef<'_>,
@@ -115,7 +115,7 @@ pub(super) async fn complete(
             Ok(true)
         }
         Err(error) => {
-            tracing::error!(%error, "the parts of an upload cannot be joined");
+            tracing::error!(%error, "cannot concatenate the parts of a multipart upload");
             ctx.response.status(500);
             Ok(false)
         }

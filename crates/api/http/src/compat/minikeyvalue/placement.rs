@@ -1,4 +1,4 @@
-//! On which volumes a key is, and its path there, by minikeyvalue's rule: clients and its own tools compute the same.
+//! Computes the volumes and the path of a key with minikeyvalue's algorithm, which its clients and tools rely on.
 
 use base::base64;
 use md5::{Digest, Md5};

@@ -1,6 +1,6 @@
-//! Replays hustdb's binlog: sends every record to its server once that server answers again.
+//! Replays hustdb's binlog: sends every record to its server once that server is reachable again.
 //!
-//! Invariant: a record is removed only when its server has answered and the data has not changed meanwhile, or when it cannot be
+//! Invariant: a record is removed only when its server has responded and the data has not changed meanwhile, or when it cannot be
 //! sent at all, which is logged.
 
 use super::super::NOT_FOUND;
@@ -41,7 +41,7 @@ pub async fn replay(server: Arc<Server>, compat: Arc<CompatState>) {
         // In a cluster only the leader does this.
         let replayed = if server.must_forward() { Ok(Replayed::Partly) } else { replay_once(&server, &compat).await };
         if let Err(end) = &replayed {
-            tracing::warn!(?end, "hustdb's binlog was left half-way; it is gone over again");
+            tracing::warn!(?end, "hustdb binlog replay was interrupted; retrying");
         }
         if !matches!(replayed, Ok(Replayed::All)) {
             compat.binlog.record_added.notify_one();
@@ -65,7 +65,7 @@ async fn replay_once(server: &Arc<Server>, compat: &Arc<CompatState>) -> Result<
     // It is listed as a client without a socket, so that operators see it and can kill it.
     let no_address = SocketAddr::from(([127, 0, 0, 1], 0));
     let Some(client) = server.clients.register(no_address, no_address, &-1, server.settings.clients_max()) else {
-        tracing::warn!("hustdb's binlog waits: there are maxclients clients");
+        tracing::warn!("hustdb binlog replay is postponed: maxclients reached");
         return Ok(Replayed::Partly);
     };
     client.set_own();
@@ -132,7 +132,7 @@ impl Replay {
         }
     }
 
-    /// Sends the current value for a record, and removes the record when the server has answered. Returns whether it
+    /// Sends the current value for a record, and removes the record when the server has responded. Returns whether it
     /// was removed.
     async fn replay_one(&mut self, text: &[u8], stamp: &[u8]) -> Result<bool, End> {
         let is_gone = self.send_one(text, stamp).await? && self.remove(text, stamp).await?;
@@ -147,21 +147,21 @@ impl Replay {
     async fn send_one(&mut self, text: &[u8], stamp: &[u8]) -> Result<bool, End> {
         let record = shown(text);
         let (Some(about), Some((left, version))) = (Record::read(text), read_stamp(stamp)) else {
-            tracing::warn!(record, "what stands in hustdb:binlog is no record; it is removed");
+            tracing::warn!(record, "discarding a malformed record in hustdb:binlog");
             return Ok(true);
         };
         let server = Arc::clone(self.executor.server());
         let now = server.now();
         let timeout = server.settings.number(const { SettingId::of("hustdb-binlog-timeout") });
         if left.0.saturating_add(timeout * 1_000) < now.0 {
-            tracing::warn!(record, timeout, "a record of hustdb's binlog is given up after so many seconds");
+            tracing::warn!(record, timeout, "discarding a hustdb binlog record older than hustdb-binlog-timeout");
             return Ok(true);
         }
         if !self.hosts.is_empty() && !self.hosts.contains(&about.host) {
             if self.logged.insert((about.host, 0)) {
                 tracing::warn!(
                     record,
-                    "hustdb's binlog has records for a server that hustdb-binlog-hosts does not list"
+                    "skipping hustdb binlog records for a server that is not in hustdb-binlog-hosts"
                 );
             }
             return Ok(false);
@@ -176,14 +176,14 @@ impl Replay {
         let state = match CurrentValue::read(self.call(DbId(0), &about.read_command()).await?) {
             Ok(state) => state,
             Err(error) => {
-                tracing::warn!(record, error, "what a record of hustdb's binlog is about cannot be read");
+                tracing::warn!(record, error, "cannot read the value for a hustdb binlog record");
                 return Ok(false);
             }
         };
         let Some(peer_request) = PeerRequest::each(&about, version, &state, now) else {
             tracing::warn!(
                 record,
-                "an empty value, or a score that is no integer, is nothing for hustdb; the record is removed"
+                "discarding a hustdb binlog record: hustdb cannot store an empty value or a non-integer score"
             );
             return Ok(true);
         };
@@ -205,35 +205,31 @@ impl Replay {
         let request = match peer_request.request(host, &login) {
             Ok(request) => request,
             Err(error) => {
-                tracing::warn!(record, %error, "what hustdb's binlog has cannot be said in HTTP; the record is removed");
+                tracing::warn!(record, %error, "discarding a hustdb binlog record that cannot be encoded as an HTTP request");
                 return true;
             }
         };
         let result = self.exchange(host, request).await;
         let known_silent = &self.compat.binlog.silent;
         if result.is_ok() && known_silent.lock().remove(&host) {
-            tracing::info!(%host, "a server that hustdb's binlog is for answers again");
+            tracing::info!(%host, "hustdb binlog peer is reachable again");
         }
         match result {
             Ok(PeerResponse { status: 200, .. }) => true,
             // There was nothing to remove.
             Ok(PeerResponse { status: NOT_FOUND | 412, .. }) if peer_request.removes => true,
             Ok(PeerResponse { status: status @ (400 | 401 | 412..=414 | 431), requires_auth: false }) => {
-                tracing::warn!(
-                    record,
-                    status,
-                    "a server refuses what hustdb's binlog has for it; the record is removed"
-                );
+                tracing::warn!(record, status, "discarding a hustdb binlog record that the peer rejected");
                 true
             }
             Ok(PeerResponse { status, requires_auth }) => {
                 if self.logged.insert((host, status)) {
                     let hint = if requires_auth {
-                        "hustdb-binlog-auth says who asks, and hustdb-binlog-hosts must list the server"
+                        "set hustdb-binlog-auth, and list the server in hustdb-binlog-hosts"
                     } else {
-                        "the record stays"
+                        "the record will be retried"
                     };
-                    tracing::warn!(record, status, hint, "a server does not take what hustdb's binlog has for it");
+                    tracing::warn!(record, status, hint, "the peer did not accept a hustdb binlog record");
                 }
                 if 500 <= status {
                     self.silent.insert(host);
@@ -242,7 +238,7 @@ impl Replay {
             }
             Err(error) => {
                 if known_silent.lock().insert(host) {
-                    tracing::warn!(%host, %error, "a server that hustdb's binlog is for does not answer; its records wait");
+                    tracing::warn!(%host, %error, "hustdb binlog peer is unreachable; its records will be retried");
                 }
                 self.silent.insert(host);
                 false
@@ -263,7 +259,7 @@ impl Replay {
         Ok(matches!(self.call(LOG_DB, &[b"EXEC"]).await?, Value::Array(_)))
     }
 
-    /// Sends a request and waits for the answer, over an existing connection or a new one.
+    /// Sends a request and waits for the response, over an existing connection or a new one.
     async fn exchange(
         &mut self,
         host: SocketAddr,
@@ -287,7 +283,7 @@ impl Replay {
 
 fn log_unreadable(reply: &Value) -> Replayed {
     let error = if let Value::Error(error) = reply { shown(error) } else { String::new() };
-    tracing::warn!(error, "hustdb:binlog in database 2 is no log; nothing is sent");
+    tracing::warn!(error, "cannot read hustdb:binlog in database 2 as a hash; replay skipped");
     Replayed::Partly
 }
 

@@ -1,4 +1,4 @@
-//! Requests to another hustdb server, and its answers.
+//! Requests to another hustdb server, and its responses.
 //!
 //! Deliberately not here: when a request is sent again (`replay.rs`).
 
@@ -19,10 +19,10 @@ use tokio::net::TcpStream;
 use wire::http::ESCAPED;
 use wire::value::Value;
 
-/// Longest time for a server to accept a connection, and to answer.
+/// Longest time for a server to accept a connection, and to respond.
 pub(super) const CONNECT_TIME_MAX: Duration = Duration::from_secs(3);
 pub(super) const RESPONSE_TIME_MAX: Duration = Duration::from_secs(30);
-/// Longest body of an answer. hustdb answers writes with a number or nothing.
+/// Longest body of a response. hustdb answers writes with a number or nothing.
 pub(super) const RESPONSE_BYTES_MAX: usize = 1 << 20;
 
 /// The current value of a pair or an element.
@@ -144,14 +144,14 @@ fn percent_encode(bytes: &[u8]) -> String {
     percent_encoding::percent_encode(bytes, ESCAPED_IN_QUERY).to_string()
 }
 
-/// A server's answer.
+/// A server's response.
 pub(super) struct PeerResponse {
     pub(super) status: u16,
     /// It asks for a password.
     pub(super) requires_auth: bool,
 }
 
-/// Why a server has not answered.
+/// Why a server has not responded.
 pub(super) type RequestError = Box<dyn std::error::Error + Send + Sync>;
 
 pub(super) async fn connect(host: SocketAddr) -> Result<Connection, RequestError> {
@@ -163,7 +163,7 @@ pub(super) async fn within<T>(
     time: Duration,
     what: impl Future<Output = Result<T, RequestError>>,
 ) -> Result<T, RequestError> {
-    let late = |_| format!("it has taken more than {} seconds", time.as_secs());
+    let late = |_| format!("timed out after {} seconds", time.as_secs());
     tokio::time::timeout(time, what).await.map_err(late)?
 }
 

@@ -1,14 +1,15 @@
-//! Writes of the master that leads.
+//! The write path of the leading master.
 //!
 //! ```text
-//! lock the item ─► write, with a record for the other master in the same batch ─► send ─► remove the record ─► answer
-//!                                                                                  └─ no answer: the record stays, `Sync: host`
+//! lock the item ─► write it and a binlog record in one batch ─► replicate ─► remove the record ─► respond
+//!                                                                  └─ no response: keep the record, `Sync: host`
 //! ```
 //!
-//! All writes that are ready go to the other master in one request. It stores each with the version that it has here, whatever
-//! it had before: while this server leads, it knows better. Records of sent writes are removed in groups, too.
+//! All pending writes go to the peer in one request. The peer stores each with the leader's version, regardless of its
+//! own. The records of replicated writes are removed in batches, too.
 //!
-//! Invariants: what is sent survives a crash of this process. A record is removed only when the other master has the item.
+//! Invariants: a write is sent only after it would survive a crash of this process. A record is removed only when the
+//! peer has the item.
 
 use super::super::binlog::Record;
 use super::super::{Item, Outcome, put_args, put_value, refuse_error};
@@ -40,7 +41,7 @@ const BATCH_BYTES: usize = 1 << 20;
 /// Records that are removed at a time, and how long they wait for more.
 const REMOVE_BATCH_RECORDS: usize = 256;
 const REMOVE_PAUSE: Duration = Duration::from_millis(10);
-/// A request that was passed on gets its turn in this time. A server gives up when the other one is silent for a little longer.
+/// A request that was forwarded gets its turn in this time. A server gives up when the other one is silent for a little longer.
 const TURN_TIME_MAX: Duration = Duration::from_millis(900);
 /// Arguments in front of the command in HUSTDB LOGGED.
 const LOGGED_ARGS: usize = 4;
@@ -52,24 +53,24 @@ pub(super) struct PendingWrite {
     pub(super) sent: oneshot::Sender<ReplicationResult>,
 }
 
-/// What became of a write that was sent.
+/// The result of replicating a write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum ReplicationResult {
     /// The other master has it.
     Done,
     /// It cannot store it now.
     Refused,
-    /// It does not answer, or leads, too: they were apart.
+    /// It does not respond, or leads, too: they were apart.
     Silent,
 }
 
-/// Whether a write was answered.
+/// The outcome of a write request at the leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum WriteOutcome {
     Responded,
     /// The other master leads.
     Elsewhere,
-    /// It has not run, and the server that passed it on may try again.
+    /// It has not run, and the server that forwarded it may try again.
     NotYet,
     /// This server has no space. The other one may have some.
     NoSpace,
@@ -129,11 +130,11 @@ fn replicated_command(args: &Args<'_>, version: u32, body: &[u8]) -> Vec<u8> {
     command
 }
 
-/// Makes a write, and answers the request. The command has been built, so it is known that its arguments are valid. A server that
+/// Makes a write, and responds. The command has been built, so it is known that its arguments are valid. A server that
 /// stands in for the other master sends it nothing now: that one has no space.
 ///
 /// # Errors
-/// The connection must end.
+/// A command returned an error reply, or the connection must close.
 pub(super) async fn write(
     pair: &Arc<Pair>,
     item: &Item,
@@ -155,7 +156,7 @@ pub(super) async fn write(
         return Ok(WriteOutcome::Elsewhere);
     }
     let _key = pair.lock(&subject.item).await;
-    // If the other master passes a request on, it can be reached again, whether this server knows that yet or not.
+    // If the other master forwards a request, it can be reached again, whether this server knows that yet or not.
     let is_back = hops == Hops::Two && !pair.is_in_sync.load(Ordering::Acquire);
     if is_back || pair.is_pulling.load(Ordering::Acquire) {
         let merged = merge_item(pair, &subject.item).await;
@@ -245,7 +246,7 @@ pub(super) async fn enqueue(pair: &Pair, command: Vec<u8>) -> oneshot::Receiver<
     sent
 }
 
-/// Sends writes to the other master for as long as the table holds.
+/// Sends writes to the other master until the table is replaced.
 pub(super) async fn deliver(pair: Arc<Pair>, mut pending_writes: mpsc::Receiver<PendingWrite>) {
     let (mut connection, mut number) = (None, 0);
     while let Some(first) = pending_writes.recv().await {
@@ -274,7 +275,7 @@ async fn deliver_batch(
     count: usize,
 ) -> Vec<ReplicationResult> {
     if !pair.leads() {
-        // Left over from a client that has gone. The other master has the word now.
+        // Left over from a client that has gone. The other master leads now.
         return vec![ReplicationResult::Silent; count];
     }
     let host = pair.other().address;
@@ -303,7 +304,7 @@ async fn deliver_batch(
         _ => {
             *connection = None;
             if pair.is_in_sync.swap(false, Ordering::AcqRel) {
-                tracing::warn!(%host, "the other server of a pair does not answer; its writes wait");
+                tracing::warn!(%host, "hustdb HA peer is unreachable; writes are logged for it");
             }
             pair.check_now.notify_one();
             vec![ReplicationResult::Silent; count]
@@ -316,7 +317,7 @@ pub(super) fn time_for(body: &[u8]) -> Duration {
     Duration::from_secs((body.len() / BYTES_PER_SECOND) as u64)
 }
 
-/// Removes the records of writes that the other master has, for as long as the table holds.
+/// Removes the records of writes that the other master has, until the table is replaced.
 pub(super) async fn remove_sent_records_task(pair: Arc<Pair>) {
     loop {
         pair.has_sent.notified().await;

@@ -1,6 +1,6 @@
 //! hustdb's HA API over pairs of servers, as the table has them.
 //!
-//! A request for an item is answered by the master that leads. If that is another server, the request is passed on to it. A master
+//! A request for an item is answered by the master that leads. If that is another server, the request is forwarded to it. A master
 //! that cannot reach the other one takes over.
 //!
 //! ```text
@@ -25,7 +25,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-/// Longest time for a master to answer. Each hop leaves the next one less.
+/// Longest time for a master to respond. Each hop leaves the next one less.
 const TIME_MAX: [Duration; 2] = [Duration::from_millis(3500), Duration::from_millis(2500)];
 /// Longest search for a master that leads, and the pause between two attempts.
 const SEARCH_MAX: Duration = Duration::from_secs(5);
@@ -35,7 +35,7 @@ const NO_LEADER: u16 = 421;
 /// Headers that a client gets from another server.
 const HEADERS: [&str; 9] =
     ["Version", "Version1", "Version2", "Val-Offset", "Sync", "Fail", "Keys", "Content-Type", "Ack-Token"];
-/// The writes of hustcache. Their servers both get them.
+/// The read endpoints of hustcache. All other requests go to both servers.
 const CACHE_READS: [&str; 5] = ["exist", "get", "hexist", "hget", "ttl"];
 
 /// How a request got here.
@@ -43,9 +43,9 @@ const CACHE_READS: [&str; 5] = ["exist", "get", "hexist", "hget", "ttl"];
 pub enum Hops {
     /// From a client.
     None,
-    /// From a server that is no master of the item. It can be passed on once more.
+    /// From a server that is no master of the item. It can be forwarded once more.
     One,
-    /// From the other master. It cannot be passed on.
+    /// From the other master. It cannot be forwarded.
     Two,
     /// From the other master, which leads but has no space.
     StandIn,
@@ -65,10 +65,10 @@ impl Hops {
     }
 }
 
-/// Answers a request for one item.
+/// Handles a request for one item.
 ///
 /// # Errors
-/// The connection must end.
+/// A command returned an error reply, or the connection must close.
 pub(super) async fn item(
     pairing: &Pairing,
     endpoint: &Endpoint,
@@ -131,7 +131,7 @@ pub(super) async fn item(
     }
 }
 
-/// What became of a request that was passed on.
+/// The result of forwarding a request.
 enum ForwardResult {
     Responded,
     /// It has not run. It may run with the next attempt.
@@ -225,7 +225,7 @@ async fn send(
     peer.send(&Outgoing { method, target, login, body }, time + time_for(body)).await
 }
 
-/// Answers as another server has.
+/// Responds as another server has.
 fn copy(response: &ClientResponse, ctx: &mut RequestContext<'_>) {
     ctx.response.status(response.status);
     for name in HEADERS {
@@ -287,7 +287,7 @@ async fn both(pair: &Pair, name: &str, kind: ResponseKind, ctx: &mut RequestCont
 /// Lists what the server that `peer` names has.
 ///
 /// # Errors
-/// The connection must end.
+/// A command returned an error reply, or the connection must close.
 pub(super) async fn list(
     pairing: &Pairing,
     endpoint: &Endpoint,
@@ -305,7 +305,7 @@ pub(super) async fn list(
 /// Lists a table on the master that leads, or on the other one.
 ///
 /// # Errors
-/// The connection must end.
+/// A command returned an error reply, or the connection must close.
 pub(super) async fn list_table(
     pairing: &Pairing,
     endpoint: &Endpoint,
@@ -350,7 +350,7 @@ async fn list_at(
 /// Reads from hustcache on one of two servers, or writes to both.
 ///
 /// # Errors
-/// The connection must end.
+/// A command returned an error reply, or the connection must close.
 pub(super) async fn cache(pairing: &Pairing, name: &str, ctx: &mut RequestContext<'_>) -> Result<(), CallError> {
     let key = Parameters(ctx.request.query).decoded("key").ok().flatten().unwrap_or_default();
     let pair = &pairing.pairs[pairing.placement.place(&key)];

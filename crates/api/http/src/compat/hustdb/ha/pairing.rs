@@ -1,19 +1,19 @@
-//! What this server knows of the other servers of the table, and which of two masters leads.
+//! The state of each master pair in the HA table, and which master leads.
 //!
-//! Two masters keep each item. One of them *leads*: it makes all writes, one after the other for each item, and sends each to the
-//! other master. `leader.rs` has the writes, `resync.rs` what happens when a master returns.
+//! Two masters store each item. The *leader* runs all writes, serialized per item, and replicates them to the other
+//! master. `leader.rs` has the write path, and `resync.rs` the recovery after an outage.
 //!
-//! Who leads is a matter of terms. A master that takes over begins a new term, the first master an even one and the second an odd
-//! one. So each term has one leader. A master that hears of a later term follows.
+//! Terms decide leadership. A master that takes over starts a new term: an even one for the first master, an odd one for
+//! the second. Each term therefore has one leader. A master that sees a later term becomes the follower.
 //!
 //! ```text
-//! following ── the other master does not answer, or hands over ──► leading      a new term
-//!     ▲                                                               │
-//!     └──────────────── hears of a later term, or hands over ◄────────┘
+//! follower ── the peer is unreachable, or transfers leadership ──► leader      a new term
+//!     ▲                                                              │
+//!     └───────────── sees a later term, or transfers leadership ◄────┘
 //! ```
 //!
-//! In database 2, the hash `hustdb:binlog:<masters>` has a record for each write that the other master may lack. `hustdb:pair` has
-//! this server's name, which is random and made with its data, the name of each other master whose data was complete, and terms.
+//! In database 2, the hash `hustdb:binlog:<masters>` has a record for each write that the peer may lack. `hustdb:pair`
+//! stores this server's random name, the name of each peer that was fully synchronized, and the terms.
 
 use super::leader::{PendingWrite, deliver};
 use super::peer_client::Peer;
@@ -48,7 +48,7 @@ const CHECK_INTERVAL_MAX_NS: u64 = 900_000_000;
 pub struct CurrentPairing(RwLock<Option<Arc<Pairing>>>);
 
 impl CurrentPairing {
-    /// What holds now.
+    /// The current pairing.
     #[inline]
     pub fn get(&self) -> Option<Arc<Pairing>> {
         self.0.read().clone()
@@ -64,7 +64,7 @@ impl CurrentPairing {
     }
 }
 
-/// See the module's text.
+/// The runtime state for one HA table: its master pairs, peer connections and background tasks.
 pub struct Pairing {
     pub(super) placement: Arc<Placement>,
     /// For each masters of the placement.
@@ -199,11 +199,11 @@ pub(super) struct Pair {
     pub(super) is_listing: AtomicBool,
     /// The other master for which that was done last, by its random name.
     pub(super) listed_for: Mutex<String>,
-    /// When this server last asked how the other master stands, in nanoseconds.
+    /// When this server last requested the other master's status, in nanoseconds.
     pub(super) checked_ns: AtomicU64,
-    /// When the other master last said how it stands, in nanoseconds.
+    /// When the other master last reported its status, in nanoseconds.
     pub(super) heard_ns: AtomicU64,
-    /// Whether the other master has not said how it stands.
+    /// Whether the other master has failed to report its status.
     pub(super) is_silent: watch::Sender<bool>,
     /// Wakes the task that looks after the other master.
     pub(super) check_now: Notify,
@@ -261,7 +261,7 @@ impl Pair {
         self.store_field("term", &term.to_string()).await;
         self.is_in_sync.store(false, Ordering::Release);
         self.leads.store(true, Ordering::Release);
-        tracing::info!(masters = self.name, term, "this server leads hustdb's writes");
+        tracing::info!(masters = self.name, term, "this server became the hustdb HA leader");
         self.check_now.notify_one();
     }
 
@@ -272,7 +272,7 @@ impl Pair {
             if role.term < term {
                 *role = Role { term, connection_id: 0 };
                 if self.leads.swap(false, Ordering::AcqRel) {
-                    tracing::info!(masters = self.name, term, "the other server leads hustdb's writes");
+                    tracing::info!(masters = self.name, term, "the peer became the hustdb HA leader");
                 }
             }
         }
@@ -348,7 +348,7 @@ fn lock_number(item: &[u8]) -> usize {
     (hash ^ hash >> 20) as usize % KEY_LOCKS
 }
 
-/// Runs commands for the server itself, with all rights.
+/// Runs commands for the server itself, with all permissions.
 pub(super) struct LocalExecutor {
     pub(super) server: Arc<Server>,
     pub(super) compat: Arc<CompatState>,

@@ -1,18 +1,18 @@
-//! What the servers of the table ask each other, under `/hustdb/ha/` on the port that has hustdb's paths.
+//! The internal API between the servers of an HA table, under `/hustdb/ha/` on the port that serves hustdb's API.
 //!
 //! | path | what it does |
 //! |---|---|
-//! | `hello` | how things stand here |
-//! | `apply` | makes writes that the leader has made |
-//! | `pull` | returns writes that the leader may lack; from then on it leads |
-//! | `synced` | both masters have the same |
-//! | `lead` | this server leads from now on |
-//! | `pass/…` | answers a client of another server |
-//! | `mq/…` | answers a client of hustmq's HA module from this server's queues |
+//! | `hello` | returns this master's status |
+//! | `apply` | applies the leader's writes |
+//! | `pull` | returns writes that the caller may lack, and accepts it as the leader |
+//! | `synced` | records that both masters are in sync |
+//! | `lead` | makes this server the leader |
+//! | `pass/…` | serves a client request that another server forwarded |
+//! | `mq/…` | serves a request to hustmq's HA module from this server's queues |
 //!
-//! They run with the rights of the user who asks. Only a user who may change settings may ask about a pair.
+//! Requests run with the caller's permissions. Those about a pair require permission for CONFIG SET.
 //!
-//! Invariant: a write of an earlier term or an earlier connection is refused, so none comes late and replaces a newer one.
+//! Invariant: a write from an earlier term or connection is refused, so a delayed write cannot replace a newer one.
 
 use super::super::parameters::Parameters;
 use super::super::{NOT_FOUND, unauthorized};
@@ -52,7 +52,7 @@ pub enum PeerPath {
 
 const PATHS: [&str; 5] = ["apply", "hello", "lead", "pull", "synced"];
 
-/// Decides whether to accept a request. `name` is the path behind `/hustdb/ha/`.
+/// Decides whether to accept a request. `name` is the path after `/hustdb/ha/`.
 pub fn admit(name: &str, ctx: &mut RequestContext<'_>) -> Admission {
     let found = match name.split_once('/') {
         Some(("pass", name)) => {
@@ -80,10 +80,10 @@ pub fn admit(name: &str, ctx: &mut RequestContext<'_>) -> Admission {
     Admission::Yes { api: Api::HustdbPeer(found), body_bytes_max: BODY_BYTES_MAX, may_wait: false }
 }
 
-/// Answers a request.
+/// Handles a request.
 ///
 /// # Errors
-/// The connection must end.
+/// A command returned an error reply, or the connection must close.
 pub async fn handle(path: PeerPath, ctx: &mut RequestContext<'_>) -> Result<(), CallError> {
     let name = match path {
         PeerPath::Pass(endpoint, hops) => return handle_forwarded(endpoint, hops, ctx).await,
@@ -138,7 +138,7 @@ async fn follow(pair: &Pair, term: u64) -> bool {
     pair.observe_term(term).await == term
 }
 
-/// Runs the leader's writes. The answer has the status of each.
+/// Runs the leader's writes. The response has the status of each.
 async fn apply(pair: &Arc<Pair>, term: u64, ctx: &mut RequestContext<'_>) -> Result<(), CallError> {
     let connection_id = Parameters(ctx.request.query).number("line", 0) as u64;
     if !pair.leads() {

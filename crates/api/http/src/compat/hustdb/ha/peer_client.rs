@@ -1,10 +1,9 @@
-//! Requests to the other servers of the table, over connections that are kept open.
+//! The HTTP client for the other servers of the HA table, with a pool of keep-alive connections.
 //!
-//! A request that finds no answer in time may still run later, when its server or the network goes on. Its connection is reset, so
-//! that the kernel does not send the rest of it, and the receiver can see that nobody waits any more.
+//! A request that times out may still run later, when the peer or the network recovers. Its connection is therefore
+//! reset: the kernel discards the unsent bytes, and the peer can detect that the sender has stopped waiting.
 //!
-//! Deliberately not here: what is asked, and what follows from silence. Deliberately not: names of hosts, TLS, more than one
-//! request at a time on a connection.
+//! Callers decide how to handle a timeout. Not supported: host names, TLS and pipelining.
 
 use crate::client::{ClientResponse, Connection};
 use crate::request::Method;
@@ -25,7 +24,7 @@ const CONNECT_TIME_MAX: Duration = Duration::from_secs(1);
 const IDLE_MAX: usize = 256;
 const RESPONSE_BYTES_MAX: usize = 256 << 20;
 
-/// Why there is no answer.
+/// Why there is no response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum RequestError {
     /// The server cannot be reached. It has not received the request.
@@ -70,7 +69,7 @@ impl PeerConnection {
         Connection::new(stream).await.map(PeerConnection)
     }
 
-    /// Sends a request and waits for its answer. After an error, the connection is of no use.
+    /// Sends a request and waits for its response. After an error, the connection is of no use.
     pub(super) async fn send(
         &mut self,
         host: SocketAddr,

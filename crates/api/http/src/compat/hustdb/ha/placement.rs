@@ -23,7 +23,7 @@ impl Masters {
     }
 }
 
-/// See the module's text.
+/// A parsed HA table, which maps each bucket to two masters.
 #[derive(Debug)]
 pub(super) struct Placement {
     /// As it was given.

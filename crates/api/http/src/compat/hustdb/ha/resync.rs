@@ -1,21 +1,21 @@
-//! How two masters that were apart get equal, and which of them leads then.
+//! Resynchronizes two masters after an outage, and chooses the leader.
 //!
 //! ```text
-//! hello ─► neither leads: the one that knows more takes over
-//!       ─► this server leads:  1. pull   what the other one wrote alone; for an item that both wrote, the later write wins.
-//!                                        If the other one leads, too, it stops before the first answer.
-//!                              2. from now on, the other one gets each write at once
-//!                              3. push   what it lacks
-//!                              4. if it is the first master: hand over
+//! hello ─► neither leads: the master with the higher rank takes over
+//!       ─► this server leads:  1. pull   the writes that only the peer has; in a conflict, the last write wins.
+//!                                        If the peer also leads, it steps down before its first response.
+//!                              2. from now on, replicate each write immediately
+//!                              3. push   the writes that the peer lacks
+//!                              4. if the peer is the first master, transfer leadership to it
 //! ```
 //!
-//! Each master has a random name that is as old as its data. If the other one has a new name, its disk was replaced. Then it lacks
-//! everything, so this server leaves a record for each item.
+//! Each master has a random name that is created with its data. A new name means that the peer's disk was replaced, so
+//! this server adds a binlog record for every item.
 //!
-//! A handover waits until no write is under way and no record is left. So a master that was away never leads before it has all
-//! that it missed.
+//! A leadership transfer waits until no write is in flight and no record remains. A returning master therefore never
+//! leads before it has caught up.
 //!
-//! Deliberately not: adding up increments that were made on both sides. One side's sum wins.
+//! Not supported: adding up increments that were made on both sides. One side's sum wins.
 
 use super::super::binlog::{Record, read_stamp};
 use super::leader::{ReplicationResult, enqueue, put_command, remove_sent_records};
@@ -38,7 +38,7 @@ use wire::value::Value;
 /// Pause between two looks at the other master: while something is missing, and otherwise.
 const PAUSE_OUT_OF_SYNC: Duration = Duration::from_millis(100);
 const PAUSE_IN_SYNC: Duration = Duration::from_millis(400);
-/// Longest time for the other master to answer.
+/// Longest time for the other master to respond.
 const TIME_MAX: Duration = Duration::from_secs(5);
 const HELLO_TIME_MAX: Duration = Duration::from_secs(1);
 /// Longest time that writes wait for a handover.
@@ -50,7 +50,7 @@ const OLD_MS: i64 = 2_000;
 /// Keys and elements that are listed at a time.
 const PAGE_ITEMS: &[u8] = b"500";
 
-/// What a master says of itself.
+/// The status that a master reports to its peer.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct MasterStatus {
     pub(super) term: u64,
@@ -95,7 +95,7 @@ impl MasterStatus {
         Some(MasterStatus { term, leads, led_last, has_items, is_busy, name, knows })
     }
 
-    /// Who of two masters takes over if neither leads: the larger one.
+    /// If neither master leads, the one with the higher rank takes over.
     fn rank(&self, place: Option<usize>) -> [bool; 4] {
         [!self.knows.is_empty(), self.has_items, self.led_last, place == Some(0)]
     }
@@ -110,7 +110,7 @@ async fn has_items(local: &LocalExecutor) -> bool {
     false
 }
 
-/// Looks after the other master for as long as the table holds.
+/// Monitors the other master until the table is replaced.
 pub(super) async fn monitor_peer(pair: Arc<Pair>) {
     pair.load_term().await;
     loop {
@@ -120,7 +120,7 @@ pub(super) async fn monitor_peer(pair: Arc<Pair>) {
     }
 }
 
-/// Asks the other master something. `None` if there is no good answer.
+/// Sends a request to the other master. Returns `None` unless the status is 200.
 async fn call_peer(pair: &Pair, path: &str, body: &[u8], time: Duration) -> Option<ClientResponse> {
     let term = pair.role.read().await.term;
     let separator = if path.contains('?') { '&' } else { '?' };
@@ -130,7 +130,7 @@ async fn call_peer(pair: &Pair, path: &str, body: &[u8], time: Duration) -> Opti
     pair.other().send(&request, time).await.ok().filter(|response| response.status == 200)
 }
 
-/// Tells the other master how things stand here. Returns how they stand there.
+/// Sends this master's status to the other master, and returns that one's status.
 pub(super) async fn exchange_status(pair: &Pair) -> Option<MasterStatus> {
     let mine = MasterStatus::of(pair).await;
     let term = mine.term;
@@ -140,7 +140,7 @@ pub(super) async fn exchange_status(pair: &Pair) -> Option<MasterStatus> {
         if theirs.is_some() {
             pair.heard_ns.fetch_max(env::monotonic_ns(), Ordering::Relaxed);
         }
-        // A question from before the connection was mended gets no answer, though later ones do.
+        // A question from before the connection was restored gets no response, though later ones do.
         if theirs.is_some() || pair.heard_ns.load(Ordering::Relaxed) <= begun_ns {
             break theirs;
         }
@@ -186,7 +186,7 @@ async fn check_peer(pair: &Arc<Pair>) -> bool {
     if theirs.leads && pair.role.read().await.term < theirs.term {
         return false;
     }
-    // It may have led alone in a later term before it was started anew, and refuses earlier ones.
+    // It may have led alone in a later term before it was restarted, and refuses earlier ones.
     pair.advance_term_past(theirs.term).await;
     join(pair, &theirs).await.is_some()
 }
@@ -210,7 +210,7 @@ async fn join(pair: &Arc<Pair>, theirs: &MasterStatus) -> Option<()> {
         pair.is_pulling.store(false, Ordering::Release);
         pulled?;
         push(pair, pair.local.now()).await?;
-        tracing::info!(host = %pair.other().address, "the other server of a pair has everything");
+        tracing::info!(host = %pair.other().address, "hustdb HA peer is in sync");
     }
     if knows != theirs.name || theirs.knows != pair.local.name().await {
         call_peer(pair, &format!("synced?name={}", pair.local.name().await), b"", TIME_MAX).await?;
@@ -227,7 +227,7 @@ async fn hand_over(pair: &Pair) -> Option<()> {
         return None;
     }
     pair.step_down();
-    // If the answer is lost, neither leads until the next hello.
+    // If the response is lost, neither leads until the next hello.
     call_peer(pair, "lead", b"", HELLO_TIME_MAX).await.map(drop)
 }
 
@@ -304,7 +304,7 @@ fn item_of(record: &[u8]) -> &[u8] {
     memchr::memchr(b' ', record).map_or(record, |at| &record[at + 1..])
 }
 
-/// Answers [`pull`]: removes the records that the other master no longer needs, and returns the next ones with the present states.
+/// Handles [`pull`]: removes the records that the other master no longer needs, and returns the next ones with the present states.
 pub(super) async fn pulled(pair: &Pair, done: &[u8]) -> Option<Vec<u8>> {
     let (mut parser, mut ranges, mut rest) = (RequestParser::new(), Ranges::new(), done);
     while let Some(bytes) = command(&mut parser, &mut ranges, rest) {
@@ -319,7 +319,7 @@ pub(super) async fn pulled(pair: &Pair, done: &[u8]) -> Option<Vec<u8>> {
     Some(out)
 }
 
-/// Answers [`merge_item`]: nothing if there is no record.
+/// Handles [`merge_item`]: nothing if there is no record.
 pub(super) async fn pulled_item(pair: &Pair, item: &[u8]) -> Option<Vec<u8>> {
     let (record, mut out) = (Record::text(pair.other().address, item), Vec::new());
     if let Value::Bulk(stamp) = pair.local.run(LOG_DB, &[b"HGET", &pair.log, &record]).await? {
@@ -396,7 +396,7 @@ async fn push(pair: &Arc<Pair>, before: TimeMs) -> Option<()> {
         let (peer, mut posted) = (pair.other(), Vec::with_capacity(records.len()));
         for (record, stamp) in &records {
             let Some(command) = state(&pair.local, record).await else {
-                tracing::warn!(record = %record.escape_ascii(), "this is no record for the other server of a pair; it is removed");
+                tracing::warn!(record = %record.escape_ascii(), "discarding an invalid hustdb HA binlog record");
                 pair.sent.lock().push((record.clone(), stamp.clone()));
                 continue;
             };

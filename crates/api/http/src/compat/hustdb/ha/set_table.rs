@@ -5,7 +5,7 @@
 //! POST set_table?id=… table  ─►  200, or 400 with an ErrorCode
 //! ```
 //!
-//! The client proves with the id that it has the private key. It also needs the right to change settings (CONFIG SET). Without
+//! The client proves with the id that it has the private key. It also needs permission to change settings (CONFIG SET). Without
 //! `hustdb-ha-key`, that is enough, and it needs no id. A single server and a cluster place their data themselves, so they refuse
 //! every table.
 //!
@@ -65,7 +65,7 @@ impl TableIds {
     }
 }
 
-/// Answers a request.
+/// Handles a request.
 pub(super) fn handle(ctx: &mut RequestContext<'_>) {
     if !may(ctx.executor.session(), &[b"CONFIG", b"SET", b"hustdb-ha-key", b""]) {
         unauthorized(ctx.response);
@@ -103,15 +103,15 @@ fn replace(server: &Arc<Server>, compat: &Arc<CompatState>, table: &[u8]) -> Res
     let Some(path) = table_path(server).filter(|_| !server.is_cluster_member()) else { return Err(INVALID_TABLE) };
     let text = str::from_utf8(table).map_err(|_| INVALID_TABLE)?;
     let placement = Placement::read(text).map_err(|error| {
-        tracing::warn!(error, "a table for hustdb's HA module is refused");
+        tracing::warn!(error, "rejected an invalid hustdb HA table");
         INVALID_TABLE
     })?;
     let me = own_address(server, &placement).map_err(|error| {
-        tracing::warn!(error, "a table for hustdb's HA module is refused");
+        tracing::warn!(error, "rejected an invalid hustdb HA table");
         INVALID_TABLE
     })?;
     replace_file(&path, table).map_err(|error| {
-        tracing::warn!(%error, path = %path.display(), "the new table for hustdb's HA module cannot be stored");
+        tracing::warn!(%error, path = %path.display(), "cannot save the new hustdb HA table");
         UNWRITABLE
     })?;
     compat.pairing.replace(Pairing::begin(server, compat, placement, me));

@@ -32,9 +32,9 @@ use std::time::Duration;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
-/// Longest time for a server to answer at once.
+/// Longest time for a server to respond at once.
 const TIME_MAX: Duration = Duration::from_secs(3);
-/// How long a server that did not answer is left alone while a client waits.
+/// How long a server that did not respond is left alone while a client waits.
 const PAUSE: Duration = Duration::from_secs(1);
 /// Headers that a client gets from a server.
 const HEADERS: [&str; 5] = ["Index", "Queue", "Location", "Ack-Token", "Content-Type"];
@@ -65,7 +65,7 @@ impl PeerRequest {
         PeerRequest { name, ..self.clone() }
     }
 
-    /// Asks all servers. The answers are in their order.
+    /// Asks all servers. The responses are in their order.
     async fn send_to_all(&self, pairing: &Pairing) -> Vec<Option<ClientResponse>> {
         let mut responses = Vec::with_capacity(pairing.peers.len());
         for peer in &pairing.peers {
@@ -79,10 +79,10 @@ fn is_ok(response: Option<&ClientResponse>) -> bool {
     response.is_some_and(|response| response.status == 200)
 }
 
-/// Answers a request.
+/// Handles a request.
 ///
 /// # Errors
-/// The connection must end.
+/// A command returned an error reply, or the connection must close.
 pub(super) async fn handle(
     pairing: &Arc<Pairing>,
     endpoint: &Endpoint,
@@ -219,7 +219,7 @@ async fn publish(pairing: &Pairing, request: &PeerRequest, ctx: &mut RequestCont
     }
 }
 
-/// Asks all servers at the same time, again and again, until one gives an answer that is `wanted`. Returns its number, too.
+/// Asks all servers at the same time, again and again, until one gives a response that is `wanted`. Returns its number, too.
 async fn first_response(
     pairing: &Arc<Pairing>,
     request: &PeerRequest,
@@ -310,7 +310,7 @@ fn object(body: &[u8]) -> Option<Map<String, Value>> {
     serde_json::from_slice(body).ok()
 }
 
-/// What all servers say together; `None` if none does.
+/// Merges the replies of all servers; `None` if none replied.
 fn merged(name: &str, responses: &[Option<ClientResponse>]) -> Option<Value> {
     let replies: Vec<Value> = responses
         .iter()
@@ -336,7 +336,7 @@ fn merged(name: &str, responses: &[Option<ClientResponse>]) -> Option<Value> {
     (!is_empty).then_some(Value::Array(all))
 }
 
-/// Merges the figures of a queue on two servers.
+/// Merges the statistics of a queue on two servers.
 fn merge_queue(mut one: Value, other: Value) -> Value {
     let figure = |value: &Value, name: &str| value[name].as_u64().unwrap_or(0);
     for index in 0..3 {
