@@ -4,7 +4,7 @@ import base64
 import shutil
 
 import pytest
-from playwright.sync_api import sync_playwright
+from playwright.sync_api import Error, expect, sync_playwright
 
 from tests.harness import Http, wait_until
 
@@ -35,7 +35,9 @@ RECORD_VIDEO = """async () => {
 @pytest.fixture(scope="module")
 def browser():
     with sync_playwright() as playwright:
-        yield playwright.chromium.launch(executable_path=shutil.which("chromium"))
+        # Over plain HTTP, a browser sends Sec-Fetch-* headers to 127.0.0.1, but not to a name such as `larder`.
+        arguments = ["--host-resolver-rules=MAP larder 127.0.0.1", "--no-proxy-server"]
+        yield playwright.chromium.launch(executable_path=shutil.which("chromium"), args=arguments)
 
 
 @pytest.fixture
@@ -101,16 +103,45 @@ def test_stored_page_cannot_run_commands_through_an_image(server, page):
     assert server.http().request("GET", "/v1/blobs/files/f").status == 200
 
 
-def test_preview_opened_in_a_tab_cannot_load_a_stored_script(server, page):
-    origin = f"http://127.0.0.1:{server.http_port}"
-    server.http().request("PUT", "/v1/kv/script", b"document.title = 'ran'", content_type="text/javascript")
-    drawing = f"<svg xmlns='http://www.w3.org/2000/svg'><title>safe</title><script href='{origin}/v1/kv/script'/></svg>"
-    url = store(server, drawing, "image/svg+xml")
-    page.goto(origin)
+def open_in_new_tab(page, url):
+    """Imitates "Open image in new tab". Chromium lets only the user, and not a page, open a data: URL."""
+    if url.startswith("data:"):
+        tab = page.context.new_page()
+        tab.goto(url)
+        return tab
     with page.expect_popup() as popup:
-        page.evaluate("async (url) => { open(URL.createObjectURL(await (await fetch(url)).blob())); }", url)
+        page.evaluate("(url) => { open(url); }", url)
     popup.value.wait_for_load_state()
-    assert popup.value.title() == "safe"
+    return popup.value
+
+
+@pytest.mark.parametrize("host", ["127.0.0.1", "larder"])
+def test_preview_opened_in_a_tab_has_no_origin(server, page, host):
+    origin = f"http://{host}:{server.http_port}"
+    script = b"try { document.title = localStorage.secret } catch {}"
+    server.http().request("PUT", "/v1/kv/script", script, content_type="text/javascript")
+    content = f"<title>safe</title><script href='{origin}/v1/kv/script'/>"
+    store(server, f"<svg xmlns='http://www.w3.org/2000/svg' width='7' height='7'>{content}</svg>", "image/svg+xml")
+    page.goto(f"{origin}/#/blobs/files//f")
+    page.evaluate("localStorage.secret = 'stolen'")
+    preview = page.get_by_role("img", name="Preview of f")
+    expect(preview).to_have_js_property("naturalWidth", 7)
+    tab = open_in_new_tab(page, preview.get_attribute("src"))
+    assert (tab.title(), tab.evaluate("origin")) == ("safe", "null")
+
+
+def test_save_button_creates_no_document_on_the_origin_of_the_console(server, page):
+    store(server, PAGE, "text/html")
+    server.call("ACL", "SETUSER", "default", "resetpass", ">secret")
+    page.goto(f"http://127.0.0.1:{server.http_port}/#/blobs/files//f")
+    page.get_by_label("Password").fill("secret")
+    page.get_by_role("button", name="Log in").click()
+    with page.expect_download() as saved:
+        page.get_by_role("button", name="Save").click()
+    assert saved.value.path().read_bytes() == PAGE
+    tab = page.context.new_page()
+    with pytest.raises(Error, match="Download is starting|ERR_ABORTED"):
+        tab.goto(saved.value.url)
 
 
 def test_image_is_shown(server, page):

@@ -7,7 +7,6 @@
 //! | with an `Origin` that is neither the server's own nor one of `http-cors-origins` | always |
 //! | that a browser marks as `cross-site` or `same-site` (`Sec-Fetch-Site`), without an `Origin` | except for the API's description and the console |
 //! | of a browser that sends neither, to a path where GET changes data: hustdb's, or a command's such as `/v1/flushall` | always |
-//! | that loads stored content as a script, for a page of this origin that sends no `Referer` | always |
 //! | to a public name (`Host`), from this machine, without `Authorization` | unless `http-cors-origins` lists an origin of that name |
 //!
 //! Programs send none of these headers, and address this machine by an IP address, `localhost`, or a name without a
@@ -61,17 +60,6 @@ fn is_unattributed_browser_write(ctx: &RequestContext<'_>) -> bool {
         && changes_by_get(ctx)
 }
 
-/// Whether the console, or a `blob:` document that it made from a stored file, loads stored content as a script. Their
-/// policy allows every script of this origin. Unlike the pages of an application behind the same proxy, they send no
-/// `Referer`.
-fn loads_stored_script(ctx: &RequestContext<'_>, site: Option<&[u8]>) -> bool {
-    let request = &ctx.request;
-    site == Some(b"same-origin")
-        && matches!(request.header("sec-fetch-dest"), Some(b"script" | b"worker" | b"sharedworker" | b"serviceworker"))
-        && request.header("referer").is_none()
-        && !request.path.starts_with("/console/")
-}
-
 fn refuses_page(ctx: &mut RequestContext<'_>, host: &str, origin: Option<&str>, site: Option<&[u8]>) -> bool {
     let allowed = ctx.executor.server().settings.text(const { SettingId::of("http-cors-origins") });
     let allowed: Vec<&str> = allowed.split_whitespace().collect();
@@ -83,8 +71,7 @@ fn refuses_page(ctx: &mut RequestContext<'_>, host: &str, origin: Option<&str>, 
         must_use_own_host: ctx.request.header("authorization").is_none()
             && ctx.socket.peer().is_some_and(|peer| peer.is_loopback()),
     };
-    let stored_script = || loads_stored_script(ctx, site).then(|| "stored content may not run as a script".to_owned());
-    let Some(why) = sender.refusal(&allowed).or_else(stored_script) else { return false };
+    let Some(why) = sender.refusal(&allowed) else { return false };
     refuse(ctx.response, 403, &why);
     true
 }

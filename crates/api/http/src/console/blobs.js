@@ -7,6 +7,8 @@ import { all, isLoggedIn, may, ServerError, request, run } from "./server.js";
 const PAGE = 200;
 /** Larger files are not shown; they can still be saved. */
 const PREVIEW = { image: 32 << 20, text: 64 << 10 };
+/** Image types that cannot contain scripts. */
+const RASTER_IMAGE = /^image\/(avif|bmp|gif|jpeg|png|webp)$/;
 
 export async function blobs(element, [bucket, prefix, name], signal) {
   if (!bucket) return buckets(element);
@@ -120,6 +122,25 @@ async function files(element, bucket, prefix, name, signal) {
   };
 }
 
+/**
+ * Returns a URL for an image preview. A `blob:` URL has the console's origin, so an SVG that the user opens in a new tab
+ * could run scripts with the user's login. A `data:` URL has no origin. Raster images keep `blob:`, because browsers
+ * do not open large `data:` URLs in a tab.
+ */
+async function imageUrl(image, signal) {
+  if (RASTER_IMAGE.test(image.type)) {
+    const address = URL.createObjectURL(image);
+    signal.addEventListener("abort", () => URL.revokeObjectURL(address));
+    return address;
+  }
+  return new Promise((resolve, reject) => {
+    const reader = new FileReader();
+    reader.onload = () => resolve(reader.result);
+    reader.onerror = () => reject(reader.error);
+    reader.readAsDataURL(image);
+  });
+}
+
 async function preview(element, { bucket, file, back, mayDelete, signal, again }) {
   const head = await run("BLOB", "HEAD", bucket, file).catch((error) => error);
   const closing = h("a", { class: "back", href: back }, "Back to the list");
@@ -133,7 +154,9 @@ async function preview(element, { bucket, file, back, mayDelete, signal, again }
   // A link cannot send the login, so a file is fetched first if there is one.
   const save = isLoggedIn()
     ? button("Save", async () => {
-      const address = URL.createObjectURL(await (await request(url)).blob());
+      const data = await (await request(url)).blob();
+      // Without its stored type, the file cannot be opened as a document on the console's origin.
+      const address = URL.createObjectURL(new Blob([data], { type: "application/octet-stream" }));
       h("a", { href: address, download: show(file).split("/").pop() }).click();
       setTimeout(() => URL.revokeObjectURL(address), 60000);
     })
@@ -147,8 +170,7 @@ async function preview(element, { bucket, file, back, mayDelete, signal, again }
     }, "careful")), content);
 
   if (head.type.startsWith("image/") && head.size <= PREVIEW.image) {
-    const address = URL.createObjectURL(await (await request(url, { signal })).blob());
-    signal.addEventListener("abort", () => URL.revokeObjectURL(address));
+    const address = await imageUrl(await (await request(url, { signal })).blob(), signal);
     const picture = h("img", { src: address, alt: `Preview of ${show(file)}`, onerror: () => fill(content, h("p", { class: "soft" }, "This image cannot be shown.")) });
     fill(content, picture);
     return;

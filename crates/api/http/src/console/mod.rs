@@ -57,7 +57,7 @@ static FILES: &[File] = files! {
 const HEADERS: &str = concat!(
     "cache-control: no-cache\r\n",
     "content-security-policy: default-src 'none'; script-src 'self'; style-src 'self'; font-src 'self'; ",
-    "img-src 'self' blob:; media-src blob:; connect-src 'self'; base-uri 'none'; form-action 'none'; ",
+    "img-src 'self' blob: data:; media-src blob:; connect-src 'self'; base-uri 'none'; form-action 'none'; ",
     "frame-ancestors 'none'; require-trusted-types-for 'script'; trusted-types 'none'\r\n",
     "referrer-policy: no-referrer\r\n",
     "cross-origin-opener-policy: same-origin\r\n",
