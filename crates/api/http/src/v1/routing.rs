@@ -120,7 +120,7 @@ fn methods_of(pattern: &str) -> Vec<Method> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::routes::{ArgSource::Is, Place};
+    use super::super::routes::{ArgSource::Is, Location};
     use super::*;
 
     #[test]
@@ -131,7 +131,7 @@ mod tests {
             assert_eq!(usize::from(found.row), index, "{path}");
             let count = route.path.matches('{').count();
             let is_described = |name: &str| {
-                route.parameters.iter().any(|parameter| parameter.place == Place::Path && parameter.name == name)
+                route.parameters.iter().any(|parameter| parameter.place == Location::Path && parameter.name == name)
             };
             let names = route.path.split('{').skip(1).filter_map(|rest| rest.split_once('}'));
             assert_eq!(names.filter(|(name, _)| is_described(name)).count(), count, "{}", route.path);
