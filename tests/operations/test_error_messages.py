@@ -158,7 +158,7 @@ def test_invalid_import_sources(larder: Larder):
     (redis / "appendonlydir").mkdir(parents=True)
     (redis / "dump.rdb").touch()
     done = larder.run("import", "redis", *target)
-    assert_output(done, 1, "give redis/appendonlydir or redis/dump.rdb")
+    assert_output(done, 1, "specify redis/appendonlydir or redis/dump.rdb")
     with larder.served(larder.home / "data") as (port, _):
         Connection(port).call("SET", "k", "v")
     assert_output(larder.run("import", "data", *target), 1, "is a data directory of Larder; serve it")

@@ -96,7 +96,7 @@ def test_keydb_member_expiry(tmp_path: pathlib.Path):
     source.write_bytes(rdb.file(9, [*parts, rdb.key("job", 64, cron), rdb.key("last", 0, rdb.string(b"v"))]))
     data_dir = tmp_path / "data"
     done = run_import(source, data_dir)
-    named = ("not imported (2)", 'database 3, key "set": member "ends" stays', 'key "job": a cron job of KeyDB')
+    named = ("not imported (2)", 'database 3, key "set": member "ends" is kept', 'key "job": a cron job of KeyDB')
     output = done.stdout + done.stderr
     assert done.returncode == NOT_EVERYTHING and all(one in output for one in named), output
     with serve_copy(data_dir) as client:
