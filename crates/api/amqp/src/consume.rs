@@ -406,7 +406,7 @@ impl AmqpConnection {
             };
             let mut ids = &ids[..];
             while !ids.is_empty() {
-                let mut executor = broker.executor(&vhost);
+                let mut executor = crate::dead_letters::executor(&broker, &vhost);
                 let mut args = vec![b"AMQP", b"READ", &queue[..]];
                 args.extend(ids.iter().take(IDS_MAX).map(Vec::as_slice));
                 let reply = logged(executor.call(&args).await, "read rejected messages")?.map(<[u8]>::to_vec);

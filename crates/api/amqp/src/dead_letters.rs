@@ -65,9 +65,15 @@ pub struct DeadLetterRouter<'u> {
     pub executor: Executor,
 }
 
+/// An executor that moves dead messages. A move frees what it stores, and without it a rejected message would be
+/// redelivered in a loop, so the memory limit does not apply.
+pub fn executor(broker: &Broker, vhost: &Vhost) -> Executor {
+    broker.executor(vhost).ignoring_memory_limit()
+}
+
 /// Dead-letters the expired messages of a queue, and those over its length limit.
 pub async fn cut(broker: &Arc<Broker>, vhost: &Vhost, queue: &Name, policy: &Policy) {
-    let executor = broker.executor(vhost);
+    let executor = executor(broker, vhost);
     let mut router = DeadLetterRouter { broker, vhost, queue, policy, executor };
     if policy.dead_letter_exchange.is_some() {
         router.cut(None, None, Reason::Expired).await;
