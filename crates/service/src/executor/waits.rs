@@ -240,9 +240,18 @@ impl Executor {
             Ok(Err(end)) => Err(end),
             Ok(Ok(_)) | Err(Unblock::Timeout) => Ok(true),
             Err(Unblock::Error) => {
-                self.reply_error("UNBLOCKED client unblocked via CLIENT UNBLOCK");
+                self.reply_unblocked();
                 Ok(false)
             }
+        }
+    }
+
+    /// Ends a blocking command with the error of CLIENT UNBLOCK, and counts it as failed.
+    fn reply_unblocked(&mut self) {
+        let start = self.out.len();
+        self.reply_error("UNBLOCKED client unblocked via CLIENT UNBLOCK");
+        if let Some(number) = self.client.command() {
+            self.server.statistics.failed_late(number, &self.out[start..]);
         }
     }
 
@@ -368,7 +377,7 @@ impl Executor {
                 }
             }
             (None, Unblock::Timeout) => Reply::new(&mut self.out, self.session.protocol).null_array(),
-            (None, Unblock::Error) => self.reply_error("UNBLOCKED client unblocked via CLIENT UNBLOCK"),
+            (None, Unblock::Error) => self.reply_unblocked(),
         }
         Ok(())
     }
