@@ -5,6 +5,7 @@ import os
 import re
 import resource
 import signal
+import socket
 import subprocess
 import threading
 import time
@@ -42,6 +43,18 @@ def test_sighup_is_ignored(server: Server):
     server.process.send_signal(signal.SIGHUP)
     assert server.call("PING") == b"PONG"
     assert server.stop() == 0
+
+
+def test_sigterm_is_clean_as_soon_as_the_port_is_open(start_server: StartServer):
+    server = start_server(start=False, http=True, s3=True, amqp=True, gearman=True)
+    for _ in range(10):
+        server.spawn()
+        # No pause between attempts: the window is short.
+        while server.process.poll() is None:
+            with socket.socket() as probe:
+                if probe.connect_ex((server.host, server.port)) == 0:
+                    break
+        assert server.stop() == 0
 
 
 def test_sigterm_stops_a_server_that_cannot_write(server: Server):

@@ -39,7 +39,7 @@ use service::users;
 use std::os::unix::process::CommandExt;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
-use tokio::signal::unix::{SignalKind, signal};
+use tokio::signal::unix::{Signal, SignalKind, signal};
 
 /// When the server stops, connections have this long to finish their current command.
 const DRAIN: Duration = Duration::from_millis(200);
@@ -193,9 +193,13 @@ async fn serve_node(
     if membership.is_none() && !server.read_libraries() {
         return failed(Exit::DataCorrupt, false);
     }
+    // Before clients connect: from then on, a signal must cause a clean shutdown.
+    let (Ok(term), Ok(int)) = (signal(SignalKind::terminate()), signal(SignalKind::interrupt())) else {
+        return failed(Exit::Failed, true);
+    };
     follow_settings(&server);
     server.serve_removed_keys();
-    if let Err(problem) = deleted_users::begin(&server).await {
+    if let Err(problem) = deleted_users::begin(&server) {
         tracing::error!("{problem}");
         return failed(Exit::DataCorrupt, false);
     }
@@ -221,7 +225,7 @@ async fn serve_node(
     tokio::spawn(Arc::clone(&server.tls).follow(Arc::clone(&server.settings)));
     opening.done(Arc::new(service::host::NodeMetrics::new(&server)));
     supervisor::notify(supervisor::State::Ready);
-    let exit = wait_for_stop(&server).await;
+    let exit = wait_for_stop(&server, term, int).await;
     supervisor::notify(supervisor::State::Stopping);
     if let Some(cluster) = &node.cluster {
         // Clients continue with another leader while this node finishes. A slow script would prevent that, and ends anyway.
@@ -301,10 +305,7 @@ fn listen_admin(settings: &Settings, opening: &Arc<Opening>, tls: &Arc<Tls>) -> 
     Ok(())
 }
 
-async fn wait_for_stop(server: &Server) -> Exit {
-    let (Ok(mut term), Ok(mut int)) = (signal(SignalKind::terminate()), signal(SignalKind::interrupt())) else {
-        return Exit::Failed;
-    };
+async fn wait_for_stop(server: &Server, mut term: Signal, mut int: Signal) -> Exit {
     tokio::select! {
         _ = term.recv() => tracing::info!("stopping on SIGTERM"),
         _ = int.recv() => tracing::info!("stopping on SIGINT"),

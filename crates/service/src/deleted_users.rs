@@ -17,7 +17,6 @@
 //! Deliberately not here: which keys a deletion revokes (`commands::acl::Deletions`).
 
 use crate::Server;
-use crate::blob_io::blob_info::{bytes, elements, number};
 use crate::executor::Executor;
 use base::number::parse_i64;
 use base::{DbId, TimeMs};
@@ -133,7 +132,7 @@ fn keyword(cause: Cause) -> &'static str {
 ///
 /// # Errors
 /// A sentence that names the file, if it cannot be read.
-pub async fn begin(server: &Arc<Server>) -> Result<(), String> {
+pub fn begin(server: &Arc<Server>) -> Result<(), String> {
     let (host, now) = (server.host(), server.node.moment().now);
     let record = server.user_record();
     record.load(server.settings.data_dir().join(FILE_NAME), host.users(), now)?;
@@ -147,12 +146,12 @@ async fn warn_of_suspended_keys(server: Arc<Server>) {
     // A follower reads its own copy, once it has caught up.
     let keys = run(&server, &[b"LEVEL", b"ONE", b"ACCESSKEY", b"LIST"]).await;
     let users = server.host().users();
-    for key in elements(&keys) {
-        let [id, user, created] = elements(key) else { continue };
-        let (id, user) = (bytes(id), bytes(user));
+    for key in keys.elements() {
+        let [id, user, created] = key.elements() else { continue };
+        let (id, user) = (id.to_bytes(), user.to_bytes());
         let problem = if users.find(&user).is_none() {
             "its user does not exist; restore the user"
-        } else if users.deletions().is_of_earlier_user(&user, TimeMs(number(created))) {
+        } else if users.deletions().is_of_earlier_user(&user, TimeMs(created.integer())) {
             "it belongs to an earlier user with this name; stop the server and remove the user's `replaced` line from USERS"
         } else {
             continue;
