@@ -146,6 +146,8 @@ impl Executor {
     }
 
     /// Runs a command that the server has put together, as a request of its own. Returns the reply in RESP3.
+    ///
+    /// No socket is watched: a command that waits for the end of a pause runs even if its client has disconnected.
     pub async fn call(&mut self, args: &[&[u8]]) -> Result<&[u8], CallError> {
         self.begin();
         let reply = self.execute_own(args, &mut NoSocket).await?;

@@ -161,7 +161,12 @@ impl Executor {
         transport.flush(self).await?;
         let server = Arc::clone(&self.server);
         let client = Arc::clone(&self.client);
-        self.unless_killed(transport, server.clients.unpaused(&client, is_write)).await
+        let is_detached = self.is_detached();
+        tokio::select! {
+            unpaused = self.unless_killed(transport, server.clients.unpaused(&client, is_write)) => unpaused,
+            // Registered connections are closed instead.
+            () = server.await_leadership_loss(), if is_detached => Err(End::Forwarded),
+        }
     }
 
     /// Waits for `what`, but ends if the connection is killed or the client disconnects. Pushes are sent meanwhile.
