@@ -166,7 +166,7 @@ impl Tls {
         match self.activate(settings) {
             Ok(()) => tracing::info!("the TLS files have changed; new connections get the new certificate"),
             Err(error) => {
-                tracing::warn!("the TLS files have changed but are invalid; keeping the previous ones: {error}")
+                tracing::warn!("the TLS files have changed but are invalid; keeping the previous ones: {error}");
             }
         }
     }

@@ -5,7 +5,6 @@ use clap::{Arg, ArgMatches, Command};
 use config::exit::Exit;
 use config::flags::setting;
 use config::{Loaded, SettingId};
-use service::blob_io::blob_info::{bytes, elements, number};
 use std::fmt::Write as _;
 use std::io::Write;
 use std::time::Duration;
@@ -67,7 +66,7 @@ impl KeysRequest {
 }
 
 fn text(value: &Value) -> String {
-    String::from_utf8_lossy(&bytes(value)).into_owned()
+    String::from_utf8_lossy(&value.to_bytes()).into_owned()
 }
 
 /// Runs `larder keys …`.
@@ -100,7 +99,7 @@ fn endpoint(connection: &mut Connection, s3_port: i64) -> Result<Option<String>,
 /// The server's value of a port setting. 0 if it does not report it.
 fn port_of_server(connection: &mut Connection, name: &str) -> Result<i64, Failure> {
     match connection.execute(&[b"CONFIG", b"GET", name.as_bytes()]) {
-        Ok(setting) => Ok(elements(&setting).get(1).and_then(|port| text(port).parse().ok()).unwrap_or(0)),
+        Ok(setting) => Ok(setting.elements().get(1).and_then(|port| text(port).parse().ok()).unwrap_or(0)),
         Err(Failure::Refused(_)) => Ok(0),
         Err(failure) => Err(failure),
     }
@@ -113,7 +112,7 @@ fn run_task(connection: &mut Connection, task: &KeysTask, s3_port: i64) -> Resul
             // Look this up before the key is created, because its secret is printed only once.
             let endpoint = endpoint(connection, s3_port)?;
             let key = connection.execute(&[b"ACCESSKEY", b"ADD", user.as_bytes()])?;
-            let [id, secret] = elements(&key) else { return Ok(output) };
+            let [id, secret] = key.elements() else { return Ok(output) };
             // This format works in a shell and in an environment file.
             let (id, secret) = (text(id), text(secret));
             writeln!(output, "export AWS_ACCESS_KEY_ID={id}\nexport AWS_SECRET_ACCESS_KEY={secret}").expect("a string");
@@ -126,12 +125,12 @@ fn run_task(connection: &mut Connection, task: &KeysTask, s3_port: i64) -> Resul
             writeln!(output, "export AWS_DEFAULT_REGION=us-east-1").expect("a string");
         }
         KeysTask::Remove(id) => {
-            if number(&connection.execute(&[b"ACCESSKEY", b"DEL", id.as_bytes()])?) == 0 {
+            if connection.execute(&[b"ACCESSKEY", b"DEL", id.as_bytes()])?.integer() == 0 {
                 return Err(Failure::Refused(format!("there is no access key {id}")));
             }
         }
         KeysTask::List => {
-            for key in elements(&connection.execute(&[b"ACCESSKEY", b"LIST"])?).iter().map(elements) {
+            for key in connection.execute(&[b"ACCESSKEY", b"LIST"])?.elements().iter().map(Value::elements) {
                 writeln!(output, "{}  {}", text(&key[0]), text(&key[1])).expect("a string");
             }
         }

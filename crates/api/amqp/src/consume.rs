@@ -382,7 +382,7 @@ impl AmqpConnection {
                 self.discard(over_limit, Reason::DeliveryLimit).await?;
             }
             Settlement::Reject => {
-                self.discard(messages.map(|delivery| delivery.id).collect(), Reason::Rejected).await?
+                self.discard(messages.map(|delivery| delivery.id).collect(), Reason::Rejected).await?;
             }
         }
         // Flush now, because the next consumer may be this one. During a pause, a later turn does it.

@@ -51,7 +51,7 @@ impl Mailbox {
 
     /// Moves the packets to `out`. Returns what must be committed before they are sent.
     pub fn drain_into(&self, out: &mut Vec<u8>) -> CommitToken {
-        let (packets, token) = std::mem::replace(&mut *self.content.lock(), (Vec::new(), CommitToken::default()));
+        let (packets, token) = std::mem::take(&mut *self.content.lock());
         out.extend_from_slice(&packets);
         token
     }

@@ -172,7 +172,7 @@ impl GearmanConnection {
         };
         match reply {
             Some(Err(error)) if error.code() == ErrorCode::NoPerm || error.is_out_of_space() => {
-                self.write_error(&error)
+                self.write_error(&error);
             }
             Some(Ok(count)) if count.integer() == 1 => self.write_text(format_args!("OK\r\n")),
             _ => self.write_text(format_args!("ERR UNKNOWN_JOB\r\n")),

@@ -18,7 +18,7 @@ use commands::Session;
 use commands::acl::Account;
 use s3s::auth::{S3Auth, SecretKey};
 use s3s::{S3Error, S3ErrorCode, S3Result, s3_error};
-use service::blob_io::blob_info::{BlobInfo, bytes, elements, number};
+use service::blob_io::blob_info::BlobInfo;
 use service::blob_io::random_id;
 use service::executor::{self, root};
 use std::collections::HashMap;
@@ -87,7 +87,7 @@ pub fn is_public(acl: Option<&str>, is_anonymous: bool) -> bool {
 /// When a bucket was created, from the reply to BLOB STAT.
 pub fn creation_time(stat: &Value) -> Option<i64> {
     let Value::Map(pairs) = stat else { return None };
-    pairs.iter().find(|(fact, _)| bytes(fact) == b"time").map(|(_, time)| number(time))
+    pairs.iter().find(|(fact, _)| fact.to_bytes() == b"time").map(|(_, time)| time.integer())
 }
 
 impl Api {
@@ -119,10 +119,10 @@ impl Api {
     /// The settings of a bucket, without a permission check.
     pub(super) async fn settings(&self, bucket: &str) -> S3Result<Settings> {
         let reply = self.call_as(root(), &[b"BLOB", b"SETTINGS", bucket.as_bytes()]).await?;
-        let text = |value: &Value| String::from_utf8_lossy(&bytes(value)).into_owned();
+        let text = |value: &Value| String::from_utf8_lossy(&value.to_bytes()).into_owned();
         Ok(match reply {
             Value::Map(pairs) => pairs.iter().map(|(name, value)| (text(name), text(value))).collect(),
-            other => elements(&other).chunks(2).map(|pair| (text(&pair[0]), text(&pair[1]))).collect(),
+            other => other.elements().chunks(2).map(|pair| (text(&pair[0]), text(&pair[1]))).collect(),
         })
     }
 
@@ -231,8 +231,8 @@ impl Api {
             return Err(s3_error!(AccessDenied));
         }
         let mut own = Vec::new();
-        for name in elements(&self.call_as(root(), &[b"BLOB", b"BUCKETS"]).await?) {
-            let name = String::from_utf8_lossy(&bytes(name)).into_owned();
+        for name in self.call_as(root(), &[b"BLOB", b"BUCKETS"]).await?.elements() {
+            let name = String::from_utf8_lossy(&name.to_bytes()).into_owned();
             let list: [&[u8]; 4] = [b"BLOB", b"LIST", name.as_bytes(), b""];
             if self.may(&account, &list) || (self.may_as_owner(&account, &list) && self.still_owns(&name).await?) {
                 own.push(name);
@@ -281,12 +281,12 @@ impl S3Auth for AccessKeys {
         let unknown = || {
             s3_error!(InvalidAccessKeyId, "this access key is unknown or suspended; `larder keys add USER` creates one")
         };
-        let [user, secret] = elements(&found) else { return Err(unknown()) };
-        let account = self.0.server.host().users().find(&bytes(user)).filter(|account| account.user().is_enabled());
+        let [user, secret] = found.elements() else { return Err(unknown()) };
+        let account = self.0.server.host().users().find(&user.to_bytes()).filter(|account| account.user().is_enabled());
         let gone = || s3_error!(InvalidAccessKeyId, "the user of this access key is off or missing; see ACL SETUSER");
         *self.0.requester.lock() =
             Requester { account: Some(account.ok_or_else(gone)?), is_signed: true, restriction: None };
-        Ok(SecretKey::from(String::from_utf8_lossy(&bytes(secret)).into_owned()))
+        Ok(SecretKey::from(String::from_utf8_lossy(&secret.to_bytes()).into_owned()))
     }
 }
 

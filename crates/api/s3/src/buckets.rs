@@ -17,7 +17,6 @@ use s3s::dto::{
     PutObjectAclOutput, PutObjectTaggingInput, PutObjectTaggingOutput, Type,
 };
 use s3s::{S3ErrorCode, S3Request, S3Response, S3Result, s3_error};
-use service::blob_io::blob_info::number;
 
 /// The region that the server reports for every bucket.
 const REGION: &str = "us-east-1";
@@ -136,7 +135,7 @@ pub async fn create(api: &Api, request: S3Request<CreateBucketInput>) -> S3Resul
 pub async fn delete(api: &Api, request: S3Request<DeleteBucketInput>) -> S3Result<S3Response<DeleteBucketOutput>> {
     let bucket = request.input.bucket;
     let removed = api.run(RequiredAccess::Owner(&bucket), &[b"BLOB", b"DROP", bucket.as_bytes()]).await?;
-    if number(&removed) == 0 {
+    if removed.integer() == 0 {
         return Err(s3_error!(NoSuchBucket));
     }
     Ok(S3Response::with_status(DeleteBucketOutput::default(), hyper::StatusCode::NO_CONTENT))

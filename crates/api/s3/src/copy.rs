@@ -16,7 +16,7 @@ use s3s::dto::{
     UploadPartCopyInput, UploadPartCopyOutput,
 };
 use s3s::{S3Request, S3Response, S3Result, s3_error};
-use service::blob_io::blob_info::{BlobInfo, bytes};
+use service::blob_io::blob_info::BlobInfo;
 use service::blob_io::download::BlobReader;
 use service::blob_io::upload::{self, BlobWriter, Checksummer, run_blocking};
 use service::blob_io::{ReadError, Unnamed};
@@ -168,7 +168,7 @@ pub async fn object(api: &Api, request: S3Request<CopyObjectInput>) -> S3Result<
         let etag = if let Some(body) = &blob.body {
             let mut args = ArgsBuilder::blob("PUT", &input.bucket, &input.key);
             args.add(body).append(&options);
-            bytes(&api.run(RequiredAccess::Write(&input.bucket), &args.slices()).await?)
+            api.run(RequiredAccess::Write(&input.bucket), &args.slices()).await?.to_bytes()
         } else {
             let Some(files) = linked(api, &blob).await? else { continue };
             let mut args = ArgsBuilder::blob("COMMIT", &input.bucket, &input.key);

@@ -12,7 +12,6 @@ use s3s::dto::{
     Owner,
 };
 use s3s::{S3Request, S3Response, S3Result, s3_error};
-use service::blob_io::blob_info::{bytes, elements, number};
 use wire::http::ESCAPED;
 
 /// Maximum entries of a page, as in S3.
@@ -64,7 +63,7 @@ pub fn count_of(wanted: Option<i32>) -> S3Result<i32> {
 }
 
 pub fn text(value: &wire::value::Value) -> String {
-    String::from_utf8_lossy(&bytes(value)).into_owned()
+    String::from_utf8_lossy(&value.to_bytes()).into_owned()
 }
 
 impl Api {
@@ -73,13 +72,13 @@ impl Api {
         // Even an empty page must report a missing bucket.
         args.add("COUNT").add(count.max(1).to_string());
         let reply = self.run(RequiredAccess::List(bucket), &args.slices()).await?;
-        let [entries, prefixes, next, ..] = elements(&reply) else { return Err(s3_error!(InternalError)) };
+        let [entries, prefixes, next, ..] = reply.elements() else { return Err(s3_error!(InternalError)) };
         if count == 0 {
             return Ok(Page { entries: Vec::new(), prefixes: Vec::new(), next: None });
         }
         Ok(Page {
-            entries: elements(entries).iter().map(|entry| elements(entry).to_vec()).collect(),
-            prefixes: elements(prefixes).iter().map(text).collect(),
+            entries: entries.elements().iter().map(|entry| entry.elements().to_vec()).collect(),
+            prefixes: prefixes.elements().iter().map(text).collect(),
             next: next.as_bytes().map(|name| String::from_utf8_lossy(name).into_owned()),
         })
     }
@@ -117,9 +116,9 @@ fn objects_of(page: &Page, encoding: Encoding, owner: Option<&Owner>) -> Vec<Obj
     let object = |entry: &Vec<wire::value::Value>| Object {
         e_tag: Some(strong_etag(&text(&entry[2]))),
         key: Some(encoding.name(&text(&entry[0]))),
-        last_modified: Some(timestamp(number(&entry[3]))),
+        last_modified: Some(timestamp(entry[3].integer())),
         owner: owner.cloned(),
-        size: Some(number(&entry[1])),
+        size: Some(entry[1].integer()),
         storage_class: Some(ObjectStorageClass::from_static(ObjectStorageClass::STANDARD)),
         ..Object::default()
     };

@@ -21,7 +21,7 @@ use s3s::dto::{
     PutObjectInput, PutObjectOutput, Range, StorageClass, Timestamp,
 };
 use s3s::{S3Error, S3ErrorCode, S3Request, S3Response, S3Result, s3_error};
-use service::blob_io::blob_info::{BlobInfo, bytes};
+use service::blob_io::blob_info::BlobInfo;
 use service::blob_io::download::BlobReader;
 use service::blob_io::{ReadError, Unnamed};
 use std::time::{Duration, SystemTime};
@@ -96,7 +96,7 @@ impl Api {
         args.insert(at, &id);
         let stored = self.run(RequiredAccess::Write(bucket), &args.slices()).await;
         self.server.blob_io().withdraw(&id).await;
-        Ok(bytes(&stored?))
+        Ok(stored?.to_bytes())
     }
 
     /// Stores an object that was received. `options` are the command's arguments after the name and the body.
@@ -112,7 +112,7 @@ impl Api {
             Stored::Small(body) => {
                 let mut args = ArgsBuilder::blob("PUT", bucket, key);
                 args.add(&body).append(options).add("ETAG").add(&md5);
-                bytes(&self.run(RequiredAccess::Write(bucket), &args.slices()).await?)
+                self.run(RequiredAccess::Write(bucket), &args.slices()).await?.to_bytes()
             }
             Stored::Files(files) => {
                 let mut args = ArgsBuilder::blob("COMMIT", bucket, key);

@@ -23,7 +23,7 @@ use s3s::dto::{
 };
 use s3s::{S3Request, S3Response, S3Result, s3_error};
 use service::blob_io::Unnamed;
-use service::blob_io::blob_info::{elements, number, pairs};
+use service::blob_io::blob_info::pairs;
 use service::executor::root;
 use wire::value::Value;
 
@@ -93,7 +93,7 @@ pub async fn put_part(api: &Api, bucket: &str, key: &str, upload: &str, number: 
     args.meta(":checksum", part.sum.as_ref().map(StoredChecksum::text));
     let stored = api.run(RequiredAccess::Write(bucket), &args.slices()).await;
     api.server.blob_io().withdraw(&file).await;
-    Ok(text(&elements(&stored?)[0]))
+    Ok(text(&stored?.elements()[0]))
 }
 
 pub async fn part(api: &Api, request: S3Request<UploadPartInput>) -> S3Result<S3Response<UploadPartOutput>> {
@@ -144,12 +144,12 @@ fn property(fields: &[(Vec<u8>, Vec<u8>)], name: &str) -> Option<String> {
 }
 
 fn listed(part: &Value) -> ListedPart {
-    let part = elements(part);
+    let part = part.elements();
     ListedPart {
-        number: number(&part[0]) as i32,
-        bytes: number(&part[1]) as u64,
+        number: part[0].integer() as i32,
+        bytes: part[1].integer() as u64,
         etag: text(&part[2]),
-        modified_ms: number(&part[3]),
+        modified_ms: part[3].integer(),
         sum: property(&pairs(&part[4]), ":checksum").and_then(|sum| StoredChecksum::read(&sum)),
     }
 }
@@ -179,12 +179,12 @@ impl Api {
             args.add(after.to_string()).add(count.to_string());
         }
         let reply = self.call_as(root(), &args.slices()).await?;
-        let reply = elements(&reply);
+        let reply = reply.elements();
         let fields = pairs(&reply[1]);
         let sum = property(&fields, "::sum");
         let sum = sum.as_deref().and_then(|sum| sum.split_once(' '));
         Ok(Upload {
-            parts: elements(&reply[4]).iter().map(listed).collect(),
+            parts: reply[4].elements().iter().map(listed).collect(),
             next: if let Value::Integer(next) = reply[5] { Some(next as i32) } else { None },
             sum: sum.and_then(|(name, kind)| Some((Algorithm::named(name)?, kind == ChecksumType::COMPOSITE))),
             storage_class: property(&fields, ":storage-class"),
@@ -343,7 +343,7 @@ pub async fn abort(
     let input = request.input;
     let mut args = ArgsBuilder::blob("ABORT", &input.bucket, &input.key);
     let removed = api.run(RequiredAccess::Write(&input.bucket), &args.add(&input.upload_id).slices()).await?;
-    if number(&removed) == 0 {
+    if removed.integer() == 0 {
         return Err(s3_error!(NoSuchUpload));
     }
     Ok(S3Response::with_status(AbortMultipartUploadOutput::default(), hyper::StatusCode::NO_CONTENT))

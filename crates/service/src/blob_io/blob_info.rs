@@ -21,24 +21,9 @@ pub struct BlobInfo {
     pub pieces: Vec<(PieceId, u64)>,
 }
 
-/// A number in a reply.
-pub fn number(value: &Value) -> i64 {
-    if let Value::Integer(number) = value { *number } else { 0 }
-}
-
-/// Bytes in a reply.
-pub fn bytes(value: &Value) -> Vec<u8> {
-    value.as_bytes().unwrap_or_default().to_vec()
-}
-
-/// The elements of an array in a reply.
-pub fn elements(value: &Value) -> &[Value] {
-    if let Value::Array(values) = value { values } else { &[] }
-}
-
 /// Names and values in an array of both.
 pub fn pairs(value: &Value) -> Vec<(Vec<u8>, Vec<u8>)> {
-    elements(value).chunks(2).map(|pair| (bytes(&pair[0]), bytes(&pair[1]))).collect()
+    value.elements().chunks(2).map(|pair| (pair[0].to_bytes(), pair[1].to_bytes())).collect()
 }
 
 impl BlobInfo {
@@ -47,14 +32,14 @@ impl BlobInfo {
     /// # Panics
     /// If it is an error.
     pub fn of(reply: &Value) -> BlobInfo {
-        let parts = elements(reply);
-        let pieces = elements(&parts[6]).chunks(2);
-        let pieces = pieces.filter_map(|pair| Some((PieceId::parse(pair[0].as_bytes()?)?, number(&pair[1]) as u64)));
+        let parts = reply.elements();
+        let pieces = parts[6].elements().chunks(2);
+        let pieces = pieces.filter_map(|pair| Some((PieceId::parse(pair[0].as_bytes()?)?, pair[1].integer() as u64)));
         BlobInfo {
-            bytes: number(&parts[0]) as u64,
-            etag: format!("\"{}\"", String::from_utf8_lossy(&bytes(&parts[1]))),
-            modified_ms: number(&parts[2]),
-            media_type: bytes(&parts[3]),
+            bytes: parts[0].integer() as u64,
+            etag: format!("\"{}\"", String::from_utf8_lossy(&parts[1].to_bytes())),
+            modified_ms: parts[2].integer(),
+            media_type: parts[3].to_bytes(),
             fields: pairs(&parts[4]),
             body: parts[5].as_bytes().map(<[u8]>::to_vec),
             pieces: pieces.collect(),

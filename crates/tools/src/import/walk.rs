@@ -257,7 +257,7 @@ impl Visitor for Check {
         self.found.known_count += u64::from(is_known);
         match args.at(0) {
             name if name.eq_ignore_ascii_case(b"multi") => {
-                (self.is_in_transaction, self.unknown_command) = (true, None)
+                (self.is_in_transaction, self.unknown_command) = (true, None);
             }
             name if name.eq_ignore_ascii_case(b"exec") => self.is_in_transaction = false,
             name if !is_known && !name.contains(&b'.') && self.is_in_transaction && self.unknown_command.is_none() => {

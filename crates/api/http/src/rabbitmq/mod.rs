@@ -127,7 +127,7 @@ pub async fn handle(ctx: &mut RequestContext<'_>) -> Result<(), CallError> {
         _ => None,
     };
     match found {
-        Some(Json::Array(items)) => match listing::arrange(&ctx.request, items) {
+        Some(Json::Array(items)) => match listing::arrange(ctx.request, items) {
             Ok(listing) => respond(ctx, 200, &listing),
             Err(refusal) => respond(ctx, 400, &json!({"error": "bad_request", "reason": refusal.text})),
         },
@@ -165,7 +165,7 @@ async fn change(ctx: &mut RequestContext<'_>, segments: &[&str]) -> Result<(), C
     match changed {
         Ok(Some(Changed::Created)) => _ = ctx.response.status(201),
         Ok(Some(Changed::Bound(key))) => {
-            _ = ctx.response.status(201).header("Location", utf8_percent_encode(&key, ESCAPED).to_string())
+            _ = ctx.response.status(201).header("Location", utf8_percent_encode(&key, ESCAPED).to_string());
         }
         Ok(Some(Changed::Done)) => _ = ctx.response.status(204),
         Ok(Some(Changed::Missing)) => respond(ctx, 404, &json!({"error": "Object Not Found", "reason": "Not Found"})),
@@ -174,10 +174,10 @@ async fn change(ctx: &mut RequestContext<'_>, segments: &[&str]) -> Result<(), C
             respond(ctx, 403, &json!({"error": "not_authorised", "reason": text}));
         }
         Err(MethodError::Refused(Refusal { text, .. })) => {
-            respond(ctx, 400, &json!({"error": "bad_request", "reason": text}))
+            respond(ctx, 400, &json!({"error": "bad_request", "reason": text}));
         }
         Err(MethodError::Failed(error)) => {
-            respond(ctx, status_of(&error), &json!({"error": "failed", "reason": error.to_string()}))
+            respond(ctx, status_of(&error), &json!({"error": "failed", "reason": error.to_string()}));
         }
         Err(MethodError::Ended(end)) => return Err(end.into()),
     }

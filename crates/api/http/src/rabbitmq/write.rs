@@ -55,7 +55,7 @@ pub async fn change(
     let changed = match (method, segments) {
         (Method::Put, ["queues", _, name]) => put_queue(&access, &mut changes, &name_of(name), &body).await?,
         (Method::Delete, ["queues", _, name]) => {
-            let conditions = Conditions::read(&ctx.request)?;
+            let conditions = Conditions::read(ctx.request)?;
             delete_queue(&access, &mut changes, &name_of(name), conditions).await?
         }
         (Method::Delete, ["queues", _, name, "contents"]) => {
@@ -70,7 +70,7 @@ pub async fn change(
         (Method::Delete, ["exchanges", _, name]) => {
             refuse_reserved("exchange", name.as_bytes())?;
             access.check(Permission::Delete, Resource::Exchange, name.as_bytes())?;
-            let conditions = Conditions::read(&ctx.request)?;
+            let conditions = Conditions::read(ctx.request)?;
             let is_used = match vhost.topology.lock().exchanges.get(name.as_bytes()) {
                 Some(exchange) => !exchange.bindings.is_empty(),
                 None => return Ok(Some(Changed::Missing)),

@@ -302,7 +302,7 @@ mod tests {
         for endpoint in ENDPOINTS {
             match endpoint.operation {
                 Operation::Item(name, _) | Operation::Both(name, _) => {
-                    assert!(super::super::find_item(name).is_some(), "{name}")
+                    assert!(super::super::find_item(name).is_some(), "{name}");
                 }
                 Operation::Cache(name) => assert!(crate::compat::hustcache::find(name).is_some(), "{name}"),
                 _ => {}
