@@ -32,6 +32,8 @@ COUNTED_AT_ONCE, HANDOVER_COUNT = 10, 10
 SCRIPT_COUNT = 4 * (os.cpu_count() or 1)
 # The protocol between nodes: the connection type for a snapshot, and the replies to an offer.
 COPY, TAKEN, REFUSED = b"\x04", b"\x00", b"\x02"
+# Precedes the connection type if the cluster ID and a member number follow.
+IDENTIFIED = b"\x0f"
 
 # Connections fail while nodes restart or the leader changes.
 eventually = functools.partial(wait_until, ignore=(OSError, EOFError, redis.RedisError))
@@ -286,9 +288,10 @@ def offer_snapshot(cluster: Cluster, node: Node) -> socket.socket:
     secret = (cluster.nodes[0].dir / "CLUSTER-SECRET").read_bytes().strip()
     link = socket.create_connection(("127.0.0.1", node.cluster_port), timeout=WAIT_SECONDS)
     nonces = link.recv(37, socket.MSG_WAITALL)[5:] + os.urandom(32)
-    proof = hmac.digest(secret, b"dials" + nonces + COPY, "sha256")
-    link.sendall(nonces[32:] + COPY + proof + struct.pack(">QQ", 1 << 40, 1 << 40))
-    link.recv(32, socket.MSG_WAITALL)
+    purpose = IDENTIFIED + COPY + bytes.fromhex(node.call("CLUSTER", "MYID")[:32].decode()) + struct.pack(">Q", 1)
+    proof = hmac.digest(secret, b"dials" + nonces + purpose, "sha256")
+    link.sendall(nonces[32:] + purpose + proof + struct.pack(">QQ", 1 << 40, 1 << 40))
+    link.recv(33, socket.MSG_WAITALL)
     return link
 
 

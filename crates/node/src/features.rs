@@ -1,10 +1,68 @@
-//! Records a feature in the manifest when the data first uses it.
+//! The features of a data directory, and the writes of `MANIFEST` and `FEATURES` that record them.
 //!
-//! Until that is written, a release without the feature refuses the directory as damaged, not as newer. Nothing is lost by
-//! that.
+//! Queues and blobs are noted in the manifest after their first use. Until then, a release without the feature refuses the
+//! directory as damaged, not as newer. Nothing is lost by that.
+//!
+//! A [negotiated](Features::NEGOTIATED) feature changes what other nodes must understand, so it takes two steps:
+//!
+//! ```text
+//! accepted   MANIFEST has the bit: a release without the feature no longer opens this directory
+//! enabled    every member has accepted it, and the cluster has committed that: FEATURES has the bit
+//! ```
+//! A single node and the first member of a new cluster take both steps at once.
+//!
+//! To add a feature, add a row to the table in [`crate::manifest`], and use the new format only if
+//! `node.features.is_enabled(Features::NAME)`. Members apply the commit at different times, so a node must *read* the new
+//! format regardless.
+//!
+//! Invariants: a feature is accepted durably before it is enabled. Neither step is ever undone.
 
 use crate::manifest::{Features, MANIFEST_PATH, Manifest};
 use crate::node::Node;
+use crate::open::{OpenError, corrupt, read_file};
+use env::Disk;
+use replication::{FEATURES_PATH, decode_features, encode_features};
+use std::io;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU16, Ordering};
+
+/// The negotiated features that a node may use. Clones share their state.
+#[derive(Clone, Debug)]
+pub struct EnabledFeatures(Arc<AtomicU16>);
+
+impl EnabledFeatures {
+    /// Starts with `features` enabled.
+    pub fn new(features: Features) -> EnabledFeatures {
+        EnabledFeatures(Arc::new(AtomicU16::new(features.bits())))
+    }
+
+    /// All enabled features.
+    #[inline]
+    pub fn all(&self) -> Features {
+        Features::from_bits(self.0.load(Ordering::Acquire))
+    }
+
+    /// Whether `feature` may be used. Costs one atomic load.
+    #[inline]
+    pub fn is_enabled(&self, feature: Features) -> bool {
+        self.all().has(feature)
+    }
+
+    /// The features of this release that are not enabled yet.
+    pub fn pending(&self) -> Features {
+        Features::NEGOTIATED.without(self.all())
+    }
+}
+
+/// Reads a member's `FEATURES` file at `path`. If it does not exist, no feature is enabled.
+pub(crate) fn read_enabled(disk: &dyn Disk, path: &str) -> Result<Features, OpenError> {
+    let Some(bytes) = read_file(disk, path)? else { return Ok(Features::NONE) };
+    let features = Features::from_bits(decode_features(&bytes).map_err(|damaged| corrupt(path, 0, damaged.0))?);
+    match features.without(Features::NEGOTIATED) {
+        Features::NONE => Ok(features),
+        unknown => Err(OpenError::Features { features: unknown.bits() }),
+    }
+}
 
 impl Node {
     /// The manifest as it is now.
@@ -12,13 +70,25 @@ impl Node {
         Manifest { features: self.manifest.features.with(*self.noted_features.lock()), ..self.manifest }
     }
 
+    /// Adds `features` to the manifest, unless it has them.
+    fn add_to_manifest(&self, features: Features) -> io::Result<()> {
+        // Held during the write, so that two writers do not drop each other's bits.
+        let mut noted = self.noted_features.lock();
+        let before = self.manifest.features.with(*noted);
+        if !before.has(features) {
+            let manifest = Manifest { features: before.with(features), ..self.manifest };
+            env::write_whole(&*self.disk, MANIFEST_PATH, &manifest.encode())?;
+            *noted = manifest.features;
+        }
+        Ok(())
+    }
+
     /// Writes the manifest anew if the data uses a feature that it does not name. If that fails, the next call tries again.
     pub(crate) fn note_features(&self) {
-        let noted = self.manifest_now().features;
-        if noted.has(Features::QUEUES.with(Features::BLOBS)) {
+        if self.manifest_now().features.has(Features::QUEUES.with(Features::BLOBS)) {
             return;
         }
-        let mut used = noted;
+        let mut used = Features::NONE;
         for id in self.keyspace.ids() {
             let partition = self.keyspace.lock(id);
             if partition.has_queues {
@@ -28,13 +98,45 @@ impl Node {
                 used = used.with(Features::BLOBS);
             }
         }
-        if used == noted {
-            return;
+        if let Err(error) = self.add_to_manifest(used) {
+            tracing::debug!(%error, "cannot write the manifest; will retry");
         }
-        let manifest = Manifest { features: used, ..self.manifest };
-        match env::write_whole(&*self.disk, MANIFEST_PATH, &manifest.encode()) {
-            Ok(()) => *self.noted_features.lock() = used,
-            Err(error) => tracing::debug!(%error, "cannot write the manifest; will retry"),
+    }
+
+    /// Accepts negotiated features: from now on, a release without them refuses this directory.
+    ///
+    /// # Durability
+    /// The manifest is synced on return.
+    ///
+    /// # Errors
+    /// This release lacks one of them, or the manifest cannot be written.
+    pub fn accept_features(&self, features: Features) -> io::Result<()> {
+        if !Features::NEGOTIATED.has(features) {
+            return Err(io::Error::new(io::ErrorKind::Unsupported, "the cluster needs a later release of Larder"));
+        }
+        self.add_to_manifest(features)
+    }
+
+    /// Enables features durably. A member does this only when the cluster has committed them.
+    pub(crate) fn enable_features(&self, features: Features) -> io::Result<()> {
+        let features = self.features.all().with(features);
+        self.accept_features(features)?;
+        if self.cluster.is_some() {
+            env::write_whole(&*self.disk, FEATURES_PATH, &encode_features(features.bits()))?;
+        }
+        self.features.0.store(features.bits(), Ordering::Release);
+        Ok(())
+    }
+
+    /// Call this before serving. A single node enables all features of this release. A member accepts those of its cluster:
+    /// its manifest lacks them if it was restored from older files and has received a copy.
+    ///
+    /// # Errors
+    /// The manifest cannot be written. The node can still serve.
+    pub fn upgrade_at_start(&self) -> io::Result<()> {
+        match self.cluster {
+            None => self.enable_features(Features::NEGOTIATED),
+            Some(_) => self.accept_features(self.features.all()),
         }
     }
 }

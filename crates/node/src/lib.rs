@@ -28,7 +28,7 @@ pub mod checkpointer;
 pub mod cluster;
 mod dead_letters;
 pub mod expiry;
-mod features;
+pub mod features;
 pub mod fetch;
 pub mod gate;
 pub mod inspect;

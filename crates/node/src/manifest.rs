@@ -24,6 +24,24 @@ const MANIFEST_BYTES: usize = 44;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Features(u16);
 
+/// Defines a constant for each row, [`Features::NEGOTIATED`], and the names that operators see.
+macro_rules! negotiated_features {
+    ($($(#[$doc:meta])* $constant:ident = $bit:literal, $name:literal;)*) => {
+        impl Features {
+            $($(#[$doc])* pub const $constant: Features = Features($bit);)*
+            /// The features that a cluster uses only after `larder cluster upgrade`; see [`crate::features`].
+            pub const NEGOTIATED: Features = Features(0 $(| $bit)*);
+            const NAMES: &[(Features, &str)] = &[$((Features::$constant, $name)),*];
+        }
+    };
+}
+
+// Each change of a journal or wire format adds a row.
+negotiated_features! {
+    /// Every connection between members carries the cluster ID and the number of the member that opens it.
+    PEER_IDENTITY = 256, "peer-identity";
+}
+
 impl Features {
     /// Nothing: every release opens the directory.
     pub const NONE: Features = Features(0);
@@ -34,7 +52,29 @@ impl Features {
     /// There are buckets, or have been.
     pub const BLOBS: Features = Features(4);
     /// Everything that this release knows.
-    const KNOWN: Features = Features(Features::CLUSTER.0 | Features::QUEUES.0 | Features::BLOBS.0);
+    const KNOWN: Features =
+        Features(Features::CLUSTER.0 | Features::QUEUES.0 | Features::BLOBS.0 | Features::NEGOTIATED.0);
+
+    /// The features with these bits, which may include some that this release does not know.
+    pub const fn from_bits(bits: u16) -> Features {
+        Features(bits)
+    }
+
+    /// The bits, as they are stored and sent.
+    pub const fn bits(self) -> u16 {
+        self.0
+    }
+
+    /// The names of the negotiated features among these.
+    pub fn names(self) -> Vec<&'static str> {
+        Features::NAMES.iter().filter(|(feature, _)| self.has(*feature)).map(|(_, name)| *name).collect()
+    }
+
+    /// These, except for `others`.
+    #[must_use]
+    pub fn without(self, others: Features) -> Features {
+        Features(self.0 & !others.0)
+    }
 
     /// Both these and `others`.
     #[must_use]
@@ -172,6 +212,17 @@ mod tests {
         assert_eq!(bytes[8..16], [1, 0, 0, 0, 64, 0, 0, 0]);
         let member = Manifest { features: Features::NONE.with(Features::CLUSTER), ..plain() };
         assert_eq!(member.encode()[8..16], [2, 0, 0, 0, 64, 0, 1, 0]);
+    }
+
+    #[test]
+    fn every_negotiated_feature_has_a_bit_of_its_own() {
+        let mut taken = Features::CLUSTER.with(Features::QUEUES).with(Features::BLOBS);
+        for (feature, name) in Features::NAMES {
+            assert!(feature.0.is_power_of_two() && !taken.has(*feature), "{name}");
+            assert_eq!(feature.names(), [*name]);
+            taken = taken.with(*feature);
+        }
+        assert_eq!(taken, Features::KNOWN);
     }
 
     #[test]

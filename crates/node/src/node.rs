@@ -12,6 +12,7 @@
 use crate::blobs::Blobs;
 use crate::checkpointer::{Checkpoints, Cycles};
 use crate::cluster::{self, Cluster};
+use crate::features::EnabledFeatures;
 use crate::manifest::Features;
 use crate::memory::{Memory, MemoryLimit};
 use crate::open::{self, OpenError, Opened, Progress};
@@ -91,6 +92,8 @@ pub struct Node {
     pub manifest: crate::manifest::Manifest,
     /// What the manifest names since it was last written, if it was since the start.
     pub(crate) noted_features: Mutex<Features>,
+    /// The negotiated features that this node may use.
+    pub features: EnabledFeatures,
     /// The blob files.
     pub blobs: Blobs,
     /// What a member of a cluster has; `None` for a single node.
@@ -177,6 +180,7 @@ impl Node {
         let opened = open::open(&disk, &*clock, entropy, count, journal_options, spill_above_bytes, progress)?;
         let Opened { is_salvaged, lock, manifest, keyspace, journal, recovered, .. } = opened;
         let Opened { headers, pinned, checkpoint_entries, member, blobs, .. } = opened;
+        let features = member.as_ref().map_or(Features::NONE, |member| member.features);
         let cluster = member.map(|member| cluster::open(member, word(), recovered.tail, &keyspace)).transpose()?;
         let (sender, receiver) = mpsc::channel();
         let tail = journal.tail();
@@ -191,6 +195,7 @@ impl Node {
             recovered,
             manifest,
             noted_features: Mutex::new(Features::NONE),
+            features: EnabledFeatures::new(features),
             blobs: Blobs::new(blobs),
             memory: Memory::new(options.memory),
             checkpoints: Checkpoints::new(

@@ -190,6 +190,8 @@ pub struct OpenedMember {
     pub vote: Vote,
     /// Everybody.
     pub members: Members,
+    /// The features that the cluster has enabled.
+    pub features: Features,
     /// The replicated log in the journal.
     pub entries: Entries,
 }
@@ -276,6 +278,7 @@ pub(crate) fn read_member(disk: &dyn Disk) -> Result<OpenedMember, OpenError> {
     Ok(OpenedMember {
         vote: Vote::decode(&read(VOTE_PATH)?).map_err(damaged(VOTE_PATH))?,
         members: Members::decode(&read(MEMBERS_PATH)?).map_err(damaged(MEMBERS_PATH))?,
+        features: crate::features::read_enabled(disk, replication::FEATURES_PATH)?,
         entries: Entries::new(),
     })
 }

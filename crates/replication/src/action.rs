@@ -17,6 +17,9 @@ pub enum Action {
     SaveVote(Vote),
     /// Write [`Members::encode`] to [`crate::MEMBERS_PATH`], whole and synced. These are the members from now on.
     SaveMembers(Members),
+    /// The cluster has enabled these features. Add them to [`crate::FEATURES_PATH`], whole and synced. After a restart, this
+    /// may be repeated.
+    EnableFeatures(u16),
     /// Append to the journal: [`Append::write`]. Give its result to [`crate::Driver::appended`] at once.
     Append(Append),
     /// Have the journal synced up to here soon, whatever the sync mode. [`crate::Event::Synced`] reports it. Do not wait.

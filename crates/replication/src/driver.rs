@@ -460,26 +460,25 @@ impl Driver {
 
     fn propose_change(&mut self, change: &Change) -> Result<(), Refused> {
         self.leads_or_refuse()?;
-        let (kind, id) = self.judge_change(change)?;
+        self.judge_change(change)?;
         if self.raw.raft.has_pending_conf() || self.transfer.is_some() {
             return Err(Refused::ChangePending);
         }
-        let mut request = ConfChange { node_id: id.0, ..ConfChange::default() };
-        request.set_change_type(kind);
-        self.raw.propose_conf_change(change.encode(), request).map_err(|_| Refused::ChangePending)
+        self.raw.propose_conf_change(change.encode(), conf_change(change)).map_err(|_| Refused::ChangePending)
     }
 
-    fn judge_change(&self, change: &Change) -> Result<(ConfChangeType, MemberId), Refused> {
+    fn judge_change(&self, change: &Change) -> Result<(), Refused> {
         match change {
             Change::Set(member) if ADDRESS_BYTES_MAX < member.address.len() => Err(Refused::AddressTooLong),
             Change::Set(member) if self.members.is_spent(member.id) => Err(Refused::NumberUsed(member.id)),
             Change::Set(member) => {
                 let is_demoted = member.role == Role::Learner && self.members.ids(Role::Voter) == [member.id.0];
-                if is_demoted { Err(Refused::LastVoter) } else { Ok((kind_of(change), member.id)) }
+                if is_demoted { Err(Refused::LastVoter) } else { Ok(()) }
             }
             Change::Remove(id) if self.members.get(*id).is_none() => Err(Refused::NotMember(*id)),
             Change::Remove(id) if self.members.ids(Role::Voter) == [id.0] => Err(Refused::LastVoter),
-            Change::Remove(id) => Ok((kind_of(change), *id)),
+            Change::Enable { next_id, .. } if *next_id != self.members.next_id() => Err(Refused::MemberJoined),
+            Change::Remove(_) | Change::Enable { .. } => Ok(()),
         }
     }
 }
@@ -490,12 +489,17 @@ const _: () = {
 };
 
 /// The change as the `raft` crate names it.
-pub(crate) fn kind_of(change: &Change) -> ConfChangeType {
-    match change {
-        Change::Set(Member { role: Role::Voter, .. }) => ConfChangeType::AddNode,
-        Change::Set(Member { role: Role::Learner, .. }) => ConfChangeType::AddLearnerNode,
-        Change::Remove(_) => ConfChangeType::RemoveNode,
-    }
+pub(crate) fn conf_change(change: &Change) -> ConfChange {
+    let (kind, node_id) = match change {
+        Change::Set(Member { role: Role::Voter, id, .. }) => (ConfChangeType::AddNode, id.0),
+        Change::Set(Member { role: Role::Learner, id, .. }) => (ConfChangeType::AddLearnerNode, id.0),
+        Change::Remove(id) => (ConfChangeType::RemoveNode, id.0),
+        // Node 0 changes nothing, but no other change can be proposed until this one is applied.
+        Change::Enable { .. } => (ConfChangeType::AddNode, 0),
+    };
+    let mut request = ConfChange { node_id, ..ConfChange::default() };
+    request.set_change_type(kind);
+    request
 }
 
 fn election_ticks() -> usize {

@@ -92,6 +92,8 @@ pub enum Refused {
     Busy,
     /// The address of a member is longer than [`crate::ADDRESS_BYTES_MAX`].
     AddressTooLong,
+    /// A node has joined since the members accepted the features.
+    MemberJoined,
 }
 
 impl fmt::Display for Refused {
@@ -105,6 +107,7 @@ impl fmt::Display for Refused {
             Refused::NotVoter(id) => write!(f, "member {id} is still catching up and cannot lead"),
             Refused::NumberUsed(id) => write!(f, "number {id} belonged to a member before and is never used again"),
             Refused::LastVoter => f.write_str("the last voting member cannot be removed"),
+            Refused::MemberJoined => f.write_str("a node has joined during the upgrade; try again"),
             Refused::Busy => {
                 f.write_str("a script or another slow command is running; leadership can move when it has ended")
             }

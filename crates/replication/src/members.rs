@@ -5,7 +5,8 @@
 //! count:varint (id:u64 role:u8 address_bytes:varint address)* crc:u32
 //! ```
 //! Little-endian; crc is CRC-32C of what precedes it. Rewritten whenever a change is applied, before the entry that made it
-//! can leave the log. A change in an entry is `1:u8 id:u64 role:u8 address_bytes:varint address` or `2:u8 id:u64`.
+//! can leave the log. A change in an entry is `1:u8 id:u64 role:u8 address_bytes:varint address`, `2:u8 id:u64` or
+//! `4:u8 features:u16 next_id:u64`. Number 3 is reserved.
 //!
 //! Invariants: ids ascend, and none is ever used again: `last_id` remembers the largest there was.
 
@@ -25,6 +26,7 @@ const FORMAT: u32 = 1;
 const CRC_BYTES: usize = 4;
 const CHANGE_SET: u8 = 1;
 const CHANGE_REMOVE: u8 = 2;
+const CHANGE_ENABLE: u8 = 4;
 
 /// The number of a member: from 1, given once and never again.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -68,6 +70,13 @@ pub enum Change {
     Set(Member),
     /// Remove a member for good.
     Remove(MemberId),
+    /// Enable features that every member has accepted. The members stay the same.
+    Enable {
+        /// Their bits. Opaque here.
+        features: u16,
+        /// [`Members::next_id`] when the members were asked. If it has changed, a node that was not asked has joined.
+        next_id: MemberId,
+    },
 }
 
 /// A file or a change that is not as it was written.
@@ -150,7 +159,7 @@ impl Members {
     pub(crate) fn apply(&mut self, change: &Change, index: u64) {
         assert!(self.index < index, "changes are applied once, in order");
         self.index = index;
-        let (Change::Set(Member { id, .. }) | Change::Remove(id)) = change;
+        let (Change::Set(Member { id, .. }) | Change::Remove(id)) = change else { return };
         self.last_id = self.last_id.max(id.0);
         self.list.retain(|member| member.id != *id);
         if let Change::Set(member) = change {
@@ -240,6 +249,11 @@ impl Change {
                 out.push(CHANGE_REMOVE);
                 out.extend_from_slice(&id.0.to_le_bytes());
             }
+            Change::Enable { features, next_id } => {
+                out.push(CHANGE_ENABLE);
+                out.extend_from_slice(&features.to_le_bytes());
+                out.extend_from_slice(&next_id.0.to_le_bytes());
+            }
         }
         out
     }
@@ -249,6 +263,7 @@ impl Change {
         let change = match reader.u8().ok()? {
             CHANGE_SET => Change::Set(read_member(&mut reader)?),
             CHANGE_REMOVE => Change::Remove(MemberId(reader.u64().ok()?)),
+            CHANGE_ENABLE => Change::Enable { features: reader.u16().ok()?, next_id: MemberId(reader.u64().ok()?) },
             _ => return None,
         };
         reader.is_empty().then_some(change)
@@ -285,7 +300,8 @@ mod tests {
 
     #[test]
     fn changes_read_back_and_every_cut_is_refused() {
-        for change in [Change::Set(member(3, Role::Learner)), Change::Remove(MemberId(7))] {
+        let enable = Change::Enable { features: 256, next_id: MemberId(4) };
+        for change in [Change::Set(member(3, Role::Learner)), Change::Remove(MemberId(7)), enable] {
             let bytes = change.encode();
             assert_eq!(Change::decode(&bytes), Some(change));
             assert!((0..bytes.len()).all(|cut| Change::decode(&bytes[..cut]).is_none()));

@@ -14,7 +14,7 @@
 use crate::action::Action;
 use crate::append::{Append, Appended, Batches, NewEntry, What};
 use crate::device::Device;
-use crate::driver::{Awaited, Driver, kind_of};
+use crate::driver::{Awaited, Driver, conf_change};
 use crate::entries::Entry;
 use crate::frame::{Frame, Notes};
 use crate::members::Change;
@@ -22,7 +22,7 @@ use crate::storage::Content;
 use bytes::Bytes;
 use journal::Position;
 use raft::Ready;
-use raft::prelude::{ConfChange, Entry as RaftEntry, EntryType, Message, MessageType};
+use raft::prelude::{Entry as RaftEntry, EntryType, Message, MessageType};
 use std::collections::VecDeque;
 
 /// What Raft decided, while its entries are being appended.
@@ -250,10 +250,12 @@ impl Driver {
 
     fn change_members(&mut self, index: u64, bytes: &Bytes) {
         let change = Change::decode(bytes).expect("changes are checked when they come");
-        let (Change::Set(crate::Member { id, .. }) | Change::Remove(id)) = &change;
-        let mut request = ConfChange { node_id: id.0, ..ConfChange::default() };
-        request.set_change_type(kind_of(&change));
-        self.raw.apply_conf_change(&request).expect("one change at a time");
+        if let Change::Enable { features, .. } = change {
+            // First, because the entry is not applied again once `MEMBERS` has its index.
+            self.queue.push_back(Action::EnableFeatures(features));
+        } else {
+            self.raw.apply_conf_change(&conf_change(&change)).expect("one change at a time");
+        }
         let was_member = self.members.get(self.me).is_some();
         self.members.apply(&change, index);
         self.queue.push_back(Action::SaveMembers(self.members.clone()));

@@ -423,6 +423,24 @@ fn invariant_12_an_empty_disk_is_a_new_member_and_its_old_number_is_never_used_a
     assert_eq!(trio.nodes[leader].driver.members().next_id(), MemberId(4));
 }
 
+#[test]
+fn features_are_enabled_on_every_member_unless_a_node_joined_since_they_were_accepted() {
+    let mut trio = Trio::new();
+    let leader = trio.leader().unwrap();
+    trio.run(5);
+    let enable = |next_id| Event::Change(Change::Enable { features: 256, next_id: MemberId(next_id) });
+    let join = || Event::Change(Change::Set(member(4, Role::Learner)));
+    let before = trio.nodes[leader].driver.members().list().to_vec();
+    trio.nodes[leader].tell(enable(4)).unwrap();
+    assert_eq!(trio.nodes[leader].tell(join()), Err(Refused::ChangePending));
+    trio.run_until("all have enabled them", |trio| trio.nodes.iter().all(|node| node.features == 256));
+    assert_eq!(trio.nodes[leader].driver.members().list(), before);
+    trio.nodes[leader].tell(join()).unwrap();
+    assert_eq!(trio.nodes[leader].tell(enable(4)), Err(Refused::ChangePending));
+    trio.run_until("it has joined", |trio| trio.nodes[leader].driver.members().get(MemberId(4)).is_some());
+    assert_eq!(trio.nodes[leader].tell(enable(4)), Err(Refused::MemberJoined));
+}
+
 /// A lease survives neither a transfer nor a sleep.
 /// Otherwise a member with much data would get copies for ever, as it opens each one for longer than an election takes.
 #[test]

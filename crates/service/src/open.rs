@@ -44,6 +44,9 @@ pub fn open_node(settings: &Settings, memory: MemoryLimit) -> Result<Node, OpenE
     let started = Instant::now();
     let log = ProgressLog { last: Mutex::new(started) };
     let node = Node::open(disk, Arc::new(RealClock::new()), &RealEntropy, options, &log)?;
+    if let Err(error) = node.upgrade_at_start() {
+        tracing::warn!(%error, "cannot upgrade the data directory; the next start tries again");
+    }
     if let Some(torn) = &node.recovered.torn {
         tracing::warn!("the journal ends with a torn write, as after a crash: {torn} were truncated");
     }

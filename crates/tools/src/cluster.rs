@@ -53,6 +53,7 @@ pub fn run(request: ClusterRequest, loaded: Loaded, out: &mut dyn Write) -> Exit
         }
         ClusterTask::Transfer(None) => change(&server, &loaded, &[b"CLUSTER", b"FAILOVER"]),
         ClusterTask::Transfer(Some(id)) => change(&server, &loaded, &[b"CLUSTER", b"FAILOVER", b"TO", id.as_bytes()]),
+        ClusterTask::Upgrade => upgrade(&server, &loaded),
         ClusterTask::Rescue => unreachable!("it asks no node"),
     };
     let address = server.address(&loaded.settings);
@@ -65,6 +66,12 @@ pub fn run(request: ClusterRequest, loaded: Loaded, out: &mut dyn Write) -> Exit
         Ok(text) => print(out, &text),
         Err(Failure::Refused(why)) if why == DISABLED && task == ClusterTask::Status => {
             print(out, &format!("{single}\n"))
+        }
+        Err(Failure::Refused(why)) if why == DISABLED && task == ClusterTask::Upgrade => {
+            print(out, &format!("{address} is a single node, which upgrades by itself when it starts.\n"))
+        }
+        Err(Failure::Refused(why)) if why.starts_with("unknown subcommand") && task == ClusterTask::Upgrade => {
+            failed(&format!("cannot upgrade: {address} runs an old release"))
         }
         Err(Failure::Refused(why)) if why == DISABLED => failed(&single),
         Err(Failure::Io(error)) if error.kind() == io::ErrorKind::UnexpectedEof => failed(&format!(
@@ -110,6 +117,11 @@ fn change(server: &ConnectOptions, loaded: &Loaded, words: &[&[u8]]) -> Result<S
     read_status(&mut connection).or_else(|_| status(server, loaded))
 }
 
+fn upgrade(server: &ConnectOptions, loaded: &Loaded) -> Result<String, Failure> {
+    open(server, loaded)?.execute(&[b"CLUSTER", b"UPGRADE"])?;
+    Ok("The cluster is upgraded: all features of this release are enabled.\n".to_owned())
+}
+
 /// The members as a table. During an election, the node may ask a leader that is gone. Then this tries again.
 fn status(server: &ConnectOptions, loaded: &Loaded) -> Result<String, Failure> {
     let mut attempts = 0;
@@ -130,11 +142,37 @@ fn is_leaderless(failure: &Failure) -> bool {
 }
 
 fn read_status(connection: &mut Connection) -> Result<String, Failure> {
+    // First, because CLUSTER MEMBERS moves the connection to the leader, which may run an old release.
+    let pending = match connection.execute(&[b"CLUSTER", b"FEATURES"]) {
+        Ok(features) => pending_upgrade(&features),
+        // The node runs an old release, or the user lacks the permission.
+        Err(Failure::Refused(_)) => String::new(),
+        Err(failure) => return Err(failure),
+    };
     let mut text = table(&connection.execute(&[b"CLUSTER", b"MEMBERS"])?);
+    text.push_str(&pending);
     if !text.contains(" leader ") {
         text.push_str(&leaderless(connection)?);
     }
     Ok(text)
+}
+
+/// Describes a pending upgrade, given the reply to CLUSTER FEATURES. Empty if there is none.
+fn pending_upgrade(features: &Value) -> String {
+    let list = |name| match field_value(features, name) {
+        Some(Value::Array(items)) => items.iter().filter_map(Value::as_bytes).map(String::from_utf8_lossy).collect(),
+        _ => Vec::new(),
+    };
+    let (pending, blockers) = (list("pending").join(", "), list("blockers").join("\n  "));
+    if pending.is_empty() {
+        String::new()
+    } else if blockers.is_empty() {
+        format!(
+            "\nAn upgrade is pending ({pending}). Run `larder cluster upgrade`; afterwards no member can be downgraded.\n"
+        )
+    } else {
+        format!("\nAn upgrade is pending ({pending}), but it is blocked:\n  {blockers}\n")
+    }
 }
 
 /// Explains what to do if no member leads.
@@ -153,11 +191,15 @@ fn leaderless(connection: &mut Connection) -> Result<String, Failure> {
     ))
 }
 
+/// The value with this name in a map, which RESP2 sends as an array.
+fn field_value<'v>(map: &'v Value, name: &str) -> Option<&'v Value> {
+    let Value::Array(parts) = map else { return None };
+    parts.chunks_exact(2).find(|pair| pair[0].as_bytes() == Some(name.as_bytes())).map(|pair| &pair[1])
+}
+
 /// The field of a member with this name.
 fn field(member: &Value, name: &str) -> String {
-    let Value::Array(parts) = member else { return String::new() };
-    let found = parts.chunks_exact(2).find(|pair| pair[0].as_bytes() == Some(name.as_bytes()));
-    match found.map(|pair| &pair[1]) {
+    match field_value(member, name) {
         Some(Value::Integer(number)) => number.to_string(),
         Some(value) => String::from_utf8_lossy(value.as_bytes().unwrap_or(b"-")).into_owned(),
         None => String::new(),

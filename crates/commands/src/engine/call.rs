@@ -78,8 +78,10 @@ pub enum Await {
     Leader,
     /// The rest of the arguments, from the third on, is a command to run at this level.
     AtLevel(Level),
-    /// The cluster has changed (CLUSTER FORGET, CLUSTER FAILOVER): +OK.
+    /// The cluster has changed (CLUSTER FORGET, CLUSTER FAILOVER, CLUSTER UPGRADE): +OK.
     Cluster(ClusterChange),
+    /// The other members have said whether they support the pending features (CLUSTER FEATURES).
+    ClusterFeatures,
     /// The server stops (SHUTDOWN).
     Shutdown {
         /// Write a checkpoint first.

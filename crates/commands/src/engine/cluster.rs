@@ -130,4 +130,6 @@ pub enum ClusterChange {
     },
     /// Makes this member the leader, or the follower with the longest log.
     HandOver(Option<u64>),
+    /// Enables the features of this release, if every member has them.
+    Upgrade,
 }

@@ -75,6 +75,15 @@ const SUBCOMMANDS: &[Spec] = &[
         handler: failover,
         ..CHANGE
     },
+    Spec {
+        name: "features",
+        since: "larder 0.1",
+        flags: SUB.flags.and(Flags::NO_MULTI),
+        complexity: "O(N) for N members",
+        summary: "Returns the enabled features, those that await CLUSTER UPGRADE, and the members that block it.",
+        handler: features,
+        ..SUB
+    },
     Spec { name: "flushslots", ..FOREIGN },
     Spec {
         name: "forget",
@@ -165,6 +174,14 @@ const SUBCOMMANDS: &[Spec] = &[
         summary: "Returns the one range of slots, its leader and its replicas.",
         handler: slots,
         ..SUB
+    },
+    Spec {
+        name: "upgrade",
+        since: "larder 0.1",
+        complexity: "O(N) for N members",
+        summary: "Enables the features of this release. Afterwards, no member can run an earlier release.",
+        handler: upgrade,
+        ..CHANGE
     },
 ];
 
@@ -466,6 +483,17 @@ fn change(call: &Call<'_>, view: &ClusterView, change: ClusterChange) -> Result<
         )),
         Some(_) => Ok(for_leader(call, view).unwrap_or(Flow::Await(Await::Cluster(change)))),
     }
+}
+
+fn features(call: &mut Call<'_>) -> Result<Flow, Error> {
+    view(call)?;
+    Ok(Flow::Await(Await::ClusterFeatures))
+}
+
+/// A follower checks the members before it forwards the client, because a leader of an earlier release lacks this command.
+fn upgrade(call: &mut Call<'_>) -> Result<Flow, Error> {
+    view(call)?;
+    Ok(Flow::Await(Await::Cluster(ClusterChange::Upgrade)))
 }
 
 fn forget(call: &mut Call<'_>) -> Result<Flow, Error> {

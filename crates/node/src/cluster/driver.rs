@@ -6,12 +6,13 @@ use super::applier::Job;
 use super::disk_full::DiskFullWatch;
 use super::status::{CopiesRequest, StatusPublisher};
 use super::{Cluster, View};
+use crate::manifest::Features;
 use crate::node::Node;
 use base::Version;
 use journal::{Position, Record, RecordHead, RecordKind, Reserve};
 use keyspace::batch::{self, Batch};
 use keyspace::replay::{Order, replay_record};
-use replication::{Action, Driver, Event, LogEnd, MEMBERS_PATH, Refused, VOTE_PATH};
+use replication::{Action, Driver, Event, FEATURES_PATH, LogEnd, MEMBERS_PATH, Refused, VOTE_PATH};
 use std::cell::Cell;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, mpsc};
@@ -191,6 +192,11 @@ impl DriverThread<'_> {
                 cluster.hooks().members_changed(&members);
                 *cluster.members.lock() = members;
             }
+            Action::EnableFeatures(bits) => {
+                let features = Features::from_bits(bits);
+                self.save_with(FEATURES_PATH, || node.enable_features(features))?;
+                tracing::info!(features = ?features.names(), "the cluster is upgraded");
+            }
             Action::Append(append) => driver.appended(append.write(&node.journal, node.clock.wall_ms())?),
             Action::Sync { end } => drop(self.syncs.send(end)),
             Action::Send(frame) => cluster.hooks().send(frame),
@@ -249,9 +255,14 @@ impl DriverThread<'_> {
     /// Writes a file that later actions rest on. Without room on the device, or without file descriptors, it waits:
     /// until then this member takes no part.
     fn save(&self, path: &str, bytes: &[u8]) -> Result<(), Stopped> {
+        self.save_with(path, || env::write_whole(&*self.node.disk, path, bytes))
+    }
+
+    /// As [`Self::save`], for a file that `write` writes.
+    fn save_with(&self, path: &str, write: impl Fn() -> std::io::Result<()>) -> Result<(), Stopped> {
         let mut has_waited = false;
         loop {
-            let Err(source) = env::write_whole(&*self.node.disk, path, bytes) else { return Ok(()) };
+            let Err(source) = write() else { return Ok(()) };
             if !journal::is_space(&source) && !env::is_out_of_descriptors(&source) {
                 self.node.journal.stop(journal::Error::SyncFailed { file: path.to_owned(), source });
                 return Err(Stopped);

@@ -9,6 +9,7 @@
 
 use super::Cluster;
 use crate::checkpointer::CheckpointError;
+use crate::features::read_enabled;
 use crate::inspect;
 use crate::manifest::{Features, MANIFEST_PATH, Manifest};
 use crate::node::Node;
@@ -18,7 +19,7 @@ use crate::open::{
 use base::PieceId;
 use blobs::Held;
 use env::{Disk, Entropy, File};
-use replication::{Append, ClusterId, MEMBERS_PATH, Member, MemberId, Members, Role, VOTE_PATH, Vote};
+use replication::{Append, ClusterId, FEATURES_PATH, MEMBERS_PATH, Member, MemberId, Members, Role, VOTE_PATH, Vote};
 use std::collections::BTreeSet;
 use std::io;
 use std::sync::Arc;
@@ -98,6 +99,8 @@ impl Node {
             files.extend(self.copied(checkpoint_path(id), None)?);
         }
         files.extend(self.copied(MEMBERS_PATH.to_owned(), None)?);
+        // After `MEMBERS`, so that it has the features of all changes up to there.
+        files.extend(self.copied(FEATURES_PATH.to_owned(), None)?);
         self.journal.write_through(self.journal.tail()).map_err(io::Error::other)?;
         let written = self.journal.written();
         for segment in self.journal.segments() {
@@ -137,6 +140,9 @@ impl Node {
         let members = Members::new(cluster, self.hash_seed, members);
         env::write_whole(&*self.disk, MEMBERS_PATH, &members.encode())?;
         env::write_whole(&*self.disk, VOTE_PATH, &Vote::new(cluster, me).encode())?;
+        // A new cluster starts upgraded.
+        self.accept_features(Features::NEGOTIATED)?;
+        env::write_whole(&*self.disk, FEATURES_PATH, &replication::encode_features(Features::NEGOTIATED.bits()))?;
         // From here on it is a member's directory.
         let manifest = self.manifest_now();
         let manifest = Manifest { features: manifest.features.with(Features::CLUSTER), ..manifest };
@@ -183,7 +189,8 @@ pub fn write_member_identity(
 ) -> io::Result<()> {
     let mut node_id = [0; 16];
     entropy.fill(&mut node_id)?;
-    let manifest = Manifest { partition_count, features: Features::CLUSTER, node_id, created };
+    let enabled = read_enabled(disk, &format!("{dir}/{FEATURES_PATH}")).map_err(io::Error::other)?;
+    let manifest = Manifest { partition_count, features: Features::CLUSTER.with(enabled), node_id, created };
     env::write_whole(disk, &format!("{dir}/{VOTE_PATH}"), &Vote::new(members.cluster, me).encode())?;
     env::write_whole(disk, &format!("{dir}/{MANIFEST_PATH}"), &manifest.encode())
 }

@@ -432,7 +432,7 @@ impl Node {
 
 /// What a member begins with. No command runs before it leads. `seed` is random.
 pub(crate) fn open(member: OpenedMember, seed: u64, tail: Position, keyspace: &Keyspace) -> Result<Cluster, OpenError> {
-    let OpenedMember { vote, members, entries } = member;
+    let OpenedMember { vote, members, entries, .. } = member;
     keyspace.ids().for_each(|id| keyspace.lock(id).is_closed = true);
     let settings = Settings { election_ns: ELECTION.as_nanos() as u64, seed };
     let driver = Driver::open(settings, vote, members.clone(), entries, tail, env::monotonic_ns());

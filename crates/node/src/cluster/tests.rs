@@ -62,6 +62,31 @@ fn leader_on(disk: &SimDisk) -> Arc<Node> {
     node
 }
 
+#[test]
+fn features_that_this_release_lacks_are_neither_accepted_nor_enabled() {
+    let disk = SimDisk::new();
+    let (node, unknown) = (open(&disk), crate::manifest::Features::from_bits(1 << 15));
+    let before = node.manifest_now();
+    assert!(node.accept_features(unknown).is_err() && node.enable_features(unknown).is_err());
+    assert!(!node.features.is_enabled(unknown));
+    drop(node);
+    assert_eq!(open(&disk).manifest, before);
+}
+
+#[test]
+fn a_single_node_enables_features_only_after_its_manifest_has_them() {
+    let disk = SimDisk::new();
+    let (node, all) = (open(&disk), crate::manifest::Features::NEGOTIATED);
+    disk.inject(Fault::Descriptors);
+    assert!(node.upgrade_at_start().is_err());
+    assert_eq!(node.features.pending(), all);
+    disk.heal(Fault::Descriptors);
+    node.upgrade_at_start().expect("the disk works again");
+    assert!(node.features.is_enabled(all));
+    drop(node);
+    assert!(open(&disk).manifest.features.has(all));
+}
+
 fn put(node: &Node, key: &[u8]) {
     let moment = node.moment();
     let begin = Begin { db: DbId(0), now: moment.now, clock: moment.clock, no_touch: false };

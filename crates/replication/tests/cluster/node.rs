@@ -105,6 +105,7 @@ pub struct Node {
     pub answers: Vec<(usize, bool)>,
     pub needy: Vec<MemberId>,
     pub is_removed: bool,
+    pub features: u16,
     /// Its device hangs: entries for others cannot be read, and nothing is synced.
     pub hangs: bool,
     /// A command runs that does not end soon.
@@ -236,6 +237,7 @@ impl Node {
             answers: Vec::new(),
             needy: Vec::new(),
             is_removed: false,
+            features: 0,
             hangs: false,
             is_busy: false,
             counts: Counts::default(),
@@ -341,6 +343,7 @@ impl Node {
                 self.take_checkpoint(draft);
             }
             Action::ForgetBefore { start } => self.remove_segments(start),
+            Action::EnableFeatures(features) => self.features |= features,
             Action::Removed => self.is_removed = true,
         }
     }

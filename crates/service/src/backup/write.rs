@@ -22,8 +22,8 @@ use std::time::Duration;
 use wire::reply::Reply;
 
 const COPIED_BYTES: usize = 64 << 10;
-/// Files that are each node's own, which [`node::Node::copy_with_blobs`] leaves out.
-const OWN_FILES: [&str; 3] = [node::manifest::MANIFEST_PATH, replication::VOTE_PATH, inspect::SALVAGED_PATH];
+/// Files that [`node::Node::copy_with_blobs`] leaves out because they are each node's own, besides the manifest.
+const OWN_FILES: [&str; 2] = [replication::VOTE_PATH, inspect::SALVAGED_PATH];
 
 /// A backup that was written.
 #[derive(Debug)]
@@ -156,16 +156,10 @@ impl Draft<'_> {
     fn fill(&mut self, node: &Node) -> Result<(), Error> {
         let dirs = node::cluster::files::COPIED_DIRS.map(|dir| self.dir.join(dir));
         dirs.iter().try_for_each(|dir| fs::create_dir_all(dir).at(dir))?;
-        for path in OWN_FILES {
-            let (from, to) = (self.data_dir.join(path), self.dir.join(path));
-            let bytes = match fs::read(&from) {
-                Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
-                read => read.at(&from)?,
-            };
-            write_file(&to, |file| file.write_all(&bytes)).at(&to)?;
-            self.list.files.insert(path.to_owned(), Checksum::of(&bytes));
-        }
+        OWN_FILES.iter().try_for_each(|path| self.add_own_file(path))?;
         let (files, blobs) = node.copy_with_blobs().at(self.data_dir)?;
+        // After the journal, so that it names every feature in there, even during an upgrade.
+        self.add_own_file(node::manifest::MANIFEST_PATH)?;
         let active = files.iter().filter_map(|file| segment_number(&file.path)).max();
         let mut verified = BTreeSet::new();
         for file in files {
@@ -186,6 +180,18 @@ impl Draft<'_> {
         dirs.iter().try_for_each(|dir| env::sync_dir(dir).map(drop).at(dir))?;
         env::in_background(|| read_back(self.dir, &verified)).at(self.dir)??;
         self.list.write(self.dir)
+    }
+
+    /// Copies a small file of the data directory, if it exists.
+    fn add_own_file(&mut self, path: &str) -> Result<(), Error> {
+        let (from, to) = (self.data_dir.join(path), self.dir.join(path));
+        let bytes = match fs::read(&from) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
+            read => read.at(&from)?,
+        };
+        write_file(&to, |file| file.write_all(&bytes)).at(&to)?;
+        self.list.files.insert(path.to_owned(), Checksum::of(&bytes));
+        Ok(())
     }
 
     /// Links the file `from` of the previous backup to `to`, if it is intact and has the expected length. Returns whether

@@ -15,9 +15,10 @@ use super::coordinator::Coordinator;
 use super::handshake::{self, Credentials, Purpose};
 use crate::socket::Stream;
 use env::ReadMode;
-use node::cluster::Cluster;
+use node::Node;
 use node::cluster::files::{COPIED_DIRS, CopiedFile};
-use replication::{Change, LogEnd, MEMBERS_PATH, Member, MemberId, Members};
+use node::manifest::Features;
+use replication::{Change, FEATURES_PATH, LogEnd, MEMBERS_PATH, Member, MemberId, Members};
 use std::fs;
 use std::io;
 use std::path::Path;
@@ -91,7 +92,7 @@ fn is_copied(path: &str) -> bool {
     };
     match path.split_once('/') {
         Some((dir, name)) => COPIED_DIRS.contains(&dir) && is_plain(name),
-        None => path == MEMBERS_PATH,
+        None => path == MEMBERS_PATH || path == FEATURES_PATH,
     }
 }
 
@@ -183,17 +184,16 @@ pub(super) fn install(data_dir: &Path) -> io::Result<bool> {
 
 /// Changes the members, and waits until the change is committed.
 pub(super) async fn change(coordinator: &Coordinator, change: Change) -> Result<(), String> {
-    match &coordinator.node.cluster {
-        Some(cluster) => change_members(cluster, change).await,
-        None => Err("this node does not belong to a cluster".into()),
-    }
+    change_members(&coordinator.node, change).await
 }
 
 /// As [`change`].
-pub(super) async fn change_members(cluster: &Cluster, change: Change) -> Result<(), String> {
+pub(super) async fn change_members(node: &Node, change: Change) -> Result<(), String> {
+    let cluster = node.cluster.as_ref().ok_or("this node does not belong to a cluster")?;
     let is_done = |members: &Members| match &change {
         Change::Set(member) => members.get(member.id) == Some(member),
         Change::Remove(id) => members.get(*id).is_none(),
+        Change::Enable { features, .. } => node.features.is_enabled(Features::from_bits(*features)),
     };
     let begun = tokio::time::Instant::now();
     let mut is_asked = false;
@@ -303,7 +303,7 @@ mod tests {
 
     #[test]
     fn only_files_of_a_copy_are_written() {
-        for path in ["MEMBERS", "journal/00000001.seg", "checkpoints/0000.ckpt"] {
+        for path in ["MEMBERS", "FEATURES", "journal/00000001.seg", "checkpoints/0000.ckpt"] {
             assert!(is_copied(path), "{path}");
         }
         for path in ["", "VOTE", "MANIFEST", "journal/../VOTE", "journal/", "/etc/passwd", "journal/a/b", "other/a"] {

@@ -5,6 +5,9 @@
 //! dials   ─► nonce:32 purpose:u8 proof:32        HMAC-SHA-256 of "dials", both nonces and the purpose
 //! accepts ─► proof:32                            … of "accepts", both nonces and the purpose
 //! ```
+//! Once the feature `peer-identity` is enabled, a member sends `15 purpose:u8 cluster:16 member:u64` (big-endian) in place of
+//! the purpose, and the second proof is followed by 1 if the cluster is the same, or else by 0.
+//!
 //! With `cluster-tls`, all of this is inside a TLS connection. Without it, what follows is neither encrypted nor
 //! authenticated: use a network that only the cluster's nodes can reach.
 //!
@@ -13,6 +16,9 @@
 use crate::socket::Stream;
 use crate::tls::Tls;
 use env::{Entropy, RealEntropy};
+use node::features::EnabledFeatures;
+use node::manifest::Features;
+use replication::{ClusterId, MemberId};
 use ring::hmac;
 use socket2::{SockRef, TcpKeepalive};
 use std::io;
@@ -25,6 +31,8 @@ use tokio::net::TcpStream;
 const GREETING: &[u8; 5] = b"LRDR1";
 const NONCE_BYTES: usize = 32;
 const PROOF_BYTES: usize = 32;
+/// Takes the place of the purpose if an identity follows. Numbers 10 to 14 are reserved.
+const IDENTIFIED: u8 = 15;
 /// Longest handshake.
 const TIME_MAX: Duration = Duration::from_secs(5);
 /// After this time without a sign of life, a connection for frames fails.
@@ -51,6 +59,8 @@ pub(super) enum Purpose {
     Removal = 7,
     /// Blob files.
     Pieces = 8,
+    /// Asks whether a member supports features, or has it accept them.
+    Features = 9,
 }
 
 impl Purpose {
@@ -64,9 +74,26 @@ impl Purpose {
             6 => Some(Purpose::Address),
             7 => Some(Purpose::Removal),
             8 => Some(Purpose::Pieces),
+            9 => Some(Purpose::Features),
             _ => None,
         }
     }
+
+    /// Whether only the handshake can tell that the other node belongs to this cluster.
+    ///
+    /// A joining node has no cluster yet, and the other messages contain the cluster ID. They must be accepted without an
+    /// identity: a member needs frames to learn that the feature is enabled.
+    fn needs_identity(self) -> bool {
+        matches!(self, Purpose::Copy | Purpose::Client | Purpose::Address)
+    }
+}
+
+/// Which member a node is.
+#[derive(Clone)]
+pub(super) struct Identity {
+    pub(super) cluster: ClusterId,
+    pub(super) member: MemberId,
+    pub(super) features: EnabledFeatures,
 }
 
 /// What a node needs to talk to the others: the secret that they share, and TLS if `cluster-tls` is on.
@@ -74,12 +101,19 @@ impl Purpose {
 pub struct Credentials {
     secret: hmac::Key,
     tls: Option<Arc<Tls>>,
+    /// `None` until the node has joined.
+    identity: Option<Identity>,
 }
 
 impl Credentials {
     /// `secret` is the text of a setting or a file.
-    pub fn new(secret: &str, tls: Option<Arc<Tls>>) -> Credentials {
-        Credentials { secret: hmac::Key::new(hmac::HMAC_SHA256, secret.as_bytes()), tls }
+    pub(super) fn new(secret: &str, tls: Option<Arc<Tls>>, identity: Option<Identity>) -> Credentials {
+        Credentials { secret: hmac::Key::new(hmac::HMAC_SHA256, secret.as_bytes()), tls, identity }
+    }
+
+    /// This node's identity, if members exchange them.
+    fn enabled_identity(&self) -> Option<&Identity> {
+        self.identity.as_ref().filter(|identity| identity.features.is_enabled(Features::PEER_IDENTITY))
     }
 
     /// Does the TLS handshake with a node that has connected, if `cluster-tls` is on. Returns `None` if it failed.
@@ -90,17 +124,17 @@ impl Credentials {
         }
     }
 
-    fn message(side: &[u8], nonces: &[[u8; NONCE_BYTES]; 2], purpose: u8) -> Vec<u8> {
-        [side, &nonces[0], &nonces[1], &[purpose]].concat()
+    fn message(side: &[u8], nonces: &[[u8; NONCE_BYTES]; 2], purpose: &[u8]) -> Vec<u8> {
+        [side, &nonces[0], &nonces[1], purpose].concat()
     }
 
-    fn proof(&self, side: &[u8], nonces: &[[u8; NONCE_BYTES]; 2], purpose: u8) -> [u8; PROOF_BYTES] {
+    fn proof(&self, side: &[u8], nonces: &[[u8; NONCE_BYTES]; 2], purpose: &[u8]) -> [u8; PROOF_BYTES] {
         let tag = hmac::sign(&self.secret, &Self::message(side, nonces, purpose));
         tag.as_ref().try_into().expect("SHA-256 has 32 bytes")
     }
 
     /// Compares in constant time, so that the time does not reveal how many bytes are right.
-    fn verify(&self, proof: &[u8], side: &[u8], nonces: &[[u8; NONCE_BYTES]; 2], purpose: u8) -> bool {
+    fn verify(&self, proof: &[u8], side: &[u8], nonces: &[[u8; NONCE_BYTES]; 2], purpose: &[u8]) -> bool {
         hmac::verify(&self.secret, &Self::message(side, nonces, purpose), proof).is_ok()
     }
 }
@@ -135,7 +169,7 @@ fn set_keepalive(stream: &TcpStream, purpose: Purpose) -> io::Result<()> {
 /// Connects to another node.
 ///
 /// # Errors
-/// The node cannot be reached, or has another secret.
+/// The node cannot be reached, has another secret, or belongs to another cluster.
 pub(super) async fn dial(host: &str, port: u16, credentials: &Credentials, purpose: Purpose) -> io::Result<Stream> {
     let dialed = async {
         let stream = TcpStream::connect((host, port)).await?;
@@ -152,13 +186,20 @@ pub(super) async fn dial(host: &str, port: u16, credentials: &Credentials, purpo
         }
         let mut nonces = [[0; NONCE_BYTES], nonce()?];
         stream.read_exact(&mut nonces[0]).await?;
-        let purpose = purpose as u8;
-        let own = [&nonces[1][..], &[purpose], &credentials.proof(b"dials", &nonces, purpose)].concat();
+        let identity = credentials.enabled_identity();
+        let purpose = match identity {
+            None => vec![purpose as u8],
+            Some(own) => [&[IDENTIFIED, purpose as u8][..], &own.cluster.0, &own.member.0.to_be_bytes()].concat(),
+        };
+        let own = [&nonces[1][..], &purpose, &credentials.proof(b"dials", &nonces, &purpose)].concat();
         stream.write_all(&own).await?;
         let mut proof = [0; PROOF_BYTES];
         let read = stream.read_exact(&mut proof).await;
-        if read.is_err() || !credentials.verify(&proof, b"accepts", &nonces, purpose) {
+        if read.is_err() || !credentials.verify(&proof, b"accepts", &nonces, &purpose) {
             return Err(refused("the peer has a different cluster secret"));
+        }
+        if identity.is_some() && stream.read_u8().await? != 1 {
+            return Err(refused("the peer belongs to another cluster"));
         }
         Ok(stream)
     };
@@ -174,22 +215,46 @@ pub(super) async fn dial(host: &str, port: u16, credentials: &Credentials, purpo
 /// Accepts another node.
 ///
 /// # Errors
-/// The other side is not a node, or has another secret.
+/// The other side is not a node, has another secret, or belongs to another cluster.
 pub(super) async fn accept(stream: &mut Stream, credentials: &Credentials) -> io::Result<Purpose> {
     let accepted = async {
         stream.tcp().set_nodelay(true)?;
         let mut nonces = [nonce()?, [0; NONCE_BYTES]];
         stream.write_all(&[&GREETING[..], &nonces[0]].concat()).await?;
         stream.read_exact(&mut nonces[1]).await?;
-        let purpose = stream.read_u8().await?;
+        let mut purpose = vec![stream.read_u8().await?];
+        let mut sender = None;
+        if purpose[0] == IDENTIFIED {
+            let (number, mut cluster) = (stream.read_u8().await?, [0; 16]);
+            stream.read_exact(&mut cluster).await?;
+            let member = stream.read_u64().await?;
+            purpose.extend([&[number][..], &cluster, &member.to_be_bytes()].concat());
+            sender = Some((ClusterId(cluster), member));
+        }
         let mut proof = [0; PROOF_BYTES];
         stream.read_exact(&mut proof).await?;
-        if !credentials.verify(&proof, b"dials", &nonces, purpose) {
+        if !credentials.verify(&proof, b"dials", &nonces, &purpose) {
             return Err(refused("the peer does not have the cluster's secret"));
         }
-        let known = Purpose::decode(purpose).ok_or_else(|| refused("the peer's request needs a later release"))?;
-        stream.write_all(&credentials.proof(b"accepts", &nonces, purpose)).await?;
+        let known = Purpose::decode(purpose[usize::from(sender.is_some())]);
+        let known = known.ok_or_else(|| refused("the peer's request needs a later release"))?;
+        if sender.is_none() && known.needs_identity() && credentials.enabled_identity().is_some() {
+            return Err(refused(
+                "the peer does not name its cluster: it belongs to another one, or has yet to apply the upgrade",
+            ));
+        }
+        let own_cluster = credentials.identity.as_ref().map(|identity| identity.cluster);
+        let foreign = sender.filter(|(cluster, _)| Some(*cluster) != own_cluster);
+        let mut answer = credentials.proof(b"accepts", &nonces, &purpose).to_vec();
+        answer.extend(sender.map(|_| u8::from(foreign.is_none())));
+        stream.write_all(&answer).await?;
         stream.flush().await?;
+        if let Some((cluster, member)) = foreign {
+            return Err(refused(&format!(
+                "the peer is member {member} of another cluster, {}",
+                base::hex::encode(&cluster.0)
+            )));
+        }
         set_keepalive(stream.tcp(), known)?;
         Ok(known)
     };
@@ -203,15 +268,54 @@ mod tests {
 
     /// What the node that dials for `purpose` gets, and what the one that accepts gets.
     async fn meet(one: &str, other: &str, purpose: Purpose) -> (io::Result<Stream>, io::Result<(Purpose, Stream)>) {
+        connect(&Credentials::new(other, None, None), &Credentials::new(one, None, None), purpose).await
+    }
+
+    async fn connect(
+        from: &Credentials,
+        to: &Credentials,
+        purpose: Purpose,
+    ) -> (io::Result<Stream>, io::Result<(Purpose, Stream)>) {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let port = listener.local_addr().unwrap().port();
         let accepted = async {
             let (stream, _) = listener.accept().await.unwrap();
             let mut stream = Stream::Plain(stream);
-            accept(&mut stream, &Credentials::new(one, None)).await.map(|purpose| (purpose, stream))
+            accept(&mut stream, to).await.map(|purpose| (purpose, stream))
         };
-        let credentials = Credentials::new(other, None);
-        tokio::join!(dial("127.0.0.1", port, &credentials, purpose), accepted)
+        tokio::join!(dial("127.0.0.1", port, from, purpose), accepted)
+    }
+
+    fn member_of(cluster: u8, features: Features) -> Credentials {
+        let (cluster, features) = (ClusterId([cluster; 16]), EnabledFeatures::new(features));
+        Credentials::new("secret", None, Some(Identity { cluster, member: MemberId(2), features }))
+    }
+
+    #[tokio::test]
+    async fn an_identified_connection_is_accepted_only_by_its_own_cluster() {
+        let from = member_of(1, Features::PEER_IDENTITY);
+        for purpose in (1..=9).filter_map(Purpose::decode) {
+            for features in [Features::NONE, Features::PEER_IDENTITY] {
+                let (dialed, accepted) = connect(&from, &member_of(1, features), purpose).await;
+                assert!(dialed.is_ok());
+                assert_eq!(accepted.unwrap().0, purpose);
+                let (dialed, accepted) = connect(&from, &member_of(2, features), purpose).await;
+                assert!(dialed.unwrap_err().to_string().contains("belongs to another cluster"));
+                assert!(accepted.unwrap_err().to_string().contains("member 2 of another cluster, 0101"));
+            }
+        }
+    }
+
+    #[tokio::test]
+    async fn a_member_that_has_not_applied_the_upgrade_can_send_frames_but_no_clients() {
+        let (from, to) = (member_of(1, Features::NONE), member_of(1, Features::PEER_IDENTITY));
+        for purpose in [Purpose::Urgent, Purpose::Bulk, Purpose::Join, Purpose::Features] {
+            assert_eq!(connect(&from, &to, purpose).await.1.unwrap().0, purpose);
+        }
+        for purpose in [Purpose::Client, Purpose::Copy, Purpose::Address] {
+            assert!(connect(&from, &from, purpose).await.1.is_ok());
+            assert!(connect(&from, &to, purpose).await.1.is_err());
+        }
     }
 
     #[tokio::test]
@@ -227,7 +331,7 @@ mod tests {
     #[cfg(target_os = "linux")]
     #[tokio::test]
     async fn both_ends_detect_a_broken_connection_within_seconds_for_frames_and_else_within_a_minute() {
-        for purpose in (1..=8).filter_map(Purpose::decode) {
+        for purpose in (1..=9).filter_map(Purpose::decode) {
             let has_frames = matches!(purpose, Purpose::Urgent | Purpose::Bulk);
             let (dialed, accepted) = meet("one", "one", purpose).await;
             for stream in [dialed.unwrap(), accepted.unwrap().1] {
@@ -245,7 +349,7 @@ mod tests {
     #[test]
     fn every_byte_is_a_known_purpose_or_refused() {
         for byte in 0..=u8::MAX {
-            assert_eq!(Purpose::decode(byte).map(|purpose| purpose as u8), (1..=8).contains(&byte).then_some(byte));
+            assert_eq!(Purpose::decode(byte).map(|purpose| purpose as u8), (1..=9).contains(&byte).then_some(byte));
         }
     }
 }

@@ -1,13 +1,14 @@
 //! A node with an empty data directory joins a cluster.
 //!
 //! ```text
-//! new node ─► its address, and the host it connected to
+//! new node ─► its address followed by ` features=N`, and the host it connected to
 //! member   ─► 0, its number, partitions, then a copy of the data (`copy`)
 //!             1, the leader's address: ask the leader instead
 //!             2, the reason for a refusal
 //!             3, why it cannot be now: ask again
 //! ```
-//! Numbers are big-endian.
+//! Numbers are big-endian. `N` has the bits of the features that the node supports. Release 2f690ea neither sends nor reads
+//! them. They are not stored, because the node may be downgraded.
 
 use super::address::Address;
 use super::coordinator::Coordinator;
@@ -16,6 +17,7 @@ use super::handshake::{self, Credentials, Purpose};
 use crate::socket::Stream;
 use env::{Disk, RealClock, RealDisk, RealEntropy};
 use node::cluster::files::write_member_identity;
+use node::manifest::Features;
 use replication::{Change, MEMBERS_PATH, Member, MemberId, Members, Role};
 use std::fs;
 use std::io;
@@ -26,6 +28,8 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 const REDIRECT: u8 = 1;
 const RETRY_LATER: u8 = 3;
+const TOO_OLD: &str =
+    "the cluster uses features that this node's release lacks; install the release that the members run";
 /// So long a new node waits for a leader.
 const LEADER_TIME_MAX: Duration = Duration::from_secs(30);
 /// Pause before it asks again.
@@ -109,7 +113,8 @@ async fn request_join(
             "the other nodes cannot reach this one: it listens only on this machine; set --bind",
         ));
     }
-    write_text(&mut stream, &Address { host: own_host, ..request.ports.clone() }.to_string()).await?;
+    let address = Address { host: own_host, ..request.ports.clone() };
+    write_text(&mut stream, &format!("{address} features={}", Features::NEGOTIATED.bits())).await?;
     write_text(&mut stream, host).await?;
     match stream.read_u8().await? {
         ACCEPTED => Ok(JoinReply::Accepted(stream)),
@@ -135,7 +140,9 @@ async fn receive_initial_copy(stream: &mut Stream, data_dir: &Path) -> io::Resul
 /// Handles a node that wants to join.
 pub(super) async fn serve(coordinator: &Coordinator, mut stream: Stream) -> io::Result<()> {
     let Some(cluster) = &coordinator.node.cluster else { return Ok(()) };
-    let address: Address = read_text(&mut stream).await?.parse().map_err(io::Error::other)?;
+    let text = read_text(&mut stream).await?;
+    let address: Address = text.parse().map_err(io::Error::other)?;
+    let is_too_old = || !supported_features(&text).has(coordinator.node.features.all());
     let dialed = read_text(&mut stream).await?;
     if !cluster.serves() {
         let leader = cluster.leader().filter(|leader| *leader != cluster.me());
@@ -146,6 +153,9 @@ pub(super) async fn serve(coordinator: &Coordinator, mut stream: Stream) -> io::
         };
         stream.write_u8(REDIRECT).await?;
         return write_text(&mut stream, &leader.address).await;
+    }
+    if is_too_old() {
+        return refuse(&mut stream, TOO_OLD).await;
     }
     coordinator.learn_host(&dialed).await;
     let me = {
@@ -158,6 +168,11 @@ pub(super) async fn serve(coordinator: &Coordinator, mut stream: Stream) -> io::
         }
         id
     };
+    // An upgrade may have been committed just before this member.
+    if is_too_old() {
+        drop(copy::change(coordinator, Change::Remove(me)).await);
+        return refuse(&mut stream, TOO_OLD).await;
+    }
     tracing::info!(member = me.0, %address, "a node is joining; sending it a snapshot");
     let copied = async {
         stream.write_u8(ACCEPTED).await?;
@@ -172,6 +187,12 @@ pub(super) async fn serve(coordinator: &Coordinator, mut stream: Stream) -> io::
         return Err(error);
     }
     Ok(())
+}
+
+/// The features that a joining node names after its address.
+fn supported_features(text: &str) -> Features {
+    let bits = text.split(' ').find_map(|word| word.strip_prefix("features=")?.parse().ok());
+    bits.map_or(Features::NONE, Features::from_bits)
 }
 
 async fn refuse(stream: &mut Stream, why: &str) -> io::Result<()> {

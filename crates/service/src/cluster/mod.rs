@@ -21,6 +21,7 @@
 //! | `forwarding` | forwards clients to the leader |
 //! | `removal` | checks which members know of a removal |
 //! | `coordinator` | implements the node's hooks; promotes learners to voters |
+//! | `upgrade` | enables the features of a new release once all members have them |
 //! | `view` | lists the members; removes one, or transfers leadership |
 //!
 //! Deliberately not here: elections and commits (`replication`, `node::cluster`).
@@ -38,6 +39,7 @@ mod port;
 pub mod removal;
 mod runtime;
 mod startup;
+pub(crate) mod upgrade;
 mod view;
 
 pub use coordinator::start;

@@ -8,6 +8,7 @@ use super::handshake::{self, Purpose};
 use super::join;
 use super::pieces;
 use super::removal;
+use super::upgrade;
 use crate::socket::Stream;
 use bytes::Bytes;
 use std::collections::VecDeque;
@@ -88,6 +89,7 @@ async fn serve(coordinator: Arc<Coordinator>, stream: Stream, peer: SocketAddr, 
             Purpose::Client => forwarding::serve(&coordinator, stream).await,
             Purpose::Address => copy::record_address(&coordinator, stream).await,
             Purpose::Pieces => pieces::serve(&coordinator, stream).await,
+            Purpose::Features => upgrade::serve(&coordinator.node, stream).await,
             Purpose::Removal => removal::serve(&coordinator, stream).await,
         }
     };

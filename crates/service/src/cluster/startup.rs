@@ -10,7 +10,7 @@
 
 use super::address::{Address, PORT_DEFAULT, host_and_port, joined};
 use super::copy;
-use super::handshake::Credentials;
+use super::handshake::{Credentials, Identity};
 use super::join::{self, JoinRequest};
 use super::removal;
 use super::runtime::PeerRuntime;
@@ -117,7 +117,12 @@ pub fn open(settings: &Settings, runtime: &Runtime, tls: &Arc<Tls>) -> Result<Op
     let command = join_command(settings, &own.host, own.port, "SECRET");
     tracing::info!("to add a node: {command} (`larder cluster add` prints it with the secret)");
     let peer_runtime = PeerRuntime::start().map_err(|error| failed(&error))?;
-    let membership = Membership { credentials: Credentials::new(&secret, tls), sockets, own, peer_runtime };
+    let identity = node.cluster.as_ref().map(|cluster| Identity {
+        cluster: cluster.members().cluster,
+        member: cluster.me(),
+        features: node.features.clone(),
+    });
+    let membership = Membership { credentials: Credentials::new(&secret, tls, identity), sockets, own, peer_runtime };
     Ok(OpenedNode { node, membership: Some(membership) })
 }
 
@@ -207,7 +212,7 @@ fn join_cluster(
     }
     save_secret(data_dir, &secret).map_err(|error| failed(&error))?;
     let request = JoinRequest { host: Some(own.host.clone()).filter(|host| !host.is_empty()), ports: own };
-    let credentials = Credentials::new(&secret, tls);
+    let credentials = Credentials::new(&secret, tls, None);
     let joining = join::join(data_dir, &credentials, (&host, port), &request);
     runtime.block_on(joining).map_err(|error| {
         tracing::error!("cannot join the cluster of {}: {error}", joined(&host, port));

@@ -6,6 +6,7 @@ use super::address::Address;
 use super::copy;
 use super::removal;
 use super::startup::{SECRET_FILE, join_command};
+use super::upgrade;
 use crate::Server;
 use commands::engine::cluster::{ClusterChange, ClusterView, MemberState, MemberView};
 use config::{SettingId, Settings};
@@ -98,7 +99,8 @@ pub enum Changed {
     Elsewhere,
 }
 
-/// Removes a member, or makes another member the leader. Only the leader can do this. The error is an error reply.
+/// Removes a member, makes another member the leader, or upgrades the cluster. Only the leader can do this. The error is an
+/// error reply.
 ///
 /// A leader does not remove itself: it would stop before it could reply. It makes another member the leader first.
 ///
@@ -110,6 +112,7 @@ pub async fn change(server: &Server, change: ClusterChange) -> Result<Changed, S
         return Err("ERR this node does not belong to a cluster".to_owned());
     };
     match change {
+        ClusterChange::Upgrade => return upgrade::upgrade(node, cluster, credentials).await,
         ClusterChange::Remove { id, may_lose_blobs } => {
             let view = await_member_states(node, settings).await;
             let Some(view) = view.filter(ClusterView::leads) else { return Ok(Changed::Elsewhere) };
@@ -122,7 +125,7 @@ pub async fn change(server: &Server, change: ClusterChange) -> Result<Changed, S
                 return Ok(Changed::Elsewhere);
             }
             let gone = MemberId(id);
-            let done = copy::change_members(cluster, Change::Remove(gone)).await;
+            let done = copy::change_members(node, Change::Remove(gone)).await;
             done.map_err(|error| format!("ERR {error}"))?;
             tracing::info!(member = id, "removed a member");
             let heard = removal::await_majority_ack(cluster, credentials, gone);

@@ -334,6 +334,11 @@ impl Executor {
                     Err(error) => self.reply_error(&error),
                 }
             }
+            Await::ClusterFeatures => {
+                let status = self.unless_killed(transport, cluster::upgrade::status(&server)).await?;
+                self.begin_turn();
+                status.write(&mut Reply::new(&mut self.out, self.session.protocol));
+            }
             Await::Debug(ref debugging) => return transport.debug(self, debugging).await,
             Await::Shutdown { checkpoint } => {
                 server.stop(checkpoint);

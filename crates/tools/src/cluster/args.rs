@@ -29,6 +29,8 @@ pub enum ClusterTask {
     },
     /// Make this member the leader, or any other than the present one.
     Transfer(Option<String>),
+    /// Enable the features of the release that all members run.
+    Upgrade,
     /// Continue with one stopped member after the majority was lost permanently.
     Rescue,
 }
@@ -52,6 +54,7 @@ impl ClusterRequest {
                 ),
             )
             .subcommand(online("transfer", "Transfer leadership to another member without losing writes").arg(member()))
+            .subcommand(online("upgrade", "Irreversibly enable the features of a release that all members run"))
             .subcommand(with_data_dir(Command::new("rescue")).about(
                 "Form a new cluster from one stopped member after a permanent loss of quorum. Writes that only other \
              members had are lost",
@@ -67,6 +70,7 @@ impl ClusterRequest {
             "add" => ClusterTask::Add,
             "remove" => ClusterTask::Remove { id: text("member")?, may_lose_blobs: sub.get_flag("lose-blobs") },
             "transfer" => ClusterTask::Transfer(text("member")),
+            "upgrade" => ClusterTask::Upgrade,
             _ => ClusterTask::Rescue,
         };
         Some(ClusterRequest { server: ConnectOptions::of(sub), task })

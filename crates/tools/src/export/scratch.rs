@@ -11,8 +11,13 @@ use std::os::unix::fs::{DirBuilderExt, symlink};
 use std::path::{Path, PathBuf};
 
 const LOCK_PATH: &str = "LOCK";
-const SMALL_FILES: [&str; 4] =
-    [node::manifest::MANIFEST_PATH, replication::MEMBERS_PATH, replication::VOTE_PATH, node::inspect::SALVAGED_PATH];
+const SMALL_FILES: [&str; 5] = [
+    node::manifest::MANIFEST_PATH,
+    replication::MEMBERS_PATH,
+    replication::FEATURES_PATH,
+    replication::VOTE_PATH,
+    node::inspect::SALVAGED_PATH,
+];
 /// Segments that recovery may write to: the last one and, after a crash while that was created, the one before it.
 const OPEN_SEGMENTS_COUNT: usize = 2;
 
