@@ -164,8 +164,7 @@ impl Driver {
         let applied = members.index.min(commit).max(entries.served() - 1);
         let store = Store::new(entries, hard_state, members.ids(Role::Voter), members.ids(Role::Learner));
         let config = config(vote.member, applied);
-        let logger = slog::Logger::root(slog::Discard, slog::o!());
-        let raw = RawNode::new(&config, store, &logger).expect("the configuration is valid");
+        let raw = RawNode::new(&config, store, &crate::logger::logger()).expect("the configuration is valid");
         let mut driver = Driver {
             raw,
             me: vote.member,

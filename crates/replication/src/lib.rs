@@ -49,6 +49,7 @@
 //! | `frame` | messages between nodes as bytes |
 //! | `members`, `vote` | the files `MEMBERS` and `VOTE` |
 //! | `lease` | until when a leader may answer reads without asking the others |
+//! | `logger` | passes the `raft` crate's warnings to the log |
 //!
 //! # Duties of the node
 //! 1. A reply, message or invalidation leaves when what it reveals is before the end of the last [`Action::Committed`], and,
@@ -78,6 +79,7 @@ mod features;
 mod frame;
 mod leading;
 mod lease;
+mod logger;
 mod members;
 mod payload;
 mod storage;
