@@ -28,7 +28,8 @@ pub enum Action {
         end: Position,
     },
     /// Send a frame: [`Frame::write`] adds the batches from the journal. Frames may be lost, late, doubled and reordered.
-    /// Those with [`Frame::is_urgent`] should not wait behind others.
+    /// Those with [`Frame::is_urgent`] should not wait behind others. The others should stay in order, or entries are
+    /// sent more than once.
     Send(Frame),
     /// This node leads and may serve. In this order: [`journal::Journal::set_term`]; raise the version of every partition in
     /// one record (a `MultiBatch` of batches without effects); let commands write.

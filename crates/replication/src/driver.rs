@@ -238,6 +238,7 @@ impl Driver {
             Event::Journaled { end } => self.journaled(end),
             Event::Synced { end } => self.synced(end),
             Event::Frame(bytes) => return self.receive(&bytes),
+            Event::Unreachable { member } => self.raw.report_unreachable(member.0),
             Event::Change(change) => return self.propose_change(&change),
             Event::Transfer { to } => return self.begin_transfer(to),
             Event::Confirm { read } => {
@@ -402,8 +403,7 @@ impl Driver {
         if kind == MessageType::MsgTimeoutNow && is_late {
             return Ok(());
         }
-        // What Raft refuses is a message that came too late.
-        let _ = self.raw.step(message);
+        self.step_raft(message);
         if term != self.raw.raft.term {
             return Ok(());
         }

@@ -24,6 +24,12 @@ pub enum Event {
     },
     /// Bytes from another node, as [`crate::Frame::write`] made them. Foreign: refused when they are not what they should be.
     Frame(Bytes),
+    /// The connection for entries to a member has failed, and the frames on it are lost. A leader sends this member no further
+    /// batches until it has answered a probe.
+    Unreachable {
+        /// The receiver of the lost frames.
+        member: MemberId,
+    },
     /// Add, promote or remove a member. Leader only. Its [`crate::Action::SaveMembers`] tells that it is done.
     Change(Change),
     /// Give leadership to this voter, without losing a write: stops serving, waits until everything is committed, then

@@ -144,13 +144,19 @@ impl Frame {
         assert_eq!(head.len(), HEAD_BYTES, "the layout above is the layout written");
         head.extend_from_slice(&message.context);
         let entries = message.entries.iter().map(|entry| (entry.term, Outgoing::of(entry))).collect();
-        let is_urgent = message.entries.is_empty();
+        // A member rejects an empty `MsgAppend` that overtakes entries, and the leader then sends these again.
+        let is_urgent = message.get_msg_type() != MessageType::MsgAppend;
         Frame { to: MemberId(message.to), is_urgent, head, entries }
     }
 
     /// Whether it is short and others wait for it: a heartbeat, a vote, an acknowledgement. Such a frame may overtake others.
     pub fn is_urgent(&self) -> bool {
         self.is_urgent
+    }
+
+    /// Whether it carries entries. A leader repeats frames without entries after each heartbeat, as long as they matter.
+    pub fn has_entries(&self) -> bool {
+        !self.entries.is_empty()
     }
 
     /// Whether its entries are few. They are nearly always the last of the log, so they are still in memory.

@@ -41,6 +41,7 @@
 //! | `driver` | the state machine: events |
 //! | `turn` | the state machine: from Raft's decisions to actions |
 //! | `leading` | when a leader serves, proposes, hands over and stops |
+//! | `flow` | flow control: each entry is sent to each member once |
 //! | `checkpoints` | when a checkpoint takes effect, and which entries may go |
 //! | `device` | what a leader does when its device is full or hangs |
 //! | `entries` | the log's index: where each entry is in this node's journal |
@@ -76,6 +77,7 @@ mod driver;
 mod entries;
 mod event;
 mod features;
+mod flow;
 mod frame;
 mod leading;
 mod lease;

@@ -95,7 +95,8 @@ impl Driver {
             (self.vote.term, self.vote.voted_for) = (state.term, state.vote);
             self.queue.push_back(Action::SaveVote(self.vote));
         }
-        for message in ready.take_messages() {
+        for mut message in ready.take_messages() {
+            self.strip_probe(&mut message);
             self.send(&message);
         }
         for state in ready.take_read_states() {

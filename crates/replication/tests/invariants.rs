@@ -730,3 +730,55 @@ fn bent_and_foreign_frames_are_refused_and_change_nothing() {
     assert!(trio.nodes[to.0 as usize - 1].tell(Event::Frame(frame)).is_ok());
     assert!(last < trio.nodes[to.0 as usize - 1].driver.last());
 }
+
+/// Writes more entries than fit into the window, while the link to one follower delivers less than one of them per heartbeat.
+/// If `breaks`, the link first loses a full window. Returns how many frames with entries it has carried beyond one per write.
+fn repeats_on_a_slow_link(breaks: bool, is_reported: bool) -> usize {
+    const WRITES: usize = 100;
+    const WINDOW: usize = 64;
+    let mut trio = Trio::new();
+    trio.run(ELECTION_STEPS);
+    let leader = trio.leader().unwrap();
+    let slow = (leader + 1) % 3;
+    let member = MemberId(slow as u64 + 1);
+    trio.nodes[leader].slow_member = Some(member);
+    let waiting = |trio: &Trio| trio.nodes[leader].slow_frames.iter().filter(|(frame, _)| frame.has_entries()).count();
+    for _ in 0..WRITES {
+        trio.push(leader);
+        trio.step();
+    }
+    if breaks {
+        trio.nodes[leader].slow_frames.clear();
+    }
+    if is_reported {
+        trio.nodes[leader].tell(Event::Unreachable { member }).unwrap();
+        trio.run(ELECTION_STEPS);
+        assert_eq!(waiting(&trio), 0, "probes carry no batches");
+    }
+    let mut repeats = 0;
+    for _ in 0..2 * WRITES {
+        trio.run(ELECTION_STEPS / 2);
+        assert!(waiting(&trio) <= WINDOW, "heartbeats do not widen the window");
+        while let Some((frame, bytes)) = trio.nodes[leader].slow_frames.pop_front() {
+            let before = trio.nodes[slow].driver.last();
+            trio.nodes[slow].tell(Event::Frame(bytes)).unwrap();
+            if frame.has_entries() {
+                repeats += usize::from(trio.nodes[slow].driver.last() == before);
+                break;
+            }
+        }
+    }
+    assert_eq!(trio.list(slow).len(), WRITES);
+    repeats
+}
+
+#[test]
+fn a_slow_link_carries_each_entry_once() {
+    assert_eq!(repeats_on_a_slow_link(false, false), 0);
+}
+
+#[test]
+fn lost_entries_are_sent_once_more_whether_or_not_the_loss_is_reported() {
+    assert_eq!(repeats_on_a_slow_link(true, true), 0);
+    assert_eq!(repeats_on_a_slow_link(true, false), 0);
+}

@@ -59,12 +59,12 @@ const NOTICED: [(Plant, u64); 11] = [
     (Plant::KeepLoose, 4),
     (Plant::EarlyCheckpoint, 0),
     (Plant::UnsyncedAck, 11),
-    (Plant::BlindReads, 30),
-    (Plant::DeafReads, 299),
-    (Plant::LeaseBefore, 30),
+    (Plant::BlindReads, 166),
+    (Plant::DeafReads, 304),
+    (Plant::LeaseBefore, 336),
     (Plant::ReuseVersions, 0),
-    (Plant::RaiseAlike, 257),
-    (Plant::NameEarly, 0),
+    (Plant::RaiseAlike, 277),
+    (Plant::NameEarly, 8),
     (Plant::BlindCheckpoint, 0),
 ];
 

@@ -242,6 +242,11 @@ impl Cluster {
         self.send(Message::Event(Event::Frame(frame)));
     }
 
+    /// Reports that the connection for entries to `member` has failed, and that the frames on it are lost.
+    pub fn report_unreachable(&self, member: MemberId) {
+        self.send(Message::Event(Event::Unreachable { member }));
+    }
+
     /// Adds, promotes or removes a member. On the leader only. Returns when the change has begun, not when it is done.
     ///
     /// # Errors

@@ -18,8 +18,8 @@ use keyspace::pieces::PieceLimits;
 use keyspace::replay::{Order, replay_record};
 use keyspace::{AccessClock, Begin, Keyspace, PHYSICAL_DB_COUNT, Spilled, Stop, Tx};
 use replication::{
-    Action, Append, ClusterId, Driver, Entries, Entry, Event, Lease, MEMBERS_PATH, MemberId, Members, Outcome, Refused,
-    Settings, VOTE_PATH, Vote,
+    Action, Append, ClusterId, Driver, Entries, Entry, Event, Frame, Lease, MEMBERS_PATH, MemberId, Members, Outcome,
+    Refused, Settings, VOTE_PATH, Vote,
 };
 use sim::{Cut, Loss, SimClock, SimDisk};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -102,6 +102,9 @@ pub struct Node {
     /// Entries that start this many bytes before the end are kept for others.
     pub keep_bytes: u32,
     pub outbox: Vec<(MemberId, Bytes)>,
+    /// Frames for this member that are not urgent wait in `slow_frames`, so urgent ones overtake them.
+    pub slow_member: Option<MemberId>,
+    pub slow_frames: VecDeque<(Frame, Bytes)>,
     pub answers: Vec<(usize, bool)>,
     pub needy: Vec<MemberId>,
     pub is_removed: bool,
@@ -234,6 +237,8 @@ impl Node {
             later: VecDeque::new(),
             keep_bytes: 0,
             outbox: Vec::new(),
+            slow_member: None,
+            slow_frames: VecDeque::new(),
             answers: Vec::new(),
             needy: Vec::new(),
             is_removed: false,
@@ -320,7 +325,11 @@ impl Node {
             Action::Send(frame) => {
                 let mut bytes = Vec::new();
                 if (frame.is_urgent() || !self.hangs) && frame.write(&self.journal, &mut bytes).is_ok() {
-                    self.outbox.push((frame.to, bytes.into()));
+                    if !frame.is_urgent() && self.slow_member == Some(frame.to) {
+                        self.slow_frames.push_back((frame, bytes.into()));
+                    } else {
+                        self.outbox.push((frame.to, bytes.into()));
+                    }
                 }
             }
             Action::Serve { term, raise } => self.serve(term, raise),

@@ -530,8 +530,12 @@ impl World {
         let (frames, answers) = (std::mem::take(&mut node.outbox), std::mem::take(&mut node.answers));
         for (to, bytes) in frames {
             self.trace = Dice(self.trace ^ u64::from(base::checksum::crc32c(&bytes))).roll();
-            if let Some(to) = self.place_of(to) {
-                self.net.send(self.now, &mut self.dice, place, to, bytes, self.is_healthy);
+            if let Some(target) = self.place_of(to) {
+                self.net.send(self.now, &mut self.dice, place, target, bytes, self.is_healthy);
+                if !self.net.joins(place, target) {
+                    let node = self.machines[place].node.as_mut().expect("it runs");
+                    node.tell(Event::Unreachable { member: to }).expect("own events are not refused");
+                }
             }
         }
         for (call, happened) in answers {

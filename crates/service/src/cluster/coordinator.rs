@@ -69,12 +69,7 @@ pub fn start(server: &Arc<Server>, membership: Membership) -> Result<PeerRuntime
     let coordinator = Arc::new(Coordinator {
         server: Arc::clone(server),
         node: Arc::clone(&server.node),
-        peers: Peers::new(
-            cluster.me(),
-            credentials.clone(),
-            Arc::clone(&server.node.journal),
-            peer_runtime.handle().clone(),
-        ),
+        peers: Peers::new(cluster.me(), credentials.clone(), Arc::clone(&server.node), peer_runtime.handle().clone()),
         piece_pools: PiecePools::default(),
         credentials,
         data_dir: server.settings.data_dir(),

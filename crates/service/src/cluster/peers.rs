@@ -1,5 +1,5 @@
 //! Sends frames to the other members. Each member has two connections: one for short frames that others wait for, one
-//! for frames with log entries.
+//! for frames that append to the log, which stay in order.
 //!
 //! A frame that cannot be sent at once is dropped: Raft repeats what matters. So a slow member delays nobody, and its
 //! memory use is limited.
@@ -8,6 +8,7 @@ use super::address::Address;
 use super::handshake::{self, Credentials, Purpose};
 use crate::socket::Stream;
 use journal::Journal;
+use node::Node;
 use parking_lot::Mutex;
 use replication::{Frame, Member, MemberId, Members};
 use std::collections::BTreeMap;
@@ -21,6 +22,8 @@ use tokio::time::Instant;
 
 /// Frames that can wait for one connection. Raft sends at most 64 frames with entries ahead.
 const WAITING_MAX: usize = 128;
+/// If this many frames wait for the bulk connection, frames without entries are dropped, so that they never displace others.
+const WAITING_EMPTY_MAX: usize = 32;
 /// Pause between two attempts to connect.
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 /// A member that cannot be reached for longer is logged.
@@ -32,7 +35,7 @@ const BUFFER_KEPT_BYTES_MAX: usize = 1 << 20;
 pub(super) struct Peers {
     me: MemberId,
     credentials: Credentials,
-    journal: Arc<Journal>,
+    node: Arc<Node>,
     runtime: Handle,
     connections: Mutex<BTreeMap<MemberId, PeerConnections>>,
 }
@@ -46,8 +49,8 @@ struct PeerConnections {
 
 impl Peers {
     /// The connections run on `runtime`.
-    pub(super) fn new(me: MemberId, credentials: Credentials, journal: Arc<Journal>, runtime: Handle) -> Peers {
-        Peers { me, credentials, journal, runtime, connections: Mutex::default() }
+    pub(super) fn new(me: MemberId, credentials: Credentials, node: Arc<Node>, runtime: Handle) -> Peers {
+        Peers { me, credentials, node, runtime, connections: Mutex::default() }
     }
 
     /// Sends a frame, or drops it if the connection is busy.
@@ -55,7 +58,9 @@ impl Peers {
         let connections = self.connections.lock();
         let Some(peer) = connections.get(&frame.to) else { return };
         let sender = if frame.is_urgent() { &peer.urgent } else { &peer.bulk };
-        drop(sender.try_send(frame));
+        if frame.is_urgent() || frame.has_entries() || WAITING_MAX - sender.capacity() < WAITING_EMPTY_MAX {
+            drop(sender.try_send(frame));
+        }
     }
 
     /// Connects to exactly these members from now on.
@@ -70,9 +75,9 @@ impl Peers {
     fn connect(&self, member: &Member) -> PeerConnections {
         let open = |purpose| {
             let (sender, frames) = mpsc::channel(WAITING_MAX);
-            let (credentials, journal) = (self.credentials.clone(), Arc::clone(&self.journal));
+            let (credentials, node) = (self.credentials.clone(), Arc::clone(&self.node));
             match member.address.parse() {
-                Ok(address) => drop(self.runtime.spawn(run(address, credentials, purpose, journal, frames))),
+                Ok(address) => drop(self.runtime.spawn(run(member.id, address, credentials, purpose, node, frames))),
                 Err(error) => tracing::error!(member = member.id.0, %error, "a member cannot be reached"),
             }
             sender
@@ -82,10 +87,11 @@ impl Peers {
 }
 
 async fn run(
+    member: MemberId,
     address: Address,
     credentials: Credentials,
     purpose: Purpose,
-    journal: Arc<Journal>,
+    node: Arc<Node>,
     mut frames: mpsc::Receiver<Frame>,
 ) {
     // The other connection to this member fails for the same reasons.
@@ -99,7 +105,7 @@ async fn run(
                 if std::mem::take(&mut was_logged) {
                     tracing::info!(%address, "reconnected to a member");
                 }
-                match send_all(&mut stream, &journal, &mut frames).await {
+                match send_all(&mut stream, &node.journal, &mut frames).await {
                     Ok(()) => return,
                     Err(error) => tracing::debug!(%address, %error, "lost the connection to a member"),
                 }
@@ -116,6 +122,9 @@ async fn run(
         while frames.try_recv().is_ok() {}
         if frames.is_closed() {
             return;
+        }
+        if let Some(cluster) = node.cluster.as_ref().filter(|_| purpose == Purpose::Bulk) {
+            cluster.report_unreachable(member);
         }
         tokio::time::sleep(RETRY_INTERVAL).await;
     }
