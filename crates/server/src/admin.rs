@@ -4,7 +4,7 @@
 //! GET /              a page that lists what is here
 //! GET /metrics       OpenMetrics text
 //! GET /health/live   200 as long as the process answers at all
-//! GET /health/ready  200 when commands are served, else 503 and why
+//! GET /health/ready  200 when commands are served, else 503 and why; with `?local`, a cluster's quorum is not required
 //! ```
 //!
 //! The port is read-only and shows no keys or values, so it needs no password. By default it listens on the loopback
@@ -46,6 +46,7 @@ const ACCEPT_RETRY_MS: u64 = 100;
 const _: () = assert!(HEAD_SECONDS_MAX < CONNECTION_SECONDS_MAX, "a late head must be answered, not cut off");
 
 const TEXT: &str = "text/plain; charset=utf-8";
+const NO_QUORUM: &str = "no quorum: this node is not in contact with a leader that serves commands\n";
 const INDEX: &str = "larder\n\n/metrics       Prometheus metrics\n/health/live   liveness probe\n\
                      /health/ready  readiness probe\n";
 
@@ -122,6 +123,10 @@ fn respond<B>(request: &Request<B>, source: &Arc<dyn MetricsSource>) -> Response
         "/health/live" => text_response(StatusCode::OK, TEXT, "alive\n".to_owned()),
         "/health/ready" => match source.health() {
             Health::Ready => text_response(StatusCode::OK, TEXT, "ready\n".to_owned()),
+            Health::NoQuorum if request.uri().query() == Some("local") => {
+                text_response(StatusCode::OK, TEXT, "ready\n".to_owned())
+            }
+            Health::NoQuorum => text_response(StatusCode::SERVICE_UNAVAILABLE, TEXT, NO_QUORUM.to_owned()),
             Health::NotReady(why) => text_response(StatusCode::SERVICE_UNAVAILABLE, TEXT, format!("{why}\n")),
         },
         _ => text_response(StatusCode::NOT_FOUND, TEXT, format!("not found; the available paths are:\n\n{INDEX}")),

@@ -49,4 +49,4 @@ pub use handshake::Credentials;
 pub use port::PENDING_HANDSHAKES_MAX;
 pub use runtime::PeerRuntime;
 pub use startup::{Membership, OpenedNode, open};
-pub use view::{Changed, change, has_cluster_mode, invitation, view};
+pub use view::{Changed, change, has_cluster_mode, has_quorum, invitation, view};

@@ -33,6 +33,18 @@ pub fn has_cluster_mode(settings: &Settings) -> bool {
     settings.number(CLUSTER_ENABLED) == 1
 }
 
+/// Whether this node serves as the leader, or hears from one. A leader without a quorum steps down. Does not wait.
+pub fn has_quorum(cluster: &Cluster) -> bool {
+    let Some(leader) = cluster.leader() else { return false };
+    if leader == cluster.me() {
+        return cluster.serves();
+    }
+    // A learner never starts an election, so it remembers a leader that is gone.
+    let view = cluster.cached_view();
+    let silent_ns = view.members.iter().find(|status| status.member.id == leader).and_then(|status| status.silent_ns);
+    silent_ns.is_none_or(|silent_ns| Duration::from_nanos(silent_ns) < SUSPECT_AFTER)
+}
+
 /// The cluster as this node knows it; `None` for a single node. Does not wait.
 pub fn view(node: &Node, settings: &Settings) -> Option<ClusterView> {
     let cluster = node.cluster.as_ref()?;

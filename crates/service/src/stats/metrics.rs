@@ -205,6 +205,8 @@ pub enum Health {
     Ready,
     /// It cannot, or not fully. The sentence says why, for example "opening the data directory".
     NotReady(String),
+    /// The node itself is ready, but it is not in contact with a working leader of its cluster.
+    NoQuorum,
 }
 
 /// Provides the numbers.

@@ -186,7 +186,7 @@ impl MetricsSource for NodeMetrics {
         if self.node.journal.is_full() {
             return Health::NotReady("the journal's device has no space left: writes are refused".to_owned());
         }
-        Health::Ready
+        if self.node.cluster.as_ref().is_none_or(cluster::has_quorum) { Health::Ready } else { Health::NoQuorum }
     }
 }
 
