@@ -82,6 +82,11 @@ pub enum Await {
     Cluster(ClusterChange),
     /// The other members have said whether they support the pending features (CLUSTER FEATURES).
     ClusterFeatures,
+    /// This follower has become the leader (CLUSTER FAILOVER): +OK.
+    Promotion {
+        /// The command in RESP that asks the leader to transfer the leadership to this member.
+        request: Vec<u8>,
+    },
     /// The server stops (SHUTDOWN).
     Shutdown {
         /// Write a checkpoint first.

@@ -21,6 +21,7 @@ use base::slot::{SLOT_COUNT, slot_of};
 use keyspace::partition::has_expired;
 use std::fmt::Write;
 use std::ops::ControlFlow;
+use wire::reply::{Protocol, Reply};
 
 /// The reply of a single node.
 const DISABLED: Error = Error::text("ERR This instance has cluster support disabled");
@@ -70,7 +71,7 @@ const SUBCOMMANDS: &[Spec] = &[
     Spec {
         name: "failover",
         arity: Arity::AtLeast(2),
-        summary: "Makes this member the leader, or the follower with the longest log. No write is lost.",
+        summary: "Makes this follower the leader. On the leader, promotes the follower with the longest log. No write is lost.",
         syntax: "[TO member | FORCE | TAKEOVER]",
         handler: failover,
         ..CHANGE
@@ -515,5 +516,17 @@ fn failover(call: &mut Call<'_>) -> Result<Flow, Error> {
         4 if call.is_word(2, "TO") => Some(member(call, &view, 3)?),
         _ => return Err(Error::Syntax),
     };
+    // A forwarded client has dialed another node, so it does not mean this one.
+    let is_asked_follower = call.may_wait && call.session.hops == 0 && view.leader.is_some() && !view.leads();
+    if to.is_none() && is_asked_follower {
+        // The client's name for CLUSTER is repeated, because the command may be renamed.
+        let (mut request, me) = (Vec::new(), view.me.to_string());
+        let mut writer = Reply::new(&mut request, Protocol::Resp2);
+        writer.array(4);
+        for word in [call.arg(0), b"FAILOVER", b"TO", me.as_bytes()] {
+            writer.bulk(word);
+        }
+        return Ok(Flow::Await(Await::Promotion { request }));
+    }
     change(call, &view, ClusterChange::HandOver(to))
 }

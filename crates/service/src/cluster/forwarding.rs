@@ -202,6 +202,11 @@ impl ForwardedClient {
         ForwardedClient::new(&session, address, input)
     }
 
+    /// Encodes a RESP client whose replies this node reads itself, whatever the client has set with CLIENT REPLY.
+    pub(super) fn encode_with_replies(self) -> Vec<u8> {
+        ForwardedClient { replies: ReplyMode::On, ..self }.encode(ClientProtocol::Resp)
+    }
+
     fn encode(&self, client_protocol: ClientProtocol) -> Vec<u8> {
         let protocol = if self.is_resp3 { 3 } else { 2 };
         let mut out =

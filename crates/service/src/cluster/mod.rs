@@ -19,6 +19,7 @@
 //! | `join` | adds a new member |
 //! | `startup` | forms a cluster, joins one, or opens a member's directory |
 //! | `forwarding` | forwards clients to the leader |
+//! | `promotion` | asks the leader to transfer leadership to this follower |
 //! | `removal` | checks which members know of a removal |
 //! | `coordinator` | implements the node's hooks; promotes learners to voters |
 //! | `upgrade` | enables the features of a new release once all members have them |
@@ -36,6 +37,7 @@ mod join;
 mod peers;
 mod pieces;
 mod port;
+mod promotion;
 pub mod removal;
 mod runtime;
 mod startup;
@@ -47,6 +49,7 @@ pub(crate) use forwarding::{ClientProtocol, forward_to_leader};
 pub use forwarding::{ForwardResult, ForwardedClient, forward};
 pub use handshake::Credentials;
 pub use port::PENDING_HANDSHAKES_MAX;
+pub(crate) use promotion::promote;
 pub use runtime::PeerRuntime;
 pub use startup::{Membership, OpenedNode, open};
 pub use view::{Changed, change, has_cluster_mode, has_quorum, invitation, view};

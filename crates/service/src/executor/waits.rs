@@ -9,7 +9,7 @@ use super::Executor;
 use super::{BoxFuture, Origin};
 use crate::Server;
 use crate::backup;
-use crate::cluster::{self, Changed};
+use crate::cluster::{self, Changed, ForwardedClient};
 use crate::socket::{End, Socket};
 use commands::Debugging;
 use commands::engine::host::Unblock;
@@ -338,6 +338,16 @@ impl Executor {
                 let status = self.unless_killed(transport, cluster::upgrade::status(&server)).await?;
                 self.begin_turn();
                 status.write(&mut Reply::new(&mut self.out, self.session.protocol));
+            }
+            Await::Promotion { ref request } => {
+                let client = ForwardedClient::new(&self.session, self.client.address(), request);
+                let promoted = self.unless_killed(transport, cluster::promote(&server, client)).await?;
+                // All earlier replies have been sent. This node may lead by now.
+                self.begin_turn();
+                match promoted {
+                    Ok(()) => Reply::new(&mut self.out, self.session.protocol).ok(),
+                    Err(error) => self.reply_error(&error),
+                }
             }
             Await::Debug(ref debugging) => return transport.debug(self, debugging).await,
             Await::Shutdown { checkpoint } => {
