@@ -151,6 +151,15 @@ pub fn domains(text: &str, _current: &str) -> Result<String, String> {
     }
 }
 
+/// One or more Sentinel master names, separated by commas or spaces.
+pub fn master_names(text: &str, _current: &str) -> Result<String, String> {
+    let words = address_words(text);
+    if words.is_empty() || text.contains(char::is_control) {
+        return Err("expected one or more names, separated by spaces".to_owned());
+    }
+    Ok(words.join(" "))
+}
+
 /// Every address in the normalised text of `bind`.
 pub fn bind_addresses(normal: &str) -> Vec<IpAddr> {
     address_words(normal).into_iter().flat_map(addresses_of).collect()

@@ -14,6 +14,18 @@ use crate::{Setting, special};
 const INT_MAX: i64 = i32::MAX as i64;
 const PORT_MAX: i64 = u16::MAX as i64;
 
+/// What most settings of a cluster have in common.
+const CLUSTER: Setting = Setting {
+    name: "",
+    also: &[],
+    kind: Kind::Text,
+    default: "",
+    reload: Start,
+    effect: Real,
+    group: Cluster,
+    summary: "",
+};
+
 /// Every setting that has an effect.
 pub static SETTINGS: &[Setting] = &[
     Setting {
@@ -838,62 +850,47 @@ pub static SETTINGS: &[Setting] = &[
     },
     Setting {
         name: "cluster-port",
-        also: &[],
         kind: Kind::Integer { min: 0, max: PORT_MAX },
         default: "0",
-        reload: Start,
-        effect: Real,
-        group: Cluster,
         summary: "TCP port for traffic between cluster nodes. Setting it on a single node forms a cluster; with 0, a single node stays single. A member keeps its port",
+        ..CLUSTER
     },
     Setting {
         name: "join",
-        also: &[],
-        kind: Kind::Text,
-        default: "",
-        reload: Start,
-        effect: Real,
-        group: Cluster,
         summary: "Address of a node in the cluster to join, as host or host:port; the data directory must be empty",
+        ..CLUSTER
     },
     Setting {
         name: "cluster-secret",
-        also: &[],
-        kind: Kind::Text,
-        default: "",
-        reload: Start,
         effect: Secret,
-        group: Cluster,
         summary: "Shared secret that authenticates the nodes of a cluster; if empty, one is generated and stored in the data directory",
+        ..CLUSTER
     },
     Setting {
         name: "cluster-host",
-        also: &[],
-        kind: Kind::Text,
-        default: "",
-        reload: Start,
-        effect: Real,
-        group: Cluster,
         summary: "Host name or IP address that this node advertises to other nodes and to clients; detected if empty",
+        ..CLUSTER
     },
     Setting {
         name: "cluster-tls",
-        also: &[],
         kind: Kind::Flag,
         default: "no",
-        reload: Start,
-        effect: Real,
-        group: Cluster,
         summary: "Use TLS between nodes, with the same certificate files as `tls-port`. Each certificate must name the host of its node",
+        ..CLUSTER
     },
     Setting {
         name: "cluster-enabled",
-        also: &[],
         kind: Kind::Flag,
         default: "no",
-        reload: Start,
-        effect: Real,
-        group: Cluster,
         summary: "Redirect clients to the leader with MOVED, as Redis Cluster does, instead of forwarding their commands",
+        ..CLUSTER
+    },
+    Setting {
+        name: "sentinel-master-names",
+        kind: Kind::Words(special::master_names),
+        default: "larder mymaster",
+        reload: Live,
+        summary: "Names under which SENTINEL MASTERS lists the leader",
+        ..CLUSTER
     },
 ];

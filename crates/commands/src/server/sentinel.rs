@@ -1,7 +1,7 @@
 //! SENTINEL: clients of Redis Sentinel ask any member, on its normal port, for the address of the leader.
 //!
-//! There are no sentinels to set up, so subcommands for that are refused. Lists show one master with the name [`NAME`];
-//! requests for a master accept any name.
+//! There are no sentinels to set up, so subcommands for that are refused. SENTINEL MASTERS lists the leader once for each
+//! name in `sentinel-master-names`, because some clients search that list. Requests for one master accept any name.
 //!
 //! Source: `sentinelCommand` and `addReplySentinelRedisInstance` of Redis 7.0, for fields and texts.
 
@@ -13,9 +13,6 @@ use crate::engine::run::unknown_command;
 use crate::engine::spec::{Arity, Flags, ROW, Spec};
 use crate::refuse;
 use wire::reply::Reply;
-
-/// The master's name in lists.
-const NAME: &str = "larder";
 
 /// The row. Its subcommands are not in the table, because a single node must reply that it does not know SENTINEL.
 pub const SENTINEL: Spec = Spec {
@@ -36,8 +33,12 @@ fn sentinel(call: &mut Call<'_>) -> Result<Flow, Error> {
     match (&word[..], arg_count) {
         (b"get-master-addr-by-name", 3) => address(&view, reply),
         (b"masters", 2) => {
-            reply.array(usize::from(view.leader.is_some()));
-            view.leading().into_iter().for_each(|leader| master(&view, leader, NAME, reply));
+            let names = call.host.setting("sentinel-master-names").unwrap_or_default();
+            let masters: Vec<_> = names.split(' ').filter_map(|name| Some((name, view.leading()?))).collect();
+            reply.array(masters.len());
+            for (name, leader) in masters {
+                master(&view, leader, name, reply);
+            }
         }
         (b"master", 3) => match view.leading() {
             Some(leader) => master(&view, leader, &String::from_utf8_lossy(call.args.at(2)), reply),
