@@ -41,7 +41,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
-/// When the server stops, connections have this long to finish their current command.
+/// When the server stops, tasks have this long to end after the connections were closed.
 const DRAIN: Duration = Duration::from_millis(200);
 
 /// How long a stopping leader looks for a successor.
@@ -242,7 +242,7 @@ async fn serve_node(
     }
     server.scripts().stop();
     server.unregister_protocols();
-    server.clients.close_all();
+    server.clients.close_all().await;
     if let Some(cluster) = &node.cluster {
         // The last checkpoint needs that, and is written after the connections to the other members have ended.
         cluster.await_commits(COMMITS_TIME_MAX).await;

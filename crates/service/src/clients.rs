@@ -148,6 +148,8 @@ pub struct Client {
     /// The client is the server itself.
     is_own: AtomicBool,
     is_closing: AtomicBool,
+    /// When [`Client::drain`] was called; 0 if it was not, or if the connection was killed since.
+    draining_since_ns: AtomicU64,
     limits: Arc<FeedLimits>,
 }
 
@@ -196,6 +198,7 @@ impl Client {
             is_subscriber: AtomicBool::new(false),
             is_own: AtomicBool::new(false),
             is_closing: AtomicBool::new(false),
+            draining_since_ns: AtomicU64::new(0),
             feed: Feed::default(),
             limits: Arc::clone(limits),
         }
@@ -305,6 +308,31 @@ impl Client {
 
     /// Closes the connection. Returns false if it was closing already.
     pub fn kill(&self) -> bool {
+        self.draining_since_ns.store(0, Ordering::Release);
+        self.interrupt()
+    }
+
+    /// As [`Client::kill`], but the replies to commands that have run are still sent. The registry kills the connection if that
+    /// takes too long.
+    fn drain(&self) {
+        if !self.was_killed() {
+            self.draining_since_ns.store(env::monotonic_ns().max(1), Ordering::Release);
+            self.interrupt();
+        }
+    }
+
+    /// As [`Client::was_killed`], for a task that sends replies: false while the connection drains.
+    #[inline]
+    pub(crate) fn was_aborted(&self) -> bool {
+        self.was_killed() && self.draining_since_ns.load(Ordering::Acquire) == 0
+    }
+
+    /// As [`Client::is_killed`], for a task that sends replies: false while the connection drains.
+    pub(crate) fn is_aborted(&self, ctx: &Context<'_>) -> bool {
+        self.is_killed(ctx) && self.was_aborted()
+    }
+
+    fn interrupt(&self) -> bool {
         self.close();
         let is_first = !self.killed.swap(true, Ordering::AcqRel);
         self.wake();

@@ -19,7 +19,11 @@ use std::net::SocketAddr;
 use std::os::fd::AsRawFd;
 use std::sync::Arc;
 use std::sync::atomic::{Ordering, fence};
+use std::time::Duration;
 use wire::reply::Protocol;
+
+/// How long a draining connection may take to send its last replies.
+const DRAIN_TIME_MAX: Duration = Duration::from_secs(2);
 
 /// Figures about all connections.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -68,6 +72,8 @@ struct Connected {
     clients: BTreeMap<u64, Arc<Client>>,
     closed: ClientTotals,
     id_last: u64,
+    /// The server stops, so new connections drain at once.
+    is_stopping: bool,
 }
 
 /// All open connections, and the state that they share: pauses, monitors, channels and tracking.
@@ -85,7 +91,12 @@ impl ClientRegistry {
     #[expect(clippy::new_without_default, reason = "there is one, made by name where the server starts")]
     pub fn new() -> Self {
         ClientRegistry {
-            connected: Mutex::new(Connected { clients: BTreeMap::new(), closed: ClientTotals::default(), id_last: 0 }),
+            connected: Mutex::new(Connected {
+                clients: BTreeMap::new(),
+                closed: ClientTotals::default(),
+                id_last: 0,
+                is_stopping: false,
+            }),
             pauses: Pauses::default(),
             monitors: Monitors::default(),
             channels: Channels::default(),
@@ -112,6 +123,9 @@ impl ClientRegistry {
         connected.id_last += 1;
         let id = connected.id_last;
         let client = Arc::new(Client::accepted(id, peer, local, socket.as_raw_fd(), &self.limits));
+        if connected.is_stopping {
+            client.drain();
+        }
         let before = connected.clients.insert(id, Arc::clone(&client));
         assert!(before.is_none(), "a connection's number is never used twice");
         Some(client)
@@ -175,11 +189,13 @@ impl ClientRegistry {
         totals
     }
 
-    /// Closes connections for which too many bytes have waited for too long.
+    /// Closes connections for which too many bytes have waited for too long, and those that have been draining for too long.
     pub fn close_slow(&self) {
         let now_ns = env::monotonic_ns();
         for client in self.connected.lock().clients.values() {
-            if client.feed.overruns(client.bounds(), now_ns) {
+            let since_ns = client.draining_since_ns.load(Ordering::Acquire);
+            let is_overdue = since_ns != 0 && DRAIN_TIME_MAX < Duration::from_nanos(now_ns.saturating_sub(since_ns));
+            if is_overdue || client.feed.overruns(client.bounds(), now_ns) {
                 client.kill();
             }
         }
@@ -199,21 +215,33 @@ impl ClientRegistry {
         }
     }
 
-    /// Closes every connection.
-    pub fn close_all(&self) {
+    /// Closes every connection, after it has sent the replies to the commands that have run. Waits up to `DRAIN_TIME_MAX`.
+    pub async fn close_all(&self) {
+        const POLL_INTERVAL: Duration = Duration::from_millis(2);
+        let id_last = {
+            let mut connected = self.connected.lock();
+            connected.is_stopping = true;
+            connected.clients.values().for_each(|client| client.drain());
+            connected.id_last
+        };
+        let is_awaited = |client: &Arc<Client>| client.id <= id_last && !client.is_own.load(Ordering::Relaxed);
+        let begun = tokio::time::Instant::now();
+        while begun.elapsed() < DRAIN_TIME_MAX && self.connected.lock().clients.values().any(is_awaited) {
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
         for client in self.connected.lock().clients.values() {
             client.kill();
         }
     }
 
     /// Closes connections that wait here for events which happen on another node from now on: blocked, subscribed and
-    /// tracking ones.
+    /// tracking ones. A blocked command that was served just before still gets its reply.
     pub fn close_waiting(&self) {
         // Those that are marked from now on see that this node does not lead.
         fence(Ordering::SeqCst);
         for client in self.connected.lock().clients.values() {
             if self.receives_pushes(client) || !client.is(Waiting::Not) {
-                client.kill();
+                client.drain();
             }
         }
     }

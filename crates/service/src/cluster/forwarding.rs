@@ -20,6 +20,7 @@ use super::address::Address;
 use super::coordinator::Coordinator;
 use super::handshake::{self, Purpose};
 use crate::Server;
+use crate::clients::Client;
 use crate::executor::Executor;
 use crate::protocol::Accepted;
 use crate::socket::{Socket, Stream};
@@ -340,9 +341,16 @@ pub(crate) async fn forward_to_leader(
     }
     let reached = async {
         loop {
-            let leader = cluster.await_leader().await;
+            let leader = tokio::select! {
+                biased;
+                // Nothing has been sent to a leader, so no reply is lost.
+                () = poll_fn(|ctx| if client.is_killed(ctx) { Poll::Ready(()) } else { Poll::Pending }) => {
+                    return Err(ForwardResult::Served);
+                }
+                leader = cluster.await_leader() => leader,
+            };
             if leader == cluster.me() {
-                return None;
+                return Err(ForwardResult::BecameLeader);
             }
             let dialed = async {
                 let members = cluster.members();
@@ -357,7 +365,7 @@ pub(crate) async fn forward_to_leader(
             };
             tokio::select! {
                 dialed = dialed => if let Some(upstream) = dialed {
-                    return Some((leader, upstream));
+                    return Ok((leader, upstream));
                 },
                 _ = cluster.await_new_leader(leader) => {}
             }
@@ -366,14 +374,16 @@ pub(crate) async fn forward_to_leader(
         }
     };
     match tokio::time::timeout(LEADER_WAIT_MAX, reached).await {
-        Ok(None) => ForwardResult::BecameLeader,
+        Ok(Err(result)) => result,
         Err(_) => ForwardResult::NoLeader,
-        Ok(Some((leader, upstream))) => {
-            let killed = poll_fn(|ctx| if client.is_killed(ctx) { Poll::Ready(()) } else { Poll::Pending });
+        Ok(Ok((leader, upstream))) => {
+            let killed = poll_fn(|ctx| if client.is_aborted(ctx) { Poll::Ready(()) } else { Poll::Pending });
             let reads_count = AtomicU64::new(0);
             let mut upstream = Upstream { stream: upstream, reads_count: &reads_count };
+            let (reader, writer) = tokio::io::split(stream);
+            let mut downstream = tokio::io::join(Requests { reader, client }, writer);
             tokio::select! {
-                _ = tokio::io::copy_bidirectional(stream, &mut upstream) => {}
+                _ = tokio::io::copy_bidirectional(&mut downstream, &mut upstream) => {}
                 () = killed => {}
                 () = await_silent_ex_leader(cluster, leader, &reads_count) => {}
             }
@@ -393,6 +403,19 @@ async fn await_silent_ex_leader(cluster: &Cluster, leader: MemberId, reads_count
             return;
         }
         tokio::time::sleep(SILENCE_MAX).await;
+    }
+}
+
+/// The bytes that a client sends. They end when its connection drains: the leader then replies to what it has received, and
+/// closes the connection.
+struct Requests<'c, R> {
+    reader: R,
+    client: &'c Client,
+}
+
+impl<R: AsyncRead + Unpin> AsyncRead for Requests<'_, R> {
+    fn poll_read(mut self: Pin<&mut Self>, ctx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+        if self.client.is_killed(ctx) { Poll::Ready(Ok(())) } else { Pin::new(&mut self.reader).poll_read(ctx, buf) }
     }
 }
 

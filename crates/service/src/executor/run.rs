@@ -443,7 +443,7 @@ impl Executor {
         loop {
             let stopped = self.server.statistics.timer();
             tokio::task::yield_now().await;
-            if self.client.was_killed() {
+            if self.client.was_aborted() {
                 return Err(End::Killed);
             }
             *moment = self.moment();

@@ -376,11 +376,15 @@ impl Executor {
                 () = server.await_leadership_loss(), if is_detached => Err(End::Forwarded),
             }
         };
-        let ended = self.unless_killed(transport, client.blocked(served)).await?;
+        let ended = match self.unless_killed(transport, client.blocked(served)).await {
+            // The connection may still send a reply: it drains, or the client has only closed its sending side.
+            Err(end @ (End::Killed | End::Closed)) => Ok(Err(end)),
+            ended => ended?,
+        };
         let (outcome, how) = match ended {
             Ok(Ok(Some(outcome))) => (Some(outcome), Unblock::Timeout),
             Ok(Ok(None)) => (waiter.leave().await, Unblock::Timeout),
-            // It may have been served before this node stopped leading.
+            // It may have been served before the wait was interrupted.
             Ok(Err(end)) => (Some(waiter.leave().await.ok_or(end)?), Unblock::Timeout),
             Err(how) => (waiter.leave().await, how),
         };

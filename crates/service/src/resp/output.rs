@@ -112,7 +112,7 @@ async fn write(executor: &mut Executor, socket: &mut Socket) -> Result<(), End> 
 async fn write_slice(client: &Client, stream: &mut Stream, buffers: &mut WriteBuffers<'_>) -> Result<bool, End> {
     let turn_end = buffers.bytes + TURN_BYTES_MAX;
     poll_fn(|ctx| {
-        while !buffers.rest().is_empty() && !client.was_killed() {
+        while !buffers.rest().is_empty() && !client.was_aborted() {
             if turn_end <= buffers.bytes {
                 return Poll::Ready(Ok(false));
             }
@@ -121,7 +121,7 @@ async fn write_slice(client: &Client, stream: &mut Stream, buffers: &mut WriteBu
                 Poll::Ready(Ok(0)) => return Poll::Ready(Err(End::Closed)),
                 Poll::Ready(Ok(count)) => buffers.advance(count),
                 Poll::Ready(Err(error)) => return Poll::Ready(Err(error.into())),
-                Poll::Pending if client.is_killed(ctx) => break,
+                Poll::Pending if client.is_aborted(ctx) => break,
                 Poll::Pending => return Poll::Pending,
             }
         }
@@ -130,7 +130,7 @@ async fn write_slice(client: &Client, stream: &mut Stream, buffers: &mut WriteBu
         }
         // A stream may hold bytes back, as TLS does.
         match Pin::new(&mut *stream).poll_flush(ctx) {
-            Poll::Pending if client.is_killed(ctx) => Poll::Ready(Err(End::Killed)),
+            Poll::Pending if client.is_aborted(ctx) => Poll::Ready(Err(End::Killed)),
             flushed => flushed.map_ok(|()| true).map_err(End::from),
         }
     })

@@ -45,12 +45,12 @@ pub(super) async fn send_bytes(
     while sent < bytes.len() || !is_flushed {
         let turn = &bytes[sent..bytes.len().min(turn_end)];
         let writing = poll_fn(|ctx| {
-            if client.was_killed() {
+            if client.was_aborted() {
                 return Poll::Ready(Err(End::Killed));
             }
             match poll_send(stream, ctx, turn) {
                 // If it is killed from here on, this task is woken.
-                Poll::Pending if client.is_killed(ctx) => Poll::Ready(Err(End::Killed)),
+                Poll::Pending if client.is_aborted(ctx) => Poll::Ready(Err(End::Killed)),
                 written => written,
             }
         });

@@ -1,0 +1,81 @@
+"""A node that is stopped with SIGTERM sends the replies to all pops that took effect."""
+
+import contextlib
+import itertools
+
+import pytest
+
+from tests.harness import Background, Closed, encode, wait_until
+
+ELEMENT_COUNT = 50_000
+CONSUMERS_PER_NODE = 8
+POPS_MIN = 200
+
+
+def consume(connection, command, received):
+    """Pops until the connection ends or the element `end` arrives."""
+    with contextlib.suppress(Closed), connection:
+        while True:
+            reply = connection.call(*command)
+            element = reply[1] if isinstance(reply, list) else reply
+            if element in (None, b"end"):
+                return
+            received.append(int(element))
+
+
+def start_consumers(cluster, received, *command):
+    connections = [node.connect() for node in cluster.nodes for _ in range(CONSUMERS_PER_NODE)]
+    return [Background(consume, connection, command, received) for connection in connections]
+
+
+@pytest.mark.parametrize("role", ["leader", "follower"])
+def test_no_popped_element_is_lost(cluster, role):
+    cluster.term()
+    assert cluster.leader().call("RPUSH", "list", *range(ELEMENT_COUNT)) == ELEMENT_COUNT
+    received = []
+    consumers = start_consumers(cluster, received, "LPOP", "list")
+    wait_until(lambda: len(received) >= POPS_MIN, "the consumers run")
+    assert getattr(cluster, role)().stop() == 0
+    cluster.wait_until_serving()
+    left, _ = cluster.leader().connect().pipeline([["MULTI"], ["LLEN", "list"], ["DEL", "list"], ["EXEC"]])[-1]
+    for consumer in consumers:
+        consumer.result()
+    assert set(range(ELEMENT_COUNT - left)) - set(received) == set()
+
+
+def test_no_element_for_a_blocked_client_is_lost(cluster):
+    cluster.term()
+    leader, received, pushed = cluster.leader(), [], []
+    consumers = start_consumers(cluster, received, "BLPOP", "list", 0)
+
+    def produce(connection):
+        with contextlib.suppress(Closed):
+            for start in itertools.count(step=len(consumers)):
+                elements = range(start, start + len(consumers))
+                assert isinstance(connection.call("RPUSH", "list", *elements), int)
+                pushed.extend(elements)
+
+    producer = Background(produce, leader.connect())
+    wait_until(lambda: len(received) >= POPS_MIN, "the consumers run")
+    assert leader.stop() == 0
+    producer.result()
+    cluster.wait_until_serving()
+    cluster.leader().call("RPUSH", "list", *["end"] * len(consumers))
+    for consumer in consumers:
+        consumer.result()
+    left = [int(element) for element in cluster.leader().call("LRANGE", "list", 0, -1) if element != b"end"]
+    assert set(pushed) - set(received) - set(left) == set()
+
+
+def test_a_single_node_finishes_a_reply_that_it_has_begun(start_server):
+    """The reply is larger than the socket buffers, and the client reads it only after the signal."""
+    server, element = start_server(), b"x" * (16 << 20)
+    connection, idle = server.connect(), server.connect()
+    assert connection.call("RPUSH", "list", element) == 1
+    connection.send(encode("LPOP", "list"))
+    wait_until(lambda: idle.call("LLEN", "list") == 0, "the element is popped")
+    server.process.terminate()
+    with pytest.raises(Closed):
+        idle.read()
+    assert len(connection.read()) == len(element)
+    assert server.wait() == 0
