@@ -738,7 +738,7 @@ fn repeats_on_a_slow_link(breaks: bool, is_reported: bool) -> usize {
     const WINDOW: usize = 64;
     let mut trio = Trio::new();
     trio.run(ELECTION_STEPS);
-    let leader = trio.leader().unwrap();
+    let leader = trio.leader().expect("there is one");
     let slow = (leader + 1) % 3;
     let member = MemberId(slow as u64 + 1);
     trio.nodes[leader].slow_member = Some(member);
@@ -751,7 +751,7 @@ fn repeats_on_a_slow_link(breaks: bool, is_reported: bool) -> usize {
         trio.nodes[leader].slow_frames.clear();
     }
     if is_reported {
-        trio.nodes[leader].tell(Event::Unreachable { member }).unwrap();
+        trio.nodes[leader].tell(Event::Unreachable { member }).expect("the driver accepts it");
         trio.run(ELECTION_STEPS);
         assert_eq!(waiting(&trio), 0, "probes carry no batches");
     }
@@ -761,7 +761,7 @@ fn repeats_on_a_slow_link(breaks: bool, is_reported: bool) -> usize {
         assert!(waiting(&trio) <= WINDOW, "heartbeats do not widen the window");
         while let Some((frame, bytes)) = trio.nodes[leader].slow_frames.pop_front() {
             let before = trio.nodes[slow].driver.last();
-            trio.nodes[slow].tell(Event::Frame(bytes)).unwrap();
+            trio.nodes[slow].tell(Event::Frame(bytes)).expect("the driver accepts it");
             if frame.has_entries() {
                 repeats += usize::from(trio.nodes[slow].driver.last() == before);
                 break;
