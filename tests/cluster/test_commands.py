@@ -288,10 +288,11 @@ def offer_snapshot(cluster: Cluster, node: Node) -> socket.socket:
     secret = (cluster.nodes[0].dir / "CLUSTER-SECRET").read_bytes().strip()
     link = socket.create_connection(("127.0.0.1", node.cluster_port), timeout=WAIT_SECONDS)
     nonces = link.recv(37, socket.MSG_WAITALL)[5:] + os.urandom(32)
-    purpose = IDENTIFIED + COPY + bytes.fromhex(node.call("CLUSTER", "MYID")[:32].decode()) + struct.pack(">Q", 1)
+    identity = bytes.fromhex(node.call("CLUSTER", "MYID")[:32].decode()) + struct.pack(">Q", 1) + b"a later field"
+    purpose = IDENTIFIED + COPY + struct.pack(">H", len(identity)) + identity
     proof = hmac.digest(secret, b"dials" + nonces + purpose, "sha256")
     link.sendall(nonces[32:] + purpose + proof + struct.pack(">QQ", 1 << 40, 1 << 40))
-    link.recv(33, socket.MSG_WAITALL)
+    assert len(link.recv(2 + 24 + 32, socket.MSG_WAITALL)) == 58
     return link
 
 

@@ -5,8 +5,9 @@
 //! dials   ─► nonce:32 purpose:u8 proof:32        HMAC-SHA-256 of "dials", both nonces and the purpose
 //! accepts ─► proof:32                            … of "accepts", both nonces and the purpose
 //! ```
-//! Once the feature `peer-identity` is enabled, a member sends `15 purpose:u8 cluster:16 member:u64` (big-endian) in place of
-//! the purpose, and the second proof is followed by 1 if the cluster is the same, or else by 0.
+//! Once the feature `peer-identity` is enabled, a member sends `15 purpose:u8 identity` in place of the purpose. The other
+//! side then sends its own identity before its proof, which covers both. An identity is `length:u16 cluster:16 member:u64`
+//! (big-endian), or has the length 0 on a node that has not joined. Further bytes are ignored, so that fields can be added.
 //!
 //! With `cluster-tls`, all of this is inside a TLS connection. Without it, what follows is neither encrypted nor
 //! authenticated: use a network that only the cluster's nodes can reach.
@@ -94,6 +95,23 @@ pub(super) struct Identity {
     pub(super) cluster: ClusterId,
     pub(super) member: MemberId,
     pub(super) features: EnabledFeatures,
+}
+
+/// Encodes this node's identity for the handshake.
+fn encode_identity(identity: Option<&Identity>) -> Vec<u8> {
+    let fields = identity.map_or_else(Vec::new, |own| [&own.cluster.0[..], &own.member.0.to_be_bytes()].concat());
+    [&(fields.len() as u16).to_be_bytes()[..], &fields].concat()
+}
+
+/// Reads the peer's cluster and member number, and appends the bytes to `signed`. Returns `None` if it has none.
+async fn read_identity(stream: &mut Stream, signed: &mut Vec<u8>) -> io::Result<Option<(ClusterId, u64)>> {
+    let length = stream.read_u16().await?;
+    let mut fields = vec![0; usize::from(length)];
+    stream.read_exact(&mut fields).await?;
+    signed.extend(length.to_be_bytes());
+    signed.extend(&fields);
+    let Some((cluster, rest)) = fields.split_first_chunk() else { return Ok(None) };
+    Ok(rest.first_chunk().map(|member| (ClusterId(*cluster), u64::from_be_bytes(*member))))
 }
 
 /// What a node needs to talk to the others: the secret that they share, and TLS if `cluster-tls` is on.
@@ -187,18 +205,22 @@ pub(super) async fn dial(host: &str, port: u16, credentials: &Credentials, purpo
         let mut nonces = [[0; NONCE_BYTES], nonce()?];
         stream.read_exact(&mut nonces[0]).await?;
         let identity = credentials.enabled_identity();
-        let purpose = match identity {
+        let mut purpose = match identity {
             None => vec![purpose as u8],
-            Some(own) => [&[IDENTIFIED, purpose as u8][..], &own.cluster.0, &own.member.0.to_be_bytes()].concat(),
+            Some(_) => [&[IDENTIFIED, purpose as u8][..], &encode_identity(identity)].concat(),
         };
         let own = [&nonces[1][..], &purpose, &credentials.proof(b"dials", &nonces, &purpose)].concat();
         stream.write_all(&own).await?;
         let mut proof = [0; PROOF_BYTES];
-        let read = stream.read_exact(&mut proof).await;
-        if read.is_err() || !credentials.verify(&proof, b"accepts", &nonces, &purpose) {
+        let answer = async {
+            let peer = if identity.is_some() { read_identity(&mut stream, &mut purpose).await? } else { None };
+            stream.read_exact(&mut proof).await.map(|_| peer)
+        };
+        let answer = answer.await.ok();
+        let Some(peer) = answer.filter(|_| credentials.verify(&proof, b"accepts", &nonces, &purpose)) else {
             return Err(refused("the peer has a different cluster secret"));
-        }
-        if identity.is_some() && stream.read_u8().await? != 1 {
+        };
+        if peer.map(|(cluster, _)| cluster) != identity.map(|own| own.cluster) {
             return Err(refused("the peer belongs to another cluster"));
         }
         Ok(stream)
@@ -225,11 +247,8 @@ pub(super) async fn accept(stream: &mut Stream, credentials: &Credentials) -> io
         let mut purpose = vec![stream.read_u8().await?];
         let mut sender = None;
         if purpose[0] == IDENTIFIED {
-            let (number, mut cluster) = (stream.read_u8().await?, [0; 16]);
-            stream.read_exact(&mut cluster).await?;
-            let member = stream.read_u64().await?;
-            purpose.extend([&[number][..], &cluster, &member.to_be_bytes()].concat());
-            sender = Some((ClusterId(cluster), member));
+            purpose.push(stream.read_u8().await?);
+            sender = Some(read_identity(stream, &mut purpose).await?.ok_or(io::ErrorKind::InvalidData)?);
         }
         let mut proof = [0; PROOF_BYTES];
         stream.read_exact(&mut proof).await?;
@@ -245,8 +264,9 @@ pub(super) async fn accept(stream: &mut Stream, credentials: &Credentials) -> io
         }
         let own_cluster = credentials.identity.as_ref().map(|identity| identity.cluster);
         let foreign = sender.filter(|(cluster, _)| Some(*cluster) != own_cluster);
-        let mut answer = credentials.proof(b"accepts", &nonces, &purpose).to_vec();
-        answer.extend(sender.map(|_| u8::from(foreign.is_none())));
+        let mut answer = sender.map_or_else(Vec::new, |_| encode_identity(credentials.identity.as_ref()));
+        purpose.extend(&answer);
+        answer.extend(credentials.proof(b"accepts", &nonces, &purpose));
         stream.write_all(&answer).await?;
         stream.flush().await?;
         if let Some((cluster, member)) = foreign {
