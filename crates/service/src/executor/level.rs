@@ -57,7 +57,8 @@ impl Executor {
         let Some(cluster) =
             node.cluster.as_ref().filter(|cluster| cluster.serves() || self.session.level == Level::One)
         else {
-            return Ok(());
+            // A blocked command that was served just before this node stopped leading cannot reach its level any more.
+            return if self.client.was_killed() { Err(End::Killed) } else { Ok(()) };
         };
         match self.session.level {
             Level::Quorum => {}
