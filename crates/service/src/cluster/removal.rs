@@ -8,7 +8,7 @@
 //!
 //! Other members may still count a removed member as a voter. If the leader is lost, they cannot elect a new one without it.
 //! So it keeps voting until a majority knows of its removal; at least one of that majority survives and informs the rest
-//! during the election. The reply to the removal waits for that, too. Finally, the file [`MARKER_FILE`] in the data directory
+//! during the election. The reply to the removal waits for that, too. Finally, the file `MARKER_FILE` in the data directory
 //! prevents the member from starting again and from being rescued.
 //!
 //! Invariant: only a member of the same cluster can report a removal. `larder cluster rescue` creates a new cluster, so a
