@@ -3,6 +3,7 @@
 //! | file              | what it is                                       |
 //! |-------------------|--------------------------------------------------|
 //! | `routes.rs`       | the table of all routes                          |
+//! | `parameters.rs`   | parameters that several routes share             |
 //! | `route.rs`        | the types of that table                          |
 //! | `routing.rs`      | finds the route of a request                     |
 //! | `validation.rs`   | refuses options that a route would ignore        |
@@ -35,6 +36,7 @@ mod jobs;
 mod kv;
 mod openapi;
 mod page;
+mod parameters;
 mod part_senders;
 pub mod reply;
 mod route;

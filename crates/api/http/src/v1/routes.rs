@@ -8,42 +8,12 @@
 //! [`Action::Run`], and no other code is needed. Otherwise add a variant to [`Action`], an arm to
 //! [`handle`](super::handle), and a handler in a file of this folder.
 
+use super::parameters::{
+    BLOB, BUCKET, FIELD, IF_MATCH, INDEX, JOB, KEY, MEMBER, QUEUE, SIDE, START, STOP, SYNC, UPLOAD,
+};
 use super::route::parameter;
 pub use super::route::{Action, ArgSource, Location, Parameter, ReplyFormat, Route};
 use crate::request::Method;
-
-const KEY: Parameter = parameter("key", Location::Path, "string", "The key. Percent-encode reserved bytes.");
-const FIELD: Parameter = parameter("field", Location::Path, "string", "The field. Percent-encode reserved bytes.");
-const MEMBER: Parameter = parameter("member", Location::Path, "string", "The member. Percent-encode reserved bytes.");
-const INDEX: Parameter =
-    parameter("index", Location::Path, "integer", "The position of the element: 0 is the first, -1 the last.");
-const START: Parameter = parameter("start", Location::Query, "integer", "The first element to return; by default 0.");
-const STOP: Parameter =
-    parameter("stop", Location::Query, "integer", "The last element to return; by default -1, which is the last.");
-const SIDE: Parameter = parameter("side", Location::Query, "string", "`left` or `right`; by default `left`.");
-const QUEUE: Parameter = parameter("queue", Location::Path, "string", "The queue. Percent-encode reserved bytes.");
-const BUCKET: Parameter = parameter("bucket", Location::Path, "string", "The bucket.");
-const BLOB: Parameter = parameter(
-    "name",
-    Location::Path,
-    "string",
-    "The blob's name, which may contain slashes. Percent-encode other reserved bytes.",
-);
-const UPLOAD: Parameter =
-    parameter("upload", Location::Query, "string", "The ID of a resumable upload, as returned by POST with `?upload`.");
-const JOB: Parameter = parameter("id", Location::Path, "string", "The job ID.");
-const SYNC: Parameter = parameter(
-    "Larder-Sync",
-    Location::Header,
-    "string",
-    "When to acknowledge a write: `disk` after fsync, `os` when the operating system has it. By default `os`.",
-);
-const IF_MATCH: Parameter = parameter(
-    "If-Match",
-    Location::Header,
-    "string",
-    "Only if the key has this ETag, which includes its quotes. `*`: only if the key exists.",
-);
 
 const JSON: Option<&str> = Some("application/json");
 const BYTES: Option<&str> = Some("application/octet-stream");
