@@ -66,7 +66,7 @@ class Node(Server):
     def last_term_led(self) -> int:
         """Returns the last term in which this node was the leader, according to its log, or 0."""
         log = re.sub(r"\x1b\[[0-9;]*m", "", self.log())
-        return max(map(int, re.findall(r"this node leads .*?term.*?=.*?(\d+)", log)), default=0)
+        return max(map(int, re.findall(r"this node (?:is now the leader|leads) .*?term.*?=.*?(\d+)", log)), default=0)
 
     def pause(self) -> None:
         """Suspends the process with SIGSTOP, if it runs."""
@@ -281,6 +281,7 @@ class Cluster(NodeGroup):
 
     def last_leader(self, other_than: Node | None = None) -> Node:
         """Returns the node that was elected last, even if it is down. Reads only the logs, so it never blocks."""
+        assert any(node.last_term_led() for node in self.nodes), "no log shows an election"
         return max((node for node in self.nodes if node is not other_than), key=Node.last_term_led)
 
     def member_id(self, node: Node) -> int:
