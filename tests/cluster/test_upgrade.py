@@ -11,7 +11,7 @@ import pytest
 
 from tests.harness import LARDER, Cluster, Node, Server, ServerDied, run_larder, wait_until
 
-PEER_IDENTITY, NAMES = 256, [b"peer-identity"]
+PEER_IDENTITY, NAMES = 256, [b"peer-identity", b"framed-forwarding"]
 DATA_CORRUPT, OTHER_RELEASE = 6, 9
 OLD = os.environ.get("LARDER_OLD")
 
@@ -128,7 +128,8 @@ def test_a_new_cluster_starts_upgraded(cluster):
 def test_an_upgrade_through_a_follower_survives_failover_restart_and_join(pending):
     assert not any(has_accepted(node) or (node.dir / "FEATURES").exists() for node in pending.nodes)
     follower = pending.follower()
-    assert "An upgrade is pending (peer-identity). Run `larder cluster upgrade`" in follower.cli("status").stdout
+    names = b", ".join(NAMES).decode()
+    assert f"An upgrade is pending ({names}). Run `larder cluster upgrade`" in follower.cli("status").stdout
     assert not any(map(has_accepted, pending.nodes))
     upgrade(follower)
     assert all(map(has_accepted, pending.nodes))

@@ -147,6 +147,8 @@ pub struct Client {
     is_subscriber: AtomicBool,
     /// The client is the server itself.
     is_own: AtomicBool,
+    /// Another node serves the client, and closes the connection if it is idle.
+    is_forwarded: AtomicBool,
     is_closing: AtomicBool,
     /// When [`Client::drain`] was called; 0 if it was not, or if the connection was killed since.
     draining_since_ns: AtomicU64,
@@ -197,6 +199,7 @@ impl Client {
             is_resp3: AtomicBool::new(false),
             is_subscriber: AtomicBool::new(false),
             is_own: AtomicBool::new(false),
+            is_forwarded: AtomicBool::new(false),
             is_closing: AtomicBool::new(false),
             draining_since_ns: AtomicU64::new(0),
             feed: Feed::default(),
@@ -306,6 +309,12 @@ impl Client {
         self.is_own.store(true, Ordering::Relaxed);
     }
 
+    /// Sets whether another node serves the client. Either change counts as activity.
+    pub(crate) fn set_forwarded(&self, is_forwarded: bool) {
+        self.last_ns.store(env::monotonic_ns(), Ordering::Relaxed);
+        self.is_forwarded.store(is_forwarded, Ordering::Release);
+    }
+
     /// Closes the connection. Returns false if it was closing already.
     pub fn kill(&self) -> bool {
         self.draining_since_ns.store(0, Ordering::Release);
@@ -330,6 +339,15 @@ impl Client {
     /// As [`Client::is_killed`], for a task that sends replies: false while the connection drains.
     pub(crate) fn is_aborted(&self, ctx: &Context<'_>) -> bool {
         self.is_killed(ctx) && self.was_aborted()
+    }
+
+    /// Waits for `what`. Returns `None` if the connection is killed first. A connection that drains continues to wait.
+    pub(crate) async fn unless_aborted<T>(&self, what: impl Future<Output = T>) -> Option<T> {
+        let mut what = std::pin::pin!(what);
+        std::future::poll_fn(
+            |ctx| if self.is_aborted(ctx) { Poll::Ready(None) } else { what.as_mut().poll(ctx).map(Some) },
+        )
+        .await
     }
 
     fn interrupt(&self) -> bool {

@@ -21,6 +21,7 @@
 //! | `executor/run.rs` | runs one command to completion |
 //! | `executor/waits.rs` | waits for keys, a pause, memory and the leader |
 //! | `executor/level.rs` | consistency levels |
+//! | `executor/first_node.rs` | commands about a node, on a forwarded connection |
 //! | `executor/redirect.rs` | MOVED and REDIRECT |
 //! | `executor/observe.rs` | MONITOR, and statistics of nested commands |
 //! | `executor/pushes.rs` | pub/sub messages for protocols other than RESP |
@@ -33,6 +34,7 @@ mod blocking;
 mod calls;
 mod commit;
 mod error;
+mod first_node;
 mod level;
 mod observe;
 mod permissions;
@@ -107,6 +109,12 @@ pub struct Executor {
     written_first: Position,
     origin: Origin,
     ignores_memory_limit: bool,
+    /// The user and password of the current request, for the client's first node to check.
+    credentials: Option<Box<[Vec<u8>; 2]>>,
+    /// The session may have changed since the client's first node last heard of it.
+    has_unreported_modes: bool,
+    /// How many times in a row another node has handed the connection back without a reply.
+    pub(crate) bounces_count: u32,
 }
 
 /// A user with all permissions, for commands that the server runs on its own authority.
@@ -136,6 +144,9 @@ impl Executor {
             written_first: Position::ZERO,
             origin,
             ignores_memory_limit: false,
+            credentials: None,
+            has_unreported_modes: false,
+            bounces_count: 0,
         }
     }
 
@@ -214,6 +225,7 @@ impl Executor {
         let changed = self.session.user.name() != users.default().name();
         self.session.is_authenticated = self.session.may_skip_login(users);
         self.session.user = Arc::clone(users.default());
+        self.credentials = None;
         if changed {
             self.update_registry();
         }

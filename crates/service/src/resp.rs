@@ -12,7 +12,7 @@
 //! |---|---|
 //! | `resp/batch.rs` | parses several commands at once |
 //! | `resp/input.rs`, `resp/output.rs` | receives bytes, sends replies |
-//! | `resp/forward.rs` | forwards the connection to the leader |
+//! | `resp/forward.rs` | forwards the connection to the leader, or hands it back |
 //! | `resp/debugger.rs` | connects the client to the script debugger |
 //!
 //! Deliberately not here: running commands (`executor.rs`), accepting connections (`listener.rs`).
@@ -26,6 +26,7 @@ mod input;
 mod output;
 
 use self::batch::Batch;
+use crate::cluster::ForwardedStream;
 use crate::executor::{BoxFuture, Executor, Progress, Transport};
 use crate::protocol::Accepted;
 use crate::socket::{End, Socket};
@@ -55,6 +56,10 @@ struct RespTransport(Socket);
 impl Transport for RespTransport {
     fn poll_disconnect(&mut self, ctx: &mut Context<'_>) -> Poll<End> {
         self.0.poll_disconnect(ctx)
+    }
+
+    fn first_node(&mut self) -> Option<&mut ForwardedStream> {
+        self.0.stream.forwarded()
     }
 
     fn flush<'f>(&'f mut self, executor: &'f mut Executor) -> BoxFuture<'f, Result<(), End>> {
@@ -88,6 +93,7 @@ pub(crate) async fn serve(Accepted { server, mut socket, forwarded, .. }: Accept
     let mut executor = Executor::for_resp(Arc::clone(&server), Arc::clone(socket.client()));
     if let Some(forwarded) = forwarded {
         forwarded.resume(&server, &mut executor.session);
+        executor.session.has_first_node = socket.has_first_node();
         executor.update_registry();
     }
     let input = std::mem::take(&mut socket.read_ahead);
@@ -114,6 +120,7 @@ impl Connection {
     /// Runs what is in the buffer, sends the replies and reads more.
     async fn run_and_reply(&mut self, batch: &mut Batch) -> Result<(), End> {
         let next = self.run_buffered(batch).await?;
+        self.executor.report_modes(&mut self.link);
         output::flush(&mut self.executor, &mut self.link.0).await?;
         match next {
             Next::Flush => Ok(()),

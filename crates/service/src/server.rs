@@ -66,6 +66,9 @@ impl CachedSetting {
 impl Server {
     /// The state of a server that has just opened its data directory.
     pub fn new(host: ServerHost, tls: Arc<Tls>, cluster_credentials: Option<Credentials>) -> Server {
+        if let Some(cluster) = &host.node.cluster {
+            host.clients.number_as_member(cluster.me());
+        }
         Server {
             node: Arc::clone(&host.node),
             settings: Arc::clone(&host.settings),

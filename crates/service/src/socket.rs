@@ -143,6 +143,26 @@ impl Socket {
         Ok(Received::Bytes(count))
     }
 
+    /// Whether the client connected to another node, to which [`crate::cluster::forward`] can hand it back.
+    #[inline]
+    pub fn has_first_node(&self) -> bool {
+        matches!(self.stream, Stream::Forwarded(_))
+    }
+
+    /// If the client has a first node, waits until there is something to read. Call it between two requests.
+    ///
+    /// # Errors
+    /// `Forwarded`: the first node has recalled the connection. Otherwise as [`Socket::read_more`].
+    pub async fn await_request(&mut self) -> Result<(), End> {
+        let Some(stream) = self.stream.forwarded().filter(|_| self.read_ahead.is_empty()) else { return Ok(()) };
+        poll_fn(|ctx| match stream.poll_readable(ctx) {
+            Poll::Pending if self.client.is_killed(ctx) => Poll::Ready(Err(End::Killed)),
+            Poll::Pending if stream.is_recalled() => Poll::Ready(Err(End::Forwarded)),
+            readable => readable.map_err(End::from),
+        })
+        .await
+    }
+
     /// Takes back bytes that follow a request's body. The next read returns them again.
     pub fn unread(&mut self, bytes: &[u8]) {
         let late = std::mem::take(&mut self.read_ahead);
@@ -193,10 +213,10 @@ impl Socket {
     }
 
     /// Closes the connection. A TLS client is told that this is intended.
-    pub async fn close(self) {
-        if let Stream::Tls(mut stream) = self.stream {
+    pub async fn close(mut self) {
+        if !matches!(self.stream, Stream::Plain(_)) {
             // If the client has disconnected or does not read, nothing is lost.
-            let _ = tokio::time::timeout(CLOSE_TIME_MAX, stream.shutdown()).await;
+            let _ = tokio::time::timeout(CLOSE_TIME_MAX, self.stream.shutdown()).await;
         }
     }
 }

@@ -185,7 +185,8 @@ pub fn changes_by_get(ctx: &RequestContext<'_>) -> bool {
         || (has_v1(ctx.port) && v1::changes_by_get(path))
 }
 
-fn has_v1(port: Port) -> bool {
+/// Whether a port serves the native API and the console.
+pub fn has_v1(port: Port) -> bool {
     matches!(port, Port::Http | Port::HttpTls)
 }
 

@@ -74,6 +74,7 @@ impl Login {
             return Ok(AuthResult::Invalid);
         }
         self.checked = Some(header.to_vec());
+        executor.remember_credentials(user, password);
         Ok(AuthResult::Yes)
     }
 }

@@ -24,12 +24,11 @@ use crate::auth::Login;
 use crate::cross_site::NonBrowser;
 use crate::events;
 use crate::incoming::Incoming;
+use crate::placement;
 use crate::problem::{refuse, refuse_error};
 use crate::request::{Method, Request};
 use crate::request_buffers::RequestBuffers;
 use crate::response::{Date, Response};
-use crate::v1;
-use commands::engine::level::Level;
 use config::Port;
 use service::cluster::{ForwardResult, forward};
 use service::executor::{CommitError, ErrorReply, Executor, NO_LEADER};
@@ -70,6 +69,18 @@ pub struct HttpConnection {
     out: Vec<u8>,
     /// By when the head that has partly arrived must be complete.
     head_deadline: Option<Instant>,
+    /// [`HttpConnection::route`] has decided on an earlier request.
+    has_routed: bool,
+}
+
+/// Which node of a cluster serves a request.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Routing {
+    Here,
+    /// The leader, or the node that the client connected to.
+    Elsewhere,
+    /// It depends on the body, which has not arrived yet.
+    NeedsBody,
 }
 
 /// The result of the requests in the buffer.
@@ -78,7 +89,7 @@ struct RequestsRun {
     bytes: usize,
     /// The connection must close.
     closes: bool,
-    /// The next request must be served by the node that leads the cluster.
+    /// The next request must be served by another node of the cluster.
     needs_forwarding: bool,
 }
 
@@ -103,6 +114,7 @@ impl HttpConnection {
             date: Date::default(),
             out: Vec::new(),
             head_deadline: None,
+            has_routed: false,
         }
     }
 
@@ -117,6 +129,11 @@ impl HttpConnection {
                     heads = HeadReader::default();
                     match Box::pin(forward(&mut self.executor, &mut self.socket, self.port, &mut input)).await {
                         ForwardResult::BecameLeader => {}
+                        ForwardResult::HandedBack => {
+                            // Commands that the leader sent here may have logged in another user.
+                            self.login = Login::default();
+                            self.executor.log_out();
+                        }
                         ForwardResult::Served => break End::Forwarded,
                         ForwardResult::NoLeader => break Box::pin(self.respond_no_leader(&mut input)).await,
                     }
@@ -189,12 +206,17 @@ impl HttpConnection {
                     return Ok(RequestsRun { bytes: input.len(), closes: true, needs_forwarding: false });
                 }
             };
-            self.head_deadline = None;
             let request = Request::new(&head, headers);
-            if self.executor.server().must_forward() && self.needs_leader(&request) {
+            let after_head = start + head.bytes;
+            let is_routed = self.executor.server().must_forward() || self.socket.has_first_node();
+            let routing = if is_routed { self.route(&head, &request, &input[after_head..]) } else { Routing::Here };
+            if routing == Routing::NeedsBody {
+                break;
+            }
+            self.head_deadline = None;
+            if routing == Routing::Elsewhere {
                 return Ok(RequestsRun { bytes: start, closes: false, needs_forwarding: true });
             }
-            let after_head = start + head.bytes;
             let (taken, is_whole) = match self.request(buffers, &head, &request, &input[after_head..]).await {
                 Err(End::Forwarded) => return Ok(RequestsRun { bytes: start, closes: false, needs_forwarding: true }),
                 served => served?,
@@ -296,16 +318,22 @@ impl HttpConnection {
         }
     }
 
-    /// Whether the leader of the cluster must serve this request. Only the leader hears from all members, so it serves
-    /// `/v1/cluster`, too. Without a leader, any member does. Any member also serves reads at level ONE.
-    fn needs_leader(&self, request: &Request<'_>) -> bool {
+    /// Decides which node of the cluster serves a request.
+    fn route(&mut self, head: &Head<'_>, request: &Request<'_>, after_head: &[u8]) -> Routing {
+        let Some(is_about_node) = placement::is_about_node(self.port, head, request, after_head) else {
+            return Routing::NeedsBody;
+        };
         let server = self.executor.server();
-        let is_at_one = || request.header("larder-level").and_then(Level::named) == Some(Level::One);
-        match request.path {
-            "/v1/cluster" => server.has_leader(),
-            path if is_about_node(path) => false,
-            path => !(is_at_one() && server.is_readable() && v1::only_reads(request.method, path)),
-        }
+        // The first node has just decided against serving the first request itself.
+        let may_hand_back = std::mem::replace(&mut self.has_routed, true) && self.socket.has_first_node();
+        let is_elsewhere = if is_about_node {
+            may_hand_back
+        } else {
+            server.must_forward() && placement::needs_leader(server, request)
+        };
+        // Other APIs use INFO to describe the data.
+        self.executor.session().has_first_node = self.socket.has_first_node() && request.path.starts_with("/v1");
+        if is_elsewhere { Routing::Elsewhere } else { Routing::Here }
     }
 
     fn context<'v>(&'v mut self, buffers: &'v mut RequestBuffers, request: &'v Request<'v>) -> RequestContext<'v> {
@@ -488,6 +516,9 @@ impl HttpConnection {
             if IDLE_BUFFER_BYTES_MAX < input.capacity() {
                 *input = Vec::new();
             }
+            if self.socket.has_first_node() {
+                Box::pin(self.socket.await_request()).await?;
+            }
         } else if self.head_deadline.is_none() {
             self.head_deadline = Some(Instant::now() + Duration::from_secs(HEAD_SECONDS_MAX));
         }
@@ -522,11 +553,6 @@ impl HttpConnection {
             }
         }
     }
-}
-
-/// Whether a path is about the node itself. Every member of a cluster serves such requests.
-fn is_about_node(path: &str) -> bool {
-    matches!(path, "/" | "/v1" | "/v1/docs" | "/v1/openapi.json" | "/status.html")
 }
 
 fn refuse_body(buffers: &mut RequestBuffers, status: u16, detail: &str) -> Option<Body> {

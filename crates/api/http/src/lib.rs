@@ -15,6 +15,7 @@
 //! | `events.rs`          | server-sent events                                                  |
 //! | `problem.rs`         | error responses, and the status of each error                       |
 //! | `cross_site.rs`      | protection against cross-site requests and DNS rebinding            |
+//! | `placement.rs`       | which node of a cluster serves a request                            |
 //! | `apis.rs`            | chooses the API for a path                                          |
 //! | `console/`           | the web console                                                     |
 //! | `v1/`                | the native API                                                      |
@@ -54,7 +55,8 @@ pub mod events;
 pub mod incoming;
 pub mod media_type;
 pub mod options;
-pub mod problem;
+pub mod placement;
+mod problem;
 pub mod rabbitmq;
 pub mod request;
 pub mod request_buffers;

@@ -86,6 +86,8 @@ pub enum Await {
     Promotion {
         /// The command in RESP that asks the leader to transfer the leadership to this member.
         request: Vec<u8>,
+        /// If there is no reachable leader, wait for an election instead of failing.
+        is_forced: bool,
     },
     /// The server stops (SHUTDOWN).
     Shutdown {

@@ -12,6 +12,7 @@
 use crate::engine::call::{Call, Flow};
 use crate::engine::error::Error;
 use crate::engine::nested::Origin;
+use crate::engine::placement::Placement;
 use crate::engine::run::{self, Engine, Moment, NO_SPACE, Ran, Resolved, Scratch, Verdict, allowed, busy, partitions};
 use crate::engine::session::Session;
 use crate::engine::spec::{Flags, Scope};
@@ -54,6 +55,11 @@ pub fn in_transaction(
     }
     let outcome = if spec.flags.has(Flags::NO_MULTI) {
         Err(Error::text("ERR Command not allowed inside a transaction"))
+    } else if session.has_first_node && Placement::of(&resolved) == Placement::NodeChange {
+        let name = resolved.full_name();
+        Err(refuse!(
+            "ERR '{name}' acts on the node that you connected to, but transactions run on the leader. Send it outside MULTI"
+        ))
     } else {
         allowed(spec.flags, session, moment)
     };

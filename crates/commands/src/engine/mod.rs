@@ -12,6 +12,7 @@
 //! | `host.rs`        | the server as commands see it                           |
 //! | `cluster.rs`     | the cluster as commands see it                          |
 //! | `level.rs`       | what a reply promises in a cluster                      |
+//! | `placement.rs`   | which node of a cluster runs a command                  |
 //! | `transaction.rs` | what MULTI and WATCH collected                          |
 //! | `exec.rs`        | runs what MULTI collected                               |
 //! | `nested.rs`      | runs one command inside another one's transaction       |
@@ -32,6 +33,7 @@ pub mod host;
 pub mod hot_keys;
 pub mod level;
 pub mod nested;
+pub mod placement;
 pub(crate) mod random;
 pub(crate) mod record_size;
 pub mod redact;

@@ -6,7 +6,7 @@ use crate::acl::{Account, Users};
 use crate::engine::error::Error;
 use crate::engine::exec;
 use crate::engine::level::Level;
-use crate::engine::spec::{Flags, Group, Scope, Spec};
+use crate::engine::spec::{Flags, Scope, Spec};
 use crate::engine::transaction::Transaction;
 use crate::engine::waiting::Waiter;
 use crate::scripts::debug::DebugMode;
@@ -137,6 +137,8 @@ pub struct Session {
     pub level: Level,
     /// How many times nodes of the cluster have handed this connection over.
     pub hops: u8,
+    /// The client connected to another node, which runs its [commands about a node](crate::engine::placement).
+    pub has_first_node: bool,
     /// MONITOR: the connection is shown the commands of all clients.
     pub monitors: bool,
     /// Number of channels and patterns it has subscribed to.
@@ -188,6 +190,7 @@ impl Session {
             readonly: false,
             level: Level::default(),
             hops: 0,
+            has_first_node: false,
             monitors: false,
             subscription_count: 0,
             caching: None,
@@ -214,6 +217,7 @@ impl Session {
     pub fn reset(&mut self, users: &Users) {
         *self = Session {
             hops: self.hops,
+            has_first_node: self.has_first_node,
             needs_password: self.needs_password,
             is_authenticated: self.may_skip_login(users),
             written: self.written,
@@ -263,16 +267,6 @@ impl Session {
         let only_reads =
             reads_anywhere && flags.has(Flags::READONLY) && !flags.has(Flags::WRITE) && !flags.has(Flags::RUNS_OTHERS);
         if only_reads { Needs::AnyNode } else { Needs::Leader }
-    }
-
-    /// Whether a command concerns the connection or the node, so that any member of a cluster can run it. CLIENT TRACKING
-    /// cannot: clients are notified by the leader, where the changes happen.
-    pub fn is_about_node(&self, spec: &Spec) -> bool {
-        matches!(spec.group, Group::Connection | Group::Server)
-            && !spec.flags.has(Flags::WRITE)
-            && !spec.flags.has(Flags::READONLY)
-            && spec.name != "tracking"
-            && self.transaction.is_none()
     }
 
     /// Whether this command would be queued for EXEC.

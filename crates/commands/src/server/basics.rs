@@ -125,7 +125,7 @@ pub static COMMANDS: &[Spec] = &[
         arity: Arity::AtLeast(1),
         flags: ADMIN.and(Flags::NO_MULTI).and(Flags::RUNS_WHEN_BUSY),
         complexity: "O(N) where N is the number of keys, for the checkpoint",
-        summary: "Stops the server.",
+        summary: "Stops the server. With SAFE but not FORCE, refuses to stop the leader of a cluster.",
         syntax: "[NOSAVE | SAVE] [NOW] [FORCE] [SAFE] [ABORT]",
         handler: shutdown,
         ..ROW
@@ -317,9 +317,11 @@ fn waitaof(call: &mut Call<'_>) -> Result<Flow, Error> {
     Ok(Flow::Await(Await::Durable { local_count, replica_count, timeout_ms }))
 }
 
-/// NOW, FORCE and SAFE are about replicas that lag and disks that refuse; stopping here waits for neither.
+/// As in Valkey, SAFE refuses to stop the leader of a cluster, unless FORCE is given. NOW is about replicas that lag, for which
+/// stopping never waits.
 fn shutdown(call: &mut Call<'_>) -> Result<Flow, Error> {
     let (mut save, mut nosave, mut abort, mut others) = (false, false, false, false);
+    let has = |option| (1..call.arg_count()).any(|index| call.is_word(index, option));
     for index in 1..call.arg_count() {
         match call.arg(index).to_ascii_lowercase().as_slice() {
             b"save" => save = true,
@@ -335,6 +337,11 @@ fn shutdown(call: &mut Call<'_>) -> Result<Flow, Error> {
     }
     if abort {
         return Err(Error::text("ERR No shutdown in progress."));
+    }
+    if has("SAFE") && !has("FORCE") && call.host.cluster().is_some_and(|view| view.leads()) {
+        return Err(Error::text(
+            "ERR this node is the leader, so SHUTDOWN SAFE does not stop it. Run CLUSTER FAILOVER first",
+        ));
     }
     Ok(Flow::Await(Await::Shutdown { checkpoint: !nosave }))
 }

@@ -71,7 +71,7 @@ const SUBCOMMANDS: &[Spec] = &[
     Spec {
         name: "failover",
         arity: Arity::AtLeast(2),
-        summary: "Makes this follower the leader. On the leader, promotes the follower with the longest log. No write is lost.",
+        summary: "Makes this follower the leader. On the leader, promotes the follower with the longest log. No write is lost. With FORCE or TAKEOVER, a follower also does so if the leader has failed, but still needs a majority.",
         syntax: "[TO member | FORCE | TAKEOVER]",
         handler: failover,
         ..CHANGE
@@ -516,8 +516,10 @@ fn failover(call: &mut Call<'_>) -> Result<Flow, Error> {
         4 if call.is_word(2, "TO") => Some(member(call, &view, 3)?),
         _ => return Err(Error::Syntax),
     };
+    let is_forced = call.arg_count() == 3;
     // A forwarded client has dialed another node, so it does not mean this one.
-    let is_asked_follower = call.may_wait && call.session.hops == 0 && view.leader.is_some() && !view.leads();
+    let is_asked_follower =
+        call.may_wait && call.session.hops == 0 && (is_forced || view.leader.is_some()) && !view.leads();
     if to.is_none() && is_asked_follower {
         // The client's name for CLUSTER is repeated, because the command may be renamed.
         let (mut request, me) = (Vec::new(), view.me.to_string());
@@ -526,7 +528,7 @@ fn failover(call: &mut Call<'_>) -> Result<Flow, Error> {
         for word in [call.arg(0), b"FAILOVER", b"TO", me.as_bytes()] {
             writer.bulk(word);
         }
-        return Ok(Flow::Await(Await::Promotion { request }));
+        return Ok(Flow::Await(Await::Promotion { request, is_forced }));
     }
     change(call, &view, ClusterChange::HandOver(to))
 }

@@ -1,6 +1,6 @@
 //! The registry: all open connections, and what concerns several of them: pauses, monitors, channels and tracking.
 //!
-//! Invariants: a connection's number is never used twice. A connection that was unregistered or killed receives no further
+//! Invariants: a connection's number is never used for another one. In a cluster, it is the same on every node. A connection that was unregistered or killed receives no further
 //! pushes.
 
 use super::{Client, FeedLimits, Modes, Waiting};
@@ -14,7 +14,8 @@ use commands::engine::host::{ClientView, PauseMode, Unblock};
 use commands::messages::channels::{Channels, Receiver};
 use commands::messages::tracking::Tracking;
 use parking_lot::Mutex;
-use std::collections::BTreeMap;
+use replication::MemberId;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::os::fd::AsRawFd;
 use std::sync::Arc;
@@ -24,6 +25,9 @@ use wire::reply::Protocol;
 
 /// How long a draining connection may take to send its last replies.
 const DRAIN_TIME_MAX: Duration = Duration::from_secs(2);
+
+/// How many connection numbers each member of a cluster has. With up to 900 members, JavaScript represents them exactly.
+const IDS_PER_MEMBER: u64 = 10_000_000_000_000;
 
 /// Figures about all connections.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -72,6 +76,8 @@ struct Connected {
     clients: BTreeMap<u64, Arc<Client>>,
     closed: ClientTotals,
     id_last: u64,
+    /// Numbers that other nodes have given to forwarded connections, until these are unregistered.
+    adopted_ids: BTreeSet<u64>,
     /// The server stops, so new connections drain at once.
     is_stopping: bool,
 }
@@ -95,6 +101,7 @@ impl ClientRegistry {
                 clients: BTreeMap::new(),
                 closed: ClientTotals::default(),
                 id_last: 0,
+                adopted_ids: BTreeSet::new(),
                 is_stopping: false,
             }),
             pauses: Pauses::default(),
@@ -108,9 +115,29 @@ impl ClientRegistry {
         }
     }
 
+    /// Numbers connections from a range that no other member uses. It begins with the time, because other members may remember
+    /// numbers from before a restart.
+    pub(crate) fn number_as_member(&self, member: MemberId) {
+        let now_ms = (super::wall_us() / 1000).unsigned_abs();
+        self.connected.lock().id_last = member.0.saturating_mul(IDS_PER_MEMBER) % (1 << 62) + now_ms % IDS_PER_MEMBER;
+    }
+
     /// Registers a new connection. Returns `None` if there are `clients_max` already.
     pub fn register(
         &self,
+        peer: SocketAddr,
+        local: SocketAddr,
+        socket: &impl AsRawFd,
+        clients_max: usize,
+    ) -> Option<Arc<Client>> {
+        self.register_as(None, peer, local, socket, clients_max)
+    }
+
+    /// As [`ClientRegistry::register`]. A forwarded connection keeps `first_id`, its number on its first node, unless that is
+    /// still in use here.
+    pub(crate) fn register_as(
+        &self,
+        first_id: Option<u64>,
         peer: SocketAddr,
         local: SocketAddr,
         socket: &impl AsRawFd,
@@ -120,8 +147,12 @@ impl ClientRegistry {
         if clients_max <= connected.clients.len() {
             return None;
         }
-        connected.id_last += 1;
-        let id = connected.id_last;
+        let own_range = connected.id_last / IDS_PER_MEMBER;
+        let adopted = first_id.filter(|id| id / IDS_PER_MEMBER != own_range && connected.adopted_ids.insert(*id));
+        let id = adopted.unwrap_or_else(|| {
+            connected.id_last += 1;
+            connected.id_last
+        });
         let client = Arc::new(Client::accepted(id, peer, local, socket.as_raw_fd(), &self.limits));
         if connected.is_stopping {
             client.drain();
@@ -145,10 +176,13 @@ impl ClientRegistry {
             connected.closed.add_traffic(&client);
             drop(connected);
             self.forget(&client);
+        } else {
+            drop(connected);
         }
         // A killed connection may have subscribed to something after it was removed.
         self.channels.forget(id);
         self.tracking.stop(id);
+        self.connected.lock().adopted_ids.remove(&id);
     }
 
     /// Stops all pushes to a connection.
@@ -201,14 +235,15 @@ impl ClientRegistry {
         }
     }
 
-    /// Closes connections that have sent nothing for more than `seconds_max`. Blocked connections, monitors and
-    /// subscribers stay open.
+    /// Closes connections that have sent nothing for more than `seconds_max`. Blocked connections, monitors,
+    /// subscribers and those that another node serves stay open.
     pub fn close_idle(&self, seconds_max: u64) {
         let now_ns = env::monotonic_ns();
         let receives_pushes =
             |client: &Client| client.modes.lock().monitors || client.is_subscriber.load(Ordering::Relaxed);
-        let is_own = |client: &Client| client.is_own.load(Ordering::Relaxed);
-        let waits = |client: &Client| !client.is(Waiting::Not) || receives_pushes(client) || is_own(client);
+        let is_exempt =
+            |client: &Client| client.is_own.load(Ordering::Relaxed) || client.is_forwarded.load(Ordering::Acquire);
+        let waits = |client: &Client| !client.is(Waiting::Not) || receives_pushes(client) || is_exempt(client);
         let is_idle = |client: &&Arc<Client>| !waits(client) && seconds_max < client.idle_seconds(now_ns);
         for client in self.connected.lock().clients.values().filter(is_idle) {
             client.kill();
@@ -218,13 +253,13 @@ impl ClientRegistry {
     /// Closes every connection, after it has sent the replies to the commands that have run. Waits up to `DRAIN_TIME_MAX`.
     pub async fn close_all(&self) {
         const POLL_INTERVAL: Duration = Duration::from_millis(2);
-        let id_last = {
+        let open_ids: BTreeSet<u64> = {
             let mut connected = self.connected.lock();
             connected.is_stopping = true;
             connected.clients.values().for_each(|client| client.drain());
-            connected.id_last
+            connected.clients.keys().copied().collect()
         };
-        let is_awaited = |client: &Arc<Client>| client.id <= id_last && !client.is_own.load(Ordering::Relaxed);
+        let is_awaited = |client: &Arc<Client>| open_ids.contains(&client.id) && !client.is_own.load(Ordering::Relaxed);
         let begun = tokio::time::Instant::now();
         while begun.elapsed() < DRAIN_TIME_MAX && self.connected.lock().clients.values().any(is_awaited) {
             tokio::time::sleep(POLL_INTERVAL).await;

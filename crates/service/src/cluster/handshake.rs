@@ -62,6 +62,8 @@ pub(super) enum Purpose {
     Pieces = 8,
     /// Asks whether a member supports features, or has it accept them.
     Features = 9,
+    /// A client that another node accepted, in frames.
+    FramedClient = 17,
 }
 
 impl Purpose {
@@ -76,6 +78,7 @@ impl Purpose {
             7 => Some(Purpose::Removal),
             8 => Some(Purpose::Pieces),
             9 => Some(Purpose::Features),
+            17 => Some(Purpose::FramedClient),
             _ => None,
         }
     }
@@ -85,7 +88,7 @@ impl Purpose {
     /// A joining node has no cluster yet, and the other messages contain the cluster ID. They must be accepted without an
     /// identity: a member needs frames to learn that the feature is enabled.
     fn needs_identity(self) -> bool {
-        matches!(self, Purpose::Copy | Purpose::Client | Purpose::Address)
+        matches!(self, Purpose::Copy | Purpose::Client | Purpose::FramedClient | Purpose::Address)
     }
 }
 

@@ -18,7 +18,7 @@
 //! | `copy` | sends a snapshot, and installs it at the next start |
 //! | `join` | adds a new member |
 //! | `startup` | forms a cluster, joins one, or opens a member's directory |
-//! | `forwarding` | forwards clients to the leader |
+//! | `forwarding` | forwards clients to the leader, and their commands about a node back |
 //! | `promotion` | asks the leader to transfer leadership to this follower |
 //! | `removal` | checks which members know of a removal |
 //! | `coordinator` | implements the node's hooks; promotes learners to voters |
@@ -45,8 +45,8 @@ pub(crate) mod upgrade;
 mod view;
 
 pub use coordinator::start;
-pub(crate) use forwarding::{ClientProtocol, forward_to_leader};
-pub use forwarding::{ForwardResult, ForwardedClient, forward};
+pub(crate) use forwarding::{Answer, Call};
+pub use forwarding::{ForwardResult, ForwardedClient, ForwardedStream, forward};
 pub use handshake::Credentials;
 pub use port::PENDING_HANDSHAKES_MAX;
 pub(crate) use promotion::promote;

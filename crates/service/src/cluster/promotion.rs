@@ -4,14 +4,13 @@
 //! the leader checks that user's permissions, and leaders of every release understand the request.
 //!
 //! Deliberately not here: the transfer itself (`view`).
-//!
-//! Invariant: the client's own connection is not forwarded, so its next command still reaches this node.
 
-use super::address::Address;
-use super::forwarding::ForwardedClient;
-use super::handshake::{self, Credentials, Purpose};
+use super::forwarding::{ForwardedClient, RETRY_INTERVAL, dial_member};
+use super::handshake::{Credentials, Purpose};
 use crate::Server;
 use crate::executor::NO_LEADER;
+use node::cluster::Cluster;
+use replication::MemberId;
 use std::io;
 use std::time::Duration;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
@@ -21,22 +20,32 @@ use tokio::time::timeout;
 const REPLY_TIME_MAX: Duration = Duration::from_secs(10);
 /// Longest wait, after that reply, until this node serves commands.
 const TAKEOVER_TIME_MAX: Duration = Duration::from_secs(5);
+/// Longest wait for an election and the reply of its winner.
+const FORCED_TIME_MAX: Duration = Duration::from_secs(15);
 const REPLY_BYTES_MAX: u64 = 4096;
 
 /// Returns when this node leads. The input of `client` is the request for the leader.
 ///
+/// If `is_forced` and the leader has failed, the other members first elect one. Unless this node wins, it asks the winner.
+///
 /// # Errors
 /// An error reply: the leader refused or did not reply, or another member leads afterwards.
-pub(crate) async fn promote(server: &Server, client: ForwardedClient) -> Result<(), String> {
+pub(crate) async fn promote(server: &Server, client: &ForwardedClient, is_forced: bool) -> Result<(), String> {
     let (Some(cluster), Some(credentials)) = (&server.node.cluster, server.cluster_credentials()) else {
         return Err("ERR this node does not belong to a cluster".to_owned());
     };
-    let leader = cluster.leader().ok_or(NO_LEADER)?;
-    let address = cluster.members().get(leader).and_then(|member| member.address.parse::<Address>().ok());
-    let reply = timeout(REPLY_TIME_MAX, ask(&address.ok_or(NO_LEADER)?, credentials, client)).await;
-    let reply = reply.unwrap_or_else(|elapsed| Err(elapsed.into()));
-    let reply =
-        reply.map_err(|error| format!("ERR the leader did not reply to the request for a transfer: {error}"))?;
+    let (leader, reply) = if is_forced {
+        let asked = timeout(FORCED_TIME_MAX, ask_any_leader(cluster, credentials, client)).await;
+        match asked.map_err(|_| format!("{NO_LEADER}. If the majority is lost, see `larder cluster rescue`"))? {
+            Some(asked) => asked,
+            None => return Ok(()),
+        }
+    } else {
+        let leader = cluster.leader().ok_or(NO_LEADER)?;
+        let reply = timeout(REPLY_TIME_MAX, ask(cluster, leader, credentials, client)).await;
+        let reply = reply.unwrap_or_else(|elapsed| Err(elapsed.into()));
+        (leader, reply.map_err(|error| format!("ERR the leader did not reply to the request for a transfer: {error}"))?)
+    };
     if let Some(error) = reply.strip_prefix('-') {
         return Err(error.trim_end().to_owned());
     }
@@ -51,9 +60,35 @@ pub(crate) async fn promote(server: &Server, client: ForwardedClient) -> Result<
     }
 }
 
+/// Sends the request to each leader in turn. Returns the first that replies, and its reply; `None` if this node is elected.
+async fn ask_any_leader(
+    cluster: &Cluster,
+    credentials: &Credentials,
+    client: &ForwardedClient,
+) -> Option<(MemberId, String)> {
+    loop {
+        let leader = cluster.await_leader().await;
+        if leader == cluster.me() {
+            return None;
+        }
+        tokio::select! {
+            reply = ask(cluster, leader, credentials, client) => match reply {
+                Ok(reply) => return Some((leader, reply)),
+                Err(_) => tokio::time::sleep(RETRY_INTERVAL).await,
+            },
+            _ = cluster.await_new_leader(leader) => {}
+        }
+    }
+}
+
 /// Sends the request and returns the reply, which is one line.
-async fn ask(leader: &Address, credentials: &Credentials, client: ForwardedClient) -> io::Result<String> {
-    let mut stream = handshake::dial(&leader.host, leader.port, credentials, Purpose::Client).await?;
+async fn ask(
+    cluster: &Cluster,
+    leader: MemberId,
+    credentials: &Credentials,
+    client: &ForwardedClient,
+) -> io::Result<String> {
+    let mut stream = dial_member(cluster, leader, credentials, Purpose::Client).await?;
     stream.write_all(&client.encode_with_replies()).await?;
     stream.flush().await?;
     let mut reply = String::new();

@@ -19,6 +19,7 @@ use crate::stats::statistics::{Counter, Finished, Timer};
 use base::{DbId, Wait, Waits};
 use commands::engine::hot_keys::Cost;
 use commands::engine::level::Level;
+use commands::engine::placement::Placement;
 use commands::engine::run::{self, Engine, Moment, Ran, Resolved, Scratch, Verdict};
 use commands::engine::slices::{Begun, Slice};
 use commands::groups::table;
@@ -63,6 +64,9 @@ impl Executor {
     ) -> Progress {
         let Ok(resolved) = resolved else { return Progress::NotBegun };
         if self.may_have_to_wait() || self.server.scripts().is_busy() || !self.session.is_replied_to() {
+            return Progress::NotBegun;
+        }
+        if self.session.has_first_node && Placement::of(resolved) != Placement::Leader {
             return Progress::NotBegun;
         }
         self.recheck_memory(moment);
@@ -214,6 +218,12 @@ impl Executor {
         moment: &mut Moment,
         transport: &mut dyn Transport,
     ) -> Result<(usize, Position, Flow), End> {
+        if let Ok(resolved) = resolved
+            && self.session.has_first_node
+            && let Some(ran) = self.try_on_first_node(resolved, args, moment, transport).await?
+        {
+            return Ok(ran);
+        }
         // No client could retry after BUSY, so the command waits for the script.
         while self.is_detached() && self.server.scripts().is_busy() {
             tokio::time::sleep(BUSY_POLL_INTERVAL).await;
@@ -288,7 +298,7 @@ impl Executor {
 
     /// Runs a command. Returns `Err` if the connection must wait before the command can finish.
     #[inline]
-    fn try_run(&mut self, resolved: &Resolved, args: &Args<'_>, moment: &Moment) -> Result<Flow, Ran> {
+    pub(super) fn try_run(&mut self, resolved: &Resolved, args: &Args<'_>, moment: &Moment) -> Result<Flow, Ran> {
         if self.is_watched() {
             return self.try_run_watched(resolved, args, moment);
         }

@@ -9,10 +9,11 @@ use super::Executor;
 use super::{BoxFuture, Origin};
 use crate::Server;
 use crate::backup;
-use crate::cluster::{self, Changed, ForwardedClient};
+use crate::cluster::{self, Changed, ForwardedClient, ForwardedStream};
 use crate::socket::{End, Socket};
 use commands::Debugging;
 use commands::engine::host::Unblock;
+use commands::engine::placement::Placement;
 use commands::engine::run::{Moment, Resolved};
 use commands::engine::waiting::{Outcome, Waiter};
 use commands::{Await, Flags, Scope};
@@ -35,10 +36,18 @@ const LEADER_WAIT_MAX: Duration = Duration::from_secs(10);
 pub const NO_LEADER: &str =
     "CLUSTERDOWN no member leads: a majority of the voting members must run and reach each other";
 
+const MONITOR_NOT_FORWARDED: &str =
+    "ERR this command runs on the leader, and this connection monitors a follower. Send RESET first";
+
 /// What an executor needs from a connection while a command waits.
 pub trait Transport: Send {
     /// Returns when the client has disconnected.
     fn poll_disconnect(&mut self, ctx: &mut Context<'_>) -> Poll<End>;
+
+    /// The connection to the client's first node, if that is another node and it uses frames.
+    fn first_node(&mut self) -> Option<&mut ForwardedStream> {
+        None
+    }
 
     /// Sends the replies so far. By default the executor keeps them, for the protocol to translate.
     fn flush<'f>(&'f mut self, _: &'f mut Executor) -> BoxFuture<'f, Result<(), End>> {
@@ -59,6 +68,10 @@ pub trait Transport: Send {
 impl Transport for Socket {
     fn poll_disconnect(&mut self, ctx: &mut Context<'_>) -> Poll<End> {
         Socket::poll_disconnect(self, ctx)
+    }
+
+    fn first_node(&mut self) -> Option<&mut ForwardedStream> {
+        self.stream.forwarded()
     }
 }
 
@@ -90,7 +103,7 @@ impl Executor {
         if let Some(cluster) = self.server.node.cluster.as_ref().filter(|cluster| !cluster.serves()) {
             let may_run = match self.session.needs(resolved.spec.flags) {
                 Needs::AnyNode => cluster.is_readable(),
-                Needs::Leader => self.session.is_about_node(resolved.spec),
+                Needs::Leader => Placement::of(resolved) != Placement::Leader && self.session.transaction.is_none(),
             };
             if !may_run && let Some(error) = self.wait_for_leader(resolved, args, transport).await? {
                 return Ok(Some(error));
@@ -150,6 +163,7 @@ impl Executor {
             // A request of another protocol has the whole transaction in it.
             _ if self.session.transaction.is_some() && self.origin == Origin::Resp => Err(End::Killed),
             Some(redirect) => Ok(Some(redirect)),
+            None if self.session.monitors => Ok(Some(commands::Error::text(MONITOR_NOT_FORWARDED))),
             None => Err(End::Forwarded),
         }
     }
@@ -339,9 +353,9 @@ impl Executor {
                 self.begin_turn();
                 status.write(&mut Reply::new(&mut self.out, self.session.protocol));
             }
-            Await::Promotion { ref request } => {
-                let client = ForwardedClient::new(&self.session, self.client.address(), request);
-                let promoted = self.unless_killed(transport, cluster::promote(&server, client)).await?;
+            Await::Promotion { ref request, is_forced } => {
+                let client = ForwardedClient::new(&server, &self.session, &self.client, request);
+                let promoted = self.unless_killed(transport, cluster::promote(&server, &client, is_forced)).await?;
                 // All earlier replies have been sent. This node may lead by now.
                 self.begin_turn();
                 match promoted {

@@ -1,26 +1,23 @@
-//! Forwards a RESP connection to the node that leads the cluster.
+//! Forwards a RESP connection to the node that leads the cluster, or hands it back to its first node.
 
 use super::batch::Batch;
 use super::{Connection, output};
-use crate::cluster::{ClientProtocol, ForwardResult, ForwardedClient, forward_to_leader};
+use crate::cluster::{ForwardResult, forward};
 use crate::executor::NO_LEADER;
 use commands::engine::session::ReplyMode;
+use config::Port;
 use wire::request::RequestParser;
 
 impl Connection {
-    /// Passes the client to the leader, from the command at `done` on. Returns true if this node leads by now and must
-    /// continue itself.
+    /// Lets another node serve the client, from the command at `done` on. Returns true if this node must continue itself.
     pub(super) async fn forward(&mut self, batch: &mut Batch) -> bool {
-        if self.executor.server.clients.receives_pushes(&self.executor.client) {
-            // It would hear nothing more. Once it has reconnected, it asks again.
+        if self.executor.is_pinned() {
+            // The client notices the closed connection, and sets its state up again.
             return false;
         }
-        let rest = self.input.split_off(self.done);
-        self.input.clear();
-        self.done = 0;
-        let forwarded = ForwardedClient::new(&self.executor.session, self.executor.client.address(), &rest);
-        match forward_to_leader(&self.executor.server, &mut self.link.0, ClientProtocol::Resp, &forwarded).await {
-            ForwardResult::BecameLeader => {}
+        self.input.drain(..std::mem::take(&mut self.done));
+        match forward(&mut self.executor, &mut self.link.0, Port::Resp, &mut self.input).await {
+            ForwardResult::BecameLeader | ForwardResult::HandedBack => {}
             ForwardResult::Served => return false,
             ForwardResult::NoLeader => {
                 if self.executor.session.reply_mode == ReplyMode::On {
@@ -30,7 +27,6 @@ impl Connection {
                 return false;
             }
         }
-        self.input = rest;
         self.parser = RequestParser::new();
         batch.unfinished = 0;
         true

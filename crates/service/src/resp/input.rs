@@ -93,6 +93,9 @@ impl Connection {
             }
             match poll_read_into(Pin::new(&mut *stream), ctx, input) {
                 Poll::Ready(read) => Poll::Ready(read.map(Some).map_err(End::from)),
+                Poll::Pending if stream.forwarded().is_some_and(|stream| stream.is_recalled()) => {
+                    Poll::Ready(Err(End::Forwarded))
+                }
                 // Pushes that arrive from here on wake this task.
                 Poll::Pending => told(client.is_killed(ctx)),
             }

@@ -2,6 +2,7 @@
 //!
 //! It is an enum and not a type parameter, so that each protocol is compiled once and not once for each kind of stream.
 
+use crate::cluster::ForwardedStream;
 use std::io;
 use std::pin::Pin;
 use std::task::{Context, Poll};
@@ -16,6 +17,8 @@ pub enum Stream {
     Plain(TcpStream),
     /// With TLS.
     Tls(Box<TlsStream<TcpStream>>),
+    /// A client's bytes, which another node forwards in frames.
+    Forwarded(Box<ForwardedStream>),
 }
 
 impl Stream {
@@ -24,6 +27,16 @@ impl Stream {
         match self {
             Stream::Plain(stream) => stream,
             Stream::Tls(stream) => stream.get_ref().0,
+            Stream::Forwarded(stream) => stream.tcp(),
+        }
+    }
+
+    /// The connection to the client's first node, if that is another node and it uses frames.
+    #[inline]
+    pub(crate) fn forwarded(&mut self) -> Option<&mut ForwardedStream> {
+        match self {
+            Stream::Forwarded(stream) => Some(stream),
+            Stream::Plain(_) | Stream::Tls(_) => None,
         }
     }
 
@@ -31,7 +44,7 @@ impl Stream {
     pub(crate) fn move_to_current_runtime(self) -> io::Result<Stream> {
         match self {
             Stream::Plain(stream) => TcpStream::from_std(stream.into_std()?).map(Stream::Plain),
-            Stream::Tls(_) => Ok(self),
+            Stream::Tls(_) | Stream::Forwarded(_) => Ok(self),
         }
     }
 }
@@ -41,6 +54,7 @@ impl AsyncRead for Stream {
     fn poll_read(self: Pin<&mut Self>, ctx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         match self.get_mut() {
             Stream::Plain(stream) => Pin::new(stream).poll_read(ctx, buffer),
+            Stream::Forwarded(stream) => Pin::new(stream).poll_read(ctx, buffer),
             Stream::Tls(stream) => {
                 // TLS may hold back the end of a request. Its answer would never come.
                 if let Poll::Ready(Err(error)) = Pin::new(&mut *stream).poll_flush(ctx) {
@@ -58,6 +72,7 @@ impl AsyncWrite for Stream {
         match self.get_mut() {
             Stream::Plain(stream) => Pin::new(stream).poll_write(ctx, bytes),
             Stream::Tls(stream) => Pin::new(stream).poll_write(ctx, bytes),
+            Stream::Forwarded(stream) => Pin::new(stream).poll_write(ctx, bytes),
         }
     }
 
@@ -66,6 +81,7 @@ impl AsyncWrite for Stream {
         match self.get_mut() {
             Stream::Plain(stream) => Pin::new(stream).poll_flush(ctx),
             Stream::Tls(stream) => Pin::new(stream).poll_flush(ctx),
+            Stream::Forwarded(stream) => Pin::new(stream).poll_flush(ctx),
         }
     }
 
@@ -73,6 +89,7 @@ impl AsyncWrite for Stream {
         match self.get_mut() {
             Stream::Plain(stream) => Pin::new(stream).poll_shutdown(ctx),
             Stream::Tls(stream) => Pin::new(stream).poll_shutdown(ctx),
+            Stream::Forwarded(stream) => Pin::new(stream).poll_shutdown(ctx),
         }
     }
 }

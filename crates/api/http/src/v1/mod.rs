@@ -27,7 +27,7 @@
 
 mod blob_page;
 pub mod blobs;
-mod body;
+pub mod body;
 mod command;
 pub mod conditions;
 mod cors;

@@ -1,0 +1,107 @@
+//! Which node of a cluster runs a command: the leader, or the *first node*, to which the client connected.
+//!
+//! Deliberately not here: reads that any member may serve ([`Session::needs`](crate::Session::needs)), and how a command
+//! reaches its node (`service::cluster`).
+//!
+//! Invariant: a new server command that uses no data is a [`Placement::NodeChange`] until it is listed here. So it never acts
+//! on a node that the client did not choose.
+
+use crate::engine::run::Resolved;
+use crate::engine::spec::{Flags, Group};
+use crate::engine::table::Table;
+
+/// Where a command runs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Placement {
+    /// On the leader: it uses data, or state that only the leader has, such as scripts, channels and blocked clients.
+    Leader,
+    /// On the node that serves the connection at the moment. If it needs the leader, its handler says so.
+    Anywhere,
+    /// On the first node, which it describes. In a transaction or a script, it runs on the leader with the other commands.
+    NodeReport,
+    /// On the first node, whose state or logins it changes. A forwarded transaction refuses it, and so does every script.
+    NodeChange,
+}
+
+impl Placement {
+    /// The placement of a command.
+    #[inline]
+    pub fn of(resolved: &Resolved) -> Placement {
+        let spec = resolved.spec;
+        let uses_data = spec.flags.has(Flags::WRITE) || spec.flags.has(Flags::READONLY);
+        if uses_data || !matches!(spec.group, Group::Connection | Group::Server) {
+            return Placement::Leader;
+        }
+        Placement::of_server_command(resolved.row.spec.name, spec.name)
+    }
+
+    /// The placement of the command that begins with these arguments. Returns `None` if there is no such command.
+    pub fn of_names(table: &'static Table, name: &[u8], second: Option<&[u8]>) -> Option<Placement> {
+        let row = table.find_for_client(name)?;
+        let spec = match second {
+            Some(second) if !row.spec.subcommands.is_empty() => row.spec.subcommand(second)?,
+            _ => row.spec,
+        };
+        Some(Placement::of(&Resolved { row, spec }))
+    }
+
+    /// For a command without subcommands, both names are the same.
+    fn of_server_command(command: &str, subcommand: &str) -> Placement {
+        match (command, subcommand) {
+            ("client", "tracking" | "unblock") => Placement::Leader,
+            ("client", "list")
+            | ("info" | "lastsave" | "role" | "time" | "command" | "memory" | "module" | "sentinel", _)
+            | ("config" | "hotkeys", "get")
+            | ("slowlog" | "commandlog", "get" | "len" | "why")
+            | ("latency", "doctor" | "graph" | "histogram" | "history" | "latest")
+            | ("acl", "cat" | "dryrun" | "genpass" | "getuser" | "list" | "users" | "whoami")
+            | ("debug", "error" | "protocol" | "sleep" | "stringmatch-len") => Placement::NodeReport,
+            ("client", "kill" | "pause" | "unpause") | ("cluster", "failover") => Placement::NodeChange,
+            (
+                "client" | "echo" | "level" | "ping" | "quit" | "readonly" | "readwrite" | "select" | "wait"
+                | "waitaof",
+                _,
+            )
+            | ("cluster", "forget" | "members" | "upgrade")
+            | (_, "help") => Placement::Anywhere,
+            ("cluster", _) => Placement::NodeReport,
+            _ => Placement::NodeChange,
+        }
+    }
+
+    /// Whether the first node runs the command.
+    #[inline]
+    pub fn is_first_node(self) -> bool {
+        matches!(self, Placement::NodeReport | Placement::NodeChange)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::groups::table;
+
+    /// Scripts run on the leader, and do not look at placements.
+    #[test]
+    fn scripts_cannot_change_a_node() {
+        let mut changes = Vec::new();
+        for top in table().all() {
+            let row = table().find(top.name.as_bytes()).unwrap();
+            let specs =
+                if row.spec.subcommands.is_empty() { std::slice::from_ref(row.spec) } else { row.spec.subcommands };
+            for spec in specs {
+                let resolved = Resolved { row, spec };
+                if Placement::of(&resolved) == Placement::NodeChange {
+                    assert!(spec.flags.has(Flags::NOSCRIPT), "{resolved:?}");
+                    changes.push(resolved.full_name());
+                }
+            }
+        }
+        changes.sort();
+        let expected = "acl|deluser acl|load acl|log acl|save acl|setuser auth backup bgrewriteaof bgsave client|kill \
+                        client|pause client|unpause cluster|failover commandlog|reset config|resetstat config|rewrite \
+                        config|set debug|set-active-expire hello hotkeys|reset hotkeys|start hotkeys|stop latency|reset \
+                        monitor replicaof reset save shutdown slaveof slowlog|reset";
+        assert_eq!(changes.join(" "), expected);
+    }
+}
