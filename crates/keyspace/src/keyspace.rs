@@ -15,6 +15,11 @@ use std::time::Duration;
 
 /// How long a command waits for a partition before it checks whether it must give up.
 const TURNED_AWAY_AFTER: Duration = Duration::from_millis(10);
+/// A wait for a partition that has lasted this long continues in the [`LongWait`] hook.
+const LONG_WAIT_AFTER: Duration = Duration::from_millis(50);
+
+/// Calls its argument, which blocks the thread for an unknown time, after it has moved the thread's other work elsewhere.
+pub type LongWait = fn(&mut dyn FnMut());
 
 /// Keeps the locks of two partitions on different cache lines.
 #[repr(align(128))]
@@ -28,6 +33,7 @@ pub struct Keyspace {
     keeps_expired: AtomicBool,
     /// See [`Keyspace::set_turns_away`].
     turns_away: AtomicBool,
+    long_wait: OnceLock<LongWait>,
     interests: AtomicU32,
     listener: OnceLock<Arc<dyn Listener>>,
     /// See [`Keyspace::set_stream_limits`]: entries and bytes.
@@ -52,6 +58,7 @@ impl Keyspace {
             slot_shift: (SLOT_COUNT / partition_count).trailing_zeros(),
             keeps_expired: AtomicBool::new(false),
             turns_away: AtomicBool::new(false),
+            long_wait: OnceLock::new(),
             interests: AtomicU32::new(Interests::NONE.bits()),
             listener: OnceLock::new(),
             stream_limits: [standard.entry_count_max, standard.bytes_max].map(AtomicU64::new),
@@ -184,7 +191,25 @@ impl Keyspace {
     #[inline]
     pub fn lock(&self, id: PartitionId) -> MutexGuard<'_, Partition> {
         let partition = &self.partitions[id.index()].0;
-        partition.try_lock().unwrap_or_else(|| env::waiting(Wait::Lock, || partition.lock()))
+        partition.try_lock().unwrap_or_else(|| env::waiting(Wait::Lock, || self.wait_for(id)))
+    }
+
+    #[cold]
+    fn wait_for(&self, id: PartitionId) -> MutexGuard<'_, Partition> {
+        let partition = &self.partitions[id.index()].0;
+        let mut guard = partition.try_lock_for(LONG_WAIT_AFTER);
+        if guard.is_none()
+            && let Some(long_wait) = self.long_wait.get()
+        {
+            long_wait(&mut || guard = Some(partition.lock()));
+        }
+        guard.unwrap_or_else(|| partition.lock())
+    }
+
+    /// Sets how [`Keyspace::lock`] waits for a partition that stays locked. A script holds it until it is killed, so the
+    /// waiting thread must not be needed for that. Only the first call has an effect.
+    pub fn set_long_wait(&self, long_wait: LongWait) {
+        self.long_wait.get_or_init(|| long_wait);
     }
 
     /// As [`Keyspace::lock`], but gives up after `patience`.

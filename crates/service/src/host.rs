@@ -81,6 +81,7 @@ impl ServerHost {
         let baseline = Mutex::new(node_counts(&node, &node.keyspace.figures(node.moment().now)));
         let scripts = Arc::new(Scripts::default());
         scripts.surround(Box::new(Process { node: Arc::clone(&node), settings: Arc::clone(&settings) }));
+        node.keyspace.set_long_wait(wait_aside);
         clients.monitors().want_sample();
         let users = Arc::new(users);
         let weak = Arc::downgrade(&users);
@@ -119,6 +120,16 @@ impl ServerHost {
     }
 }
 
+fn is_in_multi_thread_runtime() -> bool {
+    tokio::runtime::Handle::try_current().is_ok_and(|handle| handle.runtime_flavor() == RuntimeFlavor::MultiThread)
+}
+
+/// Blocks while another thread takes over this one's tasks. One blocked thread can otherwise stop the whole runtime: an idle
+/// thread does not notice that sockets and timers are no longer polled.
+fn wait_aside(wait: &mut dyn FnMut()) {
+    if is_in_multi_thread_runtime() { tokio::task::block_in_place(wait) } else { wait() }
+}
+
 /// What scripts need from the process.
 struct Process {
     node: Arc<Node>,
@@ -138,8 +149,7 @@ impl Surroundings for Process {
     /// because the machine is busy, nothing is different. After that it is only a sleep.
     fn step_aside(&self) {
         const TAKE_OVER: Duration = Duration::from_millis(1);
-        let flavor = tokio::runtime::Handle::try_current().map(|handle| handle.runtime_flavor());
-        if flavor.is_ok_and(|flavor| flavor == RuntimeFlavor::MultiThread) {
+        if is_in_multi_thread_runtime() {
             tokio::task::block_in_place(|| std::thread::sleep(TAKE_OVER));
         }
     }
