@@ -31,6 +31,7 @@ mod redis_rewrite;
 mod redis_security;
 pub mod renamed_commands;
 mod rewrite;
+mod secret_file;
 mod settings;
 mod shell;
 pub mod size;

@@ -1,8 +1,8 @@
 //! Loads the settings at start. Flags take precedence over environment variables, those over the file, and the file
 //! over defaults.
 //!
-//! This module does no I/O while loading. The caller passes flags, variables and the file's text, so that every rule
-//! can be tested without a process.
+//! The caller passes flags, variables and the file's text, so that every rule can be tested without a process. Only
+//! files that these name are read here: included files, and secrets (`secret_file.rs`).
 //!
 //! The file is either a `redis.conf` (`redis_conf.rs`) or flat TOML: `name = value`, where values are numbers,
 //! `true`/`false`, strings, or lists of strings. An unknown key in TOML is an error, because silently ignoring a
@@ -15,8 +15,7 @@ use crate::redis_conf::{self, RedisDataDir};
 use crate::redis_security::Deferred;
 use crate::rewrite::toml_line;
 use crate::settings::{Entry, HTTP_PORT, Settings, Source, exposed_address, is_tls_only, no_port, port_conflict};
-use crate::text_file;
-use crate::{SettingId, nearest_name};
+use crate::{SettingId, nearest_name, secret_file, text_file};
 use base::number::parse_i64;
 use std::ffi::OsString;
 use std::fmt;
@@ -202,6 +201,9 @@ pub fn load(inputs: Inputs) -> Result<Loaded, ConfigError> {
     for (variable, text) in &inputs.variables {
         builder.apply_variable(variable, text)?;
     }
+    for (id, text, source) in secret_file::read_all(&inputs.variables)? {
+        builder.take(id, &text, source)?;
+    }
     for (id, text) in &inputs.flags {
         builder.take(*id, text, Source::Flag)?;
     }
@@ -280,12 +282,9 @@ impl SettingsBuilder {
                 Ok(())
             }
             Some(id) => self.take(id, text, Source::Environment(variable.to_owned())),
-            None if variable == FILE_VARIABLE => Ok(()),
+            None if variable == FILE_VARIABLE || secret_file::setting_of(variable).is_some() => Ok(()),
             None => {
-                let nearest = nearest_name(&tail.to_ascii_lowercase().replace('_', "-"))
-                    .and_then(SettingId::find_own)
-                    .map_or(String::new(), |id| format!("; did you mean {}?", id.row().variable()));
-                self.warnings.push(format!("the variable {variable} does not match any setting{nearest}"));
+                self.warnings.push(format!("the variable {variable} does not match any setting{}", advice(tail)));
                 Ok(())
             }
         }
@@ -332,6 +331,17 @@ impl SettingsBuilder {
             return Err(ConfigError::PortTwice { port, settings });
         }
         Ok(Loaded { settings: Settings::new(self.entries, file), warnings: self.warnings })
+    }
+}
+
+/// What an unknown variable was probably meant to be, as the end of a warning. `tail` is its name without the prefix.
+fn advice(tail: &str) -> String {
+    let nearest = |tail: &str| nearest_name(&tail.to_ascii_lowercase().replace('_', "-")).and_then(SettingId::find_own);
+    match (tail.strip_suffix(secret_file::SUFFIX).and_then(nearest), nearest(tail)) {
+        (Some(id), _) if id.row().is_secret() => format!("; did you mean {}{}?", id.row().variable(), secret_file::SUFFIX),
+        (_, Some(id)) => format!("; did you mean {}?", id.row().variable()),
+        (Some(id), None) => format!("; only secrets can be read from files, so use {}", id.row().variable()),
+        (None, None) => String::new(),
     }
 }
 

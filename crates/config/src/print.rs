@@ -153,6 +153,22 @@ file, and the parameter `log-level` of CONFIG GET and CONFIG SET.
 - **Live settings** can be changed with CONFIG SET while the server runs. CONFIG REWRITE writes such changes into the
   file and keeps everything else in it.
 
+## Reading secrets from files
+
+To read a secret from a file, such as a Docker or Kubernetes secret, append `_FILE` to its variable:
+
+```sh
+LARDER_REQUIREPASS_FILE=/run/secrets/password larder --bind '*'
+```
+
+This works for `requirepass`, `cluster-secret`, `users`, `rename-command` and `hustdb-binlog-auth`. Subcommands such as
+`larder cluster status` also read their password from `LARDER_REQUIREPASS_FILE`.
+
+- Trailing newlines are dropped. For `users` and `rename-command`, each line is one item of the list.
+- The file is read once, at startup. Its value has the precedence of a variable, and CONFIG REWRITE does not copy it.
+- If the file is unreadable or empty, or if the variable without `_FILE` is also set, `larder` exits with status 2. An
+  empty variable counts as unset.
+
 ## Using a redis.conf
 
 `larder --config redis.conf` reads a Redis (2.8 to 8) or Valkey (7 to 9) configuration file and the files it includes:

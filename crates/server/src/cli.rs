@@ -233,7 +233,8 @@ At the memory limit, values spill to disk and no data is lost.
 
 No configuration is required. Each setting below is available as a flag (--log-level), an environment variable \
 (LARDER_LOG_LEVEL), a key in the TOML file (log-level = \"info\") and a parameter of CONFIG GET and CONFIG SET. \
-Flags take precedence over environment variables, which take precedence over the file.";
+Flags take precedence over environment variables, which take precedence over the file. \
+To read a secret from a file, append _FILE to its variable (LARDER_REQUIREPASS_FILE).";
 
 fn examples() -> String {
     let mut text = String::from(

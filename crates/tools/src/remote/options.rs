@@ -59,7 +59,7 @@ impl ConnectOptions {
                 .value_parser(value_parser!(OsString))
                 .help(
                     "Password. Flags are visible to other users of the machine, so prefer the environment variable \
-                 LARDER_REQUIREPASS or REDISCLI_AUTH",
+                 LARDER_REQUIREPASS, LARDER_REQUIREPASS_FILE or REDISCLI_AUTH",
                 ),
             switch("tls").id("connect-tls").help("Connect with TLS. Each of the following options implies it"),
             file("connect-ca", "cacert").help(
