@@ -33,11 +33,13 @@ pub enum Exit {
     DataDirVersion = 9,
     /// An import, export or restore finished without parts of its source. The summary lists them.
     Incomplete = 10,
+    /// `larder cluster verify` found members whose data differs.
+    ReplicasDiffer = 11,
 }
 
 impl Exit {
     /// Every status, ordered by number. Help, documentation and tests use this list.
-    pub const ALL: [Exit; 11] = [
+    pub const ALL: [Exit; 12] = [
         Exit::Success,
         Exit::Failed,
         Exit::Usage,
@@ -49,6 +51,7 @@ impl Exit {
         Exit::DataDirUnusable,
         Exit::DataDirVersion,
         Exit::Incomplete,
+        Exit::ReplicasDiffer,
     ];
 
     /// The number the process ends with.
@@ -72,6 +75,7 @@ impl Exit {
             Exit::DataDirUnusable => "the data directory cannot be created, read or written",
             Exit::DataDirVersion => "the data directory requires another release of larder",
             Exit::Incomplete => "incomplete import, export or restore; the output lists what is missing",
+            Exit::ReplicasDiffer => "`larder cluster verify` found members whose data differs; the output names them",
         }
     }
 }

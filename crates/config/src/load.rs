@@ -338,7 +338,9 @@ impl SettingsBuilder {
 fn advice(tail: &str) -> String {
     let nearest = |tail: &str| nearest_name(&tail.to_ascii_lowercase().replace('_', "-")).and_then(SettingId::find_own);
     match (tail.strip_suffix(secret_file::SUFFIX).and_then(nearest), nearest(tail)) {
-        (Some(id), _) if id.row().is_secret() => format!("; did you mean {}{}?", id.row().variable(), secret_file::SUFFIX),
+        (Some(id), _) if id.row().is_secret() => {
+            format!("; did you mean {}{}?", id.row().variable(), secret_file::SUFFIX)
+        }
         (_, Some(id)) => format!("; did you mean {}?", id.row().variable()),
         (Some(id), None) => format!("; only secrets can be read from files, so use {}", id.row().variable()),
         (None, None) => String::new(),

@@ -886,6 +886,14 @@ pub static SETTINGS: &[Setting] = &[
         ..CLUSTER
     },
     Setting {
+        name: "cluster-verify-interval",
+        kind: Kind::Integer { min: 0, max: INT_MAX },
+        default: "21600",
+        reload: Live,
+        summary: "Seconds between background comparisons of the members' data; 0 disables them",
+        ..CLUSTER
+    },
+    Setting {
         name: "sentinel-master-names",
         kind: Kind::Words(special::master_names),
         default: "larder mymaster",

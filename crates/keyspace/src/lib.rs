@@ -10,12 +10,14 @@
 //! | how a record becomes state again | `replay` |
 //! | how a data type is kept in memory | `string`, `hash`, `list`, `set`, `sorted_set`, `stream`, `queue` |
 //! | how blobs have their names | `names`, `run` |
+//! | how replicas are compared | `checksums` |
 //! | how a key is found | `index`, `table`, `entry` |
 
 pub mod access;
 pub mod annotations;
 pub mod batch;
 pub mod checkpoint;
+pub mod checksums;
 mod chunk;
 pub mod databases;
 pub mod digest;

@@ -42,6 +42,8 @@ negotiated_features! {
     PEER_IDENTITY = 256, "peer-identity";
     /// Forwarded clients are sent in frames, so that commands about a node run on the node that the client connected to.
     FRAMED_FORWARDING = 1024, "framed-forwarding";
+    /// The leader compares its data with the other members'.
+    REPLICA_DIGESTS = 2048, "replica-digests";
 }
 
 impl Features {

@@ -2,6 +2,7 @@
 
 use crate::clients::ClientRegistry;
 use crate::cluster::Credentials;
+use crate::cluster::verify::Verifier;
 use crate::deleted_users::UserRecord;
 use crate::host::ServerHost;
 use crate::listener::ActiveListener;
@@ -40,6 +41,7 @@ pub struct Server {
     stop_checkpoint: Mutex<Option<bool>>,
     restarts: AtomicBool,
     cluster_credentials: Option<Credentials>,
+    pub(crate) verifier: Arc<Verifier>,
     /// Certificates and keys.
     pub tls: Arc<Tls>,
     pub(crate) listeners: Mutex<Vec<ActiveListener>>,
@@ -81,6 +83,7 @@ impl Server {
             stop_checkpoint: Mutex::new(None),
             restarts: AtomicBool::new(false),
             cluster_credentials,
+            verifier: Arc::default(),
             tls,
             listeners: Mutex::new(Vec::new()),
         }

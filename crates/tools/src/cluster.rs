@@ -6,6 +6,7 @@
 //! CLUSTER HELP lists the commands.
 
 mod args;
+mod verify;
 
 pub use args::{ClusterRequest, ClusterTask};
 
@@ -54,6 +55,13 @@ pub fn run(request: ClusterRequest, loaded: Loaded, out: &mut dyn Write) -> Exit
         ClusterTask::Transfer(None) => change(&server, &loaded, &[b"CLUSTER", b"FAILOVER"]),
         ClusterTask::Transfer(Some(id)) => change(&server, &loaded, &[b"CLUSTER", b"FAILOVER", b"TO", id.as_bytes()]),
         ClusterTask::Upgrade => upgrade(&server, &loaded),
+        ClusterTask::Verify => match verify::run(&server, &loaded.settings) {
+            Ok((text, exit)) => return if print(out, &text) == Exit::Success { exit } else { Exit::Failed },
+            Err(Failure::Refused(why)) if why.starts_with("unknown subcommand") => {
+                return failed("cannot compare the members: one of them runs an old release");
+            }
+            Err(failure) => Err(failure),
+        },
         ClusterTask::Rescue => unreachable!("it asks no node"),
     };
     let address = server.address(&loaded.settings);
@@ -149,7 +157,12 @@ fn read_status(connection: &mut Connection) -> Result<String, Failure> {
         Err(Failure::Refused(_)) => String::new(),
         Err(failure) => return Err(failure),
     };
+    let findings = match connection.execute(&[b"CLUSTER", b"LASTVERIFY"]) {
+        Err(Failure::Refused(_)) => String::new(),
+        report => verify::findings(&report?),
+    };
     let mut text = table(&connection.execute(&[b"CLUSTER", b"MEMBERS"])?);
+    text.push_str(&findings);
     text.push_str(&pending);
     if !text.contains(" leader ") {
         text.push_str(&leaderless(connection)?);

@@ -82,6 +82,11 @@ pub enum Await {
     Cluster(ClusterChange),
     /// The other members have said whether they support the pending features (CLUSTER FEATURES).
     ClusterFeatures,
+    /// The result of a comparison of the members is known (CLUSTER VERIFY, CLUSTER LASTVERIFY).
+    ClusterVerify {
+        /// Run a new comparison instead of returning the last result.
+        runs_now: bool,
+    },
     /// This follower has become the leader (CLUSTER FAILOVER): +OK.
     Promotion {
         /// The command in RESP that asks the leader to transfer the leadership to this member.

@@ -123,6 +123,15 @@ const SUBCOMMANDS: &[Spec] = &[
         handler: keyslot,
         ..SUB
     },
+    Spec {
+        name: "lastverify",
+        since: "larder 0.1",
+        flags: SUB.flags.and(Flags::NO_MULTI),
+        complexity: "O(N) for N members",
+        summary: "Returns the result of the last comparison of the members' data, or null.",
+        handler: lastverify,
+        ..SUB
+    },
     Spec { name: "links", since: "7.0.0", ..FOREIGN },
     Spec { name: "meet", ..FOREIGN },
     Spec {
@@ -182,6 +191,14 @@ const SUBCOMMANDS: &[Spec] = &[
         complexity: "O(N) for N members",
         summary: "Enables the features of this release. Afterwards, no member can run an earlier release.",
         handler: upgrade,
+        ..CHANGE
+    },
+    Spec {
+        name: "verify",
+        since: "larder 0.1",
+        complexity: "O(N) for N bytes of data",
+        summary: "Compares the data of all members and returns which of them differ. Other commands keep running.",
+        handler: verify,
         ..CHANGE
     },
 ];
@@ -495,6 +512,19 @@ fn features(call: &mut Call<'_>) -> Result<Flow, Error> {
 fn upgrade(call: &mut Call<'_>) -> Result<Flow, Error> {
     view(call)?;
     Ok(Flow::Await(Await::Cluster(ClusterChange::Upgrade)))
+}
+
+fn verify(call: &mut Call<'_>) -> Result<Flow, Error> {
+    let view = view(call)?;
+    if view.leader.is_none() {
+        return Err(Error::text("CLUSTERDOWN no member leads, so the members cannot be compared"));
+    }
+    Ok(for_leader(call, &view).unwrap_or(Flow::Await(Await::ClusterVerify { runs_now: true })))
+}
+
+fn lastverify(call: &mut Call<'_>) -> Result<Flow, Error> {
+    view(call)?;
+    Ok(Flow::Await(Await::ClusterVerify { runs_now: false }))
 }
 
 fn forget(call: &mut Call<'_>) -> Result<Flow, Error> {

@@ -14,6 +14,7 @@
 //! | `applier` | the applier thread |
 //! | `uncommitted_tail` | the writes of a former leader that may never be committed |
 //! | `files` | forms a cluster, and lists the files of a snapshot |
+//! | `checksums` | computes the checksums by which replicas are compared |
 //! | `disk_full` | a leader with a full disk transfers leadership |
 //! | `status` | publishes the state of the members, and counts the replicas of a write |
 //!
@@ -24,6 +25,7 @@
 //! Deliberately not here: sockets. Frames are sent through [`ClusterHooks`].
 
 mod applier;
+pub mod checksums;
 mod disk_full;
 mod driver;
 pub mod files;

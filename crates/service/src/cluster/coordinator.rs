@@ -88,6 +88,7 @@ pub fn start(server: &Arc<Server>, membership: Membership) -> Result<PeerRuntime
     }
     server.node.blobs.store.set_spread(Arc::new(PieceReplicator(Arc::clone(&coordinator))));
     server.node.start_cluster(Arc::clone(&coordinator) as Arc<dyn ClusterHooks>);
+    tokio::spawn(super::verify::maintain(Arc::clone(server)));
     tokio::spawn(pieces::maintain(Arc::clone(&coordinator)));
     tokio::spawn(send_snapshots(Arc::clone(&coordinator), requests));
     tokio::spawn(async move { coordinator.maintain_members().await });

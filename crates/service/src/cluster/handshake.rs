@@ -64,6 +64,8 @@ pub(super) enum Purpose {
     Features = 9,
     /// A client that another node accepted, in frames.
     FramedClient = 17,
+    /// The leader compares its data with a member's.
+    Digests = 18,
 }
 
 impl Purpose {
@@ -79,6 +81,7 @@ impl Purpose {
             8 => Some(Purpose::Pieces),
             9 => Some(Purpose::Features),
             17 => Some(Purpose::FramedClient),
+            18 => Some(Purpose::Digests),
             _ => None,
         }
     }

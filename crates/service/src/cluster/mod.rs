@@ -23,6 +23,7 @@
 //! | `removal` | checks which members know of a removal |
 //! | `coordinator` | implements the node's hooks; promotes learners to voters |
 //! | `upgrade` | enables the features of a new release once all members have them |
+//! | `verify` | compares the data of the members |
 //! | `view` | lists the members; removes one, or transfers leadership |
 //!
 //! Deliberately not here: elections and commits (`replication`, `node::cluster`).
@@ -42,6 +43,7 @@ pub mod removal;
 mod runtime;
 mod startup;
 pub(crate) mod upgrade;
+pub(crate) mod verify;
 mod view;
 
 pub use coordinator::start;

@@ -91,6 +91,7 @@ async fn serve(coordinator: Arc<Coordinator>, stream: Stream, peer: SocketAddr, 
             Purpose::Address => copy::record_address(&coordinator, stream).await,
             Purpose::Pieces => pieces::serve(&coordinator, stream).await,
             Purpose::Features => upgrade::serve(&coordinator.node, stream).await,
+            Purpose::Digests => super::verify::serve(&coordinator.server, stream).await,
             Purpose::Removal => removal::serve(&coordinator, stream).await,
         }
     };

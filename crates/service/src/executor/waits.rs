@@ -353,6 +353,16 @@ impl Executor {
                 self.begin_turn();
                 status.write(&mut Reply::new(&mut self.out, self.session.protocol));
             }
+            Await::ClusterVerify { runs_now } => {
+                let report = self.unless_killed(transport, cluster::verify::report(&server, runs_now)).await?;
+                self.begin_turn();
+                let mut reply = Reply::new(&mut self.out, self.session.protocol);
+                match (report, &server.node.cluster) {
+                    (Ok(Some(report)), Some(cluster)) => report.write(&cluster.members(), &mut reply),
+                    (Ok(_), _) => reply.null(),
+                    (Err(error), _) => self.reply_error(&error),
+                }
+            }
             Await::Promotion { ref request, is_forced } => {
                 let client = ForwardedClient::new(&server, &self.session, &self.client, request);
                 let promoted = self.unless_killed(transport, cluster::promote(&server, &client, is_forced)).await?;

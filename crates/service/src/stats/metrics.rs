@@ -54,6 +54,8 @@ pub enum Metric {
     MergedBytes,
     ClusterMembers,
     ClusterLeads,
+    ClusterMemberDiverged,
+    ClusterVerifyTimestampSeconds,
     BlobFilesWanted,
     QueueJobs,
     QueueJobsLeased,
@@ -144,6 +146,19 @@ pub static FAMILIES: &[Family] = &[
     counter(Metric::MergedBytes, "merged_bytes", "Bytes of live values rewritten by compaction"),
     by("state", gauge(Metric::ClusterMembers, "cluster_members", "Cluster members by state, as seen by this node")),
     gauge(Metric::ClusterLeads, "cluster_leads", "1 on the cluster leader, 0 on other members"),
+    by(
+        "member",
+        gauge(
+            Metric::ClusterMemberDiverged,
+            "cluster_member_diverged",
+            "1 if the last comparison found that this member's data differs, otherwise 0",
+        ),
+    ),
+    gauge(
+        Metric::ClusterVerifyTimestampSeconds,
+        "cluster_verify_timestamp_seconds",
+        "Unix time of the last comparison of the members' data",
+    ),
     gauge(
         Metric::BlobFilesWanted,
         "blob_files_wanted",

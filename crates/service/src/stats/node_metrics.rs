@@ -5,6 +5,7 @@
 use crate::Server;
 use crate::clients::ClientRegistry;
 use crate::cluster;
+use crate::cluster::verify::Verifier;
 use crate::stats::distribution::{BUCKET_COUNT, bucket_end_ns};
 use crate::stats::metrics::{Health, Histogram, Metric, MetricsSource, Readings};
 use crate::stats::process;
@@ -30,6 +31,7 @@ pub struct NodeMetrics {
     settings: Arc<Settings>,
     clients: Arc<ClientRegistry>,
     statistics: Arc<Statistics>,
+    verifier: Arc<Verifier>,
 }
 
 impl NodeMetrics {
@@ -40,6 +42,7 @@ impl NodeMetrics {
             settings: Arc::clone(&server.settings),
             clients: Arc::clone(&server.clients),
             statistics: Arc::clone(&server.statistics),
+            verifier: Arc::clone(&server.verifier),
         }
     }
 
@@ -67,6 +70,13 @@ impl NodeMetrics {
         for state in [MemberState::Alive, MemberState::Suspect, MemberState::Dead, MemberState::Unknown] {
             let count = view.members.iter().filter(|member| member.state == state).count();
             readings.labelled(state.name(), count as f64);
+        }
+    }
+
+    fn read_divergence(&self, readings: &mut Readings) {
+        let (Some(cluster), Some(report)) = (&self.node.cluster, self.verifier.report()) else { return };
+        for member in cluster.members().list() {
+            readings.labelled(&member.id.to_string(), f64::from(u8::from(report.differs(member.id))));
         }
     }
 
@@ -156,6 +166,12 @@ impl MetricsSource for NodeMetrics {
             Metric::JournalSyncs => readings.number(node.journal.sync_times().count() as f64),
             Metric::JournalSyncSeconds => readings.histogram(None, sync_histogram(&node.journal.sync_times())),
             Metric::ClusterMembers => self.read_members(readings),
+            Metric::ClusterMemberDiverged => self.read_divergence(readings),
+            Metric::ClusterVerifyTimestampSeconds => {
+                if let Some(report) = self.verifier.report() {
+                    readings.number(report.finished.0 as f64 / 1000.0);
+                }
+            }
             Metric::QueueJobs => {
                 // The first of these metrics looks for all.
                 self.statistics.queues.refresh(&node.keyspace);

@@ -31,6 +31,8 @@ pub enum ClusterTask {
     Transfer(Option<String>),
     /// Enable the features of the release that all members run.
     Upgrade,
+    /// Compare the data of the members.
+    Verify,
     /// Continue with one stopped member after the majority was lost permanently.
     Rescue,
 }
@@ -55,6 +57,7 @@ impl ClusterRequest {
             )
             .subcommand(online("transfer", "Transfer leadership to another member without losing writes").arg(member()))
             .subcommand(online("upgrade", "Irreversibly enable the features of a release that all members run"))
+            .subcommand(online("verify", "Compare the data of all members; the exit status is 11 if it differs"))
             .subcommand(with_data_dir(Command::new("rescue")).about(
                 "Form a new cluster from one stopped member after a permanent loss of quorum. Writes that only other \
              members had are lost",
@@ -71,6 +74,7 @@ impl ClusterRequest {
             "remove" => ClusterTask::Remove { id: text("member")?, may_lose_blobs: sub.get_flag("lose-blobs") },
             "transfer" => ClusterTask::Transfer(text("member")),
             "upgrade" => ClusterTask::Upgrade,
+            "verify" => ClusterTask::Verify,
             _ => ClusterTask::Rescue,
         };
         Some(ClusterRequest { server: ConnectOptions::of(sub), task })

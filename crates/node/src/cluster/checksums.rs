@@ -1,0 +1,121 @@
+//! Computes the checksums of a range of keys while commands run, for the comparison of replicas.
+//!
+//! Invariants: a partition is locked only for a bounded amount of work, and never while the disk is read. Nothing is
+//! changed: a spilled value stays spilled, and no access clock moves.
+
+use super::Cluster;
+use crate::node::Node;
+use base::{PartitionId, Version};
+use journal::{Position, ReadMode};
+use keyspace::checksums::{KeyChecksum, KeyId, Listed, ValueChecksum};
+use keyspace::entry::Stored;
+use keyspace::fetch::{self, ReadError};
+use keyspace::{Spilled, Value};
+use parking_lot::MutexGuard;
+use std::ops::Range;
+use std::sync::atomic::Ordering;
+
+/// The checksums of a range of keys in one partition.
+#[derive(Debug)]
+pub struct RangeChecksums {
+    /// The keys that existed at `listed_at`, ordered by ID. The checksum of a key that has changed since is meaningless.
+    pub keys: Vec<KeyChecksum>,
+    /// The end of the range.
+    pub end: u64,
+    /// The partition's version when the keys were listed.
+    pub listed_at: Version,
+    /// The partition's version after the last value was read.
+    pub finished_at: Version,
+    /// All of this is committed once the journal is committed up to here.
+    pub revealed: Position,
+}
+
+impl Node {
+    /// Computes the checksums of the keys from the start of `range`, for about `count_max` keys or `bytes_max` bytes. Blocks.
+    ///
+    /// # Errors
+    /// A spilled value cannot be read.
+    pub fn range_checksums(
+        &self,
+        id: PartitionId,
+        range: Range<u64>,
+        count_max: usize,
+        bytes_max: usize,
+    ) -> Result<RangeChecksums, ReadError> {
+        let partition = self.keyspace.lock(id);
+        let ((listed, end), listed_at) = (partition.list_checksums(range, count_max, bytes_max), partition.version());
+        MutexGuard::unlock_fair(partition);
+        let mut keys = Vec::with_capacity(listed.len());
+        for listed in listed {
+            keys.push(self.with_value(id, listed)?.unwrap_or(listed.key));
+        }
+        keys.sort_unstable();
+        let partition = self.keyspace.lock(id);
+        Ok(RangeChecksums { keys, end, listed_at, finished_at: partition.version(), revealed: partition.revealed })
+    }
+
+    /// Whether a key still has this version and checksum. Blocks.
+    ///
+    /// The version alone does not tell: a queue keeps its version when the bodies of its jobs move.
+    ///
+    /// # Errors
+    /// A spilled value cannot be read.
+    pub fn is_unchanged(&self, id: PartitionId, key: KeyChecksum) -> Result<bool, ReadError> {
+        let listed = self.keyspace.lock(id).find_checksum(key.id);
+        match listed {
+            Some(listed) if listed.key.version == key.version => Ok(self.with_value(id, listed)? == Some(key)),
+            _ => Ok(false),
+        }
+    }
+
+    /// Completes the checksum of a listed key. Returns `None` if the key has changed.
+    fn with_value(&self, id: PartitionId, listed: Listed) -> Result<Option<KeyChecksum>, ReadError> {
+        let key = listed.key;
+        let value = if listed.has_value { Some(0) } else { self.value_checksum(id, key.id, key.version)? };
+        Ok(value.map(|value| KeyChecksum { checksum: key.checksum.wrapping_add(value), ..key }))
+    }
+
+    fn value_checksum(&self, id: PartitionId, key: KeyId, version: Version) -> Result<Option<u64>, ReadError> {
+        let mut checksum = ValueChecksum::default();
+        loop {
+            let partition = self.keyspace.lock(id);
+            let Some(entry) = partition.find_by_id(key).filter(|entry| entry.version() == version) else {
+                return Ok(None);
+            };
+            let sum = if matches!(entry.stored(), Stored::Spilled) {
+                let (wanted, kind) = (partition.wanted(key.db, &entry), entry.kind());
+                MutexGuard::unlock_fair(partition);
+                self.read_spilled(&wanted, kind)?.as_ref().map(ValueChecksum::of)
+            } else {
+                let sum = checksum.advance(entry.stored());
+                // Otherwise this loop would take the lock again before a waiting command wakes up.
+                MutexGuard::unlock_fair(partition);
+                sum
+            };
+            if sum.is_some() {
+                return Ok(sum);
+            }
+        }
+    }
+
+    /// Returns `None` if compaction has moved the value meanwhile.
+    fn read_spilled(&self, wanted: &Spilled, kind: keyspace::Kind) -> Result<Option<Value>, ReadError> {
+        let not_there = || ReadError::NotThere { position: wanted.position };
+        match fetch::read(&self.journal, wanted, ReadMode::Wait).and_then(|image| image.ok_or_else(not_there)) {
+            Ok(image) if kind == keyspace::Kind::String => Ok(Some(Value::Bytes(image))),
+            Ok(image) => Value::decode_image(kind, &image).map(Some).map_err(|_| not_there()),
+            Err(_) if !self.still_wants(wanted) => Ok(None),
+            Err(error) => Err(error),
+        }
+    }
+}
+
+impl Cluster {
+    /// Returns `Some` while this node follows and its live state is loaded and committed. If two calls return the same number,
+    /// the state was not reloaded in between.
+    pub fn follower_generation(&self) -> Option<u64> {
+        let loads = self.loads_wanted.load(Ordering::Acquire);
+        // In this order: the uncommitted tail is recorded before the epoch ends.
+        (!self.gate.leader_epoch().leads() && self.is_readable()).then_some(loads)
+    }
+}
