@@ -27,3 +27,7 @@ groups:
         for: 5m
         annotations:
           summary: "A member of the cluster is dead"
+      - alert: LarderMemberDiverged
+        expr: larder_cluster_member_diverged > 0
+        annotations:
+          summary: "The data of member {{ $labels.member }} differs from the others. `larder cluster status` shows the remedy"

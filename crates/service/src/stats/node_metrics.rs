@@ -74,9 +74,10 @@ impl NodeMetrics {
     }
 
     fn read_divergence(&self, readings: &mut Readings) {
-        let (Some(cluster), Some(report)) = (&self.node.cluster, self.verifier.report()) else { return };
+        let (Some(cluster), report) = (&self.node.cluster, self.verifier.report()) else { return };
         for member in cluster.members().list() {
-            readings.labelled(&member.id.to_string(), f64::from(u8::from(report.differs(member.id))));
+            let differs = report.as_ref().is_some_and(|report| report.differs(member.id));
+            readings.labelled(&member.id.to_string(), f64::from(u8::from(differs)));
         }
     }
 
