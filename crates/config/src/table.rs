@@ -26,6 +26,18 @@ const CLUSTER: Setting = Setting {
     summary: "",
 };
 
+/// What the thresholds and limits of monitoring have in common.
+const MONITORING: Setting = Setting {
+    name: "",
+    also: &[],
+    kind: Kind::Integer { min: 0, max: i64::MAX },
+    default: "",
+    reload: Live,
+    effect: Real,
+    group: Observability,
+    summary: "",
+};
+
 /// Every setting that has an effect.
 pub static SETTINGS: &[Setting] = &[
     Setting {
@@ -771,82 +783,56 @@ pub static SETTINGS: &[Setting] = &[
     Setting {
         name: "busy-reply-threshold",
         also: &["lua-time-limit"],
-        kind: Kind::Integer { min: 0, max: i64::MAX },
         default: "5000",
-        reload: Live,
-        effect: Real,
-        group: Observability,
         summary: "Milliseconds that a script may run before other clients receive BUSY and the script can be killed; 0 means no limit",
+        ..MONITORING
     },
     Setting {
         name: "slowlog-log-slower-than",
         also: &["commandlog-execution-slower-than"],
         kind: Kind::Integer { min: -1, max: i64::MAX },
         default: "10000",
-        reload: Live,
-        effect: Real,
-        group: Observability,
         summary: "Execution time in microseconds at which a command is added to the slow log; -1 disables the log",
+        ..MONITORING
     },
     Setting {
         name: "slowlog-max-len",
         also: &["commandlog-slow-execution-max-len"],
-        kind: Kind::Integer { min: 0, max: i64::MAX },
         default: "128",
-        reload: Live,
-        effect: Real,
-        group: Observability,
         summary: "Maximum number of entries in the slow log",
+        ..MONITORING
     },
     Setting {
         name: "commandlog-request-larger-than",
-        also: &[],
         kind: Kind::Integer { min: -1, max: i64::MAX },
         default: "1048576",
-        reload: Live,
-        effect: Real,
-        group: Observability,
         summary: "Request size in bytes at which a command is added to the large request log; -1 disables the log",
+        ..MONITORING
     },
     Setting {
         name: "commandlog-large-request-max-len",
-        also: &[],
-        kind: Kind::Integer { min: 0, max: i64::MAX },
         default: "128",
-        reload: Live,
-        effect: Real,
-        group: Observability,
         summary: "Maximum number of entries in the large request log",
+        ..MONITORING
     },
     Setting {
         name: "commandlog-reply-larger-than",
-        also: &[],
         kind: Kind::Integer { min: -1, max: i64::MAX },
         default: "1048576",
-        reload: Live,
-        effect: Real,
-        group: Observability,
         summary: "Reply size in bytes at which a command is added to the large reply log; -1 disables the log",
+        ..MONITORING
     },
     Setting {
         name: "commandlog-large-reply-max-len",
-        also: &[],
-        kind: Kind::Integer { min: 0, max: i64::MAX },
         default: "128",
-        reload: Live,
-        effect: Real,
-        group: Observability,
         summary: "Maximum number of entries in the large reply log",
+        ..MONITORING
     },
     Setting {
         name: "latency-monitor-threshold",
-        also: &[],
-        kind: Kind::Integer { min: 0, max: i64::MAX },
         default: "0",
-        reload: Live,
-        effect: Real,
-        group: Observability,
         summary: "Latency in milliseconds at which the latency monitor records an event; 0 disables the monitor",
+        ..MONITORING
     },
     Setting {
         name: "cluster-port",
