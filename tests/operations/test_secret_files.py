@@ -97,7 +97,9 @@ def test_other_variables_that_end_in_file(tmp_path):
 def test_precedence_and_config_rewrite(start_server, tmp_path):
     (tmp_path / "secret").write_text("hidden\n")
     (tmp_path / "larder.toml").write_text('requirepass = "old"\n')
-    server = start_server("--config", tmp_path / "larder.toml", env={"LARDER_REQUIREPASS_FILE": str(tmp_path / "secret")})
+    server = start_server(
+        "--config", tmp_path / "larder.toml", env={"LARDER_REQUIREPASS_FILE": str(tmp_path / "secret")}
+    )
     with server.connect(password="hidden") as connection:
         assert connection.call("CONFIG", "SET", "maxclients", 77) == b"OK"
         assert connection.call("CONFIG", "REWRITE") == b"OK"
