@@ -5,7 +5,7 @@
 
 use crate::step::{Failure, at, root, step, target};
 use std::fs;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 /// Programs without which the client tests cannot run.
@@ -64,10 +64,23 @@ pub fn lint() -> Result<(), Failure> {
     step("Python types", &mut mypy)
 }
 
-/// Returns the command that runs the tests that match a marker expression. They use the program that `LARDER_BIN`
-/// names, or else the debug build.
-fn pytest(markers: &str) -> Command {
-    let larder = std::env::var_os("LARDER_BIN").map_or_else(|| target().join("debug/larder"), PathBuf::from);
+/// Returns the program that `LARDER_BIN` names, or else a copy of the debug build. The test of `cargo install` replaces the
+/// original while other tests run.
+fn program_under_test() -> Result<PathBuf, Failure> {
+    if let Some(named) = std::env::var_os("LARDER_BIN") {
+        return Ok(named.into());
+    }
+    let (built, dir) = (target().join("debug/larder"), target().join("tested"));
+    let copy = dir.join("larder");
+    // A server from an earlier run may still be executing the old copy, which cannot be overwritten then.
+    let _ = fs::remove_file(&copy);
+    let copied = fs::create_dir_all(&dir).and_then(|()| fs::copy(&built, &copy));
+    copied.map_err(|source| Failure::Io { what: format!("copy {}", built.display()), source })?;
+    Ok(copy)
+}
+
+/// Returns the command that runs the tests that match a marker expression against `larder`.
+fn pytest(larder: &Path, markers: &str) -> Command {
     let mut command = module("pytest");
     command.args(["-m", markers]).env("LARDER_BIN", larder);
     command
@@ -76,18 +89,19 @@ fn pytest(markers: &str) -> Command {
 /// Runs the tests with real clients.
 pub fn client_tests() -> Result<(), Failure> {
     let files = format!("python_files={CLIENT_TESTS}");
-    step("real clients", pytest("not slow").args(["tests/resp", "--override-ini", &files]))
+    step("real clients", pytest(&program_under_test()?, "not slow").args(["tests/resp", "--override-ini", &files]))
 }
 
 /// Runs all tests except those of [`client_tests`] and the slow ones, which it lists. pytest lists skipped tests.
 pub fn ci_tests() -> Result<(), Failure> {
-    step("slow tests, NOT run", pytest("slow").args(["--collect-only", "--quiet"]))?;
+    let larder = program_under_test()?;
+    step("slow tests, NOT run", pytest(&larder, "slow").args(["--collect-only", "--quiet"]))?;
     let ignore = format!("--ignore-glob=tests/resp/{CLIENT_TESTS}");
     let options = [ignore.as_str(), "--durations=15"];
     let workers = ["--numprocesses", WORKERS, "--dist", "loadfile"];
     // A failure in the first run does not prevent the second, so that one CI run shows all failures.
-    let parallel = step("parallel tests", pytest("not slow and not serial").args(options).args(workers));
-    let serial = step("serial tests", pytest("not slow and serial").args(options));
+    let parallel = step("parallel tests", pytest(&larder, "not slow and not serial").args(options).args(workers));
+    let serial = step("serial tests", pytest(&larder, "not slow and serial").args(options));
     parallel.and(serial)
 }
 
