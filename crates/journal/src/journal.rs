@@ -91,6 +91,8 @@ pub struct Journal {
     new_segments: NewSegments,
     sync_mode: AtomicU8,
     pub(crate) stopped: AtomicBool,
+    /// The segment of the last read that failed a checksum.
+    pub(crate) suspect: Mutex<Option<SegmentId>>,
     /// Bytes in flight could not be written for lack of space.
     pub(crate) stuck: AtomicBool,
     /// The device had no space at the last attempt. Appends do not try again.
@@ -149,6 +151,7 @@ impl Journal {
             new_segments,
             sync_mode: AtomicU8::new(options.sync as u8),
             stopped: AtomicBool::new(false),
+            suspect: Mutex::new(None),
             stuck: AtomicBool::new(false),
             full: AtomicBool::new(false),
             tail_at: AtomicU64::new(at.to_raw()),

@@ -377,20 +377,14 @@ pub fn load_from<E: From<Refusal>>(
     let end = loop {
         let offset = source.offset;
         let damaged = |what| Refusal::from(Damage { offset, what });
-        let cut = |_| damaged("the file ends inside a block");
-        let body_bytes = Reader::new(source.peek(4)?).u32().map_err(cut)? as usize;
-        if body_bytes == 0 {
+        let Some(body) = source.peek_block(block_count)? else {
             if loader.row.is_some() {
                 return Err(damaged("it ends in the middle of a value").into());
             }
             // One more byte than there should be.
             break load_end(source.peek(END_BYTES + 1)?, block_count, loader.entry_count).map_err(damaged)?;
-        }
-        let mut reader = Reader::new(&source.peek(8 + body_bytes)?[4..]);
-        let (crc, body) = (reader.u32().map_err(cut)?, reader.take(body_bytes).map_err(cut)?);
-        if crc != block_crc(block_count, body) {
-            return Err(damaged("a block's checksum does not hold").into());
-        }
+        };
+        let body_bytes = body.len();
         loader.block(body).map_err(|_| damaged("a block holds something else than entries"))?;
         block_count += 1;
         source.skip(8 + body_bytes);
@@ -398,6 +392,27 @@ pub fn load_from<E: From<Refusal>>(
     let entry_count = loader.entry_count;
     partition.set_version(header.start_version);
     Ok(Loaded { header, entry_count, end })
+}
+
+/// Verifies all checksums of a file without loading it. `read` is as for [`load_from`].
+///
+/// # Errors
+/// Those of `read`, and a [`Refusal`] if a checksum is wrong.
+pub fn verify<E: From<Refusal>>(read: impl FnMut(u64, &mut [u8]) -> Result<usize, E>) -> Result<(), E> {
+    let mut source = Source { read, bytes: Vec::new(), offset: 0 };
+    Header::decode(source.peek(HEADER_BYTES)?)?;
+    source.skip(HEADER_BYTES);
+    let mut block_count = 0;
+    while let Some(body) = source.peek_block(block_count)? {
+        let block_bytes = 8 + body.len();
+        source.skip(block_bytes);
+        block_count += 1;
+    }
+    let offset = source.offset;
+    let end = source.peek(END_BYTES + 1)?;
+    let entry_count = Reader::new(&end[4..]).u64().unwrap_or(0);
+    load_end(end, block_count, entry_count).map_err(|what| Refusal::from(Damage { offset, what }))?;
+    Ok(())
 }
 
 /// A file that is read from the beginning to the end.
@@ -408,7 +423,24 @@ struct Source<R> {
     offset: u64,
 }
 
-impl<E, R: FnMut(u64, &mut [u8]) -> Result<usize, E>> Source<R> {
+impl<E: From<Refusal>, R: FnMut(u64, &mut [u8]) -> Result<usize, E>> Source<R> {
+    /// The verified body of the next block, which has this number. `None` after the last block.
+    fn peek_block(&mut self, number: u32) -> Result<Option<&[u8]>, E> {
+        let offset = self.offset;
+        let damaged = |what| Refusal::from(Damage { offset, what });
+        let cut = |_| damaged("the file ends inside a block");
+        let body_bytes = Reader::new(self.peek(4)?).u32().map_err(cut)? as usize;
+        if body_bytes == 0 {
+            return Ok(None);
+        }
+        let mut reader = Reader::new(&self.peek(8 + body_bytes)?[4..]);
+        let (crc, body) = (reader.u32().map_err(cut)?, reader.take(body_bytes).map_err(cut)?);
+        if crc != block_crc(number, body) {
+            return Err(damaged("a block's checksum does not hold").into());
+        }
+        Ok(Some(body))
+    }
+
     /// The next bytes, fewer only at the end of the file.
     fn peek(&mut self, count: usize) -> Result<&[u8], E> {
         while self.bytes.len() < count {

@@ -144,6 +144,19 @@ fn a_sealed_segment_that_lost_its_tail_is_damaged_not_torn() {
 }
 
 #[test]
+fn a_read_that_fails_a_checksum_names_its_segment_once() {
+    let rig = Rig::new();
+    rig.append_written(&[1; 100]);
+    let scan = || rig.journal.scan_segment(SegmentId::FIRST, &mut |_, _| Ok(()));
+    assert!(scan().is_ok());
+    assert_eq!(rig.journal.take_suspect_segment(), None);
+    rig.disk.flip_bit(&segment_path(SegmentId::FIRST), (crate::HEADER_BYTES as usize + 60) * 8);
+    assert!(matches!(scan(), Err(Error::Corrupt { .. })));
+    assert_eq!(rig.journal.take_suspect_segment(), Some(SegmentId::FIRST));
+    assert_eq!(rig.journal.take_suspect_segment(), None);
+}
+
+#[test]
 fn a_missing_segment_is_named() {
     let rig = Rig::new();
     for _ in 0..40 {
