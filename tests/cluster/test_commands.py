@@ -32,7 +32,7 @@ COUNTED_AT_ONCE, HANDOVER_COUNT = 10, 10
 SCRIPT_COUNT = 4 * (os.cpu_count() or 1)
 # The protocol between nodes: the connection type for a snapshot, and the replies to an offer.
 COPY, TAKEN, REFUSED = b"\x04", b"\x00", b"\x02"
-# Precedes the connection type if the cluster ID and a member number follow.
+# Precedes the connection type if an identity follows.
 IDENTIFIED = b"\x0f"
 
 # Connections fail while nodes restart or the leader changes.
@@ -288,11 +288,13 @@ def offer_snapshot(cluster: Cluster, node: Node) -> socket.socket:
     secret = (cluster.nodes[0].dir / "CLUSTER-SECRET").read_bytes().strip()
     link = socket.create_connection(("127.0.0.1", node.cluster_port), timeout=WAIT_SECONDS)
     nonces = link.recv(37, socket.MSG_WAITALL)[5:] + os.urandom(32)
-    identity = bytes.fromhex(node.call("CLUSTER", "MYID")[:32].decode()) + struct.pack(">Q", 1) + b"a later field"
+    cluster_id = bytes.fromhex(node.call("CLUSTER", "MYID")[:32].decode())
+    identity = cluster_id + struct.pack("<Q16sQQ", 77, b"", 0, 0) + b"\x02:1\x00" + b"a later field"
     purpose = IDENTIFIED + COPY + struct.pack(">H", len(identity)) + identity
     proof = hmac.digest(secret, b"dials" + nonces + purpose, "sha256")
     link.sendall(nonces[32:] + purpose + proof + struct.pack(">QQ", 1 << 40, 1 << 40))
-    assert len(link.recv(2 + 24 + 32, socket.MSG_WAITALL)) == 58
+    (length,) = struct.unpack(">H", link.recv(2, socket.MSG_WAITALL))
+    assert link.recv(length + 32, socket.MSG_WAITALL).startswith(cluster_id)
     return link
 
 
@@ -394,7 +396,7 @@ def test_a_joining_node_waits_for_a_leader(cluster):
         other.kill()
     eventually(lambda: "No member leads" in cluster.nodes[0].cli("status").stdout, "nobody leads")
     node.spawn()
-    eventually(lambda: "retrying for up to" in node.log(), "it says what it waits for")
+    eventually(lambda: "waiting for the cluster: it has no leader" in node.log(), "it says what it waits for")
     for other in others:
         other.start()
     cluster.wait_until_voting(node)

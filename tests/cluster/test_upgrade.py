@@ -260,10 +260,9 @@ def test_followers_do_not_forward_clients_to_a_wiped_leader(pending, is_enabled)
         node.resume()
     for node in rest:
         write(node, f"through {node.number}")
-    assert first.call("DBSIZE") == 0
     assert rest[0].call("DBSIZE") == 3
-    if is_enabled:
-        wait_until(lambda: "of another cluster" in first.log(), "the wiped node logs the refusal")
+    assert first.wait() == 2
+    assert "does not serve a second cluster" in first.log()
 
 
 @needs_old_release

@@ -19,6 +19,8 @@ from tests.harness.network import Network, in_namespace
 from tests.harness.server import Server, ServerDied, run_larder
 from tests.harness.waiting import wait_until
 
+PEERS_SECRET = "the-secret-of-all-peers"
+
 
 class Node(Server):
     """One server of a group. `number` counts the nodes in the order of their creation, from 1."""
@@ -197,16 +199,24 @@ class Cluster(NodeGroup):
 
         Cluster("--segment-bytes 1mb", amqp=True)
 
-    `flags` and `options` are those of `Server` and apply to every node. Each node has an HTTP and an admin port.
+    `flags` and `options` are those of `Server` and apply to every node. Each node has an HTTP and an admin port. The
+    nodes join one after the other. With `peers=True`, they start together with `--cluster-peers` instead.
     """
 
-    def __init__(self, *flags: object, size: int = 3, disk_bytes: int = DISK_BYTES, **options: Any) -> None:
+    def __init__(
+        self, *flags: object, size: int = 3, peers: bool = False, disk_bytes: int = DISK_BYTES, **options: Any
+    ) -> None:
         super().__init__()
         self._flags, self._disk_bytes, self._created = flags, disk_bytes, 0
         self._options = options | {"http": True, "admin": True, "ports": ["cluster", *options.get("ports", ())]}
         try:
-            for _ in range(size):
-                self.add()
+            if peers:
+                for node in self.create_peers(size):
+                    node.spawn()
+                self.wait_until_whole()
+            else:
+                for _ in range(size):
+                    self.add()
         except BaseException:
             self.print_logs()
             self.close()
@@ -220,6 +230,30 @@ class Cluster(NodeGroup):
         if self.network and os.access("/dev/loop-control", os.W_OK):
             node.disk = Disk(node.dir, node.home / "disk.img", self._disk_bytes)
         return node
+
+    def create_peers(self, count: int) -> list[Node]:
+        """Creates nodes that have each other in `cluster-peers`. They are not started."""
+        nodes = [self.create_node("--cluster-secret", PEERS_SECRET) for _ in range(count)]
+        self.list_peers()
+        return nodes
+
+    def list_peers(self) -> None:
+        """Sets `cluster-peers` to the current addresses of all nodes, for their next start."""
+        for node in self.nodes:
+            node.env["LARDER_CLUSTER_PEERS"] = ",".join(f"{peer.host}:{peer.cluster_port}" for peer in self.nodes)
+
+    def wait_until_whole(self) -> None:
+        """Waits until the members are exactly the running nodes, at their current addresses, and all vote and serve."""
+        wanted = sorted((node.host.encode(), node.cluster_port, True, b"ALIVE") for node in self.running())
+
+        def is_whole(node: Node) -> bool:
+            node.check_running()
+            rows = node.members().values()
+            found = [(row[b"host"], row[b"cluster-port"], row[b"role"] != b"joining", row[b"state"]) for row in rows]
+            return sorted(found) == wanted and node.is_serving()
+
+        ignored = (OSError, EOFError, AssertionError)
+        wait_until(lambda: all(map(is_whole, self.running())), "all nodes are voting members", ignore=ignored)
 
     def add(self) -> Node:
         """Starts one more node and waits until it votes."""

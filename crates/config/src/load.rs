@@ -308,7 +308,8 @@ impl SettingsBuilder {
     /// Whether the settings make this node a member of a cluster without TLS.
     pub(super) fn has_plaintext_cluster(&self) -> bool {
         let value = |name| &self.entries[SettingId::of(name).index()].value;
-        (value("cluster-port").number != 0 || !value("join").text.is_empty()) && value("cluster-tls").number == 0
+        let has_peers = ["cluster-peers", "join"].into_iter().any(|name| !value(name).text.is_empty());
+        (value("cluster-port").number != 0 || has_peers) && value("cluster-tls").number == 0
     }
 
     fn finish(mut self, file: Option<PathBuf>) -> Result<Loaded, ConfigError> {

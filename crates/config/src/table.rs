@@ -842,6 +842,11 @@ pub static SETTINGS: &[Setting] = &[
         ..CLUSTER
     },
     Setting {
+        name: "cluster-peers",
+        summary: "Comma-separated addresses of the first nodes of a cluster, as host or host:port; the same on every node. If all of them are empty, they form a cluster; otherwise an empty node joins it",
+        ..CLUSTER
+    },
+    Setting {
         name: "join",
         summary: "Address of a node in the cluster to join, as host or host:port; the data directory must be empty",
         ..CLUSTER

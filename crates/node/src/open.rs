@@ -248,6 +248,10 @@ pub fn open(
     let (journal, recovered) = Journal::open(Arc::clone(disk), journal_options, start, &mut replayer)?;
     match &mut member {
         None => finish_restart(&keyspace, recovered.tail, is_salvaged),
+        // Every cluster's log begins with entry 1.
+        Some(member) if member.entries.end().index == 0 => {
+            return Err(corrupt(journal::JOURNAL_DIR, 0, "the log is missing, but the node is a member"));
+        }
         Some(member) => member.entries.finish(start).map_err(|disorder| corrupt_log(&disorder))?,
     }
     verify_homes(&keyspace, &journal)?;
@@ -409,17 +413,25 @@ fn load_checkpoint(disk: &dyn Disk, keyspace: &Keyspace, id: PartitionId) -> Res
         Err(error) => return Err(io_error("open", &path, error)),
     };
     let read = |offset, out: &mut [u8]| file.read_at(offset, out, ReadMode::Wait).map_err(Unloaded::Io);
-    checkpoint::load_from(read, &mut keyspace.lock(id)).map(Some).map_err(|error| match error {
-        Unloaded::Io(error) => io_error("read", &path, error),
-        Unloaded::Refused(checkpoint::Refusal::Damaged(damage)) => corrupt(&path, damage.offset, damage.what),
-        Unloaded::Refused(checkpoint::Refusal::Format(format)) => OpenError::Format { file: path, format },
-    })
+    checkpoint::load_from(read, &mut keyspace.lock(id)).map(Some).map_err(|error| error.into_open_error(&path))
 }
 
 /// Why a checkpoint was not loaded.
-enum Unloaded {
+pub(crate) enum Unloaded {
     Io(std::io::Error),
     Refused(checkpoint::Refusal),
+}
+
+impl Unloaded {
+    pub(crate) fn into_open_error(self, path: &str) -> OpenError {
+        match self {
+            Unloaded::Io(error) => io_error("read", path, error),
+            Unloaded::Refused(checkpoint::Refusal::Damaged(damage)) => corrupt(path, damage.offset, damage.what),
+            Unloaded::Refused(checkpoint::Refusal::Format(format)) => {
+                OpenError::Format { file: path.to_owned(), format }
+            }
+        }
+    }
 }
 
 impl From<checkpoint::Refusal> for Unloaded {

@@ -3,6 +3,7 @@
 use crate::append::Append;
 use crate::entries::Entry;
 use crate::frame::Frame;
+use crate::log_fault::LogFault;
 use crate::members::{MemberId, Members};
 use crate::vote::Vote;
 use journal::Position;
@@ -95,4 +96,7 @@ pub enum Action {
     },
     /// The others removed this node. It takes no further part; its number is never used again.
     Removed,
+    /// This member's log lacks or contradicts entries that it has acknowledged. The driver ignores all further events. Record
+    /// durably that the directory must never be opened under this number again, and have the member replaced.
+    Retire(LogFault),
 }

@@ -125,6 +125,8 @@ pub struct Driver {
     pub(crate) files_offered: BTreeMap<u64, u64>,
     pub(crate) draft: Option<Draft>,
     pub(crate) device: Device,
+    /// [`Action::Retire`] was issued.
+    is_retired: bool,
 }
 
 /// The answer without which there is no next action.
@@ -201,6 +203,7 @@ impl Driver {
             files_offered: BTreeMap::new(),
             draft: None,
             device: Device::default(),
+            is_retired: false,
         };
         driver.draw();
         if driver.members.ids(Role::Voter) == [driver.me.0] {
@@ -224,6 +227,12 @@ impl Driver {
     pub fn step(&mut self, now_ns: u64, event: Event) -> Result<(), Refused> {
         assert!(self.queue.is_empty() && self.half.is_none(), "every action is taken before the next event");
         assert!(matches!(self.awaited, Awaited::Nothing), "the last action was not answered");
+        if self.is_retired {
+            return match event {
+                Event::Change(_) | Event::Transfer { .. } => Err(Refused::NotLeader { leader: None }),
+                _ => Ok(()),
+            };
+        }
         self.pass_time(now_ns);
         self.mind_device();
         let result = self.handle(event);
@@ -392,10 +401,21 @@ impl Driver {
     fn receive(&mut self, bytes: &Bytes) -> Result<(), Refused> {
         let (message, notes) = frame::decode(bytes, self.members.cluster, self.me)?;
         let (from, kind, term) = (message.from, message.get_msg_type(), message.term);
-        self.heard.insert(from, self.now_ns);
-        self.device.hear(from, notes);
-        self.refuse_impossible(&message)?;
         let asks_vote = matches!(kind, MessageType::MsgRequestVote | MessageType::MsgRequestPreVote);
+        // A member that asks a leader for its vote does not hear that leader, so it is of no use to the cluster.
+        if !(asks_vote && self.leads()) {
+            self.heard.insert(from, self.now_ns);
+        }
+        self.device.hear(from, notes);
+        if let Some(fault) = self.log_fault(&message) {
+            self.is_retired = true;
+            self.resign();
+            self.queue.push_back(Action::Retire(fault));
+            return Ok(());
+        }
+        if self.is_impossible(&message) {
+            return Err(FrameError::Damaged.into());
+        }
         if asks_vote && self.now_ns < self.promised_ns && message.context != FORCED {
             return Ok(());
         }
@@ -419,21 +439,11 @@ impl Driver {
         Ok(())
     }
 
-    /// What no member sends unless entries were lost: Raft would stop the process for it.
-    fn refuse_impossible(&self, message: &Message) -> Result<(), FrameError> {
-        let last = self.raw.raft.raft_log.last_index();
-        if message.term < self.raw.raft.term {
-            return Ok(());
-        }
-        match message.get_msg_type() {
-            MessageType::MsgHeartbeat if last < message.commit => {
-                Err(FrameError::EntriesLost { acknowledged: message.commit, last })
-            }
-            MessageType::MsgAppendResponse if self.leads() && !message.reject && last < message.index => {
-                Err(FrameError::Damaged)
-            }
-            _ => Ok(()),
-        }
+    /// Whether a member acknowledges an entry that this leader does not have. Raft would stop the process for that.
+    fn is_impossible(&self, message: &Message) -> bool {
+        let is_acknowledgement = message.get_msg_type() == MessageType::MsgAppendResponse && !message.reject;
+        let is_for_this_leader = self.leads() && self.raw.raft.term <= message.term;
+        is_acknowledgement && is_for_this_leader && self.raw.raft.raft_log.last_index() < message.index
     }
 
     fn heartbeat_answered(&mut self, from: u64, Notes { last, sent_ns, .. }: Notes) {

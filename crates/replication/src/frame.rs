@@ -67,14 +67,6 @@ pub enum FrameError {
     Cluster(ClusterId),
     /// They are for another member.
     NotForMe(MemberId),
-    /// The leader knows of entries that this node has acknowledged, and they are gone: the disk was replaced or restored.
-    /// It must join as a new member.
-    EntriesLost {
-        /// This node acknowledged at least this entry.
-        acknowledged: u64,
-        /// Its log ends here.
-        last: u64,
-    },
 }
 
 impl fmt::Display for FrameError {
@@ -87,11 +79,6 @@ impl fmt::Display for FrameError {
             FrameError::Shard(shard) => write!(f, "a frame is for shard {shard}, which this node does not have"),
             FrameError::Cluster(_) => f.write_str("a node of another cluster sends frames"),
             FrameError::NotForMe(id) => write!(f, "a frame is for member {id}"),
-            FrameError::EntriesLost { acknowledged, last } => write!(
-                f,
-                "this node acknowledged entry {acknowledged}, but its log ends at {last}: entries are lost, so the node must \
-                 be removed and join as a new member"
-            ),
         }
     }
 }

@@ -50,6 +50,7 @@
 //! | `frame` | messages between nodes as bytes |
 //! | `members`, `vote` | the files `MEMBERS` and `VOTE` |
 //! | `lease` | until when a leader may answer reads without asking the others |
+//! | `log_fault` | detects that this member has lost entries, or has diverged |
 //! | `logger` | passes the `raft` crate's warnings to the log |
 //!
 //! # Duties of the node
@@ -61,7 +62,7 @@
 //!    serving ([`Action::Hold`], [`Action::Stop`]). It takes effect at [`Action::TakeCheckpoint`], never earlier.
 //! 4. Files are given away without `VOTE` and `MANIFEST`, and taken only from a node whose [`Driver::last`] is at least
 //!    one's own.
-//! 5. An empty disk is a new member with a new number ([`Members::next_id`]).
+//! 5. An empty, rolled-back or damaged disk is a new member with a new number ([`Members::next_id`]).
 //!
 //! # Not done, and why
 //! - No joint consensus: members change one at a time, which needs no second majority.
@@ -81,6 +82,7 @@ mod flow;
 mod frame;
 mod leading;
 mod lease;
+mod log_fault;
 mod logger;
 mod members;
 mod payload;
@@ -96,5 +98,6 @@ pub use event::{Event, Refused};
 pub use features::{FEATURES_PATH, decode_features, encode_features};
 pub use frame::{Frame, FrameError};
 pub use lease::Lease;
+pub use log_fault::LogFault;
 pub use members::{ADDRESS_BYTES_MAX, Change, ClusterId, Damaged, MEMBERS_PATH, Member, MemberId, Members, Role};
 pub use vote::{VOTE_PATH, Vote};

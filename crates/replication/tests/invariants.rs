@@ -10,8 +10,8 @@ use cluster::plant::Plant;
 use env::Clock;
 use journal::{Journal, Options, Position, Record, RecordHead, RecordKind, Reserve, SegmentId, SyncMode};
 use replication::{
-    ADDRESS_BYTES_MAX, Change, ClusterId, Driver, Entries, Event, FrameError, LogEnd, Member, MemberId, Members,
-    Outcome, Refused, Role, Vote,
+    ADDRESS_BYTES_MAX, Change, ClusterId, Driver, Entries, Event, FrameError, LogEnd, LogFault, Member, MemberId,
+    Members, Outcome, Refused, Role, Vote,
 };
 use sim::{SimClock, SimDisk};
 use std::sync::Arc;
@@ -393,6 +393,46 @@ fn invariant_11_files_are_taken_only_from_a_log_that_reaches_at_least_as_far() {
     assert!(old < new);
 }
 
+/// Commits a write without one follower, and restores the other one to the time before. Returns the leader, the follower that
+/// is down, and the restored one.
+fn roll_back_a_follower(trio: &mut Trio) -> [usize; 3] {
+    trio.run(5);
+    let leader = trio.leader().unwrap();
+    let (absent, restored) = ((leader + 1) % 3, (leader + 2) % 3);
+    trio.is_up[absent] = false;
+    let old_copy = trio.nodes[restored].disk.content();
+    for _ in 0..5 {
+        trio.push(leader);
+        trio.run(5);
+    }
+    trio.nodes[restored].disk = SimDisk::holding(old_copy);
+    trio.nodes[restored].restart(7);
+    [leader, absent, restored]
+}
+
+#[test]
+fn a_member_that_knows_of_its_rollback_never_votes_again() {
+    let mut trio = Trio::new();
+    let [leader, absent, restored] = roll_back_a_follower(&mut trio);
+    trio.run_until("the rollback is noticed", |trio| trio.nodes[restored].fault.is_some());
+    (trio.is_up[leader], trio.is_up[absent]) = (false, true);
+    trio.run(10 * ELECTION_STEPS);
+    assert_eq!(trio.leader(), None, "the only intact copy of the writes is down");
+    trio.is_up[leader] = true;
+    trio.run_until("the follower has the writes", |trio| trio.nodes[absent].read(b"list").0.len() == 5);
+}
+
+#[test]
+fn a_member_whose_committed_entries_were_lost_by_the_others_notices_it() {
+    let mut trio = Trio::new();
+    let [leader, absent, _] = roll_back_a_follower(&mut trio);
+    (trio.is_up[leader], trio.is_up[absent]) = (false, true);
+    trio.run_until("the others elect a leader", |trio| trio.leader().is_some());
+    trio.is_up[leader] = true;
+    trio.run_until("it notices", |trio| matches!(trio.nodes[leader].fault, Some(LogFault::Diverged { .. })));
+    assert!(!trio.nodes[leader].serves());
+}
+
 #[test]
 fn invariant_12_an_empty_disk_is_a_new_member_and_its_old_number_is_never_used_again() {
     let mut trio = Trio::new();
@@ -404,15 +444,8 @@ fn invariant_12_an_empty_disk_is_a_new_member_and_its_old_number_is_never_used_a
     // The disk is replaced, and the node comes back under its old number.
     trio.nodes[lost] = Node::create(Vote::new(CLUSTER, id), &members, 9, Plant::Nothing);
     trio.nodes[leader].outbox.clear();
-    let mut refusals = Vec::new();
-    for _ in 0..ELECTION_STEPS / 2 {
-        trio.nodes[leader].pass_ms(STEP_MS);
-        trio.nodes[leader].tell(Event::Time).unwrap();
-        for (_, bytes) in trio.nodes[leader].outbox.drain(..).filter(|(to, _)| *to == id).collect::<Vec<_>>() {
-            refusals.extend(trio.nodes[lost].tell(Event::Frame(bytes)).err());
-        }
-    }
-    assert!(matches!(refusals[..], [Refused::Frame(FrameError::EntriesLost { last: 0, .. }), ..]), "{refusals:?}");
+    trio.run(ELECTION_STEPS / 2);
+    assert!(matches!(trio.nodes[lost].fault, Some(LogFault::RolledBack { last: 0, .. })));
     let mut trio = Trio::new();
     let leader = trio.leader().unwrap();
     trio.run(5);

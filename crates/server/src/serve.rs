@@ -30,16 +30,14 @@ use service::idle_uploads;
 use service::listener::{self, Reserved, Unavailable};
 use service::live_settings::follow_settings;
 use service::open::directory_refused;
-use service::signals;
+use service::signals::{self, StopSignals};
 use service::stats::history;
 use service::stats::metrics::{MetricsSource, Opening};
 use service::stats::statistics::Statistics;
 use service::tls::Tls;
 use service::users;
-use std::os::unix::process::CommandExt;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
-use tokio::signal::unix::{Signal, SignalKind, signal};
 
 /// When the server stops, tasks have this long to end after the connections were closed.
 const DRAIN: Duration = Duration::from_millis(200);
@@ -105,14 +103,16 @@ pub fn serve(loaded: Loaded) -> Exit {
         Ok(reserved) => reserved,
         Err(refused) => return addresses_refused(&refused, &settings),
     };
-    let (node, membership) = match cluster::open(&settings, &runtime, &tls) {
+    let mut signals = StopSignals::default();
+    let (node, membership) = match cluster::open(&settings, &runtime, &tls, &mut signals) {
         Ok(cluster::OpenedNode { node, membership }) => (Arc::new(node), membership),
         Err(exit) => return exit,
     };
     let archiver = Archiver::start(&node, &settings);
     let running = Arc::clone(&node).start();
+    let inputs = Inputs { reserved, membership, signals };
     let Stopped { exit, checkpoint, scripts, restarts } =
-        runtime.block_on(serve_node(Arc::clone(&node), settings, users, tls, &opening, reserved, membership));
+        runtime.block_on(serve_node(Arc::clone(&node), settings, users, tls, &opening, inputs));
     runtime.shutdown_timeout(DRAIN);
     let have_scripts_ended = wait_for_scripts(&scripts);
     if let Some(archiver) = archiver {
@@ -137,16 +137,11 @@ pub fn serve(loaded: Loaded) -> Exit {
             "the disk is full, so the last writes are discarded; none of them was acknowledged to a client"
         );
     }
-    if restarts { restart_process() } else { exit }
-}
-
-/// Replaces this process with a new one of the same program and arguments.
-fn restart_process() -> Exit {
-    let mut arguments = std::env::args_os();
-    let program = std::env::current_exe().ok().or_else(|| arguments.next().map(Into::into)).unwrap_or_default();
-    let error = std::process::Command::new(program).args(std::env::args_os().skip(1)).exec();
-    tracing::error!(%error, "cannot restart automatically; start the server manually");
-    Exit::Failed
+    if restarts {
+        service::program::restart();
+        return Exit::Failed;
+    }
+    exit
 }
 
 /// Waits for scripts to finish, up to `SCRIPTS_GRACE`. The node's threads cannot stop while a script holds locks.
@@ -173,14 +168,20 @@ struct Stopped {
     restarts: bool,
 }
 
+/// The ports and signals that a server takes over from its startup.
+struct Inputs {
+    reserved: Vec<Reserved>,
+    membership: Option<Membership>,
+    signals: StopSignals,
+}
+
 async fn serve_node(
     node: Arc<Node>,
     settings: Arc<Settings>,
     users: Users,
     tls: Arc<Tls>,
     opening: &Opening,
-    reserved: Vec<Reserved>,
-    membership: Option<Membership>,
+    Inputs { reserved, membership, mut signals }: Inputs,
 ) -> Stopped {
     let statistics = Arc::new(Statistics::new(&settings));
     let clients = Arc::new(ClientRegistry::new());
@@ -194,9 +195,9 @@ async fn serve_node(
         return failed(Exit::DataCorrupt, false);
     }
     // Before clients connect: from then on, a signal must cause a clean shutdown.
-    let (Ok(term), Ok(int)) = (signal(SignalKind::terminate()), signal(SignalKind::interrupt())) else {
+    if signals.register().is_err() {
         return failed(Exit::Failed, true);
-    };
+    }
     follow_settings(&server);
     server.serve_removed_keys();
     if let Err(problem) = deleted_users::begin(&server) {
@@ -225,7 +226,7 @@ async fn serve_node(
     tokio::spawn(Arc::clone(&server.tls).follow(Arc::clone(&server.settings)));
     opening.done(Arc::new(service::host::NodeMetrics::new(&server)));
     supervisor::notify(supervisor::State::Ready);
-    let exit = wait_for_stop(&server, term, int).await;
+    let exit = wait_for_stop(&server, signals).await;
     supervisor::notify(supervisor::State::Stopping);
     if let Some(cluster) = &node.cluster {
         // Clients continue with another leader while this node finishes. A slow script would prevent that, and ends anyway.
@@ -305,10 +306,9 @@ fn listen_admin(settings: &Settings, opening: &Arc<Opening>, tls: &Arc<Tls>) -> 
     Ok(())
 }
 
-async fn wait_for_stop(server: &Server, mut term: Signal, mut int: Signal) -> Exit {
+async fn wait_for_stop(server: &Server, mut signals: StopSignals) -> Exit {
     tokio::select! {
-        _ = term.recv() => tracing::info!("stopping on SIGTERM"),
-        _ = int.recv() => tracing::info!("stopping on SIGINT"),
+        () = signals.received() => {}
         () = server.stopped() => tracing::info!("stopping on SHUTDOWN"),
     }
     Exit::Success

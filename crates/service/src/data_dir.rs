@@ -54,6 +54,14 @@ pub fn ensure_segments_fit(data_dir: &Path, segment_bytes: u32) -> Result<(), Op
     }
 }
 
+/// Locks the directory, which may be empty, against other processes.
+///
+/// # Errors
+/// As [`existing`]; `Lock` if it is in use.
+pub fn lock(data_dir: &Path) -> Result<env::DirLock, OpenError> {
+    existing(data_dir)?.lock("LOCK").map_err(OpenError::Lock)
+}
+
 /// The lock error if another process uses the directory; `None` if it is free or missing.
 pub fn lock_holder(data_dir: &Path) -> Option<LockError> {
     inspect::holder(&*existing(data_dir).ok()?)
@@ -111,8 +119,8 @@ fn advice(error: &OpenError, data_dir: &Path) -> Option<String> {
             Some(format!("--data-dir names the data directory, ./{DEFAULT_NAME} by default"))
         }
         OpenError::HasPeers { .. } => Some(
-            "remove the member with `larder cluster remove` and let it join again with an empty directory. If \
-             the other members are lost, run `larder cluster rescue` first"
+            "start the node instead: a damaged member rejoins with a copy of the cluster's data. If the other \
+             members are lost, run `larder cluster rescue` first"
                 .to_owned(),
         ),
         error if exit_of(error) == Exit::DataCorrupt => Some(format!(

@@ -29,6 +29,7 @@ pub mod live_settings;
 pub mod open;
 pub mod pause;
 pub mod pem_file;
+pub mod program;
 pub mod protocol;
 pub mod redis_files;
 mod resp;

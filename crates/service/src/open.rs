@@ -39,7 +39,13 @@ pub fn open_node(settings: &Settings, memory: MemoryLimit) -> Result<Node, OpenE
         memory,
         checkpoint_bytes: CHECKPOINT_BYTES,
         pieces: keyspace::pieces::PieceLimits::STANDARD,
-        fatal: Box::new(|error| exit::stop(exit_of_journal(error), &error.to_string())),
+        fatal: Box::new({
+            let data_dir = data_dir.clone();
+            move |error| {
+                crate::cluster::restart_if_replaceable(&data_dir, error);
+                exit::stop(exit_of_journal(error), &error.to_string())
+            }
+        }),
     };
     let started = Instant::now();
     let log = ProgressLog { last: Mutex::new(started) };

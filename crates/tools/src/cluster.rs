@@ -234,8 +234,8 @@ fn table(members: &Value) -> String {
 
 fn rescue(data_dir: &Path, out: &mut dyn Write) -> Exit {
     let dir = shell_word(data_dir);
-    if service::cluster::removal::is_marked(data_dir) {
-        return failed(&format!("{dir}: {}", service::cluster::removal::ADVICE));
+    if let Some(reason) = service::cluster::exclusion(data_dir) {
+        return failed(&format!("{dir}: {reason}"));
     }
     let rescued = service::backup::adopt(data_dir)
         .and_then(|_| data_dir::existing(data_dir))
@@ -243,6 +243,9 @@ fn rescue(data_dir: &Path, out: &mut dyn Write) -> Exit {
     match rescued {
         Ok(None) => failed(&format!("{dir} belongs to a single node, not to a member of a cluster")),
         Ok(Some((me, members))) => {
+            if let Err(error) = service::cluster::Retirement::remove(data_dir) {
+                return failed(&format!("{dir}: {error}"));
+            }
             let others: Vec<String> = members
                 .list()
                 .iter()

@@ -239,6 +239,7 @@ impl DriverThread<'_> {
                 cluster.update_drafts(|drafts| drafts.may_forget = true);
             }
             Action::Removed => cluster.hooks().removed(),
+            Action::Retire(fault) => cluster.hooks().retired(fault),
         }
         Ok(())
     }

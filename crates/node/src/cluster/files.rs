@@ -129,17 +129,23 @@ impl Node {
     /// # Errors
     /// As [`Node::checkpoint_all`]. The node is still alone then.
     pub fn form_cluster(&self, address: &str, entropy: &dyn Entropy) -> Result<(), CheckpointError> {
+        let mut cluster = [0; 16];
+        entropy.fill(&mut cluster)?;
+        let me = Member { id: MemberId(1), role: Role::Voter, address: address.to_owned() };
+        self.become_first_member(&Members::new(ClusterId(cluster), self.hash_seed, vec![me]), MemberId(1))
+    }
+
+    /// As [`Node::form_cluster`], for one of several first members. All of them must be empty, so that their logs are equal.
+    ///
+    /// # Errors
+    /// As [`Node::form_cluster`].
+    pub fn become_first_member(&self, members: &Members, me: MemberId) -> Result<(), CheckpointError> {
         // What was journaled so far is in no entry: the checkpoints must have all of it.
         self.checkpoint_all(true)?;
         Append::founding().write(&self.journal, self.clock.wall_ms())?;
         self.journal.sync()?;
-        let mut cluster = [0; 16];
-        entropy.fill(&mut cluster)?;
-        let (cluster, me) = (ClusterId(cluster), MemberId(1));
-        let members = vec![Member { id: me, role: Role::Voter, address: address.to_owned() }];
-        let members = Members::new(cluster, self.hash_seed, members);
         env::write_whole(&*self.disk, MEMBERS_PATH, &members.encode())?;
-        env::write_whole(&*self.disk, VOTE_PATH, &Vote::new(cluster, me).encode())?;
+        env::write_whole(&*self.disk, VOTE_PATH, &Vote::new(members.cluster, me).encode())?;
         // A new cluster starts upgraded.
         self.accept_features(Features::NEGOTIATED)?;
         env::write_whole(&*self.disk, FEATURES_PATH, &replication::encode_features(Features::NEGOTIATED.bits()))?;

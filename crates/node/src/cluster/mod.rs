@@ -15,6 +15,7 @@
 //! | `uncommitted_tail` | the writes of a former leader that may never be committed |
 //! | `files` | forms a cluster, and lists the files of a snapshot |
 //! | `checksums` | computes the checksums by which replicas are compared |
+//! | `damage` | verifies the files of a running member |
 //! | `disk_full` | a leader with a full disk transfers leadership |
 //! | `status` | publishes the state of the members, and counts the replicas of a write |
 //!
@@ -26,6 +27,7 @@
 
 mod applier;
 pub mod checksums;
+mod damage;
 mod disk_full;
 mod driver;
 pub mod files;
@@ -44,7 +46,9 @@ use driver::Message;
 use journal::Position;
 use keyspace::Keyspace;
 use parking_lot::{Condvar, Mutex, MutexGuard};
-use replication::{Change, Driver, Event, Frame, Lease, LogEnd, MemberId, MemberStatus, Members, Refused, Settings};
+use replication::{
+    Change, Driver, Event, Frame, Lease, LogEnd, LogFault, MemberId, MemberStatus, Members, Refused, Settings,
+};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock, mpsc};
 use std::thread::JoinHandle;
@@ -79,6 +83,8 @@ pub trait ClusterHooks: Send + Sync {
     fn end_serving(&self);
     /// The others removed this node.
     fn removed(&self);
+    /// This member's log cannot be trusted, and it no longer takes part. It must not start under its number again.
+    fn retired(&self, fault: LogFault);
 }
 
 /// What is known of the cluster.

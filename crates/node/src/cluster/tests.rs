@@ -25,6 +25,7 @@ impl ClusterHooks for NoPeers {
     fn end_scripts(&self, _: bool) {}
     fn end_serving(&self) {}
     fn removed(&self) {}
+    fn retired(&self, _: LogFault) {}
 }
 
 fn open(disk: &SimDisk) -> Arc<Node> {

@@ -108,6 +108,8 @@ pub struct Node {
     pub answers: Vec<(usize, bool)>,
     pub needy: Vec<MemberId>,
     pub is_removed: bool,
+    /// Why it has retired.
+    pub fault: Option<replication::LogFault>,
     pub features: u16,
     /// Its device hangs: entries for others cannot be read, and nothing is synced.
     pub hangs: bool,
@@ -242,6 +244,7 @@ impl Node {
             answers: Vec::new(),
             needy: Vec::new(),
             is_removed: false,
+            fault: None,
             features: 0,
             hangs: false,
             is_busy: false,
@@ -354,6 +357,7 @@ impl Node {
             Action::ForgetBefore { start } => self.remove_segments(start),
             Action::EnableFeatures(features) => self.features |= features,
             Action::Removed => self.is_removed = true,
+            Action::Retire(fault) => self.fault = Some(fault),
         }
     }
 

@@ -499,6 +499,9 @@ impl World {
             // Frames for a member that this machine was before are refused.
             let _ = node.tell(Event::Frame(frame));
         }
+        if let Some(fault) = node.fault {
+            return Err(format!("member {} retired although its disk is intact: {fault}", node.id));
+        }
         if !clients_first {
             self.run_clients(place)?;
         }

@@ -5,7 +5,10 @@
 //! ```
 //! Other nodes parse this format, so new parts may only be added at its end.
 
+use replication::Member;
+use std::collections::BTreeSet;
 use std::fmt;
+use std::net::IpAddr;
 use std::str::FromStr;
 
 /// Default port between nodes.
@@ -22,6 +25,58 @@ pub struct Address {
     pub resp: u16,
     /// Port for HTTP clients.
     pub http: u16,
+}
+
+impl Address {
+    /// Where other nodes connect.
+    pub fn endpoint(&self) -> Endpoint {
+        Endpoint { host: self.host.clone(), port: self.port }
+    }
+}
+
+/// The host and the cluster port of a node.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Endpoint {
+    /// A name or an IP address.
+    pub host: String,
+    /// Port for other nodes.
+    pub port: u16,
+}
+
+impl Endpoint {
+    /// The endpoint in a member's recorded address. `None` if that has no host yet.
+    pub(super) fn of(member: &Member) -> Option<Endpoint> {
+        let address: Address = member.address.parse().ok()?;
+        (!address.host.is_empty()).then(|| address.endpoint())
+    }
+
+    /// Parses a list that is separated by commas or spaces. The result is sorted, and has no duplicates.
+    ///
+    /// # Errors
+    /// As [`host_and_port`].
+    pub fn parse_list(text: &str) -> Result<Vec<Endpoint>, InvalidAddress> {
+        let entries = text.split(|char: char| char == ',' || char.is_whitespace()).filter(|entry| !entry.is_empty());
+        entries.map(str::parse).collect::<Result<BTreeSet<Endpoint>, _>>().map(Vec::from_iter)
+    }
+
+    /// Whether the host is a name. A name can follow its machine to another IP address.
+    pub(super) fn is_named(&self) -> bool {
+        !self.host.is_empty() && self.host.parse::<IpAddr>().is_err()
+    }
+}
+
+impl fmt::Display for Endpoint {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&joined(&self.host, self.port))
+    }
+}
+
+impl FromStr for Endpoint {
+    type Err = InvalidAddress;
+
+    fn from_str(text: &str) -> Result<Self, InvalidAddress> {
+        host_and_port(text).map(|(host, port)| Endpoint { host, port })
+    }
 }
 
 /// Text that is not an address. `Display` explains the format.
@@ -100,6 +155,13 @@ mod tests {
             assert_eq!(address.to_string().parse(), Ok(address));
         }
         assert_eq!("a:1 resp=2 later=3".parse(), Ok(Address { host: "a".into(), port: 1, resp: 2, http: 0 }));
+    }
+
+    #[test]
+    fn a_list_is_sorted_and_has_each_node_once() {
+        let list = Endpoint::parse_list(" b, a:1 [::1]:2,b:7379,").unwrap();
+        assert_eq!(list.iter().map(Endpoint::to_string).collect::<Vec<_>>(), ["[::1]:2", "a:1", "b:7379"]);
+        assert!(Endpoint::parse_list("a,b:x").is_err());
     }
 
     #[test]

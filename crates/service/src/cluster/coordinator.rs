@@ -1,13 +1,19 @@
 //! Implements the node's [`ClusterHooks`] and maintains the membership: promotes learners to voters, sends snapshots to
-//! lagging members, and announces this node's address.
+//! lagging members, and starts the other tasks of a member.
 
 use super::address::Address;
 use super::copy;
+use super::enrollment::Seeds;
+use super::fencing;
 use super::handshake::Credentials;
+use super::identity::Identity;
+use super::isolation;
+use super::own_address;
 use super::peers::Peers;
 use super::pieces::{self, PiecePools, PieceReplicator};
 use super::port;
 use super::removal;
+use super::replacement;
 use super::runtime::PeerRuntime;
 use super::startup::Membership;
 use super::view::view;
@@ -16,7 +22,7 @@ use crate::listener::{self, Unavailable};
 use commands::engine::cluster::{MemberState, MemberView};
 use node::Node;
 use node::cluster::{ClusterHooks, ELECTION, View};
-use replication::{Change, Frame, Member, MemberId, Members, Role};
+use replication::{Change, Frame, LogFault, Member, MemberId, Members, Role};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -27,8 +33,6 @@ use tokio::sync::mpsc;
 
 /// Pause between two checks of the members.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
-/// After so many checks without a leader, a member asks the others whether it was removed.
-const LEADERLESS_POLLS_MAX: u32 = 6;
 /// A learner that lacks at most this many entries has caught up.
 const LAG_ENTRIES_MAX: u64 = 100;
 /// A script that has been running for this long may run on for much longer.
@@ -38,7 +42,7 @@ const SHUTDOWN_DELAY: Duration = Duration::from_secs(1);
 /// How long a removed member keeps voting if the others do not acknowledge its removal.
 const REMOVAL_ACK_TIME_MAX: Duration = Duration::from_mins(1);
 /// With more voters, each write would wait for more disks without any gain.
-const VOTERS_MAX: usize = 7;
+pub(super) const VOTERS_MAX: usize = 7;
 
 /// The state that the cluster tasks of a server share. Implements [`ClusterHooks`] for the node.
 pub(super) struct Coordinator {
@@ -48,13 +52,18 @@ pub(super) struct Coordinator {
     pub(super) data_dir: PathBuf,
     /// Locked while a new member or a copy is received.
     pub(super) join_lock: tokio::sync::Mutex<()>,
-    own: Address,
+    pub(super) identity: Arc<Identity>,
+    pub(super) seeds: Seeds,
+    /// This node formed its cluster from an empty directory.
+    pub(super) is_founded: bool,
+    /// Reports damaged files to [`replacement::watch`].
+    pub(super) damage: mpsc::Sender<String>,
     peers: Peers,
     pub(super) piece_pools: PiecePools,
     lagging: mpsc::UnboundedSender<MemberId>,
     /// The runtime that serves clients.
     pub(super) runtime: Handle,
-    /// The cluster has removed this member, and it is about to stop.
+    /// This member is about to stop for good: it was removed, retired or fenced.
     is_leaving: AtomicBool,
 }
 
@@ -63,9 +72,10 @@ pub(super) struct Coordinator {
 /// # Errors
 /// The address for other nodes cannot be used.
 pub fn start(server: &Arc<Server>, membership: Membership) -> Result<PeerRuntime, Unavailable> {
-    let Membership { credentials, sockets, own, peer_runtime } = membership;
+    let Membership { credentials, identity, sockets, seeds, peer_runtime } = membership;
     let Some(cluster) = &server.node.cluster else { return Ok(peer_runtime) };
     let (lagging, requests) = mpsc::unbounded_channel();
+    let (damage, damage_reports) = mpsc::channel(1);
     let coordinator = Arc::new(Coordinator {
         server: Arc::clone(server),
         node: Arc::clone(&server.node),
@@ -74,7 +84,10 @@ pub fn start(server: &Arc<Server>, membership: Membership) -> Result<PeerRuntime
         credentials,
         data_dir: server.settings.data_dir(),
         join_lock: tokio::sync::Mutex::new(()),
-        own,
+        is_founded: fencing::is_founded(&server.settings.data_dir(), identity.cluster),
+        identity,
+        seeds,
+        damage,
         lagging,
         runtime: Handle::current(),
         is_leaving: AtomicBool::new(false),
@@ -84,12 +97,17 @@ pub fn start(server: &Arc<Server>, membership: Membership) -> Result<PeerRuntime
         let refused = |error| Unavailable { setting: "cluster-port", address, error };
         let listener = listener::listen_on(socket).map_err(refused)?;
         tracing::info!(%address, "listening for other nodes");
-        tokio::spawn(port::accept(Arc::clone(&coordinator), listener));
+        let (credentials, coordinator) = (coordinator.credentials.clone(), Arc::clone(&coordinator));
+        let admit = move |stream, source, incoming| port::admit(&coordinator, stream, source, incoming);
+        tokio::spawn(port::accept(listener, credentials, admit));
     }
     server.node.blobs.store.set_spread(Arc::new(PieceReplicator(Arc::clone(&coordinator))));
     server.node.start_cluster(Arc::clone(&coordinator) as Arc<dyn ClusterHooks>);
     tokio::spawn(super::verify::maintain(Arc::clone(server)));
     tokio::spawn(pieces::maintain(Arc::clone(&coordinator)));
+    tokio::spawn(own_address::maintain(Arc::clone(&coordinator)));
+    tokio::spawn(isolation::watch(Arc::clone(&coordinator)));
+    tokio::spawn(replacement::watch(Arc::clone(&coordinator), damage_reports));
     tokio::spawn(send_snapshots(Arc::clone(&coordinator), requests));
     tokio::spawn(async move { coordinator.maintain_members().await });
     Ok(peer_runtime)
@@ -141,6 +159,10 @@ impl ClusterHooks for Coordinator {
             let _ = tokio::time::timeout(REMOVAL_ACK_TIME_MAX, acknowledged).await;
         });
     }
+
+    fn retired(&self, fault: LogFault) {
+        replacement::retire(self, &fault.to_string());
+    }
 }
 
 /// Sends snapshots to members that are too far behind for the log, one after the other.
@@ -166,9 +188,14 @@ async fn send_snapshots(coordinator: Arc<Coordinator>, mut requests: mpsc::Unbou
 }
 
 impl Coordinator {
+    /// Notes that this member is about to stop for good. Returns false if that was already so.
+    pub(super) fn begin_leaving(&self) -> bool {
+        !self.is_leaving.swap(true, Ordering::AcqRel)
+    }
+
     /// This member was removed: it stops after `first` and [`SHUTDOWN_DELAY`].
-    fn leave(&self, first: impl Future<Output = ()> + Send + 'static) {
-        if self.is_leaving.swap(true, Ordering::AcqRel) {
+    pub(super) fn leave(&self, first: impl Future<Output = ()> + Send + 'static) {
+        if !self.begin_leaving() {
             return;
         }
         tracing::error!("{}; this node stops", removal::ADVICE);
@@ -184,7 +211,7 @@ impl Coordinator {
     }
 
     async fn maintain_members(&self) {
-        let (mut states, mut leaderless_polls) = (BTreeMap::new(), 0);
+        let mut states = BTreeMap::new();
         loop {
             tokio::time::sleep(POLL_INTERVAL).await;
             self.log_states(&mut states);
@@ -194,14 +221,6 @@ impl Coordinator {
                 tracing::info!(member = member.id.0, "a new member has caught up; promoting it to voter");
                 if let Err(error) = copy::change(self, Change::Set(member)).await {
                     tracing::warn!(%error, "cannot promote a member to voter");
-                }
-            }
-            self.announce_address(cluster, &view).await;
-            leaderless_polls = if view.leader.is_none() { leaderless_polls + 1 } else { 0 };
-            if LEADERLESS_POLLS_MAX <= leaderless_polls {
-                leaderless_polls = 0;
-                if removal::is_known(cluster, &self.credentials).await {
-                    return self.leave(std::future::ready(()));
                 }
             }
         }
@@ -220,31 +239,6 @@ impl Coordinator {
                 (_, MemberState::Alive) => tracing::info!(member = id, host, "a member is ALIVE again"),
                 (_, now) => tracing::warn!(member = id, host, "a member is not responding: it is {}", now.name()),
             }
-        }
-    }
-
-    /// Sends this node's address to the others if it has changed.
-    async fn announce_address(&self, cluster: &node::cluster::Cluster, view: &View) {
-        let members = cluster.members();
-        let Some(me) = members.get(cluster.me()) else { return };
-        let known: Option<Address> = me.address.parse().ok();
-        let host = match &known {
-            Some(known) if self.own.host.is_empty() => known.host.clone(),
-            _ => self.own.host.clone(),
-        };
-        let own = Address { host, ..self.own.clone() };
-        if known.as_ref() == Some(&own) {
-            return;
-        }
-        let announced = if cluster.serves() {
-            let member = Member { address: own.to_string(), ..me.clone() };
-            copy::change(self, Change::Set(member)).await.map_err(std::io::Error::other)
-        } else {
-            let Some(leader) = view.leader.and_then(|leader| members.get(leader)) else { return };
-            copy::announce_address(leader, &self.credentials, cluster.me(), &own).await
-        };
-        if let Err(error) = announced {
-            tracing::debug!(%error, "cannot announce this node's address to the cluster");
         }
     }
 

@@ -10,15 +10,16 @@
 //! Invariants: only file names that belong to a copy are written. A member never accepts files from a node that has
 //! less data than itself.
 
-use super::address::{Address, joined};
 use super::coordinator::Coordinator;
-use super::handshake::{self, Credentials, Purpose};
+use super::handshake::{self, Purpose};
+use super::replacement;
+use super::retirement::Retirement;
 use crate::socket::Stream;
 use env::ReadMode;
 use node::Node;
 use node::cluster::files::{COPIED_DIRS, CopiedFile};
 use node::manifest::Features;
-use replication::{Change, FEATURES_PATH, LogEnd, MEMBERS_PATH, Member, MemberId, Members};
+use replication::{Change, FEATURES_PATH, LogEnd, MEMBERS_PATH, Member, Members, VOTE_PATH};
 use std::fs;
 use std::io;
 use std::path::Path;
@@ -58,9 +59,15 @@ pub(super) async fn read_text(stream: &mut Stream) -> io::Result<String> {
     String::from_utf8(text).map_err(|_| io::ErrorKind::InvalidData.into())
 }
 
-pub(super) async fn send_files(stream: &mut Stream, files: Vec<CopiedFile>) -> io::Result<()> {
+/// Sends this node's files, and waits until the receiver has them on disk. Fails at the first damaged file.
+pub(super) async fn send_files(coordinator: &Coordinator, stream: &mut Stream) -> io::Result<()> {
     let mut piece = vec![0; PIECE_BYTES];
-    for CopiedFile { path, bytes, file } in files {
+    for copied in tokio::task::block_in_place(|| coordinator.node.copy_files())? {
+        if let Some(damage) = tokio::task::block_in_place(|| coordinator.node.damage_in(&copied)) {
+            replacement::report_damage(coordinator, &damage);
+            return Err(io::Error::new(io::ErrorKind::InvalidData, damage));
+        }
+        let CopiedFile { path, bytes, file } = copied;
         with_stall_timeout(write_text(stream, &path)).await?;
         with_stall_timeout(stream.write_u64(bytes)).await?;
         let mut offset = 0;
@@ -159,6 +166,10 @@ pub(super) fn install(data_dir: &Path) -> io::Result<bool> {
     if !incoming.join(WHOLE).exists() {
         return discard(&incoming).map(|()| false);
     }
+    // Only the copy for a new member has this file.
+    if incoming.join(VOTE_PATH).exists() {
+        Retirement::remove(data_dir)?;
+    }
     for entry in fs::read_dir(&incoming)? {
         let (name, is_dir) = entry.and_then(|entry| Ok((entry.file_name(), entry.file_type()?.is_dir())))?;
         if name == WHOLE {
@@ -217,17 +228,15 @@ pub(super) async fn change_members(node: &Node, change: Change) -> Result<(), St
 /// Sends a copy to a member that is too far behind for the log.
 pub(super) async fn send_snapshot(coordinator: &Coordinator, to: &Member) -> io::Result<()> {
     let Some(cluster) = &coordinator.node.cluster else { return Ok(()) };
-    let address: Address = to.address.parse().map_err(io::Error::other)?;
     let last = cluster.view().ok_or(io::ErrorKind::Interrupted)?.last;
-    let mut stream = handshake::dial(&address.host, address.port, &coordinator.credentials, Purpose::Copy).await?;
+    let mut stream = handshake::dial_member(to, &coordinator.credentials, Purpose::Copy).await?;
     stream.write_u64(last.term).await?;
     stream.write_u64(last.index).await?;
     if with_stall_timeout(stream.read_u8()).await? != ACCEPTED {
         return Ok(());
     }
     tracing::info!(member = to.id.0, "a member is too far behind for the log; sending it a snapshot");
-    let files = tokio::task::block_in_place(|| coordinator.node.copy_files())?;
-    send_files(&mut stream, files).await
+    send_files(coordinator, &mut stream).await
 }
 
 /// Receives a copy from the leader, and restarts with it.
@@ -265,35 +274,6 @@ pub(super) async fn receive_snapshot(coordinator: &Coordinator, mut stream: Stre
     let told = stream.write_u8(answer).await;
     coordinator.server.restart();
     told
-}
-
-/// Sends this node's current address to the leader.
-pub(super) async fn announce_address(
-    leader: &Member,
-    credentials: &Credentials,
-    me: MemberId,
-    own: &Address,
-) -> io::Result<()> {
-    let address: Address = leader.address.parse().map_err(io::Error::other)?;
-    let mut stream = handshake::dial(&address.host, address.port, credentials, Purpose::Address).await?;
-    stream.write_u64(me.0).await?;
-    write_text(&mut stream, &own.to_string()).await?;
-    match stream.read_u8().await? {
-        ACCEPTED => Ok(()),
-        _ => Err(io::Error::other(format!("{} is no longer the leader", joined(&address.host, address.port)))),
-    }
-}
-
-/// Records the address that a member reports.
-pub(super) async fn record_address(coordinator: &Coordinator, mut stream: Stream) -> io::Result<()> {
-    let Some(cluster) = &coordinator.node.cluster else { return Ok(()) };
-    let (id, address) = (MemberId(stream.read_u64().await?), read_text(&mut stream).await?);
-    let known = cluster.members().get(id).cloned();
-    let changed = match known {
-        Some(member) if cluster.serves() => change(coordinator, Change::Set(Member { address, ..member })).await,
-        _ => Err(String::new()),
-    };
-    stream.write_u8(if changed.is_ok() { ACCEPTED } else { REFUSED }).await
 }
 
 #[cfg(test)]

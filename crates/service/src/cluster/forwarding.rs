@@ -33,7 +33,6 @@ pub use self::client::ForwardedClient;
 pub use self::stream::ForwardedStream;
 
 use self::client::ClientProtocol;
-use super::address::Address;
 use super::coordinator::Coordinator;
 use super::handshake::{self, Credentials, Purpose};
 use crate::clients::Client;
@@ -185,16 +184,16 @@ impl Opening {
     }
 }
 
-/// Connects to a member at its recorded address.
+/// Connects to the member with this number.
 pub(super) async fn dial_member(
     cluster: &Cluster,
     member: MemberId,
     credentials: &Credentials,
     purpose: Purpose,
 ) -> io::Result<Stream> {
-    let address = cluster.members().get(member).and_then(|member| member.address.parse::<Address>().ok());
-    let address = address.ok_or_else(|| io::Error::other("its address is unknown"))?;
-    handshake::dial(&address.host, address.port, credentials, purpose).await
+    let members = cluster.members();
+    let member = members.get(member).ok_or_else(|| io::Error::other("its address is unknown"))?;
+    handshake::dial_member(member, credentials, purpose).await
 }
 
 /// Serves a client that another node forwards without frames.

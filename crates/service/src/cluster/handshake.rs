@@ -6,28 +6,31 @@
 //! accepts ─► proof:32                            … of "accepts", both nonces and the purpose
 //! ```
 //! Once the feature `peer-identity` is enabled, a member sends `15 purpose:u8 identity` in place of the purpose. The other
-//! side then sends its own identity before its proof, which covers both. An identity is `length:u16 cluster:16 member:u64`
-//! (big-endian), or has the length 0 on a node that has not joined. Further bytes are ignored, so that fields can be added.
+//! side then sends its own identity before its proof, which covers both. An identity ([`super::identity`]) follows its
+//! length, a big-endian `u16`. The length is 0 on a node that is not a member.
 //!
 //! With `cluster-tls`, all of this is inside a TLS connection. Without it, what follows is neither encrypted nor
 //! authenticated: use a network that only the cluster's nodes can reach.
 //!
 //! Invariant: before the handshake succeeds, no other input is processed.
 
+use super::address::Endpoint;
+use super::identity::{Identity, InstanceId, Peer};
 use crate::socket::Stream;
 use crate::tls::Tls;
 use env::{Entropy, RealEntropy};
-use node::features::EnabledFeatures;
 use node::manifest::Features;
-use replication::{ClusterId, MemberId};
+use replication::{Member, MemberId};
 use ring::hmac;
 use socket2::{SockRef, TcpKeepalive};
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
+use tokio::task::JoinSet;
+use tokio::time::timeout;
 
 const GREETING: &[u8; 5] = b"LRDR1";
 const NONCE_BYTES: usize = 32;
@@ -36,6 +39,12 @@ const PROOF_BYTES: usize = 32;
 const IDENTIFIED: u8 = 15;
 /// Longest handshake.
 const TIME_MAX: Duration = Duration::from_secs(5);
+/// Longest wait for a TCP connection. A new attempt resolves the name again, and may find another address.
+const CONNECT_TIME_MAX: Duration = Duration::from_secs(3);
+/// If no greeting has arrived after this time, the peer may be waiting for a TLS handshake.
+const GREETING_TIME_MAX: Duration = Duration::from_secs(4);
+/// If a member's recorded address has not answered after this time, its learned addresses are tried, too.
+const FALLBACK_DELAY: Duration = Duration::from_secs(1);
 /// After this time without a sign of life, a connection for frames fails.
 #[cfg(target_os = "linux")]
 const SILENCE_MAX: Duration = Duration::from_secs(3);
@@ -66,6 +75,8 @@ pub(super) enum Purpose {
     FramedClient = 17,
     /// The leader compares its data with a member's.
     Digests = 18,
+    /// Asks for a node's state, or asks the leader to remove a member that is being replaced.
+    Discovery = 19,
 }
 
 impl Purpose {
@@ -82,8 +93,14 @@ impl Purpose {
             9 => Some(Purpose::Features),
             17 => Some(Purpose::FramedClient),
             18 => Some(Purpose::Digests),
+            19 => Some(Purpose::Discovery),
             _ => None,
         }
+    }
+
+    /// Whether the connection carries Raft's frames.
+    pub(super) fn has_frames(self) -> bool {
+        matches!(self, Purpose::Urgent | Purpose::Bulk)
     }
 
     /// Whether only the handshake can tell that the other node belongs to this cluster.
@@ -95,29 +112,20 @@ impl Purpose {
     }
 }
 
-/// Which member a node is.
-#[derive(Clone)]
-pub(super) struct Identity {
-    pub(super) cluster: ClusterId,
-    pub(super) member: MemberId,
-    pub(super) features: EnabledFeatures,
-}
-
-/// Encodes this node's identity for the handshake.
-fn encode_identity(identity: Option<&Identity>) -> Vec<u8> {
-    let fields = identity.map_or_else(Vec::new, |own| [&own.cluster.0[..], &own.member.0.to_be_bytes()].concat());
+/// Prefixes an identity with its length.
+fn encode_identity(own: Option<&Peer>) -> Vec<u8> {
+    let fields = own.map_or_else(Vec::new, Peer::encode);
     [&(fields.len() as u16).to_be_bytes()[..], &fields].concat()
 }
 
-/// Reads the peer's cluster and member number, and appends the bytes to `signed`. Returns `None` if it has none.
-async fn read_identity(stream: &mut Stream, signed: &mut Vec<u8>) -> io::Result<Option<(ClusterId, u64)>> {
+/// Reads the peer's identity, and appends the bytes to `signed`. Returns `None` if it has none.
+async fn read_identity(stream: &mut Stream, signed: &mut Vec<u8>) -> io::Result<Option<Peer>> {
     let length = stream.read_u16().await?;
     let mut fields = vec![0; usize::from(length)];
     stream.read_exact(&mut fields).await?;
     signed.extend(length.to_be_bytes());
     signed.extend(&fields);
-    let Some((cluster, rest)) = fields.split_first_chunk() else { return Ok(None) };
-    Ok(rest.first_chunk().map(|member| (ClusterId(*cluster), u64::from_be_bytes(*member))))
+    Ok(Peer::decode(&fields))
 }
 
 /// What a node needs to talk to the others: the secret that they share, and TLS if `cluster-tls` is on.
@@ -125,19 +133,30 @@ async fn read_identity(stream: &mut Stream, signed: &mut Vec<u8>) -> io::Result<
 pub struct Credentials {
     secret: hmac::Key,
     tls: Option<Arc<Tls>>,
-    /// `None` until the node has joined.
-    identity: Option<Identity>,
+    pub(super) instance: InstanceId,
+    pub(super) started: Instant,
+    /// `None` until the node is a member.
+    pub(super) identity: Option<Arc<Identity>>,
 }
 
 impl Credentials {
-    /// `secret` is the text of a setting or a file.
-    pub(super) fn new(secret: &str, tls: Option<Arc<Tls>>, identity: Option<Identity>) -> Credentials {
-        Credentials { secret: hmac::Key::new(hmac::HMAC_SHA256, secret.as_bytes()), tls, identity }
+    /// Creates the credentials of a process that is not a member yet. `secret` is the text of a setting or a file.
+    ///
+    /// # Errors
+    /// The system has no random numbers.
+    pub(super) fn new(secret: &str, tls: Option<Arc<Tls>>) -> io::Result<Credentials> {
+        let secret = hmac::Key::new(hmac::HMAC_SHA256, secret.as_bytes());
+        Ok(Credentials { secret, tls, instance: InstanceId::random()?, started: Instant::now(), identity: None })
+    }
+
+    /// The credentials of the same process as a member, or as no member.
+    pub(super) fn with_identity(&self, identity: Option<Arc<Identity>>) -> Credentials {
+        Credentials { identity, ..self.clone() }
     }
 
     /// This node's identity, if members exchange them.
-    fn enabled_identity(&self) -> Option<&Identity> {
-        self.identity.as_ref().filter(|identity| identity.features.is_enabled(Features::PEER_IDENTITY))
+    pub(super) fn enabled_identity(&self) -> Option<&Identity> {
+        self.identity.as_deref().filter(|identity| identity.features.is_enabled(Features::PEER_IDENTITY))
     }
 
     /// Does the TLS handshake with a node that has connected, if `cluster-tls` is on. Returns `None` if it failed.
@@ -180,7 +199,7 @@ fn refused(why: &str) -> io::Error {
 /// disk, and there may be many: they fail within a minute, and only if the machine does not answer.
 fn set_keepalive(stream: &TcpStream, purpose: Purpose) -> io::Result<()> {
     let socket = SockRef::from(stream);
-    let has_frames = matches!(purpose, Purpose::Urgent | Purpose::Bulk);
+    let has_frames = purpose.has_frames();
     let pause = Duration::from_secs(if has_frames { 1 } else { 15 });
     socket.set_tcp_keepalive(&TcpKeepalive::new().with_time(pause).with_interval(pause).with_retries(3))?;
     #[cfg(target_os = "linux")]
@@ -190,111 +209,193 @@ fn set_keepalive(stream: &TcpStream, purpose: Purpose) -> io::Result<()> {
     Ok(())
 }
 
-/// Connects to another node.
+/// Connects to a member, at its recorded address or at one that handshakes have shown.
 ///
 /// # Errors
-/// The node cannot be reached, has another secret, or belongs to another cluster.
+/// As [`dial`], for the recorded address. Also if another member, or a clone of this one, answers there.
+pub(super) async fn dial_member(member: &Member, credentials: &Credentials, purpose: Purpose) -> io::Result<Stream> {
+    let endpoints = match &credentials.identity {
+        Some(identity) => identity.book.endpoints(member),
+        None => Vec::from_iter(Endpoint::of(member)),
+    };
+    let attempt = |Endpoint { host, port }| {
+        let (credentials, id) = (credentials.clone(), member.id);
+        async move { connect(&host, port, Some(id), &credentials, purpose).await }
+    };
+    let mut endpoints = endpoints.into_iter();
+    let mut first = std::pin::pin!(attempt(endpoints.next().ok_or(io::ErrorKind::AddrNotAvailable)?));
+    let mut first_error = match timeout(FALLBACK_DELAY, &mut first).await {
+        Ok(Ok(stream)) => return Ok(stream),
+        Ok(Err(error)) => Some(error),
+        Err(_) => None,
+    };
+    let mut others: JoinSet<_> = endpoints.map(attempt).collect();
+    loop {
+        tokio::select! {
+            dialed = &mut first, if first_error.is_none() => match dialed {
+                Ok(stream) => return Ok(stream),
+                Err(error) => first_error = Some(error),
+            },
+            Some(dialed) = others.join_next() => if let Ok(Ok(stream)) = dialed {
+                return Ok(stream);
+            },
+            else => return Err(first_error.expect("the first attempt has ended")),
+        }
+    }
+}
+
+/// Connects to whichever node listens at `host` and `port`.
+///
+/// # Errors
+/// - `PermissionDenied`: it has another secret, or does not know the purpose, or belongs to another cluster.
+/// - `InvalidData`: it is not a node, or its `cluster-tls` differs.
+/// - Others: it cannot be reached at the moment.
 pub(super) async fn dial(host: &str, port: u16, credentials: &Credentials, purpose: Purpose) -> io::Result<Stream> {
-    let dialed = async {
-        let stream = TcpStream::connect((host, port)).await?;
-        stream.set_nodelay(true)?;
-        set_keepalive(&stream, purpose)?;
+    connect(host, port, None, credentials, purpose).await
+}
+
+async fn connect(
+    host: &str,
+    port: u16,
+    expected: Option<MemberId>,
+    credentials: &Credentials,
+    purpose: Purpose,
+) -> io::Result<Stream> {
+    let stream = timeout(CONNECT_TIME_MAX, TcpStream::connect((host, port))).await??;
+    stream.set_nodelay(true)?;
+    set_keepalive(&stream, purpose)?;
+    let identity = credentials.enabled_identity();
+    let handshake = async {
         let mut stream = match &credentials.tls {
             None => Stream::Plain(stream),
             Some(tls) => Stream::Tls(Box::new(tls.connect(stream, host).await?.into())),
         };
-        let mut greeting = [0; GREETING.len()];
-        stream.read_exact(&mut greeting).await?;
-        if greeting != *GREETING {
-            return Err(refused("the peer is not a Larder node, or this is not its `cluster-port`"));
-        }
-        let mut nonces = [[0; NONCE_BYTES], nonce()?];
-        stream.read_exact(&mut nonces[0]).await?;
-        let identity = credentials.enabled_identity();
-        let mut purpose = match identity {
+        let nonces = [read_greeting(&mut stream).await?, nonce()?];
+        let own = identity.map(|identity| identity.as_peer(credentials.instance, expected, host));
+        let mut signed = match &own {
             None => vec![purpose as u8],
-            Some(_) => [&[IDENTIFIED, purpose as u8][..], &encode_identity(identity)].concat(),
+            Some(own) => [&[IDENTIFIED, purpose as u8][..], &encode_identity(Some(own))].concat(),
         };
-        let own = [&nonces[1][..], &purpose, &credentials.proof(b"dials", &nonces, &purpose)].concat();
-        stream.write_all(&own).await?;
+        stream.write_all(&[&nonces[1][..], &signed, &credentials.proof(b"dials", &nonces, &signed)].concat()).await?;
         let mut proof = [0; PROOF_BYTES];
         let answer = async {
-            let peer = if identity.is_some() { read_identity(&mut stream, &mut purpose).await? } else { None };
+            let peer = if own.is_some() { read_identity(&mut stream, &mut signed).await? } else { None };
             stream.read_exact(&mut proof).await.map(|_| peer)
         };
-        let answer = answer.await.ok();
-        let Some(peer) = answer.filter(|_| credentials.verify(&proof, b"accepts", &nonces, &purpose)) else {
-            return Err(refused("the peer has a different cluster secret"));
-        };
-        if peer.map(|(cluster, _)| cluster) != identity.map(|own| own.cluster) {
-            return Err(refused("the peer belongs to another cluster"));
-        }
-        Ok(stream)
+        let answer = answer.await.ok().filter(|_| credentials.verify(&proof, b"accepts", &nonces, &signed));
+        answer.map(|peer| (stream, peer)).ok_or_else(|| refused("the peer has a different cluster secret"))
     };
-    tokio::time::timeout(TIME_MAX, dialed).await.map_err(|_| {
-        io::Error::new(
-            io::ErrorKind::TimedOut,
-            "the handshake timed out; check that this is the peer's `cluster-port`, and that both nodes have \
-             the same `cluster-tls`",
-        )
-    })?
+    let (stream, peer) = timeout(TIME_MAX, handshake).await.map_err(|_| timed_out())??;
+    if let Some(identity) = identity {
+        let peer = peer.ok_or_else(|| refused("the peer is not a member of a cluster"))?;
+        verify_peer(identity, &peer, host, expected)?;
+    }
+    Ok(stream)
 }
 
-/// Accepts another node.
+fn timed_out() -> io::Error {
+    let advice = "the handshake timed out; check that this is the peer's `cluster-port`, and that both nodes have the \
+                  same `cluster-tls`";
+    io::Error::new(io::ErrorKind::TimedOut, advice)
+}
+
+/// Reads the greeting, and returns the peer's nonce.
+async fn read_greeting(stream: &mut Stream) -> io::Result<[u8; NONCE_BYTES]> {
+    let invalid = |why: &str| io::Error::new(io::ErrorKind::InvalidData, why);
+    let not_a_node = || invalid("the peer is not a Larder node, or this is not its `cluster-port`");
+    let (mut greeting, mut nonce) = ([0; GREETING.len()], [0; NONCE_BYTES]);
+    let Ok(read) = timeout(GREETING_TIME_MAX, stream.read_exact(&mut greeting)).await else {
+        // A TLS port closes the connection when it receives other bytes, and a client port replies with an error.
+        stream.write_all(b"?\r\n").await?;
+        return Err(match stream.read_u8().await {
+            Ok(first) if first == GREETING[0] => timed_out(),
+            Ok(_) => not_a_node(),
+            Err(_) => invalid("the peer sends no greeting; check that both nodes have the same `cluster-tls`"),
+        });
+    };
+    read?;
+    if greeting != *GREETING {
+        return Err(not_a_node());
+    }
+    stream.read_exact(&mut nonce).await?;
+    Ok(nonce)
+}
+
+/// Checks that `peer`, which was reached at `host`, is the expected member of this cluster. Learns its address.
+fn verify_peer(identity: &Identity, peer: &Peer, host: &str, expected: Option<MemberId>) -> io::Result<()> {
+    if peer.cluster != identity.cluster {
+        return Err(refused("the peer belongs to another cluster"));
+    }
+    if identity.book.is_duplicate(peer) {
+        return Err(refused(&format!("the peer is a clone of member {}", peer.member)));
+    }
+    identity.book.learn(peer.member, peer.endpoints(host));
+    if expected.is_some_and(|expected| expected != peer.member) {
+        return Err(refused(&format!("member {} has this address now", peer.member)));
+    }
+    Ok(())
+}
+
+/// A connection from a node that knows the secret.
+#[derive(Debug)]
+pub(super) struct Incoming {
+    pub(super) purpose: Purpose,
+    /// `None` if the node is not a member, or its cluster has not enabled `peer-identity`.
+    pub(super) peer: Option<Peer>,
+}
+
+/// Authenticates another node. The caller decides whether its identity is acceptable.
 ///
 /// # Errors
-/// The other side is not a node, has another secret, or belongs to another cluster.
-pub(super) async fn accept(stream: &mut Stream, credentials: &Credentials) -> io::Result<Purpose> {
+/// The other side is not a node, has another secret, or omits an identity that its purpose needs.
+pub(super) async fn accept(stream: &mut Stream, credentials: &Credentials) -> io::Result<Incoming> {
     let accepted = async {
         stream.tcp().set_nodelay(true)?;
         let mut nonces = [nonce()?, [0; NONCE_BYTES]];
         stream.write_all(&[&GREETING[..], &nonces[0]].concat()).await?;
         stream.read_exact(&mut nonces[1]).await?;
-        let mut purpose = vec![stream.read_u8().await?];
-        let mut sender = None;
-        if purpose[0] == IDENTIFIED {
-            purpose.push(stream.read_u8().await?);
-            sender = Some(read_identity(stream, &mut purpose).await?.ok_or(io::ErrorKind::InvalidData)?);
+        let mut signed = vec![stream.read_u8().await?];
+        let mut peer = None;
+        if signed[0] == IDENTIFIED {
+            signed.push(stream.read_u8().await?);
+            peer = Some(read_identity(stream, &mut signed).await?.ok_or(io::ErrorKind::InvalidData)?);
         }
         let mut proof = [0; PROOF_BYTES];
         stream.read_exact(&mut proof).await?;
-        if !credentials.verify(&proof, b"dials", &nonces, &purpose) {
+        if !credentials.verify(&proof, b"dials", &nonces, &signed) {
             return Err(refused("the peer does not have the cluster's secret"));
         }
-        let known = Purpose::decode(purpose[usize::from(sender.is_some())]);
-        let known = known.ok_or_else(|| refused("the peer's request needs a later release"))?;
-        if sender.is_none() && known.needs_identity() && credentials.enabled_identity().is_some() {
+        let purpose = Purpose::decode(signed[usize::from(peer.is_some())]);
+        let purpose = purpose.ok_or_else(|| refused("the peer's request needs a later release"))?;
+        if peer.is_none() && purpose.needs_identity() && credentials.enabled_identity().is_some() {
             return Err(refused(
                 "the peer does not name its cluster: it belongs to another one, or has yet to apply the upgrade",
             ));
         }
-        let own_cluster = credentials.identity.as_ref().map(|identity| identity.cluster);
-        let foreign = sender.filter(|(cluster, _)| Some(*cluster) != own_cluster);
-        let mut answer = sender.map_or_else(Vec::new, |_| encode_identity(credentials.identity.as_ref()));
-        purpose.extend(&answer);
-        answer.extend(credentials.proof(b"accepts", &nonces, &purpose));
+        let own = credentials.identity.as_ref().map(|identity| identity.as_peer(credentials.instance, None, ""));
+        let mut answer = if peer.is_some() { encode_identity(own.as_ref()) } else { Vec::new() };
+        signed.extend(&answer);
+        answer.extend(credentials.proof(b"accepts", &nonces, &signed));
         stream.write_all(&answer).await?;
         stream.flush().await?;
-        if let Some((cluster, member)) = foreign {
-            return Err(refused(&format!(
-                "the peer is member {member} of another cluster, {}",
-                base::hex::encode(&cluster.0)
-            )));
-        }
-        set_keepalive(stream.tcp(), known)?;
-        Ok(known)
+        set_keepalive(stream.tcp(), purpose)?;
+        Ok(Incoming { purpose, peer })
     };
-    tokio::time::timeout(TIME_MAX, accepted).await.map_err(|_| io::Error::from(io::ErrorKind::TimedOut))?
+    timeout(TIME_MAX, accepted).await?
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::cluster::address_book::AddressBook;
+    use node::features::EnabledFeatures;
+    use parking_lot::Mutex;
+    use replication::{ClusterId, Role};
     use tokio::net::TcpListener;
 
     /// What the node that dials for `purpose` gets, and what the one that accepts gets.
     async fn meet(one: &str, other: &str, purpose: Purpose) -> (io::Result<Stream>, io::Result<(Purpose, Stream)>) {
-        connect(&Credentials::new(other, None, None), &Credentials::new(one, None, None), purpose).await
+        connect(&Credentials::new(other, None).unwrap(), &Credentials::new(one, None).unwrap(), purpose).await
     }
 
     async fn connect(
@@ -307,27 +408,48 @@ mod tests {
         let accepted = async {
             let (stream, _) = listener.accept().await.unwrap();
             let mut stream = Stream::Plain(stream);
-            accept(&mut stream, to).await.map(|purpose| (purpose, stream))
+            accept(&mut stream, to).await.map(|incoming| (incoming.purpose, stream))
         };
         tokio::join!(dial("127.0.0.1", port, from, purpose), accepted)
     }
 
     fn member_of(cluster: u8, features: Features) -> Credentials {
         let (cluster, features) = (ClusterId([cluster; 16]), EnabledFeatures::new(features));
-        Credentials::new("secret", None, Some(Identity { cluster, member: MemberId(2), features }))
+        let (created, address) = (base::TimeMs(0), Mutex::new(":7379".parse().unwrap()));
+        let identity =
+            Identity { cluster, member: MemberId(2), features, created, address, book: AddressBook::default() };
+        Credentials::new("secret", None).unwrap().with_identity(Some(Arc::new(identity)))
     }
 
     #[tokio::test]
-    async fn an_identified_connection_is_accepted_only_by_its_own_cluster() {
+    async fn a_member_is_found_at_a_learned_address_and_no_other_member_is_taken_for_it() {
+        let (from, to) = (member_of(1, Features::PEER_IDENTITY), member_of(1, Features::PEER_IDENTITY));
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let actual = listener.local_addr().unwrap().to_string();
+        tokio::spawn(async move {
+            while let Ok((stream, _)) = listener.accept().await {
+                drop(accept(&mut Stream::Plain(stream), &to).await);
+            }
+        });
+        let unused = crate::listener::bind("127.0.0.1:0".parse().unwrap()).unwrap();
+        let former = unused.local_addr().unwrap().as_socket().unwrap().to_string();
+        let member = |id, address: &str| Member { id: MemberId(id), role: Role::Voter, address: address.to_owned() };
+        let error = dial_member(&member(3, &actual), &from, Purpose::Urgent).await.unwrap_err();
+        assert_eq!(error.to_string(), "member 2 has this address now");
+        from.enabled_identity().unwrap().book.learn(MemberId(2), vec![actual.parse().unwrap()]);
+        assert!(dial_member(&member(2, &former), &from, Purpose::Urgent).await.is_ok());
+    }
+
+    #[tokio::test]
+    async fn an_identified_connection_is_opened_only_to_its_own_cluster() {
         let from = member_of(1, Features::PEER_IDENTITY);
         for purpose in (1..=9).filter_map(Purpose::decode) {
             for features in [Features::NONE, Features::PEER_IDENTITY] {
                 let (dialed, accepted) = connect(&from, &member_of(1, features), purpose).await;
                 assert!(dialed.is_ok());
                 assert_eq!(accepted.unwrap().0, purpose);
-                let (dialed, accepted) = connect(&from, &member_of(2, features), purpose).await;
+                let (dialed, _) = connect(&from, &member_of(2, features), purpose).await;
                 assert!(dialed.unwrap_err().to_string().contains("belongs to another cluster"));
-                assert!(accepted.unwrap_err().to_string().contains("member 2 of another cluster, 0101"));
             }
         }
     }

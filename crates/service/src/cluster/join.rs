@@ -10,7 +10,7 @@
 //! Numbers are big-endian. `N` has the bits of the features that the node supports. Release 2f690ea neither sends nor reads
 //! them. They are not stored, because the node may be downgraded.
 
-use super::address::Address;
+use super::address::{Address, Endpoint};
 use super::coordinator::Coordinator;
 use super::copy::{self, ACCEPTED, INCOMING, REFUSED, read_text, write_text};
 use super::handshake::{self, Credentials, Purpose};
@@ -23,104 +23,67 @@ use std::fs;
 use std::io;
 use std::net::IpAddr;
 use std::path::Path;
-use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 const REDIRECT: u8 = 1;
 const RETRY_LATER: u8 = 3;
 const TOO_OLD: &str =
     "the cluster uses features that this node's release lacks; install the release that the members run";
-/// So long a new node waits for a leader.
-const LEADER_TIME_MAX: Duration = Duration::from_secs(30);
-/// Pause before it asks again.
-const RETRY_INTERVAL: Duration = Duration::from_millis(500);
-
-/// What a new node reports about itself.
-pub(super) struct JoinRequest<'n> {
-    pub(super) host: Option<String>,
-    pub(super) ports: &'n Address,
-}
+/// Most redirections to a leader in one attempt.
+const HOPS_MAX: u32 = 5;
 
 /// What a member answers a node that wants to join.
 enum JoinReply {
     Accepted(Stream),
     /// The leader decides.
     Redirect(Address),
-    /// There is no leader, for this reason.
+    /// The node cannot be added at the moment, for this reason.
     RetryLater(String),
 }
 
-/// Joins the cluster of the node at `host:port`, with an empty data directory: asks to become a member, and receives a
-/// copy. [`copy::install`] installs it. If the cluster has no leader, it waits for one.
+/// Asks the cluster of the node at `first` for a new member number, and receives a copy. [`copy::install`] installs it. If the
+/// host of `own` is empty, the local address of the connection is used.
+///
+/// # Errors
+/// `Unsupported`: this node can never join as it is configured. Otherwise as [`handshake::dial`]; try again later.
 pub(super) async fn join(
     data_dir: &Path,
     credentials: &Credentials,
-    (host, port): (&str, u16),
-    request: &JoinRequest<'_>,
+    first: &Endpoint,
+    own: &Address,
 ) -> io::Result<()> {
-    const HOPS_MAX: u32 = 5;
-    let begun = tokio::time::Instant::now();
-    let (mut leader, mut hops, mut logged) = (None, 0, String::new());
-    loop {
-        let (asked_host, asked_port) =
-            leader.as_ref().map_or((host, port), |(host, port): &(String, u16)| (host, *port));
-        let why = match request_join(credentials, (asked_host, asked_port), request).await {
-            Ok(JoinReply::Accepted(mut stream)) => return receive_initial_copy(&mut stream, data_dir).await,
-            Ok(JoinReply::Redirect(address)) if hops < HOPS_MAX => {
-                tracing::info!(leader = %address, "redirected to the leader");
-                let next = if address.host.is_empty() { asked_host.to_owned() } else { address.host };
-                (leader, hops) = (Some((next, address.port)), hops + 1);
-                continue;
-            }
-            Ok(JoinReply::Redirect(_)) => "its leader keeps changing".to_owned(),
-            Ok(JoinReply::RetryLater(why)) => why,
-            // The others may not know yet that it is dead.
-            Err(error) if leader.is_some() && is_unreachable(&error) => {
-                format!("its leader cannot be reached: {error}")
-            }
-            Err(error) => return Err(error),
-        };
-        if LEADER_TIME_MAX <= begun.elapsed() {
-            return Err(io::Error::other(why));
+    let mut asked = first.clone();
+    for _ in 0..=HOPS_MAX {
+        match request_join(credentials, &asked, own).await? {
+            JoinReply::Accepted(mut stream) => return receive_initial_copy(&mut stream, data_dir).await,
+            JoinReply::Redirect(leader) if leader.host.is_empty() => asked.port = leader.port,
+            JoinReply::Redirect(leader) => asked = leader.endpoint(),
+            JoinReply::RetryLater(why) => return Err(io::Error::other(why)),
         }
-        if logged != why {
-            let seconds = LEADER_TIME_MAX.as_secs();
-            tracing::info!("cannot join the cluster yet: {why}; retrying for up to {seconds} seconds");
-            logged = why;
-        }
-        tokio::time::sleep(RETRY_INTERVAL).await;
-        (leader, hops) = (None, 0);
     }
-}
-
-/// Whether nobody listened.
-fn is_unreachable(error: &io::Error) -> bool {
-    use io::ErrorKind::{ConnectionRefused, HostUnreachable, NetworkUnreachable, TimedOut};
-    matches!(error.kind(), ConnectionRefused | HostUnreachable | NetworkUnreachable | TimedOut)
+    Err(io::Error::other("its leader keeps changing"))
 }
 
 /// Asks one member.
-async fn request_join(
-    credentials: &Credentials,
-    (host, port): (&str, u16),
-    request: &JoinRequest<'_>,
-) -> io::Result<JoinReply> {
-    let mut stream = handshake::dial(host, port, credentials, Purpose::Join).await?;
+async fn request_join(credentials: &Credentials, asked: &Endpoint, own: &Address) -> io::Result<JoinReply> {
+    let unsupported = |why: &str| io::Error::new(io::ErrorKind::Unsupported, why);
+    let mut stream = handshake::dial(&asked.host, asked.port, credentials, Purpose::Join).await?;
     let local = stream.tcp().local_addr()?.ip();
-    let own_host = request.host.clone().unwrap_or_else(|| local.to_string());
+    let own_host = if own.host.is_empty() { local.to_string() } else { own.host.clone() };
     if !local.is_loopback() && own_host.parse().is_ok_and(|own: IpAddr| own.is_loopback()) {
-        return Err(io::Error::other(
-            "the other nodes cannot reach this one: it listens only on this machine; set --bind",
-        ));
+        return Err(unsupported("the other nodes cannot reach this one: it listens only on this machine; set --bind"));
     }
-    let address = Address { host: own_host, ..request.ports.clone() };
+    let address = Address { host: own_host, ..own.clone() };
     write_text(&mut stream, &format!("{address} features={}", Features::NEGOTIATED.bits())).await?;
-    write_text(&mut stream, host).await?;
+    write_text(&mut stream, &asked.host).await?;
     match stream.read_u8().await? {
         ACCEPTED => Ok(JoinReply::Accepted(stream)),
         REDIRECT => read_text(&mut stream).await?.parse().map(JoinReply::Redirect).map_err(io::Error::other),
         RETRY_LATER => read_text(&mut stream).await.map(JoinReply::RetryLater),
-        _ => Err(io::Error::other(read_text(&mut stream).await?)),
+        _ => match read_text(&mut stream).await? {
+            why if why == TOO_OLD => Err(unsupported(&why)),
+            why => Ok(JoinReply::RetryLater(why)),
+        },
     }
 }
 
@@ -178,11 +141,10 @@ pub(super) async fn serve(coordinator: &Coordinator, mut stream: Stream) -> io::
         stream.write_u8(ACCEPTED).await?;
         stream.write_u64(me.0).await?;
         stream.write_u16(coordinator.node.manifest.partition_count).await?;
-        let files = tokio::task::block_in_place(|| coordinator.node.copy_files())?;
-        copy::send_files(&mut stream, files).await
+        copy::send_files(coordinator, &mut stream).await
     };
     if let Err(error) = copied.await {
-        tracing::warn!(member = me.0, %error, "a joining node disconnected before it had the snapshot; removing it");
+        tracing::warn!(member = me.0, %error, "cannot send the snapshot to a joining node; removing it");
         drop(copy::change(coordinator, Change::Remove(me)).await);
         return Err(error);
     }

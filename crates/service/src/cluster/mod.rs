@@ -10,6 +10,9 @@
 //! |---|---|
 //! | `address` | the address of a member, for nodes and for clients |
 //! | `handshake` | admits only nodes that know the cluster's secret |
+//! | `identity` | what members say about themselves in the handshake |
+//! | `address_book` | learned addresses; which process is connected as each member |
+//! | `own_address` | finds this member's address, and has it recorded |
 //! | `runtime` | a dedicated thread for frames, so that heartbeats never wait for clients |
 //! | `peers` | sends frames to the other members |
 //! | `pieces` | replicates blob files |
@@ -18,6 +21,14 @@
 //! | `copy` | sends a snapshot, and installs it at the next start |
 //! | `join` | adds a new member |
 //! | `startup` | forms a cluster, joins one, or opens a member's directory |
+//! | `discovery` | asks any node what it is |
+//! | `enrollment` | a node that is not a member looks for its cluster |
+//! | `formation` | the nodes in `cluster-peers` agree on a new cluster |
+//! | `isolation` | a member without a leader looks for the others |
+//! | `replacement` | a rolled-back or damaged member has itself removed |
+//! | `retirement` | the data directory of such a member |
+//! | `fencing` | stops a clone, or an accidental second cluster |
+//! | `repeats` | limits repeated log messages |
 //! | `forwarding` | forwards clients to the leader, and their commands about a node back |
 //! | `promotion` | asks the leader to transfer leadership to this follower |
 //! | `removal` | checks which members know of a removal |
@@ -29,17 +40,28 @@
 //! Deliberately not here: elections and commits (`replication`, `node::cluster`).
 
 pub mod address;
+mod address_book;
 mod blob_check;
 mod coordinator;
 mod copy;
+mod discovery;
+mod enrollment;
+mod fencing;
+mod formation;
 mod forwarding;
 mod handshake;
+mod identity;
+mod isolation;
 mod join;
+mod own_address;
 mod peers;
 mod pieces;
 mod port;
 mod promotion;
-pub mod removal;
+mod removal;
+mod repeats;
+mod replacement;
+mod retirement;
 mod runtime;
 mod startup;
 pub(crate) mod upgrade;
@@ -52,6 +74,8 @@ pub use forwarding::{ForwardResult, ForwardedClient, ForwardedStream, forward};
 pub use handshake::Credentials;
 pub use port::PENDING_HANDSHAKES_MAX;
 pub(crate) use promotion::promote;
+pub(crate) use replacement::restart_if_replaceable;
+pub use retirement::Retirement;
 pub use runtime::PeerRuntime;
-pub use startup::{Membership, OpenedNode, open};
+pub use startup::{Membership, OpenedNode, exclusion, open};
 pub use view::{Changed, change, has_cluster_mode, has_quorum, invitation, view};

@@ -4,7 +4,6 @@
 //! A frame that cannot be sent at once is dropped: Raft repeats what matters. So a slow member delays nobody, and its
 //! memory use is limited.
 
-use super::address::Address;
 use super::handshake::{self, Credentials, Purpose};
 use crate::socket::Stream;
 use journal::Journal;
@@ -15,7 +14,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::io::AsyncWriteExt;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
@@ -76,10 +75,7 @@ impl Peers {
         let open = |purpose| {
             let (sender, frames) = mpsc::channel(WAITING_MAX);
             let (credentials, node) = (self.credentials.clone(), Arc::clone(&self.node));
-            match member.address.parse() {
-                Ok(address) => drop(self.runtime.spawn(run(member.id, address, credentials, purpose, node, frames))),
-                Err(error) => tracing::error!(member = member.id.0, %error, "a member cannot be reached"),
-            }
+            self.runtime.spawn(run(member.clone(), credentials, purpose, node, frames));
             sender
         };
         PeerConnections { address: member.address.clone(), urgent: open(Purpose::Urgent), bulk: open(Purpose::Bulk) }
@@ -87,8 +83,7 @@ impl Peers {
 }
 
 async fn run(
-    member: MemberId,
-    address: Address,
+    member: Member,
     credentials: Credentials,
     purpose: Purpose,
     node: Arc<Node>,
@@ -96,10 +91,11 @@ async fn run(
 ) {
     // The other connection to this member fails for the same reasons.
     let is_logged = purpose == Purpose::Urgent;
+    let address = &member.address;
     let (mut down_since, mut was_logged) = (None, false);
     loop {
         let begun = Instant::now();
-        match handshake::dial(&address.host, address.port, &credentials, purpose).await {
+        match handshake::dial_member(&member, &credentials, purpose).await {
             Ok(mut stream) => {
                 down_since = None;
                 if std::mem::take(&mut was_logged) {
@@ -124,7 +120,7 @@ async fn run(
             return;
         }
         if let Some(cluster) = node.cluster.as_ref().filter(|_| purpose == Purpose::Bulk) {
-            cluster.report_unreachable(member);
+            cluster.report_unreachable(member.id);
         }
         tokio::time::sleep(RETRY_INTERVAL).await;
     }
@@ -133,7 +129,15 @@ async fn run(
 /// Sends frames until the sender is dropped (`Ok`).
 async fn send_all(stream: &mut Stream, journal: &Journal, frames: &mut mpsc::Receiver<Frame>) -> io::Result<()> {
     let mut out = Vec::new();
-    while let Some(frame) = frames.recv().await {
+    loop {
+        let frame = tokio::select! {
+            biased;
+            frame = frames.recv() => frame,
+            // The peer sends nothing, so this is the end of the connection. An idle one must be reopened, too, because it
+            // tells the peer that this process speaks for its member.
+            read = stream.read_u8() => return read.and(Err(io::ErrorKind::InvalidData.into())),
+        };
+        let Some(frame) = frame else { return Ok(()) };
         out.clear();
         out.extend_from_slice(&[0; 4]);
         // Entries are read from the journal. Many entries take long, so another thread serves the other connections
@@ -141,7 +145,8 @@ async fn send_all(stream: &mut Stream, journal: &Journal, frames: &mut mpsc::Rec
         let mut write = || frame.write(journal, &mut out);
         let written = if frame.is_short() { write() } else { tokio::task::block_in_place(write) };
         if let Err(error) = written {
-            tracing::debug!(%error, "dropped a frame: its entries are no longer in the journal");
+            // Compaction has removed them, or they are damaged. `replacement` looks for damage.
+            tracing::debug!(%error, "dropped a frame: its entries cannot be read");
             continue;
         }
         let Ok(bytes) = u32::try_from(out.len() - 4) else { continue };
@@ -152,5 +157,4 @@ async fn send_all(stream: &mut Stream, journal: &Journal, frames: &mut mpsc::Rec
             out = Vec::new();
         }
     }
-    Ok(())
 }

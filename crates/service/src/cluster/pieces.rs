@@ -17,7 +17,6 @@
 //!
 //! Not done: a budget for fetching, except that few files are fetched at a time.
 
-use super::address::Address;
 use super::blob_check;
 use super::coordinator::Coordinator;
 use super::copy::with_stall_timeout;
@@ -282,8 +281,7 @@ async fn send_end(stream: &mut Stream, crc64: u64) -> io::Result<()> {
 
 pub(super) async fn dial(coordinator: &Coordinator, member: &Member) -> io::Result<Stream> {
     let cluster = coordinator.node.cluster.as_ref().ok_or(io::ErrorKind::NotConnected)?;
-    let address: Address = member.address.parse().map_err(io::Error::other)?;
-    let mut stream = handshake::dial(&address.host, address.port, &coordinator.credentials, Purpose::Pieces).await?;
+    let mut stream = handshake::dial_member(member, &coordinator.credentials, Purpose::Pieces).await?;
     stream.write_all(&cluster.members().cluster.0).await?;
     Ok(stream)
 }

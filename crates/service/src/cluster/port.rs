@@ -3,11 +3,15 @@
 
 use super::coordinator::Coordinator;
 use super::copy;
+use super::discovery;
+use super::fencing;
 use super::forwarding;
-use super::handshake::{self, Purpose};
+use super::handshake::{self, Credentials, Incoming, Purpose};
 use super::join;
+use super::own_address;
 use super::pieces;
 use super::removal;
+use super::repeats::RepeatFilter;
 use super::upgrade;
 use crate::socket::Stream;
 use bytes::Bytes;
@@ -17,7 +21,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::AsyncReadExt;
-use tokio::net::{TcpListener, TcpStream};
+use tokio::net::TcpListener;
 use tokio::runtime::Handle;
 use tokio::task::{AbortHandle, JoinHandle};
 
@@ -50,33 +54,79 @@ impl PendingHandshakes {
     }
 }
 
-/// Accepts other nodes forever.
-pub(super) async fn accept(coordinator: Arc<Coordinator>, listener: TcpListener) {
+/// Accepts connections forever, and calls `handle` for each node that knows the secret. `handle` must not wait.
+pub(super) async fn accept(
+    listener: TcpListener,
+    credentials: Credentials,
+    handle: impl Fn(Stream, SocketAddr, Incoming) -> io::Result<()> + Send + Sync + 'static,
+) {
+    let shared = Arc::new((credentials, handle, RepeatFilter::default()));
     let mut handshakes = PendingHandshakes::default();
     loop {
-        match listener.accept().await {
-            Ok((stream, peer)) => handshakes.admit(&tokio::spawn(greet(Arc::clone(&coordinator), stream, peer))),
+        let (stream, peer) = match listener.accept().await {
+            Ok(accepted) => accepted,
             Err(error) => {
                 tracing::warn!(%error, "cannot accept a connection on the cluster port");
                 tokio::time::sleep(ACCEPT_PAUSE).await;
+                continue;
             }
-        }
+        };
+        let shared = Arc::clone(&shared);
+        handshakes.admit(&tokio::spawn(async move {
+            let (credentials, handle, refusals) = &*shared;
+            let Some(mut stream) = credentials.accept_tls(stream, peer).await else { return };
+            let incoming = handshake::accept(&mut stream, credentials).await;
+            if let Err(error) = incoming.and_then(|incoming| handle(stream, peer, incoming))
+                && error.kind() == io::ErrorKind::PermissionDenied
+                && refusals.is_new(&format!("{} {error}", peer.ip()))
+            {
+                tracing::warn!(%peer, "refused a connection on the cluster port: {error}");
+            }
+        }));
     }
 }
 
-async fn greet(coordinator: Arc<Coordinator>, stream: TcpStream, peer: SocketAddr) {
-    let Some(mut stream) = coordinator.credentials.accept_tls(stream, peer).await else { return };
-    match handshake::accept(&mut stream, &coordinator.credentials).await {
-        Ok(purpose) => {
-            let has_frames = matches!(purpose, Purpose::Urgent | Purpose::Bulk);
-            let runtime = if has_frames { Handle::current() } else { coordinator.runtime.clone() };
-            runtime.spawn(serve(coordinator, stream, peer, purpose));
-        }
-        Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {
-            tracing::warn!(%peer, "refused a connection on the cluster port: {error}");
-        }
-        Err(_) => {}
+/// Serves a connection to a member, unless it comes from another cluster or from a clone, or is meant for another member.
+///
+/// # Errors
+/// `PermissionDenied`, with the reason.
+pub(super) fn admit(
+    coordinator: &Arc<Coordinator>,
+    stream: Stream,
+    source: SocketAddr,
+    Incoming { purpose, peer }: Incoming,
+) -> io::Result<()> {
+    let refused = |why: String| io::Error::new(io::ErrorKind::PermissionDenied, why);
+    let (identity, source_host) = (&coordinator.identity, source.ip().to_canonical().to_string());
+    if purpose.has_frames() {
+        fencing::check_contact(coordinator, peer.as_ref(), &source_host);
     }
+    let mut registration = None;
+    if let Some(peer) = &peer {
+        let member = peer.member;
+        if peer.cluster != identity.cluster {
+            let cluster = base::hex::encode(&peer.cluster.0);
+            return Err(refused(format!("the peer is member {member} of another cluster, {cluster}")));
+        }
+        let duplicate = || refused(format!("the peer is a clone of member {member}, which is already connected"));
+        if identity.book.is_duplicate(peer) {
+            return Err(duplicate());
+        }
+        identity.book.learn(member, peer.endpoints(&source_host));
+        if let Some(expected) = peer.expected.filter(|expected| *expected != identity.member) {
+            return Err(refused(format!("the peer expects member {expected} at this address")));
+        }
+        if purpose.has_frames() {
+            registration = Some(identity.book.register(peer).ok_or_else(duplicate)?);
+        }
+    }
+    let runtime = if purpose.has_frames() { Handle::current() } else { coordinator.runtime.clone() };
+    let coordinator = Arc::clone(coordinator);
+    runtime.spawn(async move {
+        serve(coordinator, stream, source, purpose).await;
+        drop(registration);
+    });
+    Ok(())
 }
 
 async fn serve(coordinator: Arc<Coordinator>, stream: Stream, peer: SocketAddr, purpose: Purpose) {
@@ -88,10 +138,11 @@ async fn serve(coordinator: Arc<Coordinator>, stream: Stream, peer: SocketAddr, 
             Purpose::Copy => copy::receive_snapshot(&coordinator, stream).await,
             Purpose::Client => forwarding::serve(&coordinator, stream).await,
             Purpose::FramedClient => forwarding::serve_framed(&coordinator, stream).await,
-            Purpose::Address => copy::record_address(&coordinator, stream).await,
+            Purpose::Address => own_address::serve(&coordinator, stream).await,
             Purpose::Pieces => pieces::serve(&coordinator, stream).await,
             Purpose::Features => upgrade::serve(&coordinator.node, stream).await,
             Purpose::Digests => super::verify::serve(&coordinator.server, stream).await,
+            Purpose::Discovery => discovery::serve(&coordinator, stream).await,
             Purpose::Removal => removal::serve(&coordinator, stream).await,
         }
     };

@@ -14,7 +14,7 @@
 //! Invariant: only a member of the same cluster can report a removal. `larder cluster rescue` creates a new cluster, so a
 //! node that was rescued by mistake cannot stop the others.
 
-use super::address::Address;
+use super::address::Endpoint;
 use super::coordinator::Coordinator;
 use super::handshake::{self, Credentials, Purpose};
 use crate::socket::Stream;
@@ -44,8 +44,23 @@ struct RemovalQuery {
 }
 
 async fn ask(other: Member, credentials: Credentials, query: RemovalQuery) -> io::Result<bool> {
-    let address: Address = other.address.parse().map_err(io::Error::other)?;
-    let mut stream = handshake::dial(&address.host, address.port, &credentials, Purpose::Removal).await?;
+    ask_on(handshake::dial_member(&other, &credentials, Purpose::Removal).await?, query).await
+}
+
+/// Whether the node at `endpoint` has heard that `cluster` removed the member `gone`. Every release answers this.
+pub(super) async fn is_known_at(
+    endpoint: &Endpoint,
+    credentials: &Credentials,
+    cluster: ClusterId,
+    gone: MemberId,
+) -> bool {
+    let Ok(stream) = handshake::dial(&endpoint.host, endpoint.port, credentials, Purpose::Removal).await else {
+        return false;
+    };
+    ask_on(stream, RemovalQuery { cluster, gone }).await.unwrap_or(false)
+}
+
+async fn ask_on(mut stream: Stream, query: RemovalQuery) -> io::Result<bool> {
     stream.write_all(&query.cluster.0).await?;
     stream.write_u64(query.gone.0).await?;
     Ok(tokio::time::timeout(REPLY_TIME_MAX, stream.read_u8()).await?? == 1)

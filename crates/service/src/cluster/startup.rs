@@ -1,37 +1,47 @@
 //! Before a node serves, it forms a cluster, joins one, or opens the directory of a member.
 //!
 //! ```text
-//! --join HOST, empty directory     ask HOST for membership ─► receive a copy ─► open as a member
-//! --cluster-port N, no member yet  write checkpoint ─► first member of a new cluster ─► open as a member
-//! a member's directory             open as a member, whatever the flags say
-//! none of these                    open as a single node
+//! a member's directory                    open it, whatever the settings say; if it is damaged, as the next line
+//! a retired member's directory            `enrollment` replaces the member
+//! --cluster-peers or --join, no member    `enrollment` forms a cluster or joins one
+//! --cluster-port alone, no member         first member of a new cluster, unless members of an existing one connect
+//! none of these                           open as a single node
 //! ```
 //! From then on the data directory contains the cluster's secret, in [`SECRET_FILE`], which only its owner can read.
 
-use super::address::{Address, PORT_DEFAULT, host_and_port, joined};
+use super::address::{Address, Endpoint, InvalidAddress, PORT_DEFAULT, joined};
+use super::address_book::AddressBook;
 use super::copy;
-use super::handshake::{Credentials, Identity};
-use super::join::{self, JoinRequest};
+use super::discovery::{Founder, State};
+use super::enrollment::{Applicant, Enrollment, Outcome, Seeds};
+use super::fencing;
+use super::formation::Plan;
+use super::handshake::Credentials;
+use super::identity::Identity;
 use super::removal;
+use super::replacement;
+use super::retirement::{self, MemberFiles, Retirement};
 use super::runtime::PeerRuntime;
 use crate::data_dir;
 use crate::listener::{self, Unavailable};
 use crate::live_settings::memory_limit;
 use crate::open::{directory_refused, open_node};
+use crate::signals::StopSignals;
 use crate::stats::process;
 use crate::tls::{self, Tls};
 use config::exit::Exit;
 use config::{SettingId, Settings};
 use env::{Entropy, RealEntropy};
-use node::Node;
-use node::manifest::MANIFEST_PATH;
-use replication::{ADDRESS_BYTES_MAX, MEMBERS_PATH, MemberId, Members, VOTE_PATH, Vote};
+use node::manifest::Features;
+use node::{Node, OpenError};
+use parking_lot::Mutex;
+use replication::ADDRESS_BYTES_MAX;
 use socket2::Socket;
 use std::fs;
 use std::io::{self, Write};
 use std::net::SocketAddr;
 use std::os::unix::fs::OpenOptionsExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use tokio::runtime::Runtime;
 
@@ -40,15 +50,16 @@ pub(super) const SECRET_FILE: &str = "CLUSTER-SECRET";
 const PORT: SettingId = SettingId::of("cluster-port");
 const HOST: SettingId = SettingId::of("cluster-host");
 const SECRET: SettingId = SettingId::of("cluster-secret");
+const PEERS: SettingId = SettingId::of("cluster-peers");
 const JOIN: SettingId = SettingId::of("join");
 
 /// What a member needs beside its data.
 pub struct Membership {
     pub(super) credentials: Credentials,
-    /// Bound for other nodes, but not listened on yet.
+    pub(super) identity: Arc<Identity>,
+    /// Bound for other nodes. Nothing accepts their connections yet.
     pub(super) sockets: Vec<(SocketAddr, Socket)>,
-    /// The address of this node.
-    pub(super) own: Address,
+    pub(super) seeds: Seeds,
     pub(super) peer_runtime: PeerRuntime,
 }
 
@@ -67,63 +78,252 @@ pub struct OpenedNode {
     pub membership: Option<Membership>,
 }
 
-/// Opens the data directory, as a single node or as a member of a cluster.
+/// Opens the data directory, as a single node or as a member of a cluster. A node may wait for its cluster indefinitely.
 ///
 /// # Errors
-/// The exit status. The log says why.
-pub fn open(settings: &Settings, runtime: &Runtime, tls: &Arc<Tls>) -> Result<OpenedNode, Exit> {
-    let tls = tls::is_between_nodes(settings).then(|| Arc::clone(tls));
+/// The exit status, which is `Success` if a signal has ended the wait. The log says why.
+pub fn open(
+    settings: &Settings,
+    runtime: &Runtime,
+    tls: &Arc<Tls>,
+    signals: &mut StopSignals,
+) -> Result<OpenedNode, Exit> {
     let data_dir = settings.data_dir();
-    let refused = |error: &node::OpenError| directory_refused(error, settings);
-    data_dir::create(&data_dir).map_err(|error| refused(&error))?;
+    let seeds = seeds(settings)?;
+    data_dir::create(&data_dir).map_err(|error| directory_refused(&error, settings))?;
     if let Some(held) = data_dir::lock_holder(&data_dir) {
-        return Err(refused(&node::OpenError::Lock(held)));
+        return Err(directory_refused(&OpenError::Lock(held), settings));
     }
     copy::install(&data_dir).map_err(|error| failed(&error))?;
-    if removal::is_marked(&data_dir) {
-        tracing::error!("{}: {}", data_dir.display(), removal::ADVICE);
-        return Err(Exit::Usage);
+    if let Some(reason) = exclusion(&data_dir) {
+        return Err(usage(&format!("{}: {reason}", data_dir.display())));
     }
-    let known = known_member(&data_dir);
-    let (port, join) = (settings.number(PORT) as u16, settings.text(JOIN));
-    if known.is_none() && port == 0 && join.is_empty() {
-        let node = open_node(settings, memory_limit(settings)).map_err(|error| refused(&error))?;
+    let files = MemberFiles::read(&data_dir);
+    let retired = Retirement::read(&data_dir).map_err(|error| failed(&error))?;
+    let plan = Plan::read(&data_dir).map_err(|error| failed(&error))?;
+    if plan.is_some() && seeds.peers.is_empty() {
+        return Err(usage(&format!(
+            "{} has begun to form a cluster; set `cluster-peers` again, or empty it",
+            data_dir.display()
+        )));
+    }
+    if files.is_none() && retired.is_none() && settings.number(PORT) == 0 && seeds.is_empty() {
+        let node = open_node(settings, memory_limit(settings)).map_err(|error| directory_refused(&error, settings))?;
         return Ok(OpenedNode { node, membership: None });
     }
-    let own = own_address(settings, port, known.as_ref());
+    let recorded = retired.as_ref().and_then(|retired| retired.address.clone()).or_else(|| files.as_ref()?.address());
+    let own = own_address(settings, &seeds, recorded.as_ref());
     if ADDRESS_BYTES_MAX < own.to_string().len() {
-        tracing::error!("`cluster-host` is too long: the address of a member has at most {ADDRESS_BYTES_MAX} bytes");
-        return Err(Exit::Usage);
+        return Err(usage(&format!(
+            "`cluster-host` is too long: the address of a member has at most {ADDRESS_BYTES_MAX} bytes"
+        )));
     }
     let sockets = reserve(settings, own.port).map_err(|unavailable| {
         tracing::error!("{unavailable}");
         Exit::AddressUnavailable
     })?;
-    if known.is_some() && !join.is_empty() {
-        tracing::info!("`join` has no effect: this data directory already belongs to a cluster member");
+    let has_secret = !settings.text(SECRET).is_empty() || data_dir.join(SECRET_FILE).exists();
+    let is_new = files.is_none() && retired.is_none();
+    if is_new {
+        check_new_node(&data_dir, &seeds, has_secret)?;
     }
-    if known.is_none() && !join.is_empty() {
-        join_cluster(settings, runtime, tls.clone(), &join, &own)?;
+    let tls = tls::is_between_nodes(settings).then(|| Arc::clone(tls));
+    let credentials = secret(settings, &data_dir).and_then(|secret| Credentials::new(&secret, tls));
+    let credentials = credentials.map_err(|error| failed(&error))?;
+    let mut startup = Startup { settings, runtime, signals, data_dir, seeds, own, sockets, credentials };
+    let node = match retired {
+        Some(retired) => startup.replace(retired)?.ok_or(Exit::DataCorrupt)?,
+        None if plan.is_some() || is_new => startup.open_new(plan, has_secret)?,
+        None => startup.open_member()?,
+    };
+    startup.finish(node)
+}
+
+/// Why the directory must never be opened again, if so.
+pub fn exclusion(data_dir: &Path) -> Option<String> {
+    removal::is_marked(data_dir).then(|| removal::ADVICE.to_owned()).or_else(|| fencing::reason(data_dir))
+}
+
+/// The start of a node that is a member, or is to become one.
+struct Startup<'a> {
+    settings: &'a Settings,
+    runtime: &'a Runtime,
+    signals: &'a mut StopSignals,
+    data_dir: PathBuf,
+    seeds: Seeds,
+    own: Address,
+    sockets: Vec<(SocketAddr, Socket)>,
+    credentials: Credentials,
+}
+
+impl Startup<'_> {
+    fn open_node(&self) -> Result<Node, Exit> {
+        open_node(self.settings, memory_limit(self.settings)).map_err(|error| directory_refused(&error, self.settings))
     }
-    let mut node = open_node(settings, memory_limit(settings)).map_err(|error| refused(&error))?;
-    if node.cluster.is_none() {
-        tracing::info!("forming a new cluster with this node as its first member");
-        node.form_cluster(&own.to_string(), &RealEntropy).map_err(|error| failed(&error))?;
-        drop(node);
-        node = open_node(settings, memory_limit(settings)).map_err(|error| refused(&error))?;
+
+    /// Opens a member's directory. If it is damaged and the cluster has other voters, the member is replaced.
+    fn open_member(&mut self) -> Result<Node, Exit> {
+        let error = match open_node(self.settings, memory_limit(self.settings)) {
+            // A crash has interrupted the formation of a cluster.
+            Ok(node) if node.cluster.is_none() => return self.form(node, None),
+            Ok(node) => return Ok(node),
+            Err(error) => error,
+        };
+        if let Some(files) = MemberFiles::read(&self.data_dir).filter(|files| !files.is_sole_voter())
+            && replacement::is_damage(&error)
+            && let Some(node) = self.replace(files.retirement(&error.to_string()))?
+        {
+            return Ok(node);
+        }
+        Err(directory_refused(&error, self.settings))
     }
-    let secret = secret(settings, &data_dir).map_err(|error| failed(&error))?;
-    // The secret gives access to all data, and more people read the log than may have that.
-    let command = join_command(settings, &own.host, own.port, "SECRET");
-    tracing::info!("to add a node: {command} (`larder cluster add` prints it with the secret)");
-    let peer_runtime = PeerRuntime::start().map_err(|error| failed(&error))?;
-    let identity = node.cluster.as_ref().map(|cluster| Identity {
-        cluster: cluster.members().cluster,
-        member: cluster.me(),
-        features: node.features.clone(),
-    });
-    let membership = Membership { credentials: Credentials::new(&secret, tls, identity), sockets, own, peer_runtime };
-    Ok(OpenedNode { node, membership: Some(membership) })
+
+    /// Rejoins under a new number. Returns `None` if no other node is known.
+    fn replace(&mut self, former: Retirement) -> Result<Option<Node>, Exit> {
+        tracing::error!(
+            "{}; this node rejoins its cluster as a new member, once the others have removed the old one",
+            former.reason
+        );
+        match self.enroll(State::Joining, former, None)? {
+            Outcome::Joined => self.open_node().map(Some),
+            Outcome::Form(_) | Outcome::Alone => {
+                tracing::error!("no other member of the cluster is known; `cluster-peers` or `join` can name one");
+                Ok(None)
+            }
+        }
+    }
+
+    /// Makes a directory that has never been a member's into one.
+    fn open_new(&mut self, plan: Option<Plan>, has_secret: bool) -> Result<Node, Exit> {
+        let has_data = plan.is_none() && data_dir::holds_data(&self.data_dir);
+        let state = if has_data {
+            State::Standalone
+        } else if self.seeds.peers.is_empty() || retirement::has_leftovers(&self.data_dir) {
+            State::Joining
+        } else {
+            State::Empty(self.founder(plan.as_ref()))
+        };
+        let former = Retirement { reason: "the data directory was empty".to_owned(), ..Retirement::default() };
+        // With a known secret, this may be a wiped first node, whose cluster still exists.
+        let may_have_cluster = !self.seeds.is_empty() || has_secret && !has_data;
+        match if may_have_cluster { self.enroll(state, former, plan)? } else { Outcome::Alone } {
+            Outcome::Joined => self.open_node(),
+            Outcome::Form(plan) => self.form(self.open_node()?, Some(&plan)),
+            Outcome::Alone if !has_data && !self.seeds.is_empty() => Err(usage(
+                &"no other node is named, and this one cannot form a cluster: `join` must name another node, and \
+                 `cluster-peers` needs a data directory without blobs or set-aside files",
+            )),
+            Outcome::Alone => {
+                let node = self.form(self.open_node()?, None)?;
+                if let Some(cluster) = node.cluster.as_ref().filter(|_| !has_data) {
+                    fencing::mark_founded(&self.data_dir, cluster.members().cluster).map_err(|error| failed(&error))?;
+                }
+                Ok(node)
+            }
+        }
+    }
+
+    fn founder(&self, plan: Option<&Plan>) -> Founder {
+        let peers: Vec<_> = self.seeds.peers.iter().map(Endpoint::to_string).collect();
+        let (partitions, features) = (self.settings.partition_count(), Features::NEGOTIATED.names().join(","));
+        Founder {
+            settings: format!("cluster-peers={} partitions={partitions} features={features}", peers.join(",")),
+            address: Address { host: self.settings.text(HOST), ..self.own.clone() },
+            plan: plan.map(|plan| plan.members.clone()),
+        }
+    }
+
+    /// Makes `node` a first member of a new cluster: the one in `plan`, or else the only one.
+    fn form(&self, mut node: Node, plan: Option<&Plan>) -> Result<Node, Exit> {
+        if node.cluster.is_none() {
+            let formed = if let Some(Plan { me, members }) = plan {
+                tracing::info!(member = me.0, "forming a new cluster with all nodes in `cluster-peers`");
+                node.become_first_member(members, *me)
+            } else {
+                tracing::info!("forming a new cluster with this node as its first member");
+                node.form_cluster(&self.own.to_string(), &RealEntropy)
+            };
+            formed.map_err(|error| failed(&error))?;
+            drop(node);
+            node = self.open_node()?;
+        }
+        Plan::remove(&self.data_dir).map_err(|error| failed(&error))?;
+        Ok(node)
+    }
+
+    /// Looks for the cluster. If the node has joined one, its copy of the data is installed.
+    fn enroll(&mut self, state: State, former: Retirement, plan: Option<Plan>) -> Result<Outcome, Exit> {
+        let _lock = data_dir::lock(&self.data_dir).map_err(|error| directory_refused(&error, self.settings))?;
+        let is_host_configured = !self.settings.text(HOST).is_empty();
+        let applicant = Applicant { state, address: self.own.clone(), is_host_configured, former, plan };
+        let enrollment = Enrollment::new(&self.data_dir, &self.credentials, &self.seeds, applicant);
+        let outcome = self.runtime.block_on(async {
+            let _listeners = enrollment.listen(&self.sockets).map_err(|error| failed(&error))?;
+            self.signals.register().map_err(|error| failed(&error))?;
+            tokio::select! {
+                () = self.signals.received() => Err(Exit::Success),
+                outcome = enrollment.run() => outcome.map_err(|error| match error.kind() {
+                    io::ErrorKind::InvalidInput => usage(&error),
+                    _ => failed(&error),
+                }),
+            }
+        })?;
+        copy::install(&self.data_dir).map_err(|error| failed(&error))?;
+        Ok(outcome)
+    }
+
+    fn finish(self, node: Node) -> Result<OpenedNode, Exit> {
+        let Startup { settings, seeds, sockets, credentials, .. } = self;
+        let cluster = node.cluster.as_ref().expect("the directory is a member's by now");
+        let recorded = cluster.members().get(cluster.me()).and_then(|me| me.address.parse::<Address>().ok());
+        let own = own_address(settings, &seeds, recorded.as_ref());
+        let host = recorded.as_ref().filter(|_| own.host.is_empty()).map_or(&own.host, |recorded| &recorded.host);
+        // The secret gives access to all data, and more people read the log than may have that.
+        let command = join_command(settings, host, own.port, "SECRET");
+        tracing::info!("to add a node: {command} (`larder cluster add` prints it with the secret)");
+        let identity = Arc::new(Identity {
+            cluster: cluster.members().cluster,
+            member: cluster.me(),
+            features: node.features.clone(),
+            created: node.manifest.created,
+            address: Mutex::new(own),
+            book: AddressBook::default(),
+        });
+        let credentials = credentials.with_identity(Some(Arc::clone(&identity)));
+        let peer_runtime = PeerRuntime::start().map_err(|error| failed(&error))?;
+        Ok(OpenedNode { node, membership: Some(Membership { credentials, identity, sockets, seeds, peer_runtime }) })
+    }
+}
+
+fn seeds(settings: &Settings) -> Result<Seeds, Exit> {
+    let invalid = |name: &'static str| move |error: InvalidAddress| usage(&format!("`{name}`: {error}"));
+    let peers = Endpoint::parse_list(&settings.text(PEERS)).map_err(invalid("cluster-peers"))?;
+    let join = Some(settings.text(JOIN)).filter(|join| !join.is_empty());
+    let join = join.map(|join| join.parse()).transpose().map_err(invalid("join"))?;
+    if join.is_some() && !peers.is_empty() {
+        return Err(usage(&"set either `cluster-peers` or `join`, not both"));
+    }
+    Ok(Seeds { peers, join })
+}
+
+/// Checks the settings of a node that has never been a member.
+fn check_new_node(data_dir: &Path, seeds: &Seeds, has_secret: bool) -> Result<(), Exit> {
+    let problem = match &seeds.join {
+        Some(_) if data_dir::holds_data(data_dir) => format!(
+            "`join`: {} already contains data, and a joining node receives the cluster's data; specify an empty \
+             directory with --data-dir",
+            data_dir.display()
+        ),
+        Some(Endpoint { host, .. }) if !has_secret => format!(
+            "`join` needs the cluster's secret in `cluster-secret`: `larder cluster add` on {host} prints the whole command"
+        ),
+        None if !has_secret && !seeds.is_empty() => {
+            "`cluster-peers` needs the same `cluster-secret` on every node; `openssl rand -hex 16` generates one"
+                .to_owned()
+        }
+        _ => return Ok(()),
+    };
+    Err(usage(&problem))
 }
 
 /// The command that starts a new member. Words in capitals are for the user to replace. If `host` is empty, it has the name
@@ -150,28 +350,24 @@ fn failed(error: &dyn std::fmt::Display) -> Exit {
     Exit::Failed
 }
 
-/// This node's address as its own directory records it.
-fn known_member(data_dir: &Path) -> Option<Address> {
-    let (members, vote) = (fs::read(data_dir.join(MEMBERS_PATH)).ok()?, fs::read(data_dir.join(VOTE_PATH)).ok()?);
-    let (members, me): (Members, MemberId) = (Members::decode(&members).ok()?, Vote::decode(&vote).ok()?.member);
-    // A member that was removed still has its old address.
-    let address = members.get(me).and_then(|member| member.address.parse().ok());
-    Some(address.unwrap_or(Address { host: String::new(), port: PORT_DEFAULT, resp: 0, http: 0 }))
+fn usage(problem: &dyn std::fmt::Display) -> Exit {
+    tracing::error!("{problem}");
+    Exit::Usage
 }
 
-fn own_address(settings: &Settings, port: u16, known: Option<&Address>) -> Address {
-    let port = match (port, known) {
-        (0, Some(known)) => known.port,
-        (0, None) => PORT_DEFAULT,
-        (port, _) => port,
+/// This node's address as far as the settings tell it. `own_address` finds a host that is missing.
+fn own_address(settings: &Settings, seeds: &Seeds, recorded: Option<&Address>) -> Address {
+    let port = match settings.number(PORT) as u16 {
+        0 => recorded.map_or(PORT_DEFAULT, |recorded| recorded.port),
+        port => port,
     };
-    let named = settings.text(HOST);
+    let listed = recorded
+        .map(Address::endpoint)
+        .filter(|recorded| recorded.port == port && recorded.is_named() && seeds.peers.contains(recorded));
     let bound = settings.bind_addresses().into_iter().find(|address| !address.is_unspecified());
-    let host = match (named.is_empty(), bound, known) {
-        (false, ..) => named,
-        (true, Some(bound), _) => bound.to_string(),
-        (true, None, Some(known)) => known.host.clone(),
-        (true, None, None) => String::new(),
+    let host = match settings.text(HOST) {
+        named if !named.is_empty() => named,
+        _ => listed.map(|listed| listed.host).or(bound.map(|bound| bound.to_string())).unwrap_or_default(),
     };
     let client_port = |name| settings.number(name) as u16;
     Address { host, port, resp: client_port(SettingId::of("port")), http: client_port(SettingId::of("http-port")) }
@@ -182,43 +378,6 @@ fn reserve(settings: &Settings, port: u16) -> Result<Vec<(SocketAddr, Socket)>, 
     let wanted: Vec<_> = settings.bind_addresses().into_iter().map(|address| SocketAddr::new(address, port)).collect();
     let refused = |(address, error)| Unavailable { setting: "cluster-port", address, error };
     listener::bind_each(&wanted, |_| true, listener::bind).map_err(refused)
-}
-
-fn join_cluster(
-    settings: &Settings,
-    runtime: &Runtime,
-    tls: Option<Arc<Tls>>,
-    join: &str,
-    own: &Address,
-) -> Result<(), Exit> {
-    let usage = |text: String| {
-        tracing::error!("{text}");
-        Exit::Usage
-    };
-    let data_dir = &settings.data_dir();
-    let (host, port) = host_and_port(join).map_err(|error| usage(format!("`join`: {error}")))?;
-    if data_dir.join(MANIFEST_PATH).exists() {
-        return Err(usage(format!(
-            "`join`: {} already contains data, and a joining node receives the cluster's data; specify an \
-             empty directory with --data-dir",
-            data_dir.display()
-        )));
-    }
-    let secret = settings.text(SECRET);
-    if secret.is_empty() {
-        return Err(usage(format!(
-            "`join` needs the cluster's secret in `cluster-secret`: `larder cluster add` on {host} prints the whole command"
-        )));
-    }
-    save_secret(data_dir, &secret).map_err(|error| failed(&error))?;
-    let request = JoinRequest { host: Some(own.host.clone()).filter(|host| !host.is_empty()), ports: own };
-    let credentials = Credentials::new(&secret, tls, None);
-    let joining = join::join(data_dir, &credentials, (&host, port), &request);
-    runtime.block_on(joining).map_err(|error| {
-        tracing::error!("cannot join the cluster of {}: {error}", joined(&host, port));
-        Exit::Failed
-    })?;
-    copy::install(data_dir).map_err(|error| failed(&error)).map(drop)
 }
 
 /// The secret in the settings or in the directory. If there is none, a new one is made.

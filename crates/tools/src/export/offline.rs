@@ -13,7 +13,7 @@ use service::data_dir;
 use std::io;
 use std::net::{Ipv4Addr, TcpListener};
 use std::path::Path;
-use std::process::{Child, Command, Stdio};
+use std::process::{Child, Stdio};
 use std::time::Duration;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
@@ -64,7 +64,7 @@ impl ChildServer {
     fn spawn(settings: &Settings, scratch: Scratch, is_member: bool) -> io::Result<ChildServer> {
         let [port, cluster_port] = free_ports()?;
         let password = format!("{:016x}{:016x}", RealEntropy.random_u64()?, RealEntropy.random_u64()?);
-        let mut command = Command::new(std::env::current_exe()?);
+        let mut command = service::program::command();
         command.args(["serve", "--http-port", "0", "--admin-port", "0", "--log-level", "warn"]);
         // Nothing expires while it is read.
         command.args(["--import-mode=yes", "--port", &port.to_string(), "--data-dir"]).arg(scratch.path());

@@ -1,0 +1,216 @@
+"""How nodes find their cluster: `--cluster-peers`, `--join`, and a first node that starts on an empty directory."""
+
+import os
+import urllib.error
+import urllib.request
+
+import pytest
+
+from tests.harness import Node, run_larder, wait_until
+from tests.harness.cluster import PEERS_SECRET
+from tests.harness.faults import wipe
+
+
+def wait_for_log(node: Node, text: str) -> None:
+    wait_until(lambda: node.check_running() or text in node.log(), f"node {node.number} logs `{text}`")
+
+
+def probe(node: Node, path: str) -> int:
+    try:
+        return urllib.request.urlopen(f"http://{node.host}:{node.admin_port}{path}", timeout=10).status
+    except urllib.error.HTTPError as error:
+        return error.code
+
+
+def cluster_ids(nodes: list[Node]) -> set[bytes]:
+    return {node.call("CLUSTER", "MYID")[:32] for node in nodes}
+
+
+@pytest.mark.parametrize("last", [0, 2])
+def test_peers_form_one_cluster_when_the_last_has_started(start_cluster, last):
+    cluster = start_cluster(size=0)
+    nodes = sorted(cluster.create_peers(3), key=lambda node: node.cluster_port)
+    late = nodes.pop(last)
+    for node in nodes:
+        node.spawn()
+    for node in nodes:
+        wait_for_log(node, f"no answer from 127.0.0.1:{late.cluster_port} (Connection refused (os error 111))\n")
+        assert (probe(node, "/health/live"), probe(node, "/health/ready")) == (200, 503)
+        assert not (node.dir / "MEMBERS").exists()
+    assert nodes[0].stop() == 0
+    nodes[1].kill()
+    for node in cluster.nodes:
+        node.spawn()
+    cluster.wait_until_whole()
+    assert len(cluster_ids(cluster.nodes)) == 1
+    assert sorted(late.members()) == [1, 2, 3]
+    assert late.call("LEVEL", "ALL", "SET", "key", "value") == b"OK"
+    assert late.call("CLUSTER", "FEATURES")[3] == []
+    for node in cluster.nodes:
+        assert node.stop() == 0
+        assert run_larder("check", "--data-dir", node.dir).returncode == 0
+    cluster.heal()
+    cluster.wait_until_whole()
+    assert late.call("GET", "key") == b"value"
+
+
+def test_formation_resumes_after_a_crash_with_the_same_cluster(start_cluster):
+    """The third peer cannot write its agreement at first, so that the others wait with theirs."""
+    cluster = start_cluster(size=0)
+    first, second, third = sorted(cluster.create_peers(3), key=lambda node: node.cluster_port)
+    (third.dir / "FORMING.tmp").mkdir()
+
+    def has_agreed() -> bool:
+        if third.process is None or third.process.poll() is not None:
+            third.process = None
+            third.spawn()
+        return (first.dir / "FORMING").exists()
+
+    first.spawn()
+    second.spawn()
+    wait_until(has_agreed, "the first peer has a plan")
+    agreed = (first.dir / "FORMING").read_bytes()[16:32].hex().encode()
+    for node in cluster.nodes:
+        node.process.kill()
+        node.wait()
+        assert not (node.dir / "MEMBERS").exists()
+    (third.dir / "FORMING.tmp").rmdir()
+    for node in cluster.nodes:
+        node.spawn()
+    cluster.wait_until_whole()
+    assert cluster_ids(cluster.nodes) == {agreed}
+    assert not any((node.dir / "FORMING").exists() for node in cluster.nodes)
+
+
+def test_peers_with_different_settings_or_leftover_files_form_no_cluster(start_cluster):
+    cluster = start_cluster(size=0)
+    first, second, odd = cluster.create_peers(3)
+    first.spawn()
+    second.spawn()
+    odd.env["LARDER_PARTITIONS"] = "8"
+    odd.spawn()
+    wait_for_log(first, "partitions=8")
+    odd.kill()
+    del odd.env["LARDER_PARTITIONS"]
+    for leftover in ("blobs/00/file", "set-aside/member-1/VOTE"):
+        wipe(odd)
+        (odd.dir / leftover).parent.mkdir(parents=True)
+        (odd.dir / leftover).write_text("kept")
+        first.kill()
+        first.log_path.write_text("")
+        first.spawn()
+        odd.spawn()
+        wait_for_log(first, "has files of an earlier cluster")
+        odd.kill()
+        assert (odd.dir / leftover).read_text() == "kept"
+    assert not any((node.dir / name).exists() for node in cluster.nodes for name in ("FORMING", "MEMBERS"))
+
+
+def test_a_single_node_with_data_becomes_the_first_member_and_an_unlisted_node_joins(start_cluster, start_server):
+    single = start_server()
+    single.call("SET", "key", "value")
+    single.stop()
+    cluster = start_cluster(size=0)
+    nodes = cluster.create_peers(2)
+    nodes[1].dir = single.dir
+    cluster.create_node("--cluster-secret", PEERS_SECRET).env = nodes[0].env
+    for node in cluster.nodes:
+        node.spawn()
+    cluster.wait_until_whole()
+    assert [node.call("GET", "key") for node in cluster.nodes] == [b"value"] * 3
+
+
+def test_a_single_node_with_data_does_not_join_a_cluster(start_cluster, start_server):
+    cluster = start_cluster(size=1, peers=True)
+    single = start_server()
+    single.call("SET", "key", "value")
+    single.stop()
+    node = cluster.create_node("--cluster-secret", PEERS_SECRET, "--data-dir", single.dir)
+    ran = run_larder(*node.command()[1:], env=os.environ | cluster.nodes[0].env)
+    assert ran.returncode == 2 and "has the data of a single node" in ran.stderr, ran
+    single.start()
+    assert single.call("GET", "key") == b"value"
+
+
+@pytest.mark.parametrize(
+    ("flags", "message"),
+    [
+        ("--cluster-peers a,b", "needs the same `cluster-secret`"),
+        ("--cluster-peers a,b:x --cluster-secret s", "`b:x` is not a valid node address"),
+        ("--cluster-peers a,b --join a --cluster-secret s", "not both"),
+    ],
+)
+def test_invalid_settings_are_explained(start_server, flags, message):
+    ran = run_larder(*start_server(flags, ports=["cluster"], start=False).command()[1:])
+    assert ran.returncode == 2 and message in ran.stderr, ran
+
+
+def test_join_waits_for_the_first_node_but_not_for_another_secret(start_cluster):
+    cluster = start_cluster(size=0)
+    first = cluster.create_node("--cluster-secret secret")
+    second = cluster.create_node(f"--join 127.0.0.1:{first.cluster_port} --cluster-secret secret")
+    second.spawn()
+    wait_for_log(second, "waiting for the cluster: no answer from")
+    first.spawn()
+    cluster.wait_until_whole()
+    wrong = cluster.create_node(f"--join 127.0.0.1:{first.cluster_port} --cluster-secret other")
+    ran = run_larder(*wrong.command()[1:])
+    assert ran.returncode == 1 and "different cluster secret" in ran.stderr, ran
+
+
+def start_with_fixed_secret(start_cluster):
+    cluster = start_cluster(size=0)
+    cluster.create_node("--cluster-secret secret").start()
+    cluster.add()
+    cluster.add()
+    assert cluster.nodes[0].call("LEVEL", "ALL", "SET", "key", "value") == b"OK"
+    return cluster
+
+
+def test_a_wiped_first_node_never_serves_the_clients_of_its_former_cluster(start_cluster):
+    """It rejoins if a member connects within its first second. On a busy machine that may be too late; then it stops."""
+    cluster = start_with_fixed_secret(start_cluster)
+    first, *others = cluster.nodes
+    first.kill()
+    wipe(first)
+    first.spawn()
+
+    def has_ended() -> bool:
+        assert all(node.try_call("GET", "key") is not None for node in others)
+        return first.process.poll() == 2 or first.try_call("GET", "key") == b"value"
+
+    wait_until(has_ended, "the first node has rejoined or stopped")
+    if first.process.poll() is None:
+        cluster.wait_until_whole()
+        assert sorted(first.members()) == [2, 3, 4]
+
+
+def test_a_second_cluster_stops_when_the_older_one_returns_but_a_rescued_one_does_not(start_cluster):
+    cluster = start_with_fixed_secret(start_cluster)
+    first, *others = cluster.nodes
+    for node in cluster.nodes:
+        node.kill()
+    wipe(first)
+    first.start()
+    wait_until(first.is_serving, "the first node has formed a second cluster")
+    for node in others:
+        node.start()
+    assert first.wait() == 2
+    assert "--join 127.0.0.1:" in first.log()
+    again = run_larder(*first.command()[1:])
+    assert again.returncode == 2 and "does not serve a second cluster" in again.stderr, again
+    wait_until(lambda: others[0].call("GET", "key") == b"value", "the older cluster serves", ignore=OSError)
+
+    (first.dir / "FENCED").unlink()
+    assert run_larder("cluster", "rescue", "--data-dir", first.dir).returncode == 0
+    first.log_path.write_text("")
+    first.start()
+    wait_for_log(first, "of another cluster")
+    wait_until(lambda: first.call("SET", "key", "other") == b"OK", "the rescued node serves")
+    assert others[0].call("GET", "key") == b"value"
+
+    first.kill()
+    wipe(first)
+    first.flags += ["--join", f"127.0.0.1:{others[0].cluster_port}"]
+    first.spawn()
+    cluster.wait_until_whole()
