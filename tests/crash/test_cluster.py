@@ -18,3 +18,11 @@ def test_a_planted_stale_read_and_lost_write_are_reported():
 
 def test_no_acknowledged_job_is_lost_when_leaders_are_killed():
     assert "5 rounds" in run_module("tests.crash.queue_rounds", "--cluster", "--rounds", 5, "--seed", 1)
+
+
+def test_the_cluster_recovers_from_each_fault_of_an_operator():
+    assert "6 rounds" in run_module("tests.crash.operator_rounds", "--rounds", 6)
+
+
+def test_a_loss_planted_after_an_operators_fault_is_reported():
+    assert "reported: " in run_module("tests.crash.operator_rounds", "--plant", "--only", "move", "--rounds", 1)
