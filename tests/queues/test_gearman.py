@@ -193,6 +193,17 @@ def test_a_disconnect_releases_jobs(server):
     assert next_worker.request(GRAB_JOB)[1] == handle
 
 
+def test_a_job_timeout_is_at_least_one_second(server):
+    client, slow, worker = server.client(), server.client(), server.worker("short")
+    slow.send(CAN_DO_TIMEOUT, "short", 30)
+    handle = client.submit(SUBMIT_JOB_BG, "short", "", "x")
+    server.call("ADDJOB", "marker", "x", 0, "DELAY", 0.9)
+    assert slow.request(GRAB_JOB)[1] == handle
+    worker.send(PRE_SLEEP)
+    assert worker.read() == (NOOP,)
+    assert server.call("GETJOB", "NOHANG", "FROM", "marker"), "the marker is due before the job times out"
+
+
 def test_a_worker_that_timed_out_cannot_report_on_the_job(server):
     client, slow, worker = server.client(), server.client(), server.worker("late")
     slow.send(CAN_DO_TIMEOUT, "late", 1)

@@ -25,6 +25,8 @@ use wire::value::Value;
 
 /// How long a worker that was woken may take to ask for the job.
 const OFFER_TIMEOUT: Duration = Duration::from_secs(5);
+/// The shortest job timeout, as in gearmand.
+const JOB_TIMEOUT_MIN: Duration = Duration::from_secs(1);
 /// How often leases are renewed, and for how long. GEARMAN GRAB gives the same time.
 const RENEW_EVERY: Duration = Duration::from_secs(20);
 const LEASE_SECONDS: &[u8] = b"60";
@@ -103,7 +105,7 @@ impl GearmanConnection {
             Kind::CanDo => self.add_function(data, None),
             Kind::CanDoTimeout => match arguments(data).map(|[name, limit]| (name, parse_u64(limit))) {
                 Some((function, Some(ms))) => {
-                    self.add_function(function, (ms != 0).then(|| Duration::from_millis(ms)));
+                    self.add_function(function, (ms != 0).then(|| Duration::from_millis(ms).max(JOB_TIMEOUT_MIN)));
                 }
                 _ => self.refuse("INVALID_ARGUMENTS", "CAN_DO_TIMEOUT has a function and milliseconds"),
             },
