@@ -335,6 +335,8 @@ def test_hustmq_keeps_messages_on_one_master_and_streams_on_both(pair):
         assert Connection(node.port).call("CONFIG", "SET", "hustmq-ha-port", port) == b"OK"
         apis.append(Api(port, "/"))
     first, second, third = apis
+    third.check("do_get_status", 200, b'{"unassigned_tasks":0,"assigned_tasks":0,"free_tasks":2048,"total":2048}')
+    third.check("do_post_status", 200, b'{"cache_workers":0,"free_workers":2048,"total":2048}')
     first.check("put?queue=q&item=one", 200, b"")
     second.check("put?queue=q", 200, b"", method="PUT", data=b"two")
     assert json.loads(third.check("stat?queue=q", 200))["ready"] == [2, 0, 0]

@@ -149,6 +149,25 @@ def test_pub_and_sub_with_expiry_lock_and_max(mq, server):
     assert json.loads(mq.check("stat?queue=old", 200))["ready"] == [1, 0, 0]
 
 
+def test_stat_has_a_time_for_streams_and_empty_queues(mq, server):
+    def now():
+        return int(server.call("TIME")[0])
+
+    def time_of(name):
+        return json.loads(mq.check(f"stat?queue={name}", 200))["tm"]
+
+    start = now()
+    for path in ("pub?queue=s&item=x", "put?queue=q&item=x", "get?queue=q&worker=worker1"):
+        mq.check(path, 200)
+    published = time_of("s")
+    assert start <= published <= time_of("q") <= now()
+    server.restart()
+    wait_until(lambda: now() > published)
+    assert time_of("s") == published
+    mq.check("pub?queue=s&item=x", 200)
+    assert time_of("s") > published
+
+
 def test_queue_endpoints_of_the_ha_module(ha):
     """As with nginx, every error is 404, and a message carries the number of its server."""
     ha.check("version", 200, b"hustmqha 1.7\n")

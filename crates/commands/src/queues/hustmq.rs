@@ -9,7 +9,7 @@
 //! index N modulo [`INDEXES`].
 //!
 //! A stream has no settings. So `lock` and `max` of one are the position of a consumer group named [`SETTINGS`], from which
-//! nobody reads: `max`-`lock`.
+//! nobody reads: `max`-`lock`. The time of the last `pub` is the time at which its consumer [`PUBLISHER`] was seen.
 //!
 //! Deliberately not here: names, parameters and JSON, which belong to the HTTP API.
 //!
@@ -28,6 +28,7 @@ use crate::engine::waiting::Wait;
 use base::TimeMs;
 use base::number::{parse_i64, parse_u64};
 use keyspace::effect::queue::Why;
+use keyspace::effect::stream::ConsumerName;
 use keyspace::queue::{Job, JobNumber, JobState, NewJob, Settings, Terms};
 use keyspace::stream::{Progress, Stream, StreamEntry, StreamId};
 use keyspace::waiting::WakeWhen;
@@ -44,6 +45,8 @@ const PRIORITY_MAX: u64 = 2;
 const BODY: &[u8] = b"body";
 /// The group that has a stream's settings.
 const SETTINGS: &[u8] = b"hustmq";
+/// The consumer of that group that records the time of the last message.
+const PUBLISHER: &[u8] = b"publisher";
 const EXPIRES: &[u8] = b"expires";
 
 const DONE: u64 = 200;
@@ -279,6 +282,11 @@ fn settings_of(stream: &Stream) -> StreamId {
     stream.group(SETTINGS).map_or(StreamId::MIN, |group| group.progress().last_id)
 }
 
+/// The time of a stream's last message. `None` if an earlier release has published it.
+fn published_at(stream: &Stream) -> Option<TimeMs> {
+    Some(stream.group(SETTINGS)?.consumer(PUBLISHER)?.seen_at())
+}
+
 fn set_stream(call: &mut Call<'_>) -> Result<Answered, Error> {
     let key = call.arg(2);
     let Some(stream) = call.tx.stream(key)? else { return Ok(Err(NO_QUEUE)) };
@@ -354,12 +362,16 @@ fn publish(call: &mut Call<'_>) -> Result<Answered, Error> {
     let expires = now.0.saturating_add(seconds.saturating_mul(1000)).to_string();
     let id = StreamId { ms: last + 1, seq: 0 };
     let limits = call.tx.stream_limits();
-    let opens = if let Some(stream) = call.tx.stream(key)? {
-        stream.is_block_full(body.len(), limits)
-    } else {
+    let stream = call.tx.stream(key)?;
+    let opens = stream.is_some_and(|stream| stream.is_block_full(body.len(), limits));
+    // The time is reported in seconds, so it is written at most once a second.
+    let is_time_current = stream.and_then(published_at).is_some_and(|at| at.0 / 1000 == now.0 / 1000);
+    if stream.is_none_or(|stream| stream.group(SETTINGS).is_none()) {
         call.tx.stream_put_group(key, SETTINGS, Progress { last_id: StreamId::MIN, entries_read: None });
-        false
-    };
+    }
+    if !is_time_current {
+        call.tx.stream_see(key, ConsumerName { group: SETTINGS, consumer: PUBLISHER }, now, None);
+    }
     call.tx.stream_add(key, id, opens, [(BODY, body), (EXPIRES, expires.as_bytes())].into_iter());
     Ok(NOTHING)
 }
@@ -430,7 +442,8 @@ fn is_ours(stream: &Stream) -> bool {
 }
 
 fn statistics(call: &mut Call<'_>) -> Result<Flow, Error> {
-    let key = call.arg(2);
+    let (key, now) = (call.arg(2), call.now());
+    let seconds = |at: Option<TimeMs>| (at.unwrap_or(now).0 / 1000) as u64;
     let mut ready = [0; PRIORITY_MAX as usize + 1];
     let figures = match call.tx.queue(key) {
         Ok(Some(queue)) => {
@@ -438,7 +451,7 @@ fn statistics(call: &mut Call<'_>) -> Result<Flow, Error> {
                 ready[usize::from(priority).min(ready.len() - 1)] += count as u64;
             }
             let settings = queue.settings();
-            let created = queue.oldest().map_or(0, |at| at.0 / 1000) as u64;
+            let created = seconds(queue.oldest());
             let locked = u64::from(settings.refuses_jobs());
             [queue.leased_count() as u64, settings.length_max, locked, 0, settings.retry_ms / 60_000, 0, 0, created]
         }
@@ -447,7 +460,8 @@ fn statistics(call: &mut Call<'_>) -> Result<Flow, Error> {
                 let (before, last) = ends(stream);
                 ready[0] = last - before;
                 let StreamId { ms: length_max, seq: is_locked } = settings_of(stream);
-                [0, length_max, is_locked, 1, RETRY_MS / 60_000, before % INDEXES, last % INDEXES, 0]
+                let published = seconds(published_at(stream));
+                [0, length_max, is_locked, 1, RETRY_MS / 60_000, before % INDEXES, last % INDEXES, published]
             }
             Ok(_) | Err(Stop::WrongType) => return missing(call),
             Err(stop) => return Err(stop.into()),

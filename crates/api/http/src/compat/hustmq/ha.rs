@@ -43,6 +43,9 @@ use wire::value::Value;
 const BODY_BYTES_MAX: usize = 64 << 20;
 /// The order of fields in the responses to `stat` and `stat_all`.
 const ORDER: [&str; 9] = ["type", "ready", "max", "lock", "si", "ci", "tm", "unacked", "timeout"];
+/// The fields of `do_get_status` and of `do_post_status` that precede `total`.
+const TASK_COUNTS: [&str; 3] = ["unassigned_tasks", "assigned_tasks", "free_tasks"];
+const WORKER_COUNTS: [&str; 2] = ["cache_workers", "free_workers"];
 
 /// What a path means.
 #[derive(Debug)]
@@ -156,13 +159,11 @@ pub async fn handle_locally(endpoint: &Endpoint, ctx: &mut RequestContext<'_>) -
         "do_post" => return serve(ctx).await,
         "do_get_status" => {
             let Counts { unclaimed, claimed, .. } = ctx.compat.tasks.counts();
-            let free = SLOTS - unclaimed - claimed;
-            let figures = [("unassigned_tasks", unclaimed), ("assigned_tasks", claimed), ("free_tasks", free)];
-            respond_counts(ctx, &figures, SLOTS);
+            respond_counts(ctx, &TASK_COUNTS, [unclaimed, claimed, SLOTS - unclaimed - claimed], SLOTS);
         }
         "do_post_status" => {
             let Counts { workers, .. } = ctx.compat.tasks.counts();
-            respond_counts(ctx, &[("cache_workers", workers), ("free_workers", SLOTS - workers)], SLOTS);
+            respond_counts(ctx, &WORKER_COUNTS, [workers, SLOTS - workers], SLOTS);
         }
         name => _ = handle_as_hustmq(name, ctx).await?,
     }
@@ -173,8 +174,8 @@ fn respond(ctx: &mut RequestContext<'_>, text: &str) {
     ctx.response.header("Content-Type", "text/plain").body().extend_from_slice(text.as_bytes());
 }
 
-fn respond_counts(ctx: &mut RequestContext<'_>, counts: &[(&str, usize)], total: usize) {
-    let figures: Vec<String> = counts.iter().map(|(name, count)| format!("\"{name}\":{count}")).collect();
+fn respond_counts(ctx: &mut RequestContext<'_>, names: &[&str], counts: impl IntoIterator<Item = usize>, total: usize) {
+    let figures: Vec<String> = names.iter().zip(counts).map(|(name, count)| format!("\"{name}\":{count}")).collect();
     respond(ctx, &format!("{{{},\"total\":{total}}}", figures.join(",")));
 }
 

@@ -15,7 +15,7 @@
 //!
 //! Deliberately not here: what one server does (`ha.rs`). It is asked over HTTP, this one, too.
 
-use super::{ENDPOINTS, Endpoint, respond, respond_counts, time_limit};
+use super::{ENDPOINTS, Endpoint, TASK_COUNTS, WORKER_COUNTS, respond, respond_counts, time_limit};
 use crate::apis::RequestContext;
 use crate::client::ClientResponse;
 use crate::compat::hustdb::ha::pairing::Pairing;
@@ -156,16 +156,10 @@ pub(super) async fn handle(
         "do_post" => return serve(pairing, &request, ctx).await,
         _ => {
             let responses = request.send_to_all(pairing).await;
-            let mut sums: Vec<(String, usize)> = Vec::new();
-            for (name, figure) in responses.iter().flatten().filter_map(|response| object(&response.body)).flatten() {
-                let figure = figure.as_u64().unwrap_or(0) as usize;
-                match sums.iter_mut().find(|(other, _)| *other == name) {
-                    Some((_, sum)) => *sum += figure,
-                    None => sums.push((name, figure)),
-                }
-            }
-            let total = sums.pop_if(|(name, _)| name == "total").map_or(0, |(_, total)| total);
-            respond_counts(ctx, &sums.iter().map(|(name, sum)| (&name[..], *sum)).collect::<Vec<_>>(), total);
+            let replies: Vec<_> = responses.iter().flatten().filter_map(|response| object(&response.body)).collect();
+            let sum = |name: &str| replies.iter().filter_map(|reply| reply.get(name)?.as_u64()).sum::<u64>() as usize;
+            let names = if endpoint.name == "do_get_status" { &TASK_COUNTS[..] } else { &WORKER_COUNTS[..] };
+            respond_counts(ctx, names, names.iter().map(|name| sum(name)), sum("total"));
         }
     }
     Ok(())
