@@ -44,6 +44,8 @@ negotiated_features! {
     FRAMED_FORWARDING = 1024, "framed-forwarding";
     /// The leader compares its data with the other members'.
     REPLICA_DIGESTS = 2048, "replica-digests";
+    /// The AMQP topology may contain further exchange types, policy keys and policy patterns.
+    AMQP_EXTENSIONS = 4096, "amqp-extensions";
 }
 
 impl Features {

@@ -115,6 +115,11 @@ impl Server {
         self.node.moment().now
     }
 
+    /// Whether the AMQP topology may use the feature `amqp-extensions`.
+    pub fn has_amqp_extensions(&self) -> bool {
+        self.node.features.is_enabled(node::manifest::Features::AMQP_EXTENSIONS)
+    }
+
     /// The error that writes get while memory or disk is full.
     pub fn growth_refusal(&self) -> Option<&'static str> {
         self.node.refuse_growth()

@@ -140,8 +140,8 @@ impl Access {
 
     /// Checks a new binding as [`Access::check_unbind`] does. Repeating an existing one changes nothing and needs less.
     pub fn check_bind(&self, source: &[u8], binding: &Binding) -> Result<(), Refusal> {
-        let exists = self.vhost.topology.lock().exchanges.get(source).is_some_and(|one| one.bindings.contains(binding));
-        if !exists {
+        let is_new = self.vhost.topology.lock().equivalent_bindings(source, binding).is_empty();
+        if is_new {
             return self.check_unbind(source, &binding.target);
         }
         let (resource, name) = resource_of(&binding.target);
@@ -161,21 +161,28 @@ impl Access {
         let Some(key) = &policy.dead_letter_key else { return Ok(()) };
         let mut topology = self.vhost.topology.lock();
         let route = topology.route(exchange, key, None).unwrap_or_default();
-        self.check_dead_letter_route(&mut topology, &route, key, None)
+        self.check_dead_letter_route(&mut topology, &route, &[key], None)
     }
 
-    /// Checks a message that goes to `route`. If dead-lettering can pass its routing key to the default exchange, the
-    /// sender needs write permission for the queue of that name.
+    /// Checks a message that goes to `route`. If dead-lettering can pass its routing keys to the default exchange, the
+    /// sender needs write permission for the queues of those names.
     pub fn check_dead_letter_route(
         &self,
         topology: &mut Topology,
         route: &[Routed],
-        key: &[u8],
+        keys: &[&[u8]],
         headers: Option<&Table<'_>>,
     ) -> Result<(), Refusal> {
-        let is_other_queue = || topology.queues.contains_key(key) && route.iter().all(|one| *one.queue != *key);
-        if self.is_limited() && is_other_queue() && topology.dead_letters_to_default(route, key, headers) {
-            return self.check(Permission::Write, Resource::Queue, key);
+        if !self.is_limited() {
+            return Ok(());
+        }
+        let is_other_queue =
+            |key: &&[u8]| topology.queues.contains_key(*key) && route.iter().all(|one| *one.queue != **key);
+        let others: Vec<&[u8]> = keys.iter().copied().filter(is_other_queue).collect();
+        if !others.is_empty() && topology.dead_letters_to_default(route, keys, headers) {
+            for queue in others {
+                self.check(Permission::Write, Resource::Queue, queue)?;
+            }
         }
         Ok(())
     }

@@ -137,6 +137,8 @@ pub struct ConnectionInfo {
     pub mailbox: Arc<Mailbox>,
     /// The secret part of the connection's direct reply-to addresses.
     pub reply_secret: u64,
+    /// The channels that have a direct reply-to consumer.
+    pub reply_channels: BTreeSet<u16>,
 }
 
 /// A virtual host.

@@ -2,7 +2,7 @@
 
 use crate::broker::{Broker, Notification, Vhost};
 use crate::named_policies::NamedPolicy;
-use crate::refusal::logged;
+use crate::refusal::{Refusal, logged};
 use crate::rows::{self, Row, StoredQueue};
 use crate::topology::{Binding, Exchange, Name, Queue, Target};
 use service::executor::{CallError, CommitToken, ErrorCode, Executor};
@@ -58,6 +58,14 @@ impl Changes<'_> {
         self.executor.commit_token()
     }
 
+    /// Refuses `what`, which earlier releases cannot read, until the cluster has enabled `amqp-extensions`.
+    pub fn require_extensions(&self, what: &str) -> Result<(), Refusal> {
+        if self.broker.server.has_amqp_extensions() {
+            return Ok(());
+        }
+        Err(Refusal::precondition_failed(format_args!("{what} is available after `larder cluster upgrade`")))
+    }
+
     /// Adds or removes rows of the topology.
     async fn write(&mut self, adds: bool, rows: &[Row]) -> Result<(), CallError> {
         for part in rows.chunks(ROWS_MAX) {
@@ -100,10 +108,12 @@ impl Changes<'_> {
             arguments: queue.arguments.clone(),
         };
         self.write(true, &[rows::of_queue(name, &stored)]).await?;
-        if let Some(limit) = queue.policy.expires {
-            self.broker.schedule(self.vhost, name, Instant::now() + limit);
+        let mut topology = self.vhost.topology.lock();
+        topology.add_queue(name, queue);
+        // The limit may come from a named policy.
+        if let Some(until) = topology.queues.get(name).and_then(Queue::unused_until) {
+            self.broker.schedule(self.vhost, name, until);
         }
-        self.vhost.topology.lock().add_queue(name, queue);
         Ok(())
     }
 
@@ -198,35 +208,37 @@ impl Changes<'_> {
         Ok(existed)
     }
 
-    fn is_bound(&self, source: &Name, binding: &Binding) -> bool {
-        self.vhost.topology.lock().exchanges.get(source).is_some_and(|exchange| exchange.bindings.contains(binding))
-    }
-
-    /// Adds a binding to an existing exchange.
-    pub async fn bind(&mut self, source: &Name, binding: Binding) -> Result<(), CallError> {
+    /// Adds a binding to an existing exchange, unless it has an equivalent one. Returns the binding that it has then.
+    pub async fn bind(&mut self, source: &Name, binding: Binding) -> Result<Binding, CallError> {
+        let existing = self.vhost.topology.lock().equivalent_bindings(source, &binding).pop();
+        let (exists, binding) = (existing.is_some(), existing.unwrap_or(binding));
         match self.write(true, &[rows::of_binding(source, &binding)]).await {
             // Clients repeat their bindings whenever they connect, also while the disk is full.
-            Err(CallError::Reply(error)) if error.is_out_of_space() && self.is_bound(source, &binding) => {}
+            Err(CallError::Reply(error)) if error.is_out_of_space() && exists => {}
             written => written?,
         }
         let mut topology = self.vhost.topology.lock();
         if let Some(exchange) = topology.exchanges.get_mut(source) {
-            exchange.bindings.insert(binding);
+            exchange.bindings.insert(binding.clone());
         }
         topology.clear_route_cache();
-        Ok(())
+        Ok(binding)
     }
 
-    /// Removes a binding, if it exists.
+    /// Removes the bindings that are equivalent to `binding`.
     pub async fn unbind(&mut self, source: &Name, binding: Binding) -> Result<(), CallError> {
-        if !self.is_bound(source, &binding) {
+        let existing = self.vhost.topology.lock().equivalent_bindings(source, &binding);
+        if existing.is_empty() {
             return Ok(());
         }
-        self.write(false, &[rows::of_binding(source, &binding)]).await?;
+        let gone: Vec<Row> = existing.iter().map(|one| rows::of_binding(source, one)).collect();
+        self.write(false, &gone).await?;
         {
             let mut topology = self.vhost.topology.lock();
             if let Some(exchange) = topology.exchanges.get_mut(source) {
-                exchange.bindings.remove(&binding);
+                for one in &existing {
+                    exchange.bindings.remove(one);
+                }
             }
             topology.clear_route_cache();
         }

@@ -15,7 +15,7 @@ use crate::broker::Vhost;
 use crate::channel::{ChannelConsumer, Delivery, Settlement};
 use crate::connection::AmqpConnection;
 use crate::dead_letters::{DeadLetterRouter, Reason};
-use crate::message::{MessageReader, QueuedMessage};
+use crate::message::{MessageReader, QueuedMessage, visible_properties};
 use crate::publish::REPLY_TO;
 use crate::refusal::{MethodError, Refusal, logged};
 use crate::topology::{Consumer, Name};
@@ -75,7 +75,7 @@ impl AmqpConnection {
             if channel.reply_consumer.is_some() {
                 return Err(Refusal::precondition_failed("reply consumer already set").into());
             }
-            channel.reply_consumer = Some(Arc::clone(&tag));
+            self.set_reply_consumer(number, Some(Arc::clone(&tag)));
             return Ok(tag);
         }
         let prefetch = channel.prefetch;
@@ -127,10 +127,10 @@ impl AmqpConnection {
     /// Removes a consumer. Its deliveries stay unacknowledged.
     pub(super) async fn cancel(&mut self, number: u16, tag: &[u8]) -> Result<(), End> {
         self.stop_waiting(number).await?;
-        let channel = self.channel(number);
-        if channel.reply_consumer.as_deref() == Some(tag) {
-            channel.reply_consumer = None;
+        if self.channel(number).reply_consumer.as_deref() == Some(tag) {
+            self.set_reply_consumer(number, None);
         }
+        let channel = self.channel(number);
         let Some(at) = channel.consumers.iter().position(|one| *one.tag == *tag) else { return Ok(()) };
         let consumer = channel.consumers.remove(at);
         self.leave_queue(number, &consumer).await
@@ -285,7 +285,8 @@ impl AmqpConnection {
                 exchange: envelope.exchange,
                 routing_key: envelope.key,
             };
-            amqp::write_message(&mut self.out, number, &method, envelope.properties, body, self.frame_bytes_max);
+            let properties = visible_properties(envelope.properties, None);
+            amqp::write_message(&mut self.out, number, &method, &properties, body, self.frame_bytes_max);
         }
         count
     }
@@ -321,7 +322,8 @@ impl AmqpConnection {
             routing_key: envelope.key,
             message_count,
         };
-        amqp::write_message(&mut self.out, number, &method, envelope.properties, body, self.frame_bytes_max);
+        let properties = visible_properties(envelope.properties, None);
+        amqp::write_message(&mut self.out, number, &method, &properties, body, self.frame_bytes_max);
         Ok(())
     }
 
@@ -467,6 +469,9 @@ impl AmqpConnection {
             && let Some(messages) = outcome.reply.as_deref().ok().and_then(MessageReader::read)
         {
             self.returned.extend(messages.map(|message| message.id.to_vec()));
+        }
+        if self.channel(number).reply_consumer.is_some() {
+            self.set_reply_consumer(number, None);
         }
         let Some(mut channel) = self.channels.remove(&number) else { return Ok(()) };
         let settled = channel.transaction.take().into_iter().flat_map(|transaction| transaction.settled);

@@ -8,9 +8,9 @@
 
 use crate::broker::{Broker, Vhost};
 use crate::changes;
-use crate::message::{Envelope, MessageReader, QueuedMessage};
+use crate::message::{Envelope, MessageReader, QueuedMessage, cc_keys};
 use crate::policy::Policy;
-use crate::publish::{Destination, address};
+use crate::publish::{Destination, address, routing_keys};
 use crate::refusal::logged;
 use crate::topology::Name;
 use service::executor::{CallError, ErrorCode, Executor};
@@ -149,12 +149,18 @@ impl DeadLetterRouter<'_> {
         let key = self.policy.dead_letter_key.as_deref().unwrap_or(message.envelope.key);
         let old = Properties::decode(message.envelope.properties).unwrap_or_default();
         let now_ms = self.broker.server.now().0;
-        let headers = headers_of(&old, message, self.queue, reason, now_ms.max(0) as u64 / 1000);
+        let mut headers = headers_of(&old, message, self.queue, reason, now_ms.max(0) as u64 / 1000);
+        if self.policy.dead_letter_key.is_some() {
+            headers = without_cc(&headers);
+        }
         let table = Table::of(&headers).expect("it was written here");
         let properties = Properties { headers: Some(table), expiration: None, ..old };
         let (route, deletions) = {
             let mut topology = self.vhost.topology.lock();
-            (topology.route(exchange, key, Some(&table)), self.vhost.deletions.load(Ordering::SeqCst))
+            (
+                topology.route_all(exchange, &routing_keys(key, &properties), Some(&table)),
+                self.vhost.deletions.load(Ordering::SeqCst),
+            )
         };
         let is_cycle = |queue: &[u8]| {
             let deaths = old.headers.and_then(|headers| headers.find(b"x-death"));
@@ -205,6 +211,17 @@ fn as_table(value: FieldValue<'_>) -> Option<Table<'_>> {
     if let FieldValue::Table(table) = value { Some(table) } else { None }
 }
 
+/// Removes the additional routing keys from headers.
+fn without_cc(headers: &[u8]) -> Vec<u8> {
+    let mut kept = Vec::new();
+    for (name, value) in Table::of(headers).unwrap_or_default().iter() {
+        if name != b"CC" && name != b"BCC" {
+            put_entry(&mut kept, name, &value);
+        }
+    }
+    kept
+}
+
 /// The headers of a message that is dead-lettered at `now`, in seconds since 1970.
 fn headers_of(old: &Properties<'_>, message: &QueuedMessage<'_>, queue: &[u8], reason: Reason, now: u64) -> Vec<u8> {
     let before = old.headers.unwrap_or_default();
@@ -232,7 +249,9 @@ fn headers_of(old: &Properties<'_>, message: &QueuedMessage<'_>, queue: &[u8], r
     // A client may have sent any number.
     let count = same.and_then(|death| death.find(b"count")?.as_int()).unwrap_or(0).saturating_add(1);
     let (mut death, mut keys) = (Vec::new(), Vec::new());
-    FieldValue::Text(message.envelope.key).encode(&mut keys);
+    for key in std::iter::once(message.envelope.key).chain(cc_keys(old, b"CC")) {
+        FieldValue::Text(key).encode(&mut keys);
+    }
     put_entry(&mut death, b"count", &FieldValue::Int(b'l', count));
     put_entry(&mut death, b"reason", &FieldValue::Text(reason.name()));
     put_entry(&mut death, b"queue", &FieldValue::Text(queue));

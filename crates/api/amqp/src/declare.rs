@@ -7,6 +7,7 @@ use crate::broker::Vhost;
 use crate::changes;
 use crate::connection::AmqpConnection;
 use crate::names::generated;
+use crate::publish::REPLY_TO;
 use crate::refusal::{MethodError, Refusal};
 use crate::topology::{Binding, ExchangeKind, Name, Queue, Target, Topology};
 use crate::validation::{
@@ -218,6 +219,14 @@ impl AmqpConnection {
             return Ok(());
         };
         let (vhost, broker) = (self.vhost(), Arc::clone(&self.broker));
+        // A direct reply-to address looks like an empty queue with one consumer. It needs no permission.
+        if queue == REPLY_TO || self.find_reply_consumer(queue).is_some() {
+            self.reply_unless(no_wait, number, &Method::QueueDeclareOk { queue, message_count: 0, consumer_count: 1 });
+            return Ok(());
+        }
+        if queue.starts_with(REPLY_TO) {
+            return Err(no_queue(queue, &vhost).into());
+        }
         let name: Name = match queue {
             b"" if passive => self.named(number, queue)?,
             b"" => generated(&broker.server, "amq.gen-"),

@@ -7,6 +7,7 @@ use crate::login;
 use crate::refusal::{MethodError, Refusal};
 use env::{Entropy, RealEntropy};
 use service::socket::End;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 use wire::amqp::fields::put_entry;
@@ -146,6 +147,7 @@ impl AmqpConnection {
             properties: std::mem::take(&mut self.properties),
             mailbox: Arc::clone(&self.mailbox),
             reply_secret: self.reply_secret,
+            reply_channels: BTreeSet::new(),
         };
         broker.connections.lock().insert(self.executor.client().id(), info);
         self.background = Some(Background { consumer: self.executor.detached(), system: broker.executor(&vhost) });

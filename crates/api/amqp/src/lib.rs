@@ -21,7 +21,8 @@
 //! | `publish.rs` | publishing and publisher confirms |
 //! | `consume.rs` | deliveries and acknowledgements |
 //! | `dead_letters.rs` | dead-lettering |
-//! | `topology.rs`, `policy.rs`, `named_policies.rs` | routing, queue arguments, and policies of the management API |
+//! | `topology.rs`, `bindings.rs` | routing |
+//! | `policy.rs`, `named_policies.rs`, `pattern.rs` | queue arguments, and policies of the management API |
 //! | `changes.rs`, `rows.rs` | topology changes, and their stored format |
 //! | `broker.rs` | shared state: virtual hosts, mailboxes, timers |
 //! | `message.rs`, `names.rs`, `refusal.rs` | the message envelope; generated names; errors |
@@ -34,6 +35,7 @@
 //! Source: the AMQP 0-9-1 specification, and the behaviour of RabbitMQ 3.10.8 where it differs.
 
 pub mod access;
+pub mod bindings;
 pub mod broker;
 pub mod changes;
 mod channel;
@@ -48,6 +50,7 @@ mod message;
 mod methods;
 pub mod named_policies;
 mod names;
+pub mod pattern;
 pub mod policy;
 mod publish;
 pub mod refusal;

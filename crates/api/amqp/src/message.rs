@@ -1,7 +1,12 @@
 //! The envelope that is stored with a message body: `exchange:bytes key:bytes properties`.
+//!
+//! The header `BCC` is stored, because dead-lettering routes by it. Clients and headers exchanges never see it.
 
 use base::Reader;
 use base::codec::put_bytes;
+use std::borrow::Cow;
+use wire::amqp::fields::put_entry;
+use wire::amqp::{FieldValue, Properties, Table};
 
 /// The exchange, routing key and properties of a stored message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -34,6 +39,37 @@ impl<'k> Envelope<'k> {
             _ => Envelope { exchange: b"", key: queue, properties: NO_PROPERTIES },
         }
     }
+}
+
+/// The additional routing keys in the header `name`, which is `CC` or `BCC`.
+pub fn cc_keys<'p>(properties: &Properties<'p>, name: &[u8]) -> impl Iterator<Item = &'p [u8]> + use<'p> {
+    let keys = properties.headers.and_then(|headers| headers.find(name));
+    keys.into_iter().flat_map(|keys| keys.elements()).filter_map(|key| key.as_text())
+}
+
+/// The properties as a client receives them: without `BCC`, and with `x-delivery-count` if there is a count.
+pub fn visible_properties(stored: &[u8], delivery_count: Option<u64>) -> Cow<'_, [u8]> {
+    const DELIVERY_COUNT: &[u8] = b"x-delivery-count";
+    // Most messages need not be decoded. A header's name is preceded by its length.
+    if delivery_count.is_none() && memchr::memmem::find(stored, b"\x03BCC").is_none() {
+        return Cow::Borrowed(stored);
+    }
+    let Ok(properties) = Properties::decode(stored) else { return Cow::Borrowed(stored) };
+    if delivery_count.is_none() && properties.headers.is_none() {
+        return Cow::Borrowed(stored);
+    }
+    let mut headers = Vec::new();
+    for (name, value) in properties.headers.unwrap_or_default().iter() {
+        if name != b"BCC" && (name != DELIVERY_COUNT || delivery_count.is_none()) {
+            put_entry(&mut headers, name, &value);
+        }
+    }
+    if let Some(count) = delivery_count {
+        put_entry(&mut headers, DELIVERY_COUNT, &FieldValue::Int(b'l', count as i64));
+    }
+    let mut visible = Vec::new();
+    Properties { headers: Some(Table::of(&headers).expect("it was written here")), ..properties }.encode(&mut visible);
+    Cow::Owned(visible)
 }
 
 /// A message that was read from a queue.

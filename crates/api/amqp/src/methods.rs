@@ -61,6 +61,7 @@ impl AmqpConnection {
                 *limit = u32::from(prefetch_count);
                 self.write_frame(number, &Method::QosOk {});
             }
+            // `no_local` has no effect, as in RabbitMQ.
             Method::Consume { queue, tag, no_ack, exclusive, no_wait, arguments, .. } => {
                 let queue = self.named(number, queue)?;
                 if arguments.find(b"x-stream-offset").is_some() {

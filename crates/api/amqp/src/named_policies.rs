@@ -3,16 +3,13 @@
 //!
 //! If several policies match, only the one with the highest priority applies.
 
+use crate::pattern::Pattern;
 use crate::policy::Policy;
 use crate::refusal::Refusal;
 use crate::topology::Name;
-use regex::bytes::{Regex, RegexBuilder};
 use std::collections::BTreeMap;
 use wire::amqp::fields::put_entry;
 use wire::amqp::{FieldValue, Table};
-
-/// Memory that one pattern may need.
-const PATTERN_BYTES_MAX: usize = 1 << 20;
 
 /// The keys that a definition may have.
 const KNOWN: [&[u8]; 8] = [
@@ -63,7 +60,7 @@ pub struct NamedPolicy {
     pub priority: i64,
     /// The settings, as an encoded field table with the API's keys.
     pub definition: Box<[u8]>,
-    regex: Regex,
+    regex: Pattern,
     policy: Policy,
 }
 
@@ -78,8 +75,7 @@ impl NamedPolicy {
         priority: i64,
         definition: &Table<'_>,
     ) -> Result<NamedPolicy, Refusal> {
-        let regex = RegexBuilder::new(pattern).unicode(false).size_limit(PATTERN_BYTES_MAX).build();
-        let regex = regex.map_err(|error| Refusal::precondition_failed(format_args!("invalid pattern: {error}")))?;
+        let regex = Pattern::new(pattern, false)?;
         let mut arguments = Vec::new();
         for (name, value) in definition.iter() {
             if KNOWN.contains(&name) {
@@ -93,6 +89,11 @@ impl NamedPolicy {
         let policy = Policy::read(&Table::of(&arguments).unwrap_or_default(), pattern, "")?;
         let (pattern, definition) = (pattern.to_owned(), definition.as_bytes().into());
         Ok(NamedPolicy { pattern, applies_to, priority, definition, regex, policy })
+    }
+
+    /// Whether releases without the feature `amqp-extensions` would ignore the stored policy.
+    pub fn needs_extensions(&self) -> bool {
+        matches!(self.regex, Pattern::Backtracking(_))
     }
 }
 

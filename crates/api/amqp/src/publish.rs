@@ -8,18 +8,19 @@
 //! Invariant: if one queue refuses a message, no queue stores it.
 
 use crate::access::{Permission, Resource};
-use crate::broker::{Broker, Notification, Vhost};
+use crate::broker::{Broker, Mailbox, Notification, Vhost};
 use crate::changes;
 use crate::channel::Incoming;
 use crate::connection::AmqpConnection;
 use crate::dead_letters::{self, DeadLetterRouter, Reason};
-use crate::message::{Envelope, QueuedMessage};
+use crate::message::{Envelope, QueuedMessage, cc_keys, visible_properties};
 use crate::refusal::{MethodError, Refusal};
 use crate::topology::{Name, Route, Routed};
 use base::codec::put_bytes;
 use base::number::parse_u64;
 use keyspace::queue::BATCH_JOBS_MAX;
 use service::executor::{CallError, ErrorCode};
+use smallvec::SmallVec;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
@@ -91,21 +92,25 @@ impl Destination {
     }
 }
 
-/// The routing keys in the headers `CC` and `BCC`.
-fn cc_keys<'p>(properties: &Properties<'p>) -> Result<Vec<&'p [u8]>, Refusal> {
-    let mut keys = Vec::new();
+/// The routing key of a message, followed by those in its headers `CC` and `BCC`.
+pub fn routing_keys<'p>(key: &'p [u8], properties: &Properties<'p>) -> RoutingKeys<'p> {
+    std::iter::once(key).chain(cc_keys(properties, b"CC")).chain(cc_keys(properties, b"BCC")).collect()
+}
+
+/// The routing keys of a message. Most messages have one.
+pub type RoutingKeys<'p> = SmallVec<[&'p [u8]; 1]>;
+
+/// Refuses a header `CC` or `BCC` that is not an array.
+fn validate_cc(properties: &Properties<'_>) -> Result<(), Refusal> {
     for name in ["CC", "BCC"] {
-        match properties.headers.and_then(|headers| headers.find(name.as_bytes())) {
-            None | Some(FieldValue::Void) => {}
-            Some(array @ FieldValue::Array(_)) => keys.extend(array.elements().filter_map(|key| key.as_text())),
-            Some(_) => {
-                return Err(Refusal::precondition_failed(format_args!(
-                    "invalid message: {{unacceptable_type_in_header,\"{name}\"}}: an array is needed"
-                )));
-            }
+        let value = properties.headers.and_then(|headers| headers.find(name.as_bytes()));
+        if !matches!(value, None | Some(FieldValue::Void | FieldValue::Array(_))) {
+            return Err(Refusal::precondition_failed(format_args!(
+                "invalid message: {{unacceptable_type_in_header,\"{name}\"}}: an array is needed"
+            )));
         }
     }
-    Ok(keys)
+    Ok(())
 }
 
 /// The outcome of a publish.
@@ -313,10 +318,11 @@ impl AmqpConnection {
     /// Also returns how many queues had been deleted by then. Refuses a message that the user may not send.
     fn route(&self, message: &Incoming, properties: &Properties<'_>) -> Result<(Route, u64), Refusal> {
         let (access, exchange, headers) = (self.access(), &message.exchange, properties.headers.as_ref());
-        let cc = cc_keys(properties)?;
+        validate_cc(properties)?;
+        let keys = routing_keys(&message.key, properties);
         if exchange.is_empty() {
             // The default exchange has no bindings that anyone has authorized: each routing key names a queue.
-            for queue in std::iter::once(&message.key[..]).chain(cc.iter().copied()) {
+            for queue in &keys {
                 access.check(Permission::Write, Resource::Queue, queue)?;
             }
         } else {
@@ -333,21 +339,10 @@ impl AmqpConnection {
                 vhost.name
             )));
         }
-        let route = topology.route(exchange, &message.key, headers);
-        let mut route = route
+        let route = topology.route_all(exchange, &keys, headers);
+        let route = route
             .ok_or_else(|| Refusal::not_found(format_args!("no exchange '{}' in vhost '{}'", name(), vhost.name)))?;
-        if !cc.is_empty() {
-            let mut all = route.to_vec();
-            for key in cc {
-                for routed in topology.route(exchange, key, headers).unwrap_or_default().iter() {
-                    if all.iter().all(|one| one.queue != routed.queue) {
-                        all.push(routed.clone());
-                    }
-                }
-            }
-            route = all.into();
-        }
-        access.check_dead_letter_route(&mut topology, &route, &message.key, headers)?;
+        access.check_dead_letter_route(&mut topology, &route, &keys, headers)?;
         Ok((route, deletions))
     }
 
@@ -355,7 +350,8 @@ impl AmqpConnection {
     fn return_message(&mut self, number: u16, message: &Incoming) {
         let Incoming { exchange, key, properties, body, .. } = message;
         let method = Method::Return { code: 312, text: b"NO_ROUTE", exchange, routing_key: key };
-        amqp::write_message(&mut self.out, number, &method, properties, body, self.frame_bytes_max);
+        let properties = visible_properties(properties, None);
+        amqp::write_message(&mut self.out, number, &method, &properties, body, self.frame_bytes_max);
     }
 
     /// The routing key at which a channel receives direct replies.
@@ -367,19 +363,29 @@ impl AmqpConnection {
         Ok([REPLY_TO, format!(".{client}.{number}.{}", self.reply_secret).as_bytes()].concat())
     }
 
+    /// The mailbox and the channel of the consumer that a direct reply-to address names, if it still exists.
+    pub(super) fn find_reply_consumer(&self, key: &[u8]) -> Option<(Arc<Mailbox>, u16)> {
+        let mut fields = key.strip_prefix(REPLY_TO)?.strip_prefix(b".")?.split(|byte| *byte == b'.');
+        let mut number = || parse_u64(fields.next()?);
+        let (client, channel, secret) = (number()?, u16::try_from(number()?).ok()?, number()?);
+        let connections = self.broker.connections.lock();
+        let info = connections.get(&client)?;
+        (info.reply_secret == secret && info.reply_channels.contains(&channel))
+            .then(|| (Arc::clone(&info.mailbox), channel))
+    }
+
+    /// Sets or removes the direct reply-to consumer of a channel.
+    pub(super) fn set_reply_consumer(&mut self, number: u16, tag: Option<Name>) {
+        if let Some(info) = self.broker.connections.lock().get_mut(&self.executor.client().id()) {
+            _ = if tag.is_some() { info.reply_channels.insert(number) } else { info.reply_channels.remove(&number) };
+        }
+        self.channel(number).reply_consumer = tag;
+    }
+
     /// Puts a direct reply into the requester's mailbox. Returns false if the requester is gone or its mailbox is full.
     fn deliver_direct_reply(&self, key: &[u8], properties: &[u8], body: &[u8]) -> bool {
-        let mut fields = key[REPLY_TO.len()..].split(|byte| *byte == b'.').skip(1);
-        let mut number = || parse_u64(fields.next()?);
-        let (Some(client), Some(channel)) = (number(), number().and_then(|number| u16::try_from(number).ok())) else {
-            return false;
-        };
-        let secret = number();
-        let connections = self.broker.connections.lock();
-        let Some(info) = connections.get(&client).filter(|info| Some(info.reply_secret) == secret) else {
-            return false;
-        };
-        let (key, properties, body) = (key.to_vec(), properties.to_vec(), body.to_vec());
-        info.mailbox.put(Notification::DirectReply { channel, key, properties, body })
+        let Some((mailbox, channel)) = self.find_reply_consumer(key) else { return false };
+        let (key, properties, body) = (key.to_vec(), visible_properties(properties, None).into_owned(), body.to_vec());
+        mailbox.put(Notification::DirectReply { channel, key, properties, body })
     }
 }

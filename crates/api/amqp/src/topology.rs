@@ -11,10 +11,13 @@
 //!
 //! Deliberately not here: messages, which are in job queues of the same name, and the stored format (`rows.rs`).
 
+use crate::bindings::Bindings;
+pub use crate::bindings::{Binding, Target};
 use crate::broker::{Mailbox, Notification};
 use crate::named_policies::NamedPolicies;
 use crate::policy::Policy;
 use crate::rows::StoredQueue;
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::sync::Arc;
 use std::time::Instant;
@@ -63,26 +66,6 @@ impl ExchangeKind {
     }
 }
 
-/// The destination of a binding.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub enum Target {
-    /// A queue.
-    Queue(Name),
-    /// Another exchange.
-    Exchange(Name),
-}
-
-/// A binding of an exchange.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Binding {
-    /// The key or the pattern.
-    pub key: Name,
-    /// Where messages go.
-    pub target: Target,
-    /// Its arguments, as an encoded field table.
-    pub arguments: Box<[u8]>,
-}
-
 /// An exchange.
 #[derive(Clone, Debug)]
 pub struct Exchange {
@@ -97,7 +80,7 @@ pub struct Exchange {
     /// Its arguments, as an encoded field table.
     pub arguments: Box<[u8]>,
     /// Its bindings.
-    pub bindings: BTreeSet<Binding>,
+    pub bindings: Bindings,
     /// Cached routes, by routing key.
     pub routes: HashMap<Box<[u8]>, Route>,
 }
@@ -160,7 +143,7 @@ pub struct Queue {
     pub arguments: Box<[u8]>,
     /// Its effective settings.
     pub policy: Arc<Policy>,
-    /// Its consumers, oldest first.
+    /// Its consumers, oldest first. A single active consumer precedes all others.
     pub consumers: Vec<Consumer>,
     /// When a client last used it.
     pub used_at: Instant,
@@ -194,8 +177,16 @@ impl Queue {
     /// Removes a consumer. Returns whether it was the last one.
     pub fn remove_consumer(&mut self, is_target: impl Fn(&Consumer) -> bool) -> bool {
         let before = self.consumers.len();
+        let was_active = self.policy.has_single_consumer && self.consumers.first().is_some_and(&is_target);
         self.consumers.retain(|one| !is_target(one));
         self.used_at = Instant::now();
+        // RabbitMQ's classic queues choose the successor by priority, and its quorum queues by age.
+        if was_active
+            && !self.policy.is_quorum
+            && let Some((next, _)) = self.consumers.iter().enumerate().min_by_key(|(_, one)| Reverse(one.priority))
+        {
+            self.consumers[..=next].rotate_right(1);
+        }
         if self.has_priorities {
             self.consumers.iter().for_each(Consumer::wake);
         } else if self.policy.has_single_consumer
@@ -222,8 +213,8 @@ impl Queue {
 
     /// How many messages a consumer may take at a time.
     pub fn batch_max(&self, is_target: impl Fn(&Consumer) -> bool) -> u32 {
-        if self.policy.has_single_consumer && !self.consumers.first().is_some_and(&is_target) {
-            return 0;
+        if self.policy.has_single_consumer {
+            return if self.consumers.first().is_some_and(is_target) { u32::MAX } else { 0 };
         }
         if self.has_priorities {
             let Some(own) = self.consumers.iter().find(|one| is_target(one)) else { return 0 };
@@ -318,6 +309,18 @@ impl Topology {
         Some(route)
     }
 
+    /// As [`Topology::route`], for a message with one or more routing keys. Each queue appears once.
+    pub fn route_all(&mut self, exchange: &[u8], keys: &[&[u8]], headers: Option<&Table<'_>>) -> Option<Route> {
+        if let [key] = keys {
+            return self.route(exchange, key, headers);
+        }
+        let mut all = BTreeMap::new();
+        for key in keys {
+            all.extend(self.route(exchange, key, headers)?.iter().map(|one| (Arc::clone(&one.queue), one.clone())));
+        }
+        Some(all.into_values().collect())
+    }
+
     /// The queues that get a message, and whether that depends on its headers.
     fn find_queues(&self, exchange: &[u8], key: &[u8], headers: Option<&Table<'_>>) -> (BTreeSet<Name>, bool) {
         let (mut queues, mut depends) = (BTreeSet::new(), false);
@@ -342,12 +345,7 @@ impl Topology {
             };
             match exchange.kind {
                 ExchangeKind::Fanout => exchange.bindings.iter().for_each(&mut follow),
-                ExchangeKind::Direct => {
-                    // Bindings are sorted by key, and a queue with an empty name is the smallest target.
-                    let first = Binding { key: key.into(), target: Target::Queue([][..].into()), arguments: [].into() };
-                    let same = exchange.bindings.range(first..).take_while(|binding| *binding.key == *key);
-                    same.for_each(&mut follow);
-                }
+                ExchangeKind::Direct => exchange.bindings.with_key(key).for_each(&mut follow),
                 ExchangeKind::Topic => {
                     exchange.bindings.iter().filter(|binding| matches_topic(&binding.key, key)).for_each(&mut follow);
                 }
@@ -364,8 +362,8 @@ impl Topology {
         (queues, depends)
     }
 
-    /// Whether a message in these queues can be dead-lettered to the default exchange with `key` as its routing key.
-    pub fn dead_letters_to_default(&mut self, route: &[Routed], key: &[u8], headers: Option<&Table<'_>>) -> bool {
+    /// Whether a message in these queues can be dead-lettered to the default exchange with its own routing keys.
+    pub fn dead_letters_to_default(&mut self, route: &[Routed], keys: &[&[u8]], headers: Option<&Table<'_>>) -> bool {
         let keeping_key =
             |one: &Routed| one.policy.dead_letter_exchange.clone().filter(|_| one.policy.dead_letter_key.is_none());
         let (mut open, mut visited) = (route.iter().filter_map(keeping_key).collect::<Vec<Name>>(), HashSet::new());
@@ -374,7 +372,9 @@ impl Topology {
                 return true;
             }
             if visited.insert(Arc::clone(&exchange)) {
-                open.extend(self.route(&exchange, key, headers).unwrap_or_default().iter().filter_map(keeping_key));
+                open.extend(
+                    self.route_all(&exchange, keys, headers).unwrap_or_default().iter().filter_map(keeping_key),
+                );
             }
         }
         false
@@ -398,6 +398,10 @@ impl Topology {
         for (name, queue) in &mut self.queues {
             let policy = self.policies.policy_of(name, &queue.arguments);
             if *queue.policy != policy {
+                if queue.policy.expires != policy.expires {
+                    // The time before a limit was set does not count.
+                    queue.used_at = Instant::now();
+                }
                 queue.policy = Arc::new(policy);
                 changed.push(Arc::clone(name));
             }
@@ -432,6 +436,11 @@ impl Topology {
         self.remove_bindings_to(&Target::Exchange(name.into()));
     }
 
+    /// The existing bindings of the exchange `source` that are equivalent to `binding`.
+    pub fn equivalent_bindings(&self, source: &[u8], binding: &Binding) -> Vec<Binding> {
+        self.exchanges.get(source).into_iter().flat_map(|one| one.bindings.equivalent(binding)).cloned().collect()
+    }
+
     /// The bindings that are removed with a queue or an exchange, each with its source.
     pub fn bindings_of(&self, target: &Target) -> Vec<(Name, Binding)> {
         let all =
@@ -443,7 +452,7 @@ impl Topology {
 
     fn remove_bindings_to(&mut self, target: &Target) {
         for exchange in self.exchanges.values_mut() {
-            exchange.bindings.retain(|binding| binding.target != *target);
+            exchange.bindings.remove_to(target);
         }
         self.clear_route_cache();
     }
@@ -481,7 +490,7 @@ fn matches_headers(arguments: &[u8], headers: Option<&Table<'_>>) -> bool {
     let counts_x = how.ends_with(b"-with-x");
     let mut wanted = arguments.iter().filter(|(name, _)| *name != b"x-match" && (counts_x || !name.starts_with(b"x-")));
     let has = |(name, value): (&[u8], FieldValue<'_>)| {
-        let found = headers.and_then(|headers| headers.find(name));
+        let found = headers.filter(|_| name != b"BCC").and_then(|headers| headers.find(name));
         found.is_some_and(|found| value == FieldValue::Void || value.is_same(&found))
     };
     if how.starts_with(b"any") { wanted.any(has) } else { wanted.all(has) }

@@ -85,7 +85,9 @@ impl Comparison<'_> {
             let is_same = match (&received, &current) {
                 (Some(received), Some(current)) => received.is_same(current),
                 (None, None) => true,
-                _ => false,
+                (Some(only), None) | (None, Some(only)) => {
+                    *name == "x-queue-type" && only.as_text() == Some(b"classic")
+                }
             };
             if !is_same {
                 return Err(self.refuse(name, &describe(received), &describe(current)));

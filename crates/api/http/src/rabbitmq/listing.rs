@@ -3,24 +3,20 @@
 //! `columns` and the parameters for statistics only make RabbitMQ's response smaller, so they have no effect here.
 
 use crate::request::Request;
+use api_amqp::pattern::Pattern;
 use api_amqp::refusal::Refusal;
-use regex::bytes::RegexBuilder;
 use serde_json::{Value as Json, json};
 use std::cmp::Ordering;
 
 const PAGE_SIZE_DEFAULT: usize = 100;
 const PAGE_SIZE_MAX: usize = 500;
-/// Memory that a regular expression may need.
-const PATTERN_BYTES_MAX: usize = 1 << 20;
 
 /// Filters, sorts and paginates a listing as the request asks.
 pub fn arrange(request: &Request<'_>, mut items: Vec<Json>) -> Result<Json, Refusal> {
     let total_count = items.len();
     if let Some(name) = parameter(request, "name")? {
         let pattern = if flag(request, "use_regex")? { name } else { regex::escape(&name) };
-        let pattern =
-            RegexBuilder::new(&pattern).unicode(false).case_insensitive(true).size_limit(PATTERN_BYTES_MAX).build();
-        let pattern = pattern.map_err(|error| Refusal::precondition_failed(format_args!("invalid name: {error}")))?;
+        let pattern = Pattern::new(&pattern, true)?;
         items.retain(|item| item["name"].as_str().is_none_or(|name| pattern.is_match(name.as_bytes())));
     }
     if let Some(field) = parameter(request, "sort")? {

@@ -369,8 +369,11 @@ fn policies(access: &Access) -> Vec<Json> {
 fn consumers(access: &Access) -> Vec<Json> {
     let (vhost, topology) = (access.vhost(), access.vhost().topology.lock());
     let visible = topology.queues.iter().filter(|(name, _)| access.allows(Permission::List, name));
-    let rows = visible.flat_map(|(name, queue)| queue.consumers.iter().map(move |one| (name, one)));
-    let row = |(queue, consumer): (&Name, &Consumer)| {
+    let rows = visible.flat_map(|(name, queue)| {
+        let is_active = |index| index == 0 || !queue.policy.has_single_consumer;
+        queue.consumers.iter().enumerate().map(move |(index, one)| (name, one, is_active(index)))
+    });
+    let row = |(queue, consumer, is_active): (&Name, &Consumer, bool)| {
         json!({
             "queue": {"name": text(queue), "vhost": vhost.name},
             "consumer_tag": text(&consumer.tag),
@@ -378,7 +381,7 @@ fn consumers(access: &Access) -> Vec<Json> {
             "exclusive": consumer.is_exclusive,
             "prefetch_count": consumer.prefetch,
             "arguments": {"x-priority": consumer.priority},
-            "active": true,
+            "active": is_active,
             "channel_details": {"number": consumer.channel, "connection_name": consumer.client.to_string()},
         })
     };

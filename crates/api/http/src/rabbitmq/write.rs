@@ -85,18 +85,16 @@ pub async fn change(
             let target = target_of(kind, target);
             let key = body.text("routing_key")?.unwrap_or_default();
             let binding = Binding { key: key.as_bytes().into(), target, arguments: body.arguments.clone().into() };
-            let key = properties_key(&binding);
-            if !bind(&access, &mut changes, source, binding).await? {
-                return Ok(Some(Changed::Missing));
-            }
-            Changed::Bound(key)
+            let binding = bind(&access, &mut changes, source, binding).await?;
+            binding.map_or(Changed::Missing, |binding| Changed::Bound(properties_key(&binding)))
         }
         (Method::Delete, ["bindings", _, "e", source, kind @ ("q" | "e"), target, key]) => {
             let target = target_of(kind, target);
             access.check_unbind(source.as_bytes(), &target)?;
             let binding = {
                 let topology = vhost.topology.lock();
-                let bindings = topology.exchanges.get(source.as_bytes()).into_iter().flat_map(|one| &one.bindings);
+                let bindings =
+                    topology.exchanges.get(source.as_bytes()).into_iter().flat_map(|one| one.bindings.iter());
                 bindings.into_iter().find(|one| one.target == target && properties_key(one) == *key).cloned()
             };
             let Some(binding) = binding else { return Ok(Some(Changed::Missing)) };
@@ -106,7 +104,11 @@ pub async fn change(
         (Method::Put, ["policies", _, name]) => {
             // It may concern every queue.
             access.check_all_keys("policies")?;
-            let was_there = changes.set_policy(&name_of(name), Some(rule_of(&body)?)).await?;
+            let policy = rule_of(&body)?;
+            if policy.needs_extensions() {
+                changes.require_extensions("this policy")?;
+            }
+            let was_there = changes.set_policy(&name_of(name), Some(policy)).await?;
             if was_there { Changed::Done } else { Changed::Created }
         }
         (Method::Delete, ["policies", _, name]) => {
@@ -227,8 +229,13 @@ async fn put_exchange(
     Ok(Changed::Created)
 }
 
-/// Adds a binding. Returns false if its source or its destination does not exist.
-async fn bind(access: &Access, changes: &mut Changes<'_>, source: &str, binding: Binding) -> Result<bool, MethodError> {
+/// Adds a binding. Returns `None` if its source or its destination does not exist.
+async fn bind(
+    access: &Access,
+    changes: &mut Changes<'_>,
+    source: &str,
+    binding: Binding,
+) -> Result<Option<Binding>, MethodError> {
     access.check_bind(source.as_bytes(), &binding)?;
     {
         let topology = access.vhost().topology.lock();
@@ -236,11 +243,10 @@ async fn bind(access: &Access, changes: &mut Changes<'_>, source: &str, binding:
             Target::Queue(name) => topology.queues.contains_key(name),
             Target::Exchange(name) => topology.exchanges.contains_key(name),
         };
-        let Some(exchange) = topology.exchanges.get(source.as_bytes()).filter(|_| has_target) else { return Ok(false) };
+        let Some(exchange) = topology.exchanges.get(source.as_bytes()).filter(|_| has_target) else { return Ok(None) };
         validate_binding(exchange, &binding)?;
     }
-    changes.bind(&name_of(source), binding).await?;
-    Ok(true)
+    Ok(Some(changes.bind(&name_of(source), binding).await?))
 }
 
 fn rule_of(body: &Body) -> Result<NamedPolicy, Refusal> {

@@ -1,0 +1,92 @@
+//! The bindings of one exchange.
+//!
+//! Two bindings are *equivalent* if they differ only in the order of their arguments. A binding keeps the order with
+//! which it was created, because its stored row contains the arguments as they were sent.
+
+use crate::topology::Name;
+use std::collections::BTreeSet;
+use wire::amqp::{FieldValue, Table};
+
+/// The destination of a binding.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub enum Target {
+    /// A queue.
+    Queue(Name),
+    /// Another exchange.
+    Exchange(Name),
+}
+
+/// A binding of an exchange.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Binding {
+    /// The key or the pattern.
+    pub key: Name,
+    /// Where messages go.
+    pub target: Target,
+    /// Its arguments, as an encoded field table.
+    pub arguments: Box<[u8]>,
+}
+
+impl Binding {
+    fn has_same_arguments(&self, other: &Binding) -> bool {
+        let (own, other) = (sorted_entries(&self.arguments), sorted_entries(&other.arguments));
+        own.len() == other.len()
+            && own.iter().zip(&other).all(|(own, other)| own.0 == other.0 && own.1.is_same(&other.1))
+    }
+}
+
+fn sorted_entries(table: &[u8]) -> Vec<(&[u8], FieldValue<'_>)> {
+    let mut entries: Vec<_> = Table::of(table).unwrap_or_default().iter().collect();
+    entries.sort_by_key(|(name, _)| *name);
+    entries
+}
+
+/// A set of bindings, sorted by key.
+#[derive(Clone, Debug, Default)]
+pub struct Bindings {
+    all: BTreeSet<Binding>,
+}
+
+impl Bindings {
+    /// Whether there are no bindings.
+    pub fn is_empty(&self) -> bool {
+        self.all.is_empty()
+    }
+
+    /// All bindings.
+    pub fn iter(&self) -> impl Iterator<Item = &Binding> {
+        self.all.iter()
+    }
+
+    /// The bindings with this key.
+    pub fn with_key<'b>(&'b self, key: &'b [u8]) -> impl Iterator<Item = &'b Binding> {
+        // A queue with an empty name is the smallest target.
+        let first = Binding { key: key.into(), target: Target::Queue([][..].into()), arguments: [].into() };
+        self.all.range(first..).take_while(move |binding| *binding.key == *key)
+    }
+
+    /// The bindings that are equivalent to `binding`. Earlier releases may have stored several.
+    pub fn equivalent<'b>(&'b self, binding: &'b Binding) -> impl Iterator<Item = &'b Binding> {
+        let first = Binding { arguments: [].into(), ..binding.clone() };
+        let parallel = self.all.range(first..).take_while(|one| one.key == binding.key && one.target == binding.target);
+        parallel.filter(|one| one.has_same_arguments(binding))
+    }
+
+    /// Adds a binding.
+    pub fn insert(&mut self, binding: Binding) {
+        self.all.insert(binding);
+    }
+
+    /// Removes exactly this binding.
+    pub fn remove(&mut self, binding: &Binding) {
+        self.all.remove(binding);
+    }
+
+    /// Removes the bindings to a queue or an exchange.
+    pub fn remove_to(&mut self, target: &Target) {
+        let gone: Vec<Binding> = self.iter().filter(|binding| binding.target == *target).cloned().collect();
+        for binding in &gone {
+            self.remove(binding);
+        }
+    }
+}
