@@ -77,7 +77,7 @@ TABLE = {
         XINFO|CONSUMERS stream g; XINFO|GROUPS stream; XINFO|STREAM stream; XLEN stream; XPENDING stream g
         XRANGE stream - +; XREAD STREAMS stream 0; XREVRANGE stream + -
         AWAITJOB $done; JSCAN 0 QUEUE queue REPLY all; QLEN queue; QPEEK queue 1; QSTAT queue; SHOW $job
-        AMQP|READ queue $job; GEARMAN|FIND unique others queue
+        AMQP|HELD queue why 1; AMQP|READ queue $job; GEARMAN|FIND unique others queue
         HUSTMQ|STAT queue; HUSTMQ|SUB topic 1; HUSTMQ|WAIT queue -1 1
         BLOB|FILES files ''; BLOB|GET files a; BLOB|HEAD files a; BLOB|LIST files ''; BLOB|OPEN files a
         BLOB|PARTS files b $upload; BLOB|SETTINGS files; BLOB|STAT files; BLOB|UPLOADS files ''
@@ -119,7 +119,7 @@ TABLE = {
         QSET queue RETRY 1; QSET others DEADTO queue
         QREPEAT queue yearly OFF; QREPEAT others n x CRON '0 0 29 2 *' DEADTO queue
         AMQP|COMMIT '' queue DONE $leased; AMQP|CUT queue 0 9; AMQP|PUBLISH h x others ADD '' queue ADD ''
-        AMQP|TAKE c 0 1000 others 1 queue 1; GEARMAN|GRAB w 0 others queue
+        AMQP|HOLD queue why $leased; AMQP|TAKE c 0 1000 others 1 queue 1; GEARMAN|GRAB w 0 others queue
         HUSTMQ|GET queue worker 1; HUSTMQ|PUB topic -1 9000 x; HUSTMQ|PURGE queue 0; HUSTMQ|PUT queue 0 x
         HUSTMQ|SET queue MAX 9; HUSTMQ|ACK queue $token
         BLOB|ABORT files b $upload; BLOB|BEGIN files c; BLOB|COMMIT files b $upload; BLOB|CREATE new; BLOB|DEL files a

@@ -43,7 +43,8 @@ const TEMPLATES: &[(&str, &str)] = &[
     (
         "amqp",
         "PUBLISH field value queue ADD 0|PUBLISH field value queue ADD 1 queue ADD 0|TAKE field 0 1000 queue 1 queue -1|\
-         TAKE field 1 1000 queue 1|CUT queue 1 5|RECOVER queue|\
+         TAKE field 1 1000 queue 1|CUT queue 1 5|RECOVER queue|RECOVER queue 1|HOLD queue field job|\
+         PUBLISH field value queue TRY 0|\
          COMMIT messages queue DONE job queue ADD 0 queue ADD 1",
     ),
     ("append", "key value"),

@@ -13,11 +13,11 @@
 
 use crate::changes;
 use crate::connection::AmqpConnection;
-use crate::dead_letters;
+use crate::dead_letters::{self, Reason};
 use crate::policy::Policy;
 use crate::refusal::logged;
 use crate::rows::{self, DecodedRow};
-use crate::topology::{Name, Queue, Topology};
+use crate::topology::{ConsumerId, Name, Queue, Topology};
 use base::DbId;
 use base::number::parse_u64;
 use commands::acl::Account;
@@ -27,9 +27,10 @@ use service::Server;
 use service::executor::{BoxFuture, ErrorCode, Executor, OrEnded};
 use service::protocol::{Accepted, LeaderEpoch, Protocol};
 use service::socket::End;
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::task::{Wake, Waker};
 use std::time::Instant;
 use tokio::sync::Notify;
 use wire::amqp::Table;
@@ -45,11 +46,6 @@ pub enum Notification {
         channel: u16,
         /// The consumer tag.
         tag: Name,
-    },
-    /// A consumer may have become eligible for messages.
-    Wakeup {
-        /// The consumer's channel.
-        channel: u16,
     },
     /// A direct reply, sent to `amq.rabbitmq.reply-to`.
     DirectReply {
@@ -79,7 +75,23 @@ struct Notifications {
 #[derive(Default)]
 pub struct Mailbox {
     notifications: Mutex<Notifications>,
+    woken: Mutex<Woken>,
     filled: Notify,
+}
+
+/// The consumers that need their connection's attention, in the order in which they were woken.
+#[derive(Default)]
+struct Woken {
+    order: Vec<ConsumerId>,
+    set: HashSet<ConsumerId>,
+}
+
+struct ConsumerWaker(Arc<Mailbox>, ConsumerId);
+
+impl Wake for ConsumerWaker {
+    fn wake(self: Arc<Self>) {
+        self.0.wake(self.1);
+    }
 }
 
 impl Mailbox {
@@ -93,14 +105,6 @@ impl Mailbox {
                 }
                 notifications.reply_bytes += NOTIFICATION_BYTES + key.len() + properties.len() + body.len();
             }
-            // One wakeup for each channel is enough.
-            Notification::Wakeup { channel } => {
-                let is_same =
-                    |other: &Notification| matches!(other, Notification::Wakeup { channel: other } if other == channel);
-                if notifications.all.iter().any(is_same) {
-                    return true;
-                }
-            }
             Notification::Cancelled { .. } => {}
         }
         notifications.all.push(notification);
@@ -109,7 +113,27 @@ impl Mailbox {
         true
     }
 
-    /// Waits until there are notifications.
+    /// Reports that a consumer has received messages, or that its precedence in its queue may have changed.
+    pub fn wake(&self, consumer: ConsumerId) {
+        let mut woken = self.woken.lock();
+        if woken.set.insert(consumer) {
+            woken.order.push(consumer);
+        }
+        drop(woken);
+        self.filled.notify_one();
+    }
+
+    /// A waker that calls [`Mailbox::wake`].
+    pub fn waker(self: &Arc<Self>, consumer: ConsumerId) -> Waker {
+        Arc::new(ConsumerWaker(Arc::clone(self), consumer)).into()
+    }
+
+    /// Removes and returns the woken consumers.
+    pub fn take_woken(&self) -> Vec<ConsumerId> {
+        std::mem::take(&mut *self.woken.lock()).order
+    }
+
+    /// Waits until there are notifications or woken consumers.
     pub async fn filled(&self) {
         self.filled.notified().await;
     }
@@ -320,10 +344,6 @@ impl Broker {
             topology.exchanges.iter().filter(|(_, one)| !one.is_durable).map(|(name, _)| Arc::clone(name)).collect();
         let durable: Vec<Name> = topology.queues.keys().filter(|name| !transient.contains(name)).cloned().collect();
         *vhost.topology.lock() = topology;
-        for queue in &durable {
-            logged(executor.call(&[b"AMQP", b"RECOVER", queue]).await, "requeue unacknowledged messages")?;
-            self.schedule(vhost, queue, Instant::now());
-        }
         let mut changes = changes::begin(self, vhost).await;
         for queue in &transient {
             logged(changes.delete_queue(queue).await, "delete a transient queue")?;
@@ -331,6 +351,35 @@ impl Broker {
         for exchange in &transient_exchanges {
             logged(changes.delete_exchange(exchange).await, "delete a transient exchange")?;
         }
+        drop(changes);
+        for queue in &durable {
+            self.recover_queue(&mut executor, vhost, queue).await?;
+        }
+        Ok(())
+    }
+
+    /// Requeues the unacknowledged messages of earlier connections, except those that exceed the delivery limit.
+    async fn recover_queue(self: &Arc<Self>, executor: &mut Executor, vhost: &Vhost, name: &Name) -> Result<(), End> {
+        let Some(policy) = vhost.topology.lock().queues.get_mut(name).map(|queue| {
+            // It may have held messages.
+            queue.retry_held_at = queue.policy.dead_letter_exchange.as_ref().map(|_| Instant::now());
+            Arc::clone(&queue.policy)
+        }) else {
+            return Ok(());
+        };
+        let (work, mut is_done) = ("requeue unacknowledged messages", false);
+        if let Some(limit) = policy.delivery_limit {
+            let reply = executor.query(&[b"AMQP", b"RECOVER", name, limit.to_string().as_bytes()]).await;
+            if let Some(Value::Array(ids)) = logged(reply, work)? {
+                let ids: Vec<Vec<u8>> = ids.iter().filter_map(Value::as_bytes).map(<[u8]>::to_vec).collect();
+                is_done =
+                    dead_letters::discard(self, vhost, name, &policy, &ids, Reason::DeliveryLimit).await?.is_empty();
+            }
+        }
+        if !is_done {
+            logged(executor.call(&[b"AMQP", b"RECOVER", name]).await, work)?;
+        }
+        self.schedule(vhost, name, Instant::now());
         Ok(())
     }
 }
@@ -374,9 +423,8 @@ async fn maintain_queue(broker: &Arc<Broker>, vhost: &Arc<Vhost>, name: &Name) {
         // Maintenance is scheduled again when the last consumer leaves.
         None => {}
     }
-    if policy.dead_letter_exchange.is_some() || policy.drops() {
-        dead_letters::cut(broker, vhost, name, &policy).await;
-    }
+    dead_letters::cut(broker, vhost, name, &policy).await;
+    dead_letters::retry_held(broker, vhost, name, &policy).await;
 }
 
 #[cfg(test)]

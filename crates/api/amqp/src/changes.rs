@@ -130,7 +130,7 @@ impl Changes<'_> {
             topology.remove_queue(name)
         };
         for consumer in queue.into_iter().flat_map(|queue| queue.consumers) {
-            consumer.mailbox.put(Notification::Cancelled { channel: consumer.channel, tag: consumer.tag });
+            consumer.mailbox.put(Notification::Cancelled { channel: consumer.id.channel, tag: consumer.tag });
         }
         let length = self.length(name).await?;
         if length.is_some() {

@@ -1,12 +1,18 @@
 //! The state of a channel.
 //!
-//! Invariant: each delivered message that is not settled is in `unacked`, and its job is leased.
+//! Invariants:
+//! - Each delivered message that is not settled is in `unacked`, and its job is leased.
+//! - A consumer in the state [`ConsumerState::Queued`] is in exactly one of `ready`, `starved` and `paused`.
 
 use crate::access::Resource;
 use crate::publish::Destination;
 use crate::topology::Name;
+use base::TimeMs;
+use commands::queues::credit::{Allowance, Credit};
 use service::executor::Pending;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
+use std::sync::Arc;
+use std::task::Waker;
 
 /// Batch size for a consumer without a prefetch limit.
 const BATCH_MESSAGES_MAX: u32 = 1000;
@@ -28,10 +34,18 @@ pub struct Incoming {
     pub body: Vec<u8>,
 }
 
+/// What a consumer waits for.
+pub enum ConsumerState {
+    /// An acknowledgement, channel.flow, or a change among the other consumers of its queue.
+    Parked,
+    /// Its turn to take messages.
+    Queued,
+    /// A message: its AMQP TAKE is blocked.
+    Waiting(Pending),
+}
+
 /// A consumer, as its channel tracks it.
 pub struct ChannelConsumer {
-    /// Distinguishes it from an earlier consumer with the same tag, which may still have unacknowledged messages.
-    pub number: u64,
     /// The consumer tag.
     pub tag: Name,
     /// Its queue.
@@ -42,18 +56,60 @@ pub struct ChannelConsumer {
     pub prefetch: u32,
     /// The number of its unacknowledged messages.
     pub unacked: u32,
-    /// Its maximum batch size, which depends on the other consumers of its queue.
-    pub batch_max: u32,
+    /// Its redelivered messages get the header `x-delivery-count`.
+    pub counts_deliveries: bool,
+    /// The limits that it shares with other consumers.
+    pub credit: Arc<Credit>,
+    /// Reports the end of its blocked AMQP TAKE to the connection.
+    pub waker: Waker,
+    /// What it waits for.
+    pub state: ConsumerState,
 }
 
 impl ChannelConsumer {
-    /// How many more messages it may receive now.
-    pub fn credit(&self) -> u32 {
+    /// How many more messages its own prefetch limit allows.
+    pub fn room(&self) -> u32 {
         match self.prefetch {
             _ if self.no_ack => BATCH_MESSAGES_MAX,
             0 => BATCH_MESSAGES_MAX,
             limit => limit.saturating_sub(self.unacked),
         }
+    }
+
+    /// Returns its blocked AMQP TAKE, if it has one, and parks it.
+    pub fn take_wait(&mut self) -> Option<Pending> {
+        match std::mem::replace(&mut self.state, ConsumerState::Parked) {
+            ConsumerState::Waiting(pending) => Some(pending),
+            other => {
+                self.state = other;
+                None
+            }
+        }
+    }
+}
+
+/// The prefetch limit that all consumers of a channel share.
+pub struct SharedPrefetch {
+    limit: i64,
+    /// The limit, less the messages that were taken for consumers and are not settled.
+    pub left: Arc<Allowance>,
+}
+
+impl SharedPrefetch {
+    const UNLIMITED: i64 = u32::MAX as i64;
+
+    /// Changes the limit; 0 is unlimited.
+    pub fn set_limit(&mut self, limit: u16) {
+        let limit = if limit == 0 { Self::UNLIMITED } else { i64::from(limit) };
+        self.left.add(limit - std::mem::replace(&mut self.limit, limit));
+    }
+}
+
+impl Default for SharedPrefetch {
+    fn default() -> Self {
+        let mut prefetch = SharedPrefetch { limit: 0, left: Arc::default() };
+        prefetch.set_limit(0);
+        prefetch
     }
 }
 
@@ -123,88 +179,139 @@ pub struct Channel {
     pub confirms: Option<Confirms>,
     /// Set by tx.select.
     pub transaction: Option<Transaction>,
-    /// Its consumers.
-    pub consumers: Vec<ChannelConsumer>,
-    /// The number of the newest consumer.
-    pub consumer_last: u64,
+    /// Its consumers, by number. The number distinguishes a consumer from an earlier one with the same tag, which may
+    /// still have unacknowledged messages.
+    pub consumers: BTreeMap<u64, ChannelConsumer>,
+    /// The numbers of its consumers, by tag.
+    pub consumer_numbers: HashMap<Name, u64>,
+    /// How many of its consumers each queue has.
+    consumer_counts: HashMap<Name, usize>,
+    /// The consumers that may take messages now.
+    ready: VecDeque<u64>,
+    /// The consumers that wait for the shared prefetch limit.
+    starved: VecDeque<u64>,
+    /// The consumers that wait for a limit of the connection.
+    paused: Vec<u64>,
     /// The tag of the direct reply-to consumer.
     pub reply_consumer: Option<Name>,
     /// The prefetch limit for new consumers.
     pub prefetch: u32,
     /// The prefetch limit that all consumers share.
-    pub prefetch_all: u32,
+    pub shared_prefetch: SharedPrefetch,
     /// The unacknowledged messages, by delivery tag.
     pub unacked: BTreeMap<u64, Delivery>,
     /// The last delivery tag.
     pub tag_last: u64,
-    /// How many messages in `unacked` went to consumers, and not to basic.get.
-    pub unacked_by_consumers: u32,
-    /// The blocked AMQP TAKE, if the consumers wait for messages.
-    pub waits: Option<Pending>,
-    /// The consumers' credit has changed since the blocked AMQP TAKE began.
-    pub is_stale: bool,
-    /// The round-robin counter for queues and consumers.
-    pub turn: usize,
     /// The queue that was declared last.
     pub queue_last: Option<Name>,
 }
 
 impl Channel {
-    /// How many more unacknowledged messages the shared prefetch limit allows.
-    pub fn credit(&self) -> u32 {
-        match self.prefetch_all {
-            0 => BATCH_MESSAGES_MAX,
-            limit => limit.saturating_sub(self.unacked_by_consumers),
-        }
+    /// A channel that waits for channel.close-ok.
+    pub fn closing() -> Channel {
+        Channel { is_closing: true, ..Channel::default() }
     }
 
-    /// How many messages to take from each queue. A count is negative if the messages need no acknowledgement.
-    /// `unacked_max` is the connection's remaining allowance of unacknowledged messages.
-    pub fn wanted(&self, unacked_max: u32) -> Vec<(Name, i64)> {
-        let left = self.credit().min(unacked_max);
-        let mut wanted: Vec<(Name, i64)> = Vec::new();
-        let start = self.turn % self.consumers.len().max(1);
-        for consumer in self.consumers[start..].iter().chain(&self.consumers[..start]) {
-            let credit = if consumer.no_ack { consumer.credit() } else { consumer.credit().min(left) };
-            let credit = i64::from(credit.min(consumer.batch_max));
-            match wanted.iter_mut().find(|(queue, _)| *queue == consumer.queue) {
-                Some((_, count)) => *count += credit,
-                None => wanted.push((consumer.queue.clone(), credit)),
+    /// Adds a parked consumer.
+    pub fn add_consumer(&mut self, number: u64, consumer: ChannelConsumer) {
+        self.consumer_numbers.insert(Arc::clone(&consumer.tag), number);
+        *self.consumer_counts.entry(Arc::clone(&consumer.queue)).or_default() += 1;
+        self.consumers.insert(number, consumer);
+    }
+
+    /// Removes a consumer.
+    pub fn remove_consumer(&mut self, number: u64) -> Option<ChannelConsumer> {
+        let consumer = self.consumers.remove(&number)?;
+        self.consumer_numbers.remove(&consumer.tag);
+        match self.consumer_counts.get_mut(&consumer.queue) {
+            Some(count) if 1 < *count => *count -= 1,
+            _ => _ = self.consumer_counts.remove(&consumer.queue),
+        }
+        if matches!(consumer.state, ConsumerState::Queued) {
+            self.ready.retain(|one| *one != number);
+            self.starved.retain(|one| *one != number);
+            self.paused.retain(|one| *one != number);
+        }
+        Some(consumer)
+    }
+
+    /// Whether several of its consumers use this queue.
+    pub fn shares_queue(&self, queue: &[u8]) -> bool {
+        self.consumer_counts.get(queue).is_some_and(|count| 1 < *count)
+    }
+
+    /// Whether a consumer's own limit, the shared limit and channel.flow allow it a message.
+    pub fn has_credit(&self, consumer: &ChannelConsumer) -> bool {
+        !self.is_stopped && consumer.room() != 0 && (consumer.no_ack || 0 < self.shared_prefetch.left.get())
+    }
+
+    /// Queues a parked consumer for its next turn, unless its own limit or channel.flow stops it.
+    pub fn schedule(&mut self, number: u64, now: TimeMs) {
+        let Some(consumer) = self.consumers.get(&number) else { return };
+        let has_credit = self.has_credit(consumer);
+        if !matches!(consumer.state, ConsumerState::Parked) {
+            return;
+        }
+        if has_credit {
+            consumer.credit.set_available(now);
+            self.ready.push_back(number);
+        } else {
+            consumer.credit.set_unavailable();
+            if self.is_stopped || consumer.room() == 0 {
+                return;
             }
+            self.starved.push_back(number);
         }
-        for (queue, count) in &mut wanted {
-            *count = if self.needs_no_ack(queue) { -*count } else { (*count).min(i64::from(left)) };
-        }
-        wanted.retain(|(_, count)| *count != 0);
-        wanted
+        self.set_state(number, ConsumerState::Queued);
     }
 
-    /// Whether all of this channel's consumers of a queue use automatic acknowledgement.
-    pub fn needs_no_ack(&self, queue: &[u8]) -> bool {
-        self.consumers.iter().filter(|consumer| *consumer.queue == *queue).all(|consumer| consumer.no_ack)
+    /// Queues a parked consumer until [`Channel::resume`].
+    pub fn pause(&mut self, number: u64) {
+        self.paused.push(number);
+        self.set_state(number, ConsumerState::Queued);
     }
 
-    /// The consumer that gets the next message of a queue.
-    pub fn next_consumer(&mut self, queue: &[u8]) -> Option<&mut ChannelConsumer> {
-        self.turn += 1;
-        let count = self.consumers.len();
-        let order = (0..count).map(|step| (self.turn + step) % count);
-        let may = |index: &usize| {
-            let consumer = &self.consumers[*index];
-            *consumer.queue == *queue && consumer.batch_max != 0 && consumer.credit() != 0
-        };
-        let index = order.into_iter().find(may)?;
-        self.consumers.get_mut(index)
+    /// Gives the paused consumers their turns.
+    pub fn resume(&mut self) {
+        self.ready.extend(self.paused.drain(..));
+    }
+
+    /// Sets the state of a consumer.
+    pub fn set_state(&mut self, number: u64, state: ConsumerState) {
+        if let Some(consumer) = self.consumers.get_mut(&number) {
+            consumer.state = state;
+        }
+    }
+
+    /// How many consumers could have a turn now.
+    pub fn due_count(&self) -> usize {
+        self.ready.len() + if 0 < self.shared_prefetch.left.get() { self.starved.len() } else { 0 }
+    }
+
+    /// Parks and returns the consumer whose turn it is. Starved consumers go first, because they have waited longest.
+    pub fn next_consumer(&mut self) -> Option<u64> {
+        let starved = if 0 < self.shared_prefetch.left.get() { self.starved.pop_front() } else { None };
+        let number = starved.or_else(|| self.ready.pop_front())?;
+        self.set_state(number, ConsumerState::Parked);
+        Some(number)
     }
 
     /// Returns the credit of a settled message.
-    pub fn release(&mut self, delivery: &Delivery) {
+    pub fn release(&mut self, delivery: &Delivery, now: TimeMs) {
         let Some(number) = delivery.consumer else { return };
-        self.unacked_by_consumers -= 1;
-        let was_full = self.prefetch_all != 0 && self.unacked_by_consumers + 1 == self.prefetch_all;
-        if let Some(consumer) = self.consumers.iter_mut().find(|consumer| consumer.number == number) {
-            self.is_stale |= was_full || (consumer.prefetch != 0 && consumer.unacked == consumer.prefetch);
+        self.shared_prefetch.left.add(1);
+        if let Some(consumer) = self.consumers.get_mut(&number) {
+            let was_full = consumer.room() == 0;
             consumer.unacked -= 1;
+            if was_full {
+                self.schedule(number, now);
+            }
+        }
+        // The client's next frame may already publish a message for that consumer.
+        if let Some(next) = self.starved.front().and_then(|next| self.consumers.get(next))
+            && self.has_credit(next)
+        {
+            next.credit.set_available(now);
         }
     }
 }
@@ -213,48 +320,67 @@ impl Channel {
 mod tests {
     use super::*;
 
-    fn consumer(number: u64, queue: &[u8], no_ack: bool, prefetch: u32, unacked: u32) -> ChannelConsumer {
-        ChannelConsumer {
-            number,
+    const NOW: TimeMs = TimeMs(1);
+
+    fn add_consumer(channel: &mut Channel, number: u64, no_ack: bool, prefetch: u32) {
+        let consumer = ChannelConsumer {
             tag: b"c"[..].into(),
-            queue: queue.into(),
+            queue: b"q"[..].into(),
             no_ack,
             prefetch,
-            unacked,
-            batch_max: u32::MAX,
-        }
+            unacked: 0,
+            counts_deliveries: false,
+            credit: Arc::default(),
+            waker: Waker::noop().clone(),
+            state: ConsumerState::Parked,
+        };
+        channel.add_consumer(number, consumer);
+        channel.schedule(number, NOW);
+    }
+
+    /// Gives the next consumer one message.
+    fn deliver(channel: &mut Channel) -> Option<Delivery> {
+        let number = channel.next_consumer()?;
+        assert_eq!(channel.shared_prefetch.left.reserve(1), 1);
+        channel.consumers.get_mut(&number).expect("a consumer").unacked += 1;
+        channel.schedule(number, NOW);
+        Some(Delivery { id: Vec::new(), consumer: Some(number), attempts: 0 })
     }
 
     #[test]
     fn a_reused_tag_does_not_inherit_deliveries() {
-        let mut channel = Channel { unacked_by_consumers: 1, ..Channel::default() };
-        channel.consumers.push(consumer(2, b"q", false, 5, 0));
-        channel.release(&Delivery { id: Vec::new(), consumer: Some(1), attempts: 0 });
-        assert_eq!((channel.unacked_by_consumers, channel.consumers[0].unacked), (0, 0));
+        let mut channel = Channel::default();
+        add_consumer(&mut channel, 1, false, 5);
+        let delivery = deliver(&mut channel).expect("it has credit");
+        channel.remove_consumer(1);
+        add_consumer(&mut channel, 2, false, 5);
+        channel.release(&delivery, NOW);
+        assert_eq!((channel.shared_prefetch.left.get(), channel.consumers[&2].room()), (SharedPrefetch::UNLIMITED, 5));
     }
 
     #[test]
-    fn a_consumer_without_a_share_is_passed_over() {
+    fn consumers_take_turns_at_a_shared_limit() {
         let mut channel = Channel::default();
-        channel.consumers.extend([consumer(1, b"q", false, 0, 0), consumer(2, b"q", false, 0, 0)]);
-        channel.consumers[0].batch_max = 0;
-        let next = |channel: &mut Channel| channel.next_consumer(b"q").map(|consumer| consumer.number);
-        assert_eq!([next(&mut channel), next(&mut channel), next(&mut channel)], [Some(2); 3]);
-        channel.consumers[1].batch_max = 0;
-        assert!(next(&mut channel).is_none() && channel.wanted(9).is_empty());
+        channel.shared_prefetch.set_limit(1);
+        add_consumer(&mut channel, 1, false, 0);
+        let mut delivery = deliver(&mut channel).expect("it has credit");
+        add_consumer(&mut channel, 2, false, 0);
+        add_consumer(&mut channel, 3, false, 0);
+        for expected in [1, 2, 3, 1, 2, 3] {
+            assert_eq!(channel.due_count(), 0);
+            channel.release(&delivery, NOW);
+            delivery = deliver(&mut channel).expect("there is credit");
+            assert_eq!(delivery.consumer, Some(expected));
+        }
     }
 
     #[test]
     fn only_messages_that_need_an_acknowledgement_count_towards_limits() {
-        let mut channel = Channel { prefetch_all: 3, unacked_by_consumers: 3, ..Channel::default() };
-        channel.consumers.push(consumer(1, b"with", false, 0, 3));
-        channel.consumers.push(consumer(2, b"without", true, 0, 0));
-        let wanted = |channel: &Channel, unacked_max| -> Vec<(Vec<u8>, i64)> {
-            channel.wanted(unacked_max).iter().map(|(name, count)| (name.to_vec(), *count)).collect()
-        };
-        assert_eq!(wanted(&channel, u32::MAX), [(b"without".to_vec(), -1000)]);
-        channel.unacked_by_consumers = 1;
-        assert_eq!(wanted(&channel, u32::MAX), [(b"with".to_vec(), 2), (b"without".to_vec(), -1000)]);
-        assert_eq!(wanted(&channel, 1), [(b"with".to_vec(), 1), (b"without".to_vec(), -1000)]);
+        let mut channel = Channel::default();
+        channel.shared_prefetch.set_limit(1);
+        add_consumer(&mut channel, 1, false, 0);
+        assert!(deliver(&mut channel).is_some());
+        add_consumer(&mut channel, 2, true, 0);
+        assert_eq!([channel.next_consumer(), channel.next_consumer()], [Some(2), None]);
     }
 }

@@ -3,7 +3,7 @@
 //! ```text
 //! header ─► start ─► start-ok ─► tune ─► tune-ok ─► open ─► open-ok ─► methods on channels … ─► close ─► close-ok
 //!
-//! frames ─► responses ─► deliveries ─► commit ─► send ─► wait: socket │ messages │ notifications │ timer
+//! frames ─► responses ─► deliveries ─► commit ─► send ─► wait: socket │ mailbox │ timer
 //! ```
 //!
 //! Sending never blocks. If a client reads slowly, deliveries stop first, and then the server stops reading from it.
@@ -19,9 +19,10 @@ use crate::broker::{Broker, Mailbox, Notification, Vhost};
 use crate::changes;
 use crate::channel::{Channel, Incoming};
 use crate::refusal::{Refusal, logged};
+use commands::queues::credit::Allowance;
 use config::Port;
 use service::cluster::{ForwardResult, forward};
-use service::executor::{CallError, Completed, ErrorCode, Executor, root};
+use service::executor::{CallError, ErrorCode, Executor, root};
 use service::protocol::{Accepted, LeaderEpoch};
 use service::socket::{End, Socket, Unsent};
 use std::collections::BTreeMap;
@@ -85,6 +86,10 @@ pub struct AmqpConnection {
     pub(super) returned: Vec<Vec<u8>>,
     /// The round-robin counter for channels.
     pub(super) turn: usize,
+    /// The number of the newest consumer.
+    pub(super) consumer_last: u64,
+    /// The bytes that may still be taken for consumers before the client must read some.
+    pub(super) output_allowance: Arc<Allowance>,
     /// The secret part of this connection's direct reply-to addresses.
     pub(super) reply_secret: u64,
     /// The client understands connection.blocked, and basic.cancel from the server.
@@ -119,11 +124,9 @@ pub struct AmqpConnection {
 enum Event {
     /// This many bytes were read; 0 if bytes were only sent.
     Bytes(usize),
-    /// The consumers of a channel got messages.
-    Messages(u16, Completed),
     /// A timer expired, and there was nothing to read.
     Time,
-    /// The mailbox has notifications.
+    /// The mailbox has notifications or woken consumers.
     Notifications,
 }
 
@@ -143,6 +146,8 @@ impl AmqpConnection {
             done: Vec::new(),
             returned: Vec::new(),
             turn: 0,
+            consumer_last: 0,
+            output_allowance: Arc::default(),
             reply_secret: 0,
             supports_blocked: false,
             supports_cancel: false,
@@ -208,6 +213,7 @@ impl AmqpConnection {
         if !self.is_in_epoch() {
             return;
         }
+        self.stop_deliveries();
         let numbers: Vec<u16> = self.channels.keys().copied().collect();
         for number in numbers {
             if self.end_channel(number).await.is_err() {
@@ -261,6 +267,9 @@ impl AmqpConnection {
         if !self.is_deferring {
             self.flush_settled().await?;
         }
+        if self.stage == Stage::Ready {
+            self.handle_woken_consumers().await?;
+        }
         let has_messages = self.stage == Stage::Ready && !self.is_deferring && Box::pin(self.serve_consumers()).await?;
         self.flush().await?;
         let is_due = (has_messages && !self.reads_slowly()) || (has_frames && self.may_read());
@@ -302,6 +311,16 @@ impl AmqpConnection {
     /// Whether so much output is unsent that deliveries stop.
     pub(super) fn reads_slowly(&self) -> bool {
         UNREAD_BYTES <= self.unsent.len() + self.out.len()
+    }
+
+    /// Tells blocked commands how much more output there may be.
+    pub(super) fn update_output_allowance(&self) {
+        self.output_allowance.set(UNREAD_BYTES as i64 - (self.unsent.len() + self.out.len()) as i64);
+    }
+
+    /// Keeps the channels of a closing connection from taking each other's messages, which would count as deliveries.
+    pub(super) fn stop_deliveries(&self) {
+        self.output_allowance.set(0);
     }
 
     /// Whether further frames may be handled now.
@@ -417,7 +436,9 @@ impl AmqpConnection {
             self.sent_at = Instant::now();
             self.executor.begin_turn();
         }
-        self.socket.send_some(&mut self.unsent).await
+        self.socket.send_some(&mut self.unsent).await?;
+        self.update_output_allowance();
+        Ok(())
     }
 
     /// Sends the remaining output, then discards input until the client disconnects, for at most [`HANDSHAKE_TIMEOUT`].
@@ -499,7 +520,7 @@ impl AmqpConnection {
         let is_new = matches!(self.stage, Stage::Header | Stage::Start);
         let epoch = (self.stage == Stage::Ready).then_some(self.epoch);
         let mailbox = Arc::clone(&self.mailbox);
-        let (socket, channels, unsent) = (&mut self.socket, &self.channels, &mut self.unsent);
+        let (socket, unsent) = (&mut self.socket, &mut self.unsent);
         if is_due {
             // Let other connections run.
             tokio::task::yield_now().await;
@@ -516,14 +537,6 @@ impl AmqpConnection {
             if !is_new && (!server.can_serve_waiters() || epoch.is_some_and(|epoch| epoch != server.leader_epoch())) {
                 return Err(End::Killed);
             }
-            let messages = poll_fn(|ctx| {
-                for (number, waits) in channels.iter().filter_map(|(number, one)| Some((number, one.waits.as_ref()?))) {
-                    if let Poll::Ready(outcome) = waits.poll_completed(ctx) {
-                        return Poll::Ready((*number, outcome));
-                    }
-                }
-                Poll::Pending
-            });
             let clock = async {
                 match next_time {
                     Some(at) => sleep_until(at).await,
@@ -533,7 +546,6 @@ impl AmqpConnection {
             tokio::select! {
                 biased;
                 count = socket.exchange(unsent, input, bytes_wanted) => count.map(Event::Bytes),
-                (number, outcome) = messages => Ok(Event::Messages(number, outcome)),
                 () = mailbox.filled() => Ok(Event::Notifications),
                 () = clock => Ok(Event::Time),
             }
@@ -546,10 +558,6 @@ impl AmqpConnection {
         };
         match event {
             Event::Bytes(count) => self.record_read(count, input),
-            Event::Messages(number, outcome) => {
-                self.channel(number).waits = None;
-                self.deliver_or_refuse(number, &outcome).await?;
-            }
             Event::Time => self.ensure_alive()?,
             Event::Notifications => {}
         }
@@ -572,17 +580,12 @@ impl AmqpConnection {
         for notification in self.mailbox.take_all() {
             match notification {
                 Notification::Cancelled { channel: number, tag } => {
-                    let has_it = |one: &Channel| one.consumers.iter().any(|one| one.tag == tag);
+                    let has_it = |one: &Channel| one.consumer_numbers.contains_key(&tag);
                     if self.channels.get(&number).is_some_and(has_it) {
                         self.cancel(number, &tag).await?;
                         if self.supports_cancel {
                             self.write_frame(number, &Method::Cancel { tag: &tag, no_wait: true });
                         }
-                    }
-                }
-                Notification::Wakeup { channel } => {
-                    if let Some(channel) = self.channels.get_mut(&channel) {
-                        channel.is_stale = true;
                     }
                 }
                 Notification::DirectReply { channel: number, key, properties, body } => {

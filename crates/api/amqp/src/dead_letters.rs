@@ -3,6 +3,10 @@
 //!
 //! As in RabbitMQ, the header `x-death` lists where a message was dead-lettered, most recent first.
 //!
+//! By default, a full target misses the message and the other targets get it. With the strategy `at-least-once`, the
+//! message moves to all targets or to none. Until it can move, it is *held*: a dead job in its own queue, whose error is
+//! the reason.
+//!
 //! Invariant: a message returns to a queue that dead-lettered it only if a consumer has rejected it on the way. This
 //! prevents endless cycles.
 
@@ -12,8 +16,9 @@ use crate::message::{Envelope, MessageReader, QueuedMessage, cc_keys};
 use crate::policy::Policy;
 use crate::publish::{Destination, address, routing_keys};
 use crate::refusal::logged;
-use crate::topology::Name;
+use crate::topology::{Name, Queue};
 use service::executor::{CallError, ErrorCode, Executor};
+use service::socket::End;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
@@ -34,6 +39,8 @@ pub enum Reason {
 }
 
 impl Reason {
+    const ALL: [Reason; 4] = [Reason::Rejected, Reason::Expired, Reason::MaxLength, Reason::DeliveryLimit];
+
     fn name(self) -> &'static [u8] {
         match self {
             Reason::Rejected => b"rejected",
@@ -50,6 +57,8 @@ const BATCH_MESSAGES: &[u8] = b"100";
 const BATCHES_MAX: usize = 10;
 /// Delay before dead-lettering is retried.
 pub const RETRY: Duration = Duration::from_secs(1);
+/// Maximum ids in one command.
+pub const IDS_MAX: usize = 1000;
 
 /// Moves messages from one queue to its dead-letter exchange.
 pub struct DeadLetterRouter<'u> {
@@ -71,72 +80,158 @@ pub fn executor(broker: &Broker, vhost: &Vhost) -> Executor {
     broker.executor(vhost).ignoring_memory_limit()
 }
 
-/// Dead-letters the expired messages of a queue, and those over its length limit.
-pub async fn cut(broker: &Arc<Broker>, vhost: &Vhost, queue: &Name, policy: &Policy) {
+/// Dead-letters the expired messages of a queue, and those over its length limit. Returns whether it removed any.
+pub async fn cut(broker: &Arc<Broker>, vhost: &Vhost, queue: &Name, policy: &Policy) -> bool {
     let executor = executor(broker, vhost);
     let mut router = DeadLetterRouter { broker, vhost, queue, policy, executor };
-    if policy.dead_letter_exchange.is_some() {
-        router.cut(None, None, Reason::Expired).await;
+    let mut has_removed = false;
+    // The second step removes expired messages, too, which is enough if no dead letter needs the reason.
+    if policy.dead_letter_exchange.is_some() || !policy.drops() {
+        has_removed |= router.cut(None, None, Reason::Expired).await;
     }
     if policy.drops() {
-        router.cut(policy.length_max, policy.length_bytes_max, Reason::MaxLength).await;
+        has_removed |= router.cut(policy.length_max, policy.length_bytes_max, Reason::MaxLength).await;
+    }
+    has_removed
+}
+
+/// Dead-letters leased messages by their ids. Returns the ids of those that could not be read, and are still leased.
+pub async fn discard<'i>(
+    broker: &Arc<Broker>,
+    vhost: &Vhost,
+    queue: &Name,
+    policy: &Policy,
+    mut ids: &'i [Vec<u8>],
+    reason: Reason,
+) -> Result<&'i [Vec<u8>], End> {
+    let mut router = DeadLetterRouter { broker, vhost, queue, policy, executor: executor(broker, vhost) };
+    while !ids.is_empty() {
+        let mut args = vec![b"AMQP", b"READ", &queue[..]];
+        args.extend(ids.iter().take(IDS_MAX).map(Vec::as_slice));
+        let reply = logged(router.executor.call(&args).await, "read rejected messages")?.map(<[u8]>::to_vec);
+        let Some(reply) = reply else { break };
+        // Without messages, the queue was deleted. Otherwise the reply says how many ids it covers.
+        let Some(messages) = MessageReader::read(&reply) else { return Ok(&[]) };
+        ids = &ids[(messages.first.max(1) as usize).min(ids.len())..];
+        let messages: Vec<QueuedMessage<'_>> = messages.collect();
+        router.dead_letter(reason, &messages).await;
+    }
+    Ok(ids)
+}
+
+/// Tries again to dead-letter the oldest held messages of a queue, if that is due. Only the timer task may call this,
+/// because it does not lease the messages.
+pub async fn retry_held(broker: &Arc<Broker>, vhost: &Vhost, queue: &Name, policy: &Policy) {
+    {
+        let mut topology = vhost.topology.lock();
+        let Some(retry_at) = topology.queues.get_mut(queue).map(|queue| &mut queue.retry_held_at) else { return };
+        match *retry_at {
+            Some(at) if at <= Instant::now() => *retry_at = None,
+            Some(at) => return broker.schedule(vhost, queue, at),
+            None => return,
+        }
+    }
+    let mut router = DeadLetterRouter { broker, vhost, queue, policy, executor: executor(broker, vhost) };
+    let mut delay = None;
+    for reason in Reason::ALL {
+        let args = [&b"AMQP"[..], b"HELD", queue, reason.name(), BATCH_MESSAGES];
+        // After an error, the key is no longer a queue, or another node leads.
+        let Ok(reply) = router.executor.call(&args).await.map(<[u8]>::to_vec) else { return };
+        for message in MessageReader::read(&reply).into_iter().flatten() {
+            let is_gone = match router.republish(reason, &message).await {
+                MoveResult::Moved => true,
+                // A named policy has changed the strategy.
+                MoveResult::Unroutable if !policy.holds_dead_letters() => {
+                    router.executor.call(&[b"DELJOB", message.id]).await.is_ok()
+                }
+                MoveResult::Unroutable | MoveResult::RetryLater => false,
+            };
+            delay = Some(if is_gone { Duration::ZERO } else { delay.unwrap_or(RETRY) });
+        }
+    }
+    if let Some(delay) = delay {
+        router.schedule_retry(delay);
     }
 }
 
 impl DeadLetterRouter<'_> {
-    async fn cut(&mut self, length_max: Option<u64>, bytes_max: Option<u64>, reason: Reason) {
+    async fn cut(&mut self, length_max: Option<u64>, bytes_max: Option<u64>, reason: Reason) -> bool {
         let length_max = length_max.map_or_else(|| "-1".to_owned(), |limit| limit.to_string());
         let bytes_max = bytes_max.unwrap_or(i64::MAX as u64).to_string();
+        // Without a dead-letter exchange, the queue's own timer removes what this misses.
+        let watches = if self.policy.dead_letter_exchange.is_some() { b"1" } else { b"0" };
+        let (mut has_removed, mut delay) = (false, Duration::ZERO);
         for _ in 0..BATCHES_MAX {
-            let args =
-                [&b"AMQP"[..], b"CUT", &self.queue[..], length_max.as_bytes(), BATCH_MESSAGES, bytes_max.as_bytes()];
+            let since = self.vhost.topology.lock().queues.get(self.queue).and_then(Queue::available_since);
+            let since = since.map_or(0, |at| at.0).to_string();
+            let (length, bytes, since) = (length_max.as_bytes(), bytes_max.as_bytes(), since.as_bytes());
+            let args = [&b"AMQP"[..], b"CUT", &self.queue[..], length, BATCH_MESSAGES, bytes, since, watches];
             let reply = match self.executor.call(&args).await {
                 Ok(reply) => reply.to_vec(),
                 Err(CallError::Reply(error)) if error.is_out_of_space() => {
-                    return self.broker.schedule(self.vhost, self.queue, Instant::now() + RETRY);
+                    delay = RETRY;
+                    break;
                 }
                 // The key is no longer a queue, or another node leads.
-                Err(_) => return,
+                Err(_) => return has_removed,
             };
-            let Some(messages) = MessageReader::read(&reply) else { return };
+            let Some(messages) = MessageReader::read(&reply) else { return has_removed };
             let next_ms = messages.first;
             let messages: Vec<QueuedMessage<'_>> = messages.collect();
             if !messages.is_empty() && !self.dead_letter(reason, &messages).await {
-                self.broker.schedule(self.vhost, self.queue, Instant::now() + RETRY);
-                return;
+                delay = RETRY;
+                break;
+            }
+            has_removed |= !messages.is_empty();
+            if next_ms == 0 {
+                return has_removed;
             }
             let left_ms = next_ms - self.broker.server.now().0;
-            if next_ms == 0 || 0 < left_ms || messages.is_empty() {
-                // Without a dead-letter exchange, the queue itself removes expired messages.
-                if next_ms != 0 && self.policy.dead_letter_exchange.is_some() {
-                    let left = Duration::from_millis(left_ms.max(1).unsigned_abs());
-                    self.broker.schedule(self.vhost, self.queue, Instant::now() + left);
-                }
-                return;
+            if 0 < left_ms || messages.is_empty() {
+                delay = Duration::from_millis(left_ms.max(1).unsigned_abs());
+                break;
             }
         }
-        self.broker.schedule(self.vhost, self.queue, Instant::now());
+        self.broker.schedule(self.vhost, self.queue, Instant::now() + delay);
+        has_removed
     }
 
-    /// Dead-letters leased messages. Returns false if some could not be moved and were requeued.
-    pub async fn dead_letter(&mut self, reason: Reason, messages: &[QueuedMessage<'_>]) -> bool {
-        let mut deleted: Vec<&[u8]> = vec![b"DELJOB"];
-        let mut returned: Vec<&[u8]> = vec![b"ENQUEUE"];
+    /// Dead-letters leased messages. Returns false if some are still in the queue, and neither held nor deleted.
+    async fn dead_letter(&mut self, reason: Reason, messages: &[QueuedMessage<'_>]) -> bool {
+        let (mut stuck, mut unroutable) = (Vec::new(), Vec::new());
         for message in messages {
             match self.republish(reason, message).await {
                 MoveResult::Moved => {}
-                MoveResult::Unroutable => deleted.push(message.id),
-                MoveResult::RetryLater => returned.push(message.id),
+                MoveResult::Unroutable => unroutable.push(message.id),
+                MoveResult::RetryLater => stuck.push(message.id),
+            }
+        }
+        if self.policy.holds_dead_letters() {
+            stuck.append(&mut unroutable);
+            let hold = [&b"AMQP"[..], b"HOLD", self.queue, reason.name()];
+            if !stuck.is_empty() && self.run_for_ids(&hold, &stuck, "hold dead messages").await {
+                self.schedule_retry(RETRY);
+                return true;
             }
         }
         // If another node leads by now, it requeues these messages.
-        if 1 < deleted.len() {
-            _ = logged(self.executor.call(&deleted).await, "delete dead messages");
+        let is_deleted = self.run_for_ids(&[b"DELJOB"], &unroutable, "delete dead messages").await;
+        self.run_for_ids(&[b"ENQUEUE"], &stuck, "requeue messages that cannot be dead-lettered yet").await;
+        is_deleted && stuck.is_empty()
+    }
+
+    /// Runs a command with `ids` as its last arguments, unless there are none. Returns false if it fails.
+    async fn run_for_ids(&mut self, command: &[&[u8]], ids: &[&[u8]], work: &str) -> bool {
+        ids.is_empty() || matches!(logged(self.executor.call(&[command, ids].concat()).await, work), Ok(Some(_)))
+    }
+
+    /// Schedules [`retry_held`].
+    fn schedule_retry(&self, delay: Duration) {
+        let at = Instant::now() + delay;
+        if let Some(queue) = self.vhost.topology.lock().queues.get_mut(self.queue) {
+            queue.retry_held_at = Some(queue.retry_held_at.map_or(at, |earlier| earlier.min(at)));
         }
-        if 1 < returned.len() {
-            _ = logged(self.executor.call(&returned).await, "requeue messages that cannot be dead-lettered yet");
-        }
-        returned.len() == 1
+        self.broker.schedule(self.vhost, self.queue, at);
     }
 
     /// Dead-letters a message that the queue has refused, and therefore does not contain.
@@ -181,7 +276,7 @@ impl DeadLetterRouter<'_> {
         Envelope { exchange, key, properties: &bytes }.encode(&mut envelope);
         let mut args: Vec<&[u8]> = vec![b"AMQP", b"PUBLISH", &envelope, message.body];
         for one in &targets {
-            one.add_args(&mut args);
+            one.add_args(&mut args, message.id.is_empty() || !self.policy.holds_dead_letters());
         }
         if !message.id.is_empty() {
             args.extend([&self.queue[..], b"DROP", message.id]);
@@ -201,7 +296,7 @@ impl DeadLetterRouter<'_> {
 
 enum MoveResult {
     Moved,
-    /// No queue accepts the message.
+    /// The message has no target, or one that it must reach is full.
     Unroutable,
     /// A temporary error occurred.
     RetryLater,

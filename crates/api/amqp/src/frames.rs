@@ -64,6 +64,7 @@ impl AmqpConnection {
         tracing::debug!(%text, "AMQP request refused");
         let text = &text.as_bytes()[..text.floor_char_boundary(TEXT_BYTES_MAX)];
         if refusal.ends_connection() || number == 0 {
+            self.stop_deliveries();
             let numbers: Vec<u16> = self.channels.keys().copied().collect();
             for number in numbers {
                 self.confirm(number);
@@ -75,7 +76,7 @@ impl AmqpConnection {
         }
         self.confirm(number);
         self.end_channel(number).await?;
-        self.channels.insert(number, Channel { is_closing: true, ..Channel::default() });
+        self.channels.insert(number, Channel::closing());
         self.write_frame(number, &Method::ChannelClose { code: *code, text, class, method });
         Ok(())
     }
@@ -95,7 +96,7 @@ impl AmqpConnection {
             }
             Method::Ack { tag, multiple: false } if channel.transaction.is_none() => {
                 let Some(delivery) = channel.unacked.remove(&tag) else { return false };
-                channel.release(&delivery);
+                channel.release(&delivery, self.broker.server.now());
                 self.done.push(delivery.id);
                 true
             }
@@ -156,8 +157,7 @@ impl AmqpConnection {
                 self.write_frame(number, &Method::ChannelCloseOk {});
             }
             Method::ChannelFlow { is_active } => {
-                self.stop_waiting(number).await?;
-                self.channel(number).is_stopped = !is_active;
+                self.set_flow(number, is_active).await;
                 self.write_frame(number, &Method::ChannelFlowOk { is_active });
             }
             Method::ChannelFlowOk { .. } | Method::ChannelCloseOk {} => {}

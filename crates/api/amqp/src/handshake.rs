@@ -60,8 +60,8 @@ impl AmqpConnection {
             ("cluster_name", "larder"),
             ("copyright", ""),
             ("platform", "Larder"),
-            ("product", "Larder"),
-            // Some clients enable features by RabbitMQ's version.
+            // Clients choose their behaviour by these two. Without them, Celery does not use a channel-wide prefetch limit.
+            ("product", "RabbitMQ"),
             ("version", "3.10.8"),
             ("larder_version", env!("CARGO_PKG_VERSION")),
         ];

@@ -19,7 +19,7 @@
 //! | `channel.rs` | the state of a channel |
 //! | `declare.rs`, `validation.rs` | declaring, binding and deleting; validation of declarations |
 //! | `publish.rs` | publishing and publisher confirms |
-//! | `consume.rs` | deliveries and acknowledgements |
+//! | `consume.rs`, `dispatch.rs` | consumers and acknowledgements; deliveries |
 //! | `dead_letters.rs` | dead-lettering |
 //! | `topology.rs`, `bindings.rs` | routing |
 //! | `policy.rs`, `named_policies.rs`, `pattern.rs` | queue arguments, and policies of the management API |
@@ -43,6 +43,7 @@ pub mod connection;
 mod consume;
 mod dead_letters;
 mod declare;
+mod dispatch;
 mod frames;
 mod handshake;
 pub mod login;

@@ -40,11 +40,11 @@ impl AmqpConnection {
                 if !requeue {
                     return Err(Refusal::not_implemented("requeue=false").into());
                 }
-                self.stop_waiting(number).await?;
+                let now = self.broker.server.now();
                 let channel = self.channel(number);
                 let unacked = std::mem::take(&mut channel.unacked);
                 for delivery in unacked.values() {
-                    channel.release(delivery);
+                    channel.release(delivery, now);
                 }
                 self.settle(Settlement::Requeue, unacked.into_values()).await?;
                 if matches!(method, Method::Recover { .. }) {
@@ -55,10 +55,12 @@ impl AmqpConnection {
                 if prefetch_bytes != 0 {
                     return Err(Refusal::not_implemented(format_args!("prefetch_size!=0 ({prefetch_bytes})")).into());
                 }
-                self.stop_waiting(number).await?;
                 let channel = self.channel(number);
-                let limit = if is_global { &mut channel.prefetch_all } else { &mut channel.prefetch };
-                *limit = u32::from(prefetch_count);
+                if is_global {
+                    channel.shared_prefetch.set_limit(prefetch_count);
+                } else {
+                    channel.prefetch = u32::from(prefetch_count);
+                }
                 self.write_frame(number, &Method::QosOk {});
             }
             // `no_local` has no effect, as in RabbitMQ.
@@ -133,11 +135,12 @@ impl AmqpConnection {
         for reply in &transaction.replies {
             self.send_reply(number, reply);
         }
+        let now = self.broker.server.now();
         let channel = self.channel(number);
         channel.transaction = Some(Transaction::default());
         let (mut returned, mut rejected) = (Vec::new(), Vec::new());
         for (_, delivery, how) in transaction.settled {
-            channel.release(&delivery);
+            channel.release(&delivery, now);
             match how {
                 Settlement::Ack => {}
                 Settlement::Requeue => returned.push(delivery),

@@ -4,7 +4,7 @@
 //! If several policies match, only the one with the highest priority applies.
 
 use crate::pattern::Pattern;
-use crate::policy::Policy;
+use crate::policy::{Policy, is_at_least_once};
 use crate::refusal::Refusal;
 use crate::topology::Name;
 use std::collections::BTreeMap;
@@ -12,7 +12,7 @@ use wire::amqp::fields::put_entry;
 use wire::amqp::{FieldValue, Table};
 
 /// The keys that a definition may have.
-const KNOWN: [&[u8]; 8] = [
+const KNOWN: [&[u8]; 9] = [
     b"message-ttl",
     b"expires",
     b"max-length",
@@ -20,6 +20,7 @@ const KNOWN: [&[u8]; 8] = [
     b"overflow",
     b"dead-letter-exchange",
     b"dead-letter-routing-key",
+    b"dead-letter-strategy",
     b"delivery-limit",
 ];
 
@@ -86,6 +87,9 @@ impl NamedPolicy {
                 return Err(Refusal::precondition_failed(format_args!("a policy cannot set '{name}' here")));
             }
         }
+        if definition.find(b"dead-letter-strategy").is_some_and(|strategy| is_at_least_once(&strategy).is_none()) {
+            return Err(Refusal::precondition_failed("dead-letter-strategy must be at-most-once or at-least-once"));
+        }
         let policy = Policy::read(&Table::of(&arguments).unwrap_or_default(), pattern, "")?;
         let (pattern, definition) = (pattern.to_owned(), definition.as_bytes().into());
         Ok(NamedPolicy { pattern, applies_to, priority, definition, regex, policy })
@@ -93,7 +97,7 @@ impl NamedPolicy {
 
     /// Whether releases without the feature `amqp-extensions` would ignore the stored policy.
     pub fn needs_extensions(&self) -> bool {
-        matches!(self.regex, Pattern::Backtracking(_))
+        matches!(self.regex, Pattern::Backtracking(_)) || self.policy.is_at_least_once.is_some()
     }
 }
 

@@ -24,6 +24,8 @@ pub struct Policy {
     pub dead_letter_exchange: Option<Name>,
     /// The routing key for dead letters. By default they keep their own.
     pub dead_letter_key: Option<Name>,
+    /// Whether the dead-letter strategy is `at-least-once`, if one is set.
+    pub is_at_least_once: Option<bool>,
     /// Priorities above it count as this one.
     pub priority_max: u8,
     /// A message that is requeued more often is dead-lettered.
@@ -37,6 +39,15 @@ pub struct Policy {
 /// The smaller of two limits, if there are any.
 fn least<T: Ord>(one: Option<T>, other: Option<T>) -> Option<T> {
     one.into_iter().chain(other).min()
+}
+
+/// Whether a dead-letter strategy is `at-least-once`. Returns `None` if it is invalid.
+pub fn is_at_least_once(strategy: &FieldValue<'_>) -> Option<bool> {
+    match strategy.as_text()? {
+        b"at-least-once" => Some(true),
+        b"at-most-once" => Some(false),
+        _ => None,
+    }
 }
 
 impl Policy {
@@ -55,6 +66,7 @@ impl Policy {
             dead_letters_refused: self.dead_letters_refused || named_policy.dead_letters_refused,
             dead_letter_exchange: self.dead_letter_exchange.or(named_policy.dead_letter_exchange),
             dead_letter_key: self.dead_letter_key.or(named_policy.dead_letter_key.filter(|_| !has_exchange)),
+            is_at_least_once: self.is_at_least_once.or(named_policy.is_at_least_once),
             delivery_limit: least(self.delivery_limit, named_policy.delivery_limit),
             priority_max: self.priority_max,
             has_single_consumer: self.has_single_consumer,
@@ -65,6 +77,17 @@ impl Policy {
     /// Whether the queue drops its oldest messages when it has too many.
     pub fn drops(&self) -> bool {
         !self.refuses && (self.length_max.is_some() || self.length_bytes_max.is_some())
+    }
+
+    /// Whether the queue keeps a dead message until all of its targets accept it. As in RabbitMQ, this needs
+    /// `reject-publish`, because nothing else would limit the number of such messages.
+    pub fn holds_dead_letters(&self) -> bool {
+        self.is_at_least_once == Some(true) && self.refuses && self.dead_letter_exchange.is_some()
+    }
+
+    /// Whether deliveries have the header `x-delivery-count`.
+    pub fn counts_deliveries(&self) -> bool {
+        self.is_quorum || self.delivery_limit.is_some()
     }
 
     /// Reads the arguments of the queue `queue` in `vhost`.
@@ -96,6 +119,8 @@ impl Policy {
                 "x-max-priority" => policy.priority_max = number()?.min(255) as u8,
                 "x-dead-letter-exchange" => policy.dead_letter_exchange = Some(text()?.into()),
                 "x-dead-letter-routing-key" => policy.dead_letter_key = Some(text()?.into()),
+                // A stored queue may have an invalid value, so it is refused elsewhere.
+                "x-dead-letter-strategy" => policy.is_at_least_once = is_at_least_once(&value),
                 "x-single-active-consumer" => policy.has_single_consumer = value == FieldValue::Bool(true),
                 "x-max-length-bytes" => policy.length_bytes_max = Some(number()?),
                 "x-overflow" => match text()? {

@@ -29,11 +29,15 @@ use wire::amqp::{self, FieldValue, Method, Properties};
 /// The pseudo-queue for direct reply-to, and the prefix of its routing keys.
 pub const REPLY_TO: &[u8] = b"amq.rabbitmq.reply-to";
 
+/// A message with a shorter TTL could expire before an available consumer has taken it, so the queue's own timer must not
+/// remove it.
+const SHORT_TTL_MS: u64 = 100;
+
 /// A queue that receives a message, with the options for storing it there.
 pub struct Destination {
     routed: Routed,
     terms: String,
-    /// The time after which the message must be dead-lettered.
+    /// The time after which [`dead_letters::cut`] must remove the message.
     ttl: Option<Duration>,
 }
 
@@ -42,16 +46,21 @@ pub fn address(routed: &Routed, properties: &Properties<'_>, expiration_ms: Opti
     let policy = &routed.policy;
     let priority = properties.priority.unwrap_or(0).min(policy.priority_max);
     let ttl_ms = policy.ttl_ms.into_iter().chain(expiration_ms).min();
-    let stays = ttl_ms.is_some() && policy.dead_letter_exchange.is_some();
+    // What removes the expired message, in the notation of AMQP PUBLISH.
+    let expiry = match ttl_ms {
+        Some(_) if policy.dead_letter_exchange.is_some() => 1,
+        Some(..SHORT_TTL_MS) => 2,
+        _ => 0,
+    };
     let ttl = ttl_ms.map_or_else(|| "-".to_owned(), |ms| ms.to_string());
     let length = policy.length_max.filter(|_| policy.refuses).map_or_else(|| "-".to_owned(), |limit| limit.to_string());
-    let mut terms = format!("{priority} {ttl} {length} {}", u8::from(stays));
+    let mut terms = format!("{priority} {ttl} {length} {expiry}");
     if let Some(bytes_max) = policy.length_bytes_max {
         // The queue counts bytes even if it drops messages instead of refusing them. No limit at all is 0 here.
         terms.push(' ');
         terms.push_str(&if policy.refuses { bytes_max.max(1) } else { 0 }.to_string());
     }
-    Destination { routed: routed.clone(), terms, ttl: ttl_ms.filter(|_| stays).map(Duration::from_millis) }
+    Destination { routed: routed.clone(), terms, ttl: ttl_ms.filter(|_| expiry != 0).map(Duration::from_millis) }
 }
 
 impl Destination {
@@ -65,18 +74,18 @@ impl Destination {
         &self.terms
     }
 
-    /// Adds the arguments of AMQP PUBLISH for this queue.
-    pub fn add_args<'a>(&'a self, args: &mut Vec<&'a [u8]>) {
-        args.extend([&self.routed.queue[..], b"ADD", self.terms.as_bytes()]);
+    /// Adds the arguments of AMQP PUBLISH for this queue. With `is_optional`, the command skips it if it is full.
+    pub fn add_args<'a>(&'a self, args: &mut Vec<&'a [u8]>, is_optional: bool) {
+        args.extend([&self.routed.queue[..], if is_optional { b"TRY" } else { b"ADD" }, self.terms.as_bytes()]);
     }
 
     /// Schedules expiry and enforces the queue's length limit.
     pub async fn after_publish(&self, broker: &Arc<Broker>, vhost: &Vhost, is_dead_letter: bool) {
         let Routed { queue, policy } = &self.routed;
-        if let Some(ttl) = self.ttl {
+        if let Some(ttl) = self.ttl.filter(|ttl| !ttl.is_zero()) {
             broker.schedule(vhost, queue, Instant::now() + ttl);
         }
-        if policy.drops() {
+        if policy.drops() || self.ttl == Some(Duration::ZERO) {
             if is_dead_letter {
                 // Deferred, because one full queue may dead-letter into another.
                 broker.schedule(vhost, queue, Instant::now());
@@ -193,7 +202,7 @@ impl AmqpConnection {
         }
         let mut args: Vec<&[u8]> = vec![b"AMQP", b"PUBLISH", &envelope, body];
         for one in &targets {
-            one.add_args(&mut args);
+            one.add_args(&mut args, false);
         }
         match self.store_messages(&args).await {
             Ok(()) => {}

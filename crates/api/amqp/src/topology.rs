@@ -13,10 +13,12 @@
 
 use crate::bindings::Bindings;
 pub use crate::bindings::{Binding, Target};
-use crate::broker::{Mailbox, Notification};
+use crate::broker::Mailbox;
 use crate::named_policies::NamedPolicies;
 use crate::policy::Policy;
 use crate::rows::StoredQueue;
+use base::TimeMs;
+use commands::queues::credit::Credit;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::sync::Arc;
@@ -29,7 +31,7 @@ pub type Name = Arc<[u8]>;
 /// Maximum cached routes of an exchange.
 const ROUTES_MAX: usize = 10_000;
 /// Batch size for a consumer that shares its queue with others.
-const BATCH_MESSAGES_SHARED: u32 = 10;
+pub(crate) const BATCH_MESSAGES_SHARED: u32 = 10;
 
 /// How an exchange chooses among its bindings.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -100,13 +102,22 @@ impl Exchange {
     }
 }
 
-/// A consumer of a queue.
-#[derive(Clone)]
-pub struct Consumer {
+/// Identifies a consumer.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub struct ConsumerId {
     /// The connection's client id.
     pub client: u64,
     /// Its channel.
     pub channel: u16,
+    /// Its number, which the connection uses only once.
+    pub number: u64,
+}
+
+/// A consumer of a queue.
+#[derive(Clone)]
+pub struct Consumer {
+    /// Its id.
+    pub id: ConsumerId,
     /// The consumer tag.
     pub tag: Name,
     /// No other consumer may use the queue.
@@ -117,8 +128,10 @@ pub struct Consumer {
     pub prefetch: u32,
     /// It gets no messages while a consumer with a higher priority has credit.
     pub priority: i32,
-    /// It can receive messages now.
+    /// Consumers with a lower priority must wait for it.
     pub has_credit: bool,
+    /// Tells since when it can receive messages.
+    pub credit: Arc<Credit>,
     /// The connection's mailbox.
     pub mailbox: Arc<Mailbox>,
 }
@@ -126,7 +139,7 @@ pub struct Consumer {
 impl Consumer {
     /// Makes the connection recompute the consumer's credit.
     fn wake(&self) {
-        self.mailbox.put(Notification::Wakeup { channel: self.channel });
+        self.mailbox.wake(self.id);
     }
 }
 
@@ -147,6 +160,8 @@ pub struct Queue {
     pub consumers: Vec<Consumer>,
     /// When a client last used it.
     pub used_at: Instant,
+    /// When its held messages are next offered to the dead-letter exchange.
+    pub retry_held_at: Option<Instant>,
     /// It has had a consumer with a priority.
     has_priorities: bool,
 }
@@ -156,7 +171,17 @@ impl Queue {
     pub fn new(stored: StoredQueue, owner: Option<u64>, policy: Policy) -> Queue {
         let StoredQueue { is_durable, is_auto_delete, arguments, .. } = stored;
         let (policy, consumers, used_at) = (Arc::new(policy), Vec::new(), Instant::now());
-        Queue { is_durable, is_auto_delete, owner, arguments, policy, consumers, used_at, has_priorities: false }
+        Queue {
+            is_durable,
+            is_auto_delete,
+            owner,
+            arguments,
+            policy,
+            consumers,
+            used_at,
+            retry_held_at: None,
+            has_priorities: false,
+        }
     }
 
     /// When the queue expires unless it is used. `None` if it has no `x-expires`, or has consumers.
@@ -175,10 +200,10 @@ impl Queue {
     }
 
     /// Removes a consumer. Returns whether it was the last one.
-    pub fn remove_consumer(&mut self, is_target: impl Fn(&Consumer) -> bool) -> bool {
+    pub fn remove_consumer(&mut self, id: ConsumerId) -> bool {
         let before = self.consumers.len();
-        let was_active = self.policy.has_single_consumer && self.consumers.first().is_some_and(&is_target);
-        self.consumers.retain(|one| !is_target(one));
+        let was_active = self.policy.has_single_consumer && self.consumers.first().is_some_and(|one| one.id == id);
+        self.consumers.retain(|one| one.id != id);
         self.used_at = Instant::now();
         // RabbitMQ's classic queues choose the successor by priority, and its quorum queues by age.
         if was_active
@@ -198,12 +223,11 @@ impl Queue {
     }
 
     /// Records whether a consumer has credit. A change wakes the consumers with a lower priority.
-    pub fn set_credit(&mut self, has_credit: bool, is_target: impl Fn(&Consumer) -> bool) {
+    pub fn set_credit(&mut self, id: ConsumerId, has_credit: bool) {
         if !self.has_priorities {
             return;
         }
-        let Some(consumer) = self.consumers.iter_mut().find(|one| is_target(one) && one.has_credit != has_credit)
-        else {
+        let Some(consumer) = self.consumers.iter_mut().find(|one| one.id == id && one.has_credit != has_credit) else {
             return;
         };
         consumer.has_credit = has_credit;
@@ -211,13 +235,19 @@ impl Queue {
         self.consumers.iter().filter(|other| other.priority < priority).for_each(Consumer::wake);
     }
 
+    /// The earliest time since which one of its active consumers has been able to receive messages.
+    pub fn available_since(&self) -> Option<TimeMs> {
+        let active = self.consumers.iter().take(if self.policy.has_single_consumer { 1 } else { usize::MAX });
+        active.filter_map(|consumer| consumer.credit.available_since()).min()
+    }
+
     /// How many messages a consumer may take at a time.
-    pub fn batch_max(&self, is_target: impl Fn(&Consumer) -> bool) -> u32 {
+    pub fn batch_max(&self, id: ConsumerId) -> u32 {
         if self.policy.has_single_consumer {
-            return if self.consumers.first().is_some_and(is_target) { u32::MAX } else { 0 };
+            return if self.consumers.first().is_some_and(|one| one.id == id) { u32::MAX } else { 0 };
         }
         if self.has_priorities {
-            let Some(own) = self.consumers.iter().find(|one| is_target(one)) else { return 0 };
+            let Some(own) = self.consumers.iter().find(|one| one.id == id) else { return 0 };
             if self.consumers.iter().any(|other| own.priority < other.priority && other.has_credit) {
                 return 0;
             }
@@ -587,27 +617,27 @@ mod tests {
     #[test]
     fn a_consumer_waits_while_one_with_a_higher_priority_may_have_messages() {
         let mut queue = queue(None);
-        let is = |client: u64| move |one: &Consumer| one.client == client;
+        let is = |client| ConsumerId { client, channel: 1, number: 1 };
         for (client, priority) in [(1, 0), (2, 10), (3, -1)] {
             queue.add_consumer(Consumer {
-                client,
-                channel: 1,
+                id: is(client),
                 tag: b"c"[..].into(),
                 is_exclusive: false,
                 no_ack: false,
                 prefetch: 1,
                 priority,
                 has_credit: true,
+                credit: Arc::default(),
                 mailbox: Arc::default(),
             });
         }
         let may = |queue: &Queue| [1, 2, 3].map(|client| queue.batch_max(is(client)) != 0);
         assert_eq!(may(&queue), [false, true, false]);
-        queue.set_credit(false, is(2));
+        queue.set_credit(is(2), false);
         assert_eq!(may(&queue), [true, true, false]);
-        queue.set_credit(false, is(1));
+        queue.set_credit(is(1), false);
         assert_eq!(may(&queue), [true, true, true]);
-        queue.set_credit(true, is(2));
+        queue.set_credit(is(2), true);
         assert_eq!(may(&queue), [false, true, false]);
         assert!(!queue.remove_consumer(is(2)) && !queue.remove_consumer(is(1)));
         assert_eq!(may(&queue), [false, false, true]);

@@ -4,7 +4,7 @@ use crate::access::{Access, Permission, Resource};
 use crate::broker::Vhost;
 use crate::changes::Changes;
 use crate::names::is_reserved;
-use crate::policy::Policy;
+use crate::policy::{Policy, is_at_least_once};
 use crate::refusal::{MethodError, Refusal};
 use crate::rows::{self, StoredQueue};
 use crate::topology::{Binding, Exchange, ExchangeKind, Name, Queue};
@@ -97,7 +97,7 @@ impl Comparison<'_> {
     }
 }
 
-const QUEUE_ARGUMENTS: [&str; 12] = [
+const QUEUE_ARGUMENTS: [&str; 13] = [
     "x-expires",
     "x-message-ttl",
     "x-max-length",
@@ -106,6 +106,7 @@ const QUEUE_ARGUMENTS: [&str; 12] = [
     "x-overflow",
     "x-dead-letter-exchange",
     "x-dead-letter-routing-key",
+    "x-dead-letter-strategy",
     "x-delivery-limit",
     "x-queue-mode",
     "x-single-active-consumer",
@@ -215,6 +216,7 @@ fn validate_queue_arguments(vhost: &Vhost, queue: &[u8], arguments: &Table<'_>) 
     for (name, value) in arguments.iter() {
         let problem = match name {
             b"x-single-active-consumer" if !matches!(value, FieldValue::Bool(_)) => "a Boolean is needed",
+            b"x-dead-letter-strategy" if is_at_least_once(&value).is_none() => "invalid_dlx_strategy",
             b"x-max-age" => "only streams have it",
             _ => continue,
         };

@@ -9,6 +9,7 @@ use crate::engine::level::Level;
 use crate::engine::spec::{Flags, Scope, Spec};
 use crate::engine::transaction::Transaction;
 use crate::engine::waiting::Waiter;
+use crate::queues::credit::Credit;
 use crate::scripts::debug::DebugMode;
 use crate::scripts::run::Located;
 use base::DbId;
@@ -165,6 +166,8 @@ pub struct Session {
     pub(crate) unfinished: Unfinished,
     /// Set while a command that waited for a key runs again.
     pub waiter: Option<Arc<Waiter>>,
+    /// The limits of the AMQP consumer for which AMQP TAKE runs.
+    pub credit: Option<Arc<Credit>>,
     /// Whether the caller can finish replies that come in slices ([`Flow::Begun`](crate::Flow::Begun)). Otherwise
     /// replies are written whole.
     pub takes_slices: bool,
@@ -204,6 +207,7 @@ impl Session {
             transaction: None,
             unfinished: Unfinished::default(),
             waiter: None,
+            credit: None,
             takes_slices: false,
         }
     }

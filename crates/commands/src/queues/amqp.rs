@@ -6,10 +6,14 @@
 //! A lease of such a job has no end. It lasts as long as the connection, and RECOVER ends it if the connection has gone
 //! with its server.
 //!
+//! RabbitMQ hands a new message to an available consumer before it applies the TTL and the length limit. Here a message
+//! is always stored first. So for a short time, a message that arrived while a consumer was available is *offered*: TAKE
+//! delivers it even if it has expired, and CUT leaves it.
+//!
 //! Deliberately not here: exchanges, frames, and what a connection remembers (`api/amqp/src`).
 
 use super::finish::complete;
-use super::{EXPIRED_MAX, OVERDUE_MAX, ROW, is_current};
+use super::{EXPIRED_MAX, NOTE_BYTES_MAX, OVERDUE_MAX, ROW, is_current};
 use crate::engine::call::{Call, Flow};
 use crate::engine::error::Error;
 use crate::engine::help::{HELP, help};
@@ -34,6 +38,12 @@ const REPLY_BYTES_MAX: usize = 1 << 20;
 const BEHIND_MAX: usize = 100;
 /// When such a message comes to the front is unknown, so CUT asks to be called again after this time.
 const BEHIND_LOOK_MS: i64 = 1000;
+/// The longest time for which a message is offered.
+const OFFER_MS: i64 = 5000;
+/// If CUT finds an offered message, it asks to be called again after this time.
+const OFFER_LOOK_MS: i64 = 20;
+/// Dead jobs that HELD examines.
+const HELD_MAX: usize = 1000;
 
 const SUBCOMMAND: Spec = Spec { since: "larder 0.1", arity: Arity::AtLeast(4), ..ROW };
 
@@ -66,11 +76,34 @@ pub static COMMANDS: &[Spec] = &[Spec {
             keys: Keys::Range { first: 2, last: 2, step: 1 },
             complexity: "O(N) for N messages returned",
             summary: "Removes expired messages, and those over a length limit, from the head of a queue; returns when to check again, or 0.",
-            syntax: "queue length count [bytes]",
+            syntax: "queue length count [bytes [available-since <0 | 1>]]",
             handler: cut,
             ..SUBCOMMAND
         },
+        Spec {
+            name: "held",
+            touches: Touches::keys(&[KeyUse::RO_ACCESS]),
+            arity: Arity::Exactly(5),
+            flags: Flags::READONLY,
+            keys: Keys::Range { first: 2, last: 2, step: 1 },
+            complexity: "O(N) for N messages that were delivered or are dead",
+            summary: "Returns the oldest messages that AMQP HOLD has kept for a reason, and the number of all dead jobs.",
+            syntax: "queue reason count",
+            handler: held,
+            ..SUBCOMMAND
+        },
         HELP,
+        Spec {
+            name: "hold",
+            touches: Touches::keys(&[KeyUse::RW_UPDATE]),
+            arity: Arity::AtLeast(5),
+            keys: Keys::Range { first: 2, last: 2, step: 1 },
+            complexity: "O(N) for N messages",
+            summary: "Keeps leased messages as dead jobs until they can be dead-lettered; returns their number.",
+            syntax: "queue reason id [id ...]",
+            handler: hold,
+            ..SUBCOMMAND
+        },
         Spec {
             name: "publish",
             touches: Touches::keys(&[KeyUse::RW_INSERT]),
@@ -78,8 +111,8 @@ pub static COMMANDS: &[Spec] = &[Spec {
             flags: Flags::WRITE.and(Flags::DENYOOM).and(Flags::FAST),
             keys: Keys::Range { first: 4, last: -1, step: 3 },
             complexity: "O(N) for N queues",
-            summary: "Atomically adds a message to all of the given queues and discards other messages.",
-            syntax: "headers body [queue <ADD terms | DROP id> [queue <ADD terms | DROP id> ...]]",
+            summary: "Atomically adds a message to all of the given queues and discards other messages. TRY skips a full queue.",
+            syntax: "headers body [queue <ADD terms | TRY terms | DROP id> [queue <ADD terms | TRY terms | DROP id> ...]]",
             handler: publish,
             ..SUBCOMMAND
         },
@@ -97,11 +130,11 @@ pub static COMMANDS: &[Spec] = &[Spec {
         Spec {
             name: "recover",
             touches: Touches::keys(&[KeyUse::RW_ACCESS_UPDATE]),
-            arity: Arity::Exactly(3),
+            arity: Arity::AtLeast(3),
             keys: Keys::Range { first: 2, last: 2, step: 1 },
             complexity: "O(N) for a queue with N messages",
-            summary: "Requeues the messages of closed connections; returns their number.",
-            syntax: "queue",
+            summary: "Requeues the messages of closed connections; returns their number. With a delivery limit, it skips the messages over it and returns their IDs.",
+            syntax: "queue [delivery-limit]",
             handler: recover,
             ..SUBCOMMAND
         },
@@ -128,6 +161,22 @@ fn split_headers<'j>(job: &Job<'j>) -> (Option<TimeMs>, &'j [u8]) {
     (expires, reader.rest())
 }
 
+/// Whether a message is offered to a consumer that has been available since `since`.
+fn is_offered(job: &Job<'_>, since: Option<TimeMs>, now: TimeMs) -> bool {
+    job.attempts() == 0 && since.is_some_and(|since| since <= job.added_at) && now.0 - OFFER_MS < job.added_at.0
+}
+
+/// What removes a message that has expired.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Expiry {
+    /// 0: the queue's timer.
+    Timer,
+    /// 1: CUT.
+    Cut,
+    /// 2: CUT, or else the queue's timer, once the message can no longer be offered.
+    CutOrTimer,
+}
+
 /// How a message is added to a queue: numbers in a row, of which the last ones may be missing.
 struct AddTerms {
     priority: u8,
@@ -135,10 +184,11 @@ struct AddTerms {
     ttl_ms: Option<u64>,
     /// How long the queue may become.
     length_max: Option<u64>,
-    /// It stays when it expires, for CUT.
-    stays: bool,
+    expiry: Expiry,
     /// How many bytes may be in line. With 0 there is no limit, but CUT has one.
     bytes_max: Option<u64>,
+    /// It becomes ready after this time.
+    delay_ms: Option<u64>,
 }
 
 impl AddTerms {
@@ -149,9 +199,14 @@ impl AddTerms {
             Some(word) => parse_u64(word).map(Some).ok_or(Error::Syntax),
         };
         let (priority, ttl_ms, length_max) = (number()?, number()?, number()?);
-        let (stays, bytes_max) = (number()?, number()?);
+        let expiry = match number()? {
+            Some(1) => Expiry::Cut,
+            Some(2) => Expiry::CutOrTimer,
+            _ => Expiry::Timer,
+        };
+        let (bytes_max, delay_ms) = (number()?, number()?);
         let priority = u8::try_from(priority.unwrap_or(0)).map_err(|_| Error::OutOfRange)?;
-        Ok(AddTerms { priority, ttl_ms, length_max, stays: stays == Some(1), bytes_max })
+        Ok(AddTerms { priority, ttl_ms, length_max, expiry, bytes_max, delay_ms })
     }
 }
 
@@ -166,32 +221,43 @@ struct Addition<'a> {
 impl Addition<'_> {
     /// Checks whether the queue takes it. `before` is what the same command adds there before it: messages and bytes.
     fn ensure_accepted(&self, call: &mut Call<'_>, before: (u64, u64)) -> Result<(), Error> {
+        if self.has_room(call, before)? {
+            return Ok(());
+        }
+        Err(Error::text("MAXLEN Queue is already longer than the specified MAXLEN count"))
+    }
+
+    /// As [`Addition::ensure_accepted`], but returns false if the queue is full. Held messages count as ready ones.
+    fn has_room(&self, call: &mut Call<'_>, before: (u64, u64)) -> Result<bool, Error> {
         // The headers hold the exchange, the routing key and the user id. Only the AMQP listener validates those.
         if !self.headers.is_empty() && call.session.user.is_limited() {
             return Err(Error::text("NOPERM a restricted user can set message headers only over AMQP"));
         }
         let state = call.tx.queue(self.queue)?;
-        let state = state.map(|queue| (queue.settings().refuses_jobs(), queue.len() as u64, queue.line_bytes()));
+        let length = |queue: &Queue| (queue.len() + queue.dead_count()) as u64;
+        let state = state.map(|queue| (queue.settings().refuses_jobs(), length(queue), queue.line_bytes()));
         let (is_paused, length, bytes) = state.unwrap_or((false, 0, 0));
         if is_paused {
             return Err(Error::text("PAUSED Queue paused in input, try later"));
         }
         let has_bytes = self.terms.bytes_max.is_some_and(|limit| limit != 0 && limit <= bytes + before.1);
-        if has_bytes || self.terms.length_max.is_some_and(|limit| limit <= length + before.0) {
-            return Err(Error::text("MAXLEN Queue is already longer than the specified MAXLEN count"));
-        }
-        Ok(())
+        Ok(!has_bytes && self.terms.length_max.is_none_or(|limit| length + before.0 < limit))
     }
 
     fn add(&self, call: &mut Call<'_>) -> Result<(), Error> {
         let Addition { queue, terms, headers, body } = self;
         let expires = terms.ttl_ms.map(|ms| call.after(ms));
         let mut kept = Vec::with_capacity(headers.len() + 8);
-        put_varint(&mut kept, expires.filter(|_| terms.stays).map_or(0, |at| at.0.max(0) as u64));
+        put_varint(&mut kept, expires.filter(|_| terms.expiry != Expiry::Timer).map_or(0, |at| at.0.max(0) as u64));
         kept.extend_from_slice(headers);
         let number = call.tx.next_job(queue).ok_or(TOO_MANY)?;
         let job_terms = Terms {
-            expires: expires.filter(|_| !terms.stays),
+            due: terms.delay_ms.map(|ms| call.after(ms)),
+            expires: match terms.expiry {
+                Expiry::Timer => expires,
+                Expiry::Cut => None,
+                Expiry::CutOrTimer => expires.map(|at| TimeMs(at.0.saturating_add(OFFER_MS))),
+            },
             headers: Some(&kept),
             body_bytes: terms.bytes_max.map(|_| body.len() as u64),
             ..Terms::default()
@@ -233,6 +299,11 @@ fn publish(call: &mut Call<'_>) -> Result<Flow, Error> {
             let addition = Addition { queue, terms: AddTerms::parse(call.arg(at + 2))?, headers, body };
             addition.ensure_accepted(call, (0, 0))?;
             added.push(addition);
+        } else if call.is_word(at + 1, "TRY") {
+            let addition = Addition { queue, terms: AddTerms::parse(call.arg(at + 2))?, headers, body };
+            if addition.has_room(call, (0, 0))? {
+                added.push(addition);
+            }
         } else {
             return Err(Error::Syntax);
         }
@@ -328,18 +399,23 @@ fn take(call: &mut Call<'_>) -> Result<Flow, Error> {
     Ok(call.wait_for_keys((5..call.arg_count()).step_by(2), &wait))
 }
 
-/// Gives out the next messages of a queue. Returns whether there were any.
+/// Gives out the next messages of a queue. Returns whether it has any. If the session's credit is used up, the reply
+/// contains none of them.
 fn take_from(call: &mut Call<'_>, key: &[u8], worker: &[u8], bytes_max: usize, count: i64) -> Result<bool, Error> {
-    let now = call.now();
+    let (now, credit) = (call.now(), call.session.credit.clone());
+    let since = credit.as_ref().and_then(|credit| credit.available_since());
+    // Only messages that need an acknowledgement count towards a prefetch limit.
+    let shared = credit.as_ref().map(|credit| &credit.messages).filter(|_| 0 < count);
     let Some(queue) = call.tx.queue(key)?.filter(|queue| !queue.settings().holds_jobs()) else { return Ok(false) };
     let count_max = usize::try_from(count.unsigned_abs()).unwrap_or(usize::MAX).min(TAKEN_MAX);
+    let count_max = shared.map_or(count_max, |shared| count_max.min(shared.get().max(1) as usize));
     let (mut taken, mut bytes, mut expired_count) = (Vec::new(), 0, 0);
     for job in queue.in_line().filter_map(|number| queue.job(number)) {
         if taken.len() == count_max || bytes_max <= bytes || expired_count == EXPIRED_MAX {
             break;
         }
         let (expires, headers) = split_headers(&job);
-        if !is_current(job.terms.expires, now) || !is_current(expires, now) {
+        if !is_current(job.terms.expires, now) || !(is_current(expires, now) || is_offered(&job, since, now)) {
             expired_count += 1;
             continue;
         }
@@ -349,9 +425,25 @@ fn take_from(call: &mut Call<'_>, key: &[u8], worker: &[u8], bytes_max: usize, c
     if taken.is_empty() {
         return Ok(false);
     }
+    if credit.as_ref().is_some_and(|credit| credit.bytes.get() <= 0) {
+        taken.clear();
+    } else if let Some(shared) = shared {
+        taken.truncate(shared.reserve(taken.len()));
+    }
     let left = queue.len() - taken.len();
     let numbers: Vec<JobNumber> = taken.iter().map(|(number, _)| *number).collect();
-    write_messages(call, key, left as i64, &numbers)?;
+    let written = write_messages(call, key, left as i64, &numbers);
+    if let (Err(_), Some(shared)) = (&written, shared) {
+        // If a body is on disk, the command runs again.
+        shared.add(taken.len() as i64);
+    }
+    let written_bytes = written?;
+    if taken.is_empty() {
+        return Ok(true);
+    }
+    if let Some(credit) = &credit {
+        credit.bytes.add(-(written_bytes as i64));
+    }
     // As in GETJOB: a message whose lease is lost is only given out again.
     if 0 < count {
         call.reveals = Some(call.tx.jobs_end(key, &numbers));
@@ -372,42 +464,87 @@ fn weight(job: &Job<'_>, headers: &[u8], bytes_max: usize) -> usize {
 }
 
 /// Replies with a number, the queue, and for each message its id, how often it was given out before, what the port keeps
-/// with it, and its body.
-fn write_messages(call: &mut Call<'_>, key: &[u8], first: i64, numbers: &[JobNumber]) -> Result<(), Error> {
+/// with it, and its body. Returns the size of the messages.
+fn write_messages(call: &mut Call<'_>, key: &[u8], first: i64, numbers: &[JobNumber]) -> Result<usize, Error> {
     let Some((queue, bodies)) = call.tx.queue_with_bodies(key, numbers)? else {
         call.reply.null_array();
-        return Ok(());
+        return Ok(0);
     };
     let jobs: Vec<Job<'_>> = numbers.iter().filter_map(|number| queue.job(*number)).collect();
     call.reply.array(2 + 4 * jobs.len());
     call.reply.integer(first);
     call.reply.bulk(key);
+    let mut bytes = 0;
     for job in &jobs {
+        let (headers, body) = (split_headers(job).1, bodies.of(job));
+        bytes += headers.len() + body.len();
         call.reply.bulk(&job.number.id(key));
         call.reply.integer(job.attempts() as i64);
-        call.reply.bulk(split_headers(job).1);
-        call.reply.bulk(bodies.of(job));
+        call.reply.bulk(headers);
+        call.reply.bulk(body);
     }
-    Ok(())
+    Ok(bytes)
+}
+
+/// Parses the arguments from `first` on as ids of jobs in the queue `key`.
+fn job_numbers(call: &Call<'_>, key: &[u8], first: usize) -> Result<Vec<JobNumber>, Error> {
+    let id = |at| parse_id(call.arg(at)).filter(|(_, queue)| *queue == key).ok_or(super::BAD_ID);
+    (first..call.arg_count()).map(|at| Ok(id(at)?.0)).collect()
+}
+
+/// Drops the messages that do not fit into one reply.
+fn truncate_to_reply(queue: &Queue, numbers: &mut Vec<JobNumber>) {
+    let mut bytes = 0;
+    let fitting = numbers.iter().take_while(|number| {
+        let fits = bytes < REPLY_BYTES_MAX;
+        bytes += queue.job(**number).map_or(0, |job| weight(&job, split_headers(&job).1, REPLY_BYTES_MAX));
+        fits
+    });
+    let count = fitting.count();
+    numbers.truncate(count);
 }
 
 fn read(call: &mut Call<'_>) -> Result<Flow, Error> {
-    let (key, mut numbers) = (call.arg(2), Vec::new());
-    for at in 3..call.arg_count() {
-        let id = parse_id(call.arg(at)).filter(|(_, queue)| *queue == key);
-        numbers.push(id.ok_or(super::BAD_ID)?.0);
-    }
+    let key = call.arg(2);
+    let mut numbers = job_numbers(call, key, 3)?;
     if let Some(queue) = call.tx.queue(key)? {
-        let mut bytes = 0;
-        let fitting = numbers.iter().take_while(|number| {
-            let fits = bytes < REPLY_BYTES_MAX;
-            bytes += queue.job(**number).map_or(0, |job| weight(&job, split_headers(&job).1, REPLY_BYTES_MAX));
-            fits
-        });
-        let count = fitting.count();
-        numbers.truncate(count);
+        truncate_to_reply(queue, &mut numbers);
     }
     write_messages(call, key, numbers.len() as i64, &numbers)?;
+    Ok(Flow::Done)
+}
+
+fn hold(call: &mut Call<'_>) -> Result<Flow, Error> {
+    let (key, error, now) = (call.arg(2), call.arg(3), call.now());
+    let error = &error[..error.len().min(NOTE_BYTES_MAX)];
+    let mut numbers = job_numbers(call, key, 4)?;
+    numbers.sort_unstable();
+    numbers.dedup();
+    call.ensure_room(error.len().saturating_mul(numbers.len()))?;
+    let queue = call.tx.queue(key)?;
+    let jobs = numbers.into_iter().filter_map(|number| queue?.job(number));
+    let moved: Vec<Moved<'_>> = jobs
+        .filter(|job| matches!(job.state, JobState::Leased(_)))
+        .map(|job| (job.number, JobState::Dead(now), Failure { attempts: job.attempts(), nacks: job.nacks(), error }))
+        .collect();
+    if !moved.is_empty() {
+        call.tx.queue_move(key, &moved);
+    }
+    call.reply.count(moved.len());
+    Ok(Flow::Done)
+}
+
+fn held(call: &mut Call<'_>) -> Result<Flow, Error> {
+    let (key, error, count_max) = (call.arg(2), call.arg(3), call.count_of(4, "count")? as usize);
+    let (mut numbers, mut dead_count) = (Vec::new(), 0);
+    if let Some(queue) = call.tx.queue(key)? {
+        dead_count = queue.dead_count();
+        let has_reason =
+            |number: &JobNumber| queue.job(*number).and_then(|job| job.record).is_some_and(|one| *one.error == *error);
+        numbers.extend(queue.dead().take(HELD_MAX.min(dead_count)).filter(has_reason).take(count_max));
+        truncate_to_reply(queue, &mut numbers);
+    }
+    write_messages(call, key, dead_count as i64, &numbers)?;
     Ok(Flow::Done)
 }
 
@@ -434,6 +571,10 @@ struct CutLimits {
     length: usize,
     line_bytes: u64,
     count: usize,
+    /// The earliest time since which a consumer has been available.
+    available_since: Option<TimeMs>,
+    /// The caller also wants to know of expiring messages that come to the front later.
+    watches: bool,
 }
 
 /// The messages that CUT takes, each with its attempts, and when it may have something to do again.
@@ -445,7 +586,12 @@ fn find_excess(queue: &Queue, limits: &CutLimits, now: TimeMs) -> (Vec<(JobNumbe
     while let Some(job) = line.next() {
         let (expires, headers) = split_headers(&job);
         if excess <= taken.len() && excess_bytes == 0 && is_current(expires, now) {
-            next = next_look(expires, line.map(|job| split_headers(&job).0), now);
+            let behind = line.take_while(|_| limits.watches).map(|job| split_headers(&job).0);
+            next = next_look(expires, behind, now);
+            break;
+        }
+        if is_offered(&job, limits.available_since, now) && !queue.settings().holds_jobs() {
+            next = now.0 + OFFER_LOOK_MS;
             break;
         }
         if taken.len() == limits.count || REPLY_BYTES_MAX <= bytes {
@@ -456,7 +602,10 @@ fn find_excess(queue: &Queue, limits: &CutLimits, now: TimeMs) -> (Vec<(JobNumbe
         excess_bytes = excess_bytes.saturating_sub(job.terms.body_bytes.unwrap_or(0));
         taken.push((job.number, job.attempts()));
     }
-    (taken, next)
+    // A worker of any protocol can return a leased message, and a delayed one becomes ready by itself.
+    let returned = (limits.watches && queue.leased_count() != 0).then_some(now.0 + BEHIND_LOOK_MS);
+    let due = queue.next_time().filter(|_| queue.delayed_count() != 0).map(|at| at.0);
+    (taken, Some(next).filter(|next| *next != 0).into_iter().chain(returned).chain(due).min().unwrap_or(0))
 }
 
 fn cut(call: &mut Call<'_>) -> Result<Flow, Error> {
@@ -464,14 +613,20 @@ fn cut(call: &mut Call<'_>) -> Result<Flow, Error> {
     let length_max = usize::try_from(call.integer(3)?).unwrap_or(usize::MAX);
     let line_bytes_max = match call.arg_count() {
         5 => u64::MAX,
-        6 => call.count_of(5, "bytes")?,
+        6 | 8 => call.count_of(5, "bytes")?,
         _ => return Err(Error::Syntax),
     };
+    let (since_ms, watches) = if call.arg_count() == 8 { (call.integer(6)?, call.arg(7) == b"1") } else { (0, true) };
+    let available_since = (since_ms != 0).then_some(TimeMs(since_ms));
+    if call.tx.queue(key)?.is_some_and(|queue| queue.delayed_count() != 0) {
+        call.tx.queue_catch_up(key, OVERDUE_MAX)?;
+    }
     let Some(queue) = call.tx.queue(key)? else {
         call.reply.null_array();
         return Ok(Flow::Done);
     };
-    let limits = CutLimits { length: length_max, line_bytes: line_bytes_max, count: count_max };
+    let limits =
+        CutLimits { length: length_max, line_bytes: line_bytes_max, count: count_max, available_since, watches };
     let (taken, next) = find_excess(queue, &limits, now);
     let numbers: Vec<JobNumber> = taken.iter().map(|(number, _)| *number).collect();
     write_messages(call, key, next, &numbers)?;
@@ -483,13 +638,23 @@ fn cut(call: &mut Call<'_>) -> Result<Flow, Error> {
 
 fn recover(call: &mut Call<'_>) -> Result<Flow, Error> {
     let key = call.arg(2);
-    let mut moved: Vec<Moved<'_>> = Vec::new();
+    let delivery_limit = match call.arg_count() {
+        3 => None,
+        4 => Some(call.count_of(3, "delivery-limit")?),
+        _ => return Err(Error::Syntax),
+    };
+    let (mut moved, mut over_limit): (Vec<Moved<'_>>, Vec<JobNumber>) = Default::default();
     let queue = match call.tx.queue(key) {
         Err(Stop::WrongType) => None,
         queue => queue?,
     };
     for job in queue.into_iter().flat_map(|queue| queue.jobs(None)) {
-        if job.state == JobState::Leased(None) {
+        if job.state != JobState::Leased(None) {
+            continue;
+        }
+        if delivery_limit.is_some_and(|limit| limit < job.attempts()) {
+            over_limit.push(job.number);
+        } else {
             let failure = Failure { attempts: job.attempts(), nacks: job.nacks(), error: b"" };
             moved.push((job.number, JobState::Waiting, failure));
         }
@@ -497,6 +662,13 @@ fn recover(call: &mut Call<'_>) -> Result<Flow, Error> {
     if !moved.is_empty() {
         call.tx.queue_move(key, &moved);
     }
-    call.reply.count(moved.len());
+    if delivery_limit.is_some() {
+        call.reply.array(over_limit.len());
+        for number in over_limit {
+            call.reply.bulk(&number.id(key));
+        }
+    } else {
+        call.reply.count(moved.len());
+    }
     Ok(Flow::Done)
 }

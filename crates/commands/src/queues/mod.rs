@@ -11,6 +11,7 @@
 //! | `hustmq.rs`    | HUSTMQ, for clients of hustmq                             |
 //! | `gearman.rs`   | GEARMAN, for clients and workers of gearman               |
 //! | `amqp.rs`      | AMQP, for clients of AMQP 0-9-1                           |
+//! | `credit.rs`    | flow control for AMQP consumers                           |
 //! | `times.rs`     | durations as clients write them                           |
 //!
 //! Source: Disque's README for names, arguments and replies. Different on purpose: jobs have no time to live unless asked
@@ -18,6 +19,7 @@
 
 pub(crate) mod add;
 pub(crate) mod amqp;
+pub mod credit;
 pub(crate) mod finish;
 pub(crate) mod gearman;
 pub(crate) mod hustmq;

@@ -382,7 +382,7 @@ fn consumers(access: &Access) -> Vec<Json> {
             "prefetch_count": consumer.prefetch,
             "arguments": {"x-priority": consumer.priority},
             "active": is_active,
-            "channel_details": {"number": consumer.channel, "connection_name": consumer.client.to_string()},
+            "channel_details": {"number": consumer.id.channel, "connection_name": consumer.id.client.to_string()},
         })
     };
     rows.map(row).collect()

@@ -1,0 +1,69 @@
+//! Flow control for AMQP TAKE.
+//!
+//! Each AMQP consumer has its own blocked command, which runs on the thread of a publisher. The limits that several
+//! consumers share are therefore atomic counters, which the command reads from its session.
+
+use base::TimeMs;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicI64, Ordering};
+
+/// The remainder of a shared limit. It is negative if the limit is exceeded.
+#[derive(Debug, Default)]
+pub struct Allowance(AtomicI64);
+
+impl Allowance {
+    /// The remainder.
+    pub fn get(&self) -> i64 {
+        self.0.load(Ordering::SeqCst)
+    }
+
+    /// Replaces the remainder.
+    pub fn set(&self, amount: i64) {
+        self.0.store(amount, Ordering::SeqCst);
+    }
+
+    /// Adds to the remainder.
+    pub fn add(&self, amount: i64) {
+        self.0.fetch_add(amount, Ordering::SeqCst);
+    }
+
+    /// Subtracts as much of `wanted` as remains. Returns that amount.
+    pub fn reserve(&self, wanted: usize) -> usize {
+        let granted = |left: i64| left.clamp(0, wanted as i64);
+        let (Ok(before) | Err(before)) =
+            self.0.fetch_update(Ordering::SeqCst, Ordering::SeqCst, |left| Some(left - granted(left)));
+        granted(before) as usize
+    }
+}
+
+/// What one consumer may receive, apart from its own prefetch limit.
+#[derive(Debug, Default)]
+pub struct Credit {
+    /// The unacknowledged messages that its channel may still receive.
+    pub messages: Arc<Allowance>,
+    /// The bytes that its connection may still buffer.
+    pub bytes: Arc<Allowance>,
+    since_ms: AtomicI64,
+}
+
+impl Credit {
+    /// The credit of a consumer that cannot receive messages yet.
+    pub fn new(messages: &Arc<Allowance>, bytes: &Arc<Allowance>) -> Credit {
+        Credit { messages: Arc::clone(messages), bytes: Arc::clone(bytes), since_ms: AtomicI64::new(0) }
+    }
+
+    /// The time since which the consumer has been able to receive messages. `None` if it is not able now.
+    pub fn available_since(&self) -> Option<TimeMs> {
+        Some(self.since_ms.load(Ordering::SeqCst)).filter(|ms| *ms != 0).map(TimeMs)
+    }
+
+    /// Records that the consumer can receive messages. An earlier time is kept.
+    pub fn set_available(&self, now: TimeMs) {
+        _ = self.since_ms.compare_exchange(0, now.0, Ordering::SeqCst, Ordering::SeqCst);
+    }
+
+    /// Records that the consumer cannot receive messages.
+    pub fn set_unavailable(&self) {
+        self.since_ms.store(0, Ordering::SeqCst);
+    }
+}
