@@ -113,6 +113,21 @@ def test_the_order_of_binding_arguments_does_not_matter(broker, channel, api):
     assert listed() == [{"a": 3, "b": 1}]
 
 
+def test_a_topic_pattern_routes_until_its_last_binding_is_removed(channel):
+    for name, pattern in (("a", "x.#"), ("b", "x.#"), ("c", "x.#.z")):
+        channel.queue_declare(name)
+        channel.queue_bind(name, "amq.topic", pattern)
+    channel.basic_publish("amq.topic", "x.y.z", b"all")
+    channel.queue_unbind("a", "amq.topic", "x.#")
+    channel.basic_publish("amq.topic", "x.z", b"two")
+    assert (drain(channel, "a"), drain(channel, "b")) == ([b"all"], [b"all", b"two"])
+    channel.queue_delete("b")
+    channel.basic_publish("amq.topic", "x.z", b"one")
+    assert drain(channel, "c") == [b"all", b"two", b"one"]
+    with pytest.raises(UnroutableError):
+        channel.basic_publish("amq.topic", "x.y", b"", mandatory=True)
+
+
 def test_an_expires_policy_applies_to_later_queues(channel, api):
     policy = {"pattern": "^idle", "definition": {"expires": 1}}
     assert api.request("PUT", "/api/policies/%2F/p", policy).status == 201

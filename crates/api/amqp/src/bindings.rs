@@ -3,6 +3,7 @@
 //! Two bindings are *equivalent* if they differ only in the order of their arguments. A binding keeps the order with
 //! which it was created, because its stored row contains the arguments as they were sent.
 
+use crate::topics::TopicTrie;
 use crate::topology::Name;
 use std::collections::BTreeSet;
 use wire::amqp::{FieldValue, Table};
@@ -42,12 +43,25 @@ fn sorted_entries(table: &[u8]) -> Vec<(&[u8], FieldValue<'_>)> {
 }
 
 /// A set of bindings, sorted by key.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug)]
 pub struct Bindings {
     all: BTreeSet<Binding>,
+    /// The keys of all bindings, if they are topic patterns.
+    topics: Option<TopicTrie>,
 }
 
 impl Bindings {
+    /// An empty set. With `has_topics`, the keys are topic patterns.
+    pub fn new(has_topics: bool) -> Bindings {
+        Bindings { all: BTreeSet::new(), topics: has_topics.then(TopicTrie::default) }
+    }
+
+    /// The bindings whose topic patterns match a routing key.
+    pub fn matching_topic(&self, key: &[u8]) -> impl Iterator<Item = &Binding> + use<'_> {
+        let patterns = self.topics.as_ref().map(|topics| topics.matching(key));
+        patterns.into_iter().flatten().flat_map(|pattern| self.with_key(pattern))
+    }
+
     /// Whether there are no bindings.
     pub fn is_empty(&self) -> bool {
         self.all.is_empty()
@@ -74,12 +88,20 @@ impl Bindings {
 
     /// Adds a binding.
     pub fn insert(&mut self, binding: Binding) {
+        if let Some(topics) = &mut self.topics {
+            topics.insert(&binding.key);
+        }
         self.all.insert(binding);
     }
 
     /// Removes exactly this binding.
     pub fn remove(&mut self, binding: &Binding) {
         self.all.remove(binding);
+        if self.with_key(&binding.key).next().is_none()
+            && let Some(topics) = &mut self.topics
+        {
+            topics.remove(&binding.key);
+        }
     }
 
     /// Removes the bindings to a queue or an exchange.

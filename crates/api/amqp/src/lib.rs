@@ -21,7 +21,7 @@
 //! | `publish.rs` | publishing and publisher confirms |
 //! | `consume.rs`, `dispatch.rs` | consumers and acknowledgements; deliveries |
 //! | `dead_letters.rs` | dead-lettering |
-//! | `topology.rs`, `bindings.rs` | routing |
+//! | `topology.rs`, `bindings.rs`, `topics.rs` | routing |
 //! | `policy.rs`, `named_policies.rs`, `pattern.rs` | queue arguments, and policies of the management API |
 //! | `changes.rs`, `rows.rs` | topology changes, and their stored format |
 //! | `broker.rs` | shared state: virtual hosts, mailboxes, timers |
@@ -56,6 +56,7 @@ pub mod policy;
 mod publish;
 pub mod refusal;
 mod rows;
+mod topics;
 pub mod topology;
 pub mod validation;
 

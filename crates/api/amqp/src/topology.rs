@@ -90,7 +90,7 @@ pub struct Exchange {
 impl Exchange {
     /// An exchange without bindings.
     pub fn new(kind: ExchangeKind, arguments: &[u8]) -> Exchange {
-        let (bindings, routes) = Default::default();
+        let (bindings, routes) = (Bindings::new(kind == ExchangeKind::Topic), HashMap::new());
         let (is_durable, is_auto_delete, is_internal) = (true, false, false);
         Exchange { kind, is_durable, is_auto_delete, is_internal, arguments: arguments.into(), bindings, routes }
     }
@@ -376,9 +376,7 @@ impl Topology {
             match exchange.kind {
                 ExchangeKind::Fanout => exchange.bindings.iter().for_each(&mut follow),
                 ExchangeKind::Direct => exchange.bindings.with_key(key).for_each(&mut follow),
-                ExchangeKind::Topic => {
-                    exchange.bindings.iter().filter(|binding| matches_topic(&binding.key, key)).for_each(&mut follow);
-                }
+                ExchangeKind::Topic => exchange.bindings.matching_topic(key).for_each(&mut follow),
                 ExchangeKind::Headers => {
                     let matching = exchange.bindings.iter().filter(|one| matches_headers(&one.arguments, headers));
                     matching.for_each(&mut follow);
@@ -488,31 +486,6 @@ impl Topology {
     }
 }
 
-/// Whether a pattern of words matches a key: `*` is one word, `#` any number of them.
-fn matches_topic(pattern: &[u8], key: &[u8]) -> bool {
-    fn words(text: &[u8]) -> Vec<&[u8]> {
-        if text.is_empty() { Vec::new() } else { text.split(|byte| *byte == b'.').collect() }
-    }
-    let (pattern, key) = (words(pattern), words(key));
-    // Backtracking as in glob matching: after a mismatch, the last `#` takes one more word.
-    let (mut at, mut word, mut again) = (0, 0, None);
-    while word < key.len() {
-        match pattern.get(at) {
-            Some(&b"#") => {
-                again = Some((at, word));
-                at += 1;
-            }
-            Some(&part) if part == b"*" || part == key[word] => (at, word) = (at + 1, word + 1),
-            _ => {
-                let Some((hash, taken)) = again else { return false };
-                again = Some((hash, taken + 1));
-                (at, word) = (hash + 1, taken + 1);
-            }
-        }
-    }
-    pattern[at..].iter().all(|part| *part == b"#")
-}
-
 /// Whether a message has the headers that a binding asks for.
 fn matches_headers(arguments: &[u8], headers: Option<&Table<'_>>) -> bool {
     let Ok(arguments) = Table::of(arguments) else { return false };
@@ -530,30 +503,6 @@ fn matches_headers(arguments: &[u8], headers: Option<&Table<'_>>) -> bool {
 mod tests {
     use super::*;
     use wire::amqp::fields::put_entry;
-
-    #[test]
-    fn topics_match_words() {
-        for (pattern, key, expected) in [
-            ("a.b", "a.b", true),
-            ("a.*", "a.b", true),
-            ("a.*", "a", false),
-            ("a.*", "a.b.c", false),
-            ("#", "", true),
-            ("#", "a.b.c", true),
-            ("a.#", "a", true),
-            ("a.#.c", "a.b.c.c", true),
-            ("a.#.c", "a.b.c.d", false),
-            ("#.b.#", "a.b.c", true),
-            ("*.#.*", "a", false),
-            ("*.#.*", "a.b", true),
-            ("*", "", false),
-            ("", "", true),
-            ("a..b", "a..b", true),
-            ("a.*.b", "a..b", true),
-        ] {
-            assert_eq!(matches_topic(pattern.as_bytes(), key.as_bytes()), expected, "{pattern} {key}");
-        }
-    }
 
     #[test]
     fn headers_match_all_or_any() {
