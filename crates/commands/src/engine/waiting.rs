@@ -318,11 +318,13 @@ fn serve_key(engine: Engine<'_>, ready: &Ready, moment: &Moment, scratch: &mut S
     }
     loop {
         let spilled = serve_queue(engine, ready, moment, scratch);
-        let is_done = lock().waiting.end_serving(ready.db, &ready.key);
         if spilled.is_some() {
+            // The queue is served again after the fetch, which covers the changes that other threads have reported.
+            while !lock().waiting.end_serving(ready.db, &ready.key) {}
             return spilled;
         }
-        if is_done || !lock().waiting.begin_serving(ready.db, &ready.key) {
+        // If another thread has changed the key meanwhile, this thread remains the one that serves the queue.
+        if lock().waiting.end_serving(ready.db, &ready.key) {
             return None;
         }
     }
