@@ -29,7 +29,7 @@ use commands::engine::run::resolve;
 use commands::groups::table;
 use service::Server;
 use std::sync::Arc;
-use wire::amqp::Table;
+use wire::amqp::Properties;
 use wire::args::Ranges;
 
 /// What a name refers to.
@@ -160,8 +160,8 @@ impl Access {
         }
         let Some(key) = &policy.dead_letter_key else { return Ok(()) };
         let mut topology = self.vhost.topology.lock();
-        let route = topology.route(exchange, key, None).unwrap_or_default();
-        self.check_dead_letter_route(&mut topology, &route, &[key], None)
+        let route = topology.route(exchange, key, &Properties::default()).unwrap_or_default();
+        self.check_dead_letter_route(&mut topology, &route, &[key], &Properties::default())
     }
 
     /// Checks a message that goes to `route`. If dead-lettering can pass its routing keys to the default exchange, the
@@ -171,7 +171,7 @@ impl Access {
         topology: &mut Topology,
         route: &[Routed],
         keys: &[&[u8]],
-        headers: Option<&Table<'_>>,
+        properties: &Properties<'_>,
     ) -> Result<(), Refusal> {
         if !self.is_limited() {
             return Ok(());
@@ -179,7 +179,7 @@ impl Access {
         let is_other_queue =
             |key: &&[u8]| topology.queues.contains_key(*key) && route.iter().all(|one| *one.queue != **key);
         let others: Vec<&[u8]> = keys.iter().copied().filter(is_other_queue).collect();
-        if !others.is_empty() && topology.dead_letters_to_default(route, keys, headers) {
+        if !others.is_empty() && topology.dead_letters_to_default(route, keys, properties) {
             for queue in others {
                 self.check(Permission::Write, Resource::Queue, queue)?;
             }

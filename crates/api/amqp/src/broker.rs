@@ -14,10 +14,11 @@
 use crate::changes;
 use crate::connection::AmqpConnection;
 use crate::dead_letters::{self, Reason};
+use crate::delayed;
 use crate::policy::Policy;
 use crate::refusal::logged;
 use crate::rows::{self, DecodedRow};
-use crate::topology::{ConsumerId, Name, Queue, Topology};
+use crate::topology::{ConsumerId, ExchangeKind, Name, Queue, Topology};
 use base::DbId;
 use base::number::parse_u64;
 use commands::acl::Account;
@@ -355,6 +356,15 @@ impl Broker {
         for queue in &durable {
             self.recover_queue(&mut executor, vhost, queue).await?;
         }
+        let delayed: Vec<Name> = {
+            let topology = vhost.topology.lock();
+            let delayed = topology.exchanges.iter().filter(|(_, one)| one.kind == ExchangeKind::Delayed);
+            delayed.map(|(name, _)| delayed::queue_of(name)).collect()
+        };
+        for queue in &delayed {
+            logged(executor.call(&[b"AMQP", b"RECOVER", queue]).await, "requeue delayed messages")?;
+            self.schedule(vhost, queue, Instant::now());
+        }
         Ok(())
     }
 
@@ -396,12 +406,18 @@ async fn run_timers(broker: Arc<Broker>) {
     }
 }
 
-/// Deletes a queue that has been unused for too long, or dead-letters its expired and excess messages.
+/// Deletes a queue that has been unused for too long, or moves its expired, excess and delayed messages.
 async fn maintain_queue(broker: &Arc<Broker>, vhost: &Arc<Vhost>, name: &Name) {
-    let (policy, unused_until) = {
+    let (declared, is_used) = {
         let topology = vhost.topology.lock();
-        let Some(queue) = topology.queues.get(name) else { return };
-        (Arc::clone(&queue.policy), queue.unused_until())
+        let declared = topology.queues.get(name).map(|queue| (Arc::clone(&queue.policy), queue.unused_until()));
+        (declared, topology.uses_key(name))
+    };
+    let Some((policy, unused_until)) = declared else {
+        if is_used {
+            delayed::release(broker, vhost, name).await;
+        }
+        return;
     };
     match unused_until {
         Some(until) if until <= Instant::now() => {

@@ -1,10 +1,11 @@
 //! Topology changes in a virtual host. They run one at a time, and are written to the journal before memory changes.
 
 use crate::broker::{Broker, Notification, Vhost};
+use crate::delayed;
 use crate::named_policies::NamedPolicy;
 use crate::refusal::{Refusal, logged};
 use crate::rows::{self, Row, StoredQueue};
-use crate::topology::{Binding, Exchange, Name, Queue, Target};
+use crate::topology::{Binding, Exchange, ExchangeKind, Name, Queue, Target};
 use service::executor::{CallError, CommitToken, ErrorCode, Executor};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -33,7 +34,7 @@ pub async fn delete_orphaned_keys<'q>(
     if vhost.deletions.load(Ordering::SeqCst) == deletions {
         return;
     }
-    let is_gone = |queue: &Name| !vhost.topology.lock().queues.contains_key(queue);
+    let is_gone = |queue: &Name| !vhost.topology.lock().uses_key(queue);
     for queue in queues.filter(|queue| is_gone(queue)) {
         let mut changes = begin(broker, vhost).await;
         // A client may have declared the queue again.
@@ -154,12 +155,23 @@ impl Changes<'_> {
         Ok(())
     }
 
-    /// Deletes an exchange with its bindings.
+    /// Deletes an exchange with its bindings and its delayed messages.
     pub async fn delete_exchange(&mut self, name: &Name) -> Result<(), CallError> {
         let mut names = vec![Arc::clone(name)];
         while let Some(name) = names.pop() {
             let bindings = self.remove_rows(&Target::Exchange(Arc::clone(&name)), rows::exchange_field(&name)).await?;
-            self.vhost.topology.lock().remove_exchange(&name);
+            let is_delayed = {
+                let mut topology = self.vhost.topology.lock();
+                let is_delayed = topology.exchanges.get(&name).is_some_and(|one| one.kind == ExchangeKind::Delayed);
+                // As for a queue, publishers that have found it must notice.
+                self.vhost.deletions.fetch_add(u64::from(is_delayed), Ordering::SeqCst);
+                topology.remove_exchange(&name);
+                is_delayed
+            };
+            let queue = delayed::queue_of(&name);
+            if is_delayed && self.length(&queue).await?.is_some() {
+                self.executor.call(&[b"DEL", &queue]).await?;
+            }
             names.extend(self.unbound(&bindings));
         }
         Ok(())

@@ -52,7 +52,7 @@ impl Reason {
 }
 
 /// Messages in one batch.
-const BATCH_MESSAGES: &[u8] = b"100";
+pub const BATCH_MESSAGES: &[u8] = b"100";
 /// After this many batches, other queues are served first.
 const BATCHES_MAX: usize = 10;
 /// Delay before dead-lettering is retried.
@@ -253,7 +253,7 @@ impl DeadLetterRouter<'_> {
         let (route, deletions) = {
             let mut topology = self.vhost.topology.lock();
             (
-                topology.route_all(exchange, &routing_keys(key, &properties), Some(&table)),
+                topology.route_all(exchange, &routing_keys(key, &properties), &properties),
                 self.vhost.deletions.load(Ordering::SeqCst),
             )
         };
@@ -268,33 +268,56 @@ impl DeadLetterRouter<'_> {
         };
         let routed = route.iter().flat_map(|route| route.iter()).filter(|one| !is_cycle(&one.queue));
         let targets: Vec<Destination> = routed.map(|routed| address(routed, &properties, None)).collect();
-        if targets.is_empty() {
-            return MoveResult::Unroutable;
-        }
-        let (mut bytes, mut envelope) = (Vec::new(), Vec::new());
+        let mut bytes = Vec::new();
         properties.encode(&mut bytes);
-        Envelope { exchange, key, properties: &bytes }.encode(&mut envelope);
-        let mut args: Vec<&[u8]> = vec![b"AMQP", b"PUBLISH", &envelope, message.body];
-        for one in &targets {
-            one.add_args(&mut args, message.id.is_empty() || !self.policy.holds_dead_letters());
+        let moved = QueuedMessage { envelope: Envelope { exchange, key, properties: &bytes }, ..*message };
+        let skips_full = message.id.is_empty() || !self.policy.holds_dead_letters();
+        let result = move_message(&mut self.executor, self.queue, &moved, &targets, skips_full).await;
+        if matches!(result, MoveResult::Moved) {
+            after_move(self.broker, self.vhost, &targets, deletions).await;
         }
-        if !message.id.is_empty() {
-            args.extend([&self.queue[..], b"DROP", message.id]);
-        }
-        match self.executor.call(&args).await {
-            Ok(_) => {}
-            Err(CallError::Reply(error)) if error.code() == ErrorCode::MaxLen => return MoveResult::Unroutable,
-            Err(_) => return MoveResult::RetryLater,
-        }
-        changes::delete_orphaned_keys(self.broker, self.vhost, deletions, targets.iter().map(Destination::queue)).await;
-        for one in &targets {
-            one.after_publish(self.broker, self.vhost, true).await;
-        }
-        MoveResult::Moved
+        result
     }
 }
 
-enum MoveResult {
+/// Adds a message to its targets, and atomically removes it from `source` unless its id is empty.
+pub async fn move_message(
+    executor: &mut Executor,
+    source: &[u8],
+    message: &QueuedMessage<'_>,
+    targets: &[Destination],
+    skips_full: bool,
+) -> MoveResult {
+    if targets.is_empty() {
+        return MoveResult::Unroutable;
+    }
+    let mut envelope = Vec::new();
+    message.envelope.encode(&mut envelope);
+    let mut args: Vec<&[u8]> = vec![b"AMQP", b"PUBLISH", &envelope, message.body];
+    for one in targets {
+        one.add_args(&mut args, skips_full);
+    }
+    if !message.id.is_empty() {
+        args.extend([source, b"DROP", message.id]);
+    }
+    match executor.call(&args).await {
+        Ok(_) => MoveResult::Moved,
+        Err(CallError::Reply(error)) if error.code() == ErrorCode::MaxLen => MoveResult::Unroutable,
+        Err(_) => MoveResult::RetryLater,
+    }
+}
+
+/// Completes [`move_message`]. `deletions` is the value of [`Vhost::deletions`] when the message was routed.
+pub async fn after_move(broker: &Arc<Broker>, vhost: &Vhost, targets: &[Destination], deletions: u64) {
+    changes::delete_orphaned_keys(broker, vhost, deletions, targets.iter().map(Destination::queue)).await;
+    for one in targets {
+        one.after_publish(broker, vhost, true).await;
+    }
+}
+
+/// The result of [`move_message`].
+pub enum MoveResult {
+    /// The message has left its queue.
     Moved,
     /// The message has no target, or one that it must reach is full.
     Unroutable,

@@ -22,6 +22,7 @@
 //! | `consume.rs`, `dispatch.rs` | consumers and acknowledgements; deliveries |
 //! | `dead_letters.rs` | dead-lettering |
 //! | `topology.rs`, `bindings.rs`, `topics.rs` | routing |
+//! | `consistent_hash.rs`, `delayed.rs` | the exchange types of RabbitMQ's plugins |
 //! | `policy.rs`, `named_policies.rs`, `pattern.rs` | queue arguments, and policies of the management API |
 //! | `changes.rs`, `rows.rs` | topology changes, and their stored format |
 //! | `broker.rs` | shared state: virtual hosts, mailboxes, timers |
@@ -40,9 +41,11 @@ pub mod broker;
 pub mod changes;
 mod channel;
 pub mod connection;
+mod consistent_hash;
 mod consume;
 mod dead_letters;
 mod declare;
+mod delayed;
 mod dispatch;
 mod frames;
 mod handshake;

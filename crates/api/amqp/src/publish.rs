@@ -37,12 +37,17 @@ const SHORT_TTL_MS: u64 = 100;
 pub struct Destination {
     routed: Routed,
     terms: String,
-    /// The time after which [`dead_letters::cut`] must remove the message.
+    /// The time after which the queue needs maintenance: the message expires, or its delay ends.
     ttl: Option<Duration>,
 }
 
 /// Computes the options with which a message is added to a queue.
 pub fn address(routed: &Routed, properties: &Properties<'_>, expiration_ms: Option<u64>) -> Destination {
+    if let Some(delay_ms) = routed.delay_ms {
+        // Its TTL begins after the delay.
+        let (terms, ttl) = (format!("0 - - 0 - {delay_ms}"), Some(Duration::from_millis(delay_ms)));
+        return Destination { routed: routed.clone(), terms, ttl };
+    }
     let policy = &routed.policy;
     let priority = properties.priority.unwrap_or(0).min(policy.priority_max);
     let ttl_ms = policy.ttl_ms.into_iter().chain(expiration_ms).min();
@@ -81,7 +86,7 @@ impl Destination {
 
     /// Schedules expiry and enforces the queue's length limit.
     pub async fn after_publish(&self, broker: &Arc<Broker>, vhost: &Vhost, is_dead_letter: bool) {
-        let Routed { queue, policy } = &self.routed;
+        let Routed { queue, policy, .. } = &self.routed;
         if let Some(ttl) = self.ttl.filter(|ttl| !ttl.is_zero()) {
             broker.schedule(vhost, queue, Instant::now() + ttl);
         }
@@ -293,7 +298,7 @@ impl AmqpConnection {
     async fn dead_letter_refused(&mut self, route: &[Destination], message: &QueuedMessage<'_>) {
         let (broker, vhost) = (Arc::clone(&self.broker), self.vhost());
         for one in route.iter().filter(|one| one.routed.policy.dead_letters_refused) {
-            let Routed { queue, policy } = &one.routed;
+            let Routed { queue, policy, .. } = &one.routed;
             let mut executor = broker.executor(&vhost);
             let Ok(length) = executor.query(&[b"QLEN", queue]).await else { continue };
             let length = length.integer() as u64;
@@ -326,7 +331,7 @@ impl AmqpConnection {
     /// The queues that get a message: by its routing key, and by those in its headers `CC` and `BCC`.
     /// Also returns how many queues had been deleted by then. Refuses a message that the user may not send.
     fn route(&self, message: &Incoming, properties: &Properties<'_>) -> Result<(Route, u64), Refusal> {
-        let (access, exchange, headers) = (self.access(), &message.exchange, properties.headers.as_ref());
+        let (access, exchange) = (self.access(), &message.exchange);
         validate_cc(properties)?;
         let keys = routing_keys(&message.key, properties);
         if exchange.is_empty() {
@@ -348,10 +353,10 @@ impl AmqpConnection {
                 vhost.name
             )));
         }
-        let route = topology.route_all(exchange, &keys, headers);
+        let route = topology.route_all(exchange, &keys, properties);
         let route = route
             .ok_or_else(|| Refusal::not_found(format_args!("no exchange '{}' in vhost '{}'", name(), vhost.name)))?;
-        access.check_dead_letter_route(&mut topology, &route, &keys, headers)?;
+        access.check_dead_letter_route(&mut topology, &route, &keys, properties)?;
         Ok((route, deletions))
     }
 

@@ -6,24 +6,26 @@
 //!                   └──────────────────────────────────┘ each one once
 //! ```
 //!
-//! Routes are cached by exchange and key until the topology changes. Routes through a headers exchange depend on the
-//! message, and are not cached.
+//! Routes are cached by exchange and key until the topology changes. Routes that depend on the properties of the
+//! message are not cached.
 //!
 //! Deliberately not here: messages, which are in job queues of the same name, and the stored format (`rows.rs`).
 
 use crate::bindings::Bindings;
 pub use crate::bindings::{Binding, Target};
 use crate::broker::Mailbox;
+use crate::consistent_hash::{HashSource, choose};
+use crate::delayed;
 use crate::named_policies::NamedPolicies;
 use crate::policy::Policy;
 use crate::rows::StoredQueue;
 use base::TimeMs;
 use commands::queues::credit::Credit;
 use std::cmp::Reverse;
-use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
+use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
 use std::time::Instant;
-use wire::amqp::{FieldValue, Table};
+use wire::amqp::{FieldValue, Properties, Table};
 
 /// The name of a queue or an exchange, or a routing key.
 pub type Name = Arc<[u8]>;
@@ -45,12 +47,22 @@ pub enum ExchangeKind {
     Topic = 2,
     /// By the message's headers.
     Headers = 3,
+    /// One of them, by a hash of the message and by their weights.
+    ConsistentHash = 4,
+    /// As the kind in its argument `x-delayed-type`, after the delay that the message asks for.
+    Delayed = 5,
 }
 
 impl ExchangeKind {
     /// All of them.
-    pub const ALL: [ExchangeKind; 4] =
-        [ExchangeKind::Direct, ExchangeKind::Fanout, ExchangeKind::Topic, ExchangeKind::Headers];
+    pub const ALL: [ExchangeKind; 6] = [
+        ExchangeKind::Direct,
+        ExchangeKind::Fanout,
+        ExchangeKind::Topic,
+        ExchangeKind::Headers,
+        ExchangeKind::ConsistentHash,
+        ExchangeKind::Delayed,
+    ];
 
     /// Its name in the protocol.
     pub fn name(self) -> &'static str {
@@ -59,6 +71,8 @@ impl ExchangeKind {
             ExchangeKind::Fanout => "fanout",
             ExchangeKind::Topic => "topic",
             ExchangeKind::Headers => "headers",
+            ExchangeKind::ConsistentHash => "x-consistent-hash",
+            ExchangeKind::Delayed => "x-delayed-message",
         }
     }
 
@@ -73,6 +87,8 @@ impl ExchangeKind {
 pub struct Exchange {
     /// Its type.
     pub kind: ExchangeKind,
+    /// The type by which it chooses bindings. It is `Delayed` only if `x-delayed-type` is invalid.
+    pub routes_as: ExchangeKind,
     /// It survives a restart.
     pub is_durable: bool,
     /// It is deleted with its last binding.
@@ -90,9 +106,20 @@ pub struct Exchange {
 impl Exchange {
     /// An exchange without bindings.
     pub fn new(kind: ExchangeKind, arguments: &[u8]) -> Exchange {
-        let (bindings, routes) = (Bindings::new(kind == ExchangeKind::Topic), HashMap::new());
+        let inner = || ExchangeKind::of(Table::of(arguments).ok()?.find(b"x-delayed-type")?.as_text()?);
+        let routes_as = if kind == ExchangeKind::Delayed { inner().unwrap_or(kind) } else { kind };
+        let (bindings, routes) = (Bindings::new(routes_as == ExchangeKind::Topic), HashMap::new());
         let (is_durable, is_auto_delete, is_internal) = (true, false, false);
-        Exchange { kind, is_durable, is_auto_delete, is_internal, arguments: arguments.into(), bindings, routes }
+        Exchange {
+            kind,
+            routes_as,
+            is_durable,
+            is_auto_delete,
+            is_internal,
+            arguments: arguments.into(),
+            bindings,
+            routes,
+        }
     }
 
     /// The alternate exchange, which receives unroutable messages.
@@ -263,6 +290,8 @@ pub struct Routed {
     pub queue: Name,
     /// Its effective settings.
     pub policy: Arc<Policy>,
+    /// The message's delay, if this is the queue in which a delayed-message exchange keeps it.
+    pub delay_ms: Option<u64>,
 }
 
 /// The queues that get a message.
@@ -314,7 +343,7 @@ impl Topology {
     }
 
     /// The queues that get a message. `None` if there is no such exchange.
-    pub fn route(&mut self, exchange: &[u8], key: &[u8], headers: Option<&Table<'_>>) -> Option<Route> {
+    pub fn route(&mut self, exchange: &[u8], key: &[u8], properties: &Properties<'_>) -> Option<Route> {
         let cached = if exchange.is_empty() {
             self.default_routes.get(key)
         } else {
@@ -323,9 +352,12 @@ impl Topology {
         if let Some(route) = cached {
             return Some(Arc::clone(route));
         }
-        let (names, depends) = self.find_queues(exchange, key, headers);
-        let routed = |queue: Name| Some(Routed { policy: Arc::clone(&self.queues.get(&queue)?.policy), queue });
-        let route: Route = names.into_iter().filter_map(routed).collect();
+        let (queues, depends) = self.find_queues(exchange, key, properties);
+        let routed = |(queue, delay_ms): (Name, Option<u64>)| {
+            let policy = if delay_ms.is_some() { Arc::default() } else { Arc::clone(&self.queues.get(&queue)?.policy) };
+            Some(Routed { queue, policy, delay_ms })
+        };
+        let route: Route = queues.into_iter().filter_map(routed).collect();
         if !depends {
             let routes = match self.exchanges.get_mut(exchange) {
                 Some(exchange) => &mut exchange.routes,
@@ -340,40 +372,52 @@ impl Topology {
     }
 
     /// As [`Topology::route`], for a message with one or more routing keys. Each queue appears once.
-    pub fn route_all(&mut self, exchange: &[u8], keys: &[&[u8]], headers: Option<&Table<'_>>) -> Option<Route> {
+    pub fn route_all(&mut self, exchange: &[u8], keys: &[&[u8]], properties: &Properties<'_>) -> Option<Route> {
         if let [key] = keys {
-            return self.route(exchange, key, headers);
+            return self.route(exchange, key, properties);
         }
         let mut all = BTreeMap::new();
         for key in keys {
-            all.extend(self.route(exchange, key, headers)?.iter().map(|one| (Arc::clone(&one.queue), one.clone())));
+            all.extend(self.route(exchange, key, properties)?.iter().map(|one| (Arc::clone(&one.queue), one.clone())));
         }
         Some(all.into_values().collect())
     }
 
-    /// The queues that get a message, and whether that depends on its headers.
-    fn find_queues(&self, exchange: &[u8], key: &[u8], headers: Option<&Table<'_>>) -> (BTreeSet<Name>, bool) {
-        let (mut queues, mut depends) = (BTreeSet::new(), false);
+    /// The queues that get a message, each with [`Routed::delay_ms`], and whether they depend on its properties.
+    fn find_queues(
+        &self,
+        exchange: &[u8],
+        key: &[u8],
+        properties: &Properties<'_>,
+    ) -> (BTreeMap<Name, Option<u64>>, bool) {
+        let (mut queues, mut depends, headers) = (BTreeMap::new(), false, properties.headers.as_ref());
         // Not a recursion: clients may bind thousands of exchanges in a row.
         let (mut visited, mut open) = (HashSet::<Name>::new(), vec![Name::from(exchange)]);
         while let Some(name) = open.pop() {
             if name.is_empty() {
-                queues.extend(self.queues.get_key_value(key).map(|(name, _)| Arc::clone(name)));
+                queues.extend(self.queues.get_key_value(key).map(|(name, _)| (Arc::clone(name), None)));
                 continue;
             }
             let Some(exchange) = self.exchanges.get(&name) else { continue };
-            if !visited.insert(name) {
+            if !visited.insert(Arc::clone(&name)) {
                 continue;
+            }
+            if exchange.kind == ExchangeKind::Delayed {
+                depends = true;
+                if let Some(delay_ms) = delayed::delay_ms(properties) {
+                    queues.insert(delayed::queue_of(&name), Some(delay_ms));
+                    continue;
+                }
             }
             let mut is_wanted = false;
             let mut follow = |binding: &Binding| {
                 is_wanted = true;
                 match &binding.target {
-                    Target::Queue(queue) => _ = queues.insert(Arc::clone(queue)),
+                    Target::Queue(queue) => _ = queues.insert(Arc::clone(queue), None),
                     Target::Exchange(next) => open.push(Arc::clone(next)),
                 }
             };
-            match exchange.kind {
+            match exchange.routes_as {
                 ExchangeKind::Fanout => exchange.bindings.iter().for_each(&mut follow),
                 ExchangeKind::Direct => exchange.bindings.with_key(key).for_each(&mut follow),
                 ExchangeKind::Topic => exchange.bindings.matching_topic(key).for_each(&mut follow),
@@ -382,6 +426,12 @@ impl Topology {
                     matching.for_each(&mut follow);
                     depends = true;
                 }
+                ExchangeKind::ConsistentHash => {
+                    let source = HashSource::read(&exchange.arguments).unwrap_or(HashSource::RoutingKey);
+                    choose(exchange.bindings.iter(), source.hash(key, properties)).into_iter().for_each(&mut follow);
+                    depends |= source != HashSource::RoutingKey;
+                }
+                ExchangeKind::Delayed => {}
             }
             if !is_wanted && let Some(alternate) = exchange.alternate() {
                 open.push(alternate.into());
@@ -391,9 +441,14 @@ impl Topology {
     }
 
     /// Whether a message in these queues can be dead-lettered to the default exchange with its own routing keys.
-    pub fn dead_letters_to_default(&mut self, route: &[Routed], keys: &[&[u8]], headers: Option<&Table<'_>>) -> bool {
-        let keeping_key =
-            |one: &Routed| one.policy.dead_letter_exchange.clone().filter(|_| one.policy.dead_letter_key.is_none());
+    pub fn dead_letters_to_default(&mut self, route: &[Routed], keys: &[&[u8]], properties: &Properties<'_>) -> bool {
+        // A delayed message is routed again, by the exchange that has kept it.
+        let keeping_key = |one: &Routed| match one.delay_ms {
+            Some(_) => delayed::exchange_of(&one.queue).map(Name::from),
+            None => one.policy.dead_letter_exchange.clone().filter(|_| one.policy.dead_letter_key.is_none()),
+        };
+        let mut headers = Vec::new();
+        let properties = &delayed::after_delay(properties, &mut headers);
         let (mut open, mut visited) = (route.iter().filter_map(keeping_key).collect::<Vec<Name>>(), HashSet::new());
         while let Some(exchange) = open.pop() {
             if exchange.is_empty() {
@@ -401,11 +456,17 @@ impl Topology {
             }
             if visited.insert(Arc::clone(&exchange)) {
                 open.extend(
-                    self.route_all(&exchange, keys, headers).unwrap_or_default().iter().filter_map(keeping_key),
+                    self.route_all(&exchange, keys, properties).unwrap_or_default().iter().filter_map(keeping_key),
                 );
             }
         }
         false
+    }
+
+    /// Whether the key `name` is a declared queue, or the queue of a delayed-message exchange.
+    pub fn uses_key(&self, name: &[u8]) -> bool {
+        let exchange = || self.exchanges.get(delayed::exchange_of(name)?);
+        self.queues.contains_key(name) || exchange().is_some_and(|one| one.kind == ExchangeKind::Delayed)
     }
 
     /// Adds a queue.
@@ -548,7 +609,7 @@ mod tests {
             exchange.bindings.insert(Binding { key: b""[..].into(), target, arguments: [].into() });
             topology.exchanges.insert(name(number), exchange);
         }
-        assert_eq!(names(topology.route(&name(99_999), b"", None)), ["q"]);
+        assert_eq!(names(topology.route(&name(99_999), b"", &Properties::default())), ["q"]);
     }
 
     #[test]
@@ -607,12 +668,12 @@ mod tests {
         bind("amq.fanout", "", Target::Queue(b"q"[..].into()));
         bind("amq.fanout", "", Target::Queue(b"p"[..].into()));
         bind("amq.fanout", "", Target::Exchange(b"amq.direct"[..].into()));
-        assert_eq!(names(topology.route(b"amq.direct", b"k", None)), ["p", "q"]);
-        assert!(names(topology.route(b"amq.direct", b"other", None)).is_empty());
-        assert_eq!(names(topology.route(b"", b"p", None)), ["p"]);
-        assert!(topology.route(b"none", b"k", None).is_none());
+        assert_eq!(names(topology.route(b"amq.direct", b"k", &Properties::default())), ["p", "q"]);
+        assert!(names(topology.route(b"amq.direct", b"other", &Properties::default())).is_empty());
+        assert_eq!(names(topology.route(b"", b"p", &Properties::default())), ["p"]);
+        assert!(topology.route(b"none", b"k", &Properties::default()).is_none());
         assert_eq!(topology.bindings_of(&Target::Queue(b"q"[..].into())).len(), 2);
         assert!(topology.remove_queue(b"q").is_some());
-        assert_eq!(names(topology.route(b"amq.direct", b"k", None)), ["p"]);
+        assert_eq!(names(topology.route(b"amq.direct", b"k", &Properties::default())), ["p"]);
     }
 }

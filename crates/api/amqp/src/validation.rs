@@ -3,6 +3,8 @@
 use crate::access::{Access, Permission, Resource};
 use crate::broker::Vhost;
 use crate::changes::Changes;
+use crate::consistent_hash::{HashSource, weight};
+use crate::delayed;
 use crate::names::is_reserved;
 use crate::policy::{Policy, is_at_least_once};
 use crate::refusal::{MethodError, Refusal};
@@ -149,6 +151,12 @@ pub fn compare_exchange(
     comparison.flag("auto_delete", declaration.is_auto_delete, exchange.is_auto_delete)?;
     comparison.flag("internal", is_internal, exchange.is_internal)?;
     let current = Table::of(&exchange.arguments).unwrap_or_default();
+    if exchange.kind == ExchangeKind::Delayed {
+        comparison.arguments(&["x-delayed-type"], &declaration.arguments, &current)?;
+    }
+    if exchange.routes_as == ExchangeKind::ConsistentHash {
+        comparison.arguments(&["hash-header", "hash-property"], &declaration.arguments, &current)?;
+    }
     comparison.arguments(&["alternate-exchange"], &declaration.arguments, &current)
 }
 
@@ -193,19 +201,45 @@ pub async fn add_exchange(
         is_internal,
         ..Exchange::new(kind, declaration.arguments.as_bytes())
     };
+    if matches!(kind, ExchangeKind::ConsistentHash | ExchangeKind::Delayed) {
+        changes.require_extensions(&format!("the exchange type '{}'", kind.name()))?;
+    }
+    match exchange.routes_as {
+        ExchangeKind::ConsistentHash => {
+            _ = HashSource::read(&exchange.arguments).map_err(Refusal::precondition_failed)?
+        }
+        ExchangeKind::Delayed => {
+            let text =
+                "Invalid argument, 'x-delayed-type' must be an existing exchange type other than x-delayed-message";
+            return Err(Refusal::precondition_failed(text).into());
+        }
+        _ => {}
+    }
+    if kind == ExchangeKind::Delayed {
+        let queue = delayed::queue_of(name);
+        let is_declared = access.vhost().topology.lock().queues.contains_key(&queue);
+        if is_declared || changes.length(&queue).await?.is_none() {
+            return Err(Refusal::precondition_failed(format_args!("the key '{}' is in use", text(&queue))).into());
+        }
+    }
     changes.add_exchange(name, exchange).await?;
     Ok(())
 }
 
-/// Refuses a binding to a headers exchange whose `x-match` is unknown.
+/// Refuses a binding to a headers exchange whose `x-match` is unknown, and one to a consistent-hash exchange whose key
+/// is not a weight.
 pub fn validate_binding(source: &Exchange, binding: &Binding) -> Result<(), Refusal> {
     let mode = Table::of(&binding.arguments).unwrap_or_default().find(b"x-match");
     let is_known =
         |mode: FieldValue<'_>| matches!(mode.as_text(), Some(b"all" | b"any" | b"all-with-x" | b"any-with-x"));
-    if source.kind == ExchangeKind::Headers && !mode.is_none_or(is_known) {
+    if source.routes_as == ExchangeKind::Headers && !mode.is_none_or(is_known) {
         return Err(Refusal::precondition_failed(
             "Invalid x-match field value; expected all, any, all-with-x, or any-with-x",
         ));
+    }
+    if source.routes_as == ExchangeKind::ConsistentHash && weight(binding).is_none() {
+        let key = text(&binding.key);
+        return Err(Refusal::precondition_failed(format_args!("The binding key must be a positive integer: '{key}'")));
     }
     Ok(())
 }
@@ -250,6 +284,10 @@ pub async fn add_queue(
     {
         let (name, vhost) = (text(name), &vhost.name);
         let text = format!("invalid property '{argument}' for queue '{name}' in vhost '{vhost}'");
+        return Err(Refusal::precondition_failed(text).into());
+    }
+    if delayed::exchange_of(name).is_some() {
+        let text = format!("the name '{}' is reserved for delayed messages", text(name));
         return Err(Refusal::precondition_failed(text).into());
     }
     if **name == *rows::KEY || changes.length(name).await?.is_none() {
