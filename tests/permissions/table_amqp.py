@@ -142,6 +142,8 @@ ROUTES = {
         POST bindings/{vhost:%2F}/e/{source:exchange}/{kind:q}/{name:other-queue} {}
         POST bindings/{vhost:%2F}/e/{source:other-exchange}/{kind:e}/{name:exchange} {}
         DELETE bindings/{vhost:%2F}/e/{source:exchange}/{kind:e}/{name:other-exchange}/{key:key}
+        POST exchanges/{vhost:%2F}/{name:exchange}/publish {"routing_key":"key","payload":"","payload_encoding":"string"}
+        POST queues/{vhost:%2F}/{name:queue}/get {"count":1,"ackmode":"ack_requeue_false","encoding":"auto"}
         PUT policies/{vhost:%2F}/{name:new} {"pattern":"^other","definition":{"max-length":9}}
         DELETE policies/{vhost:%2F}/{name:policy}
     """,

@@ -220,7 +220,7 @@ impl AmqpConnection {
         };
         let (vhost, broker) = (self.vhost(), Arc::clone(&self.broker));
         // A direct reply-to address looks like an empty queue with one consumer. It needs no permission.
-        if queue == REPLY_TO || self.find_reply_consumer(queue).is_some() {
+        if queue == REPLY_TO || broker.find_reply_consumer(queue).is_some() {
             self.reply_unless(no_wait, number, &Method::QueueDeclareOk { queue, message_count: 0, consumer_count: 1 });
             return Ok(());
         }

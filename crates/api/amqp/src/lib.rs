@@ -20,6 +20,7 @@
 //! | `declare.rs`, `validation.rs` | declaring, binding and deleting; validation of declarations |
 //! | `publish.rs` | publishing and publisher confirms |
 //! | `consume.rs`, `dispatch.rs` | consumers and acknowledgements; deliveries |
+//! | `management.rs` | publishing and getting messages for the management API |
 //! | `dead_letters.rs` | dead-lettering |
 //! | `topology.rs`, `bindings.rs`, `topics.rs` | routing |
 //! | `consistent_hash.rs`, `delayed.rs` | the exchange types of RabbitMQ's plugins |
@@ -50,6 +51,7 @@ mod dispatch;
 mod frames;
 mod handshake;
 pub mod login;
+pub mod management;
 mod message;
 mod methods;
 pub mod named_policies;

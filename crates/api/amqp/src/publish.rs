@@ -7,7 +7,7 @@
 //!
 //! Invariant: if one queue refuses a message, no queue stores it.
 
-use crate::access::{Permission, Resource};
+use crate::access::{Access, Permission, Resource};
 use crate::broker::{Broker, Mailbox, Notification, Vhost};
 use crate::changes;
 use crate::channel::Incoming;
@@ -136,6 +136,79 @@ enum PublishResult {
     Blocked,
 }
 
+/// Dead-letters a refused message for each full queue that has `reject-publish-dlx`.
+pub async fn dead_letter_refused(
+    broker: &Arc<Broker>,
+    vhost: &Vhost,
+    route: &[Destination],
+    message: &QueuedMessage<'_>,
+) {
+    for one in route.iter().filter(|one| one.routed.policy.dead_letters_refused) {
+        let Routed { queue, policy, .. } = &one.routed;
+        let mut executor = broker.executor(vhost);
+        let Ok(length) = executor.query(&[b"QLEN", queue]).await else { continue };
+        let length = length.integer() as u64;
+        let has_many = policy.length_max.is_some_and(|limit| limit <= length);
+        // The byte size is not queried, so this can also match if another queue of the route was the full one.
+        if has_many || (policy.length_bytes_max.is_some() && length != 0) {
+            DeadLetterRouter { broker, vhost, queue, policy, executor }.copy(Reason::MaxLength, message).await;
+        }
+    }
+}
+
+/// Validates the properties that the server interprets. Returns the message's TTL.
+pub fn validate_properties(login: &str, properties: &Properties<'_>) -> Result<Option<u64>, Refusal> {
+    if let Some(user) = properties.user_id
+        && user != login.as_bytes()
+    {
+        let claimed = String::from_utf8_lossy(user);
+        return Err(Refusal::precondition_failed(format_args!(
+            "user_id property set to '{claimed}' but authenticated user was '{login}'"
+        )));
+    }
+    let Some(expiration) = properties.expiration else { return Ok(None) };
+    parse_u64(expiration).map(Some).ok_or_else(|| {
+        let text = String::from_utf8_lossy(expiration);
+        Refusal::precondition_failed(format_args!("invalid expiration '{text}': {{leftover_string,\"{text}\"}}"))
+    })
+}
+
+/// The queues that get a message: by its routing key, and by those in its headers `CC` and `BCC`.
+/// Also returns how many queues had been deleted by then. Refuses a message that the user may not send.
+pub fn route(
+    access: &Access,
+    exchange: &[u8],
+    key: &[u8],
+    properties: &Properties<'_>,
+) -> Result<(Route, u64), Refusal> {
+    validate_cc(properties)?;
+    let keys = routing_keys(key, properties);
+    if exchange.is_empty() {
+        // The default exchange has no bindings that anyone has authorized: each routing key names a queue.
+        for queue in &keys {
+            access.check(Permission::Write, Resource::Queue, queue)?;
+        }
+    } else {
+        access.check(Permission::Write, Resource::Exchange, exchange)?;
+    }
+    let vhost = access.vhost();
+    let mut topology = vhost.topology.lock();
+    let deletions = vhost.deletions.load(Ordering::SeqCst);
+    let name = || String::from_utf8_lossy(exchange).into_owned();
+    if topology.exchanges.get(exchange).is_some_and(|exchange| exchange.is_internal) {
+        return Err(Refusal::access_refused(format_args!(
+            "cannot publish to internal exchange '{}' in vhost '{}'",
+            name(),
+            vhost.name
+        )));
+    }
+    let route = topology.route_all(exchange, &keys, properties);
+    let route =
+        route.ok_or_else(|| Refusal::not_found(format_args!("no exchange '{}' in vhost '{}'", name(), vhost.name)))?;
+    access.check_dead_letter_route(&mut topology, &route, &keys, properties)?;
+    Ok((route, deletions))
+}
+
 impl AmqpConnection {
     /// Publishes a complete message, and records its confirm.
     pub(super) async fn publish(&mut self, number: u16, message: Incoming) -> Result<(), MethodError> {
@@ -173,12 +246,12 @@ impl AmqpConnection {
     async fn send_message(&mut self, number: u16, message: &Incoming) -> Result<PublishResult, MethodError> {
         let Incoming { exchange, key, properties: bytes, body, .. } = message;
         let properties = Properties::decode(bytes).unwrap_or_default();
-        let expiration_ms = self.check(&properties)?;
+        let expiration_ms = validate_properties(&self.user, &properties)?;
         if exchange.is_empty() && key.starts_with(REPLY_TO) {
             self.reply_directly(number, message)?;
             return Ok(PublishResult::Accepted);
         }
-        let (route, deletions) = self.route(message, &properties)?;
+        let (route, deletions) = route(self.access(), exchange, key, &properties)?;
         if route.is_empty() {
             if message.is_mandatory {
                 self.return_message(number, message);
@@ -214,7 +287,8 @@ impl AmqpConnection {
             Err(CallError::Reply(error)) if error.is_out_of_space() => return Ok(PublishResult::Blocked),
             Err(CallError::Reply(error)) if matches!(error.code(), ErrorCode::MaxLen | ErrorCode::Paused) => {
                 let envelope = Envelope { exchange, key, properties: bytes };
-                self.dead_letter_refused(&targets, &QueuedMessage { id: b"", attempts: 0, envelope, body }).await;
+                let message = QueuedMessage { id: b"", attempts: 0, envelope, body };
+                dead_letter_refused(&self.broker, &self.vhost(), &targets, &message).await;
                 return Ok(PublishResult::Refused);
             }
             Err(error) => return Err(error.into()),
@@ -245,7 +319,7 @@ impl AmqpConnection {
 
     /// Sends a reply over direct reply-to now.
     pub(super) fn send_reply(&mut self, number: u16, message: &Incoming) {
-        if !self.deliver_direct_reply(&message.key, &message.properties, &message.body) && message.is_mandatory {
+        if !self.broker.deliver_direct_reply(&message.key, &message.properties, &message.body) && message.is_mandatory {
             self.return_message(number, message);
         }
     }
@@ -294,72 +368,6 @@ impl AmqpConnection {
         Ok(())
     }
 
-    /// Dead-letters a refused message for each full queue that has `reject-publish-dlx`.
-    async fn dead_letter_refused(&mut self, route: &[Destination], message: &QueuedMessage<'_>) {
-        let (broker, vhost) = (Arc::clone(&self.broker), self.vhost());
-        for one in route.iter().filter(|one| one.routed.policy.dead_letters_refused) {
-            let Routed { queue, policy, .. } = &one.routed;
-            let mut executor = broker.executor(&vhost);
-            let Ok(length) = executor.query(&[b"QLEN", queue]).await else { continue };
-            let length = length.integer() as u64;
-            let has_many = policy.length_max.is_some_and(|limit| limit <= length);
-            // The byte size is not queried, so this can also match if another queue of the route was the full one.
-            if has_many || (policy.length_bytes_max.is_some() && length != 0) {
-                let (broker, vhost): (_, &Vhost) = (&broker, &vhost);
-                DeadLetterRouter { broker, vhost, queue, policy, executor }.copy(Reason::MaxLength, message).await;
-            }
-        }
-    }
-
-    /// Validates the properties that the server interprets. Returns the message's TTL.
-    fn check(&self, properties: &Properties<'_>) -> Result<Option<u64>, Refusal> {
-        if let Some(user) = properties.user_id
-            && user != self.user.as_bytes()
-        {
-            let (claimed, user) = (String::from_utf8_lossy(user), &self.user);
-            return Err(Refusal::precondition_failed(format_args!(
-                "user_id property set to '{claimed}' but authenticated user was '{user}'"
-            )));
-        }
-        let Some(expiration) = properties.expiration else { return Ok(None) };
-        parse_u64(expiration).map(Some).ok_or_else(|| {
-            let text = String::from_utf8_lossy(expiration);
-            Refusal::precondition_failed(format_args!("invalid expiration '{text}': {{leftover_string,\"{text}\"}}"))
-        })
-    }
-
-    /// The queues that get a message: by its routing key, and by those in its headers `CC` and `BCC`.
-    /// Also returns how many queues had been deleted by then. Refuses a message that the user may not send.
-    fn route(&self, message: &Incoming, properties: &Properties<'_>) -> Result<(Route, u64), Refusal> {
-        let (access, exchange) = (self.access(), &message.exchange);
-        validate_cc(properties)?;
-        let keys = routing_keys(&message.key, properties);
-        if exchange.is_empty() {
-            // The default exchange has no bindings that anyone has authorized: each routing key names a queue.
-            for queue in &keys {
-                access.check(Permission::Write, Resource::Queue, queue)?;
-            }
-        } else {
-            access.check(Permission::Write, Resource::Exchange, exchange)?;
-        }
-        let vhost = access.vhost();
-        let mut topology = vhost.topology.lock();
-        let deletions = vhost.deletions.load(Ordering::SeqCst);
-        let name = || String::from_utf8_lossy(exchange).into_owned();
-        if topology.exchanges.get(&exchange[..]).is_some_and(|exchange| exchange.is_internal) {
-            return Err(Refusal::access_refused(format_args!(
-                "cannot publish to internal exchange '{}' in vhost '{}'",
-                name(),
-                vhost.name
-            )));
-        }
-        let route = topology.route_all(exchange, &keys, properties);
-        let route = route
-            .ok_or_else(|| Refusal::not_found(format_args!("no exchange '{}' in vhost '{}'", name(), vhost.name)))?;
-        access.check_dead_letter_route(&mut topology, &route, &keys, properties)?;
-        Ok((route, deletions))
-    }
-
     /// Returns an unroutable message to its publisher.
     fn return_message(&mut self, number: u16, message: &Incoming) {
         let Incoming { exchange, key, properties, body, .. } = message;
@@ -377,17 +385,6 @@ impl AmqpConnection {
         Ok([REPLY_TO, format!(".{client}.{number}.{}", self.reply_secret).as_bytes()].concat())
     }
 
-    /// The mailbox and the channel of the consumer that a direct reply-to address names, if it still exists.
-    pub(super) fn find_reply_consumer(&self, key: &[u8]) -> Option<(Arc<Mailbox>, u16)> {
-        let mut fields = key.strip_prefix(REPLY_TO)?.strip_prefix(b".")?.split(|byte| *byte == b'.');
-        let mut number = || parse_u64(fields.next()?);
-        let (client, channel, secret) = (number()?, u16::try_from(number()?).ok()?, number()?);
-        let connections = self.broker.connections.lock();
-        let info = connections.get(&client)?;
-        (info.reply_secret == secret && info.reply_channels.contains(&channel))
-            .then(|| (Arc::clone(&info.mailbox), channel))
-    }
-
     /// Sets or removes the direct reply-to consumer of a channel.
     pub(super) fn set_reply_consumer(&mut self, number: u16, tag: Option<Name>) {
         if let Some(info) = self.broker.connections.lock().get_mut(&self.executor.client().id()) {
@@ -395,9 +392,22 @@ impl AmqpConnection {
         }
         self.channel(number).reply_consumer = tag;
     }
+}
+
+impl Broker {
+    /// The mailbox and the channel of the consumer that a direct reply-to address names, if it still exists.
+    pub(super) fn find_reply_consumer(&self, key: &[u8]) -> Option<(Arc<Mailbox>, u16)> {
+        let mut fields = key.strip_prefix(REPLY_TO)?.strip_prefix(b".")?.split(|byte| *byte == b'.');
+        let mut number = || parse_u64(fields.next()?);
+        let (client, channel, secret) = (number()?, u16::try_from(number()?).ok()?, number()?);
+        let connections = self.connections.lock();
+        let info = connections.get(&client)?;
+        (info.reply_secret == secret && info.reply_channels.contains(&channel))
+            .then(|| (Arc::clone(&info.mailbox), channel))
+    }
 
     /// Puts a direct reply into the requester's mailbox. Returns false if the requester is gone or its mailbox is full.
-    fn deliver_direct_reply(&self, key: &[u8], properties: &[u8], body: &[u8]) -> bool {
+    pub(super) fn deliver_direct_reply(&self, key: &[u8], properties: &[u8], body: &[u8]) -> bool {
         let Some((mailbox, channel)) = self.find_reply_consumer(key) else { return false };
         let (key, properties, body) = (key.to_vec(), visible_properties(properties, None).into_owned(), body.to_vec());
         mailbox.put(Notification::DirectReply { channel, key, properties, body })

@@ -10,11 +10,12 @@
 //!
 //! Listings and totals include only what the user may see (`api_amqp::access`). `listing.rs` filters and paginates them.
 //!
-//! Deliberately not here: requests that make changes (`write.rs`), users, and rates. `message_stats` has totals.
+//! Deliberately not here: requests that make changes (`write.rs`, `messages.rs`), users, and rates. `message_stats` has totals.
 //!
 //! Source: RabbitMQ's description of its HTTP API, and the responses of 3.10.8.
 
 mod listing;
+mod messages;
 mod write;
 
 use self::write::Changed;
@@ -167,6 +168,7 @@ async fn change(ctx: &mut RequestContext<'_>, segments: &[&str]) -> Result<(), C
         Ok(Some(Changed::Bound(key))) => {
             _ = ctx.response.status(201).header("Location", utf8_percent_encode(&key, ESCAPED).to_string());
         }
+        Ok(Some(Changed::Answered(json))) => respond(ctx, 200, &json),
         Ok(Some(Changed::Done)) => _ = ctx.response.status(204),
         Ok(Some(Changed::Missing)) => respond(ctx, 404, &json!({"error": "Object Not Found", "reason": "Not Found"})),
         Ok(None) => respond(ctx, 405, &json!({"error": "method_not_allowed", "reason": "nothing here does this"})),

@@ -38,6 +38,8 @@ pub enum Changed {
     Bound(String),
     /// The resource is in the requested state.
     Done,
+    /// The request has this response.
+    Answered(Json),
     /// The resource does not exist.
     Missing,
 }
@@ -48,6 +50,11 @@ pub async fn change(
     vhost: &Arc<Vhost>,
     segments: &[&str],
 ) -> Result<Option<Changed>, MethodError> {
+    match super::messages::handle(ctx, vhost, segments).await {
+        Ok(None) => {}
+        Err(MethodError::Refused(Refusal { code: 404, .. })) => return Ok(Some(Changed::Missing)),
+        answered => return Ok(answered?.map(Changed::Answered)),
+    }
     let (server, method) = (Arc::clone(ctx.executor.server()), ctx.request.method);
     let access = Access::new(&server, ctx.executor.session(), vhost);
     let body = Body::read(ctx.arguments.body())?;
@@ -269,14 +276,16 @@ fn rule_of(body: &Body) -> Result<NamedPolicy, Refusal> {
 }
 
 /// The body of a request.
-struct Body {
-    json: Json,
+pub struct Body {
+    /// The parsed body.
+    pub json: Json,
     /// `arguments`, as the bytes of a table.
     arguments: Vec<u8>,
 }
 
 impl Body {
-    fn read(bytes: &[u8]) -> Result<Body, Refusal> {
+    /// Parses a body. An empty one counts as an empty object.
+    pub fn read(bytes: &[u8]) -> Result<Body, Refusal> {
         let bytes = if bytes.is_empty() { b"{}" } else { bytes };
         let json: Json =
             serde_json::from_slice(bytes).map_err(|_| Refusal::precondition_failed("the body is not JSON"))?;
@@ -287,7 +296,8 @@ impl Body {
         Ok(Body { json, arguments })
     }
 
-    fn text(&self, name: &str) -> Result<Option<&str>, Refusal> {
+    /// A field that is a string.
+    pub fn text(&self, name: &str) -> Result<Option<&str>, Refusal> {
         match &self.json[name] {
             Json::Null => Ok(None),
             Json::String(text) => Ok(Some(text)),
@@ -315,12 +325,13 @@ impl Body {
     }
 }
 
-fn wrong_type(name: &str, expected: &str) -> Refusal {
+/// The error for an invalid field.
+pub fn wrong_type(name: &str, expected: &str) -> Refusal {
     Refusal::precondition_failed(format_args!("{name} must be {expected}"))
 }
 
 /// A field of the body as a table of the protocol.
-fn table_field(body: &Json, name: &str) -> Result<Vec<u8>, Refusal> {
+pub fn table_field(body: &Json, name: &str) -> Result<Vec<u8>, Refusal> {
     match &body[name] {
         // PHP encodes an empty map as an array.
         Json::Array(values) if values.is_empty() => Ok(Vec::new()),

@@ -1,0 +1,161 @@
+//! Publishes and gets messages without a channel, for the management API. The same routing, limits and permissions apply
+//! as over AMQP.
+//!
+//! Invariant: no message is still leased when a function returns, unless a command has failed.
+
+use crate::access::{Access, Permission, Resource};
+use crate::broker::Broker;
+use crate::changes;
+use crate::dead_letters::{self, Reason};
+use crate::message::{Envelope, MessageReader, QueuedMessage, visible_properties};
+use crate::publish::{Destination, REPLY_TO, address, dead_letter_refused, route, validate_properties};
+use crate::refusal::{MethodError, Refusal};
+use crate::topology::Name;
+use crate::validation::{no_queue, text};
+use service::executor::{CallError, ErrorCode, Executor};
+use std::sync::Arc;
+use std::time::Instant;
+use wire::amqp::Properties;
+
+pub use crate::channel::Settlement;
+
+/// One call of [`get`] returns at most this many messages, and stops after this many bytes.
+const MESSAGES_MAX: u64 = 1000;
+const BYTES_MAX: &[u8] = b"16777216";
+
+/// A message to publish.
+pub struct Outgoing<'o> {
+    /// The exchange.
+    pub exchange: &'o [u8],
+    /// The routing key.
+    pub key: &'o [u8],
+    /// Its properties.
+    pub properties: Properties<'o>,
+    /// Its body.
+    pub body: &'o [u8],
+}
+
+/// A message that [`get`] has returned.
+pub struct Received {
+    /// The exchange that it was published to.
+    pub exchange: Vec<u8>,
+    /// Its routing key.
+    pub key: Vec<u8>,
+    /// Its properties, encoded.
+    pub properties: Vec<u8>,
+    /// Its body.
+    pub body: Vec<u8>,
+    /// It was delivered before.
+    pub is_redelivered: bool,
+    /// How many messages were ready behind it.
+    pub message_count: u64,
+}
+
+/// Publishes a message for the user that logged in as `login`. Returns whether it was routed. `client` is the executor
+/// whose response must wait for the commit.
+pub async fn publish(
+    broker: &Arc<Broker>,
+    access: &Access,
+    client: &mut Executor,
+    login: &str,
+    message: &Outgoing<'_>,
+) -> Result<bool, MethodError> {
+    let Outgoing { exchange, key, properties, body } = message;
+    let expiration_ms = validate_properties(login, properties)?;
+    if properties.reply_to == Some(REPLY_TO) {
+        return Err(Refusal::precondition_failed("fast reply consumer does not exist").into());
+    }
+    let (mut bytes, mut encoded) = (Vec::new(), Vec::new());
+    properties.encode(&mut bytes);
+    if exchange.is_empty() && key.starts_with(REPLY_TO) {
+        access.check_direct_reply()?;
+        return Ok(broker.deliver_direct_reply(key, &bytes, body));
+    }
+    let (route, deletions) = route(access, exchange, key, properties)?;
+    if route.is_empty() {
+        return Ok(false);
+    }
+    let targets: Vec<Destination> = route.iter().map(|one| address(one, properties, expiration_ms)).collect();
+    let envelope = Envelope { exchange, key, properties: &bytes };
+    envelope.encode(&mut encoded);
+    let mut args: Vec<&[u8]> = vec![b"AMQP", b"PUBLISH", &encoded, body];
+    for one in &targets {
+        one.add_args(&mut args, false);
+    }
+    // The user needs no permission for the queues that are bound to the exchange.
+    let (vhost, mut executor) = (access.vhost(), broker.executor(access.vhost()));
+    match executor.call(&args).await {
+        Ok(_) => {}
+        Err(CallError::Reply(error)) if matches!(error.code(), ErrorCode::MaxLen | ErrorCode::Paused) => {
+            dead_letter_refused(broker, vhost, &targets, &QueuedMessage { id: b"", attempts: 0, envelope, body }).await;
+            return Err(Refusal::precondition_failed("Unable to publish message. Check queue limits.").into());
+        }
+        Err(error) => return Err(error.into()),
+    }
+    client.depend_on(executor.commit_token());
+    changes::delete_orphaned_keys(broker, vhost, deletions, targets.iter().map(Destination::queue)).await;
+    for one in &targets {
+        one.after_publish(broker, vhost, false).await;
+    }
+    Ok(true)
+}
+
+/// Takes up to `count` messages from a queue, and settles them at once. `client` is as for [`publish`].
+pub async fn get(
+    broker: &Arc<Broker>,
+    access: &Access,
+    client: &mut Executor,
+    queue: &Name,
+    (count, how): (u64, Settlement),
+) -> Result<Vec<Received>, MethodError> {
+    access.check(Permission::Consume, Resource::Queue, queue)?;
+    let vhost = access.vhost();
+    let policy = {
+        let mut topology = vhost.topology.lock();
+        let declared = topology.queues.get_mut(queue).ok_or_else(|| no_queue(queue, vhost))?;
+        if declared.owner.is_some() {
+            return Err(
+                Refusal::resource_locked(format_args!("queue '{}' belongs to a connection", text(queue))).into()
+            );
+        }
+        declared.used_at = Instant::now();
+        Arc::clone(&declared.policy)
+    };
+    let (mut executor, count) = (broker.executor(vhost), count.min(MESSAGES_MAX).to_string());
+    let reply =
+        executor.call(&[b"AMQP", b"TAKE", b"management", b"0", BYTES_MAX, queue, count.as_bytes()]).await?.to_vec();
+    let Some(messages) = MessageReader::read(&reply) else { return Ok(Vec::new()) };
+    let left = messages.first.unsigned_abs();
+    let messages: Vec<QueuedMessage<'_>> = messages.collect();
+    let (mut settled, mut dead) = (Vec::new(), Vec::new());
+    for message in &messages {
+        let is_dead = match how {
+            Settlement::Ack => false,
+            Settlement::Requeue => policy.delivery_limit.is_some_and(|limit| limit <= message.attempts),
+            Settlement::Reject => true,
+        };
+        if is_dead { dead.push(message.id.to_vec()) } else { settled.push(message.id) }
+    }
+    let reason = if how == Settlement::Reject { Reason::Rejected } else { Reason::DeliveryLimit };
+    let unread = dead_letters::discard(broker, vhost, queue, &policy, &dead, reason).await?;
+    settled.extend(unread.iter().map(Vec::as_slice));
+    if !settled.is_empty() {
+        settled.insert(0, if how == Settlement::Ack { b"FASTACK" } else { b"ENQUEUE" });
+        executor.call(&settled).await?;
+        // A requeued message may have expired, or may exceed the length limit.
+        broker.schedule(vhost, queue, Instant::now());
+    }
+    client.depend_on(executor.commit_token());
+    let received = messages.iter().enumerate().map(|(index, message)| {
+        let delivery_count = policy.counts_deliveries().then_some(message.attempts);
+        Received {
+            exchange: message.envelope.exchange.to_vec(),
+            key: message.envelope.key.to_vec(),
+            properties: visible_properties(message.envelope.properties, delivery_count).into_owned(),
+            body: message.body.to_vec(),
+            is_redelivered: message.attempts != 0,
+            message_count: left + (messages.len() - index - 1) as u64,
+        }
+    });
+    Ok(received.collect())
+}
