@@ -347,7 +347,7 @@ impl AmqpConnection {
             consumer.credit.set_unavailable();
         }
         // This counts towards the delivery limit: the message may be what has crashed the client.
-        self.settle(Settlement::Requeue, deliveries.into_iter()).await?;
+        Box::pin(self.settle(Settlement::Requeue, deliveries.into_iter())).await?;
         self.flush_settled().await?;
         for (consumer_number, consumer) in std::mem::take(&mut channel.consumers) {
             self.leave_queue(self.consumer_id(number, consumer_number), &consumer).await?;
