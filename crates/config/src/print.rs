@@ -187,7 +187,7 @@ This works for `requirepass`, `cluster-secret`, `users`, `rename-command` and `h
 | a misspelled security setting | an error |
 | `dir` | not applied; the log shows the `larder import` command that imports the data in it |
 | a directive that matches Larder's behaviour (`daemonize no`, `databases 16`) | none |
-| `cluster-enabled yes`, `cluster-port` | none; to form a Larder [cluster](cluster.md), use `--cluster-port` |
+| `cluster-enabled yes`, `cluster-port` | none; to form a Larder [cluster](cluster.md), use `--cluster-peers` |
 | any other directive | none; a warning at each startup suggests an alternative |
 
 `larder --config redis.conf config` prints the result as TOML, without secrets.

@@ -37,8 +37,8 @@ const ADVICE: &[(&str, &[&str])] = &[
         ],
     ),
     (
-        "this node serves all slots, so clients do not need cluster mode; to form a cluster, use `--cluster-port` \
-         and `--join` (docs/cluster.md)",
+        "this node serves all slots, so clients do not need cluster mode; to form a cluster, use `--cluster-peers` \
+         (docs/cluster.md)",
         &["cluster-*", "slot-migration-*", "tls-cluster"],
     ),
     (
