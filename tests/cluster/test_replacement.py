@@ -175,7 +175,10 @@ def test_a_member_with_writes_that_an_undetected_rollback_lost_keeps_them_aside(
     check_replaced(cluster, ahead, number)
     assert "the cluster has lost acknowledged writes" in ahead.log()
     assert (read_locally(ahead, "lost"), read_locally(ahead, "later")) == (None, b"value")
-    assert any(b"a lost value" in path.read_bytes() for path in ahead.dir.glob("set-aside/*/journal/*"))
+    kept = ahead.dir / f"set-aside/member-{number}"
+    exported = run_larder("export", "keys.json", "--format", "json", "--data-dir", kept, cwd=tmp_path)
+    assert exported.returncode == 0, exported.stderr
+    assert "a lost value" in (tmp_path / "keys.json").read_text()
 
 
 def test_each_damaged_file_is_replaced_at_startup(start_cluster):
@@ -260,15 +263,15 @@ def test_a_snapshot_spreads_no_damage_and_one_of_two_voters_is_replaced(start_cl
 
 
 def test_a_member_that_cannot_read_a_spilled_value_is_replaced(start_cluster):
-    cluster = start_cluster("--maxmemory 4mb", peers=True)
+    cluster = start_cluster("--maxmemory 3mb --segment-bytes 1mb", peers=True)
     write(cluster.nodes[0], "key", level="ALL")
-    values = {f"key:{number}": f"value {number:04} ".encode() * 10_000 for number in range(100)}
+    values = {f"key:{number}": f"value {number:04} ".encode() * 10_000 for number in range(40)}
     for key, value in values.items():
         write(cluster.nodes[0], key, value, level="ALL")
     node = cluster.follower()
     number = cluster.member_id(node)
     for value in values.values():
-        flip_bit_in(node, value)
+        flip_bit_in(node, value[:11])
 
     def has_noticed() -> bool:
         for key in values:

@@ -31,7 +31,8 @@ impl fmt::Display for LogFault {
         match self {
             LogFault::RolledBack { acknowledged, last } => write!(
                 f,
-                "this node acknowledged entry {acknowledged}, but its log ends at {last}: the data directory was rolled back"
+                "this node acknowledged entry {acknowledged}, but its log ends at {last}: entries are lost, because the data \
+                 directory was rolled back"
             ),
             LogFault::Diverged { index } => write!(
                 f,

@@ -327,7 +327,7 @@ impl<'a> Enrollment<'a> {
         }
     }
 
-    async fn remove(&self, leader: &Endpoint, info: &MemberInfo, member: MemberId) -> Round {
+    async fn remove(&mut self, leader: &Endpoint, info: &MemberInfo, member: MemberId) -> Round {
         if info.leader != Some(info.me) {
             return Round::Wait(manual_removal(member));
         }
@@ -342,6 +342,7 @@ impl<'a> Enrollment<'a> {
         };
         match removed.await {
             Ok(()) => {
+                self.former.member.get_or_insert(member);
                 tracing::warn!(member = member.0, "this node replaces a member whose data was lost or damaged");
                 Round::Again
             }

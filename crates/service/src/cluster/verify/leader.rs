@@ -19,7 +19,6 @@ use super::message::{self, Answer, Request, Summary};
 use super::report::Report;
 use super::tally::{Difference, Tally, differences};
 use crate::Server;
-use crate::cluster::address::Address;
 use crate::cluster::handshake::{self, Credentials, Purpose};
 use crate::socket::Stream;
 use base::PartitionId;
@@ -217,8 +216,7 @@ async fn deliver(cluster: ClusterId, member: Member, credentials: Credentials, r
 }
 
 async fn connect(member: &Member, credentials: &Credentials) -> io::Result<Stream> {
-    let address: Address = member.address.parse().map_err(io::Error::other)?;
-    timeout(CONNECT_TIME_MAX, handshake::dial(&address.host, address.port, credentials, Purpose::Digests)).await?
+    timeout(CONNECT_TIME_MAX, handshake::dial_member(member, credentials, Purpose::Digests)).await?
 }
 
 async fn exchange(stream: &mut Stream, request: &[u8], time_max: Duration) -> io::Result<Answer> {
