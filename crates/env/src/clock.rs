@@ -2,28 +2,35 @@
 //!
 //! Deliberately not here: timers and sleeping.
 
+#![expect(unsafe_code, reason = "the standard library has no clock that counts suspend")]
+
 use crate::counter;
 use base::TimeMs;
-use std::time::Instant;
+
+/// A monotonic clock that keeps running while the machine is suspended.
+#[cfg(target_os = "linux")]
+const MONOTONIC: libc::clockid_t = libc::CLOCK_BOOTTIME;
+#[cfg(not(target_os = "linux"))]
+const MONOTONIC: libc::clockid_t = libc::CLOCK_MONOTONIC;
 
 /// Where the time comes from.
 pub trait Clock: Send + Sync {
     /// Milliseconds since the Unix epoch. Jumps forward or back within 5 ms after the operator sets the clock.
     fn wall_ms(&self) -> TimeMs;
 
-    /// Nanoseconds since an arbitrary moment of this process. Never runs backwards.
+    /// Nanoseconds since an arbitrary moment of this process, including time in suspend. Never runs backwards.
     fn monotonic_ns(&self) -> u64;
 }
 
 /// The clocks of the operating system.
 pub struct RealClock {
-    origin: Instant,
+    origin_ns: u64,
 }
 
 impl RealClock {
     /// A clock whose monotonic reading starts near zero now.
     pub fn new() -> RealClock {
-        RealClock { origin: Instant::now() }
+        RealClock { origin_ns: since_boot_ns() }
     }
 }
 
@@ -40,8 +47,16 @@ impl Clock for RealClock {
     }
 
     fn monotonic_ns(&self) -> u64 {
-        self.origin.elapsed().as_nanos() as u64
+        since_boot_ns().saturating_sub(self.origin_ns)
     }
+}
+
+fn since_boot_ns() -> u64 {
+    let mut time = libc::timespec { tv_sec: 0, tv_nsec: 0 };
+    // SAFETY: the call writes only to `time`, which is valid for its duration.
+    let status = unsafe { libc::clock_gettime(MONOTONIC, &raw mut time) };
+    assert_eq!(status, 0, "every supported kernel has this clock");
+    time.tv_sec as u64 * 1_000_000_000 + time.tv_nsec as u64
 }
 
 #[cfg(test)]
