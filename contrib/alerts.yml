@@ -31,3 +31,8 @@ groups:
         expr: larder_cluster_member_diverged > 0
         annotations:
           summary: "The data of member {{ $labels.member }} differs from the others. `larder cluster status` shows the remedy"
+      - alert: LarderClockSkewed
+        expr: abs(larder_clock_skew_seconds) > 2
+        for: 5m
+        annotations:
+          summary: "The system clock of {{ $labels.instance }} differs from the time by which keys expire"

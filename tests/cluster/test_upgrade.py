@@ -11,7 +11,10 @@ import pytest
 
 from tests.harness import LARDER, Cluster, Node, Server, ServerDied, run_larder, wait_until
 
-PEER_IDENTITY, NAMES = 256, [b"peer-identity", b"framed-forwarding", b"replica-digests", b"amqp-extensions"]
+PEER_IDENTITY, NAMES = (
+    256,
+    [b"peer-identity", b"clock-exchange", b"framed-forwarding", b"replica-digests", b"amqp-extensions"],
+)
 DATA_CORRUPT, OTHER_RELEASE = 6, 9
 OLD = os.environ.get("LARDER_OLD")
 

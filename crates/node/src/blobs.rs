@@ -19,6 +19,7 @@ use crate::scrub::Scrub;
 use crate::writers::Writers;
 use base::PieceId;
 use blobs::{Changes, Store, Unnamed};
+use env::Clock;
 use journal::{Position, SyncMode};
 use keyspace::names::Pieces;
 use keyspace::{BODIES_DB, Keyspace};

@@ -15,7 +15,7 @@ use crate::cluster::Cluster;
 use crate::node::Node;
 use crate::open::{CHECKPOINT_DIR, checkpoint_path, draft_path, live_segments};
 use base::{PartitionId, TimeMs, Version};
-use env::File;
+use env::{Clock, File};
 use journal::{Position, SegmentId};
 use keyspace::PHYSICAL_DB_COUNT;
 use keyspace::checkpoint::{BlockWriter, Header};

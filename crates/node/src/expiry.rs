@@ -7,6 +7,7 @@
 
 use crate::node::Node;
 use base::DbId;
+use env::Clock;
 use keyspace::{Begin, Needs, Tx};
 use std::sync::atomic::Ordering;
 use std::time::Duration;

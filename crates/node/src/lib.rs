@@ -10,6 +10,7 @@
 //! | [`node`]         | the node, its threads, and stopping                                   |
 //! | [`gate`]         | replies wait until what they reveal is as safe as promised            |
 //! | [`fetch`]        | reads spilled values back into memory                                 |
+//! | [`clock`]        | the server time, which ignores brief jumps of the system clock        |
 //! | [`expiry`]       | removes expired keys and fields                                       |
 //! | [`checkpointer`] | writes checkpoints, and removes journal segments afterwards           |
 //! | [`merge`]        | moves live values out of mostly dead segments                         |
@@ -25,6 +26,7 @@
 pub mod blob_files;
 pub mod blobs;
 pub mod checkpointer;
+pub mod clock;
 pub mod cluster;
 mod dead_letters;
 pub mod expiry;

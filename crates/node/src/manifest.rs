@@ -40,6 +40,8 @@ macro_rules! negotiated_features {
 negotiated_features! {
     /// Every connection between members carries the cluster ID and the number of the member that opens it.
     PEER_IDENTITY = 256, "peer-identity";
+    /// Members compare their clocks over connections of their own.
+    CLOCK_EXCHANGE = 512, "clock-exchange";
     /// Forwarded clients are sent in frames, so that commands about a node run on the node that the client connected to.
     FRAMED_FORWARDING = 1024, "framed-forwarding";
     /// The leader compares its data with the other members'.

@@ -9,6 +9,7 @@
 use crate::cluster::Cluster;
 use crate::node::Node;
 use base::Reader;
+use env::Clock;
 use journal::{Position, Record, RecordKind, SegmentId, SegmentInfo};
 use keyspace::batch::{self, Batch, Image};
 use keyspace::effect::Effect;

@@ -3,7 +3,7 @@
 //! ```text
 //! flusher      the journal's group commit
 //! housekeeper  checkpoints and merges
-//! timer        expiry, and the memory limit
+//! timer        expiry, the memory limit, and steps of the system clock
 //! reaper       frees large values
 //! ```
 //!
@@ -11,6 +11,7 @@
 
 use crate::blobs::Blobs;
 use crate::checkpointer::{Checkpoints, Cycles};
+use crate::clock::ServerClock;
 use crate::cluster::{self, Cluster};
 use crate::features::EnabledFeatures;
 use crate::manifest::Features;
@@ -25,7 +26,7 @@ use keyspace::waiting::Ready;
 use keyspace::{AccessClock, Garbage, Keyspace};
 use parking_lot::{Condvar, Mutex};
 use std::collections::BTreeSet;
-use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU32, AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, AtomicUsize, Ordering};
 use std::sync::mpsc;
 use std::sync::{Arc, OnceLock};
 use std::thread::JoinHandle;
@@ -104,7 +105,8 @@ pub struct Node {
     pub(crate) names: Mutex<()>,
     /// What names are hashed with.
     pub(crate) hash_seed: u64,
-    pub(crate) clock: Arc<dyn Clock>,
+    /// The server time.
+    pub clock: Arc<ServerClock>,
     pub(crate) disk: Arc<dyn Disk>,
     pub(crate) memory: Memory,
     pub(crate) checkpoints: Checkpoints,
@@ -112,7 +114,6 @@ pub struct Node {
     pub(crate) house: Housekeeping,
     /// Segments that could not be merged, because something in them cannot be read.
     pub(crate) unmergeable: Mutex<BTreeSet<SegmentId>>,
-    time_last: AtomicI64,
     dice: AtomicU64,
     reaper: Mutex<mpsc::Sender<Vec<Garbage>>>,
     graves: Mutex<Option<mpsc::Receiver<Vec<Garbage>>>>,
@@ -156,7 +157,7 @@ impl Node {
     /// See [`OpenError`].
     pub fn open(
         disk: Arc<dyn Disk>,
-        clock: Arc<dyn Clock>,
+        system_clock: Arc<dyn Clock>,
         entropy: &dyn Entropy,
         options: Options,
         progress: &dyn Progress,
@@ -168,23 +169,25 @@ impl Node {
         // A SCAN cursor outlives a change of leaders because all members hash alike.
         let hash_seed = open::shared_hash_seed(&*disk).unwrap_or_else(&mut word);
         let hash_seed = keyspace::hasher::seed_once(hash_seed);
+        let clock = Arc::new(ServerClock::new(Arc::clone(&system_clock)));
         let journal_options = journal::Options {
             segment_bytes: options.segment_bytes,
             sync: options.sync,
             salt: word(),
-            clock: Arc::clone(&clock),
+            clock: Arc::clone(&clock) as Arc<dyn Clock>,
             fatal: options.fatal,
         };
         let spill_above_bytes = options.memory.spill_above_bytes();
         let count = options.partition_count;
-        let opened = open::open(&disk, &*clock, entropy, count, journal_options, spill_above_bytes, progress)?;
+        let opened = open::open(&disk, &*system_clock, entropy, count, journal_options, spill_above_bytes, progress)?;
         let Opened { is_salvaged, lock, manifest, keyspace, journal, recovered, .. } = opened;
         let Opened { headers, pinned, checkpoint_entries, member, blobs, .. } = opened;
         let features = member.as_ref().map_or(Features::NONE, |member| member.features);
         let cluster = member.map(|member| cluster::open(member, word(), recovered.tail, &keyspace)).transpose()?;
+        clock.raise(open::time_floor(&recovered));
         let (sender, receiver) = mpsc::channel();
         let tail = journal.tail();
-        Ok(Node {
+        let node = Node {
             keyspace,
             journal,
             counters: Counters::default(),
@@ -205,12 +208,11 @@ impl Node {
                 options.checkpoint_bytes,
                 options.pieces,
                 tail,
-                clock.wall_ms(),
+                system_clock.wall_ms(),
             ),
             is_salvaged: AtomicBool::new(is_salvaged),
             house: Housekeeping::default(),
             unmergeable: Mutex::default(),
-            time_last: AtomicI64::new(open::time_floor(&recovered).0),
             dice: AtomicU64::new(word() | 1),
             reaper: Mutex::new(sender),
             graves: Mutex::new(Some(receiver)),
@@ -224,7 +226,9 @@ impl Node {
             clock,
             disk,
             _lock: lock,
-        })
+        };
+        node.clock_turn();
+        Ok(node)
     }
 
     /// Starts the node's threads.
@@ -250,22 +254,10 @@ impl Node {
     /// journal.
     #[inline]
     pub fn moment(&self) -> Moment {
-        let wall = self.clock.wall_ms().0;
-        let last = self.time_last.load(Ordering::Relaxed);
-        let now = if last < wall {
-            self.time_last.store(wall, Ordering::Relaxed);
-            wall
-        } else {
-            last
-        };
+        let now = self.clock.wall_ms().0;
         let clock =
             AccessClock { seconds: (now / 1000) as u64, frequency: self.memory.frequency(), random: self.random() };
         Moment { now: TimeMs(now), clock, refuse_growth: self.refuse_growth(), weighs: self.memory.weighs() }
-    }
-
-    /// The journal has a record of this time: the clock must not run behind it.
-    pub(crate) fn note_time(&self, time: TimeMs) {
-        self.time_last.fetch_max(time.0, Ordering::Relaxed);
     }
 
     /// The error for commands that need room, while memory or disk is full.
@@ -349,6 +341,7 @@ impl Node {
         while !self.is_stopping() {
             let pause = self.expire_turn().min(self.memory_turn());
             self.note_features();
+            self.clock_turn();
             let mut state = self.house.state.lock();
             if !state.stopping {
                 self.house.changed.wait_for(&mut state, pause);

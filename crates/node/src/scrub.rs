@@ -15,7 +15,7 @@
 use crate::node::Node;
 use base::PieceId;
 use blobs::{BLOCK_BYTES, Piece, ReadError};
-use env::ReadMode;
+use env::{Clock, ReadMode};
 use parking_lot::Mutex;
 use std::io;
 use std::sync::atomic::{AtomicU64, Ordering};

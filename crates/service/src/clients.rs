@@ -41,7 +41,7 @@ const COMMAND_NONE: u16 = u16::MAX;
 /// Memory of a client without its buffers, for `tot-mem`.
 const CLIENT_BYTES: usize = size_of::<Client>();
 
-/// Microseconds since the Unix epoch.
+/// Microseconds since the Unix epoch by the system clock, which can jump. Deadlines use [`Server::now`](crate::Server::now).
 pub fn wall_us() -> i64 {
     SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_micros() as i64)
 }

@@ -133,7 +133,7 @@ fn keyword(cause: Cause) -> &'static str {
 /// # Errors
 /// A sentence that names the file, if it cannot be read.
 pub fn begin(server: &Arc<Server>) -> Result<(), String> {
-    let (host, now) = (server.host(), server.node.moment().now);
+    let (host, now) = (server.host(), server.node.clock.report().estimate());
     let record = server.user_record();
     record.load(server.settings.data_dir().join(FILE_NAME), host.users(), now)?;
     record.update(host.users(), UsersChange::Loaded);

@@ -219,7 +219,10 @@ impl Host for ServerHost {
     }
 
     fn wall_us(&self) -> i64 {
-        clients::wall_us()
+        // The server time has whole milliseconds. The system clock adds the microseconds if it agrees.
+        let system_us = clients::wall_us();
+        let time_us = self.node.clock.report().estimate().0.saturating_mul(1_000);
+        system_us.clamp(time_us, time_us.saturating_add(999))
     }
 
     fn setting(&self, name: &str) -> Option<String> {

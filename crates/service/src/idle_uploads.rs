@@ -3,7 +3,6 @@
 //! Deliberately not a setting: S3 clients abort the uploads that they abandon, and a week is long enough for any other.
 
 use crate::Server;
-use crate::clients::wall_us;
 use crate::executor::{CallError, ErrorCode, Executor};
 use base::DbId;
 use commands::blobs::uploads::UPLOAD_IDLE_MS_MAX;
@@ -20,7 +19,7 @@ pub async fn follow(server: Weak<Server>) {
         let Some(server) = server.upgrade() else { return };
         // In a cluster, the leader does it.
         if !server.must_forward()
-            && let Err(error) = sweep(&server, wall_us() / 1_000 - UPLOAD_IDLE_MS_MAX).await
+            && let Err(error) = sweep(&server, server.now().0 - UPLOAD_IDLE_MS_MAX).await
         {
             tracing::warn!(%error, "cannot remove idle uploads; will retry");
         }

@@ -4,16 +4,14 @@
 //!
 //! Invariants: another pause never makes a pause shorter or weaker. Every waiting command notices the end of a pause.
 
-use crate::clients::wall_us;
-use base::TimeMs;
 use commands::engine::host::PauseMode;
 use parking_lot::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::sync::Notify;
 
-fn wall_ms() -> i64 {
-    wall_us() / 1000
+fn monotonic_ms() -> i64 {
+    (env::monotonic_ns() / 1_000_000) as i64
 }
 
 /// A pause that is in force.
@@ -21,11 +19,21 @@ fn wall_ms() -> i64 {
 pub struct Pause {
     /// What is held back.
     pub mode: PauseMode,
-    /// Until when.
-    pub until: TimeMs,
+    /// When it ends, by the monotonic clock.
+    until_ms: i64,
 }
 
 impl Pause {
+    /// A pause that begins now.
+    pub fn new(mode: PauseMode, timeout_ms: i64) -> Pause {
+        Pause { mode, until_ms: monotonic_ms().saturating_add(timeout_ms) }
+    }
+
+    /// The time until it ends.
+    pub fn left_ms(&self) -> i64 {
+        (self.until_ms - monotonic_ms()).max(0)
+    }
+
     fn holds(&self, is_write: bool) -> bool {
         is_write || self.mode == PauseMode::All
     }
@@ -61,7 +69,7 @@ impl Pauses {
             return None;
         }
         let mut current = self.current.lock();
-        if current.pause.is_some_and(|pause| pause.until.0 <= wall_ms()) {
+        if current.pause.is_some_and(|pause| pause.left_ms() == 0) {
             self.set(&mut current, None);
         }
         current.pause
@@ -98,8 +106,8 @@ impl Pauses {
     pub fn add(&self, pause: Pause) {
         let before = self.now();
         let mode = before.map_or(pause.mode, |before| before.mode.max(pause.mode));
-        let until = before.map_or(pause.until, |before| before.until.max(pause.until));
-        self.set(&mut self.current.lock(), Some(Pause { mode, until }));
+        let until_ms = before.map_or(pause.until_ms, |before| before.until_ms.max(pause.until_ms));
+        self.set(&mut self.current.lock(), Some(Pause { mode, until_ms }));
         self.changed.notify_waiters();
     }
 
@@ -119,7 +127,7 @@ impl Pauses {
                 continue;
             }
             let Some(pause) = self.now().filter(|pause| pause.holds(is_write)) else { return };
-            let rest = Duration::from_millis((pause.until.0 - wall_ms()).max(1) as u64);
+            let rest = Duration::from_millis(pause.left_ms().max(1) as u64);
             tokio::select! {
                 () = changed => {}
                 () = tokio::time::sleep(rest) => {}
@@ -135,15 +143,15 @@ mod tests {
     #[test]
     fn a_pause_only_grows_until_it_is_ended() {
         let pauses = Pauses::default();
-        let later = |ms: i64| TimeMs(wall_ms() + ms);
+        let later = |ms: i64| monotonic_ms() + ms;
         assert!(!pauses.holds(true));
-        pauses.add(Pause { mode: PauseMode::Write, until: later(50_000) });
+        pauses.add(Pause { mode: PauseMode::Write, until_ms: later(50_000) });
         assert!(pauses.holds(true));
         assert!(!pauses.holds(false));
-        let until = later(90_000);
-        pauses.add(Pause { mode: PauseMode::All, until });
-        pauses.add(Pause { mode: PauseMode::Write, until: later(10) });
-        assert_eq!(pauses.now(), Some(Pause { mode: PauseMode::All, until }));
+        let until_ms = later(90_000);
+        pauses.add(Pause { mode: PauseMode::All, until_ms });
+        pauses.add(Pause { mode: PauseMode::Write, until_ms: later(10) });
+        assert_eq!(pauses.now(), Some(Pause { mode: PauseMode::All, until_ms }));
         pauses.end();
         assert!(!pauses.holds(true));
         pauses.hold_all(true);
@@ -154,7 +162,7 @@ mod tests {
         assert!(pauses.holds(false), "another session goes on");
         pauses.hold_all(false);
         assert!(!pauses.is_pausing());
-        pauses.add(Pause { mode: PauseMode::All, until: later(-1) });
+        pauses.add(Pause { mode: PauseMode::All, until_ms: later(-1) });
         assert!(!pauses.holds(true), "a pause that is over ends by itself");
         assert!(!pauses.is_pausing());
     }

@@ -176,7 +176,7 @@ pub async fn object(api: &Api, request: S3Request<CopyObjectInput>) -> S3Result<
         };
         let mut result = CopyObjectResult {
             e_tag: Some(strong_etag(&String::from_utf8_lossy(&etag))),
-            last_modified: Some(timestamp(service::clients::wall_us() / 1000)),
+            last_modified: Some(timestamp(api.server.now().0)),
             ..CopyObjectResult::default()
         };
         set_checksum!(result, &sum);
@@ -245,10 +245,8 @@ pub async fn part(api: &Api, request: S3Request<UploadPartCopyInput>) -> S3Resul
                 copied(api, &blob, range, algorithm).await?
             };
         let Some(part) = part else { continue };
-        let mut result = CopyPartResult {
-            last_modified: Some(timestamp(service::clients::wall_us() / 1000)),
-            ..CopyPartResult::default()
-        };
+        let mut result =
+            CopyPartResult { last_modified: Some(timestamp(api.server.now().0)), ..CopyPartResult::default() };
         set_checksum!(result, &part.sum);
         let etag = put_part(api, &input.bucket, &input.key, &input.upload_id, input.part_number, part).await?;
         result.e_tag = Some(strong_etag(&etag));

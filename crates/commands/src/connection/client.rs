@@ -14,7 +14,6 @@ use crate::engine::table::Table;
 use crate::engine::touches::Touches;
 use crate::messages::client_tracking;
 use crate::refuse;
-use base::TimeMs;
 use base::number::parse_i64;
 use wire::reply::Protocol;
 
@@ -329,8 +328,8 @@ fn pause(call: &mut Call<'_>) -> Result<Flow, Error> {
         _ => return Err(Error::Syntax),
     };
     let timeout_ms = timeout_ms(call, 2)?;
-    let until = call.now().0.checked_add(timeout_ms).ok_or(Error::text("ERR timeout is out of range"))?;
-    call.host.clients().pause(mode, TimeMs(until));
+    call.now().0.checked_add(timeout_ms).ok_or(Error::text("ERR timeout is out of range"))?;
+    call.host.clients().pause(mode, timeout_ms);
     call.reply.ok();
     Ok(Flow::Done)
 }

@@ -62,7 +62,7 @@ pub trait Host: Send + Sync {
     /// Fills `out` with random bytes that cannot be guessed.
     fn fill_secret(&self, out: &mut [u8]);
 
-    /// Microseconds since the Unix epoch.
+    /// The server time in microseconds since the Unix epoch.
     fn wall_us(&self) -> i64;
 
     /// The value of a setting by its Redis name, e.g. `hash-max-listpack-entries`.
@@ -295,8 +295,8 @@ pub trait Clients: Send + Sync {
     /// Closes a connection. Returns whether there was one.
     fn kill(&self, id: u64) -> bool;
 
-    /// Holds commands back until `until`. If a pause is in force, the longer time and the wider mode apply.
-    fn pause(&self, mode: PauseMode, until: TimeMs);
+    /// Holds commands back for `timeout_ms`. If a pause is in force, the longer time and the wider mode apply.
+    fn pause(&self, mode: PauseMode, timeout_ms: i64);
 
     /// Ends a pause.
     fn unpause(&self);

@@ -268,7 +268,7 @@ impl Clients for TestHost {
         self.clients.lock().expect("nobody panicked while holding it").remove(&id).is_some()
     }
 
-    fn pause(&self, _mode: PauseMode, _until: TimeMs) {}
+    fn pause(&self, _mode: PauseMode, _timeout_ms: i64) {}
 
     fn unpause(&self) {}
 

@@ -111,7 +111,7 @@ impl Applier<'_> {
         };
         replay_record(&node.keyspace, at, record, Order::Replicated, &mut fetch, &mut self.garbage)?;
         // When this node leads, its time must not run behind what the journal has seen.
-        node.note_time(record.head.time);
+        node.clock.raise(record.head.time);
         if !self.garbage.is_empty() {
             node.discard(std::mem::take(&mut self.garbage));
         }

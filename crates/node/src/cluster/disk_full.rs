@@ -58,7 +58,8 @@ impl View {
         self.successor(me).filter(|_| is_enough).map(|successor| successor.member.id)
     }
 
-    fn reachable_voters(&self, me: MemberId) -> impl Iterator<Item = &MemberStatus> {
+    /// The voters other than `me` that the leader has heard from lately.
+    pub fn reachable_voters(&self, me: MemberId) -> impl Iterator<Item = &MemberStatus> {
         let is_reachable =
             |one: &&MemberStatus| one.silent_ns.is_some_and(|silent| silent < ELECTION.as_nanos() as u64);
         let others = self.members.iter().filter(move |one| one.member.id != me && one.member.role == Role::Voter);

@@ -9,6 +9,7 @@ use super::{Cluster, View};
 use crate::manifest::Features;
 use crate::node::Node;
 use base::Version;
+use env::Clock;
 use journal::{Position, Record, RecordHead, RecordKind, Reserve};
 use keyspace::batch::{self, Batch};
 use keyspace::replay::{Order, replay_record};
@@ -314,6 +315,7 @@ impl DriverThread<'_> {
 
     fn serve(&self, term: u64, raise: u64) -> Result<(), Stopped> {
         let (node, cluster) = (self.node, self.cluster);
+        node.clock.begin_leading();
         node.journal.set_term(term);
         if 0 < raise {
             self.raise_versions(term, raise)?;

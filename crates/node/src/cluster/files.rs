@@ -18,7 +18,7 @@ use crate::open::{
 };
 use base::PieceId;
 use blobs::Held;
-use env::{Disk, Entropy, File};
+use env::{Clock, Disk, Entropy, File};
 use replication::{Append, ClusterId, FEATURES_PATH, MEMBERS_PATH, Member, MemberId, Members, Role, VOTE_PATH, Vote};
 use std::collections::BTreeSet;
 use std::io;

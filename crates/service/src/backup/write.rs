@@ -109,11 +109,12 @@ pub(super) fn ensure_outside(data_dir: &Path, target: &Path) -> Result<(), Error
 /// The current second. If a backup has its name already, waits for the next one.
 fn unused_second(node: &Node, target: &Path) -> Result<i64, Error> {
     for _ in 0..3 {
-        let now_ms = node.moment().now.0;
+        let now_ms = node.clock.report().estimate().0;
         if !target.join(name_of(now_ms.div_euclid(1000))).exists() {
             return Ok(now_ms.div_euclid(1000));
         }
-        std::thread::sleep(Duration::from_millis(1000 - now_ms.rem_euclid(1000) as u64));
+        // The server time may run a tenth slower.
+        std::thread::sleep(Duration::from_millis(1000 - now_ms.rem_euclid(1000) as u64) * 9 / 8);
     }
     Err(Error::Refused(format!("{} has a backup of this second already", target.display())))
 }

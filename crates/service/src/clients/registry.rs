@@ -7,7 +7,6 @@ use super::{Client, FeedLimits, Modes, Waiting};
 use crate::feed::{Bounds, SharedBounds};
 use crate::pause::{Pause, Pauses};
 use crate::stats::monitor::Monitors;
-use base::TimeMs;
 use commands::Session;
 use commands::engine::host;
 use commands::engine::host::{ClientView, PauseMode, Unblock};
@@ -355,8 +354,8 @@ impl host::Clients for ClientRegistry {
         client.kill()
     }
 
-    fn pause(&self, mode: PauseMode, until: TimeMs) {
-        self.pauses.add(Pause { mode, until });
+    fn pause(&self, mode: PauseMode, timeout_ms: i64) {
+        self.pauses.add(Pause::new(mode, timeout_ms));
     }
 
     fn unpause(&self) {
@@ -432,7 +431,7 @@ pub(crate) mod tests {
     async fn a_postponed_command_goes_on_when_the_pause_ends_and_cannot_be_unblocked() {
         let registry = Arc::new(ClientRegistry::new());
         let client = connect(&registry, 1);
-        registry.pause(PauseMode::Write, TimeMs(i64::MAX / 2));
+        registry.pause(PauseMode::Write, i64::MAX / 2);
         let waiting = tokio::spawn({
             let (registry, client) = (Arc::clone(&registry), Arc::clone(&client));
             async move { registry.unpaused(&client, true).await }

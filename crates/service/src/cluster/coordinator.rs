@@ -104,6 +104,7 @@ pub fn start(server: &Arc<Server>, membership: Membership) -> Result<PeerRuntime
     server.node.blobs.store.set_spread(Arc::new(PieceReplicator(Arc::clone(&coordinator))));
     server.node.start_cluster(Arc::clone(&coordinator) as Arc<dyn ClusterHooks>);
     tokio::spawn(super::verify::maintain(Arc::clone(server)));
+    tokio::spawn(super::clock::maintain(Arc::clone(&coordinator)));
     tokio::spawn(pieces::maintain(Arc::clone(&coordinator)));
     tokio::spawn(own_address::maintain(Arc::clone(&coordinator)));
     tokio::spawn(isolation::watch(Arc::clone(&coordinator)));

@@ -71,6 +71,8 @@ pub(super) enum Purpose {
     Pieces = 8,
     /// Asks whether a member supports features, or has it accept them.
     Features = 9,
+    /// Asks a voter for its clocks.
+    Clock = 16,
     /// A client that another node accepted, in frames.
     FramedClient = 17,
     /// The leader compares its data with a member's.
@@ -91,6 +93,7 @@ impl Purpose {
             7 => Some(Purpose::Removal),
             8 => Some(Purpose::Pieces),
             9 => Some(Purpose::Features),
+            16 => Some(Purpose::Clock),
             17 => Some(Purpose::FramedClient),
             18 => Some(Purpose::Digests),
             19 => Some(Purpose::Discovery),
@@ -497,7 +500,10 @@ mod tests {
     #[test]
     fn every_byte_is_a_known_purpose_or_refused() {
         for byte in 0..=u8::MAX {
-            assert_eq!(Purpose::decode(byte).map(|purpose| purpose as u8), (1..=9).contains(&byte).then_some(byte));
+            assert_eq!(
+                Purpose::decode(byte).map(|purpose| purpose as u8),
+                matches!(byte, 1..=9 | 16..=19).then_some(byte)
+            );
         }
     }
 }

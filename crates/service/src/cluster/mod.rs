@@ -31,6 +31,7 @@
 //! | `repeats` | limits repeated log messages |
 //! | `forwarding` | forwards clients to the leader, and their commands about a node back |
 //! | `promotion` | asks the leader to transfer leadership to this follower |
+//! | `clock` | compares the clocks of the members |
 //! | `removal` | checks which members know of a removal |
 //! | `coordinator` | implements the node's hooks; promotes learners to voters |
 //! | `upgrade` | enables the features of a new release once all members have them |
@@ -42,6 +43,7 @@
 pub mod address;
 mod address_book;
 mod blob_check;
+mod clock;
 mod coordinator;
 mod copy;
 mod discovery;

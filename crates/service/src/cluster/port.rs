@@ -1,6 +1,7 @@
 //! The cluster port: accepts connections from other nodes and dispatches them by purpose. Frames are received on the
 //! accepting thread ([`super::runtime`]). Everything else runs on the server's threads.
 
+use super::clock;
 use super::coordinator::Coordinator;
 use super::copy;
 use super::discovery;
@@ -143,6 +144,7 @@ async fn serve(coordinator: Arc<Coordinator>, stream: Stream, peer: SocketAddr, 
             Purpose::Features => upgrade::serve(&coordinator.node, stream).await,
             Purpose::Digests => super::verify::serve(&coordinator.server, stream).await,
             Purpose::Discovery => discovery::serve(&coordinator, stream).await,
+            Purpose::Clock => clock::serve(&coordinator.node, stream).await,
             Purpose::Removal => removal::serve(&coordinator, stream).await,
         }
     };

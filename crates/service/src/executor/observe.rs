@@ -41,7 +41,7 @@ fn show(server: &Server, resolved: Resolved, shown: &MonitoredCommand<'_>) {
 #[cold]
 pub(super) fn record_keys(server: &Server, resolved: &Resolved, args: &Args<'_>, db: DbId, cost: Cost) {
     let (monitors, hot) = (server.clients.monitors(), server.host().hot_keys());
-    if monitors.measures() && !hot.note(resolved, args, cost, clients::wall_us() / 1000) {
+    if monitors.measures() && !hot.note(resolved, args, cost, server.now().0) {
         monitors.measure(false);
     }
     // A client that asks for the use of all keys must not take all samples.

@@ -138,7 +138,6 @@ fn server(ctx: &InfoContext<'_>, out: &mut String) {
 
 fn clients(ctx: &InfoContext<'_>, out: &mut String) {
     let (clients, pause) = (ctx.host.clients.totals(), ctx.host.clients.pause_now());
-    let now_ms = ctx.host.wall_us() / 1000;
     let actions = pause.map_or("none", |pause| match pause.mode {
         PauseMode::Write => "write",
         PauseMode::All => "all",
@@ -159,7 +158,7 @@ fn clients(ctx: &InfoContext<'_>, out: &mut String) {
         "total_blocking_keys_on_nokey": ctx.figures.waited_or_gone_count,
         "paused_reason": if pause.is_some() { "client_pause" } else { "none" },
         "paused_actions": actions,
-        "paused_timeout_milliseconds": pause.map_or(0, |pause| (pause.until.0 - now_ms).max(0)),
+        "paused_timeout_milliseconds": pause.map_or(0, |pause| pause.left_ms()),
     }
 }
 

@@ -52,6 +52,7 @@ pub enum Metric {
     BlobFilesDamaged,
     CheckpointTimestampSeconds,
     MergedBytes,
+    ClockSkewSeconds,
     ClusterMembers,
     ClusterLeads,
     ClusterMemberDiverged,
@@ -144,6 +145,7 @@ pub static FAMILIES: &[Family] = &[
         "Unix time of the oldest partition's last checkpoint",
     ),
     counter(Metric::MergedBytes, "merged_bytes", "Bytes of live values rewritten by compaction"),
+    gauge(Metric::ClockSkewSeconds, "clock_skew_seconds", "System clock minus the server time, by which keys expire"),
     by("state", gauge(Metric::ClusterMembers, "cluster_members", "Cluster members by state, as seen by this node")),
     gauge(Metric::ClusterLeads, "cluster_leads", "1 on the cluster leader, 0 on other members"),
     by(

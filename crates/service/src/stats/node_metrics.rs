@@ -166,6 +166,11 @@ impl MetricsSource for NodeMetrics {
             Metric::JournalLiveBytes => readings.number(self.sum(live_bytes)),
             Metric::JournalSyncs => readings.number(node.journal.sync_times().count() as f64),
             Metric::JournalSyncSeconds => readings.histogram(None, sync_histogram(&node.journal.sync_times())),
+            Metric::ClockSkewSeconds => {
+                if let Some(skew_ms) = node.clock.report().skew_ms() {
+                    readings.number(skew_ms as f64 / 1000.0);
+                }
+            }
             Metric::ClusterMembers => self.read_members(readings),
             Metric::ClusterMemberDiverged => self.read_divergence(readings),
             Metric::ClusterVerifyTimestampSeconds => {

@@ -14,7 +14,6 @@ use base::TimeMs;
 use base::number::parse_i64;
 use commands::Session;
 use config::SettingId;
-use service::clients;
 use service::executor::{CallError, may};
 use store::{Refusal, Store};
 
@@ -99,7 +98,7 @@ pub fn bytes_max(ctx: &RequestContext<'_>) -> usize {
 
 /// Handles a request.
 pub fn handle(endpoint: Endpoint, ctx: &mut RequestContext<'_>) {
-    let now = TimeMs(clients::wall_us() / 1000);
+    let now = ctx.executor.server().now();
     let bytes_max = bytes_max(ctx);
     let limited = Some(ctx.executor.session()).filter(|session| session.user.is_limited()).cloned();
     let handled = match parse_request(endpoint, ctx) {

@@ -19,7 +19,6 @@ use crate::apis::{Admission, Api, RequestContext};
 use crate::request::Method;
 use base::DbId;
 use base::json::put_string;
-use service::clients;
 use service::executor::{CallError, OrEnded, may};
 use std::io::Write;
 use wire::reply::Protocol;
@@ -187,7 +186,7 @@ fn put_args(name: &str, ctx: &mut RequestContext<'_>) -> Result<(), u16> {
             let needs_no_ack = parameters.flag("ack", true);
             arguments.add(b"GET").add(queue).add(worker).add(if needs_no_ack { b"1" } else { b"0" });
             if may(ctx.executor.session(), &[b"HUSTMQ", b"GET", queue, worker, b"1"]) {
-                ctx.compat.workers.note(queue, worker, clients::wall_us() / 1_000_000);
+                ctx.compat.workers.note(queue, worker, ctx.executor.server().now().0 / 1_000);
             }
         }
         "ack" => _ = arguments.add(b"ACK").add(queue).add(required("token")?),
@@ -309,7 +308,7 @@ async fn list_workers(ctx: &mut RequestContext<'_>) -> Result<(), CallError> {
         ctx.response.status(412);
         return Ok(());
     }
-    let seen = ctx.compat.workers.seen(&queue, clients::wall_us() / 1_000_000);
+    let seen = ctx.compat.workers.seen(&queue, ctx.executor.server().now().0 / 1_000);
     let out = ctx.response.header("Content-Type", "text/plain").body();
     out.push(b'[');
     for (index, (worker, at)) in seen.iter().enumerate() {
