@@ -140,6 +140,9 @@ impl Journal {
         let at = opened.recovered.tail;
         let capacity = allocated(&opened.active)?;
         let tail = Tail::new(Arc::clone(&opened.active), at, capacity, opened.last_is_mark, options.segment_bytes);
+        // A final mark is no content. So checkpoints begin before it, and the next opening still reads its time.
+        let has_mark = opened.last_is_mark && opened.active.first() < at;
+        let content_end = if has_mark { Position { offset: at.offset - HEAD_BYTES, ..at } } else { at };
         let journal = Journal {
             catalog: Catalog::new(&opened.sealed, &opened.active),
             writer: Mutex::new(Writer::new(opened.active, at)),
@@ -157,7 +160,7 @@ impl Journal {
             tail_at: AtomicU64::new(at.to_raw()),
             written_at: AtomicU64::new(at.to_raw()),
             durable_at: AtomicU64::new(at.to_raw()),
-            content_end: AtomicU64::new(at.to_raw()),
+            content_end: AtomicU64::new(content_end.to_raw()),
             effects_end: AtomicU64::new(at.to_raw()),
             term: AtomicU64::new(0),
             prepare: Mutex::new(()),
