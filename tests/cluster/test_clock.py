@@ -154,9 +154,13 @@ def test_time_runs_on_from_a_journal_that_is_ahead(start_server, writer, kill):
     clock.shift(DAY)
     server.start()
     write_hour(server)
+    server.kill() if kill else server.stop()
     clock.shift(0)
     server.program = LARDER
-    server.restart(kill=kill)
+    server.start()
+    # The time also outlasts checkpoints that no write follows.
+    server.restart()
+    server.restart()
     assert (server.call("GET", "expired"), skew_days(server)) == (None, -1)
     wait_until(lambda: "the system clock is behind the journal" in server.log(), "the difference is logged")
     assert_time_runs(server)
