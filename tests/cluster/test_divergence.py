@@ -258,7 +258,7 @@ def test_members_that_are_down(start_cluster):
 
 
 def test_no_divergence_is_reported_under_load(start_cluster):
-    cluster = start_cluster(SMALL_SEGMENTS, "--maxmemory 3mb --cluster-verify-interval 1 --partitions 4")
+    cluster = start_cluster("--segment-bytes 256kb --maxmemory 2mb --partitions 2")
 
     def verify_until(name: str) -> None:
         """Compares until a key was skipped and the metric has grown on some node."""
@@ -287,6 +287,13 @@ def test_no_divergence_is_reported_under_load(start_cluster):
     write(cluster, "FLUSHALL")
     assert results(verify(cluster.leader())) == all_consistent(cluster)
     assert not any("differs from" in node.log() for node in cluster.nodes)
+
+
+def test_peers_that_formed_a_cluster_together_hash_keys_alike(start_cluster):
+    """Otherwise they cannot be compared, and a SCAN cursor is wrong after a failover."""
+    cluster = start_cluster(peers=True)
+    write(cluster, "MSET", *(part for number in range(300) for part in (f"{{tag}}{number}", "x")))
+    assert set(results(verify(cluster.leader())).values()) == {("consistent", 0)}
 
 
 def test_nothing_is_compared_alone_or_before_the_upgrade(start_cluster, server):

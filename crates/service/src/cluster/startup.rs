@@ -208,7 +208,11 @@ impl Startup<'_> {
         let may_have_cluster = !self.seeds.is_empty() || has_secret && !has_data;
         match if may_have_cluster { self.enroll(state, former, plan)? } else { Outcome::Alone } {
             Outcome::Joined => self.open_node(),
-            Outcome::Form(plan) => self.form(self.open_node()?, Some(&plan)),
+            Outcome::Form(plan) => {
+                // A process keeps its first seed. SCAN cursors and the comparison of replicas need the same on all members.
+                keyspace::hasher::seed_once(plan.members.hash_seed);
+                self.form(self.open_node()?, Some(&plan))
+            }
             Outcome::Alone if !has_data && !self.seeds.is_empty() => Err(usage(
                 &"no other node is named, and this one cannot form a cluster: `join` must name another node, and \
                  `cluster-peers` needs a data directory without blobs or set-aside files",
