@@ -125,6 +125,7 @@ def random_command(dice: random.Random) -> list[object]:
             ["SET", f"string:{key}", text],
             ["SET", f"string:{key}", text * 2],
             ["SET", f"brief:{key}", text, "PX", dice.randrange(1, 50)],
+            ["SET", f"large:{hot}", bytes(100_000)],
             ["APPEND", f"string:{key}", "more"],
             ["GET", f"string:{key}"],
             ["DEL", f"string:{key}"],
@@ -258,7 +259,7 @@ def test_members_that_are_down(start_cluster):
 
 
 def test_no_divergence_is_reported_under_load(start_cluster):
-    cluster = start_cluster("--segment-bytes 256kb --maxmemory 2mb --partitions 2")
+    cluster = start_cluster(SMALL_SEGMENTS, "--maxmemory 2mb --partitions 2")
 
     def verify_until(name: str) -> None:
         """Compares until a key was skipped and the metric has grown on some node."""
