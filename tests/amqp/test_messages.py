@@ -96,7 +96,7 @@ def test_publishing_with_unread_deliveries_does_not_deadlock(broker: Broker):
     finally:
         wire.close()
     wait_until(lambda: broker.length("wide") == 250, "unread messages are back")
-    broker.call("DEL", "wide", "echo")
+    broker.call("QPURGE", "wide"), broker.call("QPURGE", "echo")
 
 
 def test_data_after_connection_close_is_ignored(broker: Broker):
@@ -172,7 +172,9 @@ def test_multiple_ack_succeeds_when_one_queue_was_overwritten(broker: Broker):
             channel.queue_declare(queue)
             channel.basic_publish("", queue, b"x")
             method, _, _ = channel.basic_get(queue)
-        broker.call("SET", "a-replaced", "text")
+        # Before `larder cluster upgrade`, a queue has no mark that protects it.
+        broker.call("AMQP", "UNDECLARE", "amqp:topology", "a-replaced")
+        assert broker.call("SET", "a-replaced", "text") == b"OK"
         channel.basic_ack(method.delivery_tag, multiple=True)
         wait_until(lambda: broker.call("EXISTS", "b-stays") == 0, "the other message is done")
     broker.call("DEL", "a-replaced")

@@ -13,7 +13,14 @@ from tests.harness import LARDER, Cluster, Node, Server, ServerDied, run_larder,
 
 PEER_IDENTITY, NAMES = (
     256,
-    [b"peer-identity", b"clock-exchange", b"framed-forwarding", b"replica-digests", b"amqp-extensions"],
+    [
+        b"peer-identity",
+        b"clock-exchange",
+        b"framed-forwarding",
+        b"replica-digests",
+        b"amqp-extensions",
+        b"amqp-storage",
+    ],
 )
 DATA_CORRUPT, OTHER_RELEASE = 6, 9
 OLD = os.environ.get("LARDER_OLD")

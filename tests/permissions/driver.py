@@ -132,13 +132,14 @@ class World:
         return next(file for file, items in enumerate(listings) if CANARY in repr(items))
 
     def state(self) -> dict[tuple[object, ...], object]:
-        """Returns the version of every key, and all blobs, uploads, users, access keys and functions."""
+        """Returns the version of every key, and all blobs, uploads, users, access keys, functions and declarations."""
         dbs = (2, 1, 0)
         listings = [command for db in dbs for command in (("SELECT", db), ("KEYS", "*"))]
         *keys, buckets = self.admin.pipeline([*listings, ("BLOB", "BUCKETS")])
         queries: list[tuple[object, ...]] = [("ACL", "LIST"), ("ACCESSKEY", "LIST"), ("FUNCTION", "LIST")]
         for db, names in zip(dbs, keys[1::2], strict=True):
             queries += [("SELECT", db), *(("OBJECT", "VERSION", name) for name in names)]
+        queries.append(("AMQP", "TOPOLOGY", "amqp:topology"))
         for bucket in buckets:
             queries += [("BLOB", "SETTINGS", bucket), ("BLOB", "LIST", bucket, ""), ("BLOB", "UPLOADS", bucket, "")]
         queries += [("BLOB", "HEAD", "files", "a"), ("BLOB", "PARTS", "files", "b", self.values["upload"])]

@@ -77,7 +77,7 @@ TABLE = {
         XINFO|CONSUMERS stream g; XINFO|GROUPS stream; XINFO|STREAM stream; XLEN stream; XPENDING stream g
         XRANGE stream - +; XREAD STREAMS stream 0; XREVRANGE stream + -
         AWAITJOB $done; JSCAN 0 QUEUE queue REPLY all; QLEN queue; QPEEK queue 1; QSTAT queue; SHOW $job
-        AMQP|HELD queue why 1; AMQP|READ queue $job; GEARMAN|FIND unique others queue
+        AMQP|HELD queue why 1; AMQP|READ queue $job; AMQP|TOPOLOGY amqp:topology; GEARMAN|FIND unique others queue
         HUSTMQ|STAT queue; HUSTMQ|SUB topic 1; HUSTMQ|WAIT queue -1 1
         BLOB|FILES files ''; BLOB|GET files a; BLOB|HEAD files a; BLOB|LIST files ''; BLOB|OPEN files a
         BLOB|PARTS files b $upload; BLOB|SETTINGS files; BLOB|STAT files; BLOB|UPLOADS files ''
@@ -137,6 +137,7 @@ TABLE = {
         PUBLISH news x; SPUBLISH news x; SUBSCRIBE other news; SSUBSCRIBE news; PSUBSCRIBE *
         EVAL_RO "return redis.call('get', 'str')" 0; EVALSHA $sha 0; EVALSHA_RO $sha 0; FCALL get 0; FCALL_RO get 0
         QREPEAT queue; AMQP|RECOVER queue; HUSTDB|SENT log r 1; BLOB|CHECK files a; !BLOB|PART files b $upload 1 x
+        AMQP|DECLARE amqp:topology queue; AMQP|UNDECLARE amqp:topology queue
         ACCESSKEY|GET KEY; ACCESSKEY|LIST; ACCESSKEY|PURGE
         ACL|DRYRUN reader get str; ACL|GETUSER admin; ACL|LIST; ACL|LOAD; ACL|LOG; ACL|SAVE; ACL|USERS
         BACKUP $home/backups; !BGREWRITEAOF; !BGSAVE; !SAVE; !SHUTDOWN ABORT; MONITOR; REPLICAOF NO ONE; SLAVEOF NO ONE

@@ -44,6 +44,7 @@ const TEMPLATES: &[(&str, &str)] = &[
         "amqp",
         "PUBLISH field value queue ADD 0|PUBLISH field value queue ADD 1 queue ADD 0|TAKE field 0 1000 queue 1 queue -1|\
          TAKE field 1 1000 queue 1|CUT queue 1 5|RECOVER queue|RECOVER queue 1|HOLD queue field job|\
+         DECLARE topology queue queue_row value|UNDECLARE topology queue queue_row|\
          PUBLISH field value queue TRY 0|\
          COMMIT messages queue DONE job queue ADD 0 queue ADD 1",
     ),
@@ -298,6 +299,8 @@ fn token(word: &'static str) -> BoxedStrategy<Vec<u8>> {
         "bit" => number(0..2),
         "db" => number(0..3),
         "film" => Just(b"film".to_vec()).boxed(),
+        "topology" => one_of(&["amqp:topology"]),
+        "queue_row" => one_of(&["queue:q", "queue:{q}r"]),
         // The one that is there from the beginning.
         "upload" => Just(UPLOAD.as_bytes().to_vec()).boxed(),
         "user" => Just(b"default".to_vec()).boxed(),

@@ -4,7 +4,7 @@
 //!  0..16   keys. `Partition::physical` maps the numbers that clients SELECT to these, so SWAPDB moves no key
 //! 16       libraries of functions (`library.rs`)
 //! 17..33   annotations of the keys in 0..16 (`annotations.rs`)
-//! 33..49   bodies of jobs of the queues in 0..16 (`queue/bodies.rs`)
+//! 33..49   bodies of jobs of the queues in 0..16 (`queue/bodies.rs`), and their AMQP topology (`tx/amqp.rs`)
 //! 49       names of blobs (`names.rs`)
 //! 50       bodies of small blobs
 //! ```
@@ -14,6 +14,8 @@
 
 use base::{DB_COUNT, PartitionId};
 
+/// The name of the hash with the AMQP topology of a database.
+pub const TOPOLOGY_KEY: &[u8] = b"amqp:topology";
 /// The physical database of libraries.
 pub const LIBRARY_DB: u8 = DB_COUNT as u8;
 /// The partition that has all libraries. To change one, lock it.

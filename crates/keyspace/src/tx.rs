@@ -16,6 +16,7 @@
 //! |---|---|
 //! | `string`, `hash`, `list` … | reading and changing values of one type |
 //! | `commit` | from the changes to one record of the journal |
+//! | `flush`, `amqp` | emptying a database; the AMQP topology, which stays |
 //! | `several` | what MULTI and scripts need beyond one command |
 //! | `waiting`, `events`, `annotations`, `expired` | what follows from changes |
 //!
@@ -24,10 +25,12 @@
 //! Invariants: a transaction reads and changes only partitions that it locked; all its changes in one partition have
 //! one version; `commit` journals all that was applied, in one record.
 
+mod amqp;
 mod annotations;
 mod commit;
 mod events;
 mod expired;
+mod flush;
 mod hash;
 mod list;
 mod names;
@@ -47,7 +50,7 @@ pub use string::ReplyString;
 
 use self::parts::{Part, Parts};
 use crate::access::AccessClock;
-use crate::databases::{LIBRARY_PARTITION, bodies_db};
+use crate::databases::LIBRARY_PARTITION;
 use crate::effect;
 use crate::effect::Effect;
 use crate::entry::{EntryRef, Home, Stored};
@@ -648,23 +651,6 @@ impl<'a> Tx<'a> {
     /// Puts a value given by its image at `key`, whatever was there.
     pub fn put_image(&mut self, key: &[u8], kind: Kind, image: &[u8], expires: Option<TimeMs>) {
         self.change(key, |out, db| effect::put_image(out, db, key, kind, expires, image));
-    }
-
-    /// Empties the selected database. Every partition must be locked.
-    pub fn flush_db(&mut self) {
-        self.ensure_all();
-        self.flushes = true;
-        for part in 0..self.parts.len() {
-            let db = self.parts[part].guard.physical(self.db);
-            if !self.parts[part].guard.index(db).is_empty() {
-                self.change_in(part, effect::put_flush);
-                let bodies = bodies_db(db);
-                if !self.parts[part].guard.index(bodies).is_empty() {
-                    self.change_alone(part, |out| effect::put_flush(out, bodies));
-                }
-                self.signal_all(part, self.db);
-            }
-        }
     }
 
     /// Exchanges two databases that clients can SELECT. Every partition must be locked.

@@ -48,6 +48,8 @@ negotiated_features! {
     REPLICA_DIGESTS = 2048, "replica-digests";
     /// The AMQP topology may contain further exchange types, policy keys and policy patterns.
     AMQP_EXTENSIONS = 4096, "amqp-extensions";
+    /// The AMQP topology is in hidden storage, with a mark for each declared queue.
+    AMQP_STORAGE = 8192, "amqp-storage";
 }
 
 impl Features {

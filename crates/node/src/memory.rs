@@ -18,7 +18,7 @@ use crate::node::Node;
 use crate::sweep::Sweep;
 use base::{DbId, PartitionId, TimeMs};
 use keyspace::access::Frequency;
-use keyspace::databases::bodies_db;
+use keyspace::databases::{TOPOLOGY_KEY, bodies_db};
 use keyspace::entry::{EntryRef, Stored};
 use keyspace::partition::is_spillable;
 use keyspace::{AccessClock, Begin, Kind, NAMES_DB, Needs, Partition, Tx, Value};
@@ -166,8 +166,8 @@ fn score(policy: MemoryPolicy, entry: &EntryRef<'_>, clock: &AccessClock, random
         MemoryPolicy::Spill => {
             (is_spillable(entry) || has_heavy_jobs(entry)).then(|| clock.idle_seconds(entry.access()))
         }
-        // Jobs are no cache.
-        _ if entry.kind() == Kind::Queue => None,
+        // Jobs are no cache, and neither is the AMQP topology before its migration.
+        _ if entry.kind() == Kind::Queue || entry.key() == TOPOLOGY_KEY => None,
         MemoryPolicy::VolatileLru
         | MemoryPolicy::VolatileLfu
         | MemoryPolicy::VolatileRandom

@@ -349,6 +349,10 @@ impl Host for ServerHost {
         Some(Upload { pieces, crc64: sum })
     }
 
+    fn has_amqp_storage(&self) -> bool {
+        self.node.features.is_enabled(node::manifest::Features::AMQP_STORAGE)
+    }
+
     fn cluster(&self) -> Option<ClusterView> {
         cluster::view(&self.node, &self.settings)
     }

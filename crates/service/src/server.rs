@@ -120,6 +120,11 @@ impl Server {
         self.node.features.is_enabled(node::manifest::Features::AMQP_EXTENSIONS)
     }
 
+    /// Whether the feature `amqp-storage` is enabled.
+    pub fn has_amqp_storage(&self) -> bool {
+        self.node.features.is_enabled(node::manifest::Features::AMQP_STORAGE)
+    }
+
     /// The error that writes get while memory or disk is full.
     pub fn growth_refusal(&self) -> Option<&'static str> {
         self.node.refuse_growth()

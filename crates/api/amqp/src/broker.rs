@@ -2,7 +2,7 @@
 //! memory.
 //!
 //! ```text
-//! begins to lead ─► load: amqp:topology of each database ─► exchanges, queues, bindings
+//! begins to lead ─► load: the topology of  each database ─► exchanges, queues, bindings
 //!                        ├─ queues that do not outlive a restart are deleted
 //!                        └─ unacknowledged messages are requeued
 //! ```
@@ -15,6 +15,7 @@ use crate::changes;
 use crate::connection::AmqpConnection;
 use crate::dead_letters::{self, Reason};
 use crate::delayed;
+use crate::migration;
 use crate::policy::Policy;
 use crate::refusal::logged;
 use crate::rows::{self, DecodedRow};
@@ -25,7 +26,7 @@ use commands::acl::Account;
 use config::Port;
 use parking_lot::Mutex;
 use service::Server;
-use service::executor::{BoxFuture, ErrorCode, Executor, OrEnded};
+use service::executor::{BoxFuture, Executor, OrEnded};
 use service::protocol::{Accepted, LeaderEpoch, Protocol};
 use service::socket::End;
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
@@ -296,6 +297,7 @@ impl Broker {
                 return false;
             }
         }
+        migration::start(self, epoch).await;
         *loaded = Some(epoch);
         if !self.has_timer_task.swap(true, Ordering::Relaxed) {
             tokio::spawn(run_timers(Arc::clone(self)));
@@ -305,14 +307,14 @@ impl Broker {
 
     async fn load_vhost(self: &Arc<Self>, vhost: &Arc<Vhost>) -> Result<(), End> {
         let mut executor = Executor::maintenance(&self.server, vhost.db);
-        let rows = match executor.query(&[b"HGETALL", rows::KEY]).await.or_ended()? {
+        let rows = match executor.query(&[b"AMQP", b"TOPOLOGY", rows::KEY]).await.or_ended()? {
             Ok(Value::Map(rows)) => rows,
             // With an empty topology, messages would be confirmed and then dropped as unroutable.
-            Err(error) if error.code() != ErrorCode::WrongType => {
+            Err(error) => {
                 tracing::error!(%error, "AMQP: cannot read the topology");
                 return Err(End::Io);
             }
-            _ => Vec::new(),
+            Ok(_) => Vec::new(),
         };
         let (mut topology, mut bindings, mut transient) = (Topology::new(), Vec::new(), Vec::new());
         for (field, value) in &rows {

@@ -45,6 +45,11 @@ pub async fn delete_orphaned_keys<'q>(
     }
 }
 
+/// The queue in which an exchange keeps messages, or [`rows::KEY`] if it has none.
+fn key_of(name: &Name, exchange: &Exchange) -> Name {
+    if exchange.kind == ExchangeKind::Delayed { delayed::queue_of(name) } else { rows::KEY.into() }
+}
+
 /// Acquires the lock for topology changes.
 pub async fn begin<'c>(broker: &'c Arc<Broker>, vhost: &'c Vhost) -> Changes<'c> {
     let change_lock = vhost.change_lock.lock().await;
@@ -69,8 +74,16 @@ impl Changes<'_> {
 
     /// Adds or removes rows of the topology.
     async fn write(&mut self, adds: bool, rows: &[Row]) -> Result<(), CallError> {
-        for part in rows.chunks(ROWS_MAX) {
-            let mut args: Vec<&[u8]> = vec![if adds { b"HSET" } else { b"HDEL" }, rows::KEY];
+        self.write_with_queue(adds, rows, rows::KEY).await
+    }
+
+    /// As [`Changes::write`]. Together with the last row, it marks `queue` as declared, or removes that mark.
+    async fn write_with_queue(&mut self, adds: bool, rows: &[Row], queue: &[u8]) -> Result<(), CallError> {
+        let count = rows.len().div_ceil(ROWS_MAX);
+        for (index, part) in rows.chunks(ROWS_MAX).enumerate() {
+            let verb: &[u8] = if adds { b"DECLARE" } else { b"UNDECLARE" };
+            let mut args: Vec<&[u8]> =
+                vec![b"AMQP", verb, rows::KEY, if index + 1 == count { queue } else { rows::KEY }];
             for (field, value) in part {
                 args.push(field);
                 if adds {
@@ -88,7 +101,14 @@ impl Changes<'_> {
         let mut gone: Vec<Row> = bindings.iter().map(|(source, binding)| rows::of_binding(source, binding)).collect();
         // Last, so that an interrupted removal leaves no binding without its queue or exchange.
         gone.push((field, Vec::new()));
-        self.write(false, &gone).await?;
+        let queue = match target {
+            Target::Queue(name) => Arc::clone(name),
+            Target::Exchange(name) => {
+                let topology = self.vhost.topology.lock();
+                topology.exchanges.get(name).map_or_else(|| rows::KEY.into(), |exchange| key_of(name, exchange))
+            }
+        };
+        self.write_with_queue(false, &gone, &queue).await?;
         Ok(bindings)
     }
 
@@ -108,7 +128,7 @@ impl Changes<'_> {
             is_exclusive: queue.owner.is_some(),
             arguments: queue.arguments.clone(),
         };
-        self.write(true, &[rows::of_queue(name, &stored)]).await?;
+        self.write_with_queue(true, &[rows::of_queue(name, &stored)], name).await?;
         let mut topology = self.vhost.topology.lock();
         topology.add_queue(name, queue);
         // The limit may come from a named policy.
@@ -148,7 +168,7 @@ impl Changes<'_> {
 
     /// Adds an exchange.
     pub async fn add_exchange(&mut self, name: &Name, exchange: Exchange) -> Result<(), CallError> {
-        self.write(true, &[rows::of_exchange(name, &exchange)]).await?;
+        self.write_with_queue(true, &[rows::of_exchange(name, &exchange)], &key_of(name, &exchange)).await?;
         let mut topology = self.vhost.topology.lock();
         topology.exchanges.insert(Arc::clone(name), exchange);
         topology.clear_route_cache();

@@ -54,6 +54,7 @@ pub mod login;
 pub mod management;
 mod message;
 mod methods;
+mod migration;
 pub mod named_policies;
 mod names;
 pub mod pattern;

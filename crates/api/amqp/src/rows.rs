@@ -1,5 +1,5 @@
-//! The stored format of exchanges, queues and bindings: fields of the hash `amqp:topology` in the database of their
-//! virtual host.
+//! The stored format of exchanges, queues and bindings: fields of a hidden hash in the database of their virtual host.
+//! Without the feature `amqp-storage`, it is the ordinary key `amqp:topology`.
 //!
 //! ```text
 //! field                                                         value

@@ -45,4 +45,4 @@ pub use user::{Defaults, RuleError, User};
 pub use users::{Account, DeniedCounts, Users};
 
 /// The hash that stores the AMQP exchanges, queues, bindings and policies of a database. Key patterns treat it specially.
-pub const TOPOLOGY_KEY: &[u8] = b"amqp:topology";
+pub const TOPOLOGY_KEY: &[u8] = keyspace::databases::TOPOLOGY_KEY;

@@ -141,6 +141,11 @@ pub trait Host: Send + Sync {
         None
     }
 
+    /// Whether the feature `amqp-storage` is enabled.
+    fn has_amqp_storage(&self) -> bool {
+        true
+    }
+
     /// The cluster that this node belongs to; `None` for a single node.
     fn cluster(&self) -> Option<ClusterView> {
         None

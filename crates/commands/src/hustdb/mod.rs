@@ -224,7 +224,7 @@ pub(crate) fn place(tx: &mut Tx<'_>, name: &[u8], is_it: impl Fn(Kind) -> bool) 
         tx.set_db(db);
         match tx.peek(name).map(|found| tx.entry(found).kind()) {
             Some(kind) if is_it(kind) => return Place::Here(db),
-            None if free == Place::Taken => free = Place::Free(db),
+            None if free == Place::Taken && !tx.belongs_to_amqp(name) => free = Place::Free(db),
             _ => {}
         }
     }

@@ -145,7 +145,8 @@ fn count_keys(call: &mut Call<'_>, mut counts: impl FnMut(&mut Call<'_>, &[u8]) 
 
 fn delete(call: &mut Call<'_>) -> Result<Flow, Error> {
     count_keys(call, |call, key| {
-        let is_removed = call.tx.delete(key);
+        // Not an error, because clients clear a cache by deleting every key that SCAN returns.
+        let is_removed = !call.tx.belongs_to_amqp(key) && call.tx.delete(key);
         if is_removed {
             call.notify(Event::Generic, "del", key);
         }
@@ -179,9 +180,13 @@ fn copy_value(call: &mut Call<'_>, source: &[u8], target: &[u8], db: DbId) -> Re
     if source != target && call.tx.entry(found).kind() == Kind::Queue {
         return Err(Error::text("ERR a queue keeps its name, because the ids of its jobs have it"));
     }
+    let source_db = call.tx.db();
+    call.tx.set_db(db);
+    let undeclared = call.ensure_undeclared(target);
+    call.tx.set_db(source_db);
+    undeclared?;
     let Some((kind, image)) = call.tx.image(source)? else { return Ok(false) };
     call.ensure_room(source.len() + target.len() + image.len())?;
-    let source_db = call.tx.db();
     call.tx.set_db(db);
     call.tx.put_image(target, kind, &image, expires);
     if let Some(media_type) = media_type {

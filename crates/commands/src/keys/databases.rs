@@ -3,6 +3,8 @@
 //! Emptying detaches a database's tables and lets another thread free them. SYNC and ASYNC make no difference; they are
 //! accepted because clients send them.
 //!
+//! The AMQP topology and declared queues stay. FLUSHALL removes their messages.
+//!
 //! Source: behaviour of Valkey 9.1 `db.c`.
 
 use crate::acl::Categories;
@@ -10,10 +12,17 @@ use crate::engine::call::{Call, Flow};
 use crate::engine::error::Error;
 use crate::engine::spec::{Arity, Flags, Group, Keys, Scope, Spec};
 use crate::engine::touches::{Dbs, Touches};
+use crate::queues::topology;
 use crate::refuse;
 use base::number::parse_i64;
 use base::{DB_COUNT, DbId, PartitionId};
+use keyspace::databases::TOPOLOGY_KEY;
+use keyspace::moment::NO_SPACE;
+use std::collections::BTreeSet;
 use std::ops::ControlFlow;
+
+/// From this size of the deletions of a flush on, space in the journal is checked first.
+const LARGE_FLUSH_BYTES: usize = 16 << 10;
 
 const ROW: Spec = Spec {
     name: "",
@@ -104,9 +113,26 @@ fn check_flush_words(call: &Call<'_>) -> Result<(), Error> {
     }
 }
 
+/// The keys that stay even in FLUSHALL: the topology of the selected database, if it has not been migrated.
+fn legacy_topology(call: &Call<'_>) -> BTreeSet<Vec<u8>> {
+    call.tx.has_legacy_topology().then(|| TOPOLOGY_KEY.to_vec()).into_iter().collect()
+}
+
+/// Checks that deletions of so many bytes can be journaled.
+fn ensure_flush_fits(call: &Call<'_>, bytes: usize) -> Result<(), Error> {
+    if bytes < LARGE_FLUSH_BYTES {
+        return Ok(());
+    }
+    call.ensure_room(bytes)?;
+    if call.tx.has_space_for_deletions(bytes) { Ok(()) } else { Err(Error::text(NO_SPACE)) }
+}
+
 fn flush_db(call: &mut Call<'_>) -> Result<Flow, Error> {
     check_flush_words(call)?;
-    call.tx.flush_db();
+    let mut kept = legacy_topology(call);
+    kept.extend(topology::named_queues(call)?);
+    ensure_flush_fits(call, call.tx.flush_bytes(&kept))?;
+    call.tx.flush_db_except(&kept);
     call.reply.ok();
     Ok(Flow::Done)
 }
@@ -114,13 +140,29 @@ fn flush_db(call: &mut Call<'_>) -> Result<Flow, Error> {
 fn flush_all(call: &mut Call<'_>) -> Result<Flow, Error> {
     check_flush_words(call)?;
     let selected = call.tx.db();
+    let mut bytes = 0;
     for db in 0..DB_COUNT as u8 {
         call.tx.set_db(DbId(db));
-        call.tx.flush_db();
+        bytes += call.tx.flush_bytes(&legacy_topology(call));
+    }
+    call.tx.set_db(selected);
+    ensure_flush_fits(call, bytes)?;
+    for db in 0..DB_COUNT as u8 {
+        call.tx.set_db(DbId(db));
+        let kept = legacy_topology(call);
+        call.tx.flush_db_except(&kept);
     }
     call.tx.set_db(selected);
     call.reply.ok();
     Ok(Flow::Done)
+}
+
+fn has_topology(call: &mut Call<'_>, db: DbId) -> bool {
+    let selected = call.tx.db();
+    call.tx.set_db(db);
+    let has_topology = call.tx.has_hidden_topology() || call.tx.has_legacy_topology();
+    call.tx.set_db(selected);
+    has_topology
 }
 
 fn swap(call: &mut Call<'_>) -> Result<Flow, Error> {
@@ -129,6 +171,9 @@ fn swap(call: &mut Call<'_>) -> Result<Flow, Error> {
     let other = number(2).ok_or(Error::text("ERR invalid second DB index"))?;
     let (one, other) = (db_numbered(one)?, db_numbered(other)?);
     if one != other {
+        if has_topology(call, one) || has_topology(call, other) {
+            return Err(Error::text("ERR a database with AMQP declarations cannot be swapped"));
+        }
         call.tx.swap_dbs(one, other);
     }
     call.reply.ok();

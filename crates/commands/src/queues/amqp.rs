@@ -13,6 +13,7 @@
 //! Deliberately not here: exchanges, frames, and what a connection remembers (`api/amqp/src`).
 
 use super::finish::complete;
+use super::topology;
 use super::{EXPIRED_MAX, NOTE_BYTES_MAX, OVERDUE_MAX, ROW, is_current};
 use crate::engine::call::{Call, Flow};
 use crate::engine::error::Error;
@@ -78,6 +79,17 @@ pub static COMMANDS: &[Spec] = &[Spec {
             summary: "Removes expired messages, and those over a length limit, from the head of a queue; returns when to check again, or 0.",
             syntax: "queue length count [bytes [available-since <0 | 1>]]",
             handler: cut,
+            ..SUBCOMMAND
+        },
+        Spec {
+            name: "declare",
+            touches: Touches::keys(&[KeyUse::RW_UPDATE]),
+            flags: Flags::WRITE.and(Flags::DENYOOM),
+            keys: Keys::Range { first: 2, last: 3, step: 1 },
+            complexity: "O(N) for N fields",
+            summary: "Stores fields of the AMQP topology and marks a queue as declared. For no queue, repeat the first key.",
+            syntax: "key queue [field value [field value ...]]",
+            handler: topology::declare,
             ..SUBCOMMAND
         },
         Spec {
@@ -147,6 +159,28 @@ pub static COMMANDS: &[Spec] = &[Spec {
             summary: "Delivers messages from the first non-empty queue to a consumer. With 1, it blocks. A negative count needs no acknowledgement.",
             syntax: "consumer <0 | 1> bytes queue count [queue count ...]",
             handler: take,
+            ..SUBCOMMAND
+        },
+        Spec {
+            name: "topology",
+            touches: Touches::keys(&[KeyUse::RO_ACCESS]),
+            arity: Arity::Exactly(3),
+            flags: Flags::READONLY,
+            keys: Keys::Range { first: 2, last: 2, step: 1 },
+            complexity: "O(N) for N fields",
+            summary: "Returns the fields of the AMQP topology. The key must be amqp:topology.",
+            syntax: "key",
+            handler: topology::read,
+            ..SUBCOMMAND
+        },
+        Spec {
+            name: "undeclare",
+            touches: Touches::keys(&[KeyUse::RW_UPDATE]),
+            keys: Keys::Range { first: 2, last: 3, step: 1 },
+            complexity: "O(N) for N fields",
+            summary: "Removes fields of the AMQP topology and the mark of a declared queue. For no queue, repeat the first key.",
+            syntax: "key queue [field [field ...]]",
+            handler: topology::undeclare,
             ..SUBCOMMAND
         },
     ],

@@ -336,6 +336,7 @@ fn publish(call: &mut Call<'_>) -> Result<Answered, Error> {
     let (key, body, now) = (call.arg(2), call.arg(5), call.now());
     let (index, seconds) = (parse_i64(call.arg(3)), parse_i64(call.arg(4)));
     let (Some(index), Some(seconds)) = (index, seconds) else { return Ok(Err(REFUSED)) };
+    call.ensure_undeclared(key)?;
     let (mut last, mut expired, mut length_max) = (0, None, LENGTH_MAX);
     if let Some(stream) = call.tx.stream(key)? {
         let settings = settings_of(stream);

@@ -11,6 +11,7 @@
 //! | `hustmq.rs`    | HUSTMQ, for clients of hustmq                             |
 //! | `gearman.rs`   | GEARMAN, for clients and workers of gearman               |
 //! | `amqp.rs`      | AMQP, for clients of AMQP 0-9-1                           |
+//! | `topology.rs`  | AMQP's declarations, and the protection of its queues      |
 //! | `credit.rs`    | flow control for AMQP consumers                           |
 //! | `times.rs`     | durations as clients write them                           |
 //!
@@ -28,6 +29,7 @@ pub(crate) mod manage;
 pub(crate) mod repeat;
 pub(crate) mod take;
 mod times;
+pub(crate) mod topology;
 
 use crate::engine::call::Call;
 use crate::engine::error::Error;

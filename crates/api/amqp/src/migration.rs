@@ -1,0 +1,66 @@
+//! Migrates what was stored without the feature `amqp-storage`: the topology moves to hidden storage, and its queues are
+//! marked as declared.
+//!
+//! Every step can be repeated and then writes nothing, so each leader runs all of them.
+
+use crate::broker::Broker;
+use crate::changes;
+use crate::delayed;
+use crate::refusal::logged;
+use crate::rows;
+use crate::topology::{ExchangeKind, Name};
+use service::executor::Executor;
+use service::protocol::LeaderEpoch;
+use std::sync::Arc;
+use std::time::Duration;
+use wire::value::Value;
+
+/// How often a leader checks whether the feature has been enabled.
+const POLL: Duration = Duration::from_millis(100);
+/// The pause after a failure, such as a full disk.
+const RETRY: Duration = Duration::from_secs(5);
+
+/// Migrates the virtual hosts now if possible, and otherwise in the background while `epoch` lasts.
+pub async fn start(broker: &Arc<Broker>, epoch: LeaderEpoch) {
+    if broker.server.has_amqp_storage() && migrate(broker).await {
+        return;
+    }
+    let broker = Arc::clone(broker);
+    tokio::spawn(async move {
+        while broker.server.leader_epoch() == epoch && !broker.server.must_forward() {
+            if !broker.server.has_amqp_storage() {
+                tokio::time::sleep(POLL).await;
+            } else if migrate(&broker).await {
+                return;
+            } else {
+                tokio::time::sleep(RETRY).await;
+            }
+        }
+    });
+}
+
+/// Returns whether everything was migrated.
+async fn migrate(broker: &Arc<Broker>) -> bool {
+    for vhost in broker.vhosts() {
+        let _changes = changes::begin(broker, vhost).await;
+        let mut keys: Vec<Name> = vec![rows::KEY.into()];
+        {
+            let topology = vhost.topology.lock();
+            let exchanges = topology.exchanges.iter().filter(|(_, one)| one.kind == ExchangeKind::Delayed);
+            keys.extend(topology.queues.keys().cloned().chain(exchanges.map(|(name, _)| delayed::queue_of(name))));
+        }
+        let mut executor = Executor::maintenance(&broker.server, vhost.db).ignoring_memory_limit();
+        // Without declarations, a pause of writes or a full disk must not delay the start.
+        let stored = executor.query(&[b"AMQP", b"TOPOLOGY", rows::KEY]).await;
+        if matches!(stored, Ok(Value::Map(fields)) if fields.is_empty()) {
+            continue;
+        }
+        for key in &keys {
+            let reply = executor.call(&[b"AMQP", b"DECLARE", rows::KEY, key]).await;
+            if !matches!(logged(reply, "migrate the topology"), Ok(Some(_))) {
+                return false;
+            }
+        }
+    }
+    true
+}

@@ -1,0 +1,153 @@
+//! Stores the AMQP topology, and protects declared queues from commands that are meant for a cache.
+//!
+//! With the feature `amqp-storage`, the topology is a hidden hash, and each declared queue has a hidden mark. The mark
+//! reserves the name for queue commands, also while the queue is empty and therefore has no key.
+//!
+//! Without the feature, the topology is the ordinary hash `amqp:topology`. Only FLUSHDB can tell declared queues from
+//! others then, because it has locked the partition of that hash.
+
+use crate::engine::call::{Call, Flow};
+use crate::engine::error::Error;
+use crate::engine::run::Resolved;
+use crate::engine::spec::{Flags, Group, Scope};
+use keyspace::Kind;
+use keyspace::databases::TOPOLOGY_KEY;
+
+const DECLARED: Error = Error::text("WRONGTYPE Operation against a key that AMQP has declared");
+
+impl Call<'_> {
+    /// Refuses a key that belongs to AMQP.
+    pub(crate) fn ensure_undeclared(&self, key: &[u8]) -> Result<(), Error> {
+        if self.tx.belongs_to_amqp(key) { Err(DECLARED) } else { Ok(()) }
+    }
+
+    /// Refuses a command that would write a key that belongs to AMQP, unless it is a queue command. DEL skips such keys
+    /// by itself, and HUSTDB stores its value in another database.
+    #[inline]
+    pub(crate) fn protect_declared(&self, resolved: Resolved) -> Result<(), Error> {
+        let spec = resolved.spec;
+        let has_locks = matches!(spec.scope, Scope::Keys | Scope::Whole);
+        // The key arguments of blob commands are buckets, which have a namespace of their own.
+        if !spec.flags.has(Flags::WRITE) || !has_locks || matches!(spec.group, Group::Queue | Group::Blob) {
+            return Ok(());
+        }
+        let mut names_one = false;
+        spec.keys.each_name(&self.args, |key| names_one |= self.tx.belongs_to_amqp(key));
+        if names_one { self.ensure_declared_unwritten(resolved) } else { Ok(()) }
+    }
+
+    #[cold]
+    fn ensure_declared_unwritten(&self, resolved: Resolved) -> Result<(), Error> {
+        let (spec, mut is_written) = (resolved.spec, false);
+        spec.each_key_use(&self.args, |position, usage| {
+            is_written |= usage.writes() && self.tx.belongs_to_amqp(spec.keys.name_at(&self.args, position));
+        });
+        let is_exempt = matches!(resolved.row.spec.name, "del" | "unlink" | "hustdb");
+        if is_written && !is_exempt { Err(DECLARED) } else { Ok(()) }
+    }
+}
+
+/// The existing queues that the topology of the selected database names. Every partition must be locked.
+pub(crate) fn named_queues(call: &mut Call<'_>) -> Result<Vec<Vec<u8>>, Error> {
+    let queue_of = |field: &[u8]| match field.strip_prefix(b"exchange:") {
+        Some(exchange) => Some([&b"amqp:delayed:"[..], exchange].concat()),
+        None => field.strip_prefix(b"queue:").map(<[u8]>::to_vec),
+    };
+    let Some(topology) = call.tx.topology()? else { return Ok(Vec::new()) };
+    let mut queues: Vec<Vec<u8>> = topology.iter().filter_map(|field| queue_of(field.name)).collect();
+    queues.retain(|queue| call.tx.peek(queue).is_some_and(|found| call.tx.entry(found).kind() == Kind::Queue));
+    Ok(queues)
+}
+
+/// Marks a queue as declared, and removes the expiry that it may have had as a native queue.
+fn mark_declared(call: &mut Call<'_>, key: &[u8]) {
+    call.tx.set_declared(key, true);
+    let expires = call.tx.peek(key).is_some_and(|found| call.tx.entry(found).expires().is_some());
+    if expires && call.tx.belongs_to_amqp(key) {
+        call.tx.expire(key, None);
+    }
+}
+
+/// Checks that argument 2 names the topology. It is a key argument, so that it is locked and permissions apply.
+fn ensure_topology_key(call: &Call<'_>) -> Result<(), Error> {
+    if call.arg(2) == TOPOLOGY_KEY { Ok(()) } else { Err(Error::text("ERR the first key must be amqp:topology")) }
+}
+
+/// Checks a command that changes the topology, and reads the topology if it is spilled. Returns the queue, if any.
+fn prepare_change<'c>(call: &mut Call<'c>) -> Result<Option<&'c [u8]>, Error> {
+    ensure_topology_key(call)?;
+    if call.session.user.is_limited() {
+        return Err(Error::text("NOPERM a restricted user can change the topology only over AMQP"));
+    }
+    call.tx.topology()?;
+    Ok(Some(call.arg(3)).filter(|queue| *queue != TOPOLOGY_KEY))
+}
+
+/// AMQP TOPOLOGY amqp:topology
+pub(super) fn read(call: &mut Call<'_>) -> Result<Flow, Error> {
+    ensure_topology_key(call)?;
+    let Some(topology) = call.tx.topology()? else {
+        call.reply.map(0);
+        return Ok(Flow::Done);
+    };
+    call.reply.map(topology.len());
+    for field in topology.iter() {
+        call.reply.bulk(field.name);
+        call.reply.bulk(field.value);
+    }
+    Ok(Flow::Done)
+}
+
+/// Moves the topology from the ordinary key to the hidden hash.
+fn migrate(call: &mut Call<'_>) -> Result<(), Error> {
+    let Some(topology) = call.tx.topology()? else { return Ok(()) };
+    let rows: Vec<_> = topology.iter().map(|field| (field.name.to_vec(), field.value.to_vec())).collect();
+    let fields: Vec<(&[u8], &[u8])> = rows.iter().map(|(name, value)| (&name[..], &value[..])).collect();
+    call.ensure_room(fields.iter().map(|(name, value)| name.len() + value.len()).sum())?;
+    call.tx.hidden_topology_set(&fields);
+    call.tx.delete(TOPOLOGY_KEY);
+    Ok(())
+}
+
+/// AMQP DECLARE amqp:topology queue [field value ...]
+pub(super) fn declare(call: &mut Call<'_>) -> Result<Flow, Error> {
+    if !call.arg_count().is_multiple_of(2) {
+        return Err(Error::Syntax);
+    }
+    let queue = prepare_change(call)?;
+    let fields: Vec<_> = (4..call.arg_count()).step_by(2).map(|at| (call.arg(at), call.arg(at + 1))).collect();
+    // A new leader may find the hidden hash before it has noted that the feature is enabled.
+    if call.host.has_amqp_storage() || call.tx.has_hidden_topology() {
+        if call.tx.has_legacy_topology() {
+            migrate(call)?;
+        }
+        if !fields.is_empty() {
+            call.tx.hidden_topology_set(&fields);
+        }
+        if let Some(queue) = queue {
+            mark_declared(call, queue);
+        }
+    } else if !fields.is_empty() {
+        call.tx.hash_set(TOPOLOGY_KEY, fields.iter().map(|(name, value)| (*name, *value, None)))?;
+    }
+    call.reply.ok();
+    Ok(Flow::Done)
+}
+
+/// AMQP UNDECLARE amqp:topology queue [field ...]
+pub(super) fn undeclare(call: &mut Call<'_>) -> Result<Flow, Error> {
+    let queue = prepare_change(call)?;
+    let mut fields: Vec<&[u8]> = (4..call.arg_count()).map(|at| call.arg(at)).collect();
+    let topology = call.tx.topology()?;
+    fields.retain(|field| topology.is_some_and(|topology| topology.get(field).is_some()));
+    if call.tx.has_legacy_topology() {
+        call.tx.hash_delete(TOPOLOGY_KEY, fields.iter().copied())?;
+    } else if !fields.is_empty() {
+        call.tx.hidden_topology_delete(&fields);
+    }
+    if let Some(queue) = queue {
+        call.tx.set_declared(queue, false);
+    }
+    call.reply.ok();
+    Ok(Flow::Done)
+}

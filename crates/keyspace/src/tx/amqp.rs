@@ -1,0 +1,114 @@
+//! What AMQP stores for a database: the topology, and a mark for each declared queue.
+//!
+//! ```text
+//! amqp:topology     a hash, in the partition of that name
+//! amqp:queue:NAME   an empty string, in the partition of NAME
+//! ```
+//!
+//! Both are hidden among the job bodies of the database, whose names are shorter. Earlier releases stored the hash as an
+//! ordinary key, which stays in use until it is migrated.
+
+use super::{Stop, Tx};
+use crate::databases::{TOPOLOGY_KEY, bodies_db};
+use crate::effect;
+use crate::entry::Stored;
+use crate::hash::Hash;
+use crate::value::{Kind, Value};
+
+/// The beginning of the name of a mark.
+const MARK_PREFIX: &[u8] = b"amqp:queue:";
+/// AMQP names have at most 255 bytes, and the queue of a delayed exchange adds a prefix. Longer names are not protected.
+const QUEUE_NAME_BYTES_MAX: usize = 288;
+
+/// Whether an entry of a database of job bodies is AMQP's.
+pub(super) fn is_amqp_entry(name: &[u8]) -> bool {
+    name == TOPOLOGY_KEY || name.starts_with(MARK_PREFIX)
+}
+
+impl Tx<'_> {
+    /// The locked partition and the physical database of the hidden hash.
+    fn topology_location(&self) -> (usize, u8) {
+        let part = self.part_of(TOPOLOGY_KEY);
+        (part, bodies_db(self.parts[part].guard.physical(self.db)))
+    }
+
+    /// Whether the selected database has a hidden topology. The partition of [`TOPOLOGY_KEY`] must be locked.
+    pub fn has_hidden_topology(&self) -> bool {
+        let (part, db) = self.topology_location();
+        self.peek_at(part, db, TOPOLOGY_KEY).is_some()
+    }
+
+    /// Whether the topology of the selected database is still an ordinary key. Its partition must be locked.
+    pub fn has_legacy_topology(&self) -> bool {
+        self.peek(TOPOLOGY_KEY).is_some_and(|found| found.kind == Kind::Hash) && !self.has_hidden_topology()
+    }
+
+    /// The topology of the selected database, wherever it is stored.
+    ///
+    /// # Errors
+    /// `Spilled` or `Unreadable`.
+    pub fn topology(&mut self) -> Result<Option<&Hash>, Stop> {
+        if self.has_legacy_topology() {
+            return self.hash(TOPOLOGY_KEY);
+        }
+        let (part, db) = self.topology_location();
+        let Some((found, _)) = self.peek_at(part, db, TOPOLOGY_KEY) else { return Ok(None) };
+        self.ensure_resident(TOPOLOGY_KEY, found)?;
+        match self.entry(found).stored() {
+            Stored::Boxed(Value::Hash(hash)) => Ok(Some(hash)),
+            _ => Err(Stop::Unreadable),
+        }
+    }
+
+    /// Sets fields of the hidden hash. Call [`Tx::topology`] first.
+    pub fn hidden_topology_set(&mut self, fields: &[(&[u8], &[u8])]) {
+        let (part, db) = self.topology_location();
+        let fields = fields.iter().map(|(name, value)| (*name, *value, None));
+        self.change_physical(part, db, |out, db| effect::put_hash_set(out, db, TOPOLOGY_KEY, fields));
+    }
+
+    /// Removes fields of the hidden hash. Call [`Tx::topology`] first.
+    pub fn hidden_topology_delete(&mut self, fields: &[&[u8]]) {
+        let (part, db) = self.topology_location();
+        let fields = fields.iter().copied();
+        self.change_physical(part, db, |out, db| effect::put_hash_delete(out, db, TOPOLOGY_KEY, fields));
+    }
+
+    /// Marks the queue `key` as declared, or removes the mark. Writes nothing if that is no change.
+    pub fn set_declared(&mut self, key: &[u8], is_declared: bool) {
+        let (part, mark) = (self.part_of(key), [MARK_PREFIX, key].concat());
+        let db = bodies_db(self.parts[part].guard.physical(self.db));
+        match (self.peek_at(part, db, &mark).is_some(), is_declared) {
+            (false, true) => {
+                _ = self.change_physical(part, db, |out, db| effect::put_string(out, db, &mark, None, b""))
+            }
+            (true, false) => _ = self.change_physical(part, db, |out, db| effect::put_delete(out, db, &mark)),
+            _ => {}
+        }
+    }
+
+    /// Whether `key` is the name of a declared queue, or the topology before its migration. A key that had another type
+    /// before the queue was marked does not count, so that it can be deleted.
+    ///
+    /// # Cost
+    /// No lookup unless the partition has marks or job bodies.
+    #[inline]
+    pub fn belongs_to_amqp(&self, key: &[u8]) -> bool {
+        if key == TOPOLOGY_KEY {
+            return self.has_legacy_topology();
+        }
+        let part = self.part_of(key);
+        let partition = &self.parts[part].guard;
+        let db = bodies_db(partition.physical(self.db));
+        !partition.index(db).is_empty() && self.is_declared(part, db, key)
+    }
+
+    fn is_declared(&self, part: usize, db: u8, key: &[u8]) -> bool {
+        let mut buffer = [0; MARK_PREFIX.len() + QUEUE_NAME_BYTES_MAX];
+        let Some(mark) = buffer.get_mut(..MARK_PREFIX.len() + key.len()) else { return false };
+        mark[..MARK_PREFIX.len()].copy_from_slice(MARK_PREFIX);
+        mark[MARK_PREFIX.len()..].copy_from_slice(key);
+        self.peek_at(part, db, mark).is_some()
+            && self.peek_in(part, key).is_none_or(|(found, _)| found.kind == Kind::Queue)
+    }
+}

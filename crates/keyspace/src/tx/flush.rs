@@ -1,0 +1,96 @@
+//! Empties a database, except for some keys and what AMQP stores (`amqp.rs`).
+//!
+//! A table in which nothing stays is flushed with one effect. From any other table, the entries are deleted one by one.
+//! So a replay does not need to know why a key stayed.
+
+use super::Tx;
+use super::amqp::is_amqp_entry;
+use crate::databases::bodies_db;
+use crate::effect;
+use std::collections::BTreeSet;
+
+/// Upper bound for the bytes of a deletion in a record, without the key.
+const DELETION_BYTES: usize = 8;
+
+impl Tx<'_> {
+    /// Empties the selected database. Every partition must be locked.
+    pub fn flush_db(&mut self) {
+        self.flush_db_except(&BTreeSet::new());
+    }
+
+    /// As [`Tx::flush_db`], but leaves the keys in `kept` as they are.
+    ///
+    /// # Cost
+    /// O(N) for N keys in the partitions of the kept keys, and for N strings of job bodies.
+    pub fn flush_db_except(&mut self, kept: &BTreeSet<Vec<u8>>) {
+        self.ensure_all();
+        self.flushes = true;
+        let keeping = self.parts_of(kept);
+        for part in 0..self.parts.len() {
+            let db = self.parts[part].guard.physical(self.db);
+            if self.parts[part].guard.index(db).is_empty() {
+                continue;
+            }
+            let bodies = bodies_db(db);
+            if keeping.contains(&part) {
+                // The commit deletes the job bodies of deleted queues.
+                self.delete_all_except(part, db, |key| kept.contains(key));
+            } else {
+                self.change_in(part, effect::put_flush);
+                if self.has_amqp_entries(part, bodies) {
+                    self.delete_all_except(part, bodies, is_amqp_entry);
+                } else if !self.parts[part].guard.index(bodies).is_empty() {
+                    self.change_alone(part, |out| effect::put_flush(out, bodies));
+                }
+            }
+            self.signal_all(part, self.db);
+        }
+    }
+
+    /// Estimates the bytes of the single deletions of [`Tx::flush_db_except`].
+    pub fn flush_bytes(&self, kept: &BTreeSet<Vec<u8>>) -> usize {
+        let (keeping, mut bytes) = (self.parts_of(kept), 0);
+        for part in 0..self.parts.len() {
+            let partition = &self.parts[part].guard;
+            let (db, keeps) = (partition.physical(self.db), keeping.contains(&part));
+            if keeps {
+                partition.index(db).each(|entry| bytes += entry.key().len() + DELETION_BYTES);
+            } else if self.has_amqp_entries(part, bodies_db(db)) {
+                partition.index(bodies_db(db)).each(|entry| {
+                    if !is_amqp_entry(entry.key()) {
+                        bytes += entry.key().len() + DELETION_BYTES;
+                    }
+                });
+            }
+        }
+        bytes
+    }
+
+    /// Whether the journal has space for deletions of so many bytes. They may use its reserve.
+    pub fn has_space_for_deletions(&self, bytes: usize) -> bool {
+        u32::try_from(bytes)
+            .is_ok_and(|bytes| self.journal.ensure_room(bytes).is_ok() || self.journal.has_reserve(bytes))
+    }
+
+    fn has_amqp_entries(&self, part: usize, bodies: u8) -> bool {
+        let mut has_entries = false;
+        self.parts[part].guard.index(bodies).each(|entry| has_entries |= is_amqp_entry(entry.key()));
+        has_entries
+    }
+
+    fn parts_of(&self, keys: &BTreeSet<Vec<u8>>) -> BTreeSet<usize> {
+        keys.iter().map(|key| self.part_of(key)).collect()
+    }
+
+    fn delete_all_except(&mut self, part: usize, db: u8, stays: impl Fn(&[u8]) -> bool) {
+        let mut keys = Vec::new();
+        self.parts[part].guard.index(db).each(|entry| {
+            if !stays(entry.key()) {
+                keys.push(entry.key().to_vec());
+            }
+        });
+        for key in keys {
+            self.change_physical(part, db, |out, db| effect::put_delete(out, db, &key));
+        }
+    }
+}
