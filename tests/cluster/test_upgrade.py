@@ -5,11 +5,13 @@ Some tests need a build of release 2f690ea in LARDER_OLD.
 
 import os
 import shutil
+import socket
 import struct
+import time
 
 import pytest
 
-from tests.harness import LARDER, Cluster, Node, Server, ServerDied, run_larder, wait_until
+from tests.harness import LARDER, Cluster, Node, Server, ServerDied, encode, run_larder, wait_until
 
 PEER_IDENTITY, NAMES = (
     256,
@@ -273,6 +275,24 @@ def test_followers_do_not_forward_clients_to_a_wiped_leader(pending, is_enabled)
     assert rest[0].call("DBSIZE") == 3
     assert first.wait() == 2
     assert "does not serve a second cluster" in first.log()
+
+
+@pytest.mark.parametrize("is_enabled", [True, False])
+def test_a_slow_client_of_a_follower_gets_its_whole_reply_after_a_transfer(pending, is_enabled):
+    if is_enabled:
+        upgrade(pending.nodes[0])
+        wait_until_upgraded(*pending.nodes)
+    elements = [bytes([number]) * 1_000_000 for number in range(24)]
+    first, second, third = pending.nodes
+    wait_until(lambda: first.call("RPUSH", "queue", *elements) == len(elements), "the list is written")
+    make_leader(pending, first)
+    with second.connect() as slow:
+        slow.send(encode("LPOP", "queue", len(elements)))
+        assert slow.socket.recv(1, socket.MSG_PEEK) == b"*"
+        make_leader(pending, third)
+        # Longer than a follower waits for a silent former leader.
+        time.sleep(2.5)
+        assert slow.read() == elements
 
 
 @needs_old_release

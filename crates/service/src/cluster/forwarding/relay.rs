@@ -70,7 +70,8 @@ pub(super) async fn relay(
             }
             // The former leader may have crashed, and many clients would wait for it forever.
             () = async { sleep(SILENCE_MAX).await }, if is_recalled => {
-                if relay.frames_count == frames_before {
+                // While the client is slow to read, the link is not read either.
+                if relay.frames_count == frames_before && !relay.is_writing {
                     return Ok(None);
                 }
                 continue;

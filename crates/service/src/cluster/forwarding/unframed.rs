@@ -11,7 +11,7 @@ use replication::MemberId;
 use std::future::poll_fn;
 use std::io;
 use std::pin::Pin;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::task::{Context, Poll};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, ReadBuf};
 
@@ -19,14 +19,14 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, ReadBuf};
 pub(super) async fn relay(cluster: &Cluster, leader: MemberId, socket: &mut Socket, upstream: Stream) {
     let Socket { stream, client, .. } = socket;
     let killed = poll_fn(|ctx| if client.is_aborted(ctx) { Poll::Ready(()) } else { Poll::Pending });
-    let reads_count = AtomicU64::new(0);
-    let mut upstream = Upstream { stream: upstream, reads_count: &reads_count };
+    let activity = Activity::default();
+    let mut upstream = Upstream { stream: upstream, activity: &activity };
     let (reader, writer) = tokio::io::split(stream);
     let mut downstream = tokio::io::join(Requests { reader, client }, writer);
     tokio::select! {
         _ = tokio::io::copy_bidirectional(&mut downstream, &mut upstream) => {}
         () = killed => {}
-        () = await_silent_ex_leader(cluster, leader, &reads_count) => {}
+        () = await_silent_ex_leader(cluster, leader, &activity) => {}
     }
 }
 
@@ -41,12 +41,12 @@ pub(super) async fn skip_amqp_start(upstream: &mut Stream) -> io::Result<()> {
 
 /// Returns when another member leads and `leader` has stopped sending. It may have crashed, and many clients would
 /// wait for it forever. If it is alive, it forwards its clients itself.
-async fn await_silent_ex_leader(cluster: &Cluster, leader: MemberId, reads_count: &AtomicU64) {
+async fn await_silent_ex_leader(cluster: &Cluster, leader: MemberId, activity: &Activity) {
     cluster.await_new_leader(leader).await;
     let mut before = None;
     loop {
-        let now = reads_count.load(Ordering::Relaxed);
-        if before.replace(now) == Some(now) {
+        let now = activity.reads_count.load(Ordering::Relaxed);
+        if before.replace(now) == Some(now) && activity.is_awaited.load(Ordering::Relaxed) {
             return;
         }
         tokio::time::sleep(SILENCE_MAX).await;
@@ -69,13 +69,21 @@ impl<R: AsyncRead + Unpin> AsyncRead for Requests<'_, R> {
 /// A connection to the leader that counts what comes from there.
 struct Upstream<'h> {
     stream: Stream,
-    reads_count: &'h AtomicU64,
+    activity: &'h Activity,
+}
+
+#[derive(Default)]
+struct Activity {
+    reads_count: AtomicU64,
+    /// The last read found nothing. While the client is slow to read, the leader's connection is not read either.
+    is_awaited: AtomicBool,
 }
 
 impl AsyncRead for Upstream<'_> {
     fn poll_read(mut self: Pin<&mut Self>, ctx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         let read = Pin::new(&mut self.stream).poll_read(ctx, buf);
-        self.reads_count.fetch_add(u64::from(read.is_ready()), Ordering::Relaxed);
+        self.activity.reads_count.fetch_add(u64::from(read.is_ready()), Ordering::Relaxed);
+        self.activity.is_awaited.store(read.is_pending(), Ordering::Relaxed);
         read
     }
 }
