@@ -160,6 +160,7 @@ def test_a_member_with_writes_that_an_undetected_rollback_lost_keeps_them_aside(
     number = cluster.member_id(ahead)
     others = [node for node in cluster.nodes if node is not ahead]
     copies = [copy_directory(node, tmp_path / str(node.number)) for node in others]
+    fill(cluster)
     write(ahead, "lost", "a lost value", level="ALL")
     write(ahead, "lost too", level="ALL")
     for node in cluster.nodes:
@@ -176,8 +177,10 @@ def test_a_member_with_writes_that_an_undetected_rollback_lost_keeps_them_aside(
     assert "the cluster has lost acknowledged writes" in ahead.log()
     assert (read_locally(ahead, "lost"), read_locally(ahead, "later")) == (None, b"value")
     kept = ahead.dir / f"set-aside/member-{number}"
+    assert ahead.blob_files() == []
+    assert [path.read_bytes()[: len(BLOB)] for path in kept.glob("blobs/??/*")] == [BLOB]
     exported = run_larder("export", "keys.json", "--format", "json", "--data-dir", kept, cwd=tmp_path)
-    assert exported.returncode == 0, exported.stderr
+    assert exported.returncode == 10, "the bucket is not exported"
     assert "a lost value" in (tmp_path / "keys.json").read_text()
 
 
@@ -233,8 +236,7 @@ def test_a_leader_that_cannot_read_its_log_hands_over_and_is_replaced(start_clus
     behind.start()
     eventually(lambda: read_locally(behind, "missed") == b"a damaged value", "the follower catches up")
     # After an election, the other node may have sent the entry. Then only a restart finds the damage.
-    if "this member will be replaced" not in leader.log():
-        assert cluster.last_leader() is not leader
+    if "is damaged at" not in leader.log() and cluster.last_leader() is not leader:
         leader.kill()
         leader.spawn()
     check_replaced(cluster, leader, number)
@@ -315,3 +317,76 @@ def test_a_node_restarts_itself_after_its_program_file_was_replaced(start_cluste
     )
     joining.spawn()
     check_replaced(cluster, node, number)
+
+
+def test_a_copy_from_when_the_node_was_the_only_member_forms_no_second_cluster(start_cluster, tmp_path):
+    cluster = start_cluster(size=1)
+    (first,) = cluster.nodes
+    write(first, "key", "stale")
+    old = copy_directory(first, tmp_path / "old")
+    cluster.add()
+    cluster.add()
+    write(first, "key", level="ALL")
+    first.kill()
+    restore_directory(first, old)
+    first.spawn()
+    check_replaced(cluster, first, 1)
+
+
+def test_a_damaged_member_stays_while_the_others_need_its_vote_and_its_blob_files(start_cluster):
+    cluster = start_cluster("--maxmemory 3mb --segment-bytes 1mb", peers=True)
+    fill(cluster)
+    absent = cluster.follower()
+    absent.kill()
+    node, other = cluster.running()
+    names = [f"/v1/blobs/files/{number}" for number in range(20)]
+    for name in names:
+        eventually(lambda name=name: node.http().request("PUT", name, BLOB).status == 204, "the blob is stored")
+    values = {f"key:{number}": f"value {number:04} ".encode() * 10_000 for number in range(40)}
+    for key, value in values.items():
+        write(node, key, value)
+    write(node, "after")
+    for value in values.values():
+        flip_bit_in(node, value[:11])
+    # Now only the damaged member has these blobs.
+    for path in other.blob_files():
+        if not any((absent.dir / "blobs").glob(f"*/{path.name}")):
+            path.unlink()
+
+    def has_noticed() -> bool:
+        for key in values:
+            node.try_call("LEVEL", "ONE", "GET", key)
+        return "the other members would have no majority" in node.log()
+
+    eventually(has_noticed, "it reads the damage")
+    write(node, "while damaged")
+    assert not (node.dir / "RETIRED").exists()
+    number = cluster.member_id(node)
+    absent.start()
+    check_replaced(cluster, node, number)
+    assert sum(path.stat().st_size > len(BLOB) for path in absent.blob_files()) == len(names) + 1
+
+
+def test_a_wiped_node_rejoins_although_the_node_in_join_is_gone(start_cluster):
+    cluster = start_cluster(size=4)
+    write(cluster.nodes[0], "key", level="ALL")
+    node = cluster.nodes[3]
+    seed = next(seed for seed in cluster.nodes if f"127.0.0.1:{seed.cluster_port}" in node.flags)
+    cluster.remove(seed)
+    number = cluster.member_id(node)
+    node.kill()
+    wipe(node)
+    node.spawn()
+    check_replaced(cluster, node, number)
+
+
+def test_a_node_that_cannot_get_a_copy_asks_less_and_less_often(start_cluster):
+    cluster = start_cluster(size=1, peers=True)
+    (first,) = cluster.nodes
+    flip_bit(first.dir / "checkpoints/0001.ckpt", 60)
+    second = cluster.create_node(*first.flags)
+    second.env = first.env
+    second.spawn()
+    eventually(lambda: "trying again in 2s" in second.log(), "the pause grows")
+    assert "this member cannot be replaced yet" in first.log()
+    write(first, "key")

@@ -80,6 +80,11 @@ impl AddressBook {
         *learned = endpoints;
     }
 
+    /// All learned endpoints.
+    pub(super) fn learned(&self) -> Vec<Endpoint> {
+        self.0.lock().members.values().flat_map(|entry| entry.learned.clone()).collect()
+    }
+
     /// Where to look for a member: at its recorded address, and then at the learned ones.
     pub(super) fn endpoints(&self, member: &Member) -> Vec<Endpoint> {
         let recorded = Endpoint::of(member);

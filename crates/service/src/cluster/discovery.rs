@@ -1,8 +1,8 @@
 //! Asks any node what it is: empty, a single node, or a member. Nodes use this to find their cluster.
 //!
 //! ```text
-//! STATUS 1                                   ─► bytes:u32 status
-//! REMOVE 2  cluster:16 member:u64 instance:16 ─► a text: empty if the removal is committed, else the reason
+//! STATUS 1                                                 ─► bytes:u32 status
+//! REMOVE 2  cluster:16 member:u64 instance:16 requester:u8 ─► a text: empty for success, else the reason
 //!
 //! status   instance:16 uptime_ms:u64 state
 //! state    0 settings address plan             empty; the plan is empty, or the file `MEMBERS` of a cluster to be formed
@@ -181,17 +181,39 @@ pub(super) fn is_own(answer: &io::Result<Status>, credentials: &Credentials) -> 
     answer.as_ref().is_ok_and(|status| status.instance == credentials.instance)
 }
 
-/// Asks the leader, on a connection for [`Purpose::Discovery`], to remove a member that this process replaces.
+/// A request to remove a member whose data was lost or damaged.
+#[derive(Clone, Copy)]
+pub(super) struct Removal {
+    pub(super) cluster: ClusterId,
+    pub(super) member: MemberId,
+    /// The process that asks.
+    pub(super) instance: InstanceId,
+    pub(super) requester: Requester,
+}
+
+/// What the process that asks for a removal is. The numbers are sent between nodes.
+#[derive(Clone, Copy, PartialEq, Eq)]
+#[repr(u8)]
+pub(super) enum Requester {
+    /// It will join in the member's place.
+    Successor = 0,
+    /// It is the member.
+    Member = 1,
+    /// It is the member, and only asks whether it could be removed now.
+    CheckingMember = 2,
+}
+
+/// Sends a request to the leader, on a connection for [`Purpose::Discovery`].
 ///
 /// # Errors
-/// The removal is not known to be committed.
+/// The request is refused, or its outcome is unknown.
 pub(super) async fn remove(
     mut stream: Stream,
-    credentials: &Credentials,
-    cluster: ClusterId,
-    member: MemberId,
+    Removal { cluster, member, instance, requester }: Removal,
 ) -> io::Result<()> {
-    stream.write_all(&[&[REMOVE][..], &cluster.0, &member.0.to_be_bytes(), &credentials.instance.0].concat()).await?;
+    stream
+        .write_all(&[&[REMOVE][..], &cluster.0, &member.0.to_be_bytes(), &instance.0, &[requester as u8]].concat())
+        .await?;
     stream.flush().await?;
     let reason = timeout(REMOVE_TIME_MAX, read_text(&mut stream)).await??;
     if reason.is_empty() { Ok(()) } else { Err(io::Error::other(reason)) }
@@ -216,7 +238,13 @@ pub(super) async fn serve(coordinator: &Coordinator, mut stream: Stream) -> io::
             stream.read_exact(&mut cluster_id).await?;
             let member = MemberId(stream.read_u64().await?);
             stream.read_exact(&mut instance).await?;
-            let removed = replacement::remove(coordinator, ClusterId(cluster_id), member, InstanceId(instance)).await;
+            let requester = match stream.read_u8().await? {
+                0 => Requester::Successor,
+                1 => Requester::Member,
+                _ => Requester::CheckingMember,
+            };
+            let request = Removal { cluster: ClusterId(cluster_id), member, instance: InstanceId(instance), requester };
+            let removed = replacement::remove(coordinator, request).await;
             write_text(&mut stream, &removed.err().unwrap_or_default()).await?;
             stream.flush().await
         }

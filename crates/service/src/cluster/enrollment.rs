@@ -9,7 +9,7 @@
 //! Meanwhile the node answers on its cluster port. Members that connect there show it where their cluster is.
 
 use super::address::{Address, Endpoint};
-use super::discovery::{self, Answers, MemberInfo, State, Status};
+use super::discovery::{self, Answers, MemberInfo, Removal, Requester, State, Status};
 use super::fencing;
 use super::formation::{self, Plan, Step};
 use super::handshake::{self, Credentials, Incoming, Purpose};
@@ -33,8 +33,11 @@ use tokio::task::JoinSet;
 
 /// Pause between two rounds.
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
-/// Pause after a failed request to join. Each such request may use up a member number.
-const JOIN_RETRY_INTERVAL: Duration = Duration::from_secs(1);
+/// Shortest and longest pause after a failed request to join. Each request may cost a member number and a copy of the data.
+const JOIN_PAUSE_MIN: Duration = Duration::from_millis(500);
+const JOIN_PAUSE_MAX: Duration = Duration::from_mins(1);
+/// If the node in `join` does not answer for this long, members that connect to this node are asked, too.
+const SEED_TIME_MAX: Duration = Duration::from_secs(3);
 /// How long a node that knows no other waits for a member to connect. Members retry five times a second.
 const CONTACT_TIME_MAX: Duration = Duration::from_secs(1);
 /// Rounds in which the node in `join` refuses the secret before this one gives up. A stopping node looks the same once.
@@ -103,6 +106,7 @@ pub(super) struct Enrollment<'a> {
     /// Addresses that members gave in the last round.
     hints: BTreeSet<Endpoint>,
     denial_count: u32,
+    join_pause: Duration,
     begun: Instant,
 }
 
@@ -135,6 +139,7 @@ impl<'a> Enrollment<'a> {
             listening,
             hints,
             denial_count: 0,
+            join_pause: JOIN_PAUSE_MIN,
             begun,
         }
     }
@@ -175,7 +180,7 @@ impl<'a> Enrollment<'a> {
     async fn round(&mut self) -> io::Result<Round> {
         let mut endpoints = std::mem::take(&mut self.hints);
         endpoints.extend(self.seeds.all().chain(&self.former.contacts).cloned());
-        if self.seeds.join.is_none() || self.former.cluster.is_some() {
+        if self.seeds.join.is_none() || self.former.cluster.is_some() || SEED_TIME_MAX < self.begun.elapsed() {
             endpoints.extend(self.listening.lock().contacts.iter().cloned());
         }
         let answers = discovery::survey(endpoints, self.credentials).await;
@@ -338,7 +343,8 @@ impl<'a> Enrollment<'a> {
                 self.former.write(self.data_dir)?;
             }
             let stream = handshake::dial(&leader.host, leader.port, self.credentials, Purpose::Discovery).await?;
-            discovery::remove(stream, self.credentials, info.members.cluster, member).await
+            let (cluster, instance) = (info.members.cluster, self.credentials.instance);
+            discovery::remove(stream, Removal { cluster, member, instance, requester: Requester::Successor }).await
         };
         match removed.await {
             Ok(()) => {
@@ -389,8 +395,11 @@ impl<'a> Enrollment<'a> {
             Ok(()) => Ok(Round::Done(Outcome::Joined)),
             Err(error) if error.kind() == io::ErrorKind::Unsupported => Err(cannot_join(endpoint, &error)),
             Err(error) => {
-                tokio::time::sleep(JOIN_RETRY_INTERVAL).await;
-                Ok(Round::Wait(format!("cannot join through {endpoint}: {error}")))
+                let pause = self.join_pause;
+                tracing::warn!("cannot join through {endpoint}: {error}; trying again in {pause:?}");
+                tokio::time::sleep(pause).await;
+                self.join_pause = JOIN_PAUSE_MAX.min(pause * 2);
+                Ok(Round::Again)
             }
         }
     }

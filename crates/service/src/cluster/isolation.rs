@@ -53,14 +53,19 @@ async fn investigate(coordinator: &Coordinator, cluster: &Cluster, hints: &mut B
     // Anonymously first, because members refuse a clone.
     let anonymous = coordinator.credentials.with_identity(None);
     let answers = discovery::survey(endpoints, &anonymous).await;
-    let uptime_ms = anonymous.started.elapsed().as_millis() as u64;
     let mut successors = BTreeSet::new();
     let mut is_removed = false;
     let mut reached = Vec::new();
-    for (endpoint, status, info) in others(&answers, coordinator) {
+    for (endpoint, info) in Vec::from_iter(others(&answers, coordinator)) {
         hints.extend(info.endpoints.iter().map(|(_, endpoint)| endpoint.clone()));
         if info.me == me {
-            if uptime_ms < status.uptime_ms {
+            // Asked again, because the survey may have waited seconds for another node.
+            let twin = discovery::status(endpoint, &anonymous).await;
+            let is_older = |twin: Status| {
+                twin.member().is_some_and(|info| info.me == me)
+                    && anonymous.started.elapsed().as_millis() < u128::from(twin.uptime_ms)
+            };
+            if twin.is_ok_and(is_older) {
                 block_in_place(|| fencing::fence_clone(coordinator, &endpoint.to_string()));
             }
         } else if info.members.is_spent(me) {
@@ -90,10 +95,10 @@ async fn investigate(coordinator: &Coordinator, cluster: &Cluster, hints: &mut B
 fn others<'a>(
     answers: &'a Answers,
     coordinator: &'a Coordinator,
-) -> impl Iterator<Item = (&'a Endpoint, &'a Status, &'a MemberInfo)> {
+) -> impl Iterator<Item = (&'a Endpoint, &'a MemberInfo)> {
     answers.iter().filter_map(|(endpoint, answer)| {
         let status = answer.as_ref().ok().filter(|status| status.instance != coordinator.credentials.instance)?;
         let info = status.member().filter(|info| info.members.cluster == coordinator.identity.cluster)?;
-        Some((endpoint, status, info))
+        Some((endpoint, info))
     })
 }

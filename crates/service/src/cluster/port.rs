@@ -13,6 +13,7 @@ use super::own_address;
 use super::pieces;
 use super::removal;
 use super::repeats::RepeatFilter;
+use super::replacement;
 use super::upgrade;
 use crate::socket::Stream;
 use bytes::Bytes;
@@ -114,6 +115,7 @@ pub(super) fn admit(
             return Err(duplicate());
         }
         identity.book.learn(member, peer.endpoints(&source_host));
+        replacement::check_contact(coordinator, peer);
         if let Some(expected) = peer.expected.filter(|expected| *expected != identity.member) {
             return Err(refused(format!("the peer expects member {expected} at this address")));
         }

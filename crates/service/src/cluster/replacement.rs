@@ -2,78 +2,110 @@
 //!
 //! ```text
 //! rolled back   stops voting at once ─► RETIRED ─► restart
-//! damaged       RETIRED ─► transfers leadership ─► asks for its removal ─► restart
+//! damaged       transfers leadership ─► waits until it can be spared ─► RETIRED ─► asks for its removal ─► restart
 //! ```
-//! A damaged member still knows what it has acknowledged, so it helps to commit its own removal. With two voters, the other
-//! could not do that alone. After the restart, `enrollment` completes the replacement.
+//! A damaged member that still runs has forgotten nothing. So it keeps voting, and keeps serving its blob files, for as long as
+//! the others need that. After the restart, `enrollment` completes the replacement.
 //!
 //! Invariant: a member is never removed at the request of another process while it is connected to the leader.
 
 use super::coordinator::Coordinator;
 use super::copy;
-use super::discovery;
+use super::discovery::{self, Removal, Requester};
 use super::handshake::{self, Purpose};
-use super::identity::InstanceId;
+use super::identity::Peer;
+use super::repeats::RepeatFilter;
 use super::retirement::MemberFiles;
-use super::view::view;
-use commands::engine::cluster::MemberState;
+use super::view::{check_majority_remains, view};
+use commands::engine::cluster::{ClusterView, MemberState};
 use node::OpenError;
-use replication::{Change, ClusterId, MemberId};
+use node::cluster::Cluster;
+use replication::{Change, Role};
 use std::error::Error;
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
+use tokio::sync::mpsc;
 use tokio::task::block_in_place;
 
 /// Pause between two looks for damage, and between two requests for removal.
-const POLL_INTERVAL: Duration = Duration::from_millis(200);
-/// How long a damaged member tries to hand over and to be removed before it restarts.
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// How long a retired member tries to be removed before it restarts.
 const LEAVE_TIME_MAX: Duration = Duration::from_secs(15);
 const HANDOVER_TIME_MAX: Duration = Duration::from_secs(5);
+/// Longest pause between two leadership transfers. Two damaged members would otherwise pass it back and forth.
+const HANDOVER_INTERVAL_MAX: Duration = Duration::from_secs(30);
 
-/// Marks the directory as retired. Returns false, and changes nothing, if no other member could replace its data.
-fn mark(data_dir: &Path, reason: &str) -> io::Result<bool> {
-    let Some(files) = MemberFiles::read(data_dir).filter(|files| !files.is_sole_voter()) else { return Ok(false) };
+/// Marks the directory as retired, with all addresses at which other members may be.
+fn mark(coordinator: &Coordinator, reason: &str) -> io::Result<()> {
     tracing::error!("{reason}; this member will be replaced, and the node will rejoin under a new number");
-    files.retirement(reason).write(data_dir).map(|()| true)
+    let files = MemberFiles::read(&coordinator.data_dir).ok_or(io::ErrorKind::NotFound)?;
+    let mut retirement = files.retirement(reason);
+    retirement.contacts.extend(coordinator.identity.book.learned());
+    retirement.write(&coordinator.data_dir)
 }
 
 /// Marks the directory as retired, and restarts the node. The member must have stopped taking part.
 pub(super) fn retire(coordinator: &Coordinator, reason: &str) {
     coordinator.begin_leaving();
-    match mark(&coordinator.data_dir, reason) {
-        Ok(true) => coordinator.server.restart(),
-        Ok(false) => tracing::error!("{reason}; this node no longer takes part in its cluster"),
+    if let Err(error) = mark(coordinator, reason) {
         // A restart would let it vote again.
-        Err(error) => {
-            tracing::error!(%error, "cannot mark the data directory; empty it before this node is started again")
-        }
+        return tracing::error!(%error, "cannot mark the data directory; empty it before this node is started again");
+    }
+    coordinator.server.restart();
+}
+
+/// Call this for each connection from a member of this cluster. A sole voter has added every member itself, so one that it
+/// does not know proves a rollback. Raft cannot show that, because a sole voter elects itself.
+pub(super) fn check_contact(coordinator: &Arc<Coordinator>, peer: &Peer) {
+    let Some(cluster) = &coordinator.node.cluster else { return };
+    let members = cluster.members();
+    let mut voters = members.list().iter().filter(|member| member.role == Role::Voter);
+    if members.next_id() <= peer.member && voters.all(|voter| voter.id == cluster.me()) && coordinator.begin_leaving() {
+        let reason = format!("this node has forgotten member {}: the data directory was rolled back", peer.member);
+        let (coordinator, runtime) = (Arc::clone(coordinator), coordinator.runtime.clone());
+        runtime.spawn_blocking(move || {
+            coordinator.node.cluster.as_ref().map(Cluster::withdraw);
+            retire(&coordinator, &reason);
+        });
     }
 }
 
-/// Has this member replaced because one of its files is damaged. A sole voter only logs the damage.
+/// Has this member replaced because one of its files is damaged.
 pub(super) fn report_damage(coordinator: &Coordinator, damage: &str) {
     let _ = coordinator.damage.try_send(damage.to_owned()); // An earlier report has the same effect.
 }
 
-/// Watches for damage for as long as the server runs.
-pub(super) async fn watch(coordinator: Arc<Coordinator>, mut reports: tokio::sync::mpsc::Receiver<String>) {
-    let logged = super::repeats::RepeatFilter::default();
-    loop {
+/// Waits for damage, and then has this member replaced.
+pub(super) async fn watch(coordinator: Arc<Coordinator>, mut reports: mpsc::Receiver<String>) {
+    let Some(cluster) = &coordinator.node.cluster else { return };
+    let damage = loop {
         let reported = tokio::time::timeout(POLL_INTERVAL, reports.recv()).await.ok().flatten();
-        let Some(damage) = reported.or_else(|| block_in_place(|| coordinator.node.take_damage())) else { continue };
-        match block_in_place(|| mark(&coordinator.data_dir, &damage)) {
-            Ok(true) => break,
-            _ if !logged.is_new(&damage) => {}
-            Ok(false) => tracing::error!("{damage}; no other member votes, so stop this node and run `larder check`"),
-            Err(error) => tracing::error!(%error, "{damage}, and the data directory cannot be marked"),
+        if let Some(damage) = reported.or_else(|| block_in_place(|| coordinator.node.take_damage())) {
+            break damage;
         }
+    };
+    let (logged, mut handover_interval, mut next_handover) = (RepeatFilter::default(), POLL_INTERVAL, Instant::now());
+    loop {
+        if cluster.serves() && next_handover <= Instant::now() {
+            let _ = cluster.hand_over(None, HANDOVER_TIME_MAX).await; // The request below sees whether it has worked.
+            handover_interval = HANDOVER_INTERVAL_MAX.min(handover_interval * 2);
+            next_handover = Instant::now() + handover_interval;
+        }
+        let checked = ask_for_removal(&coordinator, cluster, Requester::CheckingMember).await;
+        match checked.and_then(|()| block_in_place(|| mark(&coordinator, &damage))) {
+            Ok(()) => break,
+            Err(error) if logged.is_new(&error.to_string()) => {
+                tracing::error!("{damage}; this member cannot be replaced yet: {error}");
+            }
+            Err(_) => {}
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
     coordinator.begin_leaving();
     let leave = async {
-        while let Err(error) = ask_for_removal(&coordinator).await {
-            tracing::debug!(%error, "this damaged member is not removed yet");
+        while ask_for_removal(&coordinator, cluster, Requester::Member).await.is_err() {
             tokio::time::sleep(POLL_INTERVAL).await;
         }
     };
@@ -81,45 +113,63 @@ pub(super) async fn watch(coordinator: Arc<Coordinator>, mut reports: tokio::syn
     coordinator.server.restart();
 }
 
-async fn ask_for_removal(coordinator: &Coordinator) -> io::Result<()> {
-    let Some(cluster) = &coordinator.node.cluster else { return Ok(()) };
-    let _ = cluster.hand_over(None, HANDOVER_TIME_MAX).await; // The next line sees whether it has worked.
-    let (me, members) = (cluster.me(), cluster.members());
-    let leader = cluster.leader().filter(|leader| *leader != me).and_then(|leader| members.get(leader));
+async fn ask_for_removal(coordinator: &Coordinator, cluster: &Cluster, requester: Requester) -> io::Result<()> {
+    let (member, members, credentials) = (cluster.me(), cluster.members(), &coordinator.credentials);
+    let leader = cluster.leader().filter(|leader| *leader != member).and_then(|leader| members.get(leader));
     let leader = leader.ok_or_else(|| io::Error::other("no other member leads"))?;
-    let stream = handshake::dial_member(leader, &coordinator.credentials, Purpose::Discovery).await?;
-    discovery::remove(stream, &coordinator.credentials, members.cluster, me).await
+    let stream = match handshake::dial_member(leader, credentials, Purpose::Discovery).await {
+        Err(error) if error.kind() == io::ErrorKind::PermissionDenied && credentials.enabled_identity().is_none() => {
+            return Err(io::Error::other("the leader runs an old release"));
+        }
+        dialed => dialed?,
+    };
+    discovery::remove(stream, Removal { cluster: members.cluster, member, instance: credentials.instance, requester })
+        .await
 }
 
-/// Removes a member because the process `requester` replaces it. Returns when that is committed. The error is the reason.
-pub(super) async fn remove(
-    coordinator: &Coordinator,
-    cluster_id: ClusterId,
-    member: MemberId,
-    requester: InstanceId,
-) -> Result<(), String> {
-    let view = view(&coordinator.node, &coordinator.server.settings).filter(|view| view.id == cluster_id.0);
+/// Handles a request to remove a member. Returns when the removal is committed. The error is the reason.
+pub(super) async fn remove(coordinator: &Coordinator, request: Removal) -> Result<(), String> {
+    let Removal { cluster, member, instance, requester } = request;
+    let view = view(&coordinator.node, &coordinator.server.settings).filter(|view| view.id == cluster.0);
     let view = view.ok_or("the peer belongs to another cluster")?;
-    let serves = coordinator.node.cluster.as_ref().is_some_and(node::cluster::Cluster::serves);
-    if !serves {
+    if !coordinator.node.cluster.as_ref().is_some_and(Cluster::serves) {
         return Err("the peer is no longer the leader".to_owned());
     }
     let Some(state) = view.member(member.0).map(|known| known.state) else { return Ok(()) };
     let is_running = match coordinator.identity.book.connected(member) {
-        Some(instance) => instance != requester,
+        Some(connected) => connected != instance,
         // Until the upgrade, connections do not name their member.
-        None => {
-            member.0 == view.me || coordinator.credentials.enabled_identity().is_none() && state == MemberState::Alive
+        None if coordinator.credentials.enabled_identity().is_none() => {
+            requester == Requester::Successor && state == MemberState::Alive
         }
+        None => false,
     };
-    if is_running {
+    if is_running || member.0 == view.me {
         return Err("it is still running".to_owned());
     }
-    copy::change(coordinator, Change::Remove(member)).await?;
-    tracing::warn!(
-        member = member.0,
-        "removed a member whose data was lost or damaged; its node rejoins under a new number"
-    );
+    if requester != Requester::Successor {
+        check_dispensable(coordinator, &view, member.0)?;
+    }
+    if requester != Requester::CheckingMember {
+        copy::change(coordinator, Change::Remove(member)).await?;
+        tracing::warn!(
+            member = member.0,
+            "removed a member whose data was lost or damaged; its node rejoins under a new number"
+        );
+    }
+    Ok(())
+}
+
+/// Checks that the other members need neither the vote nor the blob files of a running member.
+fn check_dispensable(coordinator: &Coordinator, view: &ClusterView, member: u64) -> Result<(), String> {
+    check_majority_remains(&view.members, member).map_err(|_| "the other members would have no majority")?;
+    // A new leader may have applied names whose files it has not looked for yet.
+    block_in_place(|| coordinator.node.settle_blobs()).map_err(|error| error.to_string())?;
+    let others_lack =
+        view.members.iter().any(|other| other.id != member && other.lacks_blobs && other.state == MemberState::Alive);
+    if others_lack || coordinator.node.blobs.store.wanted_count() != Some(0) {
+        return Err("another member is still fetching blob files".to_owned());
+    }
     Ok(())
 }
 
@@ -134,7 +184,10 @@ pub(super) fn is_damage(error: &(dyn Error + 'static)) -> bool {
 /// Call this before the process stops for a fatal error of the journal. If the error is damage that other members can make up
 /// for, this restarts the process and does not return.
 pub(crate) fn restart_if_replaceable(data_dir: &Path, error: &journal::Error) {
-    if is_damage(error) && mark(data_dir, &error.to_string()).unwrap_or(false) {
+    if is_damage(error)
+        && let Some(files) = MemberFiles::read(data_dir).filter(|files| !files.is_sole_voter())
+        && files.retirement(&error.to_string()).write(data_dir).is_ok()
+    {
         crate::program::restart();
     }
 }

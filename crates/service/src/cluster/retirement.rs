@@ -8,7 +8,8 @@
 //!
 //! Deliberately not here: talking to the cluster (`replacement`, `enrollment`).
 //!
-//! Invariant: no file is moved before the removal is committed. Blob files stay where they are, and nothing is deleted.
+//! Invariant: no file is moved before the removal is committed. Nothing is deleted. Blob files stay in place, and
+//! get a hard link beside the journal, because the new member deletes those that its cluster does not know.
 
 use super::address::{Address, Endpoint};
 use env::RealDisk;
@@ -22,6 +23,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 const MARKER_FILE: &str = "RETIRED";
+const BLOBS_DIR: &str = "blobs";
 const SET_ASIDE_DIR: &str = "set-aside";
 
 /// What a data directory says about its member. A file that is missing or damaged is `None`.
@@ -132,6 +134,9 @@ impl Retirement {
             .ok_or(io::ErrorKind::AlreadyExists)?;
         fs::create_dir_all(&target)?;
         sync(&[&parent, data_dir])?;
+        if let Err(error) = link_files(&data_dir.join(BLOBS_DIR), &target.join(BLOBS_DIR)) {
+            tracing::warn!(%error, "cannot link the blob files to the journal that is set aside");
+        }
         for name in names {
             fs::rename(data_dir.join(name), target.join(name))?;
         }
@@ -140,13 +145,31 @@ impl Retirement {
     }
 }
 
+/// Creates a hard link in `target` for each file below `source` that has none yet.
+fn link_files(source: &Path, target: &Path) -> io::Result<()> {
+    if !source.exists() {
+        return Ok(());
+    }
+    fs::create_dir_all(target)?;
+    for entry in fs::read_dir(source)? {
+        let entry = entry?;
+        let link = target.join(entry.file_name());
+        if entry.file_type()?.is_dir() {
+            link_files(&entry.path(), &link)?;
+        } else if !link.exists() {
+            fs::hard_link(entry.path(), link)?;
+        }
+    }
+    sync(&[target])
+}
+
 /// Whether the directory has blob files or set-aside files. Then a cluster has existed, and may still need them.
 pub(super) fn has_leftovers(data_dir: &Path) -> bool {
     fn has_file(dir: &Path) -> bool {
         let mut entries = fs::read_dir(dir).into_iter().flatten().flatten();
         entries.any(|entry| !entry.path().is_dir() || has_file(&entry.path()))
     }
-    ["blobs", SET_ASIDE_DIR].into_iter().any(|name| has_file(&data_dir.join(name)))
+    [BLOBS_DIR, SET_ASIDE_DIR].into_iter().any(|name| has_file(&data_dir.join(name)))
 }
 
 /// Removes a file of the data directory, if it exists, and syncs the directory.
@@ -194,6 +217,8 @@ mod tests {
             "set-aside/member-3.2/journal/1",
         ];
         assert_eq!(paths.map(|path| fs::read_to_string(dir.join(path)).unwrap()), ["blob", "first", "rest", "second"]);
+        fs::remove_dir_all(dir.join("blobs")).unwrap();
+        assert_eq!(fs::read_to_string(dir.join("set-aside/member-3/blobs/00/file")).unwrap(), "blob");
         assert!(has_leftovers(dir));
         assert_eq!(Retirement::read(dir).unwrap(), Some(retirement));
     }

@@ -167,7 +167,7 @@ async fn await_member_states(node: &Node, settings: &Settings) -> Option<Cluster
 
 /// Refuses to remove a member if no majority of the remaining voters is alive: the cluster could not even undo that.
 /// Returns whether any voter remains.
-fn check_majority_remains(members: &[MemberView], id: u64) -> Result<bool, String> {
+pub(super) fn check_majority_remains(members: &[MemberView], id: u64) -> Result<bool, String> {
     let left: Vec<&MemberView> = members.iter().filter(|member| member.votes && member.id != id).collect();
     let alive_count = left.iter().filter(|member| member.state == MemberState::Alive).count();
     if left.is_empty() || left.len() / 2 < alive_count {
