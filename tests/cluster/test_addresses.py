@@ -1,12 +1,16 @@
 """Members that change their addresses, and clones of a data directory."""
 
+import contextlib
 import functools
 import subprocess
+from collections.abc import Iterator
+from pathlib import Path
 
 import pytest
 
 from tests.harness import Cluster, run_larder, wait_until
 from tests.harness.faults import copy_directory, move, restore_directory
+from tests.harness.network import in_namespace
 
 eventually = functools.partial(wait_until, ignore=(OSError, EOFError, AssertionError))
 
@@ -90,3 +94,47 @@ def test_a_member_that_does_not_hear_the_leader_is_not_alive():
         node.flags += ["--cluster-host", node.host, "--bind", "127.0.0.1"]
         node.spawn()
         eventually(lambda: cluster.leader().members()[number][b"state"] == b"DEAD", "it counts as dead")
+
+
+@contextlib.contextmanager
+def private_hosts_file(path: Path) -> Iterator[None]:
+    """Makes `path` the /etc/hosts of this test's mount namespace."""
+    assert in_namespace()
+    path.touch()
+    subprocess.run(["mount", "--bind", path, "/etc/hosts"], check=True)
+    try:
+        yield
+    finally:
+        subprocess.run(["umount", "--lazy", "/etc/hosts"], check=True)
+
+
+@pytest.mark.netns
+def test_members_keep_their_names_while_dns_lags(tmp_path):
+    """Two members swap their IP addresses, so that each one's name reaches the other."""
+    with private_hosts_file(tmp_path / "hosts"), Cluster(size=0) as cluster:
+        first, one, other = cluster.create_peers(3)
+        (tmp_path / "hosts").write_text("".join(f"{node.host} db{node.number}\n" for node in cluster.nodes))
+        for node in cluster.nodes:
+            node.ports["cluster"], node.env["LARDER_CLUSTER_PEERS"] = 7379, "db1,db2,db3"
+            node.spawn()
+        eventually(lambda: first.call("LEVEL", "ALL", "SET", "key", "value") == b"OK", "all members replicate")
+        one.kill()
+        other.kill()
+        one.dir, other.dir = other.dir, one.dir
+        cluster.heal()
+        # The client ports have moved, too, so the members report their addresses.
+        eventually(
+            lambda: [first.members()[n][b"port"] for n in (2, 3)] == [other.port, one.port], "they have reported"
+        )
+        assert [row[b"host"] for row in first.members().values()] == [b"db1", b"db2", b"db3"]
+
+
+@pytest.mark.netns
+def test_one_name_for_all_nodes_is_refused(tmp_path):
+    with private_hosts_file(tmp_path / "hosts"), Cluster(size=0) as cluster:
+        nodes = cluster.create_peers(2)
+        (tmp_path / "hosts").write_text("".join(f"{node.host} larder\n" for node in nodes))
+        nodes[0].ports["cluster"], nodes[0].env["LARDER_CLUSTER_PEERS"] = 7379, "larder"
+        nodes[0].env["RESOLV_MULTI"] = "on"
+        nodes[0].spawn()
+        assert nodes[0].wait() == 2 and "must list each node" in nodes[0].log()

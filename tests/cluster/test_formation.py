@@ -214,3 +214,31 @@ def test_a_second_cluster_stops_when_the_older_one_returns_but_a_rescued_one_doe
     first.flags += ["--join", f"127.0.0.1:{others[0].cluster_port}"]
     first.spawn()
     cluster.wait_until_whole()
+
+
+def test_a_peer_ignores_another_cluster_that_had_a_member_at_its_address(start_cluster):
+    """Both have the same secret, and the new peer is listed under a name."""
+    older, newer = start_cluster(peers=True), start_cluster(size=0)
+    gone = older.follower()
+    gone.kill()
+    nodes = newer.create_peers(2)
+    nodes[0].ports["cluster"] = gone.cluster_port
+    for node in nodes:
+        node.env["LARDER_CLUSTER_PEERS"] = ",".join(f"localhost:{peer.cluster_port}" for peer in nodes)
+    nodes[0].spawn()
+    # The members of the older cluster connect to it meanwhile.
+    wait_until(lambda: "a member cannot be reached" in older.leader().log(), "the older cluster misses its member")
+    nodes[1].spawn()
+    newer.wait_until_serving()
+    assert cluster_ids(nodes).isdisjoint(cluster_ids(older.running()))
+    assert sorted(older.leader().members()) == [1, 2, 3]
+
+
+def test_peers_that_serve_different_clusters_say_so(start_cluster):
+    """As after a restore on each node."""
+    cluster = start_cluster(size=2, peers=True)
+    for node in cluster.nodes:
+        node.kill()
+        assert run_larder("cluster", "rescue", "--data-dir", node.dir).returncode == 0
+    cluster.heal()
+    wait_for_log(cluster.nodes[1], "serves another cluster with separate data")

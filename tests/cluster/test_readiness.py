@@ -1,6 +1,7 @@
 """`/health/ready` tells whether a member can serve commands, which needs a quorum."""
 
 from tests.harness import Http, wait_until
+from tests.harness.faults import flip_bit
 
 
 def health(node, path):
@@ -24,3 +25,22 @@ def test_a_member_is_ready_only_with_a_quorum(start_cluster):
         assert health(survivor, "live").status == 200
         victim.start()
     wait_for_status(cluster.nodes, 200)
+
+
+def test_a_new_member_is_ready_only_when_it_votes(start_cluster):
+    """It stays a learner while it lacks a blob file, which only a stopped member has."""
+    cluster = start_cluster(peers=True)
+    holder = cluster.follower()
+    wait_until(lambda: holder.call("BLOB", "CREATE", "files") == b"OK", "the bucket exists")
+    wait_until(lambda: holder.http().request("PUT", "/v1/blobs/files/one", b"x" * 200_000).status == 204, "a blob")
+    wait_until(lambda: all(any(node.dir.glob("blobs/??/*")) for node in cluster.nodes), "all have the file")
+    holder.kill()
+    for node in cluster.running():
+        flip_bit(next(node.dir.glob("blobs/??/*")), 100)
+    new = cluster.create_node(*holder.flags, "--cluster-host 127.0.0.1")
+    new.env = holder.env
+    new.start()
+    wait_until(lambda: b"joining" in health(new, "ready").body, "it has a leader, but does not vote")
+    assert (health(new, "ready").status, health(new, "ready?local").status) == (503, 200)
+    holder.start()
+    wait_for_status([new], 200)

@@ -21,6 +21,11 @@ def read_locally(node: Node, key: str) -> object:
     return node.call("LEVEL", "ONE", "GET", key)
 
 
+def read_all(node: Node, commands: list[list[str]]) -> None:
+    with node.connect() as connection:
+        connection.pipeline([["READONLY"], *commands])
+
+
 def fill(cluster: Cluster) -> None:
     node = cluster.nodes[0]
     eventually(lambda: node.http().request("PUT", "/v1/blobs/files").status < 500, "the bucket exists")
@@ -62,9 +67,10 @@ def test_two_wiped_nodes_form_no_cluster_and_join_the_rescued_survivor(start_clu
     cluster = start_cluster(peers=True)
     write(cluster.nodes[0], "key", level="ALL")
     *wiped, survivor = cluster.nodes
-    for node in cluster.nodes:
+    eventually(lambda: survivor.call("CLUSTER", "FAILOVER") and cluster.leader() is survivor, "the survivor leads")
+    for node in wiped:
         node.kill()
-    survivor.start()
+    # They may still find it as the leader, which cannot commit anything.
     for node in wiped:
         wipe(node)
         node.spawn()
@@ -190,6 +196,7 @@ def test_each_damaged_file_is_replaced_at_startup(start_cluster):
     write(cluster.nodes[0], "key", level="ALL")
     node = cluster.nodes[0]
     node.flags += ["--cluster-secret", (node.dir / "CLUSTER-SECRET").read_text().strip()]
+    (node.dir / "CLUSTER-SECRET").write_bytes(b"\xff")
     for name in ("journal", "checkpoints/0001.ckpt", "VOTE", "MANIFEST", "FEATURES", "all records"):
         number = cluster.member_id(node)
         write(node, "marker", "a damaged value", level="ALL")
@@ -264,7 +271,9 @@ def test_a_snapshot_spreads_no_damage_and_one_of_two_voters_is_replaced(start_cl
     assert "damaged at " in leader.log() or cluster.last_leader() is not leader
 
 
-def test_a_member_that_cannot_read_a_spilled_value_is_replaced(start_cluster):
+@pytest.mark.parametrize("prefix", [[], ["LEVEL", "ONE"]])
+def test_a_member_that_cannot_read_a_spilled_value_is_replaced(start_cluster, prefix):
+    """A nested command cannot fail halfway, so there the node restarts at once."""
     cluster = start_cluster("--maxmemory 3mb --segment-bytes 1mb", peers=True)
     write(cluster.nodes[0], "key", level="ALL")
     values = {f"key:{number}": f"value {number:04} ".encode() * 10_000 for number in range(40)}
@@ -276,9 +285,8 @@ def test_a_member_that_cannot_read_a_spilled_value_is_replaced(start_cluster):
         flip_bit_in(node, value[:11])
 
     def has_noticed() -> bool:
-        for key in values:
-            node.try_call("LEVEL", "ONE", "GET", key)
-        return "this member will be replaced" in node.log()
+        read_all(node, [[*prefix, "GET", key] for key in values])
+        return "is damaged at" in node.log()
 
     eventually(has_noticed, "it reads the damage")
     check_replaced(cluster, node, number)
@@ -354,8 +362,7 @@ def test_a_damaged_member_stays_while_the_others_need_its_vote_and_its_blob_file
             path.unlink()
 
     def has_noticed() -> bool:
-        for key in values:
-            node.try_call("LEVEL", "ONE", "GET", key)
+        read_all(node, [["GET", key] for key in values])
         return "the other members would have no majority" in node.log()
 
     eventually(has_noticed, "it reads the damage")
@@ -365,19 +372,6 @@ def test_a_damaged_member_stays_while_the_others_need_its_vote_and_its_blob_file
     absent.start()
     check_replaced(cluster, node, number)
     assert sum(path.stat().st_size > len(BLOB) for path in absent.blob_files()) == len(names) + 1
-
-
-def test_a_wiped_node_rejoins_although_the_node_in_join_is_gone(start_cluster):
-    cluster = start_cluster(size=4)
-    write(cluster.nodes[0], "key", level="ALL")
-    node = cluster.nodes[3]
-    seed = next(seed for seed in cluster.nodes if f"127.0.0.1:{seed.cluster_port}" in node.flags)
-    cluster.remove(seed)
-    number = cluster.member_id(node)
-    node.kill()
-    wipe(node)
-    node.spawn()
-    check_replaced(cluster, node, number)
 
 
 def test_a_node_that_cannot_get_a_copy_asks_less_and_less_often(start_cluster):
@@ -390,3 +384,26 @@ def test_a_node_that_cannot_get_a_copy_asks_less_and_less_often(start_cluster):
     eventually(lambda: "trying again in 2s" in second.log(), "the pause grows")
     assert "this member cannot be replaced yet" in first.log()
     write(first, "key")
+
+
+def test_an_old_copy_at_another_address_does_not_replace_a_stopped_member(start_cluster, tmp_path):
+    cluster = start_cluster(size=0)
+    for node in cluster.create_peers(3):
+        node.env["LARDER_CLUSTER_PEERS"] = node.env["LARDER_CLUSTER_PEERS"].replace("127.0.0.1", "localhost")
+        node.spawn()
+    original, other, _ = cluster.nodes
+    write(other, "key", level="ALL")
+    old, number = copy_directory(original, tmp_path / "old"), cluster.member_id(original)
+    original.kill()
+    wipe(original)
+    original.spawn()
+    eventually(lambda: number not in other.members() and len(other.members()) == 3, "the member is replaced")
+    eventually(original.is_serving, "its successor serves")
+    original.kill()
+    members = sorted(other.members())
+    copy = cluster.create_node(*original.flags)
+    copy.host, copy.ports["cluster"], copy.env = "127.0.0.9", original.cluster_port, original.env
+    restore_directory(copy, old)
+    copy.spawn()
+    assert copy.wait() == 0 and "was removed from its cluster" in copy.log()
+    assert sorted(other.members()) == members

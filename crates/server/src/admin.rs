@@ -47,6 +47,7 @@ const _: () = assert!(HEAD_SECONDS_MAX < CONNECTION_SECONDS_MAX, "a late head mu
 
 const TEXT: &str = "text/plain; charset=utf-8";
 const NO_QUORUM: &str = "no quorum: this node is not in contact with a leader that serves commands\n";
+const JOINING: &str = "joining: this node is catching up, and does not vote yet\n";
 const INDEX: &str = "larder\n\n/metrics       Prometheus metrics\n/health/live   liveness probe\n\
                      /health/ready  readiness probe\n";
 
@@ -123,10 +124,11 @@ fn respond<B>(request: &Request<B>, source: &Arc<dyn MetricsSource>) -> Response
         "/health/live" => text_response(StatusCode::OK, TEXT, "alive\n".to_owned()),
         "/health/ready" => match source.health() {
             Health::Ready => text_response(StatusCode::OK, TEXT, "ready\n".to_owned()),
-            Health::NoQuorum if request.uri().query() == Some("local") => {
+            Health::NoQuorum | Health::Joining if request.uri().query() == Some("local") => {
                 text_response(StatusCode::OK, TEXT, "ready\n".to_owned())
             }
             Health::NoQuorum => text_response(StatusCode::SERVICE_UNAVAILABLE, TEXT, NO_QUORUM.to_owned()),
+            Health::Joining => text_response(StatusCode::SERVICE_UNAVAILABLE, TEXT, JOINING.to_owned()),
             Health::NotReady(why) => text_response(StatusCode::SERVICE_UNAVAILABLE, TEXT, format!("{why}\n")),
         },
         _ => text_response(StatusCode::NOT_FOUND, TEXT, format!("not found; the available paths are:\n\n{INDEX}")),

@@ -72,7 +72,7 @@ pub struct Counts {
 pub struct Node {
     pub id: MemberId,
     plant: Plant,
-    disk: SimDisk,
+    pub disk: SimDisk,
     clock: Arc<SimClock>,
     pub(super) journal: Arc<Journal>,
     pub(super) keyspace: Keyspace,

@@ -8,7 +8,6 @@
 //!
 //! Deliberately not here: the server time itself ([`node::clock`]). Elections never depend on clocks.
 
-use super::address::Address;
 use super::coordinator::Coordinator;
 use super::handshake::{self, Credentials, Purpose};
 use crate::socket::Stream;
@@ -79,8 +78,7 @@ async fn ask(node: &Node, credentials: &Credentials, voter: &Member, stream: Opt
     let mut stream = if let Some(stream) = stream {
         stream
     } else {
-        let address: Address = voter.address.parse().map_err(io::Error::other)?;
-        handshake::dial(&address.host, address.port, credentials, Purpose::Clock).await?
+        handshake::dial_member(voter, credentials, Purpose::Clock).await?
     };
     let asked_ns = node.clock.monotonic_ns();
     stream.write_u8(0).await?;

@@ -21,7 +21,7 @@ use super::retirement::Retirement;
 use crate::listener;
 use crate::socket::Stream;
 use parking_lot::Mutex;
-use replication::{Member, MemberId};
+use replication::{ClusterId, Member, MemberId};
 use socket2::Socket;
 use std::collections::BTreeSet;
 use std::io;
@@ -36,8 +36,6 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 /// Shortest and longest pause after a failed request to join. Each request may cost a member number and a copy of the data.
 const JOIN_PAUSE_MIN: Duration = Duration::from_millis(500);
 const JOIN_PAUSE_MAX: Duration = Duration::from_mins(1);
-/// If the node in `join` does not answer for this long, members that connect to this node are asked, too.
-const SEED_TIME_MAX: Duration = Duration::from_secs(3);
 /// How long a node that knows no other waits for a member to connect. Members retry five times a second.
 const CONTACT_TIME_MAX: Duration = Duration::from_secs(1);
 /// Rounds in which the node in `join` refuses the secret before this one gives up. A stopping node looks the same once.
@@ -101,6 +99,8 @@ pub(super) struct Enrollment<'a> {
     own: Address,
     is_host_configured: bool,
     former: Retirement,
+    /// The cluster that the directory has belonged to. The node joins no other.
+    cluster: Option<ClusterId>,
     plan: Option<Plan>,
     listening: Arc<Mutex<Listening>>,
     /// Addresses that members gave in the last round.
@@ -134,6 +134,7 @@ impl<'a> Enrollment<'a> {
             seeds,
             own,
             is_host_configured,
+            cluster: former.cluster,
             former,
             plan,
             listening,
@@ -180,12 +181,20 @@ impl<'a> Enrollment<'a> {
     async fn round(&mut self) -> io::Result<Round> {
         let mut endpoints = std::mem::take(&mut self.hints);
         endpoints.extend(self.seeds.all().chain(&self.former.contacts).cloned());
-        if self.seeds.join.is_none() || self.former.cluster.is_some() || SEED_TIME_MAX < self.begun.elapsed() {
+        if self.seeds.join.is_none() || self.cluster.is_some() {
             endpoints.extend(self.listening.lock().contacts.iter().cloned());
         }
         let answers = discovery::survey(endpoints, self.credentials).await;
-        let members: Vec<_> =
+        let mut members: Vec<_> =
             answers.iter().filter_map(|(at, answer)| Some((at, answer.as_ref().ok()?.member()?))).collect();
+        // Another cluster with the same secret may have had a member at this IP address.
+        let is_listed = |endpoint: &Endpoint| self.seeds.peers.contains(endpoint);
+        let is_named = |(at, info): &(&Endpoint, &MemberInfo)| {
+            is_listed(at) || info.members.list().iter().filter_map(Endpoint::of).any(|at| is_listed(&at))
+        };
+        if self.cluster.is_none() && !self.seeds.peers.is_empty() && !members.iter().any(is_named) {
+            members.clear();
+        }
         if let Some(plan) = &self.plan
             && members.iter().any(|(_, info)| info.members.cluster == plan.members.cluster)
         {
@@ -198,6 +207,12 @@ impl<'a> Enrollment<'a> {
             return self.approach_old_release(endpoint).await;
         }
         self.denial_count = 0;
+        if let [only] = &self.seeds.peers[..]
+            && has_several_addresses(only).await
+        {
+            let why = format!("`cluster-peers` must list each node, but {} has several addresses", only.host);
+            return Err(io::Error::new(io::ErrorKind::InvalidInput, why));
+        }
         self.without_members(&answers)
     }
 
@@ -249,7 +264,7 @@ impl<'a> Enrollment<'a> {
 
     /// Whether `endpoint` is the setting `join` of a new node. An operator is probably watching, so mistakes are fatal.
     fn is_first_join(&self, endpoint: &Endpoint) -> bool {
-        self.seeds.join.as_ref() == Some(endpoint) && self.former.cluster.is_none()
+        self.seeds.join.as_ref() == Some(endpoint) && self.cluster.is_none()
     }
 
     /// Members have answered: takes the next step towards joining their cluster.
@@ -269,8 +284,8 @@ impl<'a> Enrollment<'a> {
             )));
         }
         let seeded = members.iter().find(|(endpoint, _)| self.seeds.all().any(|seed| seed == *endpoint));
-        let cluster = self.former.cluster.unwrap_or(seeded.map_or(first_info, |(_, info)| info).members.cluster);
-        let is_listed = |endpoint: &Endpoint| self.seeds.peers.contains(endpoint) && self.former.cluster.is_none();
+        let cluster = self.cluster.unwrap_or(seeded.map_or(first_info, |(_, info)| info).members.cluster);
+        let is_listed = |endpoint: &Endpoint| self.seeds.peers.contains(endpoint) && self.cluster.is_none();
         if let Some((other, _)) = members.iter().find(|(at, info)| info.members.cluster != cluster && is_listed(at)) {
             return Ok(Round::Wait(format!(
                 "the nodes in `cluster-peers` belong to different clusters, such as {other}"
@@ -302,7 +317,10 @@ impl<'a> Enrollment<'a> {
                 Some(found) => *found,
                 None => return Ok(Round::Wait("it has no leader at the moment".to_owned())),
             };
-        self.former.cluster = Some(cluster);
+        if self.former.cluster.replace(cluster).is_some_and(|earlier| earlier != cluster) {
+            // A survivor was rescued while this node waited.
+            self.former.member = None;
+        }
         self.former.contacts.clone_from(&self.hints);
         let is_predecessor = |member: &&Member| {
             let reaches_this_node = |at: Endpoint| {
@@ -328,6 +346,10 @@ impl<'a> Enrollment<'a> {
             Some(entry) => Some(Address { host: entry.host.clone(), ..self.own.clone() }),
             // Only the address can tell which member a wiped node was.
             None if self.former.member.is_none() && entries.any(|entry| is_unreachable(&answers[entry])) => None,
+            // The directory has the name of another node, so it is a copy of that node's.
+            None if self.seeds.peers.contains(&self.own.endpoint()) && !self.is_host_configured => {
+                answers[&self.own.endpoint()].is_ok().then(|| Address { host: String::new(), ..self.own.clone() })
+            }
             None => Some(self.own.clone()),
         }
     }
@@ -428,6 +450,14 @@ fn note_connection(
 fn is_led_by_old_release(info: &MemberInfo, answers: &Answers) -> bool {
     let mut endpoints = info.endpoints.iter().filter(|(member, _)| Some(*member) == info.leader);
     endpoints.any(|(_, endpoint)| answers.get(endpoint).is_some_and(is_denied))
+}
+
+/// Whether a name has several IPv4 or several IPv6 addresses. If it stands for all nodes, each would form its own cluster.
+async fn has_several_addresses(endpoint: &Endpoint) -> bool {
+    let resolved = tokio::net::lookup_host((endpoint.host.as_str(), endpoint.port)).await;
+    let addresses: BTreeSet<_> = resolved.into_iter().flatten().collect();
+    let ipv4_count = addresses.iter().filter(|address| address.is_ipv4()).count();
+    1 < ipv4_count.max(addresses.len() - ipv4_count)
 }
 
 fn is_denied(answer: &io::Result<Status>) -> bool {

@@ -81,9 +81,8 @@ async fn investigate(coordinator: &Coordinator, cluster: &Cluster, hints: &mut B
         discovery::survey(reached, &coordinator.credentials).await;
         return false;
     }
-    let own = coordinator.identity.address.lock().endpoint();
     let answers = discovery::survey(successors, &anonymous).await;
-    if answers.iter().any(|(endpoint, answer)| *endpoint == own || discovery::is_own(answer, &anonymous)) {
+    if answers.values().any(|answer| discovery::is_own(answer, &anonymous)) {
         let reason = format!("the data directory is an old copy of member {me}, which this node has since replaced");
         block_in_place(|| replacement::retire(coordinator, &reason));
         return false;

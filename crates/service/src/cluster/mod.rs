@@ -80,4 +80,4 @@ pub(crate) use replacement::restart_if_replaceable;
 pub use retirement::Retirement;
 pub use runtime::PeerRuntime;
 pub use startup::{Membership, OpenedNode, exclusion, open};
-pub use view::{Changed, change, has_cluster_mode, has_quorum, invitation, view};
+pub use view::{Changed, change, has_cluster_mode, has_quorum, invitation, is_joining, view};

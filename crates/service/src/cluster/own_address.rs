@@ -9,21 +9,27 @@
 use super::address::{Address, Endpoint};
 use super::coordinator::Coordinator;
 use super::copy::{self, ACCEPTED, REFUSED, read_text, write_text};
-use super::discovery;
+use super::discovery::{self, Answers, Status};
 use super::handshake::{self, Purpose};
+use super::identity::Identity;
+use super::repeats::RepeatFilter;
 use crate::socket::Stream;
 use config::SettingId;
 use node::cluster::Cluster;
 use replication::{Change, Member, MemberId};
 use std::io;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 /// Pause between two comparisons with the recorded address.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// Pause between two attempts to find this node's host.
 const SEARCH_INTERVAL: Duration = Duration::from_secs(1);
+/// Pause between two checks of a host that was found.
+const RECHECK_INTERVAL: Duration = Duration::from_secs(20);
+/// A member keeps its name for this long after that has stopped reaching it.
+const DNS_LAG_MAX: Duration = Duration::from_mins(5);
 /// Longest wait for the leader.
 const ANNOUNCE_TIME_MAX: Duration = Duration::from_secs(20);
 
@@ -32,8 +38,19 @@ pub(super) async fn maintain(coordinator: Arc<Coordinator>) {
     let Some(cluster) = &coordinator.node.cluster else { return };
     let search = async {
         let is_configured = !coordinator.server.settings.text(SettingId::of("cluster-host")).is_empty();
-        while !is_configured && !find_host(&coordinator, cluster).await {
-            tokio::time::sleep(SEARCH_INTERVAL).await;
+        let (anonymous, logged) = (coordinator.credentials.with_identity(None), RepeatFilter::default());
+        let mut confirmed = Instant::now();
+        loop {
+            let mut is_settled = false;
+            if coordinator.credentials.enabled_identity().is_some() {
+                let answers = discovery::survey(coordinator.seeds.peers.clone(), &anonymous).await;
+                report_other_clusters(&coordinator.identity, &answers, &logged);
+                is_settled = is_configured
+                    || adopt_entry(&coordinator, &answers, &mut confirmed)
+                    // An entry that does not answer may be this node's, with an outdated DNS record.
+                    || adopt_dialed_host(&coordinator, cluster).await && answers.values().all(Result::is_ok);
+            }
+            tokio::time::sleep(if is_settled { RECHECK_INTERVAL } else { SEARCH_INTERVAL }).await;
         }
     };
     let announce = async {
@@ -47,23 +64,46 @@ pub(super) async fn maintain(coordinator: Arc<Coordinator>) {
     tokio::join!(search, announce);
 }
 
-/// Updates the host in this node's identity. Returns whether the result is final.
-async fn find_host(coordinator: &Coordinator, cluster: &Cluster) -> bool {
+/// Logs the entries of `cluster-peers` that are members of another cluster, as after a restore on more than one node.
+fn report_other_clusters(identity: &Identity, answers: &Answers, logged: &RepeatFilter) {
+    for (entry, answer) in answers {
+        let info = answer.as_ref().ok().and_then(Status::member);
+        if info.is_some_and(|info| info.members.cluster != identity.cluster) && logged.is_new(&entry.to_string()) {
+            tracing::error!(
+                "{entry} is in `cluster-peers`, but serves another cluster with separate data; empty the data \
+                 directories of the cluster that you do not want"
+            );
+        }
+    }
+}
+
+/// Takes the host from the entry of `cluster-peers` that reaches this process. Returns whether this node has such a host now.
+/// `confirmed` is when that was last so.
+fn adopt_entry(coordinator: &Coordinator, answers: &Answers, confirmed: &mut Instant) -> bool {
+    let mut own = coordinator.identity.address.lock();
+    let reaching: Vec<_> = answers
+        .iter()
+        .filter(|(entry, answer)| entry.port == own.port && discovery::is_own(answer, &coordinator.credentials))
+        .map(|(entry, _)| entry)
+        .collect();
+    if !reaching.contains(&&own.endpoint()) {
+        // While DNS lags, another member's name can reach this node. If it took that name, it would be taken for that member.
+        let keeps_name =
+            own.endpoint().is_named() && answers.contains_key(&own.endpoint()) && confirmed.elapsed() < DNS_LAG_MAX;
+        let Some(entry) = reaching.first().filter(|_| !keeps_name) else { return false };
+        own.host.clone_from(&entry.host);
+    }
+    *confirmed = Instant::now();
+    true
+}
+
+/// Takes the host that other members connect to, if this node has none and its recorded IP address is outdated. Returns false
+/// if no member has connected yet.
+async fn adopt_dialed_host(coordinator: &Coordinator, cluster: &Cluster) -> bool {
     let (identity, anonymous) = (&coordinator.identity, coordinator.credentials.with_identity(None));
-    if coordinator.credentials.enabled_identity().is_none() {
-        return false;
-    }
     let own = identity.address.lock().endpoint();
-    let entries = coordinator.seeds.peers.iter().filter(|entry| entry.port == own.port).cloned();
-    let answers = discovery::survey(entries, &anonymous).await;
-    if let Some((entry, _)) = answers.iter().find(|(_, answer)| discovery::is_own(answer, &anonymous)) {
-        identity.address.lock().host.clone_from(&entry.host);
-        return true;
-    }
-    // An entry that does not answer may be this node's, with an outdated DNS record.
-    let is_unlisted = answers.values().all(Result::is_ok);
     if !own.host.is_empty() {
-        return is_unlisted;
+        return true;
     }
     let recorded = cluster.members().get(cluster.me()).and_then(Endpoint::of);
     let (Some(recorded), Some(dialed)) = (recorded, identity.book.dialed_as()) else { return false };
@@ -73,7 +113,7 @@ async fn find_host(coordinator: &Coordinator, cluster: &Cluster) -> bool {
             identity.address.lock().host = dialed;
         }
     }
-    is_unlisted
+    true
 }
 
 /// Sends this node's address to the leader if it differs from the recorded one.

@@ -188,6 +188,7 @@ pub(crate) fn restart_if_replaceable(data_dir: &Path, error: &journal::Error) {
         && let Some(files) = MemberFiles::read(data_dir).filter(|files| !files.is_sole_voter())
         && files.retirement(&error.to_string()).write(data_dir).is_ok()
     {
+        tracing::error!("{error}; restarting, because a command cannot continue");
         crate::program::restart();
     }
 }

@@ -387,10 +387,13 @@ fn reserve(settings: &Settings, port: u16) -> Result<Vec<(SocketAddr, Socket)>, 
 /// The secret in the settings or in the directory. If there is none, a new one is made.
 fn secret(settings: &Settings, data_dir: &Path) -> io::Result<String> {
     let named = settings.text(SECRET);
-    let kept = match fs::read_to_string(data_dir.join(SECRET_FILE)) {
+    let path = data_dir.join(SECRET_FILE);
+    let kept = match fs::read_to_string(&path) {
         Ok(kept) => kept.trim().to_owned(),
-        Err(error) if error.kind() == io::ErrorKind::NotFound => String::new(),
-        Err(error) => return Err(error),
+        Err(error) if error.kind() == io::ErrorKind::NotFound || !named.is_empty() => String::new(),
+        Err(error) => {
+            return Err(io::Error::other(format!("cannot read {}: {error}; set `cluster-secret`", path.display())));
+        }
     };
     let secret = match (named.is_empty(), kept.is_empty()) {
         (false, _) => named,

@@ -45,6 +45,13 @@ pub fn has_quorum(cluster: &Cluster) -> bool {
     silent_ns.is_none_or(|silent_ns| Duration::from_nanos(silent_ns) < SUSPECT_AFTER)
 }
 
+/// Whether this node is a new member that will vote once it has caught up. Does not wait.
+pub fn is_joining(cluster: &Cluster) -> bool {
+    let members = cluster.members();
+    let voter_count = members.list().iter().filter(|member| member.role == Role::Voter).count();
+    voter_count < super::coordinator::VOTERS_MAX && members.get(cluster.me()).is_some_and(|me| me.role == Role::Learner)
+}
+
 /// The cluster as this node knows it; `None` for a single node. Does not wait.
 pub fn view(node: &Node, settings: &Settings) -> Option<ClusterView> {
     let cluster = node.cluster.as_ref()?;

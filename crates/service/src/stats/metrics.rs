@@ -224,6 +224,8 @@ pub enum Health {
     NotReady(String),
     /// The node itself is ready, but it is not in contact with a working leader of its cluster.
     NoQuorum,
+    /// The node itself is ready, but it does not vote yet. A rolling restart must not go on to the next node.
+    Joining,
 }
 
 /// Provides the numbers.

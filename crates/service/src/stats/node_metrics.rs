@@ -208,7 +208,11 @@ impl MetricsSource for NodeMetrics {
         if self.node.journal.is_full() {
             return Health::NotReady("the journal's device has no space left: writes are refused".to_owned());
         }
-        if self.node.cluster.as_ref().is_none_or(cluster::has_quorum) { Health::Ready } else { Health::NoQuorum }
+        match &self.node.cluster {
+            Some(member) if !cluster::has_quorum(member) => Health::NoQuorum,
+            Some(member) if cluster::is_joining(member) => Health::Joining,
+            _ => Health::Ready,
+        }
     }
 }
 
