@@ -16,8 +16,8 @@ use super::handshake::{self, Purpose};
 use super::identity::Peer;
 use super::repeats::RepeatFilter;
 use super::retirement::MemberFiles;
-use super::view::{check_majority_remains, view};
-use commands::engine::cluster::{ClusterView, MemberState};
+use super::view::{await_remaining_majority, view};
+use commands::engine::cluster::MemberState;
 use node::OpenError;
 use node::cluster::Cluster;
 use replication::{Change, Role};
@@ -148,7 +148,7 @@ pub(super) async fn remove(coordinator: &Coordinator, request: Removal) -> Resul
         return Err("it is still running".to_owned());
     }
     if requester != Requester::Successor {
-        check_dispensable(coordinator, &view, member.0)?;
+        check_dispensable(coordinator, member.0).await?;
     }
     if requester != Requester::CheckingMember {
         copy::change(coordinator, Change::Remove(member)).await?;
@@ -161,8 +161,10 @@ pub(super) async fn remove(coordinator: &Coordinator, request: Removal) -> Resul
 }
 
 /// Checks that the other members need neither the vote nor the blob files of a running member.
-fn check_dispensable(coordinator: &Coordinator, view: &ClusterView, member: u64) -> Result<(), String> {
-    check_majority_remains(&view.members, member).map_err(|_| "the other members would have no majority")?;
+async fn check_dispensable(coordinator: &Coordinator, member: u64) -> Result<(), String> {
+    let (node, settings) = (&coordinator.node, &coordinator.server.settings);
+    await_remaining_majority(node, settings, member).await.map_err(|_| "the other members would have no majority")?;
+    let view = view(node, settings).ok_or("the peer is not a member")?;
     // A new leader may have applied names whose files it has not looked for yet.
     block_in_place(|| coordinator.node.settle_blobs()).map_err(|error| error.to_string())?;
     let others_lack =

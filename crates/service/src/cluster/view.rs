@@ -20,6 +20,8 @@ use std::time::Duration;
 const SUSPECT_AFTER: Duration = ELECTION.saturating_mul(2);
 /// After this much silence, a member counts as dead.
 const DEAD_AFTER: Duration = ELECTION.saturating_mul(10);
+/// How old the published state of the members can be.
+const VIEW_AGE_MAX: Duration = Duration::from_millis(200);
 /// Longest time for a change of the leader.
 const HANDOVER_TIME_MAX: Duration = Duration::from_secs(5);
 /// Longest time until a majority of the members has heard of a removal.
@@ -135,7 +137,7 @@ pub async fn change(server: &Server, change: ClusterChange) -> Result<Changed, S
         ClusterChange::Remove { id, may_lose_blobs } => {
             let view = await_member_states(node, settings).await;
             let Some(view) = view.filter(ClusterView::leads) else { return Ok(Changed::Elsewhere) };
-            let has_heirs = check_majority_remains(&view.members, id)?;
+            let has_heirs = await_remaining_majority(node, settings, id).await?;
             if !may_lose_blobs {
                 check_pieces_remain(cluster, MemberId(id)).await?;
             }
@@ -172,9 +174,27 @@ async fn await_member_states(node: &Node, settings: &Settings) -> Option<Cluster
     }
 }
 
+/// As [`check_majority_remains`], but counts only members that answer after this call. One that has just died is still ALIVE.
+pub(super) async fn await_remaining_majority(node: &Node, settings: &Settings, id: u64) -> Result<bool, String> {
+    let begun = tokio::time::Instant::now();
+    loop {
+        let mut members = view(node, settings).map_or_else(Vec::new, |view| view.members);
+        let waited = begun.elapsed();
+        for member in &mut members {
+            if member.silent_ms.is_none_or(|silent_ms| waited < Duration::from_millis(silent_ms) + VIEW_AGE_MAX) {
+                member.state = MemberState::Suspect;
+            }
+        }
+        match check_majority_remains(&members, id) {
+            Err(_) if waited < SUSPECT_AFTER + VIEW_AGE_MAX => tokio::time::sleep(POLL_INTERVAL).await,
+            checked => return checked,
+        }
+    }
+}
+
 /// Refuses to remove a member if no majority of the remaining voters is alive: the cluster could not even undo that.
 /// Returns whether any voter remains.
-pub(super) fn check_majority_remains(members: &[MemberView], id: u64) -> Result<bool, String> {
+fn check_majority_remains(members: &[MemberView], id: u64) -> Result<bool, String> {
     let left: Vec<&MemberView> = members.iter().filter(|member| member.votes && member.id != id).collect();
     let alive_count = left.iter().filter(|member| member.state == MemberState::Alive).count();
     if left.is_empty() || left.len() / 2 < alive_count {
