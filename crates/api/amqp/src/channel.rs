@@ -8,7 +8,7 @@ use crate::access::Resource;
 use crate::publish::Destination;
 use crate::topology::Name;
 use base::TimeMs;
-use commands::queues::credit::{Allowance, Credit};
+use commands::engine::credit::{Allowance, Credit};
 use service::executor::Pending;
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::sync::Arc;

@@ -19,7 +19,7 @@ use crate::broker::{Broker, Mailbox, Notification, Vhost};
 use crate::changes;
 use crate::channel::{Channel, Incoming};
 use crate::refusal::{Refusal, logged};
-use commands::queues::credit::Allowance;
+use commands::engine::credit::Allowance;
 use config::Port;
 use service::cluster::{ForwardResult, forward};
 use service::executor::{CallError, ErrorCode, Executor, root};

@@ -12,7 +12,7 @@ use crate::publish::REPLY_TO;
 use crate::refusal::{MethodError, Refusal, logged};
 use crate::topology::{Consumer, ConsumerId, Name};
 use crate::{changes, names};
-use commands::queues::credit::Credit;
+use commands::engine::credit::Credit;
 use keyspace::queue::parse_id;
 use service::executor::{ErrorCode, OrEnded};
 use service::socket::End;

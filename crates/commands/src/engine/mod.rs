@@ -18,6 +18,7 @@
 //! | `nested.rs`      | runs one command inside another one's transaction       |
 //! | `record_size.rs` | refuses changes that do not fit a record of the journal |
 //! | `waiting.rs`     | commands that wait for keys                             |
+//! | `credit.rs`      | flow control for AMQP consumers                         |
 //! | `slices.rs`      | long replies, written slice by slice                    |
 //! | `hot_keys.rs`    | which keys are used most                                |
 //! | `redact.rs`      | hides secrets from logs                                 |
@@ -26,6 +27,7 @@
 
 pub mod call;
 pub mod cluster;
+pub mod credit;
 pub mod error;
 mod exec;
 pub mod help;

@@ -3,13 +3,13 @@
 //! Deliberately not here: its socket, buffers and counters, which the server keeps.
 
 use crate::acl::{Account, Users};
+use crate::engine::credit::Credit;
 use crate::engine::error::Error;
 use crate::engine::exec;
 use crate::engine::level::Level;
 use crate::engine::spec::{Flags, Scope, Spec};
 use crate::engine::transaction::Transaction;
 use crate::engine::waiting::Waiter;
-use crate::queues::credit::Credit;
 use crate::scripts::debug::DebugMode;
 use crate::scripts::run::Located;
 use base::DbId;

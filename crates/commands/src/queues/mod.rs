@@ -12,7 +12,6 @@
 //! | `gearman.rs`   | GEARMAN, for clients and workers of gearman               |
 //! | `amqp.rs`      | AMQP, for clients of AMQP 0-9-1                           |
 //! | `topology.rs`  | AMQP's declarations, and the protection of its queues      |
-//! | `credit.rs`    | flow control for AMQP consumers                           |
 //! | `times.rs`     | durations as clients write them                           |
 //!
 //! Source: Disque's README for names, arguments and replies. Different on purpose: jobs have no time to live unless asked
@@ -20,7 +19,6 @@
 
 pub(crate) mod add;
 pub(crate) mod amqp;
-pub mod credit;
 pub(crate) mod finish;
 pub(crate) mod gearman;
 pub(crate) mod hustmq;
