@@ -174,7 +174,7 @@ def test_a_member_with_writes_that_an_undetected_rollback_lost_keeps_them_aside(
     for node, copy in zip(others, copies, strict=True):
         restore_directory(node, copy)
         node.start()
-    # Its term must not be behind that of the former leader.
+    # Their term must exceed that of the former leader.
     for _ in range(3):
         eventually(lambda: cluster.leader().call("CLUSTER", "FAILOVER") == b"OK", "another leader")
     write(others[0], "later")

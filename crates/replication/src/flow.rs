@@ -14,7 +14,7 @@
 use crate::driver::Driver;
 use crate::storage::Content;
 use raft::ProgressState;
-use raft::prelude::{EntryType, Message, MessageType};
+use raft::prelude::{Entry, EntryType, Message, MessageType};
 
 impl Driver {
     /// Passes a message from another member to Raft.
@@ -40,15 +40,16 @@ impl Driver {
         }
     }
 
-    /// Removes the entries from a probe if they have batches. A new leader's first entry has none, so an election takes no
-    /// additional round trip.
+    /// Ends a probe before its first entry with batches. A new leader's first entry has none, so an election takes no
+    /// additional round trip, and a member whose log has diverged sees the conflict.
     pub(crate) fn strip_probe(&self, message: &mut Message) {
         let Some(progress) = self.raw.raft.prs().get(message.to) else { return };
         // The answer to an empty probe before `matched` would not advance the member's progress.
         let is_probe = progress.state == ProgressState::Probe && progress.matched <= message.index;
-        let mut normal = message.entries.iter().filter(|entry| entry.get_entry_type() == EntryType::EntryNormal);
-        if is_probe && normal.any(|entry| Content::of(entry) != Content::Nothing) {
-            message.clear_entries();
+        let has_batches =
+            |entry: &Entry| entry.get_entry_type() == EntryType::EntryNormal && Content::of(entry) != Content::Nothing;
+        if is_probe && let Some(first) = message.entries.iter().position(has_batches) {
+            message.entries.truncate(first);
         }
     }
 
