@@ -397,7 +397,7 @@ fn invariant_11_files_are_taken_only_from_a_log_that_reaches_at_least_as_far() {
 /// is down, and the restored one.
 fn roll_back_a_follower(trio: &mut Trio) -> [usize; 3] {
     trio.run(5);
-    let leader = trio.leader().unwrap();
+    let leader = trio.leader().expect("a leader serves");
     let (absent, restored) = ((leader + 1) % 3, (leader + 2) % 3);
     trio.is_up[absent] = false;
     let old_copy = trio.nodes[restored].disk.content();

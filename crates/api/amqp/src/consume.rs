@@ -35,7 +35,7 @@ pub struct ConsumeOptions<'w> {
 
 impl AmqpConnection {
     /// basic.consume. Returns the consumer tag.
-    pub(super) async fn consume(
+    pub(super) fn consume(
         &mut self,
         number: u16,
         queue: &[u8],
@@ -314,7 +314,7 @@ impl AmqpConnection {
             let policy = vhost.topology.lock().queues.get(&queue).map(|queue| Arc::clone(&queue.policy));
             match policy {
                 Some(policy) if policy.drops() => {
-                    _ = Box::pin(dead_letters::cut(&broker, &vhost, &queue, &policy)).await
+                    _ = Box::pin(dead_letters::cut(&broker, &vhost, &queue, &policy)).await;
                 }
                 Some(_) => broker.schedule(&vhost, &queue, Instant::now()),
                 None => {}

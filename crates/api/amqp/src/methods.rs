@@ -71,9 +71,8 @@ impl AmqpConnection {
                     return Err(Refusal::precondition_failed(text).into());
                 }
                 let priority = priority_of(&arguments)?;
-                let tag = self
-                    .consume(number, &queue, &ConsumeOptions { tag, no_ack, is_exclusive: exclusive, priority })
-                    .await?;
+                let tag =
+                    self.consume(number, &queue, &ConsumeOptions { tag, no_ack, is_exclusive: exclusive, priority })?;
                 if !no_wait {
                     self.write_frame(number, &Method::ConsumeOk { tag: &tag });
                 }

@@ -206,7 +206,7 @@ pub async fn add_exchange(
     }
     match exchange.routes_as {
         ExchangeKind::ConsistentHash => {
-            _ = HashSource::read(&exchange.arguments).map_err(Refusal::precondition_failed)?
+            _ = HashSource::read(&exchange.arguments).map_err(Refusal::precondition_failed)?;
         }
         ExchangeKind::Delayed => {
             let text =

@@ -126,6 +126,6 @@ mod tests {
             book.learn(id, vec![host.parse().unwrap()]);
         }
         let endpoints = book.endpoints(&Member { id, role: Role::Voter, address: "recorded:7379 resp=1".to_owned() });
-        assert_eq!(Vec::from_iter(endpoints.into_iter().map(|endpoint| endpoint.host)), ["recorded", "c", "b"]);
+        assert_eq!(endpoints.into_iter().map(|endpoint| endpoint.host).collect::<Vec<_>>(), ["recorded", "c", "b"]);
     }
 }

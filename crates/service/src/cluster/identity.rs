@@ -144,7 +144,7 @@ pub(super) mod tests {
     #[test]
     fn the_source_address_is_used_unless_the_peer_states_an_ip_address() {
         let endpoints =
-            |address| Vec::from_iter(peer(2, 7, address).endpoints("10.0.0.9").iter().map(Endpoint::to_string));
+            |address| peer(2, 7, address).endpoints("10.0.0.9").iter().map(Endpoint::to_string).collect::<Vec<_>>();
         assert_eq!(endpoints(":5"), ["10.0.0.9:5"]);
         assert_eq!(endpoints("db-2:5"), ["db-2:5", "10.0.0.9:5"]);
         assert_eq!(endpoints("10.0.0.2:5"), ["10.0.0.2:5"]);

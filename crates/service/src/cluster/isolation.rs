@@ -56,7 +56,7 @@ async fn investigate(coordinator: &Coordinator, cluster: &Cluster, hints: &mut B
     let mut successors = BTreeSet::new();
     let mut is_removed = false;
     let mut reached = Vec::new();
-    for (endpoint, info) in Vec::from_iter(others(&answers, coordinator)) {
+    for (endpoint, info) in others(&answers, coordinator).collect::<Vec<_>>() {
         hints.extend(info.endpoints.iter().map(|(_, endpoint)| endpoint.clone()));
         if info.me == me {
             // Asked again, because the survey may have waited seconds for another node.
