@@ -61,7 +61,7 @@ const NOTICED: [(Plant, u64); 11] = [
     (Plant::UnsyncedAck, 11),
     (Plant::BlindReads, 166),
     (Plant::DeafReads, 304),
-    (Plant::LeaseBefore, 336),
+    (Plant::LeaseBefore, 84),
     (Plant::ReuseVersions, 0),
     (Plant::RaiseAlike, 277),
     (Plant::NameEarly, 8),
