@@ -80,7 +80,7 @@ impl Tx<'_> {
         let db = bodies_db(self.parts[part].guard.physical(self.db));
         match (self.peek_at(part, db, &mark).is_some(), is_declared) {
             (false, true) => {
-                _ = self.change_physical(part, db, |out, db| effect::put_string(out, db, &mark, None, b""))
+                _ = self.change_physical(part, db, |out, db| effect::put_string(out, db, &mark, None, b""));
             }
             (true, false) => _ = self.change_physical(part, db, |out, db| effect::put_delete(out, db, &mark)),
             _ => {}
