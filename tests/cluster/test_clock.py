@@ -57,7 +57,7 @@ def assert_hour_is_intact(server: Server) -> None:
 
 def make_leader(cluster: Cluster, node: Node) -> None:
     def leads() -> bool:
-        node.try_call("CLUSTER", "FAILOVER", "TO", node.number)
+        node.try_call("CLUSTER", "FAILOVER", "TO", cluster.member_id(node))
         return cluster.leader() is node
 
     wait_until(leads, "the node leads")
@@ -246,3 +246,32 @@ def test_a_leader_ignores_a_jump_before_the_upgrade(start_cluster):
     assert_time_runs(jumped)
     assert_hour_is_intact(jumped)
     assert not any("refused a connection" in node.log() for node in cluster.nodes)
+
+
+def test_a_first_member_with_a_wrong_clock_does_not_set_the_time(start_cluster):
+    cluster = start_cluster(size=0)
+    wrong, *right = cluster.create_peers(3)
+    clock = Clock(wrong)
+    clock.shift(DAY)
+    for node in cluster.nodes:
+        node.spawn()
+    cluster.wait_until_whole()
+    wait_until(lambda: [skew_days(node) for node in cluster.nodes] == [1, 0, 0], "only one node reports skew")
+    clock.shift(0)
+    write_hour(right[0])
+    make_leader(cluster, wrong)
+    assert_hour_is_intact(wrong)
+    assert days_ahead(wrong) == 0
+
+
+def test_a_key_that_expired_during_an_outage_is_gone_before_there_is_a_quorum(cluster):
+    node = cluster.nodes[0]
+    write_hour(node)
+    for key in ("kept", "commits the others"):
+        wait_until(lambda key=key: call(node, "LEVEL", "ALL", "SET", key, "x") == b"OK", "all members have it")
+    for member in cluster.nodes:
+        member.kill()
+    Clock(node).shift(2 * HOUR)
+    node.start()
+    wait_until(lambda: node.call("LEVEL", "ONE", "GET", "kept") == b"x", "it has loaded its data")
+    assert node.call("LEVEL", "ONE", "GET", "hour") is None

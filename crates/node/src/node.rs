@@ -167,8 +167,8 @@ impl Node {
         let mut words = Reader::new(&seed);
         let mut word = || words.u64().unwrap_or(1);
         // A SCAN cursor outlives a change of leaders because all members hash alike.
-        let hash_seed = open::shared_hash_seed(&*disk).unwrap_or_else(&mut word);
-        let hash_seed = keyspace::hasher::seed_once(hash_seed);
+        let shared_seed = open::shared_hash_seed(&*disk);
+        let hash_seed = keyspace::hasher::seed_once(shared_seed.unwrap_or_else(&mut word));
         let clock = Arc::new(ServerClock::new(Arc::clone(&system_clock)));
         let journal_options = journal::Options {
             segment_bytes: options.segment_bytes,
@@ -227,7 +227,10 @@ impl Node {
             disk,
             _lock: lock,
         };
-        node.clock_turn();
+        // A node that is about to become a first member must not journal its own clock: the others may overrule it.
+        if node.cluster.is_some() || shared_seed.is_none() {
+            node.clock_turn();
+        }
         Ok(node)
     }
 
@@ -254,7 +257,7 @@ impl Node {
     /// journal.
     #[inline]
     pub fn moment(&self) -> Moment {
-        let now = self.clock.wall_ms().0;
+        let now = self.clock.command_time().0;
         let clock =
             AccessClock { seconds: (now / 1000) as u64, frequency: self.memory.frequency(), random: self.random() };
         Moment { now: TimeMs(now), clock, refuse_growth: self.refuse_growth(), weighs: self.memory.weighs() }

@@ -66,6 +66,7 @@ pub struct ServerClock {
     time_ms: AtomicI64,
     correction_ms: AtomicI64,
     timeline: Mutex<Timeline>,
+    is_trusted: AtomicBool,
     is_skew_logged: AtomicBool,
 }
 
@@ -91,6 +92,7 @@ impl ServerClock {
             time_ms: AtomicI64::new(0),
             correction_ms: AtomicI64::new(0),
             timeline: Mutex::default(),
+            is_trusted: AtomicBool::new(false),
             is_skew_logged: AtomicBool::new(false),
         };
         clock.report();
@@ -112,7 +114,15 @@ impl ServerClock {
         let time = timeline.advance(reading);
         self.correction_ms.store(time.0.wrapping_sub(reading.system.0), Ordering::Relaxed);
         self.time_ms.store(time.0, Ordering::Relaxed);
+        self.is_trusted.store(timeline.trusted().is_some(), Ordering::Relaxed);
         (Report { system: reading.system, trusted: timeline.trusted(), time }, result)
+    }
+
+    /// The time for a command. Until a member has compared clocks, it serves only local reads. These use
+    /// [`Report::estimate`], or keys that expired while it was down would be back.
+    #[inline]
+    pub(crate) fn command_time(&self) -> TimeMs {
+        if self.is_trusted.load(Ordering::Relaxed) { self.wall_ms() } else { self.report().estimate() }
     }
 
     /// The clocks now.

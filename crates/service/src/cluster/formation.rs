@@ -59,6 +59,11 @@ impl Plan {
         env::write_whole(&RealDisk::open(data_dir)?, PLAN_FILE, &bytes)
     }
 
+    /// Writes `MEMBERS`, before the node is first opened. It then uses the cluster's hash seed, and does not trust its clock.
+    pub(super) fn write_members(&self, data_dir: &Path) -> io::Result<()> {
+        env::write_whole(&RealDisk::open(data_dir)?, replication::MEMBERS_PATH, &self.members.encode())
+    }
+
     /// Removes the plan durably. Call this before the node takes part in any cluster.
     pub(super) fn remove(data_dir: &Path) -> io::Result<()> {
         super::retirement::remove_durably(data_dir, PLAN_FILE)

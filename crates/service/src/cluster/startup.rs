@@ -209,8 +209,7 @@ impl Startup<'_> {
         match if may_have_cluster { self.enroll(state, former, plan)? } else { Outcome::Alone } {
             Outcome::Joined => self.open_node(),
             Outcome::Form(plan) => {
-                // A process keeps its first seed. SCAN cursors and the comparison of replicas need the same on all members.
-                keyspace::hasher::seed_once(plan.members.hash_seed);
+                plan.write_members(&self.data_dir).map_err(|error| failed(&error))?;
                 self.form(self.open_node()?, Some(&plan))
             }
             Outcome::Alone if !has_data && !self.seeds.is_empty() => Err(usage(
