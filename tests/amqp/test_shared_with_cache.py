@@ -240,6 +240,7 @@ def retry(action):
 
 @pytest.mark.crash
 def test_a_flush_through_a_follower_and_a_failover_keep_the_queue(cluster):
+    cluster.write("cached")
     ports = {node: open_amqp_port(node) for node in cluster.nodes}
     follower = cluster.follower()
     retry(lambda: declare(follower, port=ports[follower]))

@@ -131,7 +131,8 @@ def test_time_in_suspend_counts_at_once(single):
     server, clock = single
     write_hour(server)
     clock.suspend(DAY)
-    assert (server.call("GET", "hour"), days_ahead(server)) == (None, 1)
+    # The server reads the system's clocks only at short intervals. A step would be adopted after a minute.
+    wait_until(lambda: (server.call("GET", "hour"), days_ahead(server)) == (None, 1), "a day has passed", timeout=10)
 
 
 def test_a_single_node_adopts_a_step_after_a_minute(single):

@@ -318,12 +318,14 @@ def test_shutdown_safe_spares_the_leader(start_cluster):
 @pytest.mark.crash
 def test_failover_force_promotes_a_follower_after_the_leader_has_failed(start_cluster):
     cluster = start_cluster()
+    cluster.write("acknowledged")
     term, follower = cluster.term(), cluster.follower()
     cluster.leader().kill()
     reply = follower.call("CLUSTER", "FAILOVER", "FORCE")
     # On a busy machine, the transfer from the winner of the election can fail.
     assert "did not reply" not in str(reply) and "CLUSTERDOWN" not in str(reply)
     assert reply != b"OK" or follower.last_term_led() > term
+    wait_until(lambda: follower.try_call("GET", "acknowledged") == b"x", "the write has survived")
 
 
 def test_a_forwarded_client_cannot_become_the_open_default_user_of_the_leader(start_cluster):

@@ -284,6 +284,16 @@ class Cluster(NodeGroup):
         """Waits until every running node answers commands that need a leader."""
         wait_until(lambda: all(node.is_serving() for node in self.running()), "all nodes serve clients")
 
+    def write(self, key: str) -> None:
+        """Sets `key` to "x". Retries during an election, but fails at once if the write is denied."""
+
+        def is_written() -> bool:
+            reply = self.leader().try_call("SET", key, "x")
+            assert not str(reply).startswith("NOPERM"), reply
+            return bool(reply == b"OK")
+
+        wait_until(is_written, f"{key} is written")
+
     def remove(self, node: Node) -> None:
         """Removes a node from the cluster, whether it runs or not, and deletes its directory."""
         member_id = self.member_id(node)
