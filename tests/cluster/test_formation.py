@@ -1,6 +1,7 @@
 """How nodes find their cluster: `--cluster-peers`, `--join`, and a first node that starts on an empty directory."""
 
 import os
+import socket
 import urllib.error
 import urllib.request
 
@@ -9,6 +10,7 @@ import pytest
 from tests.harness import Node, run_larder, wait_until
 from tests.harness.cluster import PEERS_SECRET
 from tests.harness.faults import wipe
+from tests.harness.throttle import Throttle
 
 
 def wait_for_log(node: Node, text: str) -> None:
@@ -242,3 +244,27 @@ def test_peers_that_serve_different_clusters_say_so(start_cluster):
         assert run_larder("cluster", "rescue", "--data-dir", node.dir).returncode == 0
     cluster.heal()
     wait_for_log(cluster.nodes[1], "serves another cluster with separate data")
+
+
+class DropsFirstHandshake(Throttle):
+    """Closes the first connection after the greeting, as a node does that is killed at that moment."""
+
+    has_dropped = False
+
+    def _serve(self, client: socket.socket) -> None:
+        if self.has_dropped:
+            return super()._serve(client)
+        self.has_dropped = True
+        with client:
+            client.sendall(b"LRDR1" + bytes(32))
+            client.recv(1024)
+
+
+def test_an_interrupted_handshake_does_not_keep_a_cluster_from_forming(start_cluster):
+    cluster = start_cluster(size=0)
+    (node,) = cluster.create_peers(1)
+    node.env["LARDER_CLUSTER_PEERS"] = f"127.0.0.9:{node.cluster_port}"
+    with DropsFirstHandshake(("127.0.0.9", node.cluster_port), (node.host, node.cluster_port), 1 << 30) as proxy:
+        node.spawn()
+        wait_until(lambda: node.check_running() or node.is_serving(), "the cluster has formed", timeout=20)
+        assert proxy.has_dropped

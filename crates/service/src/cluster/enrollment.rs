@@ -115,6 +115,7 @@ enum Round {
     Done(Outcome),
     /// Something has changed: begin the next round at once.
     Again,
+    /// Try again after a pause. The reason is logged unless it is empty.
     Wait(String),
 }
 
@@ -386,6 +387,10 @@ impl<'a> Enrollment<'a> {
                 return Err(cannot_join(endpoint, &error));
             }
             return Ok(Round::Wait(format!("no answer from {endpoint} ({error})")));
+        }
+        // The secret is right. An old release refuses every request for its status; an interrupted handshake fails once.
+        if !is_denied(&discovery::status(endpoint, self.credentials).await) {
+            return Ok(Round::Wait(String::new()));
         }
         if self.plan.is_some() || self.listening.lock().state == State::Standalone {
             return Ok(Round::Wait(format!(
