@@ -34,7 +34,7 @@ use std::sync::Arc;
 /// The directory of the checkpoints.
 pub const CHECKPOINT_DIR: &str = "checkpoints";
 /// The file whose lock says that the directory is in use.
-pub(crate) const LOCK_PATH: &str = "LOCK";
+pub const LOCK_PATH: &str = "LOCK";
 
 /// The file of a partition's checkpoint.
 pub fn checkpoint_path(id: PartitionId) -> String {

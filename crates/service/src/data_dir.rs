@@ -59,7 +59,7 @@ pub fn ensure_segments_fit(data_dir: &Path, segment_bytes: u32) -> Result<(), Op
 /// # Errors
 /// As [`existing`]; `Lock` if it is in use.
 pub fn lock(data_dir: &Path) -> Result<env::DirLock, OpenError> {
-    existing(data_dir)?.lock("LOCK").map_err(OpenError::Lock)
+    existing(data_dir)?.lock(node::open::LOCK_PATH).map_err(OpenError::Lock)
 }
 
 /// The lock error if another process uses the directory; `None` if it is free or missing.

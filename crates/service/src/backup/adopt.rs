@@ -8,7 +8,7 @@ use super::catalog;
 use super::checksum::{Checksum, Extent};
 use super::error::Error;
 use super::file_list::{FileList, Kind};
-use super::{LOCK_PATH, ensure_no_backups_in, read_manifest, write_manifest_of_new_node};
+use super::{ensure_no_backups_in, read_manifest, write_manifest_of_new_node};
 use crate::data_dir;
 use node::OpenError;
 use node::manifest::Features;
@@ -24,7 +24,7 @@ pub fn adopt(dir: &Path) -> Result<bool, OpenError> {
     if !FileList::exists(dir) {
         return Ok(false);
     }
-    let _lock = data_dir::existing(dir)?.lock(LOCK_PATH).map_err(OpenError::Lock)?;
+    let _lock = data_dir::lock(dir)?;
     let adopted = FileList::read(dir).and_then(|list| match list {
         None => FileList::remove(dir).map(|()| false),
         Some(list) if list.kind == Kind::Backup => match list.mismatches(dir).next() {
@@ -67,7 +67,7 @@ fn ensure_no_archive_needs(dir: &Path) -> Result<(), Error> {
 /// # Errors
 /// The directory is in use or cannot be changed, or its manifest is damaged.
 pub fn adopt_unverified(dir: &Path) -> Result<(), OpenError> {
-    let _lock = data_dir::existing(dir)?.lock(LOCK_PATH).map_err(OpenError::Lock)?;
+    let _lock = data_dir::lock(dir)?;
     convert(dir).map_err(|error| open_error(error, dir))
 }
 
