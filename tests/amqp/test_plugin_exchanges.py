@@ -7,8 +7,8 @@ from pika import BasicProperties
 from pika.exceptions import ChannelClosedByBroker
 
 from tests.amqp.support import DLX, count, drain, get
-from tests.cluster.test_upgrade import clear_features, upgrade
 from tests.harness import Http, free_port, wait_until
+from tests.harness.features import clear_features, upgrade
 
 HASH, DELAYED = "x-consistent-hash", "x-delayed-message"
 HOUR_MS = 3_600_000

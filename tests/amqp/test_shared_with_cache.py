@@ -8,9 +8,9 @@ import pytest
 from pika.exceptions import AMQPError
 
 from tests.amqp.support import drain
-from tests.cluster.test_upgrade import OLD, clear_features, needs_old_release, upgrade
 from tests.harness import LARDER, Refused, free_port, run_larder, wait_until
 from tests.harness.broker import Broker
+from tests.harness.features import OLD, clear_features, needs_old_release, upgrade
 from tests.harness.gearman import GET_STATUS, STATUS_RES, SUBMIT_JOB, WORK_FAIL, Gearman
 
 # Large bodies are stored apart from their queue.

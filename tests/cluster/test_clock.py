@@ -3,7 +3,6 @@
 Some tests need a build of release 2f690ea in LARDER_OLD.
 """
 
-import os
 import re
 import time
 
@@ -11,14 +10,12 @@ import pytest
 
 from tests.harness import LARDER, Cluster, Node, Server, wait_until
 from tests.harness.clock import DAY, Clock
+from tests.harness.features import OLD, needs_old_release
 from tests.harness.http import Http
 
 HOUR = 3600
 IGNORED = "the system clock differs from the server time"
 TRANSFERRED = "system clock is skewed; transferring leadership"
-OLD = os.environ.get("LARDER_OLD")
-
-needs_old_release = pytest.mark.skipif(not OLD, reason="LARDER_OLD is not set")
 
 
 def call(server: Server, *args: object):
@@ -53,14 +50,6 @@ def write_hour(server: Server) -> None:
 
 def assert_hour_is_intact(server: Server) -> None:
     assert HOUR - 300 < call(server, "TTL", "hour") <= HOUR
-
-
-def make_leader(cluster: Cluster, node: Node) -> None:
-    def leads() -> bool:
-        node.try_call("CLUSTER", "FAILOVER", "TO", cluster.member_id(node))
-        return cluster.leader() is node
-
-    wait_until(leads, "the node leads")
 
 
 def lead_until_transfer(cluster: Cluster, node: Node) -> None:
@@ -182,7 +171,7 @@ def test_a_leader_whose_clock_jumps_transfers_leadership(cluster, days):
     assert_time_runs(jumped)
     assert [skew_days(node) for node in cluster.nodes] == [days * (node is jumped) for node in cluster.nodes]
     clocks[jumped].shift(0)
-    make_leader(cluster, jumped)
+    cluster.make_leader(jumped)
     assert_time_runs(jumped)
     assert_hour_is_intact(jumped)
 
@@ -239,7 +228,7 @@ def test_a_leader_ignores_a_jump_before_the_upgrade(start_cluster):
     clock = Clock(jumped)
     jumped.program = LARDER
     jumped.restart()
-    make_leader(cluster, jumped)
+    cluster.make_leader(jumped)
     write_hour(jumped)
     clock.shift(DAY)
     assert_time_runs(jumped)
@@ -260,7 +249,7 @@ def test_a_first_member_with_a_wrong_clock_does_not_set_the_time(start_cluster):
     wait_until(lambda: [skew_days(node) for node in cluster.nodes] == [1, 0, 0], "only one node reports skew")
     clock.shift(0)
     write_hour(right[0])
-    make_leader(cluster, wrong)
+    cluster.make_leader(wrong)
     assert_hour_is_intact(wrong)
     assert days_ahead(wrong) == 0
 

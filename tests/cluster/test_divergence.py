@@ -6,8 +6,8 @@ import struct
 import threading
 from collections.abc import Iterator
 
-from tests.cluster.test_upgrade import clear_features, upgrade
 from tests.harness import Background, Cluster, Http, Node, Refused, run_larder, wait_until
+from tests.harness.features import clear_features, upgrade
 
 REPLICAS_DIFFER = 11
 ORIGINAL, TAMPERED = b"ORIGINAL", b"TAMPERED"
@@ -103,14 +103,6 @@ def tamper(cluster: Cluster) -> Node:
     return node
 
 
-def make_leader(cluster: Cluster, node: Node) -> None:
-    def leads() -> bool:
-        node.cli("transfer", node.number)
-        return cluster.leader() is node
-
-    wait_until(leads, "the node leads")
-
-
 def metric(node: Node, name: str) -> float | None:
     lines = Http(node.admin_port).request("GET", "/metrics").body.decode().splitlines()
     return next((float(line.split()[-1]) for line in lines if line.startswith(f"larder_{name} ")), None)
@@ -202,7 +194,7 @@ def test_a_difference_in_any_type_is_found(start_cluster):
     assert (as_dict(report)["keys-compared"], as_dict(report)["keys-skipped"]) == (len(many) + len(differing), 0)
 
     # The same in the journal only, and with the wrong data on the leader.
-    make_leader(cluster, node)
+    cluster.make_leader(node)
     configure(cluster, "maxmemory", 1)
     wait_until(lambda: (metric(node, "keys_spilled") or 0) >= 8, "values are spilled")
     assert results(verify(node)) == expected
@@ -246,7 +238,7 @@ def test_members_that_are_down(start_cluster):
     wait_until(lambda: results(verify(good)) == diverged, "the majority decides")
 
     # A finding outlives an outage of the member, and the member learns it again after its restart.
-    make_leader(cluster, good)
+    cluster.make_leader(good)
     bad.kill()
     assert results(verify(good)) == diverged
     bad.start()
@@ -280,7 +272,7 @@ def test_no_divergence_is_reported_under_load(start_cluster):
         # The former leader discards its uncommitted writes.
         cluster.leader().restart(kill=True)
         verify_until("keys_expired_total")
-        make_leader(cluster, cluster.follower())
+        cluster.make_leader(cluster.follower())
         configure(cluster, "maxmemory-policy", "allkeys-lru", "maxmemory", "1mb")
         verify_until("keys_evicted_total")
     cluster.follower().restart()

@@ -7,9 +7,9 @@ from collections.abc import Iterator
 import pytest
 import redis
 
-from tests.cluster.test_upgrade import clear_features, upgrade, wait_until_upgraded
 from tests.harness import Cluster, Connection, Http, Node, encode, wait_until
 from tests.harness.cluster import needs_stable_leader
+from tests.harness.features import clear_features, upgrade, wait_until_upgraded
 from tests.harness.resp import Closed
 
 ZONE = "availability-zone"

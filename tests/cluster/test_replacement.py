@@ -67,7 +67,7 @@ def test_two_wiped_nodes_form_no_cluster_and_join_the_rescued_survivor(start_clu
     cluster = start_cluster(peers=True)
     write(cluster.nodes[0], "key", level="ALL")
     *wiped, survivor = cluster.nodes
-    eventually(lambda: survivor.call("CLUSTER", "FAILOVER") and cluster.leader() is survivor, "the survivor leads")
+    cluster.make_leader(survivor)
     for node in wiped:
         node.kill()
     # They may still find it as the leader, which cannot commit anything.
@@ -320,9 +320,7 @@ def test_a_node_restarts_itself_after_its_program_file_was_replaced(start_cluste
     flip_bit_in(node, b"a damaged value")
     joining = cluster.create_node(*node.flags)
     joining.env = node.env
-    eventually(
-        lambda: cluster.leader().call("CLUSTER", "FAILOVER", "TO", number) and cluster.leader() is node, "it leads"
-    )
+    cluster.make_leader(node)
     joining.spawn()
     check_replaced(cluster, node, number)
 

@@ -3,71 +3,27 @@
 Some tests need a build of release 2f690ea in LARDER_OLD.
 """
 
-import os
 import shutil
 import socket
-import struct
 import time
 
 import pytest
 
 from tests.harness import LARDER, Cluster, Node, Server, ServerDied, encode, run_larder, wait_until
-
-PEER_IDENTITY, NAMES = (
-    256,
-    [
-        b"peer-identity",
-        b"clock-exchange",
-        b"framed-forwarding",
-        b"replica-digests",
-        b"amqp-extensions",
-        b"amqp-storage",
-    ],
+from tests.harness.features import (
+    NAMES,
+    OLD,
+    clear_features,
+    features,
+    has_accepted,
+    is_upgraded,
+    needs_old_release,
+    upgrade,
+    wait_until_upgraded,
+    with_checksum,
 )
+
 DATA_CORRUPT, OTHER_RELEASE = 6, 9
-OLD = os.environ.get("LARDER_OLD")
-
-needs_old_release = pytest.mark.skipif(not OLD, reason="LARDER_OLD is not set")
-
-
-def with_checksum(data: bytes) -> bytes:
-    """Appends the CRC-32C."""
-    crc = 0xFFFFFFFF
-    for byte in data:
-        crc ^= byte
-        for _ in range(8):
-            crc = crc >> 1 ^ 0x82F63B78 * (crc & 1)
-    return data + struct.pack("<I", crc ^ 0xFFFFFFFF)
-
-
-def has_accepted(server: Server) -> bool:
-    return bool(struct.unpack_from("<H", (server.dir / "MANIFEST").read_bytes(), 14)[0] & PEER_IDENTITY)
-
-
-def clear_features(server: Server) -> None:
-    """Turns a directory that has never seen an upgrade command into one of release 2f690ea."""
-    manifest = bytearray((server.dir / "MANIFEST").read_bytes()[:-4])
-    manifest[15] = 0
-    (server.dir / "MANIFEST").write_bytes(with_checksum(bytes(manifest)))
-    (server.dir / "FEATURES").unlink(missing_ok=True)
-
-
-def features(server: Server) -> dict[bytes, list[bytes]]:
-    reply = server.call("CLUSTER", "FEATURES")
-    return dict(zip(reply[::2], reply[1::2], strict=True))
-
-
-def is_upgraded(server: Server) -> bool:
-    return features(server) == {b"enabled": NAMES, b"pending": [], b"blockers": []} and has_accepted(server)
-
-
-def wait_until_upgraded(*nodes: Node) -> None:
-    wait_until(lambda: all(map(is_upgraded, nodes)), "the nodes have enabled the features", ignore=(OSError, TypeError))
-
-
-def upgrade(node: Node) -> None:
-    """Retries, because a busy machine can cause an election."""
-    wait_until(lambda: node.cli("upgrade").returncode == 0, "the upgrade succeeds")
 
 
 def write(node: Node, key: str, level: str = "QUORUM") -> None:
@@ -78,14 +34,6 @@ def restart_with(node: Node, program: object) -> None:
     node.stop()
     node.program = program
     node.start()
-
-
-def make_leader(cluster: Cluster, node: Node) -> None:
-    def leads() -> bool:
-        node.cli("transfer", node.number)
-        return cluster.leader() is node
-
-    wait_until(leads, "the node leads")
 
 
 def join_flags(node: Node) -> str:
@@ -257,7 +205,7 @@ def test_followers_do_not_forward_clients_to_a_wiped_leader(pending, is_enabled)
     if is_enabled:
         upgrade(first)
         wait_until_upgraded(*pending.nodes)
-    make_leader(pending, first)
+    pending.make_leader(first)
     write(first, "before", "ALL")
     secret = (first.dir / "CLUSTER-SECRET").read_text().strip()
     # The followers must not elect a leader before the wiped node is back.
@@ -285,11 +233,11 @@ def test_a_slow_client_of_a_follower_gets_its_whole_reply_after_a_transfer(pendi
     elements = [bytes([number]) * 1_000_000 for number in range(24)]
     first, second, third = pending.nodes
     wait_until(lambda: first.call("RPUSH", "queue", *elements) == len(elements), "the list is written")
-    make_leader(pending, first)
+    pending.make_leader(first)
     with second.connect() as slow:
         slow.send(encode("LPOP", "queue", len(elements)))
         assert slow.socket.recv(1, socket.MSG_PEEK) == b"*"
-        make_leader(pending, third)
+        pending.make_leader(third)
         # Longer than a follower waits for a silent former leader.
         time.sleep(2.5)
         assert slow.read() == elements
@@ -303,18 +251,18 @@ def test_an_old_member_blocks_the_upgrade_and_the_others_can_be_downgraded(start
         restart_with(node, LARDER)
     blocker = f"member 1 (127.0.0.1:{old.cluster_port}) runs an old release"
     for leader in (old, new[1]):
-        make_leader(cluster, leader)
+        cluster.make_leader(leader)
         for node in new:
             assert blocker in node.cli("status").stdout
             ran = node.cli("upgrade")
             assert (ran.returncode, blocker in ran.stderr) == (1, True)
-    make_leader(cluster, old)
+    cluster.make_leader(old)
     assert old.cli("status").returncode == 0
     assert "runs an old release" in old.cli("upgrade").stderr
 
     # A new node joins an old leader, and an old node joins a new leader.
     for leader, program in ((old, LARDER), (new[0], OLD)):
-        make_leader(cluster, leader)
+        cluster.make_leader(leader)
         joined = cluster.create_node(join_flags(leader))
         joined.program = program
         joined.start()

@@ -318,6 +318,15 @@ class Cluster(NodeGroup):
 
         return wait_until(find, "a leader", ignore=OSError)
 
+    def make_leader(self, node: Node) -> None:
+        """Transfers the leadership to `node`. Retries, because a busy machine can cause an election."""
+
+        def leads() -> bool:
+            node.try_call("CLUSTER", "FAILOVER", "TO", self.member_id(node))
+            return self.leader() is node
+
+        wait_until(leads, f"node {node.number} leads", ignore=(OSError, AssertionError))
+
     def follower(self) -> Node:
         """Returns a running node that is not the leader."""
         leader = self.leader()

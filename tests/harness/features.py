@@ -1,0 +1,64 @@
+"""Negotiated features: a cluster that is not upgraded yet, its upgrade, and the previous release."""
+
+import os
+import struct
+
+import pytest
+
+from tests.harness.cluster import Node
+from tests.harness.server import Server
+from tests.harness.waiting import wait_until
+
+PEER_IDENTITY = 256
+NAMES = [
+    b"peer-identity",
+    b"clock-exchange",
+    b"framed-forwarding",
+    b"replica-digests",
+    b"amqp-extensions",
+    b"amqp-storage",
+]
+# A build of release 2f690ea.
+OLD = os.environ.get("LARDER_OLD")
+
+needs_old_release = pytest.mark.skipif(not OLD, reason="LARDER_OLD is not set")
+
+
+def with_checksum(data: bytes) -> bytes:
+    """Appends the CRC-32C."""
+    crc = 0xFFFFFFFF
+    for byte in data:
+        crc ^= byte
+        for _ in range(8):
+            crc = crc >> 1 ^ 0x82F63B78 * (crc & 1)
+    return data + struct.pack("<I", crc ^ 0xFFFFFFFF)
+
+
+def has_accepted(server: Server) -> bool:
+    return bool(struct.unpack_from("<H", (server.dir / "MANIFEST").read_bytes(), 14)[0] & PEER_IDENTITY)
+
+
+def clear_features(server: Server) -> None:
+    """Turns a directory that has never seen an upgrade command into one of release 2f690ea."""
+    manifest = bytearray((server.dir / "MANIFEST").read_bytes()[:-4])
+    manifest[15] = 0
+    (server.dir / "MANIFEST").write_bytes(with_checksum(bytes(manifest)))
+    (server.dir / "FEATURES").unlink(missing_ok=True)
+
+
+def features(server: Server) -> dict[bytes, list[bytes]]:
+    reply = server.call("CLUSTER", "FEATURES")
+    return dict(zip(reply[::2], reply[1::2], strict=True))
+
+
+def is_upgraded(server: Server) -> bool:
+    return features(server) == {b"enabled": NAMES, b"pending": [], b"blockers": []} and has_accepted(server)
+
+
+def wait_until_upgraded(*nodes: Node) -> None:
+    wait_until(lambda: all(map(is_upgraded, nodes)), "the nodes have enabled the features", ignore=(OSError, TypeError))
+
+
+def upgrade(node: Node) -> None:
+    """Retries, because a busy machine can cause an election."""
+    wait_until(lambda: node.cli("upgrade").returncode == 0, "the upgrade succeeds")
