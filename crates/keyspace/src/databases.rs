@@ -16,6 +16,8 @@ use base::{DB_COUNT, PartitionId};
 
 /// The name of the hash with the AMQP topology of a database.
 pub const TOPOLOGY_KEY: &[u8] = b"amqp:topology";
+/// The slot of [`TOPOLOGY_KEY`], so that no command has to compute it.
+pub(crate) const TOPOLOGY_SLOT: u16 = 4192;
 /// The physical database of libraries.
 pub const LIBRARY_DB: u8 = DB_COUNT as u8;
 /// The partition that has all libraries. To change one, lock it.

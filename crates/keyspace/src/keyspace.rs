@@ -184,7 +184,12 @@ impl Keyspace {
     /// The partition that owns `key`.
     #[inline]
     pub fn partition_of(&self, key: &[u8]) -> PartitionId {
-        PartitionId(slot_of(key) >> self.slot_shift)
+        self.partition_of_slot(slot_of(key))
+    }
+
+    #[inline]
+    pub(crate) fn partition_of_slot(&self, slot: u16) -> PartitionId {
+        PartitionId(slot >> self.slot_shift)
     }
 
     /// Locks one partition. To hold several, lock them in ascending order.

@@ -25,10 +25,15 @@ impl Call<'_> {
     /// by itself, and HUSTDB stores its value in another database.
     #[inline]
     pub(crate) fn protect_declared(&self, resolved: Resolved) -> Result<(), Error> {
+        let is_possible = resolved.spec.flags.has(Flags::WRITE) && self.tx.may_have_amqp_keys();
+        if is_possible { self.protect_named(resolved) } else { Ok(()) }
+    }
+
+    fn protect_named(&self, resolved: Resolved) -> Result<(), Error> {
         let spec = resolved.spec;
         let has_locks = matches!(spec.scope, Scope::Keys | Scope::Whole);
         // The key arguments of blob commands are buckets, which have a namespace of their own.
-        if !spec.flags.has(Flags::WRITE) || !has_locks || matches!(spec.group, Group::Queue | Group::Blob) {
+        if !has_locks || matches!(spec.group, Group::Queue | Group::Blob) {
             return Ok(());
         }
         let mut names_one = false;

@@ -8,8 +8,9 @@
 //! Both are hidden among the job bodies of the database, whose names are shorter. Earlier releases stored the hash as an
 //! ordinary key, which stays in use until it is migrated.
 
+use super::parts::Parts;
 use super::{Stop, Tx};
-use crate::databases::{TOPOLOGY_KEY, bodies_db};
+use crate::databases::{TOPOLOGY_KEY, TOPOLOGY_SLOT, bodies_db};
 use crate::effect;
 use crate::entry::Stored;
 use crate::hash::Hash;
@@ -87,6 +88,15 @@ impl Tx<'_> {
         }
     }
 
+    /// Returns false if [`Tx::belongs_to_amqp`] is certainly false for every key of this transaction. This reads no key.
+    #[inline]
+    pub fn may_have_amqp_keys(&self) -> bool {
+        let Parts::One(part) = &self.parts else { return true };
+        let partition = &part.guard;
+        partition.id() == self.keyspace.partition_of_slot(TOPOLOGY_SLOT)
+            || !partition.index(bodies_db(partition.physical(self.db))).is_empty()
+    }
+
     /// Whether `key` is the name of a declared queue, or the topology before its migration. A key that had another type
     /// before the queue was marked does not count, so that it can be deleted.
     ///
@@ -110,5 +120,15 @@ impl Tx<'_> {
         mark[MARK_PREFIX.len()..].copy_from_slice(key);
         self.peek_at(part, db, mark).is_some()
             && self.peek_in(part, key).is_none_or(|(found, _)| found.kind == Kind::Queue)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_slot_of_the_topology_is_that_of_its_key() {
+        assert_eq!(base::slot::slot_of(TOPOLOGY_KEY), TOPOLOGY_SLOT);
     }
 }
