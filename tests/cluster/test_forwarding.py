@@ -4,6 +4,7 @@ import concurrent.futures
 import socket
 from collections.abc import Iterator
 
+import pika
 import pytest
 import redis
 
@@ -364,3 +365,17 @@ def test_a_forwarded_client_cannot_become_the_open_default_user_of_the_leader(st
     upgrade(first)
     wait_until_upgraded(*cluster.nodes)
     check(cluster, is_upgraded=True)
+
+
+def test_a_follower_outlives_its_amqp_clients(start_cluster):
+    cluster = start_cluster(amqp=True)
+    follower = cluster.follower()
+
+    def declares() -> bool:
+        follower.check_running()
+        with pika.BlockingConnection(pika.ConnectionParameters(follower.host, follower.amqp_port)) as connection:
+            return bool(connection.channel().queue_declare("orders"))
+
+    for _ in range(2):
+        wait_until(declares, "a client is served", ignore=(OSError, pika.exceptions.AMQPError))
+    wait_until(lambda: follower.check_running() or follower.info("clients")["connected_clients"] == "1", ignore=OSError)

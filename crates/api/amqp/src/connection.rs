@@ -202,7 +202,10 @@ impl AmqpConnection {
             input.splice(..0, amqp::PROTOCOL_HEADER.iter().copied());
         }
         let outcome = forward(&mut self.executor, &mut self.socket, Port::Amqp, input).await;
-        input.drain(..amqp::PROTOCOL_HEADER.len());
+        // Otherwise the leader may have taken the input.
+        if outcome == ForwardResult::BecameLeader {
+            input.drain(..amqp::PROTOCOL_HEADER.len());
+        }
         outcome
     }
 
