@@ -17,6 +17,8 @@ NAMES = [
     b"replica-digests",
     b"amqp-extensions",
     b"amqp-storage",
+    b"amqp-vhosts",
+    b"shared-bodies",
 ]
 # A build of release 2f690ea.
 OLD = os.environ.get("LARDER_OLD")

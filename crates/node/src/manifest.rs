@@ -50,6 +50,10 @@ negotiated_features! {
     AMQP_EXTENSIONS = 4096, "amqp-extensions";
     /// The AMQP topology is in hidden storage, with a mark for each declared queue.
     AMQP_STORAGE = 8192, "amqp-storage";
+    /// There may be named virtual hosts, and AMQP policies may apply to exchanges.
+    AMQP_VHOSTS = 16384, "amqp-vhosts";
+    /// Several queues may refer to one stored message body.
+    SHARED_BODIES = 32768, "shared-bodies";
 }
 
 impl Features {
