@@ -125,6 +125,11 @@ impl Server {
         self.node.features.is_enabled(node::manifest::Features::AMQP_STORAGE)
     }
 
+    /// Whether the feature `amqp-vhosts` is enabled.
+    pub fn has_amqp_vhosts(&self) -> bool {
+        self.node.features.is_enabled(node::manifest::Features::AMQP_VHOSTS)
+    }
+
     /// The error that writes get while memory or disk is full.
     pub fn growth_refusal(&self) -> Option<&'static str> {
         self.node.refuse_growth()

@@ -121,6 +121,11 @@ impl Access {
         self.check(Permission::Write, Resource::Queue, rows::KEY).map_err(|_| self.refusal(what))
     }
 
+    /// As [`Access::check_all_keys`], for the permission to read.
+    pub fn check_reading_all(&self, what: &str) -> Result<(), Refusal> {
+        self.check(Permission::Read, Resource::Queue, rows::KEY).map_err(|_| self.refusal(what))
+    }
+
     /// Checks a reply over direct reply-to. Its address is a secret, so no key pattern is needed.
     pub fn check_direct_reply(&self) -> Result<(), Refusal> {
         if self.allows_everything() || self.test(&[b"AMQP", b"PUBLISH", b"", b""], true) {

@@ -50,6 +50,13 @@ fn key_of(name: &Name, exchange: &Exchange) -> Name {
     if exchange.kind == ExchangeKind::Delayed { delayed::queue_of(name) } else { rows::KEY.into() }
 }
 
+fn require_feature(is_enabled: bool, what: &str) -> Result<(), Refusal> {
+    if is_enabled {
+        return Ok(());
+    }
+    Err(Refusal::precondition_failed(format_args!("{what} is available after `larder cluster upgrade`")))
+}
+
 /// Acquires the lock for topology changes.
 pub async fn begin<'c>(broker: &'c Arc<Broker>, vhost: &'c Vhost) -> Changes<'c> {
     let change_lock = vhost.change_lock.lock().await;
@@ -66,10 +73,12 @@ impl Changes<'_> {
 
     /// Refuses `what`, which earlier releases cannot read, until the cluster has enabled `amqp-extensions`.
     pub fn require_extensions(&self, what: &str) -> Result<(), Refusal> {
-        if self.broker.server.has_amqp_extensions() {
-            return Ok(());
-        }
-        Err(Refusal::precondition_failed(format_args!("{what} is available after `larder cluster upgrade`")))
+        require_feature(self.broker.server.has_amqp_extensions(), what)
+    }
+
+    /// As [`Changes::require_extensions`], for the feature `amqp-vhosts`.
+    pub fn require_vhosts(&self, what: &str) -> Result<(), Refusal> {
+        require_feature(self.broker.server.has_amqp_vhosts(), what)
     }
 
     /// Adds or removes rows of the topology.

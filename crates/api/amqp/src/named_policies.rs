@@ -1,7 +1,8 @@
-//! Named policies of the management API, which apply to all queues whose names match a pattern. `policy.rs` has the
-//! effective settings of one queue.
+//! Named policies of the management API, which apply to the queues and exchanges whose names match a pattern.
+//! `policy.rs` has the effective settings of one queue.
 //!
-//! If several policies match, only the one with the highest priority applies.
+//! If several policies match, only the one with the highest priority applies, even if it has no key for that kind of
+//! resource. No policy applies to the default exchange.
 
 use crate::pattern::Pattern;
 use crate::policy::{Policy, is_at_least_once};
@@ -11,8 +12,10 @@ use std::collections::BTreeMap;
 use wire::amqp::fields::put_entry;
 use wire::amqp::{FieldValue, Table};
 
-/// The keys that a definition may have.
-const KNOWN: [&[u8]; 9] = [
+/// The only key of a definition that affects exchanges.
+const ALTERNATE_EXCHANGE: &[u8] = b"alternate-exchange";
+/// The keys of a definition that affect queues.
+const QUEUE_KEYS: [&[u8]; 9] = [
     b"message-ttl",
     b"expires",
     b"max-length",
@@ -32,7 +35,7 @@ pub enum AppliesTo {
     All = 0,
     /// Queues.
     Queues = 1,
-    /// Exchanges. Policies have no effect on them.
+    /// Exchanges.
     Exchanges = 2,
 }
 
@@ -50,7 +53,7 @@ impl AppliesTo {
     }
 }
 
-/// A set of queue settings, with the pattern that selects the queues.
+/// A set of settings, with the pattern that selects the queues and exchanges.
 #[derive(Clone, Debug)]
 pub struct NamedPolicy {
     /// The regular expression that names must match.
@@ -63,6 +66,7 @@ pub struct NamedPolicy {
     pub definition: Box<[u8]>,
     regex: Pattern,
     policy: Policy,
+    alternate_exchange: Option<Name>,
 }
 
 impl NamedPolicy {
@@ -77,10 +81,18 @@ impl NamedPolicy {
         definition: &Table<'_>,
     ) -> Result<NamedPolicy, Refusal> {
         let regex = Pattern::new(pattern, false)?;
-        let mut arguments = Vec::new();
+        let (mut arguments, mut alternate_exchange) = (Vec::new(), None);
         for (name, value) in definition.iter() {
-            if KNOWN.contains(&name) {
+            if QUEUE_KEYS.contains(&name) {
                 put_entry(&mut arguments, &[b"x-", name].concat(), &value);
+            } else if name == ALTERNATE_EXCHANGE {
+                // Through the default exchange, publishers could reach other users' queues.
+                let exchange = value.as_text().filter(|name| !name.is_empty()).ok_or_else(|| {
+                    Refusal::precondition_failed(
+                        "alternate-exchange must name an exchange other than the default exchange",
+                    )
+                })?;
+                alternate_exchange = Some(exchange.into());
             // RabbitMQ's storage and mirroring keys are ignored, because every node has every queue.
             } else if !name.starts_with(b"ha-") && !name.starts_with(b"queue-") {
                 let name = String::from_utf8_lossy(name);
@@ -92,12 +104,22 @@ impl NamedPolicy {
         }
         let policy = Policy::read(&Table::of(&arguments).unwrap_or_default(), pattern, "")?;
         let (pattern, definition) = (pattern.to_owned(), definition.as_bytes().into());
-        Ok(NamedPolicy { pattern, applies_to, priority, definition, regex, policy })
+        Ok(NamedPolicy { pattern, applies_to, priority, definition, regex, policy, alternate_exchange })
     }
 
     /// Whether releases without the feature `amqp-extensions` would ignore the stored policy.
     pub fn needs_extensions(&self) -> bool {
         matches!(self.regex, Pattern::Backtracking(_)) || self.policy.is_at_least_once.is_some()
+    }
+
+    /// Whether releases without the feature `amqp-vhosts` would ignore the stored policy.
+    pub fn needs_vhosts(&self) -> bool {
+        self.alternate_exchange.is_some()
+    }
+
+    /// Whether it sends messages to another exchange.
+    pub fn reroutes(&self) -> bool {
+        self.alternate_exchange.is_some() || self.policy.dead_letter_exchange.is_some()
     }
 }
 
@@ -108,8 +130,22 @@ pub struct NamedPolicies(pub BTreeMap<Name, NamedPolicy>);
 impl NamedPolicies {
     /// The policy that applies to a queue, and its name.
     pub fn of_queue(&self, queue: &[u8]) -> Option<(&Name, &NamedPolicy)> {
+        self.find(AppliesTo::Queues, queue)
+    }
+
+    /// The policy that applies to an exchange, and its name.
+    pub fn of_exchange(&self, exchange: &[u8]) -> Option<(&Name, &NamedPolicy)> {
+        if exchange.is_empty() { None } else { self.find(AppliesTo::Exchanges, exchange) }
+    }
+
+    /// The alternate exchange that a policy gives to an exchange.
+    pub fn alternate_of(&self, exchange: &[u8]) -> Option<&[u8]> {
+        self.of_exchange(exchange)?.1.alternate_exchange.as_deref()
+    }
+
+    fn find(&self, kind: AppliesTo, name: &[u8]) -> Option<(&Name, &NamedPolicy)> {
         let matches = |named_policy: &NamedPolicy| {
-            named_policy.applies_to != AppliesTo::Exchanges && named_policy.regex.is_match(queue)
+            [kind, AppliesTo::All].contains(&named_policy.applies_to) && named_policy.regex.is_match(name)
         };
         self.0
             .iter()
@@ -162,7 +198,7 @@ mod tests {
             definition(&[("x-message-ttl", FieldValue::Int(b'l', 3)), ("x-max-length", FieldValue::Int(b'l', 9))]);
         assert_eq!(of(b"other", &own), (Some(3), Some(7)));
         assert!(NamedPolicy::new("(", AppliesTo::All, 0, &Table::default()).is_err());
-        let unknown = definition(&[("alternate-exchange", FieldValue::Text(b"a"))]);
+        let unknown = definition(&[("federation-upstream", FieldValue::Text(b"a"))]);
         assert!(NamedPolicy::new("a", AppliesTo::All, 0, &Table::of(&unknown).expect("a table")).is_err());
     }
 }

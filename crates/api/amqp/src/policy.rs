@@ -20,6 +20,8 @@ pub struct Policy {
     pub refuses: bool,
     /// Refused messages are dead-lettered.
     pub dead_letters_refused: bool,
+    /// An overflow behaviour is set, even if it is the default one.
+    pub has_overflow: bool,
     /// The dead-letter exchange.
     pub dead_letter_exchange: Option<Name>,
     /// The routing key for dead letters. By default they keep their own.
@@ -57,13 +59,16 @@ impl Policy {
     pub fn with(self, named_policy: &Policy) -> Policy {
         let named_policy = named_policy.clone();
         let has_exchange = self.dead_letter_exchange.is_some();
+        let overflow = if self.has_overflow { &self } else { &named_policy };
+        let Policy { refuses, dead_letters_refused, has_overflow, .. } = *overflow;
         Policy {
             ttl_ms: least(self.ttl_ms, named_policy.ttl_ms),
             expires: least(self.expires, named_policy.expires),
             length_max: least(self.length_max, named_policy.length_max),
             length_bytes_max: least(self.length_bytes_max, named_policy.length_bytes_max),
-            refuses: self.refuses || named_policy.refuses,
-            dead_letters_refused: self.dead_letters_refused || named_policy.dead_letters_refused,
+            refuses,
+            dead_letters_refused,
+            has_overflow,
             dead_letter_exchange: self.dead_letter_exchange.or(named_policy.dead_letter_exchange),
             dead_letter_key: self.dead_letter_key.or(named_policy.dead_letter_key.filter(|_| !has_exchange)),
             is_at_least_once: self.is_at_least_once.or(named_policy.is_at_least_once),
@@ -95,7 +100,7 @@ impl Policy {
     /// # Errors
     /// The arguments are invalid, or ask for an unsupported queue type.
     pub fn read(arguments: &Table<'_>, queue: &str, vhost: &str) -> Result<Policy, Refusal> {
-        let mut policy = Policy::default();
+        let mut policy = Policy { has_overflow: arguments.find(b"x-overflow").is_some(), ..Policy::default() };
         for (name, value) in arguments.iter() {
             let name = String::from_utf8_lossy(name);
             let invalid = |what: &str| {

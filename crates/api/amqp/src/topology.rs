@@ -122,7 +122,7 @@ impl Exchange {
         }
     }
 
-    /// The alternate exchange, which receives unroutable messages.
+    /// The alternate exchange in its arguments, which receives unroutable messages. It takes precedence over a policy.
     fn alternate(&self) -> Option<&[u8]> {
         // Through the default exchange, messages could reach other users' queues.
         Table::of(&self.arguments).ok()?.find(b"alternate-exchange")?.as_text().filter(|name| !name.is_empty())
@@ -433,7 +433,7 @@ impl Topology {
                 }
                 ExchangeKind::Delayed => {}
             }
-            if !is_wanted && let Some(alternate) = exchange.alternate() {
+            if !is_wanted && let Some(alternate) = exchange.alternate().or_else(|| self.policies.alternate_of(&name)) {
                 open.push(alternate.into());
             }
         }

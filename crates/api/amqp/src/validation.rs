@@ -5,6 +5,7 @@ use crate::broker::Vhost;
 use crate::changes::Changes;
 use crate::consistent_hash::{HashSource, weight};
 use crate::delayed;
+use crate::named_policies::NamedPolicy;
 use crate::names::is_reserved;
 use crate::policy::{Policy, is_at_least_once};
 use crate::refusal::{MethodError, Refusal};
@@ -302,6 +303,27 @@ pub async fn add_queue(
     };
     changes.add_queue(name, Queue::new(stored, owner, policy)).await?;
     Ok(())
+}
+
+/// Adds or replaces a named policy. Returns whether it existed before.
+pub async fn set_policy(
+    access: &Access,
+    changes: &mut Changes<'_>,
+    name: &Name,
+    policy: NamedPolicy,
+) -> Result<bool, MethodError> {
+    // It may concern every queue and exchange, including later ones.
+    access.check_all_keys("policies")?;
+    if policy.reroutes() {
+        access.check_reading_all("policies that reroute messages")?;
+    }
+    if policy.needs_extensions() {
+        changes.require_extensions("this policy")?;
+    }
+    if policy.needs_vhosts() {
+        changes.require_vhosts("alternate-exchange in a policy")?;
+    }
+    Ok(changes.set_policy(name, Some(policy)).await?)
 }
 
 /// Refuses names that are reserved or too long.

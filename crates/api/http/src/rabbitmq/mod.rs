@@ -4,7 +4,7 @@
 //! |---|---|
 //! | `overview`, `whoami`, `nodes`, `vhosts`, `cluster-name` | the server |
 //! | `queues[/vhost[/name]]`, `exchanges[/vhost[/name]]`, `bindings[/vhost]` | the topology |
-//! | `policies[/vhost[/name]]` | policies, which apply to queues by name |
+//! | `policies[/vhost[/name]]` | policies, which apply to queues and exchanges by name |
 //! | `connections`, `consumers[/vhost]` | clients |
 //! | `health/checks/*`, `aliveness-test/vhost` | health checks |
 //!
@@ -309,6 +309,7 @@ fn exchanges(access: &Access) -> Vec<Json> {
             "auto_delete": exchange.is_auto_delete,
             "internal": exchange.is_internal,
             "arguments": object(&exchange.arguments),
+            "policy": topology.policies.of_exchange(name).map(|(policy, _)| text(policy)),
         })
     };
     let default = row(b"", &Exchange::new(ExchangeKind::Direct, b""));
@@ -349,12 +350,13 @@ fn bindings(access: &Access) -> Vec<Json> {
 
 fn policies(access: &Access) -> Vec<Json> {
     let (vhost, topology) = (access.vhost(), access.vhost().topology.lock());
-    let governs_visible_queue = |rule: &Name| {
-        let mut visible = topology.queues.keys().filter(|queue| access.allows(Permission::List, queue));
-        visible.any(|queue| topology.policies.of_queue(queue).is_some_and(|(name, _)| name == rule))
+    let is_visible = |name: &&Name| access.allows(Permission::List, name);
+    let governs_visible = |rule: &Name| {
+        let of_queues = topology.queues.keys().filter(is_visible).map(|name| topology.policies.of_queue(name));
+        let of_exchanges = topology.exchanges.keys().filter(is_visible).map(|name| topology.policies.of_exchange(name));
+        of_queues.chain(of_exchanges).flatten().any(|(name, _)| name == rule)
     };
-    let rules =
-        topology.policies.0.iter().filter(|(name, _)| access.allows_listing_all() || governs_visible_queue(name));
+    let rules = topology.policies.0.iter().filter(|(name, _)| access.allows_listing_all() || governs_visible(name));
     let rules = rules.map(|(name, rule)| {
         json!({
             "name": text(name),

@@ -20,7 +20,7 @@ use api_amqp::named_policies::{AppliesTo, NamedPolicy};
 use api_amqp::refusal::{MethodError, Refusal};
 use api_amqp::topology::{Binding, ExchangeKind, Name, Queue, Target};
 use api_amqp::validation::{
-    Declaration, add_exchange, add_queue, check_declare, compare_exchange, compare_queue, refuse_reserved,
+    Declaration, add_exchange, add_queue, check_declare, compare_exchange, compare_queue, refuse_reserved, set_policy,
     validate_binding,
 };
 use commands::engine::host::Clients;
@@ -109,13 +109,9 @@ pub async fn change(
             Changed::Done
         }
         (Method::Put, ["policies", _, name]) => {
-            // It may concern every queue.
+            // First, so that only permitted users can make the server compile a pattern.
             access.check_all_keys("policies")?;
-            let policy = rule_of(&body)?;
-            if policy.needs_extensions() {
-                changes.require_extensions("this policy")?;
-            }
-            let was_there = changes.set_policy(&name_of(name), Some(policy)).await?;
+            let was_there = set_policy(&access, &mut changes, &name_of(name), rule_of(&body)?).await?;
             if was_there { Changed::Done } else { Changed::Created }
         }
         (Method::Delete, ["policies", _, name]) => {
