@@ -1,12 +1,33 @@
 """A server with an AMQP port, and pika clients for it."""
 
+import base64
 import contextlib
 from collections.abc import Iterator
 from typing import Any
 
 import pika
+from pika.exceptions import AMQPError
 
 from tests.harness.server import Server
+
+
+def basic(login: str) -> str:
+    """Returns the header Authorization for "user:password"."""
+    return "Basic " + base64.b64encode(login.encode()).decode()
+
+
+@contextlib.contextmanager
+def open_channel(server: Server, vhost: str = "/", login: str = "guest:guest") -> Iterator[Any]:
+    """Opens a channel with publisher confirms in a virtual host. The server may close its connection."""
+    credentials = pika.PlainCredentials(*login.split(":"))
+    connection = pika.BlockingConnection(pika.ConnectionParameters(server.host, server.amqp_port, vhost, credentials))
+    try:
+        channel = connection.channel()
+        channel.confirm_delivery()
+        yield channel
+    finally:
+        with contextlib.suppress(AMQPError):
+            connection.close()
 
 
 class Broker(Server):

@@ -123,6 +123,7 @@ UNEXPECTED = [
 ROUTES = {
     LOGIN: """
         GET overview; GET whoami; GET nodes; GET cluster-name; GET vhosts; GET health/checks/{check:alarms}
+        GET vhosts/{vhost:%2F}
         GET aliveness-test/{vhost:%2F}; GET connections; GET queues/{vhost:%2F}/{name:other-queue}/bindings
         GET bindings/{vhost:%2F}/e/{source:exchange}/{kind:q}/{name:queue}
     """,
@@ -147,7 +148,9 @@ ROUTES = {
         PUT policies/{vhost:%2F}/{name:new} {"pattern":"^other","definition":{"max-length":9}}
         DELETE policies/{vhost:%2F}/{name:policy}
     """,
-    ADMIN_ONLY: "DELETE connections/{name:$connection}",
+    ADMIN_ONLY: """
+        DELETE connections/{name:$connection}; PUT vhosts/{vhost:new} {}; DELETE vhosts/{vhost:old}
+    """,
 }
 
 EXCHANGES = ("exchange", "other-exchange", f"{CANARY}:exchange")
@@ -249,6 +252,9 @@ class Management(HttpProtocol):
             for name in (one["name"] for one in manage("GET", kind)):
                 if kind != "exchanges" or (name and not name.startswith("amq.")):
                     manage("DELETE", f"{kind}/%2F/{name}")
+        if any(one["name"] == "new" for one in manage("GET", "vhosts")):
+            manage("DELETE", "vhosts/new")
+        manage("PUT", "vhosts/old")
         world.reset()
         assert converse(world, ADMIN, TOPOLOGY)[0] is Outcome.OK
         for name, pattern in (("policy", "^queue"), (CANARY, f"^{CANARY}")):

@@ -22,10 +22,17 @@ use std::fmt;
 use std::path::PathBuf;
 use toml::de::{DeArray, DeTable, DeValue};
 
-/// Prefix of all variables that Larder reads.
+/// Prefix of Larder's own variables.
 const VARIABLE_PREFIX: &str = "LARDER_";
 /// The variable that names the configuration file.
 pub const FILE_VARIABLE: &str = "LARDER_CONFIG";
+
+/// RabbitMQ's variables that apply if an AMQP port is open, and their settings.
+const RABBITMQ_VARIABLES: [(&str, SettingId); 3] = [
+    ("RABBITMQ_DEFAULT_USER", SettingId::of("amqp-default-user")),
+    ("RABBITMQ_DEFAULT_PASS", SettingId::of("amqp-default-pass")),
+    ("RABBITMQ_DEFAULT_VHOST", SettingId::of("amqp-default-vhost")),
+];
 
 /// The text of a configuration file.
 #[derive(Clone, Debug)]
@@ -41,7 +48,7 @@ pub struct ConfigFile {
 pub struct Inputs {
     /// Values from the command line, for settings that have a flag.
     pub flags: Vec<(SettingId, String)>,
-    /// Environment variables. Those without the prefix are ignored.
+    /// Environment variables. Those without the prefix are ignored, except some of RabbitMQ's.
     pub variables: Vec<(String, String)>,
     /// The configuration file, if one was named.
     pub file: Option<ConfigFile>,
@@ -173,9 +180,10 @@ pub fn variables_as_text(variables: Vec<(OsString, OsString)>) -> Result<Vec<(St
     let mut texts = Vec::with_capacity(variables.len());
     for (name, text) in variables {
         let name = name.to_string_lossy().into_owned();
+        let is_read = name.starts_with(VARIABLE_PREFIX) || RABBITMQ_VARIABLES.iter().any(|(known, _)| *known == name);
         match text.into_string() {
             Ok(text) => texts.push((name, text)),
-            Err(_) if name == FILE_VARIABLE || !name.starts_with(VARIABLE_PREFIX) => {}
+            Err(_) if name == FILE_VARIABLE || !is_read => {}
             Err(_) => return Err(ConfigError::VariableEncoding { variable: name }),
         }
     }
@@ -207,6 +215,7 @@ pub fn load(inputs: Inputs) -> Result<Loaded, ConfigError> {
     for (id, text) in &inputs.flags {
         builder.take(*id, text, Source::Flag)?;
     }
+    builder.apply_rabbitmq_variables(&inputs.variables)?;
     builder.finish(inputs.file.map(|file| file.path))
 }
 
@@ -288,6 +297,32 @@ impl SettingsBuilder {
                 Ok(())
             }
         }
+    }
+
+    /// Applies RabbitMQ's variables if an AMQP port is open. Larder's own settings take precedence.
+    fn apply_rabbitmq_variables(&mut self, variables: &[(String, String)]) -> Result<(), ConfigError> {
+        if ["amqp-port", "amqp-tls-port"].iter().all(|port| self.entries[SettingId::of(port).index()].value.number == 0)
+        {
+            return Ok(());
+        }
+        for (variable, id) in RABBITMQ_VARIABLES {
+            if self.entries[id.index()].source != Source::Default {
+                continue;
+            }
+            let find = |wanted: &str| variables.iter().find(|(name, text)| name == wanted && !text.is_empty());
+            if let Some((_, text)) = find(variable) {
+                self.take(id, text, Source::Environment(variable.to_owned()))?;
+            } else if let Some((name, _)) = find(&format!("{variable}{}", secret_file::SUFFIX)) {
+                // RabbitMQ's image refuses these, too. Ignoring one would leave the server open.
+                let reason = format!("this variable is not supported; set {variable} or {}", id.row().variable());
+                return Err(ConfigError::ValueRefused {
+                    name: id.row().name,
+                    source: Source::Environment(name.clone()),
+                    reason,
+                });
+            }
+        }
+        Ok(())
     }
 
     /// Closes the default HTTP port of a TLS-only server, and warns if its nodes exchange data without TLS.

@@ -26,6 +26,9 @@ const CLUSTER: Setting = Setting {
     summary: "",
 };
 
+/// What the settings of users and TLS have in common.
+const SECURITY: Setting = Setting { group: Security, ..CLUSTER };
+
 /// What the thresholds and limits of monitoring have in common.
 const MONITORING: Setting = Setting {
     name: "",
@@ -602,133 +605,113 @@ pub static SETTINGS: &[Setting] = &[
     },
     Setting {
         name: "lua-enable-insecure-api",
-        also: &[],
         kind: Kind::Flag,
         default: "no",
         reload: Live,
-        effect: Real,
-        group: Security,
         summary: "Allow Lua scripts to use `getfenv`, `setfenv` and `newproxy`, with which scripts can affect each other",
+        ..SECURITY
     },
     Setting {
         name: "requirepass",
-        also: &[],
-        kind: Kind::Text,
-        default: "",
         reload: Live,
         effect: Secret,
-        group: Security,
         summary: "Password of the default user; empty means no password. Flags are visible to other users of the machine, so prefer the environment variable or the configuration file",
+        ..SECURITY
     },
     Setting {
         name: "aclfile",
-        also: &[],
         kind: Kind::File,
-        default: "",
-        reload: Start,
-        effect: Real,
-        group: Security,
         summary: "ACL file with one line per user, `user name rule …`; read at startup and by ACL LOAD, written by ACL SAVE",
+        ..SECURITY
     },
     Setting {
         name: "users",
-        also: &[],
         kind: Kind::Lines(crate::users::check),
-        default: "",
-        reload: Start,
         effect: Secret,
-        group: Security,
         summary: "ACL users, as a list of `name rule …`; cannot be combined with `aclfile`",
+        ..SECURITY
+    },
+    Setting {
+        name: "amqp-default-user",
+        summary: "Administrator to create at startup, as `RABBITMQ_DEFAULT_USER` does. AMQP and the management API then always need a password",
+        ..SECURITY
+    },
+    Setting {
+        name: "amqp-default-pass",
+        effect: Secret,
+        summary: "Password of `amqp-default-user`, as `RABBITMQ_DEFAULT_PASS`. If only one of the two is set, the other is `guest`",
+        ..SECURITY
+    },
+    Setting {
+        name: "amqp-default-vhost",
+        summary: "Virtual host to create at startup, as `RABBITMQ_DEFAULT_VHOST` does",
+        ..SECURITY
     },
     Setting {
         name: "rename-command",
-        also: &[],
         kind: Kind::Lines(crate::renamed_commands::check),
-        default: "",
-        reload: Start,
         effect: Secret,
-        group: Security,
         summary: "Commands to rename, as a list of `command new-name`; a command without a new name is disabled",
+        ..SECURITY
     },
     Setting {
         name: "acl-pubsub-default",
-        also: &[],
         kind: Kind::Choice(CHANNEL_DEFAULTS),
         default: "resetchannels",
         reload: Live,
-        effect: Real,
-        group: Security,
         summary: "Default Pub/Sub permissions of a new user: all channels or none",
+        ..SECURITY
     },
     Setting {
         name: "acllog-max-len",
-        also: &[],
         kind: Kind::Integer { min: 0, max: i64::MAX },
         default: "128",
         reload: Live,
-        effect: Real,
-        group: Security,
         summary: "Maximum number of entries in ACL LOG",
+        ..SECURITY
     },
     Setting {
         name: "allow-unprotected",
-        also: &[],
         kind: Kind::Flag,
         default: "no",
-        reload: Start,
-        effect: Real,
-        group: Security,
         summary: "Allow listening without a password on addresses that other machines can reach",
+        ..SECURITY
     },
     Setting {
         name: "tls-cert-file",
-        also: &[],
         kind: Kind::File,
-        default: "",
         reload: Live,
-        effect: Real,
-        group: Security,
         summary: "PEM file with the server certificate, followed by any intermediate CA certificates; reloaded when it is replaced",
+        ..SECURITY
     },
     Setting {
         name: "tls-key-file",
-        also: &[],
         kind: Kind::File,
-        default: "",
         reload: Live,
-        effect: Real,
-        group: Security,
         summary: "PEM file with the private key of the server certificate, without a passphrase; reloaded when it is replaced",
+        ..SECURITY
     },
     Setting {
         name: "tls-ca-cert-file",
-        also: &[],
         kind: Kind::File,
-        default: "",
         reload: Live,
-        effect: Real,
-        group: Security,
         summary: "PEM file with the certificate authorities (CAs) that verify clients and, with `cluster-tls`, nodes; reloaded when it is replaced",
+        ..SECURITY
     },
     Setting {
         name: "tls-auth-clients",
-        also: &[],
         kind: Kind::Choice(TLS_AUTH_CLIENTS),
         default: "yes",
         reload: Live,
-        effect: Real,
-        group: Security,
         summary: "Whether clients must present a certificate (mutual TLS); with `optional`, a certificate is verified only if the client presents one",
+        ..SECURITY
     },
     Setting {
         name: "tls-protocols",
-        also: &[],
         kind: Kind::Words(special::tls_protocols),
-        default: "",
         reload: Live,
-        effect: Real,
-        group: Security,
         summary: "Allowed TLS versions: `TLSv1.2`, `TLSv1.3`; empty allows both",
+        ..SECURITY
     },
     Setting {
         name: "admin-bind",

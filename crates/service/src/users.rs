@@ -1,10 +1,11 @@
-//! Loads the users at start: from the file that `aclfile` names, or from the setting `users`.
+//! Loads the users at start: from the file that `aclfile` names, or from the setting `users`, and from
+//! `amqp-default-user`.
 //!
 //! Deliberately not here: what users may do (`commands::acl`). Deliberately strict: if a file cannot be read in full,
 //! the server does not start, because it would enforce fewer rules.
 
 use crate::data_dir;
-use commands::acl::{Defaults, NamedUser, Users, foreign_rules, parse_users};
+use commands::acl::{Defaults, NamedUser, User, Users, foreign_rules, parse_users};
 use commands::groups::table;
 use config::users::as_file;
 use config::{SettingId, Settings, text_file};
@@ -13,6 +14,8 @@ use std::os::unix::fs::OpenOptionsExt;
 
 const ACLFILE: SettingId = SettingId::of("aclfile");
 const USERS: SettingId = SettingId::of("users");
+const AMQP_USER: SettingId = SettingId::of("amqp-default-user");
+const AMQP_PASSWORD: SettingId = SettingId::of("amqp-default-pass");
 
 /// Loads all users.
 ///
@@ -24,6 +27,7 @@ pub fn load(settings: &Settings) -> Result<Users, String> {
     if let Some(named) = named_users(settings)? {
         users.begin_with(named, password.as_bytes());
     }
+    add_amqp_default_user(&users, settings)?;
     match settings.exposed_address() {
         Some(address) if users.default_is_open() => Err(format!(
             "refusing to serve {address} while the user `default` needs no password: other machines can reach \
@@ -31,6 +35,39 @@ pub fn load(settings: &Settings) -> Result<Users, String> {
         )),
         _ => Ok(users),
     }
+}
+
+/// Whether the settings name an administrator for AMQP. Its clients then always need a password.
+pub fn has_amqp_default_user(settings: &Settings) -> bool {
+    !settings.text(AMQP_USER).is_empty() || !settings.text(AMQP_PASSWORD).is_empty()
+}
+
+/// Adds the user of `amqp-default-user`. As in RabbitMQ, a user that is already defined stays as it is.
+fn add_amqp_default_user(users: &Users, settings: &Settings) -> Result<(), String> {
+    if !has_amqp_default_user(settings) {
+        return Ok(());
+    }
+    let or_guest = |id| Some(settings.text(id)).filter(|text| !text.is_empty()).unwrap_or_else(|| "guest".to_owned());
+    let name = or_guest(AMQP_USER);
+    if name == "default" && users.default_is_open() {
+        return Err("`amqp-default-user` cannot set the password of the user `default`; use `requirepass`".to_owned());
+    }
+    if name.contains(|letter: char| letter.is_whitespace() || letter == '\0') {
+        return Err("`amqp-default-user` must not contain spaces".to_owned());
+    }
+    if users.find(name.as_bytes()).is_some() {
+        return Ok(());
+    }
+    if settings.text(AMQP_PASSWORD).is_empty() && !users.default_is_open() {
+        return Err(format!(
+            "refusing to create the administrator `{name}` with the password `guest` on a protected server; set \
+             RABBITMQ_DEFAULT_PASS or `amqp-default-pass`"
+        ));
+    }
+    let mut all: Vec<NamedUser> = users.all().into_iter().map(|(name, user)| (name, (*user).clone())).collect();
+    all.push((name.into_bytes(), User::unlimited(table(), or_guest(AMQP_PASSWORD).as_bytes())));
+    users.begin_with(all, b"");
+    Ok(())
 }
 
 fn named_users(settings: &Settings) -> Result<Option<Vec<NamedUser>>, String> {
@@ -89,13 +126,15 @@ pub fn changed_setting(users: &Users, settings: &Settings) -> Option<String> {
     if let Ok(Some(named)) = named_users(settings) {
         configured.begin_with(named, password.as_bytes());
     }
+    // At startup, this has succeeded.
+    _ = add_amqp_default_user(&configured, settings);
     let wanted = as_setting(users, &password);
     (as_setting(&configured, &password) != wanted).then_some(wanted)
 }
 
 /// Formats users for the setting. The default user is left out if it is as `password` defines it.
 fn as_setting(users: &Users, password: &str) -> String {
-    let plain = commands::acl::User::unlimited(table(), password.as_bytes());
+    let plain = User::unlimited(table(), password.as_bytes());
     let named = users.all().into_iter().filter(|(name, user)| name != b"default" || **user != plain);
     let lines = named.map(|(name, user)| [&name[..], b" ", &user.describe()].concat());
     lines.map(|line| String::from_utf8_lossy(&line).into_owned()).collect::<Vec<_>>().join("\n")

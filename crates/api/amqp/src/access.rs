@@ -1,7 +1,7 @@
 //! Permissions of AMQP and management API clients: RabbitMQ's configure, write and read checks as ACL rules.
 //!
-//! The name of an exchange or a queue is matched against the user's key patterns. Each permission is that of a command
-//! with the name as its key, so categories, selectors and database rules apply as they do over RESP.
+//! The name of an exchange or a queue, after the prefix of its virtual host, is matched against the user's key patterns.
+//! Each permission is that of a command with that key, so categories, selectors and database rules apply as they do over RESP.
 //!
 //! | permission | command | pattern |
 //! |---|---|---|
@@ -28,6 +28,7 @@ use commands::acl::{may_run, permit};
 use commands::engine::run::resolve;
 use commands::groups::table;
 use service::Server;
+use service::executor::may;
 use std::sync::Arc;
 use wire::amqp::Properties;
 use wire::args::Ranges;
@@ -83,9 +84,19 @@ impl Access {
         self.session.user.is_limited()
     }
 
-    /// Whether the user may use the database of the virtual host.
+    /// Whether the user may open the virtual host.
     pub fn allows_vhost(&self) -> bool {
-        self.session.user.user().allows_db(self.vhost.db)
+        self.session.user.user().allows_vhost(self.vhost.db, &self.vhost.prefix)
+    }
+
+    /// Whether the user is an administrator: one that could give itself every permission.
+    pub fn is_administrator(session: &Session) -> bool {
+        may(session, &[b"ACL", b"SETUSER", b""])
+    }
+
+    /// A name that only the patterns for everything in the virtual host match.
+    fn name_of_all(&self) -> &'static [u8] {
+        if self.vhost.is_named() { b"" } else { rows::KEY }
     }
 
     /// Whether the user may run a command.
@@ -100,7 +111,7 @@ impl Access {
 
     /// Whether the user may see every exchange and queue.
     pub fn allows_listing_all(&self) -> bool {
-        self.allows(Permission::List, rows::KEY)
+        self.allows(Permission::List, self.name_of_all())
     }
 
     /// Refuses a name for which the user lacks a permission, and records that in ACL LOG.
@@ -115,15 +126,18 @@ impl Access {
         Err(self.refusal(format_args!("{resource} '{}'", text(name))))
     }
 
-    /// Refuses a user whose patterns do not cover every key. `what` names the request in the refusal.
+    /// Refuses a user whose patterns do not cover the whole virtual host. `what` names the request in the refusal.
     pub fn check_all_keys(&self, what: &str) -> Result<(), Refusal> {
-        // No narrower pattern matches the topology's key.
-        self.check(Permission::Write, Resource::Queue, rows::KEY).map_err(|_| self.refusal(what))
+        // As for the topology's key, a pattern for everything must allow reading, too.
+        if self.vhost.is_named() {
+            self.check(Permission::List, Resource::Queue, self.name_of_all()).map_err(|_| self.refusal(what))?;
+        }
+        self.check(Permission::Write, Resource::Queue, self.name_of_all()).map_err(|_| self.refusal(what))
     }
 
     /// As [`Access::check_all_keys`], for the permission to read.
     pub fn check_reading_all(&self, what: &str) -> Result<(), Refusal> {
-        self.check(Permission::Read, Resource::Queue, rows::KEY).map_err(|_| self.refusal(what))
+        self.check(Permission::Read, Resource::Queue, self.name_of_all()).map_err(|_| self.refusal(what))
     }
 
     /// Checks a reply over direct reply-to. Its address is a secret, so no key pattern is needed.
@@ -193,14 +207,15 @@ impl Access {
     }
 
     fn test_permission(&self, permission: Permission, name: &[u8], logs: bool) -> bool {
+        let key = &*self.vhost.key(name);
         match permission {
-            Permission::Write => self.test(&[b"AMQP", b"PUBLISH", b"", b"", name, b"ADD", b"0"], logs),
-            Permission::Delete => self.test(&[b"QPURGE", name], logs),
-            Permission::Consume => self.test(&[b"AMQP", b"TAKE", b"", b"0", b"0", name, b"1"], logs),
+            Permission::Write => self.test(&[b"AMQP", b"PUBLISH", b"", b"", key, b"ADD", b"0"], logs),
+            Permission::Delete => self.test(&[b"QPURGE", key], logs),
+            Permission::Consume => self.test(&[b"AMQP", b"TAKE", b"", b"0", b"0", key, b"1"], logs),
             Permission::Read => {
-                self.allows(Permission::Consume, name) || self.test(&[b"AMQP", b"READ", name, b""], logs)
+                self.allows(Permission::Consume, name) || self.test(&[b"AMQP", b"READ", key, b""], logs)
             }
-            Permission::List => self.allows(Permission::Read, name) || self.test(&[b"QSTAT", name], logs),
+            Permission::List => self.allows(Permission::Read, name) || self.test(&[b"QSTAT", key], logs),
             Permission::Inspect => {
                 self.allows(Permission::Write, name)
                     || self.allows(Permission::Delete, name)

@@ -7,8 +7,6 @@
 //!                        └─ unacknowledged messages are requeued
 //! ```
 //!
-//! A virtual host is a database: `/` is number 0, and `3` is number 3.
-//!
 //! Invariant: no client opens a virtual host before it is loaded.
 
 use crate::changes;
@@ -20,25 +18,24 @@ use crate::policy::Policy;
 use crate::refusal::logged;
 use crate::rows::{self, DecodedRow};
 use crate::topology::{ConsumerId, ExchangeKind, Name, Queue, Topology};
-use base::DbId;
-use base::number::parse_u64;
-use commands::acl::Account;
+use crate::vhosts::Registry;
+use commands::acl::{Account, split_vhost};
 use config::Port;
-use parking_lot::Mutex;
+use parking_lot::{Mutex, RwLock};
 use service::Server;
 use service::executor::{BoxFuture, Executor, OrEnded};
 use service::protocol::{Accepted, LeaderEpoch, Protocol};
 use service::socket::End;
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Wake, Waker};
 use std::time::Instant;
 use tokio::sync::Notify;
 use wire::amqp::Table;
 use wire::value::Value;
 
-const DATABASES: u8 = 16;
+pub use crate::vhosts::Vhost;
 
 /// A notification for a connection, from another connection or from the server.
 pub enum Notification {
@@ -167,32 +164,20 @@ pub struct ConnectionInfo {
     pub reply_channels: BTreeSet<u16>,
 }
 
-/// A virtual host.
-pub struct Vhost {
-    /// Its database.
-    pub db: DbId,
-    /// Its name.
-    pub name: String,
-    /// Its exchanges, queues and bindings.
-    pub topology: Mutex<Topology>,
-    /// Serializes topology changes.
-    pub change_lock: tokio::sync::Mutex<()>,
-    /// How many queues were deleted.
-    pub deletions: AtomicU64,
-}
-
-/// The time of the next maintenance of each queue.
+/// The time of the next maintenance of each queue, which is identified by the id of its virtual host and its name.
 #[derive(Default)]
 struct Timers {
-    by_time: BTreeSet<(Instant, u8, Name)>,
-    by_queue: HashMap<(u8, Name), Instant>,
+    by_time: BTreeSet<(Instant, u64, Name)>,
+    by_queue: HashMap<(u64, Name), Instant>,
 }
 
 /// The state that all AMQP connections share.
 pub struct Broker {
     pub(super) server: Arc<Server>,
     loaded: tokio::sync::Mutex<Option<LeaderEpoch>>,
-    vhosts: Vec<Arc<Vhost>>,
+    pub(super) registry: RwLock<Registry>,
+    /// Serializes the creation and deletion of virtual hosts.
+    pub(super) registry_lock: tokio::sync::Mutex<()>,
     timers: Mutex<Timers>,
     timer_set: Notify,
     has_timer_task: AtomicBool,
@@ -218,33 +203,17 @@ impl Protocol for Broker {
 impl Broker {
     /// A broker whose virtual hosts are not loaded yet.
     pub fn new(server: &Arc<Server>) -> Arc<Broker> {
-        let vhost = |db: u8| {
-            let name = if db == 0 { "/".to_owned() } else { db.to_string() };
-            let (topology, change_lock) = (Mutex::new(Topology::new()), tokio::sync::Mutex::new(()));
-            Arc::new(Vhost { db: DbId(db), name, topology, change_lock, deletions: AtomicU64::new(0) })
-        };
         Arc::new(Broker {
             server: Arc::clone(server),
             loaded: tokio::sync::Mutex::new(None),
-            vhosts: (0..DATABASES).map(vhost).collect(),
+            registry: RwLock::new(Registry::new()),
+            registry_lock: tokio::sync::Mutex::new(()),
             timers: Mutex::default(),
             timer_set: Notify::new(),
             has_timer_task: AtomicBool::new(false),
 
             connections: Mutex::default(),
         })
-    }
-
-    /// The virtual host with this name.
-    pub fn vhost(&self, name: &[u8]) -> Option<&Arc<Vhost>> {
-        let name = if name.len() < 2 { name } else { name.strip_prefix(b"/").unwrap_or(name) };
-        let db = if matches!(name, b"" | b"/") { 0 } else { parse_u64(name)? };
-        self.vhosts.get(usize::try_from(db).ok()?)
-    }
-
-    /// All virtual hosts.
-    pub fn vhosts(&self) -> &[Arc<Vhost>] {
-        &self.vhosts
     }
 
     /// A privileged executor for internal commands in a virtual host.
@@ -255,17 +224,17 @@ impl Broker {
     /// Schedules maintenance of a queue, unless it is already scheduled earlier.
     pub fn schedule(&self, vhost: &Vhost, queue: &Name, at: Instant) {
         let mut timers = self.timers.lock();
-        let key = (vhost.db.0, Arc::clone(queue));
+        let key = (vhost.id, Arc::clone(queue));
         match timers.by_queue.get(&key) {
             Some(before) if *before <= at => return,
             Some(before) => {
-                let before = (*before, vhost.db.0, Arc::clone(queue));
+                let before = (*before, vhost.id, Arc::clone(queue));
                 timers.by_time.remove(&before);
             }
             None => {}
         }
         timers.by_queue.insert(key, at);
-        timers.by_time.insert((at, vhost.db.0, Arc::clone(queue)));
+        timers.by_time.insert((at, vhost.id, Arc::clone(queue)));
         let is_first = timers.by_time.first().is_some_and(|(first, _, one)| *first == at && one == queue);
         drop(timers);
         if is_first {
@@ -274,15 +243,15 @@ impl Broker {
     }
 
     /// Removes and returns the next queue whose maintenance is due. If none is due, the error is the next deadline.
-    fn next_due(&self) -> Result<(u8, Name), Option<Instant>> {
+    fn next_due(&self) -> Result<(u64, Name), Option<Instant>> {
         let mut timers = self.timers.lock();
         match timers.by_time.first() {
             Some((at, _, _)) if *at <= Instant::now() => {}
             first => return Err(first.map(|(at, _, _)| *at)),
         }
-        let (_, db, queue) = timers.by_time.pop_first().expect("it was just seen");
-        timers.by_queue.remove(&(db, Arc::clone(&queue)));
-        Ok((db, queue))
+        let (_, vhost, queue) = timers.by_time.pop_first().expect("it was just seen");
+        timers.by_queue.remove(&(vhost, Arc::clone(&queue)));
+        Ok((vhost, queue))
     }
 
     /// Loads the topology, once in each leader epoch. Returns false if that fails.
@@ -292,11 +261,15 @@ impl Broker {
         if *loaded == Some(epoch) {
             return true;
         }
-        for vhost in &self.vhosts {
-            if self.load_vhost(vhost).await.is_err() {
+        let registry_lock = self.registry_lock.lock().await;
+        self.registry.write().clear_named();
+        let numbered = self.registry.read().numbered();
+        for vhost in &numbered {
+            if self.load_database(vhost).await.is_err() {
                 return false;
             }
         }
+        drop(registry_lock);
         migration::start(self, epoch).await;
         *loaded = Some(epoch);
         if !self.has_timer_task.swap(true, Ordering::Relaxed) {
@@ -305,8 +278,9 @@ impl Broker {
         true
     }
 
-    async fn load_vhost(self: &Arc<Self>, vhost: &Arc<Vhost>) -> Result<(), End> {
-        let mut executor = Executor::maintenance(&self.server, vhost.db);
+    /// Loads a numbered virtual host, and the named ones in its database.
+    async fn load_database(self: &Arc<Self>, numbered: &Vhost) -> Result<(), End> {
+        let mut executor = Executor::maintenance(&self.server, numbered.db);
         let rows = match executor.query(&[b"AMQP", b"TOPOLOGY", rows::KEY]).await.or_ended()? {
             Ok(Value::Map(rows)) => rows,
             // With an empty topology, messages would be confirmed and then dropped as unroutable.
@@ -316,24 +290,59 @@ impl Broker {
             }
             Ok(_) => Vec::new(),
         };
-        let (mut topology, mut bindings, mut transient) = (Topology::new(), Vec::new(), Vec::new());
+        let mut by_prefix = BTreeMap::from([(&b""[..], Vec::new())]);
         for (field, value) in &rows {
             let (Some(field), Some(value)) = (field.as_bytes(), value.as_bytes()) else { continue };
-            match rows::decode(field, value) {
-                Some(DecodedRow::Exchange(name, exchange)) => _ = topology.exchanges.insert(name, exchange),
-                Some(DecodedRow::Binding(source, binding)) => bindings.push((source, binding)),
-                Some(DecodedRow::NamedPolicy(name, named_policy)) => _ = topology.policies.0.insert(name, named_policy),
-                Some(DecodedRow::Queue(name, stored)) => {
+            let (prefix, own_field) = split_vhost(field);
+            if let Some(row) = rows::decode(own_field, value) {
+                by_prefix.entry(prefix).or_default().push(row);
+            } else {
+                let field = field.escape_ascii().to_string();
+                tracing::warn!(%field, "ignoring a malformed row of amqp:topology");
+            }
+        }
+        for (prefix, rows) in by_prefix {
+            let named = rows.iter().find_map(|row| match row {
+                DecodedRow::Vhost(name, _) => Some(Vhost::named(name, numbered.db)),
+                _ => None,
+            });
+            match named.filter(|vhost| *vhost.prefix == *prefix && self.vhost(vhost.name.as_bytes()).is_none()) {
+                Some(vhost) => {
+                    // First, because loading schedules timers.
+                    self.registry.write().insert(&vhost);
+                    self.load_vhost(&mut executor, &vhost, rows).await?;
+                }
+                None if prefix.is_empty() => self.load_vhost(&mut executor, numbered, rows).await?,
+                None => {
+                    let prefix = prefix.escape_ascii().to_string();
+                    tracing::warn!(%prefix, "ignoring rows of amqp:topology without a virtual host of their own");
+                }
+            }
+        }
+        Ok(())
+    }
+
+    async fn load_vhost(
+        self: &Arc<Self>,
+        executor: &mut Executor,
+        vhost: &Vhost,
+        rows: Vec<DecodedRow>,
+    ) -> Result<(), End> {
+        let mut topology = Topology::new().with_key_prefix(&vhost.prefix);
+        let (mut bindings, mut transient) = (Vec::new(), Vec::new());
+        for row in rows {
+            match row {
+                DecodedRow::Vhost(_, metadata) => *vhost.metadata.lock() = metadata,
+                DecodedRow::Exchange(name, exchange) => _ = topology.exchanges.insert(name, exchange),
+                DecodedRow::Binding(source, binding) => bindings.push((source, binding)),
+                DecodedRow::NamedPolicy(name, named_policy) => _ = topology.policies.0.insert(name, named_policy),
+                DecodedRow::Queue(name, stored) => {
                     if !stored.is_durable || stored.is_exclusive {
                         transient.push(Arc::clone(&name));
                     }
                     let table = Table::of(&stored.arguments).unwrap_or_default();
                     let policy = Policy::read(&table, "", "").unwrap_or_default();
                     topology.add_queue(&name, Queue::new(stored, None, policy));
-                }
-                None => {
-                    let field = field.escape_ascii().to_string();
-                    tracing::warn!(%field, "ignoring a malformed row of amqp:topology");
                 }
             }
         }
@@ -356,7 +365,7 @@ impl Broker {
         }
         drop(changes);
         for queue in &durable {
-            self.recover_queue(&mut executor, vhost, queue).await?;
+            self.recover_queue(executor, vhost, queue).await?;
         }
         let delayed: Vec<Name> = {
             let topology = vhost.topology.lock();
@@ -364,7 +373,7 @@ impl Broker {
             delayed.map(|(name, _)| delayed::queue_of(name)).collect()
         };
         for queue in &delayed {
-            logged(executor.call(&[b"AMQP", b"RECOVER", queue]).await, "requeue delayed messages")?;
+            logged(executor.call(&[b"AMQP", b"RECOVER", &vhost.key(queue)]).await, "requeue delayed messages")?;
             self.schedule(vhost, queue, Instant::now());
         }
         Ok(())
@@ -381,7 +390,7 @@ impl Broker {
         };
         let (work, mut is_done) = ("requeue unacknowledged messages", false);
         if let Some(limit) = policy.delivery_limit {
-            let reply = executor.query(&[b"AMQP", b"RECOVER", name, limit.to_string().as_bytes()]).await;
+            let reply = executor.query(&[b"AMQP", b"RECOVER", &vhost.key(name), limit.to_string().as_bytes()]).await;
             if let Some(Value::Array(ids)) = logged(reply, work)? {
                 let ids: Vec<Vec<u8>> = ids.iter().filter_map(Value::as_bytes).map(<[u8]>::to_vec).collect();
                 is_done =
@@ -389,7 +398,7 @@ impl Broker {
             }
         }
         if !is_done {
-            logged(executor.call(&[b"AMQP", b"RECOVER", name]).await, work)?;
+            logged(executor.call(&[b"AMQP", b"RECOVER", &vhost.key(name)]).await, work)?;
         }
         self.schedule(vhost, name, Instant::now());
         Ok(())
@@ -401,7 +410,12 @@ async fn run_timers(broker: Arc<Broker>) {
     loop {
         match broker.next_due() {
             Ok(_) if broker.server.must_forward() => {}
-            Ok((db, queue)) => maintain_queue(&broker, &broker.vhosts[usize::from(db)], &queue).await,
+            Ok((id, queue)) => {
+                let vhost = broker.registry.read().with_id(id);
+                if let Some(vhost) = vhost {
+                    maintain_queue(&broker, &vhost, &queue).await;
+                }
+            }
             Err(None) => broker.timer_set.notified().await,
             Err(Some(at)) => _ = tokio::time::timeout_at(at.into(), broker.timer_set.notified()).await,
         }

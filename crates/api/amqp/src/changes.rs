@@ -3,10 +3,12 @@
 use crate::broker::{Broker, Notification, Vhost};
 use crate::delayed;
 use crate::named_policies::NamedPolicy;
+use crate::names::is_reserved;
 use crate::refusal::{Refusal, logged};
 use crate::rows::{self, Row, StoredQueue};
 use crate::topology::{Binding, Exchange, ExchangeKind, Name, Queue, Target};
-use service::executor::{CallError, CommitToken, ErrorCode, Executor};
+use crate::vhosts::Metadata;
+use service::executor::{CallError, CommitToken, ErrorCode, ErrorReply, Executor};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Instant;
@@ -40,7 +42,7 @@ pub async fn delete_orphaned_keys<'q>(
         // A client may have declared the queue again.
         if is_gone(queue) && changes.length(queue).await.is_ok_and(|length| length.is_some()) {
             // If another node leads by now, the message was not confirmed.
-            _ = logged(changes.executor.call(&[b"DEL", queue]).await, "delete the key of a deleted queue");
+            _ = logged(changes.executor.call(&[b"DEL", &vhost.key(queue)]).await, "delete the key of a deleted queue");
         }
     }
 }
@@ -88,12 +90,17 @@ impl Changes<'_> {
 
     /// As [`Changes::write`]. Together with the last row, it marks `queue` as declared, or removes that mark.
     async fn write_with_queue(&mut self, adds: bool, rows: &[Row], queue: &[u8]) -> Result<(), CallError> {
+        if self.vhost.is_deleted() {
+            return Err(CallError::Reply(ErrorReply::new("ERR the virtual host no longer exists")));
+        }
+        let queue = if queue == rows::KEY { queue.into() } else { self.vhost.key(queue) };
         let count = rows.len().div_ceil(ROWS_MAX);
         for (index, part) in rows.chunks(ROWS_MAX).enumerate() {
             let verb: &[u8] = if adds { b"DECLARE" } else { b"UNDECLARE" };
             let mut args: Vec<&[u8]> =
-                vec![b"AMQP", verb, rows::KEY, if index + 1 == count { queue } else { rows::KEY }];
-            for (field, value) in part {
+                vec![b"AMQP", verb, rows::KEY, if index + 1 == count { &queue } else { rows::KEY }];
+            let fields: Vec<_> = part.iter().map(|(field, _)| self.vhost.key(field)).collect();
+            for (field, (_, value)) in fields.iter().zip(part) {
                 args.push(field);
                 if adds {
                     args.push(value);
@@ -123,10 +130,34 @@ impl Changes<'_> {
 
     /// How many messages are ready in a queue. `None` if the key has another type.
     pub async fn length(&mut self, queue: &[u8]) -> Result<Option<u32>, CallError> {
-        match self.executor.query(&[b"QLEN", queue]).await {
+        match self.executor.query(&[b"QLEN", &self.vhost.key(queue)]).await {
             Err(CallError::Reply(error)) if error.code() == ErrorCode::WrongType => Ok(None),
             length => Ok(Some(u32::try_from(length?.integer()).unwrap_or(u32::MAX))),
         }
+    }
+
+    /// Stores the row of a named virtual host.
+    pub(crate) async fn set_vhost(&mut self, metadata: Metadata) -> Result<(), CallError> {
+        self.write(true, &[rows::of_vhost(&self.vhost.name, &metadata)]).await?;
+        *self.vhost.metadata.lock() = metadata;
+        Ok(())
+    }
+
+    /// Removes the row of a named virtual host that has no other rows.
+    pub(crate) async fn remove_vhost(&mut self) -> Result<(), CallError> {
+        self.write(false, &[(rows::VHOST_FIELD.to_vec(), Vec::new())]).await
+    }
+
+    /// Deletes an exchange. A predeclared one loses only its bindings.
+    pub(crate) async fn clear_exchange(&mut self, name: &Name) -> Result<(), CallError> {
+        if !is_reserved(name) {
+            return self.delete_exchange(name).await;
+        }
+        let bindings = self.vhost.topology.lock().bindings_of(&Target::Exchange(Arc::clone(name)));
+        for (source, binding) in bindings {
+            self.unbind(&source, binding).await?;
+        }
+        Ok(())
     }
 
     /// Adds a queue.
@@ -164,7 +195,7 @@ impl Changes<'_> {
         }
         let length = self.length(name).await?;
         if length.is_some() {
-            self.executor.call(&[b"DEL", name]).await?;
+            self.executor.call(&[b"DEL", &self.vhost.key(name)]).await?;
         }
         self.delete_unbound(bindings).await?;
         Ok(length.unwrap_or(0))
@@ -172,7 +203,7 @@ impl Changes<'_> {
 
     /// Deletes the ready messages of a queue.
     pub async fn purge(&mut self, queue: &[u8]) -> Result<(), CallError> {
-        self.executor.call(&[b"QPURGE", queue]).await.map(|_| ())
+        self.executor.call(&[b"QPURGE", &self.vhost.key(queue)]).await.map(|_| ())
     }
 
     /// Adds an exchange.
@@ -199,7 +230,7 @@ impl Changes<'_> {
             };
             let queue = delayed::queue_of(&name);
             if is_delayed && self.length(&queue).await?.is_some() {
-                self.executor.call(&[b"DEL", &queue]).await?;
+                self.executor.call(&[b"DEL", &self.vhost.key(&queue)]).await?;
             }
             names.extend(self.unbound(&bindings));
         }

@@ -11,9 +11,9 @@ use crate::message::{MessageReader, QueuedMessage, visible_properties};
 use crate::publish::REPLY_TO;
 use crate::refusal::{MethodError, Refusal, logged};
 use crate::topology::{Consumer, ConsumerId, Name};
+use crate::vhosts::queue_of_id;
 use crate::{changes, names};
 use commands::engine::credit::Credit;
-use keyspace::queue::parse_id;
 use service::executor::{ErrorCode, OrEnded};
 use service::socket::End;
 use std::collections::{BTreeMap, BTreeSet};
@@ -159,7 +159,7 @@ impl AmqpConnection {
         };
         let name = self.executor.client().address().to_owned();
         let count = if no_ack { b"-1" } else { &b"1"[..] };
-        let args = [b"AMQP", b"TAKE", name.as_bytes(), b"0", BATCH_BYTES, queue, count];
+        let args = [b"AMQP", b"TAKE", name.as_bytes(), b"0", BATCH_BYTES, &vhost.key(queue), count];
         let mut reply = self.execute_unless_disconnected(&args).await?;
         // AMQP TAKE skips only a limited number of expired messages.
         while MessageReader::read(&reply).is_none()
@@ -241,7 +241,7 @@ impl AmqpConnection {
                 let mut over_limit = Vec::new();
                 let vhost = self.vhost();
                 for delivery in messages {
-                    let delivery_limit = parse_id(&delivery.id).and_then(|(_, queue)| {
+                    let delivery_limit = queue_of_id(&delivery.id).and_then(|queue| {
                         vhost.topology.lock().queues.get(queue).and_then(|queue| queue.policy.delivery_limit)
                     });
                     let is_over_limit = delivery_limit.is_some_and(|limit| limit <= delivery.attempts);
@@ -261,7 +261,7 @@ impl AmqpConnection {
     async fn discard(&mut self, ids: Vec<Vec<u8>>, reason: Reason) -> Result<(), End> {
         let mut by_queue: BTreeMap<Name, Vec<Vec<u8>>> = BTreeMap::new();
         for id in ids {
-            if let Some((_, queue)) = parse_id(&id) {
+            if let Some(queue) = queue_of_id(&id) {
                 by_queue.entry(queue.into()).or_default().push(id);
             }
         }
@@ -285,7 +285,7 @@ impl AmqpConnection {
         if self.done.is_empty() && self.returned.is_empty() {
             return Ok(());
         }
-        let queues: BTreeSet<&[u8]> = self.returned.iter().filter_map(|id| Some(parse_id(id)?.1)).collect();
+        let queues: BTreeSet<&[u8]> = self.returned.iter().filter_map(|id| queue_of_id(id)).collect();
         let queues: Vec<Name> = queues.into_iter().map(Name::from).collect();
         for (command, ids) in
             [(&b"FASTACK"[..], std::mem::take(&mut self.done)), (b"ENQUEUE", std::mem::take(&mut self.returned))]

@@ -105,8 +105,9 @@ pub async fn discard<'i>(
     reason: Reason,
 ) -> Result<&'i [Vec<u8>], End> {
     let mut router = DeadLetterRouter { broker, vhost, queue, policy, executor: executor(broker, vhost) };
+    let key = vhost.key(queue);
     while !ids.is_empty() {
-        let mut args = vec![b"AMQP", b"READ", &queue[..]];
+        let mut args = vec![b"AMQP", b"READ", &key[..]];
         args.extend(ids.iter().take(IDS_MAX).map(Vec::as_slice));
         let reply = logged(router.executor.call(&args).await, "read rejected messages")?.map(<[u8]>::to_vec);
         let Some(reply) = reply else { break };
@@ -134,7 +135,7 @@ pub async fn retry_held(broker: &Arc<Broker>, vhost: &Vhost, queue: &Name, polic
     let mut router = DeadLetterRouter { broker, vhost, queue, policy, executor: executor(broker, vhost) };
     let mut delay = None;
     for reason in Reason::ALL {
-        let args = [&b"AMQP"[..], b"HELD", queue, reason.name(), BATCH_MESSAGES];
+        let args = [&b"AMQP"[..], b"HELD", &vhost.key(queue), reason.name(), BATCH_MESSAGES];
         // After an error, the key is no longer a queue, or another node leads.
         let Ok(reply) = router.executor.call(&args).await.map(<[u8]>::to_vec) else { return };
         for message in MessageReader::read(&reply).into_iter().flatten() {
@@ -165,7 +166,8 @@ impl DeadLetterRouter<'_> {
             let since = self.vhost.topology.lock().queues.get(self.queue).and_then(Queue::available_since);
             let since = since.map_or(0, |at| at.0).to_string();
             let (length, bytes, since) = (length_max.as_bytes(), bytes_max.as_bytes(), since.as_bytes());
-            let args = [&b"AMQP"[..], b"CUT", &self.queue[..], length, BATCH_MESSAGES, bytes, since, watches];
+            let args =
+                [&b"AMQP"[..], b"CUT", &self.vhost.key(self.queue), length, BATCH_MESSAGES, bytes, since, watches];
             let reply = match self.executor.call(&args).await {
                 Ok(reply) => reply.to_vec(),
                 Err(CallError::Reply(error)) if error.is_out_of_space() => {
@@ -208,7 +210,7 @@ impl DeadLetterRouter<'_> {
         }
         if self.policy.holds_dead_letters() {
             stuck.append(&mut unroutable);
-            let hold = [&b"AMQP"[..], b"HOLD", self.queue, reason.name()];
+            let hold = [&b"AMQP"[..], b"HOLD", &self.vhost.key(self.queue), reason.name()];
             if !stuck.is_empty() && self.run_for_ids(&hold, &stuck, "hold dead messages").await {
                 self.schedule_retry(RETRY);
                 return true;
@@ -272,7 +274,7 @@ impl DeadLetterRouter<'_> {
         properties.encode(&mut bytes);
         let moved = QueuedMessage { envelope: Envelope { exchange, key, properties: &bytes }, ..*message };
         let skips_full = message.id.is_empty() || !self.policy.holds_dead_letters();
-        let result = move_message(&mut self.executor, self.queue, &moved, &targets, skips_full).await;
+        let result = move_message(&mut self.executor, &self.vhost.key(self.queue), &moved, &targets, skips_full).await;
         if matches!(result, MoveResult::Moved) {
             after_move(self.broker, self.vhost, &targets, deletions).await;
         }
@@ -280,7 +282,7 @@ impl DeadLetterRouter<'_> {
     }
 }
 
-/// Adds a message to its targets, and atomically removes it from `source` unless its id is empty.
+/// Adds a message to its targets, and atomically removes it from the key `source` unless its id is empty.
 pub async fn move_message(
     executor: &mut Executor,
     source: &[u8],

@@ -119,7 +119,7 @@ impl AmqpConnection {
                 let name = self.named(number, queue)?;
                 self.access().check(Permission::Delete, Resource::Queue, &name)?;
                 self.declared(&mut vhost.topology.lock(), &vhost, &name)?;
-                let count = self.executor.query(&[b"QPURGE", &name]).await?.integer();
+                let count = self.executor.query(&[b"QPURGE", &vhost.key(&name)]).await?.integer();
                 let message_count = u32::try_from(count).unwrap_or(u32::MAX);
                 self.reply_unless(no_wait, number, &Method::QueuePurgeOk { message_count });
             }
@@ -220,7 +220,7 @@ impl AmqpConnection {
         };
         let (vhost, broker) = (self.vhost(), Arc::clone(&self.broker));
         // A direct reply-to address looks like an empty queue with one consumer. It needs no permission.
-        if queue == REPLY_TO || broker.find_reply_consumer(queue).is_some() {
+        if queue == REPLY_TO || broker.find_reply_consumer(&vhost, queue).is_some() {
             self.reply_unless(no_wait, number, &Method::QueueDeclareOk { queue, message_count: 0, consumer_count: 1 });
             return Ok(());
         }

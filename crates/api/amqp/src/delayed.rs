@@ -60,7 +60,7 @@ pub fn after_delay<'p>(properties: &Properties<'p>, buffer: &'p mut Vec<u8>) -> 
 /// Routes a batch of the messages that are due in an exchange's queue, and schedules the next call.
 pub async fn release(broker: &Arc<Broker>, vhost: &Vhost, queue: &Name) {
     let mut executor = dead_letters::executor(broker, vhost);
-    let reply = match executor.call(&[b"AMQP", b"CUT", queue, b"0", BATCH_MESSAGES]).await {
+    let reply = match executor.call(&[b"AMQP", b"CUT", &vhost.key(queue), b"0", BATCH_MESSAGES]).await {
         Ok(reply) => reply.to_vec(),
         Err(CallError::Reply(error)) if error.is_out_of_space() => {
             return broker.schedule(vhost, queue, Instant::now() + RETRY);
@@ -111,7 +111,7 @@ async fn route(
     let targets: Vec<Destination> = route.iter().map(|one| address(one, &properties, expiration_ms)).collect();
     properties.encode(&mut bytes);
     let moved = QueuedMessage { envelope: Envelope { properties: &bytes, ..message.envelope }, ..*message };
-    let result = move_message(executor, queue, &moved, &targets, true).await;
+    let result = move_message(executor, &vhost.key(queue), &moved, &targets, true).await;
     if matches!(result, MoveResult::Moved) {
         dead_letters::after_move(broker, vhost, &targets, deletions).await;
     }

@@ -134,7 +134,7 @@ impl AmqpConnection {
         let (queue, credit, waker) =
             (Arc::clone(&consumer.queue), Arc::clone(&consumer.credit), consumer.waker.clone());
         let name = self.executor.client().address().to_owned();
-        let args = [b"AMQP", b"TAKE", name.as_bytes(), b"1", BATCH_BYTES, &queue, count.as_bytes()];
+        let args = [b"AMQP", b"TAKE", name.as_bytes(), b"1", BATCH_BYTES, &vhost.key(&queue), count.as_bytes()];
         self.update_output_allowance();
         let executor = &mut self.background().consumer;
         executor.session().credit = Some(credit);

@@ -124,17 +124,17 @@ impl AmqpConnection {
 
     async fn open(&mut self, name: &[u8]) -> Result<(), MethodError> {
         let broker = Arc::clone(&self.broker);
-        let name = String::from_utf8_lossy(name);
-        let vhost = broker.vhost(name.as_bytes());
-        let vhost = Arc::clone(vhost.ok_or_else(|| Refusal::not_allowed(format_args!("vhost {name} not found")))?);
+        self.epoch = broker.server.leader_epoch();
+        if !broker.load().await {
+            return Err(End::Killed.into());
+        }
+        let (vhost, name) = (broker.vhost(name), String::from_utf8_lossy(name));
+        let not_found = || Refusal::not_allowed(format_args!("vhost {name} not found"));
+        let vhost = vhost.ok_or_else(not_found)?;
         let access = Access::new(&broker.server, self.executor.session(), &vhost);
         if !access.allows_vhost() {
             let user = &self.user;
             return Err(Refusal::not_allowed(format_args!("access to vhost '{name}' refused for user '{user}'")).into());
-        }
-        self.epoch = broker.server.leader_epoch();
-        if !broker.load().await {
-            return Err(End::Killed.into());
         }
         self.executor.session().db = vhost.db;
         self.executor.update_registry();
@@ -150,6 +150,10 @@ impl AmqpConnection {
             reply_channels: BTreeSet::new(),
         };
         broker.connections.lock().insert(self.executor.client().id(), info);
+        // A deletion that has just ended did not see this connection.
+        if vhost.is_deleted() {
+            return Err(not_found().into());
+        }
         self.background = Some(Background { consumer: self.executor.detached(), system: broker.executor(&vhost) });
         (self.vhost, self.access) = (Some(vhost), Some(access));
         self.enter(Stage::Ready);

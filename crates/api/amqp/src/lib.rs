@@ -26,7 +26,8 @@
 //! | `consistent_hash.rs`, `delayed.rs` | the exchange types of RabbitMQ's plugins |
 //! | `policy.rs`, `named_policies.rs`, `pattern.rs` | queue arguments, and policies of the management API |
 //! | `changes.rs`, `rows.rs` | topology changes, and their stored format |
-//! | `broker.rs` | shared state: virtual hosts, mailboxes, timers |
+//! | `broker.rs` | shared state: mailboxes and timers; loading the topology |
+//! | `vhosts.rs` | virtual hosts, and the keys of their queues |
 //! | `message.rs`, `names.rs`, `refusal.rs` | the message envelope; generated names; errors |
 //!
 //! In a cluster, only the leader serves AMQP clients; followers forward them (`cluster/forwarding.rs`). When the leader
@@ -65,5 +66,6 @@ mod rows;
 mod topics;
 pub mod topology;
 pub mod validation;
+pub mod vhosts;
 
 pub use self::broker::Broker;

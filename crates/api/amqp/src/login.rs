@@ -1,11 +1,13 @@
 //! Authentication. AMQP clients log in as ACL users.
 //!
 //! RabbitMQ applications often log in as `guest`. If no such user exists, `guest` means the default user. If the
-//! default user needs no password, every unknown name means that user, because the server is open anyway.
+//! default user needs no password, every unknown name means that user, because the server is open anyway. With
+//! `amqp-default-user`, a default user without a password cannot log in at all.
 
 use crate::refusal::{MethodError, Refusal};
 use service::executor::{Executor, OrEnded};
 use service::socket::End;
+use service::users::has_amqp_default_user;
 use std::sync::Arc;
 use wire::amqp::Table;
 
@@ -36,10 +38,19 @@ pub async fn authenticate(executor: &mut Executor, name: &[u8], password: &[u8])
     };
     if !is_known && is_open {
         executor.log_out();
-        return Ok(true);
+        return Ok(!is_barred(executor));
     }
     let name = if !is_known && name == b"guest" { b"default" } else { name };
-    Ok(executor.call(&[b"AUTH", name, password]).await.or_ended()?.is_ok())
+    Ok(executor.call(&[b"AUTH", name, password]).await.or_ended()?.is_ok() && !is_barred(executor))
+}
+
+/// Whether the session has the default user without a password although `amqp-default-user` is set.
+pub fn is_barred(executor: &mut Executor) -> bool {
+    let server = Arc::clone(executor.server());
+    let users = server.host().users();
+    Arc::ptr_eq(&executor.session().user, users.default())
+        && users.default_is_open()
+        && has_amqp_default_user(&server.settings)
 }
 
 /// The name and the password in a response.

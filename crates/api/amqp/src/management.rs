@@ -69,7 +69,7 @@ pub async fn publish(
     properties.encode(&mut bytes);
     if exchange.is_empty() && key.starts_with(REPLY_TO) {
         access.check_direct_reply()?;
-        return Ok(broker.deliver_direct_reply(key, &bytes, body));
+        return Ok(broker.deliver_direct_reply(access.vhost(), key, &bytes, body));
     }
     let (route, deletions) = route(access, exchange, key, properties)?;
     if route.is_empty() {
@@ -122,8 +122,10 @@ pub async fn get(
         Arc::clone(&declared.policy)
     };
     let (mut executor, count) = (broker.executor(vhost), count.min(MESSAGES_MAX).to_string());
-    let reply =
-        executor.call(&[b"AMQP", b"TAKE", b"management", b"0", BYTES_MAX, queue, count.as_bytes()]).await?.to_vec();
+    let reply = executor
+        .call(&[b"AMQP", b"TAKE", b"management", b"0", BYTES_MAX, &vhost.key(queue), count.as_bytes()])
+        .await?
+        .to_vec();
     let Some(messages) = MessageReader::read(&reply) else { return Ok(Vec::new()) };
     let left = messages.first.unsigned_abs();
     let messages: Vec<QueuedMessage<'_>> = messages.collect();

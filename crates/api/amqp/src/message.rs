@@ -4,6 +4,7 @@
 
 use base::Reader;
 use base::codec::put_bytes;
+use commands::acl::split_vhost;
 use std::borrow::Cow;
 use wire::amqp::fields::put_entry;
 use wire::amqp::{FieldValue, Properties, Table};
@@ -88,7 +89,7 @@ pub struct QueuedMessage<'g> {
 /// Reads the replies of AMQP TAKE, READ and CUT without copying them.
 pub struct MessageReader<'r> {
     rest: &'r [u8],
-    /// The queue.
+    /// The name of the queue in its virtual host.
     pub queue: &'r [u8],
     /// The first element of the reply: a count or a time, depending on the command.
     pub first: i64,
@@ -105,7 +106,7 @@ impl<'r> MessageReader<'r> {
             return None;
         }
         reader.first = reader.line()?;
-        reader.queue = reader.bulk()?;
+        reader.queue = split_vhost(reader.bulk()?).1;
         Some(reader)
     }
 

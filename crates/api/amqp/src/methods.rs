@@ -171,7 +171,7 @@ impl AmqpConnection {
         let terms: Vec<String> = targets.iter().map(|(index, one)| format!("{index} {}", one.terms())).collect();
         let mut args: Vec<&[u8]> = vec![b"AMQP", b"COMMIT", messages];
         for ((_, one), terms) in targets.iter().zip(&terms) {
-            args.extend([&one.queue()[..], b"ADD", terms.as_bytes()]);
+            args.extend([one.key(), b"ADD", terms.as_bytes()]);
         }
         for (_, delivery, _) in settled.iter().filter(|(_, _, how)| *how == Settlement::Ack) {
             let (_, queue) = parse_id(&delivery.id).expect("a job gave it this id");

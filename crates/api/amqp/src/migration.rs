@@ -1,14 +1,15 @@
 //! Migrates what was stored without the feature `amqp-storage`: the topology moves to hidden storage, and its queues are
-//! marked as declared.
+//! marked as declared. Then the virtual host of `amqp-default-vhost` is created.
 //!
 //! Every step can be repeated and then writes nothing, so each leader runs all of them.
 
 use crate::broker::Broker;
 use crate::changes;
 use crate::delayed;
-use crate::refusal::logged;
+use crate::refusal::{MethodError, logged};
 use crate::rows;
 use crate::topology::{ExchangeKind, Name};
+use config::SettingId;
 use service::executor::Executor;
 use service::protocol::LeaderEpoch;
 use std::sync::Arc;
@@ -41,7 +42,9 @@ pub async fn start(broker: &Arc<Broker>, epoch: LeaderEpoch) {
 
 /// Returns whether everything was migrated.
 async fn migrate(broker: &Arc<Broker>) -> bool {
-    for vhost in broker.vhosts() {
+    // Named virtual hosts have always been in hidden storage.
+    let numbered = broker.registry.read().numbered();
+    for vhost in &numbered {
         let _changes = changes::begin(broker, vhost).await;
         let mut keys: Vec<Name> = vec![rows::KEY.into()];
         {
@@ -62,5 +65,23 @@ async fn migrate(broker: &Arc<Broker>) -> bool {
             }
         }
     }
-    true
+    create_default_vhost(broker).await
+}
+
+/// Creates the virtual host that `amqp-default-vhost` names. Returns false if that may succeed later.
+async fn create_default_vhost(broker: &Arc<Broker>) -> bool {
+    let name = broker.server.settings.text(const { SettingId::of("amqp-default-vhost") });
+    if broker.vhost(name.as_bytes()).is_some() {
+        return true;
+    }
+    if !broker.server.has_amqp_vhosts() {
+        return false;
+    }
+    match broker.put_vhost(&name, None, None).await {
+        Ok(_) => true,
+        Err(error) => {
+            tracing::error!(?error, "AMQP: cannot create the virtual host of `amqp-default-vhost`");
+            matches!(error, MethodError::Refused(_))
+        }
+    }
 }

@@ -74,6 +74,11 @@ impl Destination {
         &self.routed.queue
     }
 
+    /// The key of the queue.
+    pub fn key(&self) -> &[u8] {
+        &self.routed.key
+    }
+
     /// The options, in the format of AMQP PUBLISH.
     pub fn terms(&self) -> &str {
         &self.terms
@@ -81,7 +86,7 @@ impl Destination {
 
     /// Adds the arguments of AMQP PUBLISH for this queue. With `is_optional`, the command skips it if it is full.
     pub fn add_args<'a>(&'a self, args: &mut Vec<&'a [u8]>, is_optional: bool) {
-        args.extend([&self.routed.queue[..], if is_optional { b"TRY" } else { b"ADD" }, self.terms.as_bytes()]);
+        args.extend([self.key(), if is_optional { b"TRY" } else { b"ADD" }, self.terms.as_bytes()]);
     }
 
     /// Schedules expiry and enforces the queue's length limit.
@@ -146,7 +151,7 @@ pub async fn dead_letter_refused(
     for one in route.iter().filter(|one| one.routed.policy.dead_letters_refused) {
         let Routed { queue, policy, .. } = &one.routed;
         let mut executor = broker.executor(vhost);
-        let Ok(length) = executor.query(&[b"QLEN", queue]).await else { continue };
+        let Ok(length) = executor.query(&[b"QLEN", one.key()]).await else { continue };
         let length = length.integer() as u64;
         let has_many = policy.length_max.is_some_and(|limit| limit <= length);
         // The byte size is not queried, so this can also match if another queue of the route was the full one.
@@ -319,7 +324,9 @@ impl AmqpConnection {
 
     /// Sends a reply over direct reply-to now.
     pub(super) fn send_reply(&mut self, number: u16, message: &Incoming) {
-        if !self.broker.deliver_direct_reply(&message.key, &message.properties, &message.body) && message.is_mandatory {
+        if !self.broker.deliver_direct_reply(&self.vhost(), &message.key, &message.properties, &message.body)
+            && message.is_mandatory
+        {
             self.return_message(number, message);
         }
     }
@@ -395,20 +402,20 @@ impl AmqpConnection {
 }
 
 impl Broker {
-    /// The mailbox and the channel of the consumer that a direct reply-to address names, if it still exists.
-    pub(super) fn find_reply_consumer(&self, key: &[u8]) -> Option<(Arc<Mailbox>, u16)> {
+    /// The mailbox and the channel of the consumer that a direct reply-to address names, if it still exists in `vhost`.
+    pub(super) fn find_reply_consumer(&self, vhost: &Vhost, key: &[u8]) -> Option<(Arc<Mailbox>, u16)> {
         let mut fields = key.strip_prefix(REPLY_TO)?.strip_prefix(b".")?.split(|byte| *byte == b'.');
         let mut number = || parse_u64(fields.next()?);
         let (client, channel, secret) = (number()?, u16::try_from(number()?).ok()?, number()?);
         let connections = self.connections.lock();
         let info = connections.get(&client)?;
-        (info.reply_secret == secret && info.reply_channels.contains(&channel))
+        (info.reply_secret == secret && info.vhost == vhost.name && info.reply_channels.contains(&channel))
             .then(|| (Arc::clone(&info.mailbox), channel))
     }
 
     /// Puts a direct reply into the requester's mailbox. Returns false if the requester is gone or its mailbox is full.
-    pub(super) fn deliver_direct_reply(&self, key: &[u8], properties: &[u8], body: &[u8]) -> bool {
-        let Some((mailbox, channel)) = self.find_reply_consumer(key) else { return false };
+    pub(super) fn deliver_direct_reply(&self, vhost: &Vhost, key: &[u8], properties: &[u8], body: &[u8]) -> bool {
+        let Some((mailbox, channel)) = self.find_reply_consumer(vhost, key) else { return false };
         let (key, properties, body) = (key.to_vec(), visible_properties(properties, None).into_owned(), body.to_vec());
         mailbox.put(Notification::DirectReply { channel, key, properties, body })
     }

@@ -7,7 +7,11 @@
 //! queue:NAME                                                    1 flags:u8 arguments
 //! binding: source:bytes key:bytes kind:u8 target:bytes arguments    1
 //! rule:NAME                                                     1 applies_to:u8 priority:signed pattern:bytes definition
+//! vhost                                                         1 name:bytes description:bytes tag:bytes…
 //! ```
+//!
+//! With the feature `amqp-vhosts`, the hash also has the rows of the named virtual hosts in that database. Their fields begin
+//! with the host's key prefix, `amq.vhost:HOST:`. Only they have the row `vhost`.
 //!
 //! Arguments are an AMQP field table. A value with another first byte was written by a later release.
 //!
@@ -15,12 +19,16 @@
 
 use crate::named_policies::{AppliesTo, NamedPolicy};
 use crate::topology::{Binding, Exchange, ExchangeKind, Name, Target};
+use crate::vhosts::Metadata;
 use base::Reader;
 use base::codec::{put_bytes, put_varint_signed};
 use wire::amqp::Table;
 
 /// The hash.
 pub const KEY: &[u8] = commands::acl::TOPOLOGY_KEY;
+
+/// The field of a named virtual host.
+pub const VHOST_FIELD: &[u8] = b"vhost";
 
 const VERSION: u8 = 1;
 const DURABLE: u8 = 1;
@@ -42,6 +50,8 @@ pub enum DecodedRow {
     Binding(Name, Binding),
     /// A policy of the management API.
     NamedPolicy(Name, NamedPolicy),
+    /// A named virtual host.
+    Vhost(String, Metadata),
 }
 
 /// The stored attributes of a queue.
@@ -118,6 +128,26 @@ fn decode_policy(value: &[u8]) -> Option<NamedPolicy> {
     NamedPolicy::new(pattern, applies_to, priority, &Table::of(reader.rest()).ok()?).ok()
 }
 
+/// The row of a named virtual host.
+pub fn of_vhost(name: &str, metadata: &Metadata) -> Row {
+    let mut value = vec![VERSION];
+    for text in [name, &metadata.description].into_iter().chain(metadata.tags.iter().map(String::as_str)) {
+        put_bytes(&mut value, text.as_bytes());
+    }
+    (VHOST_FIELD.to_vec(), value)
+}
+
+fn decode_vhost(mut value: &[u8]) -> Option<DecodedRow> {
+    let mut texts = Vec::new();
+    while !value.is_empty() {
+        let mut reader = Reader::new(value);
+        texts.push(str::from_utf8(reader.bytes().ok()?).ok()?.to_owned());
+        value = reader.rest();
+    }
+    let mut texts = texts.into_iter();
+    Some(DecodedRow::Vhost(texts.next()?, Metadata { description: texts.next()?, tags: texts.collect() }))
+}
+
 fn sum(flags: &[(u8, bool)]) -> u8 {
     flags.iter().filter(|(_, is_set)| *is_set).map(|(flag, _)| flag).sum()
 }
@@ -145,6 +175,9 @@ pub fn decode(field: &[u8], value: &[u8]) -> Option<DecodedRow> {
             arguments: table(arguments)?.into(),
         };
         return Some(DecodedRow::Queue(name.into(), queue));
+    }
+    if field == VHOST_FIELD {
+        return decode_vhost(value);
     }
     if let Some(name) = field.strip_prefix(b"rule:") {
         return Some(DecodedRow::NamedPolicy(name.into(), decode_policy(value)?));

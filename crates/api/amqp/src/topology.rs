@@ -288,6 +288,8 @@ impl Queue {
 pub struct Routed {
     /// Its name.
     pub queue: Name,
+    /// Its key.
+    pub key: Name,
     /// Its effective settings.
     pub policy: Arc<Policy>,
     /// The message's delay, if this is the queue in which a delayed-message exchange keeps it.
@@ -307,6 +309,8 @@ pub struct Topology {
     /// The named policies. After a change, call [`Topology::apply_policies`].
     pub policies: NamedPolicies,
     default_routes: HashMap<Box<[u8]>, Route>,
+    /// What precedes the name of a queue in its key.
+    key_prefix: Box<[u8]>,
     /// The exclusive queues, by the client id of their connection.
     owned: HashMap<u64, HashSet<Name>>,
 }
@@ -329,6 +333,12 @@ impl Topology {
             (name.as_bytes().into(), Exchange { is_internal, ..Exchange::new(*kind, b"") })
         });
         Topology { exchanges: predeclared.collect(), ..Topology::default() }
+    }
+
+    /// This topology for a virtual host whose keys begin with `prefix`.
+    #[must_use]
+    pub fn with_key_prefix(self, prefix: &[u8]) -> Topology {
+        Topology { key_prefix: prefix.into(), ..self }
     }
 
     /// Whether anything was declared.
@@ -355,7 +365,12 @@ impl Topology {
         let (queues, depends) = self.find_queues(exchange, key, properties);
         let routed = |(queue, delay_ms): (Name, Option<u64>)| {
             let policy = if delay_ms.is_some() { Arc::default() } else { Arc::clone(&self.queues.get(&queue)?.policy) };
-            Some(Routed { queue, policy, delay_ms })
+            let key = if self.key_prefix.is_empty() {
+                Arc::clone(&queue)
+            } else {
+                [&self.key_prefix[..], &queue].concat().into()
+            };
+            Some(Routed { queue, key, policy, delay_ms })
         };
         let route: Route = queues.into_iter().filter_map(routed).collect();
         if !depends {

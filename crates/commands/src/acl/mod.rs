@@ -12,7 +12,8 @@
 //!
 //! Invariants:
 //! - A command that is not allowed changes nothing, and its reply reveals nothing else.
-//! - Passwords are stored as SHA-256 and compared in constant time.
+//! - Passwords are stored as SHA-256, with a salt if they come from RabbitMQ, and
+//!   compared in constant time.
 //! - A deleted account allows nothing.
 //!
 //! Source: behaviour of Redis 7.2 and Valkey 9.1, `acl.c`; rules for databases are Valkey's.
@@ -30,6 +31,7 @@ mod selector;
 mod text;
 mod user;
 mod users;
+mod vhosts;
 
 pub use categories::Categories;
 pub use check::{Denied, Reason};
@@ -43,6 +45,7 @@ pub(crate) use rows::ACL;
 pub use text::{NamedUser, parse_users, print_users};
 pub use user::{Defaults, RuleError, User};
 pub use users::{Account, DeniedCounts, Users};
+pub use vhosts::{VHOST_PREFIX, pattern_in_vhost, split_vhost};
 
 /// The hash that stores the AMQP exchanges, queues, bindings and policies of a database. Key patterns treat it specially.
 pub const TOPOLOGY_KEY: &[u8] = keyspace::databases::TOPOLOGY_KEY;

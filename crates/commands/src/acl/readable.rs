@@ -3,6 +3,7 @@
 //! Deliberately not used by SCAN, KEYS and RANDOMKEY, which show all names, as in Redis.
 
 use super::check::check_selector;
+use super::vhosts::pattern_matches;
 use crate::engine::call::Call;
 use crate::engine::run::{self, Resolved};
 use crate::engine::session::Session;
@@ -44,7 +45,7 @@ impl ReadableKeys {
 
     /// Whether this key is readable.
     pub fn contains(&self, key: &[u8]) -> bool {
-        self.any(|glob| glob_matches(glob, key, Case::Sensitive))
+        self.any(|glob| pattern_matches(glob, key))
     }
 
     /// Whether some key that begins with `prefix` is readable: the start of a pattern matches all of `prefix`.

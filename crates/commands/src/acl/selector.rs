@@ -4,6 +4,7 @@
 use super::TOPOLOGY_KEY;
 use super::command_rules::CommandRules;
 use super::user::{Defaults, RuleError};
+use super::vhosts::pattern_matches;
 use crate::engine::touches::KeyUse;
 use base::glob::{Case, glob_matches};
 
@@ -130,9 +131,16 @@ impl Selector {
                 // Writing to it binds any exchange to any queue, so a pattern such as `amq*` must not match it.
                 return may(pattern) && (pattern.glob == key || (pattern.glob == b"*" && pattern.reads));
             }
-            may(pattern) && glob_matches(&pattern.glob, key, Case::Sensitive)
+            may(pattern) && pattern_matches(&pattern.glob, key)
         };
         self.keys.is_all() || self.keys.list().iter().any(is_matched)
+    }
+
+    /// The patterns of the keys that may be used in this way.
+    pub fn patterns(&self, key_use: KeyUse) -> impl Iterator<Item = &[u8]> {
+        let may = move |one: &&KeyPattern| (one.reads || !key_use.reads()) && (one.writes || !key_use.writes());
+        let listed = self.keys.list().iter().filter(may).map(|pattern| &pattern.glob[..]);
+        listed.chain(self.keys.is_all().then_some(&b"*"[..]))
     }
 
     /// Whether any key may be read.

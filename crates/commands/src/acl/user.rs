@@ -4,13 +4,45 @@
 
 use super::selector::{Selector, is_in_channels};
 use super::text::{join_parentheses, words_of};
+use super::vhosts::{VHOST_PREFIX, pattern_in_vhost};
+use crate::engine::run::Resolved;
 use crate::engine::table::Table;
+use crate::engine::touches::KeyUse;
 use sha2::{Digest, Sha256};
+use wire::args::Args;
 
 /// Bytes of a stored password.
 const HASH_BYTES: usize = 32;
 
-type Hash = [u8; HASH_BYTES];
+/// Bytes of the salt of RabbitMQ's password hashes.
+const SALT_BYTES: usize = 4;
+
+/// A stored password: the SHA-256 of the salt, if there is one, followed by the password.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct Hash {
+    salt: Option<[u8; SALT_BYTES]>,
+    digest: [u8; HASH_BYTES],
+}
+
+impl Hash {
+    /// Whether this is the hash of `password`. The comparison takes constant time.
+    fn matches(&self, password: &[u8]) -> bool {
+        let salt = self.salt.as_ref().map_or(&[][..], |salt| &salt[..]);
+        let given = Sha256::new().chain_update(salt).chain_update(password).finalize();
+        let difference =
+            self.digest.iter().zip(given).fold(0, |difference, (known, given)| difference | (known ^ given));
+        std::hint::black_box(difference) == 0
+    }
+
+    /// `DIGEST` or `SALT:DIGEST`, in hexadecimal digits.
+    fn describe(&self) -> String {
+        let digest = base::hex::encode(&self.digest);
+        match &self.salt {
+            Some(salt) => format!("{}:{digest}", base::hex::encode(salt)),
+            None => digest,
+        }
+    }
+}
 
 /// Defaults for what rules do not mention.
 #[derive(Clone, Copy, Debug)]
@@ -122,6 +154,27 @@ impl User {
         self.selectors().any(|selector| selector.allows_db(u32::from(db.0)))
     }
 
+    /// Whether the user may open an AMQP virtual host. `prefix` begins its keys, and is empty for a numbered one.
+    ///
+    /// A named one needs a pattern for some of its keys. So does a numbered one, if the user has patterns for named ones.
+    pub fn allows_vhost(&self, db: base::DbId, prefix: &[u8]) -> bool {
+        let selectors = self.selectors().filter(|selector| selector.allows_db(u32::from(db.0)));
+        let mut patterns = selectors.flat_map(|selector| selector.patterns(KeyUse::RO));
+        let has_vhost_patterns =
+            || self.selectors().flat_map(|one| one.patterns(KeyUse::RO)).any(|glob| glob.starts_with(VHOST_PREFIX));
+        patterns.any(|glob| pattern_in_vhost(glob, prefix).is_some())
+            || (prefix.is_empty() && self.allows_db(db) && !has_vhost_patterns())
+    }
+
+    /// The patterns of the keys on which the user may run a command with one key.
+    pub fn key_patterns(&self, resolved: Resolved, args: &Args<'_>, db: base::DbId) -> Vec<Vec<u8>> {
+        let mut key_use = KeyUse::RO;
+        resolved.spec.each_key_use(args, |_, one| key_use = one);
+        let allows =
+            |one: &&Selector| one.allows_db(u32::from(db.0)) && one.commands.allow(resolved.number(), args.nth(1));
+        self.selectors().filter(allows).flat_map(|one| one.patterns(key_use)).map(<[u8]>::to_vec).collect()
+    }
+
     /// Whether the user is enabled.
     pub fn is_enabled(&self) -> bool {
         self.is_enabled
@@ -135,16 +188,15 @@ impl User {
     /// Whether the user is enabled and has this password.
     ///
     /// # Cost
-    /// One SHA-256, and a comparison with each password. The time does not depend on the passwords.
+    /// One SHA-256 for each stored password. The time does not depend on their contents.
     pub fn may_log_in(&self, password: &[u8]) -> bool {
-        let given = hash(password);
-        let is_known = self.passwords.iter().fold(false, |is_known, known| is_known | is_same(known, &given));
+        let is_known = self.passwords.iter().fold(false, |is_known, known| is_known | known.matches(password));
         self.is_enabled && (self.is_open || is_known)
     }
 
-    /// The stored passwords, in hexadecimal digits.
+    /// The stored passwords, as the rule `#` takes them.
     pub fn password_hashes(&self) -> impl ExactSizeIterator<Item = String> + '_ {
-        self.passwords.iter().map(|hash| base::hex::encode(hash))
+        self.passwords.iter().map(Hash::describe)
     }
 
     /// The flags that are set: `on` or `off`, and `nopass`.
@@ -201,8 +253,11 @@ impl User {
         match rule {
             [b'>', password @ ..] => self.add_password(hash(password)),
             [b'#', digits @ ..] => self.add_password(parse_hash(digits)?),
-            [b'<', password @ ..] => return self.remove_password(&hash(password)),
-            [b'!', digits @ ..] => return self.remove_password(&parse_hash(digits)?),
+            [b'<', password @ ..] => return self.remove_passwords(|known| known.matches(password)),
+            [b'!', digits @ ..] => {
+                let hash = parse_hash(digits)?;
+                return self.remove_passwords(|known| *known == hash);
+            }
             [b'(', rules @ .., b')'] => {
                 let mut selector = Selector::new(defaults);
                 words_of(rules).try_for_each(|rule| selector.apply(rule))?;
@@ -220,10 +275,10 @@ impl User {
         self.is_open = false;
     }
 
-    fn remove_password(&mut self, hash: &Hash) -> Result<(), RuleError> {
-        let at = self.passwords.iter().position(|known| known == hash).ok_or(RuleError::PasswordAbsent)?;
-        self.passwords.remove(at);
-        Ok(())
+    fn remove_passwords(&mut self, is_meant: impl Fn(&Hash) -> bool) -> Result<(), RuleError> {
+        let count = self.passwords.len();
+        self.passwords.retain(|known| !is_meant(known));
+        if self.passwords.len() == count { Err(RuleError::PasswordAbsent) } else { Ok(()) }
     }
 
     /// The channels that this user may still use, if `before` allowed more; otherwise `None`.
@@ -264,17 +319,17 @@ pub(crate) fn may_stay(left: &[Vec<u8>], channel: &[u8], is_pattern: bool) -> bo
 }
 
 fn hash(password: &[u8]) -> Hash {
-    Sha256::digest(password).into()
-}
-
-/// Compares two hashes in constant time.
-fn is_same(left: &Hash, right: &Hash) -> bool {
-    let difference = left.iter().zip(right).fold(0, |difference, (l, r)| difference | (l ^ r));
-    std::hint::black_box(difference) == 0
+    Hash { salt: None, digest: Sha256::digest(password).into() }
 }
 
 fn parse_hash(digits: &[u8]) -> Result<Hash, RuleError> {
-    base::hex::decode_lower_case(digits).ok_or(RuleError::HashMalformed)
+    let (salt, digits) = match digits.split_at_checked(2 * SALT_BYTES) {
+        Some((salt, [b':', digits @ ..])) => {
+            (Some(base::hex::decode_lower_case(salt).ok_or(RuleError::HashMalformed)?), digits)
+        }
+        _ => (None, digits),
+    };
+    Ok(Hash { salt, digest: base::hex::decode_lower_case(digits).ok_or(RuleError::HashMalformed)? })
 }
 
 #[cfg(test)]

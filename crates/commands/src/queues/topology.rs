@@ -6,6 +6,7 @@
 //! Without the feature, the topology is the ordinary hash `amqp:topology`. Only FLUSHDB can tell declared queues from
 //! others then, because it has locked the partition of that hash.
 
+use crate::acl::split_vhost;
 use crate::engine::call::{Call, Flow};
 use crate::engine::error::Error;
 use crate::engine::run::Resolved;
@@ -54,9 +55,13 @@ impl Call<'_> {
 
 /// The existing queues that the topology of the selected database names. Every partition must be locked.
 pub(crate) fn named_queues(call: &mut Call<'_>) -> Result<Vec<Vec<u8>>, Error> {
-    let queue_of = |field: &[u8]| match field.strip_prefix(b"exchange:") {
-        Some(exchange) => Some([&b"amqp:delayed:"[..], exchange].concat()),
-        None => field.strip_prefix(b"queue:").map(<[u8]>::to_vec),
+    let queue_of = |field: &[u8]| {
+        // The fields of a named virtual host have the same prefix as its keys.
+        let (prefix, field) = split_vhost(field);
+        match field.strip_prefix(b"exchange:") {
+            Some(exchange) => Some([prefix, b"amqp:delayed:", exchange].concat()),
+            None => field.strip_prefix(b"queue:").map(|queue| [prefix, queue].concat()),
+        }
     };
     let Some(topology) = call.tx.topology()? else { return Ok(Vec::new()) };
     let mut queues: Vec<Vec<u8>> = topology.iter().filter_map(|field| queue_of(field.name)).collect();

@@ -18,8 +18,8 @@ use crate::value::{Kind, Value};
 
 /// The beginning of the name of a mark.
 const MARK_PREFIX: &[u8] = b"amqp:queue:";
-/// AMQP names have at most 255 bytes, and the queue of a delayed exchange adds a prefix. Longer names are not protected.
-const QUEUE_NAME_BYTES_MAX: usize = 288;
+/// The mark of a name of up to this length is looked up without an allocation.
+const SHORT_NAME_BYTES_MAX: usize = 288;
 
 /// Whether an entry of a database of job bodies is AMQP's.
 pub(super) fn is_amqp_entry(name: &[u8]) -> bool {
@@ -114,8 +114,12 @@ impl Tx<'_> {
     }
 
     fn is_declared(&self, part: usize, db: u8, key: &[u8]) -> bool {
-        let mut buffer = [0; MARK_PREFIX.len() + QUEUE_NAME_BYTES_MAX];
-        let Some(mark) = buffer.get_mut(..MARK_PREFIX.len() + key.len()) else { return false };
+        let (mut short, mut long) = ([0; MARK_PREFIX.len() + SHORT_NAME_BYTES_MAX], Vec::new());
+        let mark_bytes = MARK_PREFIX.len() + key.len();
+        let mark = short.get_mut(..mark_bytes).unwrap_or_else(|| {
+            long.resize(mark_bytes, 0);
+            &mut long
+        });
         mark[..MARK_PREFIX.len()].copy_from_slice(MARK_PREFIX);
         mark[MARK_PREFIX.len()..].copy_from_slice(key);
         self.peek_at(part, db, mark).is_some()

@@ -91,7 +91,7 @@ fn required<T>(value: Option<T>, name: &str) -> Result<T, Refusal> {
 }
 
 /// A field that is a non-negative integer. `rabbitmqadmin` sends it as a string.
-fn number<T: TryFrom<u64>>(json: &Json, name: &str) -> Result<Option<T>, Refusal> {
+pub fn number<T: TryFrom<u64>>(json: &Json, name: &str) -> Result<Option<T>, Refusal> {
     let number = match &json[name] {
         Json::Null => return Ok(None),
         Json::String(digits) => digits.parse().ok(),

@@ -2,7 +2,8 @@
 //!
 //! | GET under `/api/` | |
 //! |---|---|
-//! | `overview`, `whoami`, `nodes`, `vhosts`, `cluster-name` | the server |
+//! | `overview`, `whoami`, `nodes`, `cluster-name` | the server |
+//! | `vhosts[/name]` | virtual hosts |
 //! | `queues[/vhost[/name]]`, `exchanges[/vhost[/name]]`, `bindings[/vhost]` | the topology |
 //! | `policies[/vhost[/name]]` | policies, which apply to queues and exchanges by name |
 //! | `connections`, `consumers[/vhost]` | clients |
@@ -10,12 +11,13 @@
 //!
 //! Listings and totals include only what the user may see (`api_amqp::access`). `listing.rs` filters and paginates them.
 //!
-//! Deliberately not here: requests that make changes (`write.rs`, `messages.rs`), users, and rates. `message_stats` has totals.
+//! Deliberately not here: requests that make changes (`write.rs`, `messages.rs`, `vhosts.rs`), users, and rates. `message_stats` has totals.
 //!
 //! Source: RabbitMQ's description of its HTTP API, and the responses of 3.10.8.
 
 mod listing;
 mod messages;
+mod vhosts;
 mod write;
 
 use self::write::Changed;
@@ -25,7 +27,7 @@ use crate::problem::status_of;
 use crate::request::Method;
 use api_amqp::access::{Access, Permission, resource_of};
 use api_amqp::broker::{ConnectionInfo, Vhost};
-use api_amqp::login::authenticate;
+use api_amqp::login::{authenticate, is_barred};
 use api_amqp::refusal::{MethodError, Refusal};
 use api_amqp::topology::{Binding, Consumer, Exchange, ExchangeKind, Name, Queue, Target};
 use percent_encoding::{percent_decode_str, utf8_percent_encode};
@@ -46,12 +48,16 @@ const BODY_BYTES_MAX: usize = 1 << 20;
 /// [`CallError::Ended`] if the connection must close.
 pub async fn admit(ctx: &mut RequestContext<'_>) -> Result<Admission, CallError> {
     let header = ctx.request.header("authorization");
+    if header.is_none() {
+        // The previous request may have logged in as `guest`, which `ctx.login` does not remember.
+        ctx.executor.log_out();
+    }
     let mut is_known = ctx.login.check(ctx.executor, header).await? == AuthResult::Yes;
     // As over AMQP, `guest` may be the default user.
     if !is_known && let Some((name, password)) = header.and_then(credentials) {
         is_known = authenticate(ctx.executor, &name, &password).await?;
     }
-    if !is_known {
+    if !is_known || is_barred(ctx.executor) {
         respond(ctx, 401, &json!({"error": "not_authorized", "reason": "Login failed"}));
         ctx.response.header("WWW-Authenticate", "Basic realm=\"RabbitMQ Management\"");
         return Ok(Admission::No);
@@ -86,16 +92,15 @@ pub async fn handle(ctx: &mut RequestContext<'_>) -> Result<(), CallError> {
         ["overview"] => Some(overview(ctx, &vhosts).await?),
         ["whoami"] => {
             let session = ctx.executor.session();
-            let tag = if may(session, &[b"ACL", b"SETUSER", b""]) { "administrator" } else { "management" };
+            let tag = if Access::is_administrator(session) { "administrator" } else { "management" };
             Some(json!({"name": text(session.user.name()), "tags": [tag]}))
         }
         ["nodes"] => {
             Some(json!([{"name": NODE, "type": "disc", "running": true, "mem_alarm": false, "disk_free_alarm": false}]))
         }
         ["cluster-name"] => Some(json!({"name": "larder"})),
-        ["vhosts"] => {
-            Some(vhosts.iter().map(|access| json!({"name": access.vhost().name, "tracing": false})).collect())
-        }
+        ["vhosts"] => Some(vhosts.iter().map(|access| vhosts::describe(access.vhost())).collect()),
+        ["vhosts", _] => vhosts.first().map(|access| vhosts::describe(access.vhost())),
         ["health", "checks", ..] => Some(json!({"status": "ok"})),
         ["aliveness-test", _] => vhosts.first().map(|_| json!({"status": "ok"})),
         ["connections"] => Some(Json::Array(connections(ctx))),
@@ -141,13 +146,14 @@ pub async fn handle(ctx: &mut RequestContext<'_>) -> Result<(), CallError> {
 /// The user's permissions in each virtual host that a request is about and that the user may use.
 fn visible_vhosts(ctx: &mut RequestContext<'_>, segments: &[&str]) -> Vec<Access> {
     let server = Arc::clone(ctx.executor.server());
-    let vhosts: Vec<&Arc<Vhost>> = match segments.get(1) {
+    let is_listed = |vhost: &Arc<Vhost>| vhost.is_named() || vhost.db.0 == 0 || vhost.topology.lock().is_used();
+    let vhosts: Vec<Arc<Vhost>> = match segments.get(1) {
         Some(name) => ctx.broker.vhost(name.as_bytes()).into_iter().collect(),
-        // Virtual hosts exist without being used.
-        None => ctx.broker.vhosts().iter().filter(|vhost| vhost.db.0 == 0 || vhost.topology.lock().is_used()).collect(),
+        // Numbered virtual hosts exist without being used.
+        None => ctx.broker.vhosts().into_iter().filter(is_listed).collect(),
     };
     let session = ctx.executor.session();
-    vhosts.into_iter().map(|vhost| Access::new(&server, session, vhost)).filter(Access::allows_vhost).collect()
+    vhosts.iter().map(|vhost| Access::new(&server, session, vhost)).filter(Access::allows_vhost).collect()
 }
 
 /// Handles a request that changes something.
@@ -157,9 +163,11 @@ async fn change(ctx: &mut RequestContext<'_>, segments: &[&str]) -> Result<(), C
         closed
             .map(|is_closed| Some(if is_closed { Changed::Done } else { Changed::Missing }))
             .map_err(MethodError::from)
+    } else if let Some(changed) = Box::pin(vhosts::change(ctx, segments)).await.transpose() {
+        changed.map(Some)
     } else {
         match segments.get(1).and_then(|name| ctx.broker.vhost(name.as_bytes())) {
-            Some(vhost) => Box::pin(write::change(ctx, vhost, segments)).await,
+            Some(vhost) => Box::pin(write::change(ctx, &vhost, segments)).await,
             None => Ok(Some(Changed::Missing)),
         }
     };
@@ -261,7 +269,7 @@ async fn queues(ctx: &mut RequestContext<'_>, access: &Access, only: Option<&str
     let mut declared: Vec<(Name, Queue, Option<String>)> = {
         let topology = vhost.topology.lock();
         let wanted = topology.queues.iter().filter(|(name, _)| only.is_none_or(|only| only.as_bytes() == &name[..]));
-        let wanted = wanted.filter(|(name, _)| access.allows_command(&[b"QSTAT", name]));
+        let wanted = wanted.filter(|(name, _)| access.allows_command(&[b"QSTAT", &vhost.key(name)]));
         let rule = |queue: &Name| topology.policies.of_queue(queue).map(|(rule, _)| text(rule));
         wanted.map(|(name, queue)| (Arc::clone(name), queue.clone(), rule(name))).collect()
     };
@@ -270,7 +278,7 @@ async fn queues(ctx: &mut RequestContext<'_>, access: &Access, only: Option<&str
     let mut all = Vec::with_capacity(declared.len());
     for (name, queue, rule) in declared {
         // The user may not read it, or the key is no longer a queue.
-        let Ok(statistics) = ctx.executor.query(&[b"QSTAT", &name]).await.or_ended()? else { continue };
+        let Ok(statistics) = ctx.executor.query(&[b"QSTAT", &vhost.key(&name)]).await.or_ended()? else { continue };
         let number = |name: &str| statistics.field(name).map_or(0, Value::integer);
         let (ready, leased) = (number("len"), number("leased"));
         all.push(json!({

@@ -301,7 +301,8 @@ impl Body {
         }
     }
 
-    fn flag(&self, name: &str, default: bool) -> Result<bool, Refusal> {
+    /// A field that is a Boolean.
+    pub fn flag(&self, name: &str, default: bool) -> Result<bool, Refusal> {
         let value = match &self.json[name] {
             Json::Null => Some(default),
             // rabbitmqadmin sends strings.

@@ -1,0 +1,283 @@
+//! Virtual hosts: their names, the keys of their queues, and their creation and deletion.
+//!
+//! | virtual host | database | key of the queue `orders` |
+//! |---|---|---|
+//! | `/`, and `1` to `15` (*numbered*) | that number | `orders` |
+//! | `shop` (*named*) | chosen when it is created | `amq.vhost:shop:orders` |
+//!
+//! The topology has names, not keys. Every command and every permission check gets its key from [`Vhost::key`].
+//!
+//! Invariants:
+//! - No two virtual hosts share a key: the host's part has no colon, and clients cannot declare names in `amq.*`.
+//! - Everything that belongs to a virtual host is stored in its database, including the row that says that it exists.
+
+use crate::broker::Broker;
+use crate::changes;
+use crate::refusal::{MethodError, Refusal};
+use crate::topology::{Name, Topology};
+use base::number::parse_u64;
+use base::{DB_COUNT, DbId};
+use commands::acl::{VHOST_PREFIX, split_vhost};
+use commands::engine::host::Clients;
+use keyspace::queue::parse_id;
+use parking_lot::Mutex;
+use service::executor::CommitToken;
+use std::borrow::Cow;
+use std::collections::{BTreeMap, HashMap};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+
+/// Maximum number of named virtual hosts.
+const VHOSTS_MAX: usize = 10_000;
+/// Longest name: `connection.open` has one byte for its length.
+const NAME_BYTES_MAX: usize = 255;
+
+/// What an operator has noted about a named virtual host.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Metadata {
+    /// Free text.
+    pub description: String,
+    /// Labels without any effect.
+    pub tags: Vec<String>,
+}
+
+/// A virtual host.
+pub struct Vhost {
+    /// Identifies it in this process. A host that is deleted and created again has another id.
+    pub(crate) id: u64,
+    /// Its database.
+    pub db: DbId,
+    /// Its name.
+    pub name: String,
+    /// The beginning of its keys and of the fields of its rows. Empty for a numbered host.
+    pub prefix: Box<[u8]>,
+    /// Its description and tags.
+    pub metadata: Mutex<Metadata>,
+    /// Its exchanges, queues and bindings.
+    pub topology: Mutex<Topology>,
+    /// Serializes topology changes.
+    pub change_lock: tokio::sync::Mutex<()>,
+    /// How many queues were deleted.
+    pub deletions: AtomicU64,
+    is_deleted: AtomicBool,
+}
+
+impl Vhost {
+    fn new(name: &str, db: DbId, prefix: Box<[u8]>) -> Arc<Vhost> {
+        static NEXT_ID: AtomicU64 = AtomicU64::new(0);
+        Arc::new(Vhost {
+            id: NEXT_ID.fetch_add(1, Ordering::Relaxed),
+            db,
+            name: name.to_owned(),
+            metadata: Mutex::default(),
+            topology: Mutex::new(Topology::new().with_key_prefix(&prefix)),
+            prefix,
+            change_lock: tokio::sync::Mutex::new(()),
+            deletions: AtomicU64::new(0),
+            is_deleted: AtomicBool::new(false),
+        })
+    }
+
+    /// A named virtual host that is not registered yet.
+    pub(crate) fn named(name: &str, db: DbId) -> Arc<Vhost> {
+        Vhost::new(name, db, prefix_of(name).into())
+    }
+
+    /// Whether it is a named virtual host.
+    pub fn is_named(&self) -> bool {
+        !self.prefix.is_empty()
+    }
+
+    /// Whether it has been deleted.
+    pub fn is_deleted(&self) -> bool {
+        self.is_deleted.load(Ordering::SeqCst)
+    }
+
+    /// The key of a queue. Permissions for an exchange are those for the key of its name, too.
+    pub fn key<'n>(&self, name: &'n [u8]) -> Cow<'n, [u8]> {
+        if self.is_named() { Cow::Owned([&self.prefix, name].concat()) } else { Cow::Borrowed(name) }
+    }
+}
+
+/// The name of the queue that has the message with this id.
+pub(crate) fn queue_of_id(id: &[u8]) -> Option<&[u8]> {
+    Some(split_vhost(parse_id(id)?.1).1)
+}
+
+/// The key prefix of a named virtual host. Percent-encoding removes colons, and what is special in patterns and hash tags.
+fn prefix_of(name: &str) -> Vec<u8> {
+    let mut prefix = VHOST_PREFIX.to_vec();
+    for byte in name.bytes() {
+        if byte.is_ascii_alphanumeric() || b"-_./".contains(&byte) {
+            prefix.push(byte);
+        } else {
+            prefix.extend_from_slice(format!("%{byte:02X}").as_bytes());
+        }
+    }
+    prefix.push(b':');
+    prefix
+}
+
+/// The database of the numbered virtual host that a name stands for.
+fn number_of(name: &[u8]) -> Option<usize> {
+    let name = if name.len() < 2 { name } else { name.strip_prefix(b"/").unwrap_or(name) };
+    let db = if matches!(name, b"" | b"/") { 0 } else { parse_u64(name)? };
+    usize::try_from(db).ok().filter(|db| *db < DB_COUNT)
+}
+
+/// All virtual hosts of a broker.
+pub(crate) struct Registry {
+    numbered: Vec<Arc<Vhost>>,
+    named: BTreeMap<Vec<u8>, Arc<Vhost>>,
+    by_id: HashMap<u64, Arc<Vhost>>,
+}
+
+impl Registry {
+    /// Only the numbered virtual hosts.
+    pub fn new() -> Registry {
+        let vhost = |db: u8| Vhost::new(&if db == 0 { "/".to_owned() } else { db.to_string() }, DbId(db), [].into());
+        let numbered: Vec<Arc<Vhost>> = (0..DB_COUNT as u8).map(vhost).collect();
+        let by_id = numbered.iter().map(|vhost| (vhost.id, Arc::clone(vhost))).collect();
+        Registry { numbered, named: BTreeMap::new(), by_id }
+    }
+
+    /// The numbered virtual hosts, in order.
+    pub fn numbered(&self) -> Vec<Arc<Vhost>> {
+        self.numbered.clone()
+    }
+
+    /// The virtual host with this id, unless it has been deleted.
+    pub fn with_id(&self, id: u64) -> Option<Arc<Vhost>> {
+        self.by_id.get(&id).cloned()
+    }
+
+    /// Adds a named virtual host.
+    pub fn insert(&mut self, vhost: &Arc<Vhost>) {
+        self.named.insert(vhost.name.clone().into_bytes(), Arc::clone(vhost));
+        self.by_id.insert(vhost.id, Arc::clone(vhost));
+    }
+
+    fn remove(&mut self, vhost: &Vhost) {
+        vhost.is_deleted.store(true, Ordering::SeqCst);
+        self.named.remove(vhost.name.as_bytes());
+        self.by_id.remove(&vhost.id);
+    }
+
+    /// Forgets the named virtual hosts. Another leader may have changed them.
+    pub fn clear_named(&mut self) {
+        for vhost in std::mem::take(&mut self.named).into_values() {
+            self.remove(&vhost);
+        }
+    }
+}
+
+/// The result of [`Broker::put_vhost`].
+pub struct Put {
+    /// The virtual host.
+    pub vhost: Arc<Vhost>,
+    /// It did not exist before.
+    pub is_new: bool,
+    /// What must be durable before a client learns of the change.
+    pub token: CommitToken,
+}
+
+impl Broker {
+    /// The virtual host with this name.
+    pub fn vhost(&self, name: &[u8]) -> Option<Arc<Vhost>> {
+        let registry = self.registry.read();
+        number_of(name).map_or_else(|| registry.named.get(name), |db| registry.numbered.get(db)).cloned()
+    }
+
+    /// All virtual hosts: the numbered ones, and then the others by name.
+    pub fn vhosts(&self) -> Vec<Arc<Vhost>> {
+        let registry = self.registry.read();
+        registry.numbered.iter().chain(registry.named.values()).cloned().collect()
+    }
+
+    /// Creates a virtual host unless it exists, by default in database 0. Sets its metadata if that is given.
+    pub async fn put_vhost(
+        self: &Arc<Self>,
+        name: &str,
+        db: Option<DbId>,
+        metadata: Option<Metadata>,
+    ) -> Result<Put, MethodError> {
+        let _one_at_a_time = self.registry_lock.lock().await;
+        let existing = self.vhost(name.as_bytes());
+        let is_new = existing.is_none();
+        let vhost = existing.unwrap_or_else(|| Vhost::named(name, db.unwrap_or(DbId(0))));
+        let mut changes = changes::begin(self, &vhost).await;
+        let refuse =
+            |problem: String| Err(Refusal::precondition_failed(format_args!("vhost '{name}' {problem}")).into());
+        if db.is_some_and(|db| db != vhost.db) {
+            return refuse(format!("is in database {}, and cannot be moved", vhost.db.0));
+        }
+        if is_new {
+            changes.require_vhosts("a named virtual host")?;
+            if NAME_BYTES_MAX < name.len() {
+                return refuse(format!("has a name of more than {NAME_BYTES_MAX} bytes"));
+            }
+            if VHOSTS_MAX <= self.registry.read().named.len() {
+                return refuse(format!("would exceed the limit of {VHOSTS_MAX} virtual hosts"));
+            }
+        }
+        let metadata = metadata.filter(|metadata| *metadata != *vhost.metadata.lock());
+        if metadata.is_some() && !vhost.is_named() {
+            return refuse("is a database, and has no description or tags".to_owned());
+        }
+        if is_new || metadata.is_some() {
+            changes.set_vhost(metadata.unwrap_or_default()).await?;
+        }
+        let token = changes.token();
+        drop(changes);
+        if is_new {
+            self.registry.write().insert(&vhost);
+        }
+        Ok(Put { vhost, is_new, token })
+    }
+
+    /// Deletes a named virtual host with everything in it, and closes its connections. If this is interrupted, the host
+    /// still exists, with some of its contents.
+    pub async fn delete_vhost(self: &Arc<Self>, vhost: &Vhost) -> Result<CommitToken, MethodError> {
+        if !vhost.is_named() {
+            let text = format!("vhost '{}' is a database, and cannot be deleted", vhost.name);
+            return Err(Refusal::precondition_failed(text).into());
+        }
+        let _one_at_a_time = self.registry_lock.lock().await;
+        let mut changes = changes::begin(self, vhost).await;
+        if vhost.is_deleted() {
+            return Ok(changes.token());
+        }
+        let queues: Vec<Name> = vhost.topology.lock().queues.keys().cloned().collect();
+        for queue in &queues {
+            changes.delete_queue(queue).await?;
+        }
+        // This includes the predeclared exchanges, which can have bindings among each other.
+        let exchanges: Vec<Name> = vhost.topology.lock().exchanges.keys().cloned().collect();
+        for exchange in &exchanges {
+            changes.clear_exchange(exchange).await?;
+        }
+        let policies: Vec<Name> = vhost.topology.lock().policies.0.keys().cloned().collect();
+        for policy in &policies {
+            changes.set_policy(policy, None).await?;
+        }
+        changes.remove_vhost().await?;
+        self.registry.write().remove(vhost);
+        let clients: Vec<u64> =
+            self.connections.lock().iter().filter(|(_, info)| info.vhost == vhost.name).map(|(id, _)| *id).collect();
+        for client in clients {
+            self.server.clients.kill(client);
+        }
+        Ok(changes.token())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_key_splits_into_its_host_and_its_name() {
+        let key = Vhost::named("/a:b %{*}", DbId(0)).key(b"c:d").into_owned();
+        assert_eq!(split_vhost(&key), (&b"amq.vhost:/a%3Ab%20%25%7B%2A%7D:"[..], &b"c:d"[..]));
+    }
+}

@@ -1,0 +1,109 @@
+//! The management API's requests for virtual hosts: PUT and DELETE `/api/vhosts/name`, which need an administrator.
+
+use super::messages::number;
+use super::write::{Body, Changed, wrong_type};
+use crate::apis::RequestContext;
+use crate::request::Method;
+use api_amqp::access::Access;
+use api_amqp::refusal::{MethodError, Refusal};
+use api_amqp::vhosts::{Metadata, Vhost};
+use base::{DB_COUNT, DbId};
+use serde_json::{Value as Json, json};
+
+/// Largest description with its tags.
+const METADATA_BYTES_MAX: usize = 4096;
+
+/// Creates, changes or deletes a virtual host. `None` if it is another request.
+pub async fn change(ctx: &mut RequestContext<'_>, segments: &[&str]) -> Result<Option<Changed>, MethodError> {
+    match (ctx.request.method, segments) {
+        (Method::Put, ["vhosts", name]) => {
+            check_administrator(ctx)?;
+            let body = Body::read(ctx.arguments.body())?;
+            validate_options(&body)?;
+            let put = ctx.broker.put_vhost(name, database_of(&body.json)?, metadata_of(&body.json)?).await?;
+            ctx.executor.depend_on(put.token);
+            Ok(Some(if put.is_new { Changed::Created } else { Changed::Done }))
+        }
+        (Method::Delete, ["vhosts", name]) => {
+            check_administrator(ctx)?;
+            let Some(vhost) = ctx.broker.vhost(name.as_bytes()) else { return Ok(Some(Changed::Missing)) };
+            let token = ctx.broker.delete_vhost(&vhost).await?;
+            ctx.executor.depend_on(token);
+            Ok(Some(Changed::Done))
+        }
+        _ => Ok(None),
+    }
+}
+
+/// Refuses a user that is not an administrator.
+pub fn check_administrator(ctx: &mut RequestContext<'_>) -> Result<(), Refusal> {
+    if Access::is_administrator(ctx.executor.session()) {
+        return Ok(());
+    }
+    Err(Refusal::access_refused("Not administrator user"))
+}
+
+/// A virtual host as listings show it.
+pub fn describe(vhost: &Vhost) -> Json {
+    let Metadata { description, tags } = vhost.metadata.lock().clone();
+    json!({
+        "name": vhost.name,
+        "description": description,
+        "tags": tags,
+        "metadata": {"description": description, "tags": tags},
+        "tracing": false,
+        "database": vhost.db.0,
+    })
+}
+
+/// Refuses the options of a virtual host that Larder does not have.
+pub fn validate_options(body: &Body) -> Result<(), Refusal> {
+    if body.flag("tracing", false)? {
+        return Err(Refusal::precondition_failed("tracing is not supported"));
+    }
+    for fields in [&body.json, &body.json["metadata"]] {
+        if !matches!(fields["default_queue_type"].as_str(), None | Some("classic" | "undefined")) {
+            return Err(Refusal::precondition_failed("default_queue_type is not supported"));
+        }
+        if fields["protected_from_deletion"] == true {
+            return Err(Refusal::precondition_failed("protected_from_deletion is not supported"));
+        }
+    }
+    Ok(())
+}
+
+/// The field `database`, which RabbitMQ does not have.
+pub fn database_of(json: &Json) -> Result<Option<DbId>, Refusal> {
+    match number::<u8>(json, "database") {
+        Ok(db) if db.is_none_or(|db| usize::from(db) < DB_COUNT) => Ok(db.map(DbId)),
+        _ => Err(wrong_type("database", "a number from 0 to 15")),
+    }
+}
+
+/// The description and the tags, if either is given. Exported definitions have them in the field `metadata`.
+pub fn metadata_of(json: &Json) -> Result<Option<Metadata>, Refusal> {
+    let field = |name: &str| if json[name].is_null() { &json["metadata"][name] } else { &json[name] };
+    let description = match field("description") {
+        Json::Null if field("tags").is_null() => return Ok(None),
+        Json::Null => String::new(),
+        Json::String(text) => text.clone(),
+        _ => return Err(wrong_type("description", "a string")),
+    };
+    let tags = tags_of(field("tags"))?;
+    if METADATA_BYTES_MAX < description.len() + tags.iter().map(|tag| tag.len() + 1).sum::<usize>() {
+        return Err(wrong_type("the description with the tags", "at most 4 KiB"));
+    }
+    Ok(Some(Metadata { description, tags }))
+}
+
+/// Tags, which are a list or one comma-separated string.
+pub fn tags_of(json: &Json) -> Result<Vec<String>, Refusal> {
+    let tags: Option<Vec<&str>> = match json {
+        Json::Null => Some(Vec::new()),
+        Json::String(text) => Some(text.split(',').collect()),
+        Json::Array(tags) => tags.iter().map(Json::as_str).collect(),
+        _ => None,
+    };
+    let tags = tags.ok_or_else(|| wrong_type("tags", "a list of strings"))?;
+    Ok(tags.into_iter().map(str::trim).filter(|tag| !tag.is_empty()).map(str::to_owned).collect())
+}
