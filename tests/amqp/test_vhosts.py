@@ -4,7 +4,7 @@ import contextlib
 
 import pytest
 from pika import BasicProperties
-from pika.exceptions import AMQPConnectionError, AMQPError, ChannelClosedByBroker
+from pika.exceptions import AMQPConnectionError, AMQPError, ChannelClosedByBroker, NackError
 
 from tests.amqp.support import DLK, DLX, consume, count, drain, get, receive_until
 from tests.harness import Http, run_larder, wait_until
@@ -108,6 +108,19 @@ def test_messages_move_inside_their_host(broker, shop):
         b"committed": None,
     }
     assert [key for key in broker.call("KEYS", "*") if not key.startswith(b"amq.vhost:shop:")] == []
+
+
+def test_refused_and_held_dead_letters_stay_in_their_host(broker, shop):
+    shop.queue_declare("full", arguments={DLX: "", DLK: "q", "x-max-length": 1, "x-overflow": "reject-publish-dlx"})
+    shop.basic_publish("", "full", b"kept")
+    with pytest.raises(NackError):
+        shop.basic_publish("", "full", b"refused")
+    holding = {DLX: "", DLK: "late", "x-overflow": "reject-publish", "x-dead-letter-strategy": "at-least-once"}
+    shop.queue_declare("holding", arguments=holding)
+    shop.basic_publish("", "holding", b"held")
+    shop.basic_reject(get(shop, "holding")[0].delivery_tag, requeue=False)
+    shop.queue_declare("late")
+    assert (get(shop, "q")[2], get(shop, "late")[2]) == (b"refused", b"held")
 
 
 def test_management_routes_use_the_host(broker, api, shop):

@@ -150,6 +150,8 @@ ROUTES = {
     """,
     ADMIN_ONLY: """
         DELETE connections/{name:$connection}; PUT vhosts/{vhost:new} {}; DELETE vhosts/{vhost:old}
+        GET definitions; GET definitions/{vhost:%2F}; POST definitions {"vhosts":[{"name":"new"}]}
+        POST definitions/{vhost:%2F} {"queues":[{"name":"new"}]}
     """,
 }
 
@@ -221,7 +223,8 @@ class Management(HttpProtocol):
         def path(pattern: str) -> str:
             return "/".join(part.strip('"') if part[0] == '"' else "*" for part in pattern.split(", "))
 
-        changes = find_in_source("rabbitmq/*.rs", r"\(Method::(\w+), \[(.*?)\]\)")
+        found = find_in_source("rabbitmq/*.rs", r"\(Method::(\w+), (\[.*?\])\)")
+        changes = [(method, pattern) for method, arm in found for pattern in re.findall(r"\[(.*?)\]", arm)]
         arms = find_in_source("rabbitmq/*.rs", r'\n +(\[".*?\]) =>')
         reads = {f"GET {path(pattern)}" for arm in arms for pattern in re.findall(r"\[(.*?)\]", arm)}
         return reads | {f"{change[0].upper()} {path(change[1])}" for change in changes}

@@ -24,7 +24,7 @@ use crate::rows;
 use crate::topology::{Binding, Routed, Target, Topology};
 use crate::validation::text;
 use commands::Session;
-use commands::acl::{may_run, permit};
+use commands::acl::{may_run, pattern_in_vhost, permit};
 use commands::engine::run::resolve;
 use commands::groups::table;
 use service::Server;
@@ -109,6 +109,20 @@ impl Access {
         self.allows_everything() || self.test_permission(permission, name, false)
     }
 
+    /// The patterns of the names for which the user has the permission to write, to delete, or otherwise to consume.
+    pub fn patterns(&self, permission: Permission) -> Vec<Vec<u8>> {
+        let ranges = ranges_of(match permission {
+            Permission::Write => &[b"AMQP", b"PUBLISH", b"", b"", b"", b"ADD", b"0"],
+            Permission::Delete => &[b"QPURGE", b""],
+            _ => &[b"AMQP", b"TAKE", b"", b"0", b"0", b"", b"1"],
+        });
+        let args = ranges.args(&[]);
+        let Ok(resolved) = resolve(table(), &args) else { return Vec::new() };
+        let patterns = self.session.user.user().key_patterns(resolved, &args, self.vhost.db);
+        let patterns = patterns.iter().filter(|pattern| *pattern != rows::KEY);
+        patterns.filter_map(|pattern| pattern_in_vhost(pattern, &self.vhost.prefix)).map(<[u8]>::to_vec).collect()
+    }
+
     /// Whether the user may see every exchange and queue.
     pub fn allows_listing_all(&self) -> bool {
         self.allows(Permission::List, self.name_of_all())
@@ -174,6 +188,7 @@ impl Access {
         self.check(Permission::Read, Resource::Queue, queue)?;
         match (&exchange[..], &policy.dead_letter_key) {
             (b"", Some(key)) => self.check(Permission::Write, Resource::Queue, key)?,
+            (b"", None) if self.patterns(Permission::Write).iter().any(|pattern| pattern == b"?*") => {}
             (b"", None) => self.check_all_keys("every queue (the default exchange without a routing key)")?,
             _ => self.check(Permission::Write, Resource::Exchange, exchange)?,
         }
@@ -233,11 +248,7 @@ impl Access {
         if table().is_renamed(b"AMQP") {
             return false;
         }
-        let mut ranges = Ranges::new();
-        ranges.begin_own();
-        for argument in command {
-            ranges.add(argument);
-        }
+        let ranges = ranges_of(command);
         let args = ranges.args(&[]);
         // No user may run a command that is renamed or disabled.
         let Ok(resolved) = resolve(table(), &args) else { return false };
@@ -253,6 +264,15 @@ impl Access {
         let (vhost, user) = (&self.vhost.name, text(self.session.user.name()));
         Refusal::access_refused(format_args!("access to {what} in vhost '{vhost}' refused for user '{user}'"))
     }
+}
+
+fn ranges_of(command: &[&[u8]]) -> Ranges {
+    let mut ranges = Ranges::new();
+    ranges.begin_own();
+    for argument in command {
+        ranges.add(argument);
+    }
+    ranges
 }
 
 /// The kind and the name of a binding's destination.

@@ -343,7 +343,10 @@ impl Topology {
 
     /// Whether anything was declared.
     pub fn is_used(&self) -> bool {
-        !self.queues.is_empty() || self.exchanges.len() != PREDECLARED.len()
+        !self.queues.is_empty()
+            || !self.policies.0.is_empty()
+            || self.exchanges.len() != PREDECLARED.len()
+            || self.exchanges.values().any(|exchange| !exchange.bindings.is_empty())
     }
 
     /// Clears the route cache.

@@ -7,14 +7,16 @@
 //! | `queues[/vhost[/name]]`, `exchanges[/vhost[/name]]`, `bindings[/vhost]` | the topology |
 //! | `policies[/vhost[/name]]` | policies, which apply to queues and exchanges by name |
 //! | `connections`, `consumers[/vhost]` | clients |
+//! | `definitions[/vhost]` | an export (`definitions/`) |
 //! | `health/checks/*`, `aliveness-test/vhost` | health checks |
 //!
 //! Listings and totals include only what the user may see (`api_amqp::access`). `listing.rs` filters and paginates them.
 //!
-//! Deliberately not here: requests that make changes (`write.rs`, `messages.rs`, `vhosts.rs`), users, and rates. `message_stats` has totals.
+//! Deliberately not here: requests that make changes (`write.rs`, `messages.rs`, `vhosts.rs`), single users, and rates. `message_stats` has totals.
 //!
 //! Source: RabbitMQ's description of its HTTP API, and the responses of 3.10.8.
 
+mod definitions;
 mod listing;
 mod messages;
 mod vhosts;
@@ -63,7 +65,10 @@ pub async fn admit(ctx: &mut RequestContext<'_>) -> Result<Admission, CallError>
         return Ok(Admission::No);
     }
     ctx.executor.session().protocol = Protocol::Resp3;
-    Ok(Admission::Yes { api: Api::Management, body_bytes_max: BODY_BYTES_MAX, may_wait: false })
+    let is_import =
+        ctx.request.path.starts_with("/api/definitions") && Access::is_administrator(ctx.executor.session());
+    let body_bytes_max = if is_import { definitions::BODY_BYTES_MAX } else { BODY_BYTES_MAX };
+    Ok(Admission::Yes { api: Api::Management, body_bytes_max, may_wait: false })
 }
 
 fn respond(ctx: &mut RequestContext<'_>, status: u16, json: &Json) {
@@ -101,6 +106,13 @@ pub async fn handle(ctx: &mut RequestContext<'_>) -> Result<(), CallError> {
         ["cluster-name"] => Some(json!({"name": "larder"})),
         ["vhosts"] => Some(vhosts.iter().map(|access| vhosts::describe(access.vhost())).collect()),
         ["vhosts", _] => vhosts.first().map(|access| vhosts::describe(access.vhost())),
+        ["definitions"] | ["definitions", _] => {
+            if let Err(refusal) = vhosts::check_administrator(ctx) {
+                respond(ctx, 403, &json!({"error": "not_authorised", "reason": refusal.text}));
+                return Ok(());
+            }
+            definitions::export(ctx, segments.get(1).copied())
+        }
         ["health", "checks", ..] => Some(json!({"status": "ok"})),
         ["aliveness-test", _] => vhosts.first().map(|_| json!({"status": "ok"})),
         ["connections"] => Some(Json::Array(connections(ctx))),
@@ -146,11 +158,9 @@ pub async fn handle(ctx: &mut RequestContext<'_>) -> Result<(), CallError> {
 /// The user's permissions in each virtual host that a request is about and that the user may use.
 fn visible_vhosts(ctx: &mut RequestContext<'_>, segments: &[&str]) -> Vec<Access> {
     let server = Arc::clone(ctx.executor.server());
-    let is_listed = |vhost: &Arc<Vhost>| vhost.is_named() || vhost.db.0 == 0 || vhost.topology.lock().is_used();
     let vhosts: Vec<Arc<Vhost>> = match segments.get(1) {
         Some(name) => ctx.broker.vhost(name.as_bytes()).into_iter().collect(),
-        // Numbered virtual hosts exist without being used.
-        None => ctx.broker.vhosts().into_iter().filter(is_listed).collect(),
+        None => ctx.broker.vhosts().into_iter().filter(|vhost| vhosts::is_listed(vhost)).collect(),
     };
     let session = ctx.executor.session();
     vhosts.iter().map(|vhost| Access::new(&server, session, vhost)).filter(Access::allows_vhost).collect()

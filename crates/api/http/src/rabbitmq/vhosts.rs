@@ -1,5 +1,7 @@
-//! The management API's requests for virtual hosts: PUT and DELETE `/api/vhosts/name`, which need an administrator.
+//! The management API's requests that need an administrator: PUT and DELETE `/api/vhosts/name`, and POST
+//! `/api/definitions[/vhost]`.
 
+use super::definitions;
 use super::messages::number;
 use super::write::{Body, Changed, wrong_type};
 use crate::apis::RequestContext;
@@ -13,7 +15,7 @@ use serde_json::{Value as Json, json};
 /// Largest description with its tags.
 const METADATA_BYTES_MAX: usize = 4096;
 
-/// Creates, changes or deletes a virtual host. `None` if it is another request.
+/// Creates, changes or deletes a virtual host, or imports definitions. `None` if it is another request.
 pub async fn change(ctx: &mut RequestContext<'_>, segments: &[&str]) -> Result<Option<Changed>, MethodError> {
     match (ctx.request.method, segments) {
         (Method::Put, ["vhosts", name]) => {
@@ -31,6 +33,10 @@ pub async fn change(ctx: &mut RequestContext<'_>, segments: &[&str]) -> Result<O
             ctx.executor.depend_on(token);
             Ok(Some(Changed::Done))
         }
+        (Method::Post, ["definitions"] | ["definitions", _]) => {
+            check_administrator(ctx)?;
+            definitions::import(ctx, segments.get(1).copied()).await.map(Some)
+        }
         _ => Ok(None),
     }
 }
@@ -41,6 +47,11 @@ pub fn check_administrator(ctx: &mut RequestContext<'_>) -> Result<(), Refusal> 
         return Ok(());
     }
     Err(Refusal::access_refused("Not administrator user"))
+}
+
+/// Whether listings have a virtual host. The numbered ones exist without being used.
+pub fn is_listed(vhost: &Vhost) -> bool {
+    vhost.is_named() || vhost.db.0 == 0 || vhost.topology.lock().is_used()
 }
 
 /// A virtual host as listings show it.

@@ -138,11 +138,13 @@ pub fn close_connection(ctx: &mut RequestContext<'_>, name: &str) -> Result<bool
     Ok(server.clients.kill(id))
 }
 
-fn name_of(segment: &str) -> Name {
+/// A name from a path or a body.
+pub fn name_of(segment: &str) -> Name {
     segment.as_bytes().into()
 }
 
-fn target_of(kind: &str, name: &str) -> Target {
+/// The destination of a binding: a queue if `kind` is `q`, and otherwise an exchange.
+pub fn target_of(kind: &str, name: &str) -> Target {
     if kind == "q" { Target::Queue(name_of(name)) } else { Target::Exchange(name_of(name)) }
 }
 
@@ -169,7 +171,8 @@ fn consumer_count(vhost: &Vhost, name: &[u8]) -> Result<Option<usize>, Refusal> 
     }
 }
 
-async fn put_queue(
+/// Declares a queue.
+pub async fn put_queue(
     access: &Access,
     changes: &mut Changes<'_>,
     name: &Name,
@@ -210,7 +213,8 @@ async fn delete_queue(
     Ok(Changed::Done)
 }
 
-async fn put_exchange(
+/// Declares an exchange.
+pub async fn put_exchange(
     access: &Access,
     changes: &mut Changes<'_>,
     name: &str,
@@ -233,7 +237,7 @@ async fn put_exchange(
 }
 
 /// Adds a binding. Returns `None` if its source or its destination does not exist.
-async fn bind(
+pub async fn bind(
     access: &Access,
     changes: &mut Changes<'_>,
     source: &str,
@@ -252,7 +256,8 @@ async fn bind(
     Ok(Some(changes.bind(&name_of(source), binding).await?))
 }
 
-fn rule_of(body: &Body) -> Result<NamedPolicy, Refusal> {
+/// The policy that a body describes.
+pub fn rule_of(body: &Body) -> Result<NamedPolicy, Refusal> {
     let applies_to = match body.text("apply-to")? {
         None => AppliesTo::All,
         Some(name) => AppliesTo::ALL
@@ -276,15 +281,18 @@ pub struct Body {
     /// The parsed body.
     pub json: Json,
     /// `arguments`, as the bytes of a table.
-    arguments: Vec<u8>,
+    pub arguments: Vec<u8>,
 }
 
 impl Body {
     /// Parses a body. An empty one counts as an empty object.
     pub fn read(bytes: &[u8]) -> Result<Body, Refusal> {
         let bytes = if bytes.is_empty() { b"{}" } else { bytes };
-        let json: Json =
-            serde_json::from_slice(bytes).map_err(|_| Refusal::precondition_failed("the body is not JSON"))?;
+        Body::of(serde_json::from_slice(bytes).map_err(|_| Refusal::precondition_failed("the body is not JSON"))?)
+    }
+
+    /// A body that is already parsed.
+    pub fn of(json: Json) -> Result<Body, Refusal> {
         if !json.is_object() && !json.is_null() {
             return Err(wrong_type("the body", "an object"));
         }

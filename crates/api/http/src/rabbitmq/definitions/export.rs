@@ -1,0 +1,122 @@
+//! Writes `definitions.json`. As in RabbitMQ, it has neither exclusive queues nor the predeclared exchanges.
+
+use super::access_of;
+use super::globs::{self, Glob};
+use crate::apis::RequestContext;
+use crate::rabbitmq::{bindings, exchanges, object, policies, text, vhosts};
+use api_amqp::access::{Access, Permission};
+use api_amqp::vhosts::Vhost;
+use base::{base64, hex};
+use commands::acl::User;
+use serde_json::{Value as Json, json};
+use service::executor::root;
+use std::sync::Arc;
+
+/// The definitions of one virtual host, or those of the whole server with its users. `None` if there is no such host.
+pub fn export(ctx: &mut RequestContext<'_>, only: Option<&str>) -> Option<Json> {
+    let mut hosts = match only {
+        Some(name) => vec![ctx.broker.vhost(name.as_bytes())?],
+        None => ctx.broker.vhosts(),
+    };
+    hosts.retain(|vhost| only.is_some() || vhosts::is_listed(vhost));
+    let mut file = json!({"rabbit_version": "3.10.8", "rabbitmq_version": "3.10.8", "parameters": []});
+    let accesses: Vec<Access> = hosts.iter().map(|vhost| access_of(ctx, root(), vhost)).collect();
+    let mut add = |section: &str, list: fn(&Access) -> Vec<Json>| {
+        let mut items: Vec<Json> = accesses.iter().flat_map(list).collect();
+        for item in items.iter_mut().filter_map(Json::as_object_mut) {
+            item.retain(|field, _| {
+                !matches!(&field[..], "policy" | "properties_key") && (field != "vhost" || only.is_none())
+            });
+        }
+        file[section] = Json::Array(items);
+    };
+    add("policies", policies);
+    add("exchanges", declared_exchanges);
+    add("queues", shared_queues);
+    add("bindings", explicit_bindings);
+    if only.is_none() {
+        file["vhosts"] = hosts.iter().map(|vhost| vhosts::describe(vhost)).collect();
+        (file["users"], file["permissions"]) = users(ctx, &hosts);
+        (file["topic_permissions"], file["global_parameters"]) = (json!([]), json!([]));
+    }
+    Some(file)
+}
+
+fn declared_exchanges(access: &Access) -> Vec<Json> {
+    let is_declared =
+        |one: &Json| one["name"].as_str().is_some_and(|name| !name.is_empty() && !name.starts_with("amq."));
+    exchanges(access).into_iter().filter(is_declared).collect()
+}
+
+fn shared_queues(access: &Access) -> Vec<Json> {
+    let (vhost, topology) = (access.vhost(), access.vhost().topology.lock());
+    let mut queues: Vec<_> = topology.queues.iter().filter(|(_, queue)| queue.owner.is_none()).collect();
+    queues.sort_by_key(|(name, _)| *name);
+    let rows = queues.into_iter().map(|(name, queue)| {
+        json!({
+            "name": text(name),
+            "vhost": vhost.name,
+            "durable": queue.is_durable,
+            "auto_delete": queue.is_auto_delete,
+            "arguments": object(&queue.arguments),
+        })
+    });
+    rows.collect()
+}
+
+fn explicit_bindings(access: &Access) -> Vec<Json> {
+    let mut all = bindings(access);
+    let topology = access.vhost().topology.lock();
+    let is_exclusive = |name: &str| topology.queues.get(name.as_bytes()).is_some_and(|queue| queue.owner.is_some());
+    all.retain(|one| {
+        one["source"] != ""
+            && !(one["destination_type"] == "queue" && one["destination"].as_str().is_some_and(is_exclusive))
+    });
+    all
+}
+
+/// The sections `users` and `permissions`.
+fn users(ctx: &mut RequestContext<'_>, hosts: &[Arc<Vhost>]) -> (Json, Json) {
+    let server = Arc::clone(ctx.executor.server());
+    let (mut users, mut permissions) = (Vec::new(), Vec::new());
+    for (name, user) in server.host().users().all() {
+        let Some(account) = server.host().users().find(&name).filter(|_| name != b"default") else { continue };
+        let mut session = ctx.executor.session().clone();
+        session.user = Arc::clone(&account);
+        users.push(json!({
+            "name": text(&name),
+            "password_hash": password_hash(&user).unwrap_or_default(),
+            "hashing_algorithm": "rabbit_password_hashing_sha256",
+            "tags": [if Access::is_administrator(&session) { "administrator" } else { "management" }],
+        }));
+        for vhost in hosts.iter().filter(|vhost| user.allows_vhost(vhost.db, &vhost.prefix)) {
+            permissions.extend(permission(&text(&name), &Access::new(&server, &session, vhost)));
+        }
+    }
+    (Json::Array(users), Json::Array(permissions))
+}
+
+/// A password in RabbitMQ's format, which needs a salt. Without one, the user cannot log in there.
+fn password_hash(user: &User) -> Option<String> {
+    let salted = user.password_hashes().find(|hash| user.is_enabled() && hash.contains(':'))?;
+    Some(base64::encode(&hex::decode(salted.replace(':', "").as_bytes())?))
+}
+
+fn permission(user: &str, access: &Access) -> Option<Json> {
+    let globs = |permission| access.patterns(permission).iter().filter_map(|one| Glob::parse(one)).collect::<Vec<_>>();
+    let (write, read) = (globs(Permission::Write), globs(Permission::Consume));
+    if write.is_empty() && read.is_empty() {
+        return None;
+    }
+    let configure = globs::intersection(&write, &globs(Permission::Delete));
+    // In RabbitMQ, writing to the default exchange reaches every queue.
+    let reaches_all = write.iter().any(|glob| glob.matches(b"amq.default")) && !write.iter().any(Glob::is_everything);
+    let exception = if reaches_all { r"(?!amq\.default$)" } else { "" };
+    Some(json!({
+        "user": user,
+        "vhost": access.vhost().name,
+        "configure": globs::to_regex(&configure),
+        "write": exception.to_owned() + &globs::to_regex(&write),
+        "read": globs::to_regex(&read),
+    }))
+}

@@ -1,0 +1,214 @@
+//! Imports `definitions.json`. It adds to what exists, and can be repeated.
+//!
+//! A file with the wrong structure changes nothing. An item that is refused is listed in the response and in the log, and
+//! the others are imported. A failure of the server, such as a full disk, ends the import.
+
+use super::{access_of, users};
+use crate::apis::RequestContext;
+use crate::rabbitmq::vhosts::{database_of, metadata_of, validate_options};
+use crate::rabbitmq::write::{Body, Changed, bind, name_of, put_exchange, put_queue, rule_of, target_of, wrong_type};
+use api_amqp::changes;
+use api_amqp::refusal::{MethodError, Refusal};
+use api_amqp::topology::Binding;
+use api_amqp::validation::set_policy;
+use api_amqp::vhosts::Vhost;
+use serde_json::{Map, Value as Json, json};
+use service::executor::root;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+/// The sections about one virtual host, in the order of their import.
+const TOPOLOGY: [&str; 4] = ["policies", "exchanges", "queues", "bindings"];
+/// The sections about the whole server.
+const SERVER: [&str; 4] = ["vhosts", "users", "permissions", "topic_permissions"];
+/// The fields that identify an item in the list of what was skipped.
+const IDENTIFYING: [&str; 8] =
+    ["vhost", "name", "user", "exchange", "source", "destination", "routing_key", "component"];
+
+/// The result of an import.
+#[derive(Default)]
+pub struct Report {
+    imported: BTreeMap<&'static str, u64>,
+    skipped: Vec<Json>,
+}
+
+impl Report {
+    /// Counts an item that was imported, wholly or in part.
+    pub fn count(&mut self, section: &'static str) {
+        *self.imported.entry(section).or_default() += 1;
+    }
+
+    /// Lists an item, or a part of one, that was not imported.
+    pub fn skip(&mut self, section: &str, item: &Json, reason: impl std::fmt::Display) {
+        let known = IDENTIFYING.iter().filter_map(|field| Some(((*field).to_owned(), item.get(field)?.clone())));
+        let mut entry = Json::Object(known.collect());
+        (entry["section"], entry["reason"]) = (section.into(), reason.to_string().into());
+        // `rabbitmqadmin` does not show the response.
+        tracing::warn!("definitions: not imported: {entry}");
+        self.skipped.push(entry);
+    }
+
+    /// Counts an item, or lists it if it was refused.
+    fn record(
+        &mut self,
+        section: &'static str,
+        item: &Json,
+        result: Result<(), MethodError>,
+    ) -> Result<(), MethodError> {
+        match result {
+            Ok(()) => self.count(section),
+            Err(MethodError::Refused(refusal)) => self.skip(section, item, refusal.text),
+            Err(error) => return Err(error),
+        }
+        Ok(())
+    }
+}
+
+/// The items of a section.
+pub fn items<'f>(file: &'f Json, section: &str) -> &'f [Json] {
+    file[section].as_array().map_or(&[], Vec::as_slice)
+}
+
+/// A field that must be a string.
+pub fn required<'i>(item: &'i Json, field: &str) -> Result<&'i str, Refusal> {
+    item[field].as_str().ok_or_else(|| wrong_type(field, "a string"))
+}
+
+/// The virtual hosts that the items of a file can name.
+pub struct Hosts {
+    /// Those of the file that could not be created as it describes them.
+    refused: BTreeSet<String>,
+}
+
+impl Hosts {
+    /// The virtual host in the field `vhost` of an item.
+    pub fn of(&self, ctx: &RequestContext<'_>, item: &Json) -> Result<Arc<Vhost>, Refusal> {
+        let name = required(item, "vhost")?;
+        let vhost = ctx.broker.vhost(name.as_bytes()).filter(|_| !self.refused.contains(name));
+        vhost.ok_or_else(|| Refusal::not_found(format_args!("no vhost '{name}'")))
+    }
+}
+
+/// Imports the request's body into one virtual host, or into those that its items name.
+pub async fn import(ctx: &mut RequestContext<'_>, only: Option<&str>) -> Result<Changed, MethodError> {
+    let target = only.map(|name| ctx.broker.vhost(name.as_bytes()));
+    if matches!(target, Some(None)) {
+        return Ok(Changed::Missing);
+    }
+    let (target, file) = (target.flatten(), Body::read(ctx.arguments.body())?.json);
+    let sections = validate(&file)?;
+    let (mut report, mut hosts) = (Report::default(), Hosts { refused: BTreeSet::new() });
+    for section in sections.keys().filter(|section| !TOPOLOGY.contains(&section.as_str())) {
+        let reason = match (SERVER.contains(&section.as_str()), &target) {
+            (true, None) => continue,
+            (true, Some(_)) => "it is not part of a virtual host",
+            (false, _) => "Larder has no equivalent",
+        };
+        // Every file has this global parameter, and it describes nothing.
+        for item in items(&file, section).iter().filter(|item| item["name"] != "internal_cluster_id") {
+            report.skip(section, item, reason);
+        }
+    }
+    if target.is_none() {
+        import_vhosts(ctx, &file, &mut hosts, &mut report).await?;
+    }
+    for section in TOPOLOGY {
+        for item in items(&file, section) {
+            let result = match target.clone().map_or_else(|| hosts.of(ctx, item), Ok) {
+                Ok(vhost) => import_item(ctx, &vhost, section, item).await,
+                Err(refusal) => Err(refusal.into()),
+            };
+            report.record(section, item, result)?;
+        }
+    }
+    let stored = if target.is_none() { users::import(ctx, &file, &hosts, &mut report).await? } else { Json::Null };
+    Ok(Changed::Answered(json!({"imported": report.imported, "skipped": report.skipped, "users": stored})))
+}
+
+/// Refuses a file whose sections are not lists of objects, or that has none.
+fn validate(file: &Json) -> Result<&Map<String, Json>, Refusal> {
+    let mut known = TOPOLOGY.iter().chain(&SERVER);
+    for section in known.clone().filter(|section| !file[**section].is_null()) {
+        if !file[*section].as_array().is_some_and(|items| items.iter().all(Json::is_object)) {
+            return Err(wrong_type(section, "a list of objects"));
+        }
+    }
+    // A restriction that cannot be assigned would be lost.
+    for item in items(file, "topic_permissions") {
+        for field in ["user", "vhost", "exchange"] {
+            required(item, field)?;
+        }
+    }
+    let sections = file.as_object().filter(|_| known.any(|section| file[*section].is_array()));
+    sections.ok_or_else(|| Refusal::precondition_failed("the body has no definitions"))
+}
+
+async fn import_vhosts(
+    ctx: &mut RequestContext<'_>,
+    file: &Json,
+    hosts: &mut Hosts,
+    report: &mut Report,
+) -> Result<(), MethodError> {
+    // In RabbitMQ, `3` and `/3` are two virtual hosts. They must not become one.
+    let mut names_by_host = BTreeMap::new();
+    for item in items(file, "vhosts") {
+        let result = async {
+            let name = required(item, "name")?;
+            let numbered = ctx.broker.vhost(name.as_bytes()).filter(|vhost| !vhost.is_named());
+            if let Some(other) = numbered.as_ref().map(|vhost| *names_by_host.entry(vhost.db.0).or_insert(name))
+                && other != name
+            {
+                return Err(Refusal::precondition_failed(format_args!("it is the same database as '{other}'")).into());
+            }
+            let metadata = metadata_of(item)?.filter(|_| numbered.is_none());
+            let put = ctx.broker.put_vhost(name, database_of(item)?, metadata).await?;
+            ctx.executor.depend_on(put.token);
+            Ok(())
+        };
+        let result = result.await;
+        if result.is_err() {
+            hosts.refused.extend(item["name"].as_str().map(str::to_owned));
+        } else if let Err(refusal) = Body::of(item.clone()).and_then(|body| validate_options(&body)) {
+            report.skip("vhosts", item, format_args!("it was created without an option: {}", refusal.text));
+        } else if item["limits"].as_array().is_some_and(|limits| !limits.is_empty()) {
+            report.skip("vhosts", item, "it was created without its limits");
+        }
+        report.record("vhosts", item, result)?;
+    }
+    Ok(())
+}
+
+async fn import_item(
+    ctx: &mut RequestContext<'_>,
+    vhost: &Arc<Vhost>,
+    section: &str,
+    item: &Json,
+) -> Result<(), MethodError> {
+    let (access, body) = (access_of(ctx, root(), vhost), Body::of(item.clone())?);
+    let name = || {
+        required(item, "name")
+            .and_then(|name| if name.is_empty() { Err(wrong_type("name", "given")) } else { Ok(name) })
+    };
+    let mut changes = changes::begin(ctx.broker, vhost).await;
+    match section {
+        "policies" => _ = set_policy(&access, &mut changes, &name_of(name()?), rule_of(&body)?).await?,
+        "exchanges" => _ = put_exchange(&access, &mut changes, name()?, &body).await?,
+        "queues" => _ = put_queue(&access, &mut changes, &name_of(name()?), &body).await?,
+        _ => {
+            let kind = match required(item, "destination_type")? {
+                "queue" => "q",
+                "exchange" => "e",
+                _ => return Err(wrong_type("destination_type", "queue or exchange").into()),
+            };
+            let binding = Binding {
+                key: name_of(body.text("routing_key")?.unwrap_or_default()),
+                target: target_of(kind, required(item, "destination")?),
+                arguments: body.arguments.clone().into(),
+            };
+            let bound = bind(&access, &mut changes, required(item, "source")?, binding).await?;
+            bound.ok_or_else(|| Refusal::not_found("its source or its destination does not exist"))?;
+        }
+    }
+    ctx.executor.depend_on(changes.token());
+    Ok(())
+}

@@ -1,0 +1,34 @@
+//! RabbitMQ's `definitions.json`: GET and POST `/api/definitions[/vhost]`, which need an administrator.
+//!
+//! | file | what it does |
+//! |---|---|
+//! | `import.rs` | creates virtual hosts, policies, exchanges, queues and bindings, and lists what it has skipped |
+//! | `users.rs` | creates users, and converts their permissions to ACL rules |
+//! | `export.rs` | the opposite direction |
+//! | `globs.rs` | converts between regular expressions and key patterns |
+//!
+//! Invariant: in neither direction does a user get a permission that it did not have.
+
+mod export;
+mod globs;
+mod import;
+mod users;
+
+pub use self::export::export;
+pub use self::import::import;
+
+use crate::apis::RequestContext;
+use api_amqp::access::Access;
+use api_amqp::vhosts::Vhost;
+use commands::acl::Account;
+use std::sync::Arc;
+
+/// Largest file that can be imported.
+pub const BODY_BYTES_MAX: usize = 64 << 20;
+
+/// The permissions of an account in a virtual host.
+fn access_of(ctx: &mut RequestContext<'_>, account: &Arc<Account>, vhost: &Arc<Vhost>) -> Access {
+    let mut session = ctx.executor.session().clone();
+    session.user = Arc::clone(account);
+    Access::new(ctx.executor.server(), &session, vhost)
+}
