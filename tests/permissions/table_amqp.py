@@ -224,7 +224,7 @@ class Management(HttpProtocol):
             return "/".join(part.strip('"') if part[0] == '"' else "*" for part in pattern.split(", "))
 
         found = find_in_source("rabbitmq/*.rs", r"\(Method::(\w+), (\[.*?\])\)")
-        changes = [(method, pattern) for method, arm in found for pattern in re.findall(r"\[(.*?)\]", arm)]
+        changes = [(one[0], pattern) for one in found for pattern in re.findall(r"\[(.*?)\]", one[1])]
         arms = find_in_source("rabbitmq/*.rs", r'\n +(\[".*?\]) =>')
         reads = {f"GET {path(pattern)}" for arm in arms for pattern in re.findall(r"\[(.*?)\]", arm)}
         return reads | {f"{change[0].upper()} {path(change[1])}" for change in changes}
