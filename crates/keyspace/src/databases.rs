@@ -4,7 +4,8 @@
 //!  0..16   keys. `Partition::physical` maps the numbers that clients SELECT to these, so SWAPDB moves no key
 //! 16       libraries of functions (`library.rs`)
 //! 17..33   annotations of the keys in 0..16 (`annotations.rs`)
-//! 33..49   bodies of jobs of the queues in 0..16 (`queue/bodies.rs`), and their AMQP topology (`tx/amqp.rs`)
+//! 33..49   bodies of jobs of the queues in 0..16 (`queue/bodies.rs`, `tx/shared_bodies.rs`), and their AMQP topology
+//!          (`tx/amqp.rs`)
 //! 49       names of blobs (`names.rs`)
 //! 50       bodies of small blobs
 //! ```

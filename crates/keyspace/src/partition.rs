@@ -45,7 +45,7 @@ use crate::index::Index;
 use crate::live::LiveBytes;
 use crate::names::Pieces;
 use crate::pieces::InPieces;
-use crate::queue::{Added, JobNumber};
+use crate::queue::{Added, JobNumber, SharedBodyId};
 use crate::table::Place;
 use crate::value::{Kind, Value};
 use crate::waiting::Waiting;
@@ -143,6 +143,8 @@ pub struct Partition {
     pub(crate) added: Added,
     /// See [`Partition::take_unneeded`].
     unneeded: Vec<(u8, JobNumber)>,
+    /// See [`Partition::take_references`].
+    references: Vec<(u8, SharedBodyId, i64)>,
     /// The keys of [`NAMES_DB`], because lists of names are in order.
     name_keys: BTreeSet<Box<[u8]>>,
     bodies: Bodies,
@@ -214,6 +216,7 @@ impl Partition {
             has_queues: false,
             added: Added::default(),
             unneeded: Vec::new(),
+            references: Vec::new(),
             name_keys: BTreeSet::new(),
             bodies: Bodies::default(),
             pieces: Pieces::default(),
@@ -484,6 +487,7 @@ impl Partition {
         if db == NAMES_DB || (stamp.home != Home::PENDING && self.has_newer(db, stamp)) {
             return self.flush_older(db, stamp);
         }
+        self.note_flushed(db);
         let flushed = std::mem::take(&mut self.dbs[usize::from(db)]);
         let removed = flushed.index.len() as u64;
         if removed > 0 {
@@ -523,6 +527,7 @@ impl Partition {
         let place = self.put_at(db, key, payload, meta.expires, &stamp);
         self.dbs[usize::from(db)].set_revision(place, meta.revision);
         self.unneeded.clear();
+        self.references.clear();
     }
 }
 

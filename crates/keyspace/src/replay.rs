@@ -302,6 +302,7 @@ impl Partition {
             self.apply(db, &effect, stamp)?;
         }
         self.take_unneeded();
+        self.take_references();
         self.set_version(stamp.version.max(self.version()));
         Ok(())
     }

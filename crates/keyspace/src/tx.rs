@@ -17,6 +17,7 @@
 //! | `string`, `hash`, `list` … | reading and changing values of one type |
 //! | `commit` | from the changes to one record of the journal |
 //! | `flush`, `amqp` | emptying a database; the AMQP topology, which stays |
+//! | `shared_bodies` | bodies that several jobs share, and their reference counts |
 //! | `several` | what MULTI and scripts need beyond one command |
 //! | `waiting`, `events`, `annotations`, `expired` | what follows from changes |
 //!
@@ -38,6 +39,7 @@ mod parts;
 mod queue;
 mod set;
 mod several;
+mod shared_bodies;
 mod sorted_set;
 mod stream;
 mod string;
@@ -164,6 +166,8 @@ struct Rare {
     ready: Vec<Ready>,
     /// The buffer with the command's large arguments, to be shared; see [`Tx::lend`].
     source: Option<Arc<Vec<u8>>>,
+    /// How many shared bodies it has stored.
+    shared_body_count: u64,
 }
 
 /// Earlier than any expiry time.

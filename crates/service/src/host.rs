@@ -353,6 +353,10 @@ impl Host for ServerHost {
         self.node.features.is_enabled(node::manifest::Features::AMQP_STORAGE)
     }
 
+    fn has_shared_bodies(&self) -> bool {
+        self.node.features.is_enabled(node::manifest::Features::SHARED_BODIES)
+    }
+
     fn cluster(&self) -> Option<ClusterView> {
         cluster::view(&self.node, &self.settings)
     }

@@ -146,6 +146,11 @@ pub trait Host: Send + Sync {
         true
     }
 
+    /// Whether the feature `shared-bodies` is enabled.
+    fn has_shared_bodies(&self) -> bool {
+        true
+    }
+
     /// The cluster that this node belongs to; `None` for a single node.
     fn cluster(&self) -> Option<ClusterView> {
         None

@@ -15,6 +15,7 @@ use crate::engine::spec::{Arity, Flags, Group, Keys, Scope, Spec};
 use crate::engine::touches::{Dbs, KeyUse, Touches};
 use crate::keys::databases::db_index;
 use base::DbId;
+use keyspace::queue::Queue;
 use keyspace::{Event, Kind};
 
 const ROW: Spec = Spec {
@@ -177,8 +178,13 @@ fn copy_value(call: &mut Call<'_>, source: &[u8], target: &[u8], db: DbId) -> Re
     let Some(found) = call.tx.find(source) else { return Ok(false) };
     let expires = call.tx.entry(found).expires();
     let media_type = call.tx.media_type(source)?.map(<[u8]>::to_vec);
-    if source != target && call.tx.entry(found).kind() == Kind::Queue {
-        return Err(Error::text("ERR a queue keeps its name, because the ids of its jobs have it"));
+    if call.tx.entry(found).kind() == Kind::Queue {
+        if source != target {
+            return Err(Error::text("ERR a queue keeps its name, because the ids of its jobs have it"));
+        }
+        if call.tx.queue(source)?.is_some_and(Queue::has_separate_bodies) {
+            return Err(Error::text("ERR a queue with large or spilled jobs cannot go to another database"));
+        }
     }
     let source_db = call.tx.db();
     call.tx.set_db(db);

@@ -26,10 +26,12 @@ use base::codec::put_varint;
 use base::number::parse_u64;
 use base::{Reader, TimeMs};
 use keyspace::effect::queue::{Moved, Why};
-use keyspace::queue::{BATCH_JOBS_MAX, Body, Failure, Job, JobNumber, JobState, NewJob, Queue, Terms, parse_id};
+use keyspace::queue::{
+    BATCH_JOBS_MAX, Body, Failure, Job, JobNumber, JobState, NewJob, Queue, SharedBodyId, Terms, parse_id,
+};
 use keyspace::waiting::WakeWhen;
 use keyspace::{Kind, Stop};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// Jobs that one TAKE gives out at most.
 const TAKEN_MAX: usize = 1000;
@@ -45,6 +47,11 @@ const OFFER_MS: i64 = 5000;
 const OFFER_LOOK_MS: i64 = 20;
 /// Dead jobs that HELD examines.
 const HELD_MAX: usize = 1000;
+
+/// A body is shared only if it is larger than this.
+const UNSHARED_BYTES_MAX: usize = 4 << 10;
+/// A body is shared only if that saves this many bytes, because reading and acknowledging then lock a second partition.
+const SAVED_BYTES_MIN: usize = 64 << 10;
 
 const SUBCOMMAND: Spec = Spec { since: "larder 0.1", arity: Arity::AtLeast(4), ..ROW };
 
@@ -248,6 +255,8 @@ impl AddTerms {
 struct Addition<'a> {
     queue: &'a [u8],
     terms: AddTerms,
+    /// The index of the message among those of the command.
+    message: usize,
     headers: &'a [u8],
     body: &'a [u8],
 }
@@ -278,8 +287,8 @@ impl Addition<'_> {
         Ok(!has_bytes && self.terms.length_max.is_none_or(|limit| length + before.0 < limit))
     }
 
-    fn add(&self, call: &mut Call<'_>) -> Result<(), Error> {
-        let Addition { queue, terms, headers, body } = self;
+    fn add(&self, call: &mut Call<'_>, shared_body: Option<SharedBodyId>) -> Result<(), Error> {
+        let Addition { queue, terms, headers, body, .. } = self;
         let expires = terms.ttl_ms.map(|ms| call.after(ms));
         let mut kept = Vec::with_capacity(headers.len() + 8);
         put_varint(&mut kept, expires.filter(|_| terms.expiry != Expiry::Timer).map_or(0, |at| at.0.max(0) as u64));
@@ -294,6 +303,7 @@ impl Addition<'_> {
             },
             headers: Some(&kept),
             body_bytes: terms.bytes_max.map(|_| body.len() as u64),
+            shared_body,
             ..Terms::default()
         };
         let added_at = call.now();
@@ -308,13 +318,55 @@ const TOO_MANY: Error = Error::text("ERR a transaction may add at most 65536 job
 /// At most what a record has for each job beside its names and bytes.
 const JOB_BYTES: usize = 128;
 
+/// The bodies that are stored once for all their queues, by the index of their message. `None` is not stored yet.
+type SharedBodies = BTreeMap<usize, Option<SharedBodyId>>;
+
+/// Selects the bodies that are worth sharing.
+fn select_shared(call: &Call<'_>, added: &[Addition<'_>]) -> SharedBodies {
+    let (mut saved_bytes, mut shared) = (BTreeMap::<usize, usize>::new(), SharedBodies::new());
+    for one in added.iter().filter(|one| UNSHARED_BYTES_MAX < one.body.len()) {
+        let saved = saved_bytes.entry(one.message).and_modify(|bytes| *bytes += one.body.len()).or_default();
+        if SAVED_BYTES_MIN <= *saved && call.host.has_shared_bodies() {
+            shared.insert(one.message, None);
+        }
+    }
+    shared
+}
+
+/// Returns the shared body of a job if it equals `body`. A dead letter keeps sharing it.
+fn shared_body_of(call: &mut Call<'_>, key: &[u8], job: JobNumber, body: &[u8]) -> Result<Option<SharedBodyId>, Error> {
+    let Some(id) = call.tx.queue(key)?.and_then(|queue| queue.job(job)?.terms.shared_body) else { return Ok(None) };
+    let found = call.tx.queue_with_bodies(key, &[job])?;
+    let is_equal = found.is_some_and(|(queue, bodies)| queue.job(job).is_some_and(|job| bodies.of(&job) == body));
+    Ok(is_equal.then_some(id))
+}
+
+/// Adds messages that [`ensure_they_fit`] has checked, and replies with their number.
+fn add_all(call: &mut Call<'_>, added: &[Addition<'_>], mut shared: SharedBodies) -> Result<(), Error> {
+    call.reply.count(added.len());
+    for one in added {
+        let shared_body = match shared.get_mut(&one.message) {
+            None => None,
+            Some(Some(id)) => Some(*id),
+            Some(unstored) => Some(*unstored.insert(call.tx.share_body(one.body).ok_or(TOO_MANY)?)),
+        };
+        one.add(call, shared_body)?;
+    }
+    Ok(())
+}
+
 /// Checks whether these messages together fit into one batch.
-fn ensure_they_fit(call: &Call<'_>, added: &[Addition<'_>]) -> Result<(), Error> {
+fn ensure_they_fit(call: &Call<'_>, added: &[Addition<'_>], shared: &SharedBodies) -> Result<(), Error> {
     if BATCH_JOBS_MAX < added.len() as u64 {
         return Err(TOO_MANY);
     }
-    // A body that is apart has the queue's name once more.
-    call.ensure_room(added.iter().map(|one| one.headers.len() + one.body.len() + 2 * one.queue.len() + JOB_BYTES).sum())
+    let (mut counted, mut bytes) = (BTreeSet::new(), 0);
+    for one in added {
+        let is_written = !shared.contains_key(&one.message) || counted.insert(one.message);
+        // A body that is apart has the queue's name once more.
+        bytes += one.headers.len() + if is_written { one.body.len() } else { 0 } + 2 * one.queue.len() + JOB_BYTES;
+    }
+    call.ensure_room(bytes)
 }
 
 fn publish(call: &mut Call<'_>) -> Result<Flow, Error> {
@@ -330,11 +382,11 @@ fn publish(call: &mut Call<'_>) -> Result<Flow, Error> {
             let id = parse_id(call.arg(at + 2)).filter(|(_, of)| *of == queue);
             dropped.push((queue, id.ok_or(super::BAD_ID)?.0));
         } else if call.is_word(at + 1, "ADD") {
-            let addition = Addition { queue, terms: AddTerms::parse(call.arg(at + 2))?, headers, body };
+            let addition = Addition { queue, terms: AddTerms::parse(call.arg(at + 2))?, message: 0, headers, body };
             addition.ensure_accepted(call, (0, 0))?;
             added.push(addition);
         } else if call.is_word(at + 1, "TRY") {
-            let addition = Addition { queue, terms: AddTerms::parse(call.arg(at + 2))?, headers, body };
+            let addition = Addition { queue, terms: AddTerms::parse(call.arg(at + 2))?, message: 0, headers, body };
             if addition.has_room(call, (0, 0))? {
                 added.push(addition);
             }
@@ -342,12 +394,15 @@ fn publish(call: &mut Call<'_>) -> Result<Flow, Error> {
             return Err(Error::Syntax);
         }
     }
-    ensure_they_fit(call, &added)?;
-    // Nothing is refused from here on.
-    call.reply.count(added.len());
-    for addition in added {
-        addition.add(call)?;
+    let mut shared = select_shared(call, &added);
+    if let Some((key, number)) = dropped.first().filter(|_| !added.is_empty())
+        && let Some(id) = shared_body_of(call, key, *number, body)?
+    {
+        shared.insert(0, Some(id));
     }
+    ensure_they_fit(call, &added, &shared)?;
+    // Nothing is refused from here on.
+    add_all(call, &added, shared)?;
     for (key, number) in dropped {
         call.tx.queue_remove(key, Why::Forwarded, &[number]);
     }
@@ -383,9 +438,11 @@ fn commit(call: &mut Call<'_>) -> Result<Flow, Error> {
         } else if call.is_word(at + 1, "ADD") {
             let end = text.iter().position(|byte| *byte == b' ').unwrap_or(text.len());
             let index = parse_u64(&text[..end]).and_then(|index| usize::try_from(index).ok());
-            let (headers, body) = *index.and_then(|index| messages.get(index)).ok_or(Error::OutOfRange)?;
+            let message = index.filter(|index| *index < messages.len()).ok_or(Error::OutOfRange)?;
+            let (headers, body) = messages[message];
             let terms = AddTerms::parse(text.get(end + 1..).unwrap_or_default())?;
-            let (addition, count) = (Addition { queue, terms, headers, body }, counts.entry(queue).or_default());
+            let (addition, count) =
+                (Addition { queue, terms, message, headers, body }, counts.entry(queue).or_default());
             addition.ensure_accepted(call, *count)?;
             *count = (count.0 + 1, count.1 + body.len() as u64);
             added.push(addition);
@@ -393,17 +450,15 @@ fn commit(call: &mut Call<'_>) -> Result<Flow, Error> {
             return Err(Error::Syntax);
         }
     }
-    ensure_they_fit(call, &added)?;
+    let shared = select_shared(call, &added);
+    ensure_they_fit(call, &added, &shared)?;
     // Nothing is refused from here on. Done messages go first, because that needs no room.
     for numbers in done.values_mut() {
         numbers.sort_unstable();
         numbers.dedup();
     }
     complete(call, done.into_iter().collect(), b"")?;
-    call.reply.count(added.len());
-    for addition in added {
-        addition.add(call)?;
-    }
+    add_all(call, &added, shared)?;
     Ok(Flow::Done)
 }
 
@@ -494,7 +549,10 @@ fn take_from(call: &mut Call<'_>, key: &[u8], worker: &[u8], bytes_max: usize, c
 /// The bytes of a message, for a reply that has about `bytes_max`.
 fn weight(job: &Job<'_>, headers: &[u8], bytes_max: usize) -> usize {
     // The size of a body that is not in the queue is unknown, but it is large, or it was spilled with others.
-    headers.len() + if let Body::Here(body) = job.body { body.len() } else { bytes_max.div_ceil(16) }
+    match (job.body, job.terms.shared_body) {
+        (Body::Here(body), None) => headers.len() + body.len(),
+        _ => headers.len() + bytes_max.div_ceil(16),
+    }
 }
 
 /// Replies with a number, the queue, and for each message its id, how often it was given out before, what the port keeps

@@ -3,7 +3,8 @@
 use super::{Applied, Partition, Stamp};
 use crate::databases::bodies_db;
 use crate::effect::queue::{QueueChange, Why};
-use crate::queue::{JobNumber, Outcome, Queue};
+use crate::entry::Stored;
+use crate::queue::{JobNumber, Outcome, Queue, SharedBodyId};
 use crate::value::{Kind, Value};
 
 impl Partition {
@@ -21,12 +22,13 @@ impl Partition {
                 _ => {}
             }
         }
-        let (applied, unneeded) =
+        let (applied, unneeded, released) =
             self.with_collection(db, key, Kind::Queue, change.creates(), stamp, |value| match value {
-                Value::Queue(queue) => (apply(queue, change), queue.take_unneeded()),
+                Value::Queue(queue) => (apply(queue, change), queue.take_unneeded(), queue.take_released()),
                 _ => Default::default(),
             });
         self.note_unneeded(db, unneeded);
+        self.note_released(db, released);
         applied
     }
 
@@ -48,7 +50,47 @@ impl Partition {
         if let Some(Value::Queue(queue)) = value {
             self.waiting.free_all_jobs(self.logical(db), key);
             self.note_unneeded(db, queue.strings().collect());
+            self.note_released(db, queue.shared_bodies());
         }
+    }
+
+    /// Notes that all queues of a database are about to be flushed.
+    pub(super) fn note_flushed(&mut self, db: u8) {
+        let (mut released, mut cursor) = (Vec::new(), 0);
+        loop {
+            cursor = self.index(db).scan_queues(cursor, |entry| {
+                if let Stored::Boxed(Value::Queue(queue)) = entry.stored() {
+                    released.extend(queue.shared_bodies());
+                }
+            });
+            if cursor == 0 {
+                break;
+            }
+        }
+        self.note_released(db, released);
+    }
+
+    fn note_released(&mut self, db: u8, released: impl IntoIterator<Item = SharedBodyId>) {
+        for id in released {
+            self.note_references(db, id, -1);
+        }
+    }
+
+    /// Notes by how much the number of jobs in `db` that refer to a shared body has changed.
+    pub(crate) fn note_references(&mut self, db: u8, id: SharedBodyId, change: i64) {
+        self.references.push((bodies_db(db), id, change));
+    }
+
+    /// Whether [`Partition::take_references`] has anything to return.
+    #[inline]
+    pub(crate) fn has_references(&self) -> bool {
+        !self.references.is_empty()
+    }
+
+    /// The changes of reference counts, each with the database of its shared body. A transaction applies them. A replay
+    /// finds the new counts in the journal.
+    pub(crate) fn take_references(&mut self) -> Vec<(u8, SharedBodyId, i64)> {
+        std::mem::take(&mut self.references)
     }
 
     fn note_unneeded(&mut self, db: u8, strings: Vec<JobNumber>) {

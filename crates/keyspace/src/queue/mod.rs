@@ -42,7 +42,7 @@ pub(crate) use bodies::{encode_bodies, find_body};
 pub(crate) use cursor::QueueCursor;
 pub use id::parse_id;
 pub use repeat::{Repeat, next_run};
-pub use terms::{Counters, Settings, Terms};
+pub use terms::{Counters, Settings, SharedBodyId, Terms};
 
 use self::lane::{Lane, Packed};
 use base::{TimeMs, Version};
@@ -149,7 +149,7 @@ pub struct Job<'a> {
     pub added_at: TimeMs,
     /// How it is treated.
     pub terms: Terms<'a>,
-    /// What the worker gets.
+    /// What the worker gets, unless it has a [`Terms::shared_body`].
     pub body: Body<'a>,
     /// Where it is on its way.
     pub state: JobState,
@@ -236,6 +236,10 @@ pub struct Queue {
     other_bytes: usize,
     /// Strings of bodies that no job needs any more. The transaction that changes the queue removes them.
     unneeded: Vec<JobNumber>,
+    /// Number of jobs with a shared body.
+    shared_count: usize,
+    /// The shared body of each job that was removed. The transaction that changes the queue lowers their reference counts.
+    released: Vec<SharedBodyId>,
 }
 
 /// What a record, a key, a result or a time takes beside its bytes: an estimate for nodes of trees that are partly full.
@@ -395,6 +399,7 @@ impl Queue {
             return false;
         }
         self.has_sizes |= job.terms.body_bytes.is_some();
+        self.shared_count += usize::from(job.terms.shared_body.is_some());
         if job.terms.due.is_none() {
             self.line_bytes += job.terms.body_bytes.unwrap_or(0);
         }
@@ -437,7 +442,7 @@ impl Queue {
             self.drop_time(result.until, Ends::Result(number));
         }
         let Some(job) = self.job(number) else { return false };
-        let (priority, expires) = (job.priority, job.terms.expires);
+        let (priority, expires, shared_body) = (job.priority, job.terms.expires, job.terms.shared_body);
         let key = job.terms.key.filter(|key| self.keys.get(*key) == Some(&Holder { number, until: None }));
         if let Some(key) = key.map(<[u8]>::to_vec) {
             self.free_key(&key);
@@ -450,6 +455,10 @@ impl Queue {
         }
         let lane = self.lanes.get_mut(&priority).expect("the job was found there");
         self.unneeded.extend(lane.remove(number));
+        if let Some(id) = shared_body {
+            self.shared_count -= 1;
+            self.released.push(id);
+        }
         if lane.is_empty() {
             self.lanes.remove(&priority);
         }
@@ -476,6 +485,21 @@ impl Queue {
     /// The strings that no job has needed since the last call.
     pub(crate) fn take_unneeded(&mut self) -> Vec<JobNumber> {
         std::mem::take(&mut self.unneeded)
+    }
+
+    /// Whether the body of any job is stored outside the queue, and therefore missing from its image.
+    pub fn has_separate_bodies(&self) -> bool {
+        self.shared_count != 0 || self.strings().next().is_some()
+    }
+
+    /// The shared body of each job that has one.
+    pub(crate) fn shared_bodies(&self) -> impl Iterator<Item = SharedBodyId> {
+        self.jobs(None).filter_map(|job| job.terms.shared_body).take(self.shared_count)
+    }
+
+    /// The shared body of each job that was removed since the last call.
+    pub(crate) fn take_released(&mut self) -> Vec<SharedBodyId> {
+        std::mem::take(&mut self.released)
     }
 
     /// Keeps the result of a job that is gone.

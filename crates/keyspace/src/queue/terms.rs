@@ -4,7 +4,7 @@
 //! ```text
 //! terms      flags:varint, then the values that the flags name, in this order:
 //!            due:time expires:time retry_ms attempts_max backoff_ms:2 result_ms key:bytes hold_ms dead_to:bytes
-//!            headers:bytes body_bytes
+//!            headers:bytes body_bytes shared_body
 //! settings   count:varint, then so many varints, in the order of the fields
 //! counters   likewise
 //! ```
@@ -13,6 +13,10 @@
 
 use base::codec::{put_bytes, put_varint};
 use base::{Reader, TimeMs, Truncated};
+
+/// Identifies a body that several jobs share; see [`Tx::share_body`](crate::Tx::share_body). IDs are never reused.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct SharedBodyId(pub(crate) u64);
 
 /// How a job is treated, where that differs from its queue's settings.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -39,6 +43,8 @@ pub struct Terms<'a> {
     pub headers: Option<&'a [u8]>,
     /// The size of its body, if its queue is limited by bytes: the body itself may be elsewhere.
     pub body_bytes: Option<u64>,
+    /// The body that it shares with other jobs. Its own body is empty then.
+    pub shared_body: Option<SharedBodyId>,
 }
 
 const DUE: u64 = 1;
@@ -52,7 +58,8 @@ const HOLD: u64 = 1 << 7;
 const DEAD_TO: u64 = 1 << 8;
 const HEADERS: u64 = 1 << 9;
 const BODY_BYTES: u64 = 1 << 10;
-const KNOWN: u64 = (1 << 11) - 1;
+const SHARED_BODY: u64 = 1 << 11;
+const KNOWN: u64 = (1 << 12) - 1;
 
 impl<'a> Terms<'a> {
     /// Whether nothing differs from the settings.
@@ -74,6 +81,7 @@ impl<'a> Terms<'a> {
             (DEAD_TO, self.dead_to.is_some()),
             (HEADERS, self.headers.is_some()),
             (BODY_BYTES, self.body_bytes.is_some()),
+            (SHARED_BODY, self.shared_body.is_some()),
         ];
         put_varint(out, flags.iter().filter(|(_, is_set)| *is_set).map(|(flag, _)| flag).sum());
         let times = [self.due, self.expires].into_iter().flatten().map(|at| at.0.max(0) as u64);
@@ -88,6 +96,7 @@ impl<'a> Terms<'a> {
         self.dead_to.into_iter().for_each(|queue| put_bytes(out, queue));
         self.headers.into_iter().for_each(|headers| put_bytes(out, headers));
         self.body_bytes.into_iter().for_each(|value| put_varint(out, value));
+        self.shared_body.into_iter().for_each(|id| put_varint(out, id.0));
     }
 
     /// Reads what [`Terms::encode`] wrote.
@@ -109,6 +118,7 @@ impl<'a> Terms<'a> {
         let dead_to = if flags & DEAD_TO == 0 { None } else { Some(reader.bytes()?) };
         let headers = if flags & HEADERS == 0 { None } else { Some(reader.bytes()?) };
         let body_bytes = if flags & BODY_BYTES == 0 { None } else { Some(reader.varint()?) };
+        let shared_body = if flags & SHARED_BODY == 0 { None } else { Some(SharedBodyId(reader.varint()?)) };
         Ok(Terms {
             due,
             expires,
@@ -121,6 +131,7 @@ impl<'a> Terms<'a> {
             dead_to,
             headers,
             body_bytes,
+            shared_body,
         })
     }
 }
@@ -289,6 +300,7 @@ mod tests {
             dead_to: Some(b"d"),
             headers: Some(b"h"),
             body_bytes: Some(300),
+            shared_body: Some(SharedBodyId(1 << 40)),
         }
     }
 

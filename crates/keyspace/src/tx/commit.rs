@@ -68,14 +68,18 @@ impl Tx<'_> {
     }
 
     fn commit_news(&mut self, garbage: &mut Vec<Garbage>) -> Committed {
+        // The commit may lock one more partition, for reference counts. Its version is not the one to report.
+        let locked_count = self.parts.len();
         let wrote = self.commit_changes();
         let (mut revealed, mut version) = (self.seen, Version(0));
         let parts: &mut [Part<'_>] = &mut self.parts;
-        for part in parts {
+        for (index, part) in parts.iter_mut().enumerate() {
             if self.job_count != 0 {
                 part.guard.note_jobs();
             }
-            version = part.guard.version();
+            if index < locked_count {
+                version = part.guard.version();
+            }
             revealed = revealed.max(part.guard.revealed);
             if part.guard.has_pieces() {
                 self.keyspace.note_pieces(part.guard.revealed, part.guard.take_pieces());
@@ -95,6 +99,9 @@ impl Tx<'_> {
     /// Journals the changes. Returns whether there were any.
     #[inline(always)]
     pub(super) fn commit_changes(&mut self) -> bool {
+        if self.parts.iter().any(|part| part.guard.has_references()) {
+            self.update_reference_counts();
+        }
         let (journal, time) = (self.journal, self.horizon);
         match &mut self.parts {
             Parts::One(part) => {

@@ -5,12 +5,18 @@
 
 use super::Tx;
 use super::amqp::is_amqp_entry;
+use super::shared_bodies::is_shared_entry;
 use crate::databases::bodies_db;
 use crate::effect;
 use std::collections::BTreeSet;
 
 /// Upper bound for the bytes of a deletion in a record, without the key.
 const DELETION_BYTES: usize = 8;
+
+/// Whether a flush leaves an entry of a database of job bodies. The commit deletes shared bodies that no job needs.
+fn outlives_flush(name: &[u8]) -> bool {
+    is_amqp_entry(name) || is_shared_entry(name)
+}
 
 impl Tx<'_> {
     /// Empties the selected database. Every partition must be locked.
@@ -37,8 +43,8 @@ impl Tx<'_> {
                 self.delete_all_except(part, db, |key| kept.contains(key));
             } else {
                 self.change_in(part, effect::put_flush);
-                if self.has_amqp_entries(part, bodies) {
-                    self.delete_all_except(part, bodies, is_amqp_entry);
+                if self.has_outliving_entries(part, bodies) {
+                    self.delete_all_except(part, bodies, outlives_flush);
                 } else if !self.parts[part].guard.index(bodies).is_empty() {
                     self.change_alone(part, |out| effect::put_flush(out, bodies));
                 }
@@ -55,7 +61,7 @@ impl Tx<'_> {
             let (db, keeps) = (partition.physical(self.db), keeping.contains(&part));
             if keeps {
                 partition.index(db).each(|entry| bytes += entry.key().len() + DELETION_BYTES);
-            } else if self.has_amqp_entries(part, bodies_db(db)) {
+            } else if self.has_outliving_entries(part, bodies_db(db)) {
                 partition.index(bodies_db(db)).each(|entry| {
                     if !is_amqp_entry(entry.key()) {
                         bytes += entry.key().len() + DELETION_BYTES;
@@ -72,9 +78,9 @@ impl Tx<'_> {
             .is_ok_and(|bytes| self.journal.ensure_room(bytes).is_ok() || self.journal.has_reserve(bytes))
     }
 
-    fn has_amqp_entries(&self, part: usize, bodies: u8) -> bool {
+    fn has_outliving_entries(&self, part: usize, bodies: u8) -> bool {
         let mut has_entries = false;
-        self.parts[part].guard.index(bodies).each(|entry| has_entries |= is_amqp_entry(entry.key()));
+        self.parts[part].guard.index(bodies).each(|entry| has_entries |= outlives_flush(entry.key()));
         has_entries
     }
 

@@ -3,6 +3,7 @@
 //! Before calling a function that changes a queue, the same transaction must have called [`Tx::queue`] for the key and
 //! found a queue or nothing.
 
+use super::shared_bodies::find_shared_body;
 use super::{Stop, Tx};
 use crate::databases::bodies_db;
 use crate::effect;
@@ -22,6 +23,8 @@ const BODY_HERE_BYTES_MAX: usize = 4 << 10;
 #[derive(Clone, Copy)]
 pub struct Bodies<'t> {
     partition: &'t Partition,
+    /// The last locked partition. It has the shared bodies, if any were asked for.
+    last: &'t Partition,
     /// The database of their strings.
     db: u8,
 }
@@ -32,6 +35,9 @@ impl<'t> Bodies<'t> {
     /// # Panics
     /// When the job was not among those given to [`Tx::queue_with_bodies`].
     pub fn of(&self, job: &Job<'t>) -> &'t [u8] {
+        if let Some(id) = job.terms.shared_body {
+            return find_shared_body(self.last, self.db, id).expect("the job was asked for");
+        }
         let string = match job.body {
             Body::Here(body) => return body,
             Body::In(string) => string,
@@ -91,10 +97,16 @@ impl Tx<'_> {
         wanted: &[JobNumber],
     ) -> Result<Option<(&Queue, Bodies<'_>)>, Stop> {
         let Some(queue) = self.queue(key)? else { return Ok(None) };
-        let jobs = wanted.iter().filter_map(|number| queue.job(*number));
-        let apart =
-            jobs.filter_map(|job| if let Body::In(string) = job.body { Some((string, job.number)) } else { None });
-        let apart: Vec<(JobNumber, JobNumber)> = apart.collect();
+        let (mut apart, mut shared) = (Vec::new(), Vec::new());
+        for job in wanted.iter().filter_map(|number| queue.job(*number)) {
+            match (job.terms.shared_body, job.body) {
+                (Some(id), _) => shared.push(id),
+                (None, Body::In(string)) => apart.push((string, job.number)),
+                (None, Body::Here(_)) => {}
+            }
+        }
+        shared.sort_unstable();
+        shared.dedup();
         let part = self.part_of(key);
         let db = bodies_db(self.parts[part].guard.physical(self.db));
         // All that is missing is fetched at once.
@@ -110,11 +122,19 @@ impl Tx<'_> {
                 other => other?,
             }
         }
+        for id in &shared {
+            match self.ensure_shared_resident(db, *id) {
+                Err(Stop::Spilled) => is_missing = true,
+                other => other?,
+            }
+        }
         if is_missing {
             return Err(Stop::Spilled);
         }
-        let bodies = Bodies { partition: &self.parts[part].guard, db };
-        if apart.iter().any(|(string, number)| bodies.find(*string, *number).is_none()) {
+        let bodies = Bodies { partition: &self.parts[part].guard, last: &self.parts[self.parts.len() - 1].guard, db };
+        if apart.iter().any(|(string, number)| bodies.find(*string, *number).is_none())
+            || shared.iter().any(|id| find_shared_body(bodies.last, db, *id).is_none())
+        {
             return Err(Stop::Unreadable);
         }
         let place = bodies.partition.find(bodies.partition.physical(self.db), key);
@@ -126,13 +146,19 @@ impl Tx<'_> {
         }
     }
 
-    /// Adds a job with a number from [`Tx::next_job`]. Creates the queue if absent.
+    /// Adds a job with a number from [`Tx::next_job`]. Creates the queue if absent. If the job has a
+    /// [`Terms::shared_body`], its own body is ignored.
     pub fn queue_add(&mut self, key: &[u8], job: &NewJob<'_>) {
-        let (number, priority, is_large) = (job.number, job.priority, BODY_HERE_BYTES_MAX < job.body.len());
-        let body = if is_large { b"" } else { job.body };
+        let body = if job.terms.shared_body.is_some() { b"" } else { job.body };
+        let (number, priority, is_large) = (job.number, job.priority, BODY_HERE_BYTES_MAX < body.len());
+        let body = if is_large { b"" } else { body };
         let applied = self.change(key, |out, db| effects::put_add(out, db, key, &NewJob { body, ..*job }));
         assert!(applied.added == 1, "numbers of jobs grow");
-        if is_large {
+        if let Some(id) = job.terms.shared_body {
+            let part = self.part_of(key);
+            let db = self.parts[part].guard.physical(self.db);
+            self.parts[part].guard.note_references(db, id, 1);
+        } else if is_large {
             let part = self.part_of(key);
             let db = self.parts[part].guard.physical(self.db);
             self.put_bodies(part, db, key, priority, &encode_bodies(&[(number, job.body)]), (number, number));
@@ -254,7 +280,7 @@ impl Tx<'_> {
         let Some((queue, bodies)) = self.queue_with_bodies(key, &[number])? else { return Ok(()) };
         let is_leaving = |job: &Job<'_>| matches!(job.state, JobState::Leaving(_));
         let Some(job) = queue.job(number).filter(is_leaving) else { return Ok(()) };
-        let (priority, body) = (job.priority, bodies.of(&job).to_vec());
+        let (priority, shared_body, body) = (job.priority, job.terms.shared_body, bodies.of(&job).to_vec());
         let error = job.record.map(|record| record.error.to_vec()).unwrap_or_default();
         let target = queue.dead_to(&job).to_vec();
         let mut ttl_ms = 0;
@@ -275,7 +301,7 @@ impl Tx<'_> {
         }
         let moved = self.next_job(&target).expect("this transaction adds one job");
         let expires = (ttl_ms != 0).then(|| TimeMs(now.0.saturating_add_unsigned(ttl_ms)));
-        let terms = Terms { expires, ..Terms::default() };
+        let terms = Terms { expires, shared_body, ..Terms::default() };
         self.queue_add(&target, &NewJob { number: moved, priority, added_at: now, terms, body: &body });
         if !error.is_empty() {
             self.queue_move(&target, &[(moved, JobState::Waiting, Failure { attempts: 0, nacks: 0, error: &error })]);
