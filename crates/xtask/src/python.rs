@@ -56,11 +56,12 @@ fn module(name: &str) -> Command {
     command
 }
 
-/// Lints all Python files, and checks the types of the harness.
+/// Lints all Python files, and checks the types of the harness and of the example.
 pub fn lint() -> Result<(), Failure> {
     step("Python lints", module("ruff").arg("check"))?;
     let mut mypy = module("mypy");
-    mypy.args(["--strict", "--exclude", "/test_", "tests/harness", "--cache-dir"]).arg(target().join("mypy"));
+    mypy.args(["--strict", "--exclude", "/test_", "tests/harness", "examples/shop", "--cache-dir"]);
+    mypy.arg(target().join("mypy"));
     step("Python types", &mut mypy)
 }
 
