@@ -11,6 +11,7 @@ use base::TimeMs;
 use commands::engine::credit::{Allowance, Credit};
 use service::executor::Pending;
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
+use std::ops::Range;
 use std::sync::Arc;
 use std::task::Waker;
 
@@ -154,6 +155,8 @@ pub struct Transaction {
     pub message_count: usize,
     /// Their queues, each with the index of the message.
     pub targets: Vec<(usize, Destination)>,
+    /// For each mandatory message, its offset in `messages` and its part of `targets`.
+    pub mandatory: Vec<(usize, Range<usize>)>,
     /// The exchanges and queues to which the user must still be allowed to write when it commits.
     pub destinations: BTreeSet<(Resource, Name)>,
     /// Replies over direct reply-to.

@@ -33,6 +33,17 @@ pub struct ConsumeOptions<'w> {
     pub priority: i32,
 }
 
+/// Groups message ids by their queue, and keeps their order.
+fn by_queue(ids: Vec<Vec<u8>>) -> BTreeMap<Name, Vec<Vec<u8>>> {
+    let mut groups: BTreeMap<Name, Vec<Vec<u8>>> = BTreeMap::new();
+    for id in ids {
+        if let Some(queue) = queue_of_id(&id) {
+            groups.entry(queue.into()).or_default().push(id);
+        }
+    }
+    groups
+}
+
 impl AmqpConnection {
     /// basic.consume. Returns the consumer tag.
     pub(super) fn consume(
@@ -72,7 +83,7 @@ impl AmqpConnection {
             let mut topology = vhost.topology.lock();
             let declared = self.declared(&mut topology, &vhost, queue)?;
             if declared.consumers.iter().any(|one| one.is_exclusive)
-                || (options.is_exclusive && !declared.consumers.is_empty())
+                || (options.is_exclusive && (!declared.consumers.is_empty() || declared.policy.has_single_consumer))
             {
                 let queue = String::from_utf8_lossy(queue);
                 return Err(Refusal::access_refused(format_args!(
@@ -160,6 +171,8 @@ impl AmqpConnection {
         let name = self.executor.client().address().to_owned();
         let count = if no_ack { b"-1" } else { &b"1"[..] };
         let args = [b"AMQP", b"TAKE", name.as_bytes(), b"0", BATCH_BYTES, &vhost.key(queue), count];
+        let credit = Arc::new(Credit::unlimited());
+        self.executor.session().credit = Some(Arc::clone(&credit));
         let mut reply = self.execute_unless_disconnected(&args).await?;
         // AMQP TAKE skips only a limited number of expired messages.
         while MessageReader::read(&reply).is_none()
@@ -189,6 +202,9 @@ impl AmqpConnection {
         };
         let properties = visible_properties(envelope.properties, policy.counts_deliveries().then_some(attempts));
         amqp::write_message(&mut self.out, number, &method, &properties, body, self.frame_bytes_max);
+        if credit.take_cut_request() {
+            Box::pin(dead_letters::cut(&self.broker, &vhost, &queue.into(), &policy)).await;
+        }
         Ok(())
     }
 
@@ -200,11 +216,10 @@ impl AmqpConnection {
         is_multiple: bool,
         how: Settlement,
     ) -> Result<(), MethodError> {
-        let now = self.broker.server.now();
         let channel = self.channel(number);
         let settled: Vec<(u64, Delivery)> = if is_multiple {
             let last = if tag == 0 { u64::MAX } else { tag };
-            if channel.tag_last < tag {
+            if tag != 0 && !channel.unacked.contains_key(&tag) {
                 return Err(Refusal::precondition_failed(format_args!("unknown delivery tag {tag}")).into());
             }
             let later = if last == u64::MAX { BTreeMap::new() } else { channel.unacked.split_off(&(last + 1)) };
@@ -219,11 +234,27 @@ impl AmqpConnection {
             transaction.settled.extend(settled.into_iter().map(|(tag, delivery)| (tag, delivery, how)));
             return Ok(());
         }
-        for (_, delivery) in &settled {
-            channel.release(delivery, now);
-        }
+        self.release(number, settled.iter().map(|(_, delivery)| delivery));
         self.settle(how, settled.into_iter().map(|(_, delivery)| delivery)).await?;
         Ok(())
+    }
+
+    /// Returns the credit of settled messages. Their consumers regain precedence over those with a lower priority at
+    /// once, because the messages may be requeued before their next turn.
+    pub(super) fn release<'d>(&mut self, number: u16, deliveries: impl Iterator<Item = &'d Delivery>) {
+        let (vhost, now, mut consumers) = (self.vhost(), self.broker.server.now(), BTreeSet::new());
+        for delivery in deliveries {
+            self.channel(number).release(delivery, now);
+            consumers.extend(delivery.consumer);
+        }
+        let channel = &self.channels[&number];
+        for id in consumers.into_iter().map(|consumer| self.consumer_id(number, consumer)) {
+            if let Some(consumer) = channel.consumers.get(&id.number).filter(|one| channel.has_credit(one))
+                && let Some(queue) = vhost.topology.lock().queues.get_mut(&consumer.queue)
+            {
+                queue.set_credit(id, true);
+            }
+        }
     }
 
     /// Acknowledges, requeues or dead-letters delivered messages.
@@ -238,16 +269,17 @@ impl AmqpConnection {
                 return Ok(());
             }
             Settlement::Requeue => {
-                let mut over_limit = Vec::new();
+                let (mut over_limit, mut returned) = (Vec::new(), Vec::new());
                 let vhost = self.vhost();
                 for delivery in messages {
                     let delivery_limit = queue_of_id(&delivery.id).and_then(|queue| {
                         vhost.topology.lock().queues.get(queue).and_then(|queue| queue.policy.delivery_limit)
                     });
                     let is_over_limit = delivery_limit.is_some_and(|limit| limit <= delivery.attempts);
-                    if is_over_limit { over_limit.push(delivery.id) } else { self.returned.push(delivery.id) }
+                    if is_over_limit { over_limit.push(delivery.id) } else { returned.push(delivery.id) }
                 }
                 self.discard(over_limit, Reason::DeliveryLimit).await?;
+                self.requeue(returned).await?;
             }
             Settlement::Reject => {
                 self.discard(messages.map(|delivery| delivery.id).collect(), Reason::Rejected).await?;
@@ -257,16 +289,24 @@ impl AmqpConnection {
         if self.writes_wait() { Ok(()) } else { self.flush_settled().await }
     }
 
+    /// Buffers messages for requeueing, except those that exceed the length limit of their queue.
+    async fn requeue(&mut self, ids: Vec<Vec<u8>>) -> Result<(), End> {
+        let (vhost, broker) = (self.vhost(), Arc::clone(&self.broker));
+        for (queue, mut ids) in by_queue(ids) {
+            let policy = vhost.topology.lock().queues.get(&queue).map(|queue| Arc::clone(&queue.policy));
+            if let Some(policy) = policy.filter(|policy| policy.drops() && !self.writes_wait()) {
+                let excess = Box::pin(dead_letters::split_off_excess(&broker, &vhost, &queue, &policy, &mut ids)).await;
+                self.discard(excess, Reason::MaxLength).await?;
+            }
+            self.returned.append(&mut ids);
+        }
+        Ok(())
+    }
+
     /// Dead-letters messages, or deletes them if their queue has no dead-letter exchange.
     async fn discard(&mut self, ids: Vec<Vec<u8>>, reason: Reason) -> Result<(), End> {
-        let mut by_queue: BTreeMap<Name, Vec<Vec<u8>>> = BTreeMap::new();
-        for id in ids {
-            if let Some(queue) = queue_of_id(&id) {
-                by_queue.entry(queue.into()).or_default().push(id);
-            }
-        }
         let (vhost, broker) = (self.vhost(), Arc::clone(&self.broker));
-        for (queue, ids) in by_queue {
+        for (queue, ids) in by_queue(ids) {
             let policy = vhost.topology.lock().queues.get(&queue).map(|queue| Arc::clone(&queue.policy));
             let Some(policy) = policy.filter(|policy| policy.dead_letter_exchange.is_some()) else {
                 self.done.extend(ids);
@@ -314,7 +354,7 @@ impl AmqpConnection {
             let policy = vhost.topology.lock().queues.get(&queue).map(|queue| Arc::clone(&queue.policy));
             match policy {
                 Some(policy) if policy.drops() => {
-                    _ = Box::pin(dead_letters::cut(&broker, &vhost, &queue, &policy)).await;
+                    Box::pin(dead_letters::cut_after_adding(&broker, &vhost, &queue, &policy)).await;
                 }
                 Some(_) => broker.schedule(&vhost, &queue, Instant::now()),
                 None => {}

@@ -7,7 +7,7 @@
 //! message moves to all targets or to none. Until it can move, it is *held*: a dead job in its own queue, whose error is
 //! the reason.
 //!
-//! Invariant: a message returns to a queue that dead-lettered it only if a consumer has rejected it on the way. This
+//! Invariant: a message returns to a queue that dead-lettered it only if a consumer has rejected it since. This
 //! prevents endless cycles.
 
 use crate::broker::{Broker, Vhost};
@@ -17,8 +17,10 @@ use crate::policy::Policy;
 use crate::publish::{Destination, address, routing_keys};
 use crate::refusal::logged;
 use crate::topology::{Name, Queue};
-use service::executor::{CallError, ErrorCode, Executor};
+use keyspace::queue::parse_id;
+use service::executor::{BoxFuture, CallError, ErrorCode, Executor};
 use service::socket::End;
+use std::cmp::Reverse;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
@@ -59,19 +61,21 @@ const BATCHES_MAX: usize = 10;
 pub const RETRY: Duration = Duration::from_secs(1);
 /// Maximum ids in one command.
 pub const IDS_MAX: usize = 1000;
+/// A message that this many queues in a row have refused with `reject-publish-dlx` is dropped.
+const REFUSALS_MAX: usize = 16;
 
 /// Moves messages from one queue to its dead-letter exchange.
 pub struct DeadLetterRouter<'u> {
     /// The state that all connections share.
-    pub broker: &'u Arc<Broker>,
+    broker: &'u Arc<Broker>,
     /// The virtual host.
-    pub vhost: &'u Vhost,
+    vhost: &'u Vhost,
     /// The queue.
-    pub queue: &'u Name,
+    queue: &'u Name,
     /// The queue's effective policy.
-    pub policy: &'u Policy,
+    policy: &'u Policy,
     /// Runs the commands.
-    pub executor: Executor,
+    executor: Executor,
 }
 
 /// An executor that moves dead messages. A move frees what it stores, and without it a rejected message would be
@@ -82,8 +86,7 @@ pub fn executor(broker: &Broker, vhost: &Vhost) -> Executor {
 
 /// Dead-letters the expired messages of a queue, and those over its length limit. Returns whether it removed any.
 pub async fn cut(broker: &Arc<Broker>, vhost: &Vhost, queue: &Name, policy: &Policy) -> bool {
-    let executor = executor(broker, vhost);
-    let mut router = DeadLetterRouter { broker, vhost, queue, policy, executor };
+    let mut router = DeadLetterRouter::new(broker, vhost, queue, policy);
     let mut has_removed = false;
     // The second step removes expired messages, too, which is enough if no dead letter needs the reason.
     if policy.dead_letter_exchange.is_some() || !policy.drops() {
@@ -95,6 +98,59 @@ pub async fn cut(broker: &Arc<Broker>, vhost: &Vhost, queue: &Name, policy: &Pol
     has_removed
 }
 
+/// As [`cut`], right after a client has published or requeued messages. As in RabbitMQ, the length limit applies first.
+pub async fn cut_after_adding(broker: &Arc<Broker>, vhost: &Vhost, queue: &Name, policy: &Policy) {
+    let mut router = DeadLetterRouter::new(broker, vhost, queue, policy);
+    if policy.drops() {
+        router.cut(policy.length_max, policy.length_bytes_max, Reason::MaxLength).await;
+    }
+    if policy.dead_letter_exchange.is_some() || !policy.drops() {
+        router.cut(None, None, Reason::Expired).await;
+    }
+}
+
+/// Removes from `ids` the leased messages that the queue drops when all of them are requeued, and returns those. This is
+/// needed only for an empty queue, where a waiting consumer would take them before [`cut_after_adding`] runs.
+pub async fn split_off_excess(
+    broker: &Broker,
+    vhost: &Vhost,
+    queue: &Name,
+    policy: &Policy,
+    ids: &mut Vec<Vec<u8>>,
+) -> Vec<Vec<u8>> {
+    let (mut executor, key) = (executor(broker, vhost), vhost.key(queue));
+    if (policy.length_bytes_max.is_none() && policy.has_room_for(ids.len(), 0))
+        || !executor.query(&[b"QLEN", &key]).await.is_ok_and(|length| length.integer() == 0)
+    {
+        return Vec::new();
+    }
+    let (mut line, mut unread) = (Vec::new(), &ids[..]);
+    while !unread.is_empty() {
+        let mut args = vec![b"AMQP", b"READ", &key[..]];
+        args.extend(unread.iter().take(IDS_MAX).map(Vec::as_slice));
+        let Some(messages) = executor.call(&args).await.ok().and_then(MessageReader::read) else { return Vec::new() };
+        unread = &unread[(messages.first.max(1) as usize).min(unread.len())..];
+        line.extend(messages.map(|QueuedMessage { id, envelope, body, .. }| {
+            let priority = Properties::decode(envelope.properties).unwrap_or_default().priority.unwrap_or(0);
+            let number = parse_id(id).map(|(number, _)| number);
+            (Reverse(priority.min(policy.priority_max)), number, id.to_vec(), body.len())
+        }));
+    }
+    line.sort_unstable();
+    let (mut count, mut bytes) = (line.len(), line.iter().map(|(.., bytes)| bytes).sum::<usize>());
+    let mut excess = Vec::new();
+    ids.clear();
+    for (_, _, id, body_bytes) in line {
+        if policy.has_room_for(count, bytes) {
+            ids.push(id);
+        } else {
+            (count, bytes) = (count - 1, bytes - body_bytes);
+            excess.push(id);
+        }
+    }
+    excess
+}
+
 /// Dead-letters leased messages by their ids. Returns the ids of those that could not be read, and are still leased.
 pub async fn discard<'i>(
     broker: &Arc<Broker>,
@@ -104,7 +160,7 @@ pub async fn discard<'i>(
     mut ids: &'i [Vec<u8>],
     reason: Reason,
 ) -> Result<&'i [Vec<u8>], End> {
-    let mut router = DeadLetterRouter { broker, vhost, queue, policy, executor: executor(broker, vhost) };
+    let mut router = DeadLetterRouter::new(broker, vhost, queue, policy);
     let key = vhost.key(queue);
     while !ids.is_empty() {
         let mut args = vec![b"AMQP", b"READ", &key[..]];
@@ -132,14 +188,14 @@ pub async fn retry_held(broker: &Arc<Broker>, vhost: &Vhost, queue: &Name, polic
             None => return,
         }
     }
-    let mut router = DeadLetterRouter { broker, vhost, queue, policy, executor: executor(broker, vhost) };
+    let mut router = DeadLetterRouter::new(broker, vhost, queue, policy);
     let mut delay = None;
     for reason in Reason::ALL {
         let args = [&b"AMQP"[..], b"HELD", &vhost.key(queue), reason.name(), BATCH_MESSAGES];
         // After an error, the key is no longer a queue, or another node leads.
         let Ok(reply) = router.executor.call(&args).await.map(<[u8]>::to_vec) else { return };
         for message in MessageReader::read(&reply).into_iter().flatten() {
-            let is_gone = match router.republish(reason, &message).await {
+            let is_gone = match router.republish(reason, &message, 0).await {
                 MoveResult::Moved => true,
                 // A named policy has changed the strategy.
                 MoveResult::Unroutable if !policy.holds_dead_letters() => {
@@ -155,7 +211,12 @@ pub async fn retry_held(broker: &Arc<Broker>, vhost: &Vhost, queue: &Name, polic
     }
 }
 
-impl DeadLetterRouter<'_> {
+impl<'u> DeadLetterRouter<'u> {
+    /// A router for `queue`, whose effective policy is `policy`.
+    pub fn new(broker: &'u Arc<Broker>, vhost: &'u Vhost, queue: &'u Name, policy: &'u Policy) -> Self {
+        DeadLetterRouter { broker, vhost, queue, policy, executor: executor(broker, vhost) }
+    }
+
     async fn cut(&mut self, length_max: Option<u64>, bytes_max: Option<u64>, reason: Reason) -> bool {
         let length_max = length_max.map_or_else(|| "-1".to_owned(), |limit| limit.to_string());
         let bytes_max = bytes_max.unwrap_or(i64::MAX as u64).to_string();
@@ -202,7 +263,10 @@ impl DeadLetterRouter<'_> {
     async fn dead_letter(&mut self, reason: Reason, messages: &[QueuedMessage<'_>]) -> bool {
         let (mut stuck, mut unroutable) = (Vec::new(), Vec::new());
         for message in messages {
-            match self.republish(reason, message).await {
+            // RabbitMQ would have dropped it on arrival, before it could expire.
+            let never_fits = self.policy.drops() && !self.policy.has_room_for(1, message.body.len());
+            let reason = if reason == Reason::Expired && never_fits { Reason::MaxLength } else { reason };
+            match self.republish(reason, message, 0).await {
                 MoveResult::Moved => {}
                 MoveResult::Unroutable => unroutable.push(message.id),
                 MoveResult::RetryLater => stuck.push(message.id),
@@ -236,12 +300,17 @@ impl DeadLetterRouter<'_> {
         self.broker.schedule(self.vhost, self.queue, at);
     }
 
-    /// Dead-letters a message that the queue has refused, and therefore does not contain.
-    pub async fn copy(&mut self, reason: Reason, message: &QueuedMessage<'_>) {
-        self.republish(reason, message).await;
+    /// Dead-letters a message that the queue has refused, and therefore does not contain. `refusals` is the number of
+    /// queues that have refused it just before.
+    pub fn copy_refused<'f>(&'f mut self, message: &'f QueuedMessage<'_>, refusals: usize) -> BoxFuture<'f, ()> {
+        Box::pin(async move {
+            if refusals < REFUSALS_MAX {
+                self.republish(Reason::MaxLength, &QueuedMessage { id: b"", ..*message }, refusals + 1).await;
+            }
+        })
     }
 
-    async fn republish(&mut self, reason: Reason, message: &QueuedMessage<'_>) -> MoveResult {
+    async fn republish(&mut self, reason: Reason, message: &QueuedMessage<'_>, refusals: usize) -> MoveResult {
         let Some(exchange) = &self.policy.dead_letter_exchange else { return MoveResult::Unroutable };
         let key = self.policy.dead_letter_key.as_deref().unwrap_or(message.envelope.key);
         let old = Properties::decode(message.envelope.properties).unwrap_or_default();
@@ -259,24 +328,24 @@ impl DeadLetterRouter<'_> {
                 self.vhost.deletions.load(Ordering::SeqCst),
             )
         };
-        let is_cycle = |queue: &[u8]| {
-            let deaths = old.headers.and_then(|headers| headers.find(b"x-death"));
-            let deaths: Vec<Table<'_>> = deaths.iter().flat_map(FieldValue::elements).filter_map(as_table).collect();
-            let has = |death: &Table<'_>, name: &[u8], text: &[u8]| {
-                death.find(name).and_then(|value| value.as_text()) == Some(text)
-            };
-            let was_rejected = reason == Reason::Rejected || deaths.iter().any(|one| has(one, b"reason", b"rejected"));
-            !was_rejected && (queue == &self.queue[..] || deaths.iter().any(|one| has(one, b"queue", queue)))
-        };
-        let routed = route.iter().flat_map(|route| route.iter()).filter(|one| !is_cycle(&one.queue));
+        let routed = route.iter().flat_map(|route| route.iter()).filter(|one| !is_cycle(&table, &one.queue));
         let targets: Vec<Destination> = routed.map(|routed| address(routed, &properties, None)).collect();
         let mut bytes = Vec::new();
         properties.encode(&mut bytes);
         let moved = QueuedMessage { envelope: Envelope { exchange, key, properties: &bytes }, ..*message };
         let skips_full = message.id.is_empty() || !self.policy.holds_dead_letters();
+        let mut full = Vec::new();
+        for one in &targets {
+            if skips_full && one.dead_letters_refused(&mut self.executor, moved.body).await {
+                full.push(one);
+            }
+        }
         let result = move_message(&mut self.executor, &self.vhost.key(self.queue), &moved, &targets, skips_full).await;
         if matches!(result, MoveResult::Moved) {
             after_move(self.broker, self.vhost, &targets, deletions).await;
+            for one in full {
+                one.router(self.broker, self.vhost).copy_refused(&moved, refusals).await;
+            }
         }
         result
     }
@@ -331,6 +400,15 @@ fn as_table(value: FieldValue<'_>) -> Option<Table<'_>> {
     if let FieldValue::Table(table) = value { Some(table) } else { None }
 }
 
+/// Whether `queue` has dead-lettered a message with these headers since a consumer last rejected it.
+fn is_cycle(headers: &Table<'_>, queue: &[u8]) -> bool {
+    let has =
+        |death: &Table<'_>, name: &[u8], text: &[u8]| death.find(name).and_then(|one| one.as_text()) == Some(text);
+    let deaths = headers.find(b"x-death");
+    let deaths = deaths.iter().flat_map(FieldValue::elements).filter_map(as_table);
+    deaths.take_while(|death| !has(death, b"reason", b"rejected")).any(|death| has(&death, b"queue", queue))
+}
+
 /// Removes the additional routing keys from headers.
 fn without_cc(headers: &[u8]) -> Vec<u8> {
     let mut kept = Vec::new();
@@ -345,21 +423,22 @@ fn without_cc(headers: &[u8]) -> Vec<u8> {
 /// The headers of a message that is dead-lettered at `now`, in seconds since 1970.
 fn headers_of(old: &Properties<'_>, message: &QueuedMessage<'_>, queue: &[u8], reason: Reason, now: u64) -> Vec<u8> {
     let before = old.headers.unwrap_or_default();
-    let mut headers = Vec::new();
-    for (name, value) in before.iter().filter(|(name, _)| *name != b"x-death") {
-        put_entry(&mut headers, name, &value);
-    }
+    let deaths = before.find(b"x-death");
     let first = [
         (&b"x-first-death-exchange"[..], message.envelope.exchange),
         (b"x-first-death-queue", queue),
         (b"x-first-death-reason", reason.name()),
     ];
-    for (name, text) in first {
-        if before.find(name).is_none() {
-            put_entry(&mut headers, name, &FieldValue::Text(text));
+    let first = if deaths.is_none() { &first[..] } else { &[] };
+    let mut headers = Vec::new();
+    for (name, value) in before.iter().filter(|(name, _)| *name != b"x-death") {
+        if first.iter().all(|(replaced, _)| *replaced != name) {
+            put_entry(&mut headers, name, &value);
         }
     }
-    let deaths = before.find(b"x-death");
+    for (name, text) in first {
+        put_entry(&mut headers, name, &FieldValue::Text(text));
+    }
     let deaths: Vec<Table<'_>> = deaths.iter().flat_map(FieldValue::elements).filter_map(as_table).collect();
     let is_same = |death: &&Table<'_>| {
         let text = |name: &[u8]| death.find(name).and_then(|value| value.as_text());
@@ -368,18 +447,26 @@ fn headers_of(old: &Properties<'_>, message: &QueuedMessage<'_>, queue: &[u8], r
     let same = deaths.iter().find(is_same);
     // A client may have sent any number.
     let count = same.and_then(|death| death.find(b"count")?.as_int()).unwrap_or(0).saturating_add(1);
-    let (mut death, mut keys) = (Vec::new(), Vec::new());
-    for key in std::iter::once(message.envelope.key).chain(cc_keys(old, b"CC")) {
-        FieldValue::Text(key).encode(&mut keys);
-    }
+    let mut death = Vec::new();
     put_entry(&mut death, b"count", &FieldValue::Int(b'l', count));
-    put_entry(&mut death, b"reason", &FieldValue::Text(reason.name()));
-    put_entry(&mut death, b"queue", &FieldValue::Text(queue));
-    put_entry(&mut death, b"time", &FieldValue::Time(now));
-    put_entry(&mut death, b"exchange", &FieldValue::Text(message.envelope.exchange));
-    put_entry(&mut death, b"routing-keys", &FieldValue::Array(&keys));
-    if let Some(expiration) = old.expiration {
-        put_entry(&mut death, b"original-expiration", &FieldValue::Text(expiration));
+    if let Some(same) = same {
+        // As in RabbitMQ, the entry keeps describing the first time.
+        for (name, value) in same.iter().filter(|(name, _)| *name != b"count") {
+            put_entry(&mut death, name, &value);
+        }
+    } else {
+        let mut keys = Vec::new();
+        for key in std::iter::once(message.envelope.key).chain(cc_keys(old, b"CC")) {
+            FieldValue::Text(key).encode(&mut keys);
+        }
+        put_entry(&mut death, b"reason", &FieldValue::Text(reason.name()));
+        put_entry(&mut death, b"queue", &FieldValue::Text(queue));
+        put_entry(&mut death, b"time", &FieldValue::Time(now));
+        put_entry(&mut death, b"exchange", &FieldValue::Text(message.envelope.exchange));
+        put_entry(&mut death, b"routing-keys", &FieldValue::Array(&keys));
+        if let Some(expiration) = old.expiration {
+            put_entry(&mut death, b"original-expiration", &FieldValue::Text(expiration));
+        }
     }
     let mut all = Vec::new();
     FieldValue::Table(Table::of(&death).expect("it was written here")).encode(&mut all);

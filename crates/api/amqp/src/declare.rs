@@ -11,8 +11,8 @@ use crate::publish::REPLY_TO;
 use crate::refusal::{MethodError, Refusal};
 use crate::topology::{Binding, ExchangeKind, Name, Queue, Target, Topology};
 use crate::validation::{
-    Declaration, add_exchange, add_queue, check_declare, compare_exchange, compare_queue, no_exchange, no_queue,
-    refuse_reserved, text, validate_binding,
+    Declaration, add_exchange, add_queue, check_declare, compare_exchange, compare_queue, locked_queue, no_exchange,
+    no_queue, refuse_reserved, text, validate_binding,
 };
 use std::sync::Arc;
 use std::time::Instant;
@@ -28,12 +28,7 @@ impl AmqpConnection {
     ) -> Result<&'t mut Queue, Refusal> {
         let queue = topology.queues.get_mut(name).ok_or_else(|| no_queue(name, vhost))?;
         if queue.owner.is_some_and(|owner| owner != self.executor.client().id()) {
-            return Err(Refusal::resource_locked(format_args!(
-                "cannot obtain exclusive access to locked queue '{}' in vhost '{}'. It could be originally declared on \
-                 another connection or the exclusive property value does not match that of the original declaration.",
-                text(name),
-                vhost.name
-            )));
+            return Err(locked_queue(name, vhost));
         }
         Ok(queue)
     }
@@ -148,6 +143,9 @@ impl AmqpConnection {
         if adds {
             self.access().check_bind(source, &binding)?;
             let mut topology = vhost.topology.lock();
+            if !topology.exchanges.contains_key(source) {
+                return Err(no_exchange(source, vhost).into());
+            }
             match &binding.target {
                 Target::Queue(name) => _ = self.declared(&mut topology, vhost, name)?,
                 Target::Exchange(name) if !topology.exchanges.contains_key(name) => {
@@ -155,11 +153,12 @@ impl AmqpConnection {
                 }
                 Target::Exchange(_) => {}
             }
-            validate_binding(topology.exchanges.get(source).ok_or_else(|| no_exchange(source, vhost))?, &binding)?;
+            validate_binding(&topology.exchanges[source], &binding)?;
         } else {
             self.access().check_unbind(source, &binding.target)?;
-            // A missing queue has no binding to remove, but an exclusive one belongs to its connection.
-            if let Target::Queue(name) = &binding.target {
+            // Removing a missing binding succeeds, but those of an exclusive queue belong to its connection.
+            let exists = !vhost.topology.lock().equivalent_bindings(source, &binding).is_empty();
+            if exists && let Target::Queue(name) = &binding.target {
                 self.check_owner(vhost, name)?;
             }
         }
@@ -193,11 +192,11 @@ impl AmqpConnection {
             let refusal = format_args!("queue '{}' in vhost '{}' {why}", text(name), vhost.name).to_string();
             MethodError::from(Refusal::precondition_failed(refusal))
         };
-        if if_unused && is_used {
-            return Err(refuse("in use"));
-        }
         if if_empty && changes.length(name).await?.is_some_and(|length| length != 0) {
             return Err(refuse("not empty"));
+        }
+        if if_unused && is_used {
+            return Err(refuse("in use"));
         }
         let message_count = changes.delete_queue(name).await?;
         self.executor.depend_on(changes.token());

@@ -19,6 +19,7 @@ use service::executor::{Completed, Started};
 use service::socket::End;
 use std::sync::Arc;
 use std::task::{Context, Poll};
+use std::time::Instant;
 use wire::amqp::{self, Method};
 
 /// Body bytes that are taken at a time.
@@ -217,6 +218,10 @@ impl AmqpConnection {
             amqp::write_message(&mut self.out, id.channel, &method, &properties, body, self.frame_bytes_max);
         }
         consumer.unacked += count;
+        if consumer.credit.take_cut_request() {
+            let queue = Arc::clone(&consumer.queue);
+            self.broker.schedule(&self.vhost(), &queue, Instant::now());
+        }
         count
     }
 }

@@ -40,12 +40,8 @@ impl AmqpConnection {
                 if !requeue {
                     return Err(Refusal::not_implemented("requeue=false").into());
                 }
-                let now = self.broker.server.now();
-                let channel = self.channel(number);
-                let unacked = std::mem::take(&mut channel.unacked);
-                for delivery in unacked.values() {
-                    channel.release(delivery, now);
-                }
+                let unacked = std::mem::take(&mut self.channel(number).unacked);
+                self.release(number, unacked.values());
                 self.settle(Settlement::Requeue, unacked.into_values()).await?;
                 if matches!(method, Method::Recover { .. }) {
                     self.write_frame(number, &Method::RecoverOk {});
@@ -60,6 +56,8 @@ impl AmqpConnection {
                     channel.shared_prefetch.set_limit(prefetch_count);
                 } else {
                     channel.prefetch = u32::from(prefetch_count);
+                    // As in RabbitMQ. A client that wants both limits sets the shared one last.
+                    channel.shared_prefetch.set_limit(0);
                 }
                 self.write_frame(number, &Method::QosOk {});
             }
@@ -134,12 +132,11 @@ impl AmqpConnection {
         for reply in &transaction.replies {
             self.send_reply(number, reply);
         }
-        let now = self.broker.server.now();
-        let channel = self.channel(number);
-        channel.transaction = Some(Transaction::default());
+        self.return_unroutable(number, &transaction);
+        self.channel(number).transaction = Some(Transaction::default());
+        self.release(number, transaction.settled.iter().map(|(_, delivery, _)| delivery));
         let (mut returned, mut rejected) = (Vec::new(), Vec::new());
         for (_, delivery, how) in transaction.settled {
-            channel.release(&delivery, now);
             match how {
                 Settlement::Ack => {}
                 Settlement::Requeue => returned.push(delivery),

@@ -84,6 +84,12 @@ impl Policy {
         !self.refuses && (self.length_max.is_some() || self.length_bytes_max.is_some())
     }
 
+    /// Whether the length limits allow `count` ready messages with `bytes` in all.
+    pub fn has_room_for(&self, count: usize, bytes: usize) -> bool {
+        self.length_max.is_none_or(|limit| count as u64 <= limit)
+            && self.length_bytes_max.is_none_or(|limit| bytes as u64 <= limit)
+    }
+
     /// Whether the queue keeps a dead message until all of its targets accept it. As in RabbitMQ, this needs
     /// `reject-publish`, because nothing else would limit the number of such messages.
     pub fn holds_dead_letters(&self) -> bool {

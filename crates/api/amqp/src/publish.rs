@@ -10,16 +10,17 @@
 use crate::access::{Access, Permission, Resource};
 use crate::broker::{Broker, Mailbox, Notification, Vhost};
 use crate::changes;
-use crate::channel::Incoming;
+use crate::channel::{Incoming, Transaction};
 use crate::connection::AmqpConnection;
-use crate::dead_letters::{self, DeadLetterRouter, Reason};
+use crate::dead_letters::{self, DeadLetterRouter};
 use crate::message::{Envelope, QueuedMessage, cc_keys, visible_properties};
 use crate::refusal::{MethodError, Refusal};
 use crate::topology::{Name, Route, Routed};
+use base::Reader;
 use base::codec::put_bytes;
 use base::number::parse_u64;
 use keyspace::queue::BATCH_JOBS_MAX;
-use service::executor::{CallError, ErrorCode};
+use service::executor::{CallError, ErrorCode, Executor};
 use smallvec::SmallVec;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -61,9 +62,8 @@ pub fn address(routed: &Routed, properties: &Properties<'_>, expiration_ms: Opti
     let length = policy.length_max.filter(|_| policy.refuses).map_or_else(|| "-".to_owned(), |limit| limit.to_string());
     let mut terms = format!("{priority} {ttl} {length} {expiry}");
     if let Some(bytes_max) = policy.length_bytes_max {
-        // The queue counts bytes even if it drops messages instead of refusing them. No limit at all is 0 here.
-        terms.push(' ');
-        terms.push_str(&if policy.refuses { bytes_max.max(1) } else { 0 }.to_string());
+        // The queue counts bytes even if it drops messages instead of refusing them.
+        terms.push_str(&if policy.refuses { format!(" {bytes_max} - 1") } else { " 0".to_owned() });
     }
     Destination { routed: routed.clone(), terms, ttl: ttl_ms.filter(|_| expiry != 0).map(Duration::from_millis) }
 }
@@ -89,6 +89,18 @@ impl Destination {
         args.extend([self.key(), if is_optional { b"TRY" } else { b"ADD" }, self.terms.as_bytes()]);
     }
 
+    /// Whether the queue has `reject-publish-dlx`, and no room for this body.
+    pub async fn dead_letters_refused(&self, executor: &mut Executor, body: &[u8]) -> bool {
+        let args = [&b"AMQP"[..], b"PUBLISH", b"", body, self.key(), b"CHECK", self.terms.as_bytes()];
+        self.routed.policy.dead_letters_refused
+            && matches!(executor.call(&args).await, Err(CallError::Reply(error)) if error.code() == ErrorCode::MaxLen)
+    }
+
+    /// A router for the dead letters of the queue.
+    pub fn router<'u>(&'u self, broker: &'u Arc<Broker>, vhost: &'u Vhost) -> DeadLetterRouter<'u> {
+        DeadLetterRouter::new(broker, vhost, &self.routed.queue, &self.routed.policy)
+    }
+
     /// Schedules expiry and enforces the queue's length limit.
     pub async fn after_publish(&self, broker: &Arc<Broker>, vhost: &Vhost, is_dead_letter: bool) {
         let Routed { queue, policy, .. } = &self.routed;
@@ -100,7 +112,7 @@ impl Destination {
                 // Deferred, because one full queue may dead-letter into another.
                 broker.schedule(vhost, queue, Instant::now());
             } else {
-                Box::pin(dead_letters::cut(broker, vhost, queue, policy)).await;
+                Box::pin(dead_letters::cut_after_adding(broker, vhost, queue, policy)).await;
             }
         }
     }
@@ -148,16 +160,14 @@ pub async fn dead_letter_refused(
     route: &[Destination],
     message: &QueuedMessage<'_>,
 ) {
-    for one in route.iter().filter(|one| one.routed.policy.dead_letters_refused) {
-        let Routed { queue, policy, .. } = &one.routed;
-        let mut executor = broker.executor(vhost);
-        let Ok(length) = executor.query(&[b"QLEN", one.key()]).await else { continue };
-        let length = length.integer() as u64;
-        let has_many = policy.length_max.is_some_and(|limit| limit <= length);
-        // The byte size is not queried, so this can also match if another queue of the route was the full one.
-        if has_many || (policy.length_bytes_max.is_some() && length != 0) {
-            DeadLetterRouter { broker, vhost, queue, policy, executor }.copy(Reason::MaxLength, message).await;
+    let (mut executor, mut full) = (broker.executor(vhost), Vec::new());
+    for one in route {
+        if one.dead_letters_refused(&mut executor, message.body).await {
+            full.push(one);
         }
+    }
+    for one in full {
+        one.router(broker, vhost).copy_refused(message, 0).await;
     }
 }
 
@@ -257,7 +267,8 @@ impl AmqpConnection {
             return Ok(PublishResult::Accepted);
         }
         let (route, deletions) = route(self.access(), exchange, key, &properties)?;
-        if route.is_empty() {
+        // A transaction returns a mandatory message when it commits.
+        if route.is_empty() && !(message.is_mandatory && self.channel(number).transaction.is_some()) {
             if message.is_mandatory {
                 self.return_message(number, message);
             }
@@ -280,7 +291,7 @@ impl AmqpConnection {
             if is_full(self) {
                 return Ok(PublishResult::Blocked);
             }
-            self.add_to_transaction(number, exchange, (&envelope, body), targets, deletions)?;
+            self.add_to_transaction(number, message, &envelope, targets, deletions)?;
             return Ok(PublishResult::Accepted);
         }
         let mut args: Vec<&[u8]> = vec![b"AMQP", b"PUBLISH", &envelope, body];
@@ -347,8 +358,8 @@ impl AmqpConnection {
     fn add_to_transaction(
         &mut self,
         number: u16,
-        exchange: &[u8],
-        (envelope, body): (&[u8], &[u8]),
+        Incoming { exchange, body, is_mandatory, .. }: &Incoming,
+        envelope: &[u8],
         targets: Vec<Destination>,
         deletions: u64,
     ) -> Result<(), Refusal> {
@@ -365,7 +376,11 @@ impl AmqpConnection {
         if exchange.is_empty() {
             transaction.destinations.extend(targets.iter().map(|one| (Resource::Queue, Arc::clone(one.queue()))));
         } else {
-            transaction.destinations.insert((Resource::Exchange, exchange.into()));
+            transaction.destinations.insert((Resource::Exchange, exchange[..].into()));
+        }
+        if *is_mandatory {
+            let first = transaction.targets.len();
+            transaction.mandatory.push((transaction.messages.len(), first..first + targets.len()));
         }
         put_bytes(&mut transaction.messages, envelope);
         put_bytes(&mut transaction.messages, body);
@@ -375,9 +390,27 @@ impl AmqpConnection {
         Ok(())
     }
 
+    /// Returns the mandatory messages of a committed transaction that had no route, or whose queues were deleted since.
+    pub(super) fn return_unroutable(&mut self, number: u16, transaction: &Transaction) {
+        let vhost = self.vhost();
+        for (offset, targets) in &transaction.mandatory {
+            if transaction.targets[targets.clone()].iter().any(|(_, one)| vhost.topology.lock().uses_key(one.queue())) {
+                continue;
+            }
+            let mut reader = Reader::new(&transaction.messages[*offset..]);
+            if let (Ok(envelope), Ok(body)) = (reader.bytes(), reader.bytes()) {
+                self.write_return(number, Envelope::decode(envelope, b""), body);
+            }
+        }
+    }
+
     /// Returns an unroutable message to its publisher.
     fn return_message(&mut self, number: u16, message: &Incoming) {
         let Incoming { exchange, key, properties, body, .. } = message;
+        self.write_return(number, Envelope { exchange, key, properties }, body);
+    }
+
+    fn write_return(&mut self, number: u16, Envelope { exchange, key, properties }: Envelope<'_>, body: &[u8]) {
         let method = Method::Return { code: 312, text: b"NO_ROUTE", exchange, routing_key: key };
         let properties = visible_properties(properties, None);
         amqp::write_message(&mut self.out, number, &method, &properties, body, self.frame_bytes_max);

@@ -219,10 +219,28 @@ impl Queue {
     /// Adds a consumer.
     pub fn add_consumer(&mut self, consumer: Consumer) {
         self.used_at = Instant::now();
-        self.has_priorities |= consumer.priority != 0;
+        if consumer.priority != 0 && !self.has_priorities {
+            self.has_priorities = true;
+            // Until now, `set_credit` has recorded nothing.
+            for other in &mut self.consumers {
+                other.has_credit = other.credit.available_since().is_some();
+            }
+        }
         self.consumers.push(consumer);
-        if self.has_priorities {
-            self.consumers.iter().for_each(Consumer::wake);
+        self.rank_consumers();
+    }
+
+    /// Stops the consumers below the highest priority that has credit, and wakes those that may take messages again.
+    fn rank_consumers(&self) {
+        if !self.has_priorities || self.policy.has_single_consumer {
+            return;
+        }
+        let highest = self.consumers.iter().filter(|one| one.has_credit).map(|one| one.priority).max();
+        for consumer in &self.consumers {
+            let is_outranked = Some(consumer.priority) < highest;
+            if consumer.credit.set_outranked(is_outranked) && !is_outranked {
+                consumer.wake();
+            }
         }
     }
 
@@ -239,17 +257,14 @@ impl Queue {
         {
             self.consumers[..=next].rotate_right(1);
         }
-        if self.has_priorities {
-            self.consumers.iter().for_each(Consumer::wake);
-        } else if self.policy.has_single_consumer
-            && let Some(next) = self.consumers.first()
-        {
+        self.rank_consumers();
+        if was_active && let Some(next) = self.consumers.first() {
             next.wake();
         }
         self.consumers.is_empty() && before != 0
     }
 
-    /// Records whether a consumer has credit. A change wakes the consumers with a lower priority.
+    /// Records whether a consumer has credit, which those with a lower priority must respect.
     pub fn set_credit(&mut self, id: ConsumerId, has_credit: bool) {
         if !self.has_priorities {
             return;
@@ -258,8 +273,7 @@ impl Queue {
             return;
         };
         consumer.has_credit = has_credit;
-        let priority = consumer.priority;
-        self.consumers.iter().filter(|other| other.priority < priority).for_each(Consumer::wake);
+        self.rank_consumers();
     }
 
     /// The earliest time since which one of its active consumers has been able to receive messages.
@@ -273,11 +287,8 @@ impl Queue {
         if self.policy.has_single_consumer {
             return if self.consumers.first().is_some_and(|one| one.id == id) { u32::MAX } else { 0 };
         }
-        if self.has_priorities {
-            let Some(own) = self.consumers.iter().find(|one| one.id == id) else { return 0 };
-            if self.consumers.iter().any(|other| own.priority < other.priority && other.has_credit) {
-                return 0;
-            }
+        if self.has_priorities && self.consumers.iter().all(|one| one.id != id || one.credit.is_outranked()) {
+            return 0;
         }
         if self.consumers.len() < 2 { u32::MAX } else { BATCH_MESSAGES_SHARED }
     }
@@ -365,17 +376,7 @@ impl Topology {
         if let Some(route) = cached {
             return Some(Arc::clone(route));
         }
-        let (queues, depends) = self.find_queues(exchange, key, properties);
-        let routed = |(queue, delay_ms): (Name, Option<u64>)| {
-            let policy = if delay_ms.is_some() { Arc::default() } else { Arc::clone(&self.queues.get(&queue)?.policy) };
-            let key = if self.key_prefix.is_empty() {
-                Arc::clone(&queue)
-            } else {
-                [&self.key_prefix[..], &queue].concat().into()
-            };
-            Some(Routed { queue, key, policy, delay_ms })
-        };
-        let route: Route = queues.into_iter().filter_map(routed).collect();
+        let (route, depends) = self.find_route(exchange, &[key], properties);
         if !depends {
             let routes = match self.exchanges.get_mut(exchange) {
                 Some(exchange) => &mut exchange.routes,
@@ -394,26 +395,20 @@ impl Topology {
         if let [key] = keys {
             return self.route(exchange, key, properties);
         }
-        let mut all = BTreeMap::new();
-        for key in keys {
-            all.extend(self.route(exchange, key, properties)?.iter().map(|one| (Arc::clone(&one.queue), one.clone())));
-        }
-        Some(all.into_values().collect())
+        // All keys together, because an alternate exchange gets the message only if none of them matches.
+        (exchange.is_empty() || self.exchanges.contains_key(exchange))
+            .then(|| self.find_route(exchange, keys, properties).0)
     }
 
-    /// The queues that get a message, each with [`Routed::delay_ms`], and whether they depend on its properties.
-    fn find_queues(
-        &self,
-        exchange: &[u8],
-        key: &[u8],
-        properties: &Properties<'_>,
-    ) -> (BTreeMap<Name, Option<u64>>, bool) {
+    /// The queues that get a message, and whether they depend on its properties.
+    fn find_route(&self, exchange: &[u8], keys: &[&[u8]], properties: &Properties<'_>) -> (Route, bool) {
         let (mut queues, mut depends, headers) = (BTreeMap::new(), false, properties.headers.as_ref());
         // Not a recursion: clients may bind thousands of exchanges in a row.
         let (mut visited, mut open) = (HashSet::<Name>::new(), vec![Name::from(exchange)]);
         while let Some(name) = open.pop() {
             if name.is_empty() {
-                queues.extend(self.queues.get_key_value(key).map(|(name, _)| (Arc::clone(name), None)));
+                let named = keys.iter().filter_map(|key| self.queues.get_key_value(*key));
+                queues.extend(named.map(|(name, _)| (Arc::clone(name), None)));
                 continue;
             }
             let Some(exchange) = self.exchanges.get(&name) else { continue };
@@ -437,8 +432,12 @@ impl Topology {
             };
             match exchange.routes_as {
                 ExchangeKind::Fanout => exchange.bindings.iter().for_each(&mut follow),
-                ExchangeKind::Direct => exchange.bindings.with_key(key).for_each(&mut follow),
-                ExchangeKind::Topic => exchange.bindings.matching_topic(key).for_each(&mut follow),
+                ExchangeKind::Direct => {
+                    keys.iter().flat_map(|key| exchange.bindings.with_key(key)).for_each(&mut follow)
+                }
+                ExchangeKind::Topic => {
+                    keys.iter().flat_map(|key| exchange.bindings.matching_topic(key)).for_each(&mut follow)
+                }
                 ExchangeKind::Headers => {
                     let matching = exchange.bindings.iter().filter(|one| matches_headers(&one.arguments, headers));
                     matching.for_each(&mut follow);
@@ -446,6 +445,7 @@ impl Topology {
                 }
                 ExchangeKind::ConsistentHash => {
                     let source = HashSource::read(&exchange.arguments).unwrap_or(HashSource::RoutingKey);
+                    let key = keys.first().copied().unwrap_or_default();
                     choose(exchange.bindings.iter(), source.hash(key, properties)).into_iter().for_each(&mut follow);
                     depends |= source != HashSource::RoutingKey;
                 }
@@ -455,7 +455,16 @@ impl Topology {
                 open.push(alternate.into());
             }
         }
-        (queues, depends)
+        let routed = |(queue, delay_ms): (Name, Option<u64>)| {
+            let policy = if delay_ms.is_some() { Arc::default() } else { Arc::clone(&self.queues.get(&queue)?.policy) };
+            let key = if self.key_prefix.is_empty() {
+                Arc::clone(&queue)
+            } else {
+                [&self.key_prefix[..], &queue].concat().into()
+            };
+            Some(Routed { queue, key, policy, delay_ms })
+        };
+        (queues.into_iter().filter_map(routed).collect(), depends)
     }
 
     /// Whether a message in these queues can be dead-lettered to the default exchange with its own routing keys.
@@ -647,6 +656,8 @@ mod tests {
         let mut queue = queue(None);
         let is = |client| ConsumerId { client, channel: 1, number: 1 };
         for (client, priority) in [(1, 0), (2, 10), (3, -1)] {
+            let credit = Arc::new(Credit::default());
+            credit.set_available(TimeMs(1));
             queue.add_consumer(Consumer {
                 id: is(client),
                 tag: b"c"[..].into(),
@@ -655,7 +666,7 @@ mod tests {
                 prefetch: 1,
                 priority,
                 has_credit: true,
-                credit: Arc::default(),
+                credit,
                 mailbox: Arc::default(),
             });
         }

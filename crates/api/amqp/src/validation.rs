@@ -26,6 +26,16 @@ pub fn no_queue(name: &[u8], vhost: &Vhost) -> Refusal {
     Refusal::not_found(format_args!("no queue '{}' in vhost '{}'", text(name), vhost.name))
 }
 
+/// The error for a queue that is exclusive to another connection, or whose declaration differs in that flag.
+pub fn locked_queue(name: &[u8], vhost: &Vhost) -> Refusal {
+    Refusal::resource_locked(format_args!(
+        "cannot obtain exclusive access to locked queue '{}' in vhost '{}'. It could be originally declared on another \
+         connection or the exclusive property value does not match that of the original declaration.",
+        text(name),
+        vhost.name
+    ))
+}
+
 /// The error for a missing exchange.
 pub fn no_exchange(name: &[u8], vhost: &Vhost) -> Refusal {
     Refusal::not_found(format_args!("no exchange '{}' in vhost '{}'", text(name), vhost.name))
@@ -93,6 +103,16 @@ impl Comparison<'_> {
                 }
             };
             if !is_same {
+                // If both values exist, RabbitMQ leaves out their types.
+                let plain = |value: Option<FieldValue<'_>>| match value? {
+                    FieldValue::Text(value) => Some(format!("'{}'", text(value))),
+                    FieldValue::Int(_, value) => Some(format!("'{value}'")),
+                    FieldValue::Bool(value) => Some(format!("'{value}'")),
+                    _ => None,
+                };
+                if let Some((received, current)) = plain(received).zip(plain(current)) {
+                    return Err(self.refuse(name, &received, &current));
+                }
                 return Err(self.refuse(name, &describe(received), &describe(current)));
             }
         }
@@ -103,13 +123,13 @@ impl Comparison<'_> {
 const QUEUE_ARGUMENTS: [&str; 13] = [
     "x-expires",
     "x-message-ttl",
+    "x-dead-letter-exchange",
+    "x-dead-letter-routing-key",
+    "x-dead-letter-strategy",
     "x-max-length",
     "x-max-length-bytes",
     "x-max-priority",
     "x-overflow",
-    "x-dead-letter-exchange",
-    "x-dead-letter-routing-key",
-    "x-dead-letter-strategy",
     "x-delivery-limit",
     "x-queue-mode",
     "x-single-active-consumer",
@@ -130,9 +150,11 @@ pub struct Declaration<'d> {
 
 /// Refuses a declaration that differs from the existing queue.
 pub fn compare_queue(vhost: &Vhost, name: &[u8], declaration: &Declaration<'_>, queue: &Queue) -> Result<(), Refusal> {
+    if declaration.is_exclusive != queue.owner.is_some() {
+        return Err(locked_queue(name, vhost));
+    }
     let comparison = Comparison { what: "queue", name, vhost };
     comparison.flag("durable", declaration.is_durable, queue.is_durable)?;
-    comparison.flag("exclusive", declaration.is_exclusive, queue.owner.is_some())?;
     comparison.flag("auto_delete", declaration.is_auto_delete, queue.is_auto_delete)?;
     let current = Table::of(&queue.arguments).unwrap_or_default();
     comparison.arguments(&QUEUE_ARGUMENTS, &declaration.arguments, &current)

@@ -5,7 +5,7 @@
 
 use base::TimeMs;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicI64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 
 /// The remainder of a shared limit. It is negative if the limit is exceeded.
 #[derive(Debug, Default)]
@@ -44,12 +44,40 @@ pub struct Credit {
     /// The bytes that its connection may still buffer.
     pub bytes: Arc<Allowance>,
     since_ms: AtomicI64,
+    is_outranked: AtomicBool,
+    needs_cut: AtomicBool,
 }
 
 impl Credit {
     /// The credit of a consumer that cannot receive messages yet.
     pub fn new(messages: &Arc<Allowance>, bytes: &Arc<Allowance>) -> Credit {
-        Credit { messages: Arc::clone(messages), bytes: Arc::clone(bytes), since_ms: AtomicI64::new(0) }
+        Credit { messages: Arc::clone(messages), bytes: Arc::clone(bytes), ..Credit::default() }
+    }
+
+    /// A credit for basic.get, which no limit applies to.
+    pub fn unlimited() -> Credit {
+        let unlimited = || Arc::new(Allowance(AtomicI64::new(i64::MAX)));
+        Credit { messages: unlimited(), bytes: unlimited(), ..Credit::default() }
+    }
+
+    /// Records that a message has come to the front that has expired, or that expires earlier than the one before it.
+    pub fn request_cut(&self) {
+        self.needs_cut.store(true, Ordering::SeqCst);
+    }
+
+    /// Whether [`Credit::request_cut`] was called since the last call.
+    pub fn take_cut_request(&self) -> bool {
+        self.needs_cut.swap(false, Ordering::SeqCst)
+    }
+
+    /// Whether a consumer with a higher priority can receive messages, so that this one must not.
+    pub fn is_outranked(&self) -> bool {
+        self.is_outranked.load(Ordering::SeqCst)
+    }
+
+    /// Sets [`Credit::is_outranked`]. Returns whether it has changed.
+    pub fn set_outranked(&self, is_outranked: bool) -> bool {
+        self.is_outranked.swap(is_outranked, Ordering::SeqCst) != is_outranked
     }
 
     /// The time since which the consumer has been able to receive messages. `None` if it is not able now.

@@ -130,8 +130,8 @@ pub static COMMANDS: &[Spec] = &[Spec {
             flags: Flags::WRITE.and(Flags::DENYOOM).and(Flags::FAST),
             keys: Keys::Range { first: 4, last: -1, step: 3 },
             complexity: "O(N) for N queues",
-            summary: "Atomically adds a message to all of the given queues and discards other messages. TRY skips a full queue.",
-            syntax: "headers body [queue <ADD terms | TRY terms | DROP id> [queue <ADD terms | TRY terms | DROP id> ...]]",
+            summary: "Atomically adds a message to all of the given queues and discards other messages. TRY skips a full queue. CHECK fails like ADD, but adds nothing.",
+            syntax: "headers body [queue <ADD terms | TRY terms | CHECK terms | DROP id> [queue <ADD terms | TRY terms | CHECK terms | DROP id> ...]]",
             handler: publish,
             ..SUBCOMMAND
         },
@@ -230,6 +230,8 @@ struct AddTerms {
     bytes_max: Option<u64>,
     /// It becomes ready after this time.
     delay_ms: Option<u64>,
+    /// With 1, a `bytes_max` of 0 is a limit, too.
+    allows_no_bytes: bool,
 }
 
 impl AddTerms {
@@ -245,9 +247,9 @@ impl AddTerms {
             Some(2) => Expiry::CutOrTimer,
             _ => Expiry::Timer,
         };
-        let (bytes_max, delay_ms) = (number()?, number()?);
+        let (bytes_max, delay_ms, allows_no_bytes) = (number()?, number()?, number()? == Some(1));
         let priority = u8::try_from(priority.unwrap_or(0)).map_err(|_| Error::OutOfRange)?;
-        Ok(AddTerms { priority, ttl_ms, length_max, expiry, bytes_max, delay_ms })
+        Ok(AddTerms { priority, ttl_ms, length_max, expiry, bytes_max, delay_ms, allows_no_bytes })
     }
 }
 
@@ -283,7 +285,8 @@ impl Addition<'_> {
         if is_paused {
             return Err(Error::text("PAUSED Queue paused in input, try later"));
         }
-        let has_bytes = self.terms.bytes_max.is_some_and(|limit| limit != 0 && limit <= bytes + before.1);
+        let bytes_max = self.terms.bytes_max.filter(|limit| *limit != 0 || self.terms.allows_no_bytes);
+        let has_bytes = bytes_max.is_some_and(|limit| limit < bytes + before.1 + self.body.len() as u64);
         Ok(!has_bytes && self.terms.length_max.is_none_or(|limit| length + before.0 < limit))
     }
 
@@ -390,6 +393,9 @@ fn publish(call: &mut Call<'_>) -> Result<Flow, Error> {
             if addition.has_room(call, (0, 0))? {
                 added.push(addition);
             }
+        } else if call.is_word(at + 1, "CHECK") {
+            let addition = Addition { queue, terms: AddTerms::parse(call.arg(at + 2))?, message: 0, headers, body };
+            addition.ensure_accepted(call, (0, 0))?;
         } else {
             return Err(Error::Syntax);
         }
@@ -499,8 +505,9 @@ fn take_from(call: &mut Call<'_>, key: &[u8], worker: &[u8], bytes_max: usize, c
     let count_max = usize::try_from(count.unsigned_abs()).unwrap_or(usize::MAX).min(TAKEN_MAX);
     let count_max = shared.map_or(count_max, |shared| count_max.min(shared.get().max(1) as usize));
     let (mut taken, mut bytes, mut expired_count) = (Vec::new(), 0, 0);
+    let (mut expires_last, mut is_next_earlier) = (None, false);
     for job in queue.in_line().filter_map(|number| queue.job(number)) {
-        if taken.len() == count_max || bytes_max <= bytes || expired_count == EXPIRED_MAX {
+        if expired_count == EXPIRED_MAX {
             break;
         }
         let (expires, headers) = split_headers(&job);
@@ -508,20 +515,28 @@ fn take_from(call: &mut Call<'_>, key: &[u8], worker: &[u8], bytes_max: usize, c
             expired_count += 1;
             continue;
         }
+        if taken.len() == count_max || bytes_max <= bytes {
+            is_next_earlier = expires.is_some_and(|at| expires_last.is_none_or(|last| at < last));
+            break;
+        }
+        expires_last = expires;
         bytes += weight(&job, headers, bytes_max);
         taken.push((job.number, job.attempts() + 1));
     }
     if taken.is_empty() {
         return Ok(false);
     }
-    if credit.as_ref().is_some_and(|credit| credit.bytes.get() <= 0) {
+    if credit.as_ref().is_some_and(|credit| credit.bytes.get() <= 0 || credit.is_outranked()) {
         taken.clear();
     } else if let Some(shared) = shared {
         taken.truncate(shared.reserve(taken.len()));
     }
-    let left = queue.len() - taken.len();
+    let left = (queue.len() - taken.len() - expired_count) as i64;
+    if let Some(credit) = credit.as_ref().filter(|_| expired_count != 0 || is_next_earlier) {
+        credit.request_cut();
+    }
     let numbers: Vec<JobNumber> = taken.iter().map(|(number, _)| *number).collect();
-    let written = write_messages(call, key, left as i64, &numbers);
+    let written = write_messages(call, key, left, &numbers);
     if let (Err(_), Some(shared)) = (&written, shared) {
         // If a body is on disk, the command runs again.
         shared.add(taken.len() as i64);
@@ -665,7 +680,8 @@ struct CutLimits {
     count: usize,
     /// The earliest time since which a consumer has been available.
     available_since: Option<TimeMs>,
-    /// The caller also wants to know of expiring messages that come to the front later.
+    /// The caller also wants to know of expiring messages that come to the front later. It needs the reason for each
+    /// message, so a call with a limit takes only the messages over that limit.
     watches: bool,
 }
 
@@ -675,9 +691,10 @@ fn find_excess(queue: &Queue, limits: &CutLimits, now: TimeMs) -> (Vec<(JobNumbe
     let mut excess_bytes = queue.line_bytes().saturating_sub(limits.line_bytes);
     let (mut taken, mut bytes, mut next) = (Vec::new(), 0, 0);
     let mut line = queue.in_line().filter_map(|number| queue.job(number));
+    let takes_expired = !limits.watches || (limits.length == usize::MAX && i64::MAX as u64 <= limits.line_bytes);
     while let Some(job) = line.next() {
         let (expires, headers) = split_headers(&job);
-        if excess <= taken.len() && excess_bytes == 0 && is_current(expires, now) {
+        if excess <= taken.len() && excess_bytes == 0 && (is_current(expires, now) || !takes_expired) {
             let behind = line.take_while(|_| limits.watches).map(|job| split_headers(&job).0);
             next = next_look(expires, behind, now);
             break;
