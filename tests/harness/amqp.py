@@ -47,20 +47,21 @@ def message(key: str, body: bytes, exchange: str = "") -> bytes:
     return out + b"".join(frame(BODY, 1, body[at : at + PART_BYTES]) for at in range(0, len(body), PART_BYTES))
 
 
-LOGIN = long(b"") + short("PLAIN") + long(b"\0guest\0guest") + short("en_US")
+CREDENTIALS = short("PLAIN") + long(b"\0guest\0guest") + short("en_US")
+LOGIN = long(b"") + CREDENTIALS
 
 
 class Wire:
     """A connection with an open channel, number 1."""
 
-    def __init__(self, port: int, timeout_s: float = 60) -> None:
-        """Logs in as `guest`."""
+    def __init__(self, port: int, timeout_s: float = 60, properties: bytes = b"") -> None:
+        """Logs in as `guest`. `properties` are the encoded entries of the client properties."""
         self.socket = socket.create_connection(("127.0.0.1", port), timeout_s)
         self.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         self.input = bytearray()
         self.socket.sendall(HEADER)
         self.wait(START)
-        self.socket.sendall(method(0, START_OK, LOGIN))
+        self.socket.sendall(method(0, START_OK, long(properties) + CREDENTIALS))
         tune = self.wait(TUNE)
         # What the server proposes, without heartbeats.
         self.socket.sendall(method(0, TUNE_OK, tune[:6] + bytes(2)) + method(0, OPEN, short("/") + bytes(2)))

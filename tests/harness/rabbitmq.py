@@ -15,6 +15,8 @@ from tests.harness.ports import free_port
 from tests.harness.waiting import wait_until
 
 RABBITMQ = "/usr/lib/rabbitmq/bin/rabbitmq-server"
+# Erlang flags for one scheduler that does not spin while it is idle.
+LOW_CPU = "+S 1 +sbwt none +sbwtdcpu none +sbwtdio none"
 TICKS_PER_S = os.sysconf("SC_CLK_TCK")
 
 
@@ -47,7 +49,7 @@ class Processes:
 class RabbitMq:
     """Debian's RabbitMQ without its wrapper, which would change the user."""
 
-    def __init__(self, port: int = 0) -> None:
+    def __init__(self, port: int = 0, erlang_flags: str = "") -> None:
         """Starts it in a session of its own, with all files in one directory. Without a port, it takes a free one."""
         self.port, names_port = port or free_port(), free_port()
         self.home = pathlib.Path(tempfile.mkdtemp(prefix="larder-test-rabbitmq-"))
@@ -62,6 +64,8 @@ class RabbitMq:
             "RABBITMQ_LOG_BASE": "log",
             "RABBITMQ_CONF_ENV_FILE": "empty",
             "RABBITMQ_CONFIG_FILE": "rabbitmq.conf",
+            "RABBITMQ_CONFIG_FILES": "conf.d",
+            "RABBITMQ_ADVANCED_CONFIG_FILE": "advanced.config",
             "RABBITMQ_ENABLED_PLUGINS_FILE": "plugins",
             "RABBITMQ_PID_FILE": "pid",
         }
@@ -71,6 +75,7 @@ class RabbitMq:
             "RABBITMQ_DIST_PORT": str(free_port()),
             "ERL_EPMD_PORT": str(names_port),
             "ERL_EPMD_ADDRESS": "127.0.0.1",
+            "RABBITMQ_SERVER_ADDITIONAL_ERL_ARGS": f"-kernel inet_dist_use_interface {{127,0,0,1}} {erlang_flags}",
         }
         with open(self.home / "output", "wb") as log:
             quiet: dict[str, Any] = {"stdin": subprocess.DEVNULL, "stdout": log, "stderr": log}
@@ -85,11 +90,18 @@ class RabbitMq:
 
     def wait(self) -> None:
         """Waits until it accepts connections."""
-        wait_until(lambda: Wire(self.port), "RabbitMQ starts", timeout=300, ignore=OSError).close()
+
+        def connect() -> Wire:
+            if self.process.poll() is not None:
+                raise RuntimeError(f"RabbitMQ has exited:\n{(self.home / 'output').read_text()[-2000:]}")
+            return Wire(self.port)
+
+        wait_until(connect, "RabbitMQ starts", timeout=300, ignore=OSError).close()
 
     def stop(self) -> None:
         """Ends its session and removes its files."""
-        os.killpg(self.process.pid, signal.SIGKILL)
+        with contextlib.suppress(ProcessLookupError):
+            os.killpg(self.process.pid, signal.SIGKILL)
         self.process.wait()
         self.names.kill()
         self.names.wait()
