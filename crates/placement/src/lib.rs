@@ -1,0 +1,14 @@
+//! Decides which nodes store a blob file. All functions are pure.
+//!
+//! | file | contents |
+//! |---|---|
+//! | `ring.rs` | a weighted consistent-hash ring with virtual nodes and zones |
+//! | `layout.rs` | the ring with the state of each node: where an upload goes, and which copies to add or remove |
+//!
+//! Deliberately not here: finding out where files are, and moving them (`service::cluster`).
+
+mod layout;
+mod ring;
+
+pub use layout::{Layout, NodeState, Plan, ROOM_BYTES_MIN};
+pub use ring::{NodeId, Ring, RingNode, WEIGHT_MAX};
