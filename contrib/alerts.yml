@@ -31,6 +31,16 @@ groups:
         expr: larder_cluster_member_diverged > 0
         annotations:
           summary: "The data of member {{ $labels.member }} differs from the others. `larder cluster status` shows the remedy"
+      - alert: LarderBlobFilesUnderReplicated
+        expr: larder_blob_files_under_replicated > 0
+        for: 1h
+        annotations:
+          summary: "Blob files have too few copies. `larder cluster moves` shows the repair"
+      - alert: LarderBlobFilesUnavailable
+        expr: larder_blob_files_unavailable > 0
+        for: 1m
+        annotations:
+          summary: "Blob files are on no member that answers. Start the members that are down"
       - alert: LarderClockSkewed
         expr: abs(larder_clock_skew_seconds) > 2
         for: 5m

@@ -86,6 +86,7 @@ def test_two_wiped_nodes_form_no_cluster_and_join_the_rescued_survivor(start_clu
 def test_a_rolled_back_member_is_replaced_and_keeps_its_blob_files(start_cluster, tmp_path):
     """With five members, the leader keeps its quorum while two of them are away."""
     cluster = start_cluster(size=5, peers=True)
+    eventually(lambda: cluster.leader().call("CLUSTER", "BLOBCOPIES", "ALL") == b"OK", "every member stores every file")
     fill(cluster)
 
     def roll_back() -> tuple[Node, Node] | None:

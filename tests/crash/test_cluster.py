@@ -24,5 +24,9 @@ def test_the_cluster_recovers_from_each_fault_of_an_operator():
     assert "6 rounds" in run_module("tests.crash.operator_rounds", "--rounds", 6)
 
 
+def test_no_blob_is_lost_or_leaked_when_members_are_killed_during_moves():
+    assert "4 rounds" in run_module("tests.crash.placement_rounds", "--rounds", 4)
+
+
 def test_a_loss_planted_after_an_operators_fault_is_reported():
     assert "reported: " in run_module("tests.crash.operator_rounds", "--plant", "--only", "move", "--rounds", 1)

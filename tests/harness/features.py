@@ -9,8 +9,9 @@ from tests.harness.cluster import Node
 from tests.harness.server import Server
 from tests.harness.waiting import wait_until
 
-PEER_IDENTITY = 256
+BLOB_PLACEMENT, PEER_IDENTITY = 32, 256
 NAMES = [
+    b"blob-placement",
     b"peer-identity",
     b"clock-exchange",
     b"framed-forwarding",
@@ -43,6 +44,7 @@ def has_accepted(server: Server) -> bool:
 def clear_features(server: Server) -> None:
     """Turns a directory that has never seen an upgrade command into one of release 2f690ea."""
     manifest = bytearray((server.dir / "MANIFEST").read_bytes()[:-4])
+    manifest[14] &= ~BLOB_PLACEMENT
     manifest[15] = 0
     (server.dir / "MANIFEST").write_bytes(with_checksum(bytes(manifest)))
     (server.dir / "FEATURES").unlink(missing_ok=True)

@@ -195,7 +195,7 @@ class Server:
 
     def blob_files(self) -> list[Path]:
         """Returns the files of the blob store."""
-        return [path for path in (self.dir / "blobs").rglob("*") if path.is_file()]
+        return [path for path in (self.dir / "blobs").rglob("*") if path.is_file() and path.name != "PLACED"]
 
     def rss_bytes(self, kind: str = "VmRSS") -> int:
         """Returns the resident memory of the process. The kind `RssAnon` excludes the program's code."""

@@ -20,6 +20,7 @@
 //! | `space.rs`  | how much uploads may still write                        |
 //! | `held.rs`   | the pieces of one moment, for a backup                  |
 //! | `members.rs`| in a cluster: pieces that this member lacks, and others' |
+//! | `placed.rs` | in a cluster: a member that stores only its share       |
 //!
 //! # What keeps bytes and names together
 //! A name is journaled only after its piece was synced. The piece is moved out of `new` only after the name is durable. So a
@@ -34,6 +35,7 @@ mod held;
 mod layout;
 mod members;
 mod piece;
+mod placed;
 mod space;
 mod store;
 mod writer;
@@ -42,5 +44,6 @@ pub use held::{Held, HeldPiece};
 pub use layout::{BLOCK_BYTES, PIECE_BYTES_MAX};
 pub use members::{Copying, LACKS_ANY_PATH, LOOK_EVERY, Spread};
 pub use piece::{Piece, ReadError};
+pub use placed::{PLACED_PATH, Trim};
 pub use store::{Changes, Pins, Store, Unnamed, places};
 pub use writer::{BUFFER_BYTES, Writer};

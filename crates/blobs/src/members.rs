@@ -1,4 +1,4 @@
-//! The pieces of a member of a cluster. Every voting member keeps every piece.
+//! The pieces of a member of a cluster. Every member keeps every piece, until it is placed (`placed.rs`).
 //!
 //! ```text
 //! leader   new/<id> ─► copied to a majority while it is written ─► synced there and here ─► the name is journaled
@@ -100,7 +100,28 @@ impl Store {
         let ids = self.ids_in(WANTED_DIR)?.into_iter().collect();
         let wanted = Wanted { ids, last: PieceId([0; 16]), lacks_any, urgent: BTreeSet::new(), dropped: None };
         self.state.lock().wanted = Some(wanted);
+        self.read_placement()
+    }
+
+    /// A placed member fetches only what the leader tells it to.
+    pub(crate) fn forget_all_wanted(&self) -> io::Result<()> {
+        if let Some(wanted) = &mut self.state.lock().wanted {
+            wanted.ids.clear();
+            (wanted.lacks_any, wanted.dropped) = (false, None);
+        }
+        for name in self.names_in(WANTED_DIR)? {
+            found(self.disk.remove(&format!("{WANTED_DIR}/{name}")))?;
+        }
         Ok(())
+    }
+
+    /// The files of a placed member do not show which pieces have a name. Call it while `moves` is locked.
+    fn ensure_complete(&self) -> io::Result<()> {
+        if self.is_placed() {
+            Err(io::Error::other("this member stores only its share of the blob files"))
+        } else {
+            Ok(())
+        }
     }
 
     fn names_in(&self, dir: &str) -> io::Result<Vec<String>> {
@@ -148,7 +169,7 @@ impl Store {
     pub fn take_in(&self, piece: crate::Unnamed) -> io::Result<()> {
         let id = piece.name();
         let _moves = self.moves.lock();
-        if self.is_wanted(id) { self.bring_home(id).map(drop) } else { Ok(()) }
+        if self.is_wanted(id) || self.is_placed() { self.bring_home(id).map(drop) } else { Ok(()) }
     }
 
     /// As [`Store::take_in`], for a piece with the bytes of one that may be here.
@@ -193,11 +214,11 @@ impl Store {
     /// that the piece is missing.
     pub(crate) fn want_again(&self, id: PieceId) -> io::Result<()> {
         self.note_wanted(id)?;
-        if self.is_member() { self.disk.sync_dir(WANTED_DIR) } else { Ok(()) }
+        if self.is_wanted(id) { self.disk.sync_dir(WANTED_DIR) } else { Ok(()) }
     }
 
     fn note_wanted(&self, id: PieceId) -> io::Result<()> {
-        if !self.is_member() {
+        if !self.is_member() || self.is_placed() {
             return Ok(());
         }
         self.ensure_dir(WANTED_DIR)?;
@@ -243,8 +264,8 @@ impl Store {
     /// Whether a reader should look again for a piece that is not here, after [`LOOK_EVERY`]. It has done so `waits` times. If
     /// another member has the piece, it is fetched before others.
     pub fn may_arrive(&self, id: PieceId, waits: u32) -> bool {
-        let mut state = self.state.lock();
-        let Some(wanted) = &mut state.wanted else { return false };
+        let state = &mut *self.state.lock();
+        let (Some(wanted), None) = (&mut state.wanted, &state.placed) else { return false };
         let is_wanted = wanted.ids.contains(&id);
         if is_wanted {
             wanted.urgent.insert(id);
@@ -305,6 +326,7 @@ impl Store {
     pub fn named(&self, first: u8) -> io::Result<Vec<PieceId>> {
         // A piece that arrived between the two looks would be in neither.
         let _moves = self.moves.lock();
+        self.ensure_complete()?;
         let mut ids: BTreeSet<PieceId> = self.ids_in(&home_dir(first))?.into_iter().collect();
         let state = self.state.lock();
         ids.extend(state.wanted.iter().flat_map(|wanted| &wanted.ids).filter(|id| id.0[0] == first));
@@ -420,6 +442,7 @@ impl Store {
     pub fn has_name(&self, id: PieceId) -> io::Result<bool> {
         // As in [`Store::named`].
         let _moves = self.moves.lock();
+        self.ensure_complete()?;
         Ok(self.is_at_home(id)? || self.is_wanted(id))
     }
 

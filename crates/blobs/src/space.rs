@@ -54,6 +54,13 @@ impl Space {
         Ok(())
     }
 
+    /// What could still be promised.
+    pub(crate) fn room_bytes(&self, disk: &dyn Disk) -> io::Result<u64> {
+        let taken =
+            self.promised_bytes.load(Ordering::Relaxed).saturating_add(self.spare_bytes.load(Ordering::Relaxed));
+        Ok(disk.free_bytes()?.saturating_sub(taken))
+    }
+
     /// Takes back what was not needed.
     pub(crate) fn release(&self, promise: &mut Promise) {
         self.promised_bytes.fetch_sub(std::mem::take(&mut promise.bytes), Ordering::Relaxed);

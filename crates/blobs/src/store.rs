@@ -3,6 +3,7 @@
 use crate::held::Holds;
 use crate::members::{Spread, Wanted};
 use crate::piece::{Piece, ReadError};
+use crate::placed::Placed;
 use crate::space::{Promise, Space};
 use crate::writer::Writer;
 use base::PieceId;
@@ -71,7 +72,7 @@ pub struct Store {
 #[derive(Default)]
 pub(crate) struct State {
     /// How many readers each piece has.
-    readers: BTreeMap<PieceId, u32>,
+    pub(crate) readers: BTreeMap<PieceId, u32>,
     /// Files in `gone`.
     pub(crate) gone: BTreeSet<PieceId>,
     /// Copies that are being made of everything.
@@ -83,6 +84,8 @@ pub(crate) struct State {
     pub(crate) moved: BTreeSet<String>,
     /// Only a member of a cluster has this.
     pub(crate) wanted: Option<Wanted>,
+    /// Only a member that stores its share of the pieces has this.
+    pub(crate) placed: Option<Placed>,
 }
 
 impl Store {
@@ -160,12 +163,13 @@ impl Store {
     /// `Absent`: there is no such piece. Some file systems have no links.
     pub fn copy(self: &Arc<Self>, source: PieceId, id: PieceId) -> Result<Unnamed, ReadError> {
         let mut waits = 0;
-        let copied = loop {
+        let mut copied = loop {
             match self.link(source, id) {
                 Err(ReadError::Absent(_)) if self.wait_for(source, &mut waits) => {}
                 linked => break linked?,
             }
         };
+        copied.is_own_upload = true;
         if let Some(spread) = self.spread.get() {
             let copying = spread.begin(id, source, self.disk.open(&new_path(id))?);
             copying.written(copied.bytes, Some(copied.crc64));
@@ -285,9 +289,16 @@ impl Store {
         let _moves = self.moves.lock();
         for id in &changes.kept {
             self.state.lock().holds.note_moved(*id);
-            if !self.bring_home(*id)? {
+            if self.with_placed(|placed| placed.staged.remove(id)) == Some(true) {
+                self.settle_dropped(*id)?;
+            } else if !self.bring_home(*id)? {
                 self.want(*id)?;
             }
+        }
+        if self.is_placed() {
+            // A client of the leader may still be reading them from here.
+            self.mark_obsolete(changes.dropped.iter().copied());
+            return Ok(());
         }
         changes.dropped.iter().try_for_each(|id| self.settle_dropped(*id))
     }
@@ -464,12 +475,14 @@ pub struct Unnamed {
     crc64: u64,
     era: u64,
     is_named: bool,
+    /// This node has sent it to other members, which must delete it if it gets no name.
+    pub(crate) is_own_upload: bool,
 }
 
 impl Unnamed {
     pub(crate) fn new(store: Arc<Store>, id: PieceId, bytes: u64, crc64: u64, era: u64) -> Unnamed {
         store.state.lock().uploads.insert(id);
-        Unnamed { store, id, bytes, crc64, era, is_named: false }
+        Unnamed { store, id, bytes, crc64, era, is_named: false, is_own_upload: false }
     }
 
     /// Whether it may get a name. If not, the other members of the cluster may have removed it.
@@ -504,6 +517,8 @@ impl Drop for Unnamed {
         if !self.is_named {
             // If this fails, the next start removes the file.
             drop(self.store.disk.remove(&new_path(self.id)));
+            self.store.with_placed(|placed| placed.staged.remove(&self.id));
+            self.store.mark_obsolete(self.is_own_upload.then_some(self.id));
         }
         self.store.state.lock().uploads.remove(&self.id);
     }

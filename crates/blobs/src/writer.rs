@@ -173,7 +173,8 @@ impl Writer {
         }
         self.is_finished = true;
         let (store, sum) = (Arc::clone(&self.store), self.sum.value());
-        let unnamed = Unnamed::new(store, self.id, self.written_bytes, sum, self.era);
+        let mut unnamed = Unnamed::new(store, self.id, self.written_bytes, sum, self.era);
+        unnamed.is_own_upload = !self.is_received();
         self.store.sync_new()?;
         self.copying.take().map_or(Ok(()), Copying::settle)?;
         Ok(unnamed)

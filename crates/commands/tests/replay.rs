@@ -66,6 +66,7 @@ const TEMPLATES: &[(&str, &str)] = &[
     ("bzmpop", "0 2 zset zset MIN COUNT 2|0 1 zset MAX"),
     ("bzpopmax", "zset zset 0"),
     ("bzpopmin", "zset zset 0|zset 0"),
+    ("cluster", "BLOBCOPIES 5|BLOBCOPIES ALL"),
     ("copy", "key key|key key REPLACE|key key DB db REPLACE"),
     ("decr", "key"),
     ("decrby", "key int"),
@@ -432,6 +433,7 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
 /// Runs the steps and notes which commands wrote.
 fn run(steps: &[Step], wrote: &mut BTreeSet<String>) -> Node {
     let mut node = Node::new();
+    node.host.is_member.store(true, std::sync::atomic::Ordering::Relaxed);
     let mut session = Node::connect(1);
     for line in BEGINNING {
         let reply = String::from_utf8_lossy(&node.line(&mut session, line).reply).into_owned();

@@ -8,7 +8,7 @@
 use crate::size::{format_bytes, parse_bytes};
 
 /// The types of value.
-#[derive(Debug)]
+#[derive(Clone, Copy, Debug)]
 pub enum Kind {
     /// `yes` or `no`.
     Flag,

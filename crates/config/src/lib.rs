@@ -53,7 +53,7 @@ pub use settings::{ChangedSetting, Entry, PORTS, SetError, Settings, Source};
 pub use shell::shell_word;
 
 /// One setting. Its flag, variable and TOML key are computed from `name`.
-#[derive(Debug)]
+#[derive(Clone, Copy, Debug)]
 pub struct Setting {
     /// Lowercase with dashes. Also the flag, the TOML key and a CONFIG parameter.
     pub name: &'static str,

@@ -1,30 +1,21 @@
 //! The settings that have an effect: one row each, in the order of help and documentation.
 //!
-//! Parameters that exist only for Redis clients are in `compat.rs`.
+//! Parameters that exist only for Redis clients are in `compat.rs`, and the settings of a cluster in `table/cluster.rs`.
 //!
 //! To add a setting, add a row. If the running server reads it often, add a reader to `readers.rs`.
 
+use self::cluster::CLUSTER;
 use crate::Effect::{Real, Secret};
-use crate::Group::{Cluster, Memory, Network, Observability, Security, Storage};
+use crate::Group::{Memory, Network, Observability, Security, Storage};
 use crate::Reload::{Live, Protected, Start};
 use crate::choices::{CHANNEL_DEFAULTS, LOG_FORMATS, LOG_LEVELS, POLICIES, RDB_VERSION_CHECKS, SYNC, TLS_AUTH_CLIENTS};
 use crate::kind::Kind;
 use crate::{Setting, special};
 
+mod cluster;
+
 const INT_MAX: i64 = i32::MAX as i64;
 const PORT_MAX: i64 = u16::MAX as i64;
-
-/// What most settings of a cluster have in common.
-const CLUSTER: Setting = Setting {
-    name: "",
-    also: &[],
-    kind: Kind::Text,
-    default: "",
-    reload: Start,
-    effect: Real,
-    group: Cluster,
-    summary: "",
-};
 
 /// What the settings of users and TLS have in common.
 const SECURITY: Setting = Setting { group: Security, ..CLUSTER };
@@ -42,7 +33,15 @@ const MONITORING: Setting = Setting {
 };
 
 /// Every setting that has an effect.
-pub static SETTINGS: &[Setting] = &[
+pub static SETTINGS: &[Setting] = &{
+    let mut all = [CLUSTER; NODE_SETTINGS.len() + cluster::SETTINGS.len()];
+    let (first, rest) = all.split_at_mut(NODE_SETTINGS.len());
+    first.copy_from_slice(NODE_SETTINGS);
+    rest.copy_from_slice(cluster::SETTINGS);
+    all
+};
+
+const NODE_SETTINGS: &[Setting] = &[
     Setting {
         name: "bind",
         also: &[],
@@ -816,63 +815,5 @@ pub static SETTINGS: &[Setting] = &[
         default: "0",
         summary: "Latency in milliseconds at which the latency monitor records an event; 0 disables the monitor",
         ..MONITORING
-    },
-    Setting {
-        name: "cluster-port",
-        kind: Kind::Integer { min: 0, max: PORT_MAX },
-        default: "0",
-        summary: "TCP port for traffic between cluster nodes. Setting it on a single node forms a cluster; with 0, a single node stays single. A member keeps its port",
-        ..CLUSTER
-    },
-    Setting {
-        name: "cluster-peers",
-        summary: "Comma-separated addresses of the first nodes of a cluster, as host or host:port; the same on every node. If all of them are empty, they form a cluster; otherwise an empty node joins it",
-        ..CLUSTER
-    },
-    Setting {
-        name: "join",
-        summary: "Address of a node in the cluster to join, as host or host:port; the data directory must be empty",
-        ..CLUSTER
-    },
-    Setting {
-        name: "cluster-secret",
-        effect: Secret,
-        summary: "Shared secret that authenticates the nodes of a cluster; if empty, one is generated and stored in the data directory",
-        ..CLUSTER
-    },
-    Setting {
-        name: "cluster-host",
-        summary: "Host name or IP address that this node advertises to other nodes and to clients; detected if empty",
-        ..CLUSTER
-    },
-    Setting {
-        name: "cluster-tls",
-        kind: Kind::Flag,
-        default: "no",
-        summary: "Use TLS between nodes, with the same certificate files as `tls-port`. Each certificate must name the host of its node",
-        ..CLUSTER
-    },
-    Setting {
-        name: "cluster-enabled",
-        kind: Kind::Flag,
-        default: "no",
-        summary: "Redirect clients to the leader with MOVED, as Redis Cluster does, instead of forwarding their commands",
-        ..CLUSTER
-    },
-    Setting {
-        name: "cluster-verify-interval",
-        kind: Kind::Integer { min: 0, max: INT_MAX },
-        default: "21600",
-        reload: Live,
-        summary: "Seconds between background comparisons of the members' data; 0 disables them",
-        ..CLUSTER
-    },
-    Setting {
-        name: "sentinel-master-names",
-        kind: Kind::Words(special::master_names),
-        default: "larder mymaster",
-        reload: Live,
-        summary: "Names under which SENTINEL MASTERS lists the leader",
-        ..CLUSTER
     },
 ];

@@ -8,6 +8,7 @@
 //!                       {bucket}p<upload:16><first>  a run of the parts of an upload, by number
 //!                       {bucket}u<first>           a run of uploads without a name: name, 0, id of 16 bytes
 //!                       {ACCESSKEY}k               an access key of the S3 API, a string
+//!                       {PLACEMENT}s               the number of copies of a blob file in a cluster, an integer; 0 means all
 //! database of bodies    {bucket}<number:8>         the bytes of a small blob, or the list of a large one's files: strings
 //! ```
 //!
@@ -16,6 +17,8 @@
 //!
 //! Deliberately not here: what properties and records say (`commands/src/blobs`).
 
+use crate::entry::Stored;
+use crate::{Keyspace, NAMES_DB};
 use base::PieceId;
 
 /// Longest name of a bucket.
@@ -24,6 +27,22 @@ pub const BUCKET_BYTES_MAX: usize = 63;
 pub const NAME_BYTES_MAX: usize = 1024;
 /// Longest record. A run may exceed its limit by one name.
 pub const RECORD_BYTES_MAX: usize = 12 << 10;
+
+/// The key with the number of copies of a blob file. Its partition is that of the text in braces.
+pub(crate) const BLOB_COPIES_KEY: &[u8] = b"{PLACEMENT}s";
+
+impl Keyspace {
+    /// The number of copies of a blob file, if it has been set. 0 means one on every member. Locks a partition.
+    pub fn blob_copies(&self) -> Option<u64> {
+        let partition = self.lock(self.partition_of(BLOB_COPIES_KEY));
+        match partition.index(NAMES_DB).entry(partition.find(NAMES_DB, BLOB_COPIES_KEY)?).stored() {
+            Stored::Int(count) => u64::try_from(count).ok(),
+            Stored::Inline(text) => base::number::parse_i64(text).and_then(|count| u64::try_from(count).ok()),
+            // An integer is never spilled. If it were, this answer would remove no copy.
+            _ => Some(0),
+        }
+    }
+}
 
 /// Files with bytes of blobs that gained a name, and files that lost it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -65,11 +65,29 @@ struct Named {
 /// As [`inspect::check`].
 pub fn check(disk: &Arc<dyn Disk>, files_of: FilesOf) -> Result<Report, OpenError> {
     let _lock = inspect::lock(disk)?;
+    let Some(mut found) = scan(disk, files_of, true)? else { return Ok(Report::default()) };
+    found.look_for_nameless()?;
+    Ok(found.report)
+}
+
+/// The files that the blobs in a directory need, sorted. No server may be using the directory.
+///
+/// # Errors
+/// As [`inspect::check`].
+pub fn needed(disk: &Arc<dyn Disk>, files_of: FilesOf) -> Result<Vec<PieceId>, OpenError> {
+    let mut ids = scan(disk, files_of, false)?.map_or_else(Vec::new, |found| found.named);
+    ids.sort_unstable();
+    ids.dedup();
+    Ok(ids)
+}
+
+/// Finds all files with a name. Returns `None` if there cannot be any.
+fn scan(disk: &Arc<dyn Disk>, files_of: FilesOf, reads_files: bool) -> Result<Option<Check>, OpenError> {
     let manifest = read_file(&**disk, MANIFEST_PATH)?.and_then(|bytes| Manifest::decode(&bytes).ok());
     // The manifest names the feature a little later than the first file is there.
-    let has_blobs = |manifest: &Manifest| manifest.features.has(Features::BLOBS) || has_files(disk);
+    let has_blobs = |manifest: &Manifest| !reads_files || manifest.features.has(Features::BLOBS) || has_files(disk);
     let Some(manifest) = manifest.filter(has_blobs) else {
-        return Ok(Report::default());
+        return Ok(None);
     };
     let mut found = Check {
         disk: Arc::clone(disk),
@@ -77,6 +95,8 @@ pub fn check(disk: &Arc<dyn Disk>, files_of: FilesOf) -> Result<Report, OpenErro
         store: Store::new(Arc::clone(disk)),
         files_of,
         is_member: manifest.features.has(Features::CLUSTER),
+        is_placed: disk.open(blobs::PLACED_PATH).is_ok(),
+        reads_files,
         missing_count: 0,
         tail: Tail::default(),
         named: Vec::new(),
@@ -86,8 +106,7 @@ pub fn check(disk: &Arc<dyn Disk>, files_of: FilesOf) -> Result<Report, OpenErro
     let partitions: Vec<PartitionId> = (0..manifest.partition_count).map(PartitionId).collect();
     found.read_tail(&partitions)?;
     partitions.into_iter().try_for_each(|id| found.partition(id))?;
-    found.look_for_nameless()?;
-    Ok(found.report)
+    Ok(Some(found))
 }
 
 fn has_files(disk: &Arc<dyn Disk>) -> bool {
@@ -103,7 +122,10 @@ struct Check {
     files_of: FilesOf,
     /// The directory is that of a member of a cluster.
     is_member: bool,
-    /// Files that it will fetch from the others.
+    /// It stores only its share of the files, and the leader tells it which to delete.
+    is_placed: bool,
+    reads_files: bool,
+    /// Files that are on other members.
     missing_count: u64,
     tail: Tail,
     /// All files with a name.
@@ -189,9 +211,14 @@ impl Check {
             return;
         }
         self.named.push(id);
+        if !self.reads_files {
+            return;
+        }
         match read(&self.store, id, named.bytes) {
             Ok(bytes) => self.bytes += bytes,
-            Err(ReadError::Absent(_)) if may_have || self.store.will_fetch(id) => self.missing_count += 1,
+            Err(ReadError::Absent(_)) if may_have || self.is_placed || self.store.will_fetch(id) => {
+                self.missing_count += 1
+            }
             Err(what) if named.name.is_empty() => self.report.problems.push(format!("blobs: {what}")),
             Err(what) => self.report.problems.push(format!("the blob {}: {what}", named.name)),
         }
@@ -202,9 +229,10 @@ impl Check {
         let lost_count = self.report.problems.len();
         let (named, dropped, problems) = (&self.named, &self.tail.dropped, &mut self.report.problems);
         let lacks_any = self.store.lacks_any().map_err(|error| io_error("open", blobs::LACKS_ANY_PATH, error))?;
+        let may_have_orphans = lacks_any || self.is_placed;
         let listed = self.store.each_at_home(|id, path| {
             // The next start removes what the journal's end has dropped.
-            if !lacks_any && named.binary_search(&id).is_err() && !dropped.contains(&id) {
+            if !may_have_orphans && named.binary_search(&id).is_err() && !dropped.contains(&id) {
                 problems.push(format!("{path}: orphaned file, no blob refers to it"));
             }
         });
@@ -213,8 +241,9 @@ impl Check {
         let read_count = self.named.len() as u64 - self.missing_count;
         self.report.facts.push(format!("blobs: {read_count} files, {} bytes read back", self.bytes));
         if 0 < self.missing_count {
-            let fact = format!("blobs: {} files have not been fetched from other members yet", self.missing_count);
-            self.report.facts.push(fact);
+            let state =
+                if self.is_placed { "are on other members" } else { "have not been fetched from other members yet" };
+            self.report.facts.push(format!("blobs: {} files {state}", self.missing_count));
         }
         Ok(())
     }

@@ -142,8 +142,7 @@ impl Node {
             return Ok(None);
         }
         let ids = store.not_uploaded(ids);
-        // A command that has just taken an upload still holds a partition, and names the files before it lets go.
-        self.keyspace.ids().for_each(|id| drop(self.keyspace.lock(id)));
+        self.await_blob_commands();
         self.settle_blobs()?;
         let waiting: BTreeSet<PieceId> =
             self.blobs.waiting.lock().iter().flat_map(|(_, pieces)| pieces.kept.iter().copied()).collect();
@@ -154,6 +153,12 @@ impl Node {
             }
         }
         Ok((cluster.gate.leader_epoch() == epoch).then_some(unnamed))
+    }
+
+    /// Waits for commands that have just taken an upload. Each still holds a partition, and names the files before it
+    /// releases that.
+    pub fn await_blob_commands(&self) {
+        self.keyspace.ids().for_each(|id| drop(self.keyspace.lock(id)));
     }
 
     /// No other member has this file, which is wanted here, and this one has applied all that their logs had. Returns whether a

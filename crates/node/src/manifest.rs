@@ -38,6 +38,8 @@ macro_rules! negotiated_features {
 
 // Each change of a journal or wire format adds a row.
 negotiated_features! {
+    /// Members may store only their share of the blob files.
+    BLOB_PLACEMENT = 32, "blob-placement";
     /// Every connection between members carries the cluster ID and the number of the member that opens it.
     PEER_IDENTITY = 256, "peer-identity";
     /// Members compare their clocks over connections of their own.

@@ -21,6 +21,7 @@ use self::upload::{Checksummer, run_blocking};
 use crate::Server;
 use base::PieceId;
 use env::ReadMode;
+use std::io;
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -54,7 +55,7 @@ impl BlobIo<'_> {
         pieces: Vec<(PieceId, u64)>,
         range: Range<u64>,
     ) -> Result<BlobReader, ReadError> {
-        BlobReader::open(&self.0.node.blobs.store, pins, pieces, range.start, range.end).await
+        BlobReader::open(self.0, pins, pieces, range.start, range.end).await
     }
 
     /// Makes links to the files of a blob, for a copy.
@@ -62,6 +63,13 @@ impl BlobIo<'_> {
     /// # Errors
     /// `Absent` if the blob was deleted or replaced meanwhile.
     pub async fn link(self, pieces: &[(PieceId, u64)]) -> Result<Vec<Unnamed>, ReadError> {
+        if self.0.node.blobs.store.is_placed() {
+            let mut copies = Vec::new();
+            for (source, _) in pieces {
+                copies.push(self.0.placer.link(*source).await?);
+            }
+            return Ok(copies);
+        }
         let (server, pieces) = (Arc::clone(self.0), pieces.to_vec());
         let link = move |(source, _): (PieceId, u64)| server.node.blobs.store.copy(source, random_id(&server));
         run_blocking(move || pieces.into_iter().map(link).collect()).await
@@ -111,21 +119,28 @@ fn concatenate(server: &Server, files: &[Unnamed], checksums: &mut dyn Checksumm
     let store = &server.node.blobs.store;
     let bytes = files.iter().map(Unnamed::bytes).sum();
     let (mut writer, mut joined) = (store.begin(random_id(server), Some(bytes))?, Vec::new());
+    let mut append = |mut rest: &[u8]| -> io::Result<()> {
+        checksums.update(rest);
+        while !rest.is_empty() {
+            if writer.is_full() {
+                joined.push(std::mem::replace(&mut writer, store.begin(random_id(server), None)?).finish()?);
+            }
+            rest = &rest[writer.take(rest)..];
+            if writer.must_flush() {
+                writer.flush()?;
+            }
+        }
+        Ok(())
+    };
     let mut block = Vec::new();
     for file in files {
-        let piece = store.open(file.id())?;
-        for index in 0..piece.block_count() {
-            piece.read_block(index, &mut block, ReadMode::Wait)?;
-            checksums.update(&block);
-            let mut rest = &block[..];
-            while !rest.is_empty() {
-                if writer.is_full() {
-                    joined.push(writer.finish()?);
-                    writer = store.begin(random_id(server), None)?;
-                }
-                rest = &rest[writer.take(rest)..];
-                if writer.must_flush() {
-                    writer.flush()?;
+        match store.open(file.id()) {
+            Err(ReadError::Absent(id)) if store.is_placed() => _ = server.placer.remote(id)?.read_all(&mut append)?,
+            opened => {
+                let piece = opened?;
+                for index in 0..piece.block_count() {
+                    piece.read_block(index, &mut block, ReadMode::Wait)?;
+                    append(&block)?;
                 }
             }
         }

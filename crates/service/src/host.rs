@@ -357,6 +357,10 @@ impl Host for ServerHost {
         self.node.features.is_enabled(node::manifest::Features::SHARED_BODIES)
     }
 
+    fn has_blob_placement(&self) -> bool {
+        self.node.features.is_enabled(node::manifest::Features::BLOB_PLACEMENT)
+    }
+
     fn cluster(&self) -> Option<ClusterView> {
         cluster::view(&self.node, &self.settings)
     }

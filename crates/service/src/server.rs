@@ -2,6 +2,7 @@
 
 use crate::clients::ClientRegistry;
 use crate::cluster::Credentials;
+use crate::cluster::placed::Placer;
 use crate::cluster::verify::Verifier;
 use crate::deleted_users::UserRecord;
 use crate::host::ServerHost;
@@ -42,6 +43,7 @@ pub struct Server {
     restarts: AtomicBool,
     cluster_credentials: Option<Credentials>,
     pub(crate) verifier: Arc<Verifier>,
+    pub(crate) placer: Arc<Placer>,
     /// Certificates and keys.
     pub tls: Arc<Tls>,
     pub(crate) listeners: Mutex<Vec<ActiveListener>>,
@@ -84,6 +86,7 @@ impl Server {
             restarts: AtomicBool::new(false),
             cluster_credentials,
             verifier: Arc::default(),
+            placer: Arc::default(),
             tls,
             listeners: Mutex::new(Vec::new()),
         }

@@ -6,6 +6,7 @@
 //! CLUSTER HELP lists the commands.
 
 mod args;
+mod blobs;
 mod verify;
 
 pub use args::{ClusterRequest, ClusterTask};
@@ -50,8 +51,11 @@ pub fn run(request: ClusterRequest, loaded: Loaded, out: &mut dyn Write) -> Exit
             .map(|command| join_instructions(&command)),
         ClusterTask::Remove { id, may_lose_blobs } => {
             let words: [&[u8]; 4] = [b"CLUSTER", b"FORGET", id.as_bytes(), b"LOSEBLOBS"];
-            change(&server, &loaded, if *may_lose_blobs { &words } else { &words[..3] })
+            blobs::remove(&server, &loaded, if *may_lose_blobs { &words } else { &words[..3] })
         }
+        ClusterTask::Moves => blobs::moves(&server, &loaded),
+        ClusterTask::Wait(seconds) => blobs::wait(&server, &loaded, seconds.map(Duration::from_secs)),
+        ClusterTask::BlobCopies(count) => change(&server, &loaded, &[b"CLUSTER", b"BLOBCOPIES", count.as_bytes()]),
         ClusterTask::Transfer(None) => change(&server, &loaded, &[b"CLUSTER", b"FAILOVER"]),
         ClusterTask::Transfer(Some(id)) => change(&server, &loaded, &[b"CLUSTER", b"FAILOVER", b"TO", id.as_bytes()]),
         ClusterTask::Upgrade => upgrade(&server, &loaded),
@@ -80,6 +84,9 @@ pub fn run(request: ClusterRequest, loaded: Loaded, out: &mut dyn Write) -> Exit
         }
         Err(Failure::Refused(why)) if why.starts_with("unknown subcommand") && task == ClusterTask::Upgrade => {
             failed(&format!("cannot upgrade: {address} runs an old release"))
+        }
+        Err(Failure::Refused(why)) if why.starts_with("unknown subcommand") => {
+            failed(&format!("{address} or its leader runs an old release, which lacks this command"))
         }
         Err(Failure::Refused(why)) if why == DISABLED => failed(&single),
         Err(Failure::Io(error)) if error.kind() == io::ErrorKind::UnexpectedEof => failed(&format!(
@@ -162,6 +169,10 @@ fn read_status(connection: &mut Connection) -> Result<String, Failure> {
         report => verify::findings(&report?),
     };
     let mut text = table(&connection.execute(&[b"CLUSTER", b"MEMBERS"])?);
+    match connection.execute(&[b"CLUSTER", b"BLOBS"]) {
+        Err(Failure::Refused(_)) => {}
+        report => text.push_str(&blobs::summary(&report?)),
+    }
     text.push_str(&findings);
     text.push_str(&pending);
     if !text.contains(" leader ") {
@@ -257,7 +268,8 @@ fn rescue(data_dir: &Path, out: &mut dyn Write) -> Exit {
                 out,
                 &format!(
                     "Member {me} is now the only member of a new cluster. Removed: {others}.\nStart it as before, and add nodes \
-                     with `larder cluster add`. The removed nodes can only join with an empty data directory.\nNever rescue \
+                     with `larder cluster add`. Start the removed nodes with --join and --keep-blobs: they may have the only \
+                     copies of blob files.\nNever rescue \
                      a second member.\n"
                 ),
             )

@@ -357,6 +357,9 @@ async fn open_files(
     match api.server.blob_io().read(pins, blob.pieces.clone(), part).await {
         Ok(outgoing) => Ok(Some(outgoing)),
         Err(ReadError::Absent(_)) => Ok(None),
+        Err(ReadError::Io(error)) if error.kind() == std::io::ErrorKind::NotConnected => {
+            Err(s3_error!(ServiceUnavailable, "no member that stores this object answers"))
+        }
         Err(error) => {
             tracing::error!(%error, bucket, key, "an object cannot be read");
             Err(s3_error!(InternalError, "the object is damaged or cannot be read; see the server's log"))

@@ -94,7 +94,10 @@ fn body_error(error: &(dyn std::error::Error + Send + Sync)) -> S3Error {
 /// Maps an I/O error while storing an object.
 pub fn write_error(error: &io::Error) -> S3Error {
     if error.kind() == io::ErrorKind::StorageFull {
-        let mut full = s3_error!(ServiceUnavailable, "the disk has no room for this object");
+        let mut full = match error.get_ref() {
+            Some(reason) => s3_error!(ServiceUnavailable, "the cluster has no room for this object: {reason}"),
+            None => s3_error!(ServiceUnavailable, "the disk has no room for this object"),
+        };
         full.set_status_code(hyper::StatusCode::INSUFFICIENT_STORAGE);
         return full;
     }

@@ -80,6 +80,8 @@ pub enum Await {
     AtLevel(Level),
     /// The cluster has changed (CLUSTER FORGET, CLUSTER FAILOVER, CLUSTER UPGRADE): +OK.
     Cluster(ClusterChange),
+    /// The placement of the blob files is known (CLUSTER BLOBS).
+    ClusterBlobs,
     /// The other members have said whether they support the pending features (CLUSTER FEATURES).
     ClusterFeatures,
     /// The result of a comparison of the members is known (CLUSTER VERIFY, CLUSTER LASTVERIFY).

@@ -151,6 +151,11 @@ pub trait Host: Send + Sync {
         true
     }
 
+    /// Whether the feature `blob-placement` is enabled.
+    fn has_blob_placement(&self) -> bool {
+        true
+    }
+
     /// The cluster that this node belongs to; `None` for a single node.
     fn cluster(&self) -> Option<ClusterView> {
         None

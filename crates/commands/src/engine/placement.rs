@@ -62,7 +62,7 @@ impl Placement {
                 | "waitaof",
                 _,
             )
-            | ("cluster", "forget" | "members" | "upgrade" | "verify")
+            | ("cluster", "blobs" | "forget" | "members" | "upgrade" | "verify")
             | (_, "help") => Placement::Anywhere,
             ("cluster", _) => Placement::NodeReport,
             _ => Placement::NodeChange,

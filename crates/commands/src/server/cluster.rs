@@ -54,6 +54,26 @@ pub const CLUSTER: Spec = Spec {
 const SUBCOMMANDS: &[Spec] = &[
     Spec { name: "addslots", ..FOREIGN },
     Spec { name: "addslotsrange", since: "7.0.0", ..FOREIGN },
+    Spec {
+        name: "blobcopies",
+        since: "larder 0.1",
+        arity: Arity::Exactly(3),
+        flags: ADMIN.and(Flags::WRITE),
+        scope: Scope::Whole,
+        summary: "Sets how many members store each blob file. Files are then copied or removed in the background.",
+        syntax: "<count | ALL>",
+        handler: blobcopies,
+        ..SUB
+    },
+    Spec {
+        name: "blobs",
+        since: "larder 0.1",
+        flags: SUB.flags.and(Flags::NO_MULTI),
+        complexity: "O(N) for N members",
+        summary: "Returns the redundancy of the blob files, the disk space of each member, and the moves in progress.",
+        handler: blobs,
+        ..SUB
+    },
     Spec { name: "bumpepoch", ..FOREIGN },
     Spec { name: "count-failure-reports", ..FOREIGN },
     Spec {
@@ -501,6 +521,27 @@ fn change(call: &Call<'_>, view: &ClusterView, change: ClusterChange) -> Result<
         )),
         Some(_) => Ok(for_leader(call, view).unwrap_or(Flow::Await(Await::Cluster(change)))),
     }
+}
+
+fn blobs(call: &mut Call<'_>) -> Result<Flow, Error> {
+    let view = view(call)?;
+    if view.leader.is_none() {
+        return Err(Error::text("CLUSTERDOWN no member leads, so the placement of the blob files is unknown"));
+    }
+    Ok(for_leader(call, &view).unwrap_or(Flow::Await(Await::ClusterBlobs)))
+}
+
+fn blobcopies(call: &mut Call<'_>) -> Result<Flow, Error> {
+    view(call)?;
+    let count =
+        if call.is_word(2, "ALL") { Some(0) } else { parse_i64(call.arg(2)).filter(|count| (2..=100).contains(count)) };
+    let count = count.ok_or(Error::text("ERR the number of copies must be from 2 to 100, or ALL"))?;
+    if count != 0 && !call.host.has_blob_placement() {
+        return Err(Error::text("ERR every member stores every blob file until `larder cluster upgrade`"));
+    }
+    call.tx.put_blob_copies(count.unsigned_abs());
+    call.reply.ok();
+    Ok(Flow::Done)
 }
 
 fn features(call: &mut Call<'_>) -> Result<Flow, Error> {

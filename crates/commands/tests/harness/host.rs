@@ -10,6 +10,7 @@ use base::glob::{Case, glob_matches};
 use base::{DbId, PieceId, TimeMs};
 use commands::Scripts;
 use commands::acl::Users;
+use commands::engine::cluster::ClusterView;
 use commands::engine::host::{
     ClientView, Clients, CommandLog, Host, Latency, LatencyEvent, LatencyHistogram, LogEntry, LogKind, Memory,
     PauseMode, Unblock, Upload, UsersFileKept,
@@ -23,7 +24,7 @@ use env::Clock;
 use keyspace::figures::Figures;
 use sim::SimClock;
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
 /// See the module's text.
@@ -33,6 +34,8 @@ pub struct TestHost {
     settings: Mutex<BTreeMap<String, String>>,
     clients: Mutex<BTreeMap<u64, ClientView>>,
     pub log: Arc<Log>,
+    /// Whether commands see a cluster, which has no members.
+    pub is_member: AtomicBool,
     scripts: Arc<Scripts>,
     hot_keys: HotKeys,
     users: Users,
@@ -54,6 +57,7 @@ impl TestHost {
             settings: Mutex::new(settings.into()),
             clients: Mutex::default(),
             log: Arc::default(),
+            is_member: AtomicBool::new(false),
             scripts: Arc::default(),
             hot_keys: HotKeys::default(),
             users: Users::new(table(), b""),
@@ -72,6 +76,19 @@ impl TestHost {
 }
 
 impl Host for TestHost {
+    fn cluster(&self) -> Option<ClusterView> {
+        let view = ClusterView {
+            id: [1; 16],
+            me: 1,
+            leader: Some(1),
+            term: 1,
+            last: 1,
+            members: Vec::new(),
+            has_cluster_mode: false,
+        };
+        self.is_member.load(Ordering::Relaxed).then_some(view)
+    }
+
     fn users(&self) -> &Users {
         &self.users
     }

@@ -8,7 +8,7 @@ use crate::databases::{BODIES_DB, NAMES_DB};
 use crate::effect;
 use crate::effect::run::{put_pieces, put_run_cut, put_run_put, put_run_remove};
 use crate::entry::Stored;
-use crate::names::{List, access_key_key, body_key, bucket_key, owner_of, settings_key};
+use crate::names::{BLOB_COPIES_KEY, List, access_key_key, body_key, bucket_key, owner_of, settings_key};
 use crate::run::Run;
 use crate::value::{Kind, Value};
 use base::PieceId;
@@ -79,6 +79,11 @@ impl Tx<'_> {
     /// Stores an access key. Without content, it is removed.
     pub fn put_access_key(&mut self, name: &[u8], content: &[u8]) {
         self.put_hidden(name, &access_key_key(name), content);
+    }
+
+    /// Sets the number of copies of a blob file. 0 means one on every member.
+    pub fn put_blob_copies(&mut self, count: u64) {
+        self.put_hidden(BLOB_COPIES_KEY, BLOB_COPIES_KEY, count.to_string().as_bytes());
     }
 
     /// Sets a string in the database of names, or deletes it if it is empty.

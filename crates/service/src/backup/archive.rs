@@ -230,7 +230,7 @@ impl Archive {
     }
 
     fn write_backup(&self) -> Result<i64, Error> {
-        let written = write::write_node(&self.node, &self.data_dir, &self.target)?;
+        let written = write::write_node(&self.node, None, &self.data_dir, &self.target)?;
         tracing::info!(backup = %written.dir.display(), "wrote a backup to start the archive from");
         Ok(written.second)
     }

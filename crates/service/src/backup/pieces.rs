@@ -4,9 +4,11 @@
 
 use super::error::{At, Error};
 use super::write::Draft;
+use crate::cluster::placed::RemoteFiles;
 use base::PieceId;
-use blobs::{Held, HeldPiece, Store, places};
-use env::RealDisk;
+use blobs::{Changes, Held, HeldPiece, ReadError, Store, places};
+use commands::blobs::record::files_of;
+use env::{Disk, RealDisk};
 use node::blob_files;
 use std::collections::BTreeSet;
 use std::fs;
@@ -30,6 +32,54 @@ pub(super) fn copy(held: &Held, draft: &mut Draft<'_>) -> Result<(), Error> {
     added.at(draft.dir)?;
     dirs.insert(draft.dir.join("blobs"));
     dirs.iter().filter(|dir| dir.exists()).try_for_each(|dir| env::sync_dir(dir).map(drop).at(dir))
+}
+
+/// Adds the files that the journal and the checkpoints in `draft` name. Those that this member lacks come from others.
+pub(super) fn collect(remote: &RemoteFiles, draft: &mut Draft<'_>) -> Result<(), Error> {
+    let disk: Arc<dyn Disk> = Arc::new(RealDisk::open(draft.dir).at(draft.dir)?.unhurried());
+    let (store, mut dirs) = (Store::new(Arc::clone(&disk)), BTreeSet::new());
+    for id in blob_files::needed(&disk, files_of)? {
+        let [path, ..] = places(id);
+        let (to, piece) = (draft.dir.join(&path), HeldPiece { id, path });
+        let dir = to.parent().expect("a file is in a directory");
+        if dirs.insert(dir.to_owned()) {
+            fs::create_dir_all(dir).at(dir)?;
+        }
+        if draft.link_previous(&piece.path, &piece.path, None) {
+            continue;
+        }
+        let is_linked = fs::hard_link(draft.data_dir.join(&piece.path), &to).is_ok();
+        if is_linked && blob_files::read(&store, id, None).is_ok() {
+            draft.add(&piece.path, true)?;
+            continue;
+        } else if is_linked {
+            fs::remove_file(&to).at(&to)?;
+        }
+        match download(remote, &store, id) {
+            Ok(()) => draft.add(&piece.path, false)?,
+            // All other data can still be saved.
+            Err(ReadError::Absent(_)) => tracing::error!(%id, "a blob file is on no member, and not in the backup"),
+            Err(error) => return Err(Error::Refused(format!("cannot get the blob file {id}: {error}"))),
+        }
+    }
+    dirs.insert(draft.dir.join("blobs"));
+    dirs.iter().filter(|dir| dir.exists()).try_for_each(|dir| env::sync_dir(dir).map(drop).at(dir))
+}
+
+/// Writes a file from any member to its place in `store`.
+fn download(remote: &RemoteFiles, store: &Arc<Store>, id: PieceId) -> Result<(), ReadError> {
+    let mut writer = store.receive(id, None)?;
+    let crc64 = remote.open(id)?.read_all(|mut rest| {
+        while !rest.is_empty() && !writer.is_full() {
+            rest = &rest[writer.take(rest)..];
+            if writer.must_flush() {
+                writer.flush()?;
+            }
+        }
+        Ok(())
+    })?;
+    let kept = vec![writer.finish_received(crc64)?.name()];
+    Ok(store.settle(&Changes { kept, dropped: Vec::new() })?)
 }
 
 /// `store` reads the blob files of `draft`.

@@ -11,6 +11,7 @@ use super::file_list::{FileList, Kind};
 use super::time::{name_of, second_of};
 use super::{DRAFT, LOCK_PATH, all, node_of, pieces};
 use crate::Server;
+use crate::cluster::placed::RemoteFiles;
 use env::{Disk, File, LockError, Pace, ReadMode, RealDisk};
 use node::{Node, inspect};
 use std::collections::BTreeSet;
@@ -66,11 +67,18 @@ pub fn write(server: &Server, target: &Path) -> Result<Written, String> {
     if !target.is_absolute() {
         return Err("the directory must be a path from the root, since the server resolves it".to_owned());
     }
-    write_node(&server.node, &data_dir, target).map_err(|error| error.to_string())
+    let remote = server.node.blobs.store.is_placed().then(|| RemoteFiles::hold(&server.placer));
+    let remote = remote.transpose().map_err(|error| error.to_string())?;
+    write_node(&server.node, remote.as_ref(), &data_dir, target).map_err(|error| error.to_string())
 }
 
-/// As [`write()`]. Both paths are absolute.
-pub(super) fn write_node(node: &Node, data_dir: &Path, target: &Path) -> Result<Written, Error> {
+/// As [`write()`]. Both paths are absolute. A member that stores only its share of the blob files needs `remote`.
+pub(super) fn write_node(
+    node: &Node,
+    remote: Option<&RemoteFiles>,
+    data_dir: &Path,
+    target: &Path,
+) -> Result<Written, Error> {
     ensure_outside(data_dir, target)?;
     let _lock = RealDisk::open(target).at(target)?.lock(LOCK_PATH).map_err(|error| match error {
         LockError::Held { .. } => Error::Refused(format!("another backup is being written to {}", target.display())),
@@ -89,7 +97,7 @@ pub(super) fn write_node(node: &Node, data_dir: &Path, target: &Path) -> Result<
         pace: Pace::default(),
         written: Written { dir, second, copied_bytes: 0, linked_bytes: 0 },
     };
-    draft.fill(node).inspect_err(|_| {
+    draft.fill(node, remote).inspect_err(|_| {
         // What is left is removed before the next backup.
         let _ = fs::remove_dir_all(&draft_dir);
     })?;
@@ -154,7 +162,7 @@ pub(super) struct Draft<'d> {
 }
 
 impl Draft<'_> {
-    fn fill(&mut self, node: &Node) -> Result<(), Error> {
+    fn fill(&mut self, node: &Node, remote: Option<&RemoteFiles>) -> Result<(), Error> {
         let dirs = node::cluster::files::COPIED_DIRS.map(|dir| self.dir.join(dir));
         dirs.iter().try_for_each(|dir| fs::create_dir_all(dir).at(dir))?;
         OWN_FILES.iter().try_for_each(|path| self.add_own_file(path))?;
@@ -176,7 +184,13 @@ impl Draft<'_> {
             }
             self.add(&file.path, is_linked)?;
         }
-        pieces::copy(&blobs, self)?;
+        match remote {
+            Some(remote) => pieces::collect(remote, self)?,
+            None if node.blobs.store.is_placed() => {
+                return Err(Error::Refused("the cluster has begun to distribute its blob files; try again".to_owned()));
+            }
+            None => pieces::copy(&blobs, self)?,
+        }
         drop(blobs);
         dirs.iter().try_for_each(|dir| env::sync_dir(dir).map(drop).at(dir))?;
         env::in_background(|| read_back(self.dir, &verified)).at(self.dir)??;

@@ -6,11 +6,14 @@
 //!
 //! The first 128 KiB are read before the response header is written, so damage there is a 500. After that, damage ends the
 //! connection before the announced length: a client never takes a damaged body for a complete one. A member of a cluster
-//! fetches a damaged file from another member instead, and goes on.
+//! fetches a damaged file from another member instead, and goes on. A file that this member does not store is read from
+//! one that does.
 //!
 //! Deliberately not here: `sendfile`. It cannot check what it sends.
 
 use super::throttle::throttled;
+use crate::Server;
+use crate::cluster::placed::{Placer, RemotePiece};
 use crate::socket::{End, MinRate, Socket};
 use base::PieceId;
 use blobs::{BLOCK_BYTES, LOOK_EVERY, Piece, Pins, ReadError, Store};
@@ -22,9 +25,15 @@ use std::sync::Arc;
 /// Blocks that are read, checked and sent together. A system call for each would cost more.
 const BLOCKS_AT_ONCE: u64 = 2;
 
+enum Source {
+    Local(Arc<Piece>),
+    Remote(RemotePiece),
+}
+
 /// Reads a byte range of a blob from its files, and verifies their checksums.
 pub struct BlobReader {
     store: Arc<Store>,
+    placer: Arc<Placer>,
     /// Keeps the files until everything is sent.
     _pins: Pins,
     /// The files of the whole blob, and their lengths.
@@ -33,7 +42,7 @@ pub struct BlobReader {
     at: u64,
     end: u64,
     /// The open file, and where in the blob it begins.
-    open: Option<(Arc<Piece>, u64)>,
+    open: Option<(Source, u64)>,
     /// What was read last. It keeps its length, because bytes would be set to zero where it grows again.
     blocks: Vec<u8>,
     /// What of it is sent next.
@@ -54,14 +63,15 @@ impl BlobReader {
     /// # Errors
     /// See [`ReadError`]. `Absent`: the blob has lost its name meanwhile.
     pub(super) async fn open(
-        store: &Arc<Store>,
+        server: &Server,
         pins: Pins,
         pieces: Vec<(PieceId, u64)>,
         at: u64,
         end: u64,
     ) -> Result<BlobReader, ReadError> {
-        let (store, blocks) = (Arc::clone(store), Vec::new());
-        let mut reader = BlobReader { store, _pins: pins, pieces, at, end, open: None, blocks, unsent: 0..0, waits: 0 };
+        let (store, placer, blocks) = (Arc::clone(&server.node.blobs.store), Arc::clone(&server.placer), Vec::new());
+        let mut reader =
+            BlobReader { store, placer, _pins: pins, pieces, at, end, open: None, blocks, unsent: 0..0, waits: 0 };
         reader.read().await?;
         Ok(reader)
     }
@@ -140,35 +150,45 @@ impl BlobReader {
         if self.at == self.end {
             return Ok(());
         }
-        let (piece, start) = self.piece().await?;
+        let (id, start, bytes) = self.next_piece();
+        if self.open.as_ref().is_none_or(|(_, begins)| *begins != start) {
+            let source = match wait_for(&self.store, id, &mut self.waits).await {
+                Err(ReadError::Absent(_)) if self.store.is_placed() => Source::Remote(self.placer.remote(id)?),
+                opened => Source::Local(Arc::new(opened?)),
+            };
+            self.open = Some((source, start));
+        }
         let within = self.at - start;
-        let first = within / BLOCK_BYTES as u64;
-        let end = (self.end - start).div_ceil(BLOCK_BYTES as u64).min(piece.block_count()).min(first + BLOCKS_AT_ONCE);
-        match piece.read_blocks(first..end, &mut self.blocks, ReadMode::NoWait) {
-            Err(ReadError::WouldWait) => {
-                let mut blocks = std::mem::take(&mut self.blocks);
-                let read = move || piece.read_blocks(first..end, &mut blocks, ReadMode::Wait).map(|()| blocks);
-                self.blocks = tokio::task::spawn_blocking(read).await.expect("reading does not panic")?;
+        let (first, end) = (within / BLOCK_BYTES as u64, (self.end - start).min(bytes).div_ceil(BLOCK_BYTES as u64));
+        match &mut self.open.as_mut().expect("it was just opened").0 {
+            Source::Remote(piece) => self.blocks = piece.read(first..end).await?,
+            Source::Local(piece) => {
+                let (piece, end) = (Arc::clone(piece), end.min(piece.block_count()).min(first + BLOCKS_AT_ONCE));
+                match piece.read_blocks(first..end, &mut self.blocks, ReadMode::NoWait) {
+                    Err(ReadError::WouldWait) => {
+                        let mut blocks = std::mem::take(&mut self.blocks);
+                        let read = move || piece.read_blocks(first..end, &mut blocks, ReadMode::Wait).map(|()| blocks);
+                        self.blocks = tokio::task::spawn_blocking(read).await.expect("reading does not panic")?;
+                    }
+                    read => read?,
+                }
             }
-            read => read?,
         }
         let from = (within % BLOCK_BYTES as u64) as usize;
+        if self.blocks.len() <= from {
+            return Err(ReadError::Damaged { id, offset: within, what: "it is shorter than its blob says" });
+        }
         let left = usize::try_from(self.end - self.at).unwrap_or(usize::MAX);
         self.unsent = from..self.blocks.len().min(from.saturating_add(left));
         Ok(())
     }
 
-    /// The file with the next byte.
-    async fn piece(&mut self) -> Result<(Arc<Piece>, u64), ReadError> {
+    /// The file with the next byte, where in the blob it begins, and its length.
+    fn next_piece(&self) -> (PieceId, u64, u64) {
         let mut start = 0;
         for (id, bytes) in &self.pieces {
             if self.at < start + bytes {
-                if let Some((piece, begins)) = self.open.as_ref().filter(|(_, begins)| *begins == start) {
-                    return Ok((Arc::clone(piece), *begins));
-                }
-                let piece = Arc::new(wait_for(&self.store, *id, &mut self.waits).await?);
-                self.open = Some((Arc::clone(&piece), start));
-                return Ok((piece, start));
+                return (*id, start, *bytes);
             }
             start += bytes;
         }

@@ -73,6 +73,7 @@ impl<S: Checksummer> BlobWriter<S> {
     /// # Errors
     /// `StorageFull`, or the operating system refused.
     pub async fn begin(&mut self, left: Option<u64>) -> io::Result<()> {
+        self.server.placer.ensure_room(left.unwrap_or(0).min(blobs::PIECE_BYTES_MAX))?;
         let (store, id) = (Arc::clone(&self.server.node.blobs.store), random_id(&self.server));
         self.writer = Some(run_blocking(move || store.begin(id, left)).await?);
         Ok(())

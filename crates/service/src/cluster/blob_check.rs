@@ -88,16 +88,16 @@ async fn compare_with_names(coordinator: &Coordinator) -> io::Result<()> {
 }
 
 /// Files that blobs and uploads need.
-struct NamedFiles {
-    files: Vec<PieceId>,
+pub(super) struct NamedFiles {
+    pub(super) files: Vec<PieceId>,
     /// The ids of all others begin with a higher byte.
-    last: u8,
+    pub(super) last: u8,
     /// The files are committed once this is.
-    revealed: Position,
+    pub(super) revealed: Position,
 }
 
 /// The files whose ids begin with one of these bytes. If those are too many, only the lower bytes count.
-async fn named_files(coordinator: &Coordinator, firsts: RangeInclusive<u8>) -> Option<NamedFiles> {
+pub(super) async fn named_files(coordinator: &Coordinator, firsts: RangeInclusive<u8>) -> Option<NamedFiles> {
     let mut executor = Executor::maintenance(&coordinator.server, DbId(0));
     // After an error, here or below, files would seem to have no name.
     let buckets = executor.query(&[b"BLOB", b"BUCKETS"]).await.ok()?;

@@ -106,6 +106,7 @@ pub fn start(server: &Arc<Server>, membership: Membership) -> Result<PeerRuntime
     tokio::spawn(super::verify::maintain(Arc::clone(server)));
     tokio::spawn(super::clock::maintain(Arc::clone(&coordinator)));
     tokio::spawn(pieces::maintain(Arc::clone(&coordinator)));
+    super::placed::start(&coordinator);
     tokio::spawn(own_address::maintain(Arc::clone(&coordinator)));
     tokio::spawn(isolation::watch(Arc::clone(&coordinator)));
     tokio::spawn(replacement::watch(Arc::clone(&coordinator), damage_reports));
@@ -189,6 +190,10 @@ async fn send_snapshots(coordinator: Arc<Coordinator>, mut requests: mpsc::Unbou
 }
 
 impl Coordinator {
+    pub(super) fn cluster(&self) -> &node::cluster::Cluster {
+        self.node.cluster.as_ref().expect("only a member has a coordinator")
+    }
+
     /// Notes that this member is about to stop for good. Returns false if that was already so.
     pub(super) fn begin_leaving(&self) -> bool {
         !self.is_leaving.swap(true, Ordering::AcqRel)

@@ -30,6 +30,7 @@
 //! | `fencing` | stops a clone, or an accidental second cluster |
 //! | `repeats` | limits repeated log messages |
 //! | `forwarding` | forwards clients to the leader, and their commands about a node back |
+//! | `placed` | stores each blob file on some of the members, and rebalances |
 //! | `promotion` | asks the leader to transfer leadership to this follower |
 //! | `clock` | compares the clocks of the members |
 //! | `removal` | checks which members know of a removal |
@@ -58,6 +59,7 @@ mod join;
 mod own_address;
 mod peers;
 mod pieces;
+pub(crate) mod placed;
 mod port;
 mod promotion;
 mod removal;

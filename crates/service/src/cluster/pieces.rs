@@ -6,6 +6,7 @@
 //! GET 2      id:16                                     ─► 0 bytes:u64 data  ─► 3 entry:u64: it is not here
 //! UNNAMED 3  count:u32 (id:16)*                        ─► 0 count:u32 (id:16)*     asks the leader
 //! NAMED 4    first:u8 entry:u64                        ─► 0 count:u32 (id:16)*     once that entry is applied
+//! PLACED 5    see `placed::message`
 //! refused                                              ─► 1
 //! data       (count:u32 bytes)* 0:u32 crc64:u64
 //! ```
@@ -15,16 +16,17 @@
 //!
 //! Connections are reused, because many files are small.
 //!
-//! Not done: a budget for fetching, except that few files are fetched at a time.
+//! Not done: a budget for fetching while every member stores every file, except that few files are fetched at a time.
 
 use super::blob_check;
 use super::coordinator::Coordinator;
 use super::copy::with_stall_timeout;
 use super::handshake::{self, Purpose};
+use super::placed::{self, PlacedCopies};
 use crate::blob_io::upload::run_blocking;
 use crate::socket::Stream;
 use base::PieceId;
-use blobs::{BLOCK_BYTES, Copying, Piece, ReadError, Spread, Writer};
+use blobs::{BLOCK_BYTES, Copying, Piece, ReadError, Spread, Store, Writer};
 use env::{File, ReadMode};
 use node::cluster::Cluster;
 use parking_lot::Mutex;
@@ -42,6 +44,7 @@ const PUT: u8 = 1;
 const GET: u8 = 2;
 const UNNAMED: u8 = 3;
 pub(super) const NAMED: u8 = 4;
+pub(super) const PLACED: u8 = 5;
 pub(super) const DONE: u8 = 0;
 const REFUSED: u8 = 1;
 const SEND: u8 = 2;
@@ -84,7 +87,7 @@ impl PiecePools {
         self.0.lock().entry(member).or_default().idle.pop()
     }
 
-    fn put_back(&self, member: MemberId, stream: Stream) {
+    pub(super) fn put_back(&self, member: MemberId, stream: Stream) {
         let mut pools = self.0.lock();
         let idle = &mut pools.entry(member).or_default().idle;
         if idle.len() < IDLE_MAX {
@@ -93,7 +96,7 @@ impl PiecePools {
     }
 
     /// The other side does not answer any more.
-    fn forget(&self, member: MemberId) {
+    pub(super) fn forget(&self, member: MemberId) {
         self.0.lock().entry(member).or_default().idle.clear();
     }
 
@@ -127,6 +130,9 @@ impl Spread for PieceReplicator {
     fn begin(&self, id: PieceId, source: PieceId, file: Arc<dyn File>) -> Box<dyn Copying> {
         let (coordinator, written) = (Arc::clone(&self.0), watch::Sender::default());
         let outgoing = OutgoingPiece { coordinator, id, source, file, written, is_settled: AtomicBool::new(false) };
+        if self.0.node.blobs.store.is_placed() {
+            return Box::new(PlacedCopies::begin(Arc::new(outgoing)));
+        }
         let mut copies = Copies { outgoing: Arc::new(outgoing), asked: BTreeSet::new(), sent: JoinSet::new() };
         if let Some(cluster) = &self.0.node.cluster {
             copies.send(&cluster.members());
@@ -139,14 +145,14 @@ impl Spread for PieceReplicator {
 type Written = (u64, Option<u64>);
 
 /// A file that this node writes.
-struct OutgoingPiece {
-    coordinator: Arc<Coordinator>,
-    id: PieceId,
+pub(super) struct OutgoingPiece {
+    pub(super) coordinator: Arc<Coordinator>,
+    pub(super) id: PieceId,
     source: PieceId,
     file: Arc<dyn File>,
-    written: watch::Sender<Written>,
+    pub(super) written: watch::Sender<Written>,
     /// A majority has it. Members that do not take it now will fetch it.
-    is_settled: AtomicBool,
+    pub(super) is_settled: AtomicBool,
 }
 
 /// Its copies.
@@ -193,6 +199,8 @@ impl Copies {
             if voters.len() / 2 < voters.iter().filter(|voter| holders.contains(&voter.id)).count() {
                 self.outgoing.is_settled.store(true, Ordering::Release);
                 self.sent.detach_all();
+                // Placement may have begun during the upload.
+                coordinator.server.placer.suspect(coordinator.node.blobs.store.is_placed().then_some(self.outgoing.id));
                 return Ok(());
             }
             match self.sent.join_next().await {
@@ -209,7 +217,7 @@ impl Copies {
 
 impl OutgoingPiece {
     /// Sends it to a member, if need be several times.
-    async fn send(&self, member: &Member) -> io::Result<MemberId> {
+    pub(super) async fn send(&self, member: &Member) -> io::Result<MemberId> {
         let _permit = self.coordinator.piece_pools.try_acquire(member.id).ok_or(io::ErrorKind::ResourceBusy)?;
         let mut tries = 1;
         loop {
@@ -287,7 +295,11 @@ pub(super) async fn dial(coordinator: &Coordinator, member: &Member) -> io::Resu
 }
 
 /// Sends a request. Returns the connection, and the first byte of the answer.
-async fn send_request(coordinator: &Coordinator, member: &Member, request: &[u8]) -> io::Result<(Stream, u8)> {
+pub(super) async fn send_request(
+    coordinator: &Coordinator,
+    member: &Member,
+    request: &[u8],
+) -> io::Result<(Stream, u8)> {
     async fn reply(stream: &mut Stream, request: &[u8]) -> io::Result<u8> {
         with_stall_timeout(stream.write_all(request)).await?;
         with_stall_timeout(stream.flush()).await?;
@@ -305,20 +317,30 @@ async fn send_request(coordinator: &Coordinator, member: &Member, request: &[u8]
     Ok((stream, reply))
 }
 
-async fn send_piece(stream: &mut Stream, piece: &Piece) -> io::Result<()> {
+/// Quarantines the file if the error is damage. Returns the error.
+pub(super) fn quarantine(store: &Store, error: ReadError) -> io::Error {
+    if let ReadError::Damaged { id, .. } = &error
+        && let Ok(Some(path)) = store.set_aside(*id)
+    {
+        tracing::error!(%error, path, "a blob file is damaged; it will be restored from another member");
+    }
+    io::Error::other(error)
+}
+
+async fn send_piece(store: &Store, stream: &mut Stream, piece: &Piece) -> io::Result<()> {
     let mut block = Vec::new();
     for index in 0..piece.block_count() {
         let read = match piece.read_block(index, &mut block, ReadMode::NoWait) {
             Err(ReadError::WouldWait) => block_in_place(|| piece.read_block(index, &mut block, ReadMode::Wait)),
             read => read,
         };
-        read.map_err(io::Error::other)?;
+        read.map_err(|error| block_in_place(|| quarantine(store, error)))?;
         send_part(stream, &block).await?;
     }
     send_end(stream, piece.crc64()).await
 }
 
-/// Receives a file, and keeps it.
+/// Receives a file, and keeps it. `bytes` is known unless it is a new upload.
 async fn receive(coordinator: &Coordinator, stream: &mut Stream, id: PieceId, bytes: Option<u64>) -> io::Result<()> {
     let (store, mut part) = (&coordinator.node.blobs.store, Vec::new());
     let mut writer = block_in_place(|| store.receive(id, bytes))?;
@@ -332,6 +354,9 @@ async fn receive(coordinator: &Coordinator, stream: &mut Stream, id: PieceId, by
         }
         part.resize(count, 0);
         with_stall_timeout(stream.read_exact(&mut part)).await?;
+        if bytes.is_some() && store.is_placed() {
+            coordinator.server.placer.throttle(count, &coordinator.server.settings).await;
+        }
         let mut rest = &part[..];
         while !rest.is_empty() {
             if writer.is_full() {
@@ -378,7 +403,7 @@ async fn read_id(stream: &mut Stream) -> io::Result<PieceId> {
 }
 
 /// Answers another member until it disconnects.
-pub(super) async fn serve(coordinator: &Coordinator, mut stream: Stream) -> io::Result<()> {
+pub(super) async fn serve(coordinator: &Arc<Coordinator>, mut stream: Stream) -> io::Result<()> {
     let Some(cluster) = &coordinator.node.cluster else { return Ok(()) };
     let mut id = [0; 16];
     stream.read_exact(&mut id).await?;
@@ -404,6 +429,7 @@ pub(super) async fn serve(coordinator: &Coordinator, mut stream: Stream) -> io::
                 let named = named(coordinator, cluster, first, entry).await?;
                 reply_with_ids(&mut stream, named).await?;
             }
+            PLACED => placed::serve(coordinator, &mut stream).await?,
             _ => return Err(io::ErrorKind::InvalidData.into()),
         }
         stream.flush().await?;
@@ -443,7 +469,7 @@ async fn serve_get(coordinator: &Coordinator, cluster: &Cluster, stream: &mut St
         Ok(piece) => {
             with_stall_timeout(stream.write_u8(DONE)).await?;
             with_stall_timeout(stream.write_u64(piece.data_bytes())).await?;
-            send_piece(stream, &piece).await
+            send_piece(store, stream, &piece).await
         }
         Err(ReadError::Absent(_)) => {
             // Read after the search: if it was removed, the log says why.
@@ -572,7 +598,7 @@ async fn fetch(coordinator: &Coordinator, id: PieceId) -> io::Result<()> {
 }
 
 /// `Some` if that member does not have it: the last entry of its log then.
-async fn fetch_from(coordinator: &Coordinator, member: &Member, id: PieceId) -> io::Result<Option<u64>> {
+pub(super) async fn fetch_from(coordinator: &Coordinator, member: &Member, id: PieceId) -> io::Result<Option<u64>> {
     let request = [&[GET][..], &id.0].concat();
     let asked = tokio::time::timeout(FIRST_BYTE_TIME_MAX, send_request(coordinator, member, &request)).await;
     let (mut stream, reply) = asked.unwrap_or_else(|_| {
@@ -596,7 +622,7 @@ async fn remove_orphans(coordinator: &Coordinator) -> io::Result<()> {
     let (node, store) = (&coordinator.node, &coordinator.node.blobs.store);
     let Some(cluster) = &node.cluster else { return Ok(()) };
     let ids = block_in_place(|| store.unnamed())?;
-    if ids.is_empty() {
+    if ids.is_empty() || store.is_placed() {
         return Ok(());
     }
     // Asked for after the list was made: the sender of these files led then or before.

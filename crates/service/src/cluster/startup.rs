@@ -12,7 +12,7 @@
 use super::address::{Address, Endpoint, InvalidAddress, PORT_DEFAULT, joined};
 use super::address_book::AddressBook;
 use super::copy;
-use super::discovery::{Founder, State};
+use super::discovery::{self, Founder, State};
 use super::enrollment::{Applicant, Enrollment, Outcome, Seeds};
 use super::fencing;
 use super::formation::Plan;
@@ -37,6 +37,7 @@ use node::{Node, OpenError};
 use parking_lot::Mutex;
 use replication::ADDRESS_BYTES_MAX;
 use socket2::Socket;
+use std::collections::BTreeSet;
 use std::fs;
 use std::io::{self, Write};
 use std::net::SocketAddr;
@@ -52,6 +53,7 @@ const HOST: SettingId = SettingId::of("cluster-host");
 const SECRET: SettingId = SettingId::of("cluster-secret");
 const PEERS: SettingId = SettingId::of("cluster-peers");
 const JOIN: SettingId = SettingId::of("join");
+const KEEP_BLOBS: SettingId = SettingId::of("keep-blobs");
 
 /// What a member needs beside its data.
 pub struct Membership {
@@ -98,6 +100,9 @@ pub fn open(
     if let Some(reason) = exclusion(&data_dir) {
         return Err(usage(&format!("{}: {reason}", data_dir.display())));
     }
+    if settings.number(KEEP_BLOBS) == 1 && seeds.is_empty() {
+        return Err(usage(&"`keep-blobs` needs `join` or `cluster-peers`"));
+    }
     let files = MemberFiles::read(&data_dir);
     let retired = Retirement::read(&data_dir).map_err(|error| failed(&error))?;
     let plan = Plan::read(&data_dir).map_err(|error| failed(&error))?;
@@ -134,7 +139,10 @@ pub fn open(
     let node = match retired {
         Some(retired) => startup.replace(retired)?.ok_or(Exit::DataCorrupt)?,
         None if plan.is_some() || is_new => startup.open_new(plan, has_secret)?,
-        None => startup.open_member()?,
+        None => match startup.rescued_cluster(files.as_ref()) {
+            Some(former) => startup.replace(former)?.ok_or(Exit::DataCorrupt)?,
+            None => startup.open_member()?,
+        },
     };
     startup.finish(node)
 }
@@ -176,6 +184,19 @@ impl Startup<'_> {
             return Ok(node);
         }
         Err(directory_refused(&error, self.settings))
+    }
+
+    /// With `keep-blobs`, asks the seeds for their cluster. If this member belongs to another one, returns it as a former
+    /// member of theirs, so that its journal is set aside and its blob files stay.
+    fn rescued_cluster(&self, files: Option<&MemberFiles>) -> Option<Retirement> {
+        let own = files.filter(|_| self.settings.number(KEEP_BLOBS) == 1)?.retirement("");
+        let answers = self.runtime.block_on(discovery::survey(self.seeds.all().cloned(), &self.credentials));
+        let members = answers.values().filter_map(|answer| answer.as_ref().ok()?.member());
+        // Only a working cluster counts. The rescued node must not follow those that it has left behind.
+        let mut led = members.filter(|info| info.leader.is_some()).map(|info| info.members.cluster);
+        let cluster = led.next().filter(|first| Some(*first) != own.cluster && led.all(|other| other == *first))?;
+        let reason = "`keep-blobs` is set, and the other nodes belong to another cluster".to_owned();
+        Some(Retirement { reason, cluster: Some(cluster), member: None, contacts: BTreeSet::new(), ..own })
     }
 
     /// Rejoins under a new number. Returns `None` if no other node is known.

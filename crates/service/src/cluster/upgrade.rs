@@ -17,12 +17,15 @@ use super::copy::{self, read_text, write_text};
 use super::handshake::{self, Credentials, Purpose};
 use super::view::Changed;
 use crate::Server;
+use crate::executor::Executor;
 use crate::socket::Stream;
+use base::DbId;
 use node::Node;
 use node::cluster::Cluster;
 use node::manifest::Features;
 use replication::{Change, ClusterId, Member, MemberId, Members};
 use std::io;
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::task::JoinSet;
@@ -89,7 +92,12 @@ pub(crate) async fn status(server: &Server) -> Status {
 ///
 /// # Errors
 /// An error reply that names the members that block the upgrade.
-pub(super) async fn upgrade(node: &Node, cluster: &Cluster, credentials: &Credentials) -> Result<Changed, String> {
+pub(super) async fn upgrade(
+    server: &Arc<Server>,
+    cluster: &Cluster,
+    credentials: &Credentials,
+) -> Result<Changed, String> {
+    let node = &server.node;
     let (members, features) = (cluster.members(), node.features.pending());
     let refused = |reason: String| format!("ERR cannot upgrade: {reason}");
     let ask = async |step| match ask_others(cluster, &members, credentials, step, features).await {
@@ -105,6 +113,12 @@ pub(super) async fn upgrade(node: &Node, cluster: &Cluster, credentials: &Creden
     if features != Features::NONE {
         accept(node, features).map_err(|reason| refused(format!("member {} {reason}", cluster.me())))?;
         ask(Step::Accept).await?;
+        if features.has(Features::BLOB_PLACEMENT) {
+            // Five members survive more failures than three copies do, so only the operator lowers the number.
+            let mut executor = Executor::maintenance(server, DbId(0)).ignoring_memory_limit();
+            let kept = executor.query(&[b"CLUSTER", b"BLOBCOPIES", b"ALL"]).await;
+            kept.map_err(|_| refused("the number of copies of blob files cannot be stored".to_owned()))?;
+        }
         let enable = Change::Enable { features: features.bits(), next_id: members.next_id() };
         copy::change_members(node, enable).await.map_err(refused)?;
     }

@@ -4,6 +4,7 @@
 
 use super::address::Address;
 use super::copy;
+use super::placed;
 use super::removal;
 use super::startup::{SECRET_FILE, join_command};
 use super::upgrade;
@@ -14,6 +15,7 @@ use node::Node;
 use node::cluster::{Cluster, ELECTION};
 use replication::{Change, Member, MemberId, MemberStatus, Role};
 use std::fs;
+use std::sync::Arc;
 use std::time::Duration;
 
 /// After this much silence, a member counts as suspect. A leader hears from each member several times a second.
@@ -127,23 +129,31 @@ pub enum Changed {
 ///
 /// # Errors
 /// The other members do not agree in time, or the cluster would lose its majority.
-pub async fn change(server: &Server, change: ClusterChange) -> Result<Changed, String> {
+pub async fn change(server: &Arc<Server>, change: ClusterChange) -> Result<Changed, String> {
     let (node, settings) = (&server.node, &server.settings);
     let (Some(cluster), Some(credentials)) = (&node.cluster, server.cluster_credentials()) else {
         return Err("ERR this node does not belong to a cluster".to_owned());
     };
     match change {
-        ClusterChange::Upgrade => return upgrade::upgrade(node, cluster, credentials).await,
+        ClusterChange::Upgrade => return upgrade::upgrade(server, cluster, credentials).await,
         ClusterChange::Remove { id, may_lose_blobs } => {
             let view = await_member_states(node, settings).await;
             let Some(view) = view.filter(ClusterView::leads) else { return Ok(Changed::Elsewhere) };
             let has_heirs = await_remaining_majority(node, settings, id).await?;
-            if !may_lose_blobs {
+            let is_placed = node.blobs.store.is_placed();
+            if !may_lose_blobs && !is_placed {
                 check_pieces_remain(cluster, MemberId(id)).await?;
             }
             if id == view.me && has_heirs {
                 hand_over(cluster, None).await?;
                 return Ok(Changed::Elsewhere);
+            }
+            if !may_lose_blobs && is_placed && has_heirs {
+                if !placed::drain(server, id).await? {
+                    return Ok(Changed::Elsewhere);
+                }
+                // That took time.
+                await_remaining_majority(node, settings, id).await?;
             }
             let gone = MemberId(id);
             let done = copy::change_members(node, Change::Remove(gone)).await;

@@ -348,6 +348,11 @@ impl Executor {
                     Err(error) => self.reply_error(&error),
                 }
             }
+            Await::ClusterBlobs => {
+                let report = self.unless_killed(transport, server.placer.report(&server)).await?;
+                self.begin_turn();
+                report.write(&mut Reply::new(&mut self.out, self.session.protocol));
+            }
             Await::ClusterFeatures => {
                 let status = self.unless_killed(transport, cluster::upgrade::status(&server)).await?;
                 self.begin_turn();

@@ -5,6 +5,7 @@
 use crate::Server;
 use crate::clients::ClientRegistry;
 use crate::cluster;
+use crate::cluster::placed::{Placer, Progress};
 use crate::cluster::verify::Verifier;
 use crate::stats::distribution::{BUCKET_COUNT, bucket_end_ns};
 use crate::stats::metrics::{Health, Histogram, Metric, MetricsSource, Readings};
@@ -32,6 +33,7 @@ pub struct NodeMetrics {
     clients: Arc<ClientRegistry>,
     statistics: Arc<Statistics>,
     verifier: Arc<Verifier>,
+    placer: Arc<Placer>,
 }
 
 impl NodeMetrics {
@@ -43,6 +45,7 @@ impl NodeMetrics {
             clients: Arc::clone(&server.clients),
             statistics: Arc::clone(&server.statistics),
             verifier: Arc::clone(&server.verifier),
+            placer: Arc::clone(&server.placer),
         }
     }
 
@@ -78,6 +81,19 @@ impl NodeMetrics {
         for member in cluster.members().list() {
             let differs = report.as_ref().is_some_and(|report| report.differs(member.id));
             readings.labelled(&member.id.to_string(), f64::from(u8::from(differs)));
+        }
+    }
+
+    /// Only a leader whose members store their share of the blob files has these numbers.
+    fn read_placement(&self, readings: &mut Readings, count: impl Fn(&Progress) -> u64) {
+        if let Some(progress) = self.placer.progress() {
+            readings.number(count(&progress) as f64);
+        }
+    }
+
+    fn read_disks(&self, readings: &mut Readings, bytes: impl Fn(u64, u64) -> u64) {
+        for (member, capacity_bytes, free_bytes) in self.placer.disks() {
+            readings.labelled(&member.to_string(), bytes(capacity_bytes, free_bytes) as f64);
         }
     }
 
@@ -196,6 +212,11 @@ impl MetricsSource for NodeMetrics {
                     readings.number(count as f64);
                 }
             }
+            Metric::BlobFilesUnderReplicated => self.read_placement(readings, |scan| scan.under_replicated_count),
+            Metric::BlobFilesUnavailable => self.read_placement(readings, |scan| scan.unavailable_count),
+            Metric::BlobFilesMisplaced => self.read_placement(readings, |scan| scan.misplaced_count),
+            Metric::ClusterDiskBytes => self.read_disks(readings, |capacity_bytes, _| capacity_bytes),
+            Metric::ClusterDiskFreeBytes => self.read_disks(readings, |_, free_bytes| free_bytes),
             Metric::ClusterLeads => {
                 if let Some(cluster) = &node.cluster {
                     readings.number(f64::from(u8::from(cluster.serves())));

@@ -33,6 +33,12 @@ pub enum ClusterTask {
     Upgrade,
     /// Compare the data of the members.
     Verify,
+    /// Show the blob files that are being moved.
+    Moves,
+    /// Wait until the cluster is healthy and balanced, for at most this many seconds.
+    Wait(Option<u64>),
+    /// Set the number of copies of a blob file.
+    BlobCopies(String),
     /// Continue with one stopped member after the majority was lost permanently.
     Rescue,
 }
@@ -58,6 +64,20 @@ impl ClusterRequest {
             .subcommand(online("transfer", "Transfer leadership to another member without losing writes").arg(member()))
             .subcommand(online("upgrade", "Irreversibly enable the features of a release that all members run"))
             .subcommand(online("verify", "Compare the data of all members; the exit status is 11 if it differs"))
+            .subcommand(online("moves", "Show the blob files that are being moved between members"))
+            .subcommand(
+                online("wait", "Wait until all members are alive and all blob files are where they belong").arg(
+                    Arg::new("timeout")
+                        .long("timeout")
+                        .value_name("SECONDS")
+                        .value_parser(clap::value_parser!(u64))
+                        .help("Exit with status 1 after this time"),
+                ),
+            )
+            .subcommand(
+                online("blob-copies", "Set how many members store each blob file")
+                    .arg(Arg::new("count").value_name("COUNT").required(true).help("A number from 2 to 100, or `all`")),
+            )
             .subcommand(with_data_dir(Command::new("rescue")).about(
                 "Form a new cluster from one stopped member after a permanent loss of quorum. Writes that only other \
              members had are lost",
@@ -75,6 +95,9 @@ impl ClusterRequest {
             "transfer" => ClusterTask::Transfer(text("member")),
             "upgrade" => ClusterTask::Upgrade,
             "verify" => ClusterTask::Verify,
+            "moves" => ClusterTask::Moves,
+            "wait" => ClusterTask::Wait(sub.get_one("timeout").copied()),
+            "blob-copies" => ClusterTask::BlobCopies(text("count")?),
             _ => ClusterTask::Rescue,
         };
         Some(ClusterRequest { server: ConnectOptions::of(sub), task })

@@ -213,7 +213,10 @@ fn body_error(ctx: &mut RequestContext<'_>, body_error: BodyError) -> Failed {
 
 fn unwritable(ctx: &mut RequestContext<'_>, error: &io::Error) -> Failed {
     if error.kind() == io::ErrorKind::StorageFull {
-        return fail(ctx, 507, "the disk has no room for this blob (blob-free-min is left free)");
+        return match error.get_ref() {
+            Some(reason) => fail(ctx, 507, &format!("the cluster has no room for this blob: {reason}")),
+            None => fail(ctx, 507, "the disk has no room for this blob (blob-free-min is left free)"),
+        };
     }
     if error.kind() == io::ErrorKind::NotConnected {
         return fail(ctx, 503, "too few members of the cluster could store this blob");
@@ -666,6 +669,10 @@ async fn send(blob_ref: BlobRef<'_>, ctx: &mut RequestContext<'_>) -> Result<(),
             }
             // It was replaced at this moment.
             Err(ReadError::Absent(_)) => {}
+            Err(ReadError::Io(error)) if error.kind() == io::ErrorKind::NotConnected => {
+                refuse(ctx.response, 503, "no member that stores this blob answers");
+                return Ok(());
+            }
             Err(error) => {
                 tracing::error!(%error, path = ctx.request.path, "cannot read the blob");
                 refuse(ctx.response, 500, "the blob is damaged or cannot be read; see the server's log");

@@ -1,0 +1,56 @@
+//! Before a member is removed, the other members copy its files.
+//!
+//! A member is leaving only while its removal is being requested. If the operator gives up, files move back.
+
+use super::report::Phase;
+use crate::Server;
+use placement::{NodeId, NodeState};
+use std::time::Duration;
+use tokio::time::Instant;
+
+/// How long one request waits, and how long the member counts as leaving after it.
+const WAIT_TIME_MAX: Duration = Duration::from_secs(10);
+const LEAVING_TIME: Duration = Duration::from_mins(1);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
+
+/// Returns when the blob files no longer need this member. Returns false if this node has stopped leading.
+///
+/// # Errors
+/// An error reply. After `TRYAGAIN`, the request must be repeated within a minute for the files to keep moving.
+pub(in crate::cluster) async fn drain(server: &Server, member: NodeId) -> Result<bool, String> {
+    let (placer, begun, epoch) = (&server.placer, Instant::now(), server.node.leader_epoch());
+    placer.leaving.lock().insert(member, begun + WAIT_TIME_MAX + LEAVING_TIME);
+    while server.node.leader_epoch() == epoch {
+        let (topology, progress) = (placer.placed(), placer.progress.lock().clone());
+        let topology = topology.filter(|topology| topology.generation == progress.generation);
+        let state = topology.and_then(|topology| topology.layout.states.get(&member).copied());
+        match state {
+            Some(NodeState::Leaving) if progress.phase == Phase::Done => return Ok(true),
+            Some(NodeState::Down) if progress.unavailable_count == 0 => return Ok(true),
+            Some(NodeState::Down) if progress.phase == Phase::Done => {
+                placer.leaving.lock().remove(&member);
+                return Err(format!(
+                    "ERR {} blob files are on no member that answers, and member {member} may have them. If it is lost \
+                     permanently, `larder cluster remove {member} --lose-blobs` (CLUSTER FORGET {member} LOSEBLOBS) gives them up",
+                    progress.unavailable_count
+                ));
+            }
+            _ if begun.elapsed() < WAIT_TIME_MAX => tokio::time::sleep(POLL_INTERVAL).await,
+            _ => {
+                let reason = match progress.error {
+                    _ if state != Some(NodeState::Leaving) => "the files are being counted".to_owned(),
+                    Some(error) => error,
+                    None if 0 < progress.misplaced_count => format!("{} files are left", progress.misplaced_count),
+                    None => format!(
+                        "{} files belong to unfinished uploads, or the other members have no room for them",
+                        progress.undrained_count
+                    ),
+                };
+                return Err(format!(
+                    "TRYAGAIN the blob files of member {member} are being copied to other members: {reason}"
+                ));
+            }
+        }
+    }
+    Ok(false)
+}

@@ -1,0 +1,142 @@
+//! Stores each blob file on some of the members, once a cluster has more members than a file has copies.
+//!
+//! The ring (`placement`) says where a file belongs. Nothing records where it is: the leader asks the members, and compares
+//! their answers with the names in the journal (ADR 0035).
+//!
+//! | file | contents |
+//! |---|---|
+//! | `message` | the requests between members |
+//! | `holder` | answers them |
+//! | `monitor` | the leader polls the members, and publishes the layout |
+//! | `upload` | sends a new file to its members |
+//! | `remote` | reads and copies files that are on other members |
+//! | `scan` | the leader finds misplaced, missing and orphaned files |
+//! | `moves` | the leader has files copied, trimmed and deleted |
+//! | `drain` | empties a member before its removal |
+//! | `report` | CLUSTER BLOBS |
+//!
+//! # Invariants
+//! - A file is *deleted* only if it will never have a name again: its removal is committed, its upload was abandoned, or a
+//!   confirmed leader has found no name after it saw the file. IDs are not reused, so such an order is never out of date.
+//! - A file with a name is only *trimmed*: its holder removes it after enough others have confirmed theirs (`blobs::Trim`).
+
+mod drain;
+mod holder;
+mod message;
+mod monitor;
+mod moves;
+mod remote;
+mod report;
+mod scan;
+mod upload;
+
+pub(super) use drain::drain;
+pub(super) use holder::serve;
+pub(crate) use remote::{RemoteFiles, RemotePiece};
+pub(crate) use report::Progress;
+pub(super) use upload::PlacedCopies;
+
+use super::coordinator::Coordinator;
+use base::PieceId;
+use blobs::Held;
+use config::{SettingId, Settings};
+use message::NodeStat;
+use node::cluster::LeaderEpoch;
+use parking_lot::Mutex;
+use placement::{Layout, NodeId};
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::sync::{Arc, OnceLock, Weak};
+use std::time::Duration;
+use tokio::sync::{Notify, watch};
+use tokio::time::Instant;
+
+/// Most files that wait for a check. If there are more, all files are scanned.
+const SUSPECTS_MAX: usize = 100_000;
+/// Timers are coarse. Without some credit, a high `move-rate` could not be reached.
+const THROTTLE_CREDIT: Duration = Duration::from_millis(20);
+const THROTTLE_STEP_MAX: Duration = Duration::from_millis(200);
+
+/// The members as the leader last saw them.
+struct Topology {
+    /// Grows with each change after which files may belong elsewhere.
+    generation: u64,
+    epoch: LeaderEpoch,
+    layout: Layout,
+    /// The last answer of each member that has answered this leader.
+    stats: BTreeMap<NodeId, NodeStat>,
+    /// Whether members store only their share. Otherwise `layout` has an empty ring.
+    is_placed: bool,
+}
+
+/// The state of blob placement on this node.
+#[derive(Default)]
+pub(crate) struct Placer {
+    coordinator: OnceLock<Weak<Coordinator>>,
+    /// `None` unless this node leads.
+    topology: watch::Sender<Option<Arc<Topology>>>,
+    progress: Mutex<Progress>,
+    /// Members whose removal is awaited, and until when that request counts.
+    leaving: Mutex<BTreeMap<NodeId, Instant>>,
+    /// New files that may not be where they belong.
+    suspects: Mutex<BTreeSet<PieceId>>,
+    rescan: Notify,
+    /// Locked while obsolete files are deleted, so that none of them is being copied at the same time.
+    deleting: tokio::sync::Mutex<()>,
+    /// Backups on any member for which this node keeps deleted files, each with the end of its lease.
+    holds: Mutex<BTreeMap<u64, (Held, Instant)>>,
+    /// When `move-rate` allows the next bytes.
+    next_move: Mutex<Option<Instant>>,
+}
+
+/// Starts the tasks of a member.
+pub(super) fn start(coordinator: &Arc<Coordinator>) {
+    let _ = coordinator.server.placer.coordinator.set(Arc::downgrade(coordinator)); // A server joins one cluster.
+    tokio::spawn(monitor::run(Arc::clone(coordinator)));
+    tokio::spawn(scan::run(Arc::clone(coordinator)));
+    tokio::spawn(moves::delete_obsolete(Arc::clone(coordinator)));
+    tokio::spawn(moves::check_suspects(Arc::clone(coordinator)));
+}
+
+impl Placer {
+    fn coordinator(&self) -> io::Result<Arc<Coordinator>> {
+        self.coordinator.get().and_then(Weak::upgrade).ok_or_else(|| io::ErrorKind::NotConnected.into())
+    }
+
+    /// The topology, if this node leads a cluster whose members store only their share.
+    fn placed(&self) -> Option<Arc<Topology>> {
+        self.topology.borrow().clone().filter(|topology| topology.is_placed)
+    }
+
+    /// Has the leader check soon that these files are where they belong.
+    pub(super) fn suspect(&self, ids: impl IntoIterator<Item = PieceId>) {
+        let mut suspects = self.suspects.lock();
+        suspects.extend(ids);
+        if SUSPECTS_MAX < suspects.len() {
+            suspects.clear();
+            self.rescan.notify_one();
+        }
+    }
+
+    /// Waits until `move-rate` lets this node receive so many more bytes, or until that setting changes.
+    pub(super) async fn throttle(&self, bytes: usize, settings: &Settings) {
+        let rate = || settings.number(const { SettingId::of("move-rate") });
+        let (bytes_per_second, now) = (rate(), Instant::now());
+        if bytes_per_second == 0 {
+            return;
+        }
+        let earliest = now.checked_sub(THROTTLE_CREDIT).unwrap_or(now);
+        let until = {
+            let mut next = self.next_move.lock();
+            let start = next.map_or(earliest, |next| next.max(earliest));
+            *next.insert(start + Duration::from_secs_f64(bytes as f64 / bytes_per_second as f64))
+        };
+        while Instant::now() < until {
+            if rate() != bytes_per_second {
+                *self.next_move.lock() = None;
+                return;
+            }
+            tokio::time::sleep_until(until.min(Instant::now() + THROTTLE_STEP_MAX)).await;
+        }
+    }
+}

@@ -1,0 +1,195 @@
+//! The state of the blob files, as CLUSTER BLOBS and the metrics show it.
+//!
+//! The counts of files are those of the last scan. Only the leader has them.
+
+use super::monitor::configured_copies;
+use super::{Placer, Topology};
+use crate::Server;
+use crate::cluster::view::view;
+use commands::engine::cluster::MemberState;
+use node::manifest::Features;
+use placement::{NodeId, NodeState};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use tokio::time::Instant;
+use wire::reply::Reply;
+
+/// What the leader is doing.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) enum Phase {
+    #[default]
+    Scanning,
+    Moving,
+    /// Something is left for the next scan.
+    Retrying,
+    Done,
+}
+
+/// The files that one member must copy.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Move {
+    pub(super) file_count: u64,
+    pub(super) done_count: u64,
+    pub(super) done_bytes: u64,
+}
+
+/// The result of the last scan, and how much of it has been dealt with.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Progress {
+    /// That of the topology which was scanned.
+    pub(super) generation: u64,
+    pub(super) phase: Phase,
+    /// A new file lacks copies, and no scan has counted it yet.
+    pub(super) is_outdated: bool,
+    pub(super) file_count: u64,
+    /// Files with too few copies on reachable members, but at least one.
+    pub(crate) under_replicated_count: u64,
+    /// Files without such a copy.
+    pub(crate) unavailable_count: u64,
+    /// Files that are still to be copied or trimmed.
+    pub(crate) misplaced_count: u64,
+    /// Files that need a leaving member and cannot be moved now.
+    pub(super) undrained_count: u64,
+    /// By receiving member.
+    pub(super) moves: BTreeMap<NodeId, Move>,
+    pub(super) moving_since: Option<Instant>,
+    /// Why the last attempt failed.
+    pub(super) error: Option<String>,
+}
+
+/// The reply to CLUSTER BLOBS.
+pub(crate) struct Report {
+    state: &'static str,
+    copies: usize,
+    topology: Option<Arc<Topology>>,
+    /// `None` if every member stores every file, or before the first scan.
+    progress: Option<Progress>,
+}
+
+impl Placer {
+    /// The result of the last scan, if this node leads and has made one.
+    pub(crate) fn progress(&self) -> Option<Progress> {
+        self.placed()?;
+        Some(self.progress.lock().clone()).filter(|progress| progress.generation != 0)
+    }
+
+    /// The size and the free space of each member's disk, if this node leads.
+    pub(crate) fn disks(&self) -> Vec<(NodeId, u64, u64)> {
+        let topology = self.topology.borrow();
+        let stats = topology.iter().flat_map(|topology| &topology.stats);
+        stats.map(|(id, stat)| (*id, stat.capacity_bytes, stat.free_bytes)).collect()
+    }
+
+    pub(crate) async fn report(&self, server: &Server) -> Report {
+        let is_enabled = server.node.features.is_enabled(Features::BLOB_PLACEMENT);
+        let copies = match self.coordinator() {
+            Ok(coordinator) if is_enabled => configured_copies(&coordinator).await,
+            _ => usize::MAX,
+        };
+        let members = view(&server.node, &server.settings).map_or_else(Vec::new, |view| view.members);
+        let (topology, progress) = (self.topology.borrow().clone(), self.progress());
+        let is_whole = members.iter().all(|member| member.state == MemberState::Alive);
+        let current = topology.as_ref().filter(|topology| {
+            topology.layout.copies == copies
+                && topology.layout.states.keys().eq(members.iter().map(|member| &member.id))
+        });
+        let is_placed = server.node.blobs.store.is_placed() || copies < members.len();
+        let state = match (current, &progress) {
+            _ if !is_placed && !is_whole => "degraded",
+            _ if !is_placed && members.iter().any(|member| member.lacks_blobs) => "moving",
+            _ if !is_placed => "balanced",
+            (Some(topology), Some(progress)) if topology.generation == progress.generation => {
+                let is_whole = is_whole && members.iter().all(|member| topology.layout.is_up(member.id));
+                let has_suspects =
+                    !server.node.blobs.store.not_uploaded(self.suspects.lock().iter().copied().collect()).is_empty();
+                match progress.phase {
+                    Phase::Scanning => "scanning",
+                    Phase::Moving | Phase::Retrying => "moving",
+                    Phase::Done if !is_whole || 0 < progress.under_replicated_count + progress.unavailable_count => {
+                        "degraded"
+                    }
+                    Phase::Done if progress.is_outdated || has_suspects => "moving",
+                    Phase::Done => "balanced",
+                }
+            }
+            _ => "scanning",
+        };
+        Report { state, copies, topology, progress }
+    }
+}
+
+fn put_text(reply: &mut Reply<'_>, name: &str, text: Option<&str>) {
+    reply.bulk(name.as_bytes());
+    match text {
+        Some(text) => reply.bulk(text.as_bytes()),
+        None => reply.null(),
+    }
+}
+
+fn put_number(reply: &mut Reply<'_>, name: &str, number: Option<u64>) {
+    reply.bulk(name.as_bytes());
+    match number {
+        Some(number) => reply.integer(i64::try_from(number).unwrap_or(i64::MAX)),
+        None => reply.null(),
+    }
+}
+
+impl Report {
+    pub(crate) fn write(&self, reply: &mut Reply<'_>) {
+        let progress = self.progress.as_ref();
+        reply.map(9);
+        put_text(reply, "state", Some(self.state));
+        put_text(
+            reply,
+            "copies",
+            Some(&if self.copies == usize::MAX { "all".to_owned() } else { self.copies.to_string() }),
+        );
+        put_number(reply, "files", progress.map(|progress| progress.file_count));
+        put_number(reply, "under-replicated", progress.map(|progress| progress.under_replicated_count));
+        put_number(reply, "unavailable", progress.map(|progress| progress.unavailable_count));
+        put_number(reply, "misplaced", progress.map(|progress| progress.misplaced_count));
+        put_text(reply, "error", progress.and_then(|progress| progress.error.as_deref()));
+        reply.bulk(b"members");
+        self.write_members(reply);
+        reply.bulk(b"moves");
+        self.write_moves(reply);
+    }
+
+    fn write_members(&self, reply: &mut Reply<'_>) {
+        let Some(topology) = &self.topology else { return reply.array(0) };
+        reply.array(topology.layout.states.len());
+        for (id, state) in &topology.layout.states {
+            let stat = topology.stats.get(id);
+            let state = match state {
+                NodeState::Up { .. } if topology.layout.has_room(*id, 0) => "up",
+                NodeState::Up { .. } => "full",
+                NodeState::Leaving => "leaving",
+                NodeState::Away => "away",
+                NodeState::Down => "down",
+            };
+            reply.map(6);
+            put_number(reply, "member", Some(*id));
+            put_text(reply, "state", Some(state));
+            put_text(reply, "zone", stat.map(|stat| stat.zone.as_str()).filter(|zone| !zone.is_empty()));
+            put_number(reply, "weight", stat.map(|stat| u64::from(stat.weight)));
+            put_number(reply, "capacity-bytes", stat.map(|stat| stat.capacity_bytes));
+            put_number(reply, "used-bytes", stat.map(|stat| stat.capacity_bytes.saturating_sub(stat.free_bytes)));
+        }
+    }
+
+    fn write_moves(&self, reply: &mut Reply<'_>) {
+        let Some(progress) = &self.progress else { return reply.array(0) };
+        let elapsed = progress.moving_since.map_or(0.0, |since| since.elapsed().as_secs_f64());
+        let open: Vec<_> = progress.moves.iter().filter(|(_, task)| task.done_count < task.file_count).collect();
+        reply.array(open.len());
+        for (id, Move { file_count, done_count, done_bytes }) in open {
+            let seconds = (0 < *done_count).then(|| elapsed * (file_count - done_count) as f64 / *done_count as f64);
+            reply.map(5);
+            put_number(reply, "to", Some(*id));
+            put_number(reply, "files", Some(*file_count));
+            put_number(reply, "files-done", Some(*done_count));
+            put_number(reply, "bytes-done", Some(*done_bytes));
+            put_number(reply, "seconds-left", seconds.map(|seconds| seconds.ceil() as u64));
+        }
+    }
+}

@@ -1,0 +1,117 @@
+//! The parts of `larder cluster` that are about the placement of blob files: they show CLUSTER BLOBS, and wait for moves.
+
+use super::{RETRY, change, field, field_value, is_leaderless, open, status};
+use crate::remote::{ConnectOptions, Failure};
+use config::Loaded;
+use std::fmt::Write as _;
+use std::time::{Duration, Instant};
+use wire::value::Value;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+
+fn report(server: &ConnectOptions, loaded: &Loaded) -> Result<Value, Failure> {
+    open(server, loaded)?.execute(&[b"CLUSTER", b"BLOBS"])
+}
+
+fn rows<'v>(report: &'v Value, name: &str) -> &'v [Value] {
+    field_value(report, name).map_or(&[], Value::elements)
+}
+
+/// A number of bytes with a binary unit.
+fn size(row: &Value, name: &str) -> String {
+    let Ok(mut size) = field(row, name).parse::<f64>() else { return "-".to_owned() };
+    let mut units = ["B", "KiB", "MiB", "GiB", "TiB"].as_slice();
+    while 1024.0 <= size && 1 < units.len() {
+        (size, units) = (size / 1024.0, &units[1..]);
+    }
+    format!("{size:.1} {}", units[0])
+}
+
+/// One line about the redundancy of the files, and one about an error.
+fn redundancy(report: &Value) -> String {
+    let [state, copies, error] = ["state", "copies", "error"].map(|name| field(report, name));
+    let mut text = format!("Blob files: {state}, {copies} copies");
+    for name in ["under-replicated", "unavailable", "misplaced"] {
+        if let Ok(count @ 1..) = field(report, name).parse::<u64>() {
+            let _ = write!(text, ", {count} {name}");
+        }
+    }
+    text.push_str(".\n");
+    if error != "-" {
+        let _ = writeln!(text, "The last attempt to move them failed: {error}");
+    }
+    text
+}
+
+/// The part of `larder cluster status` about disks. Empty while every member stores every file, so that the output stays
+/// one table.
+pub(super) fn summary(report: &Value) -> String {
+    if field(report, "files") == "-" {
+        return String::new();
+    }
+    let mut text =
+        format!("\n{:<8}{:<10}{:<12}{:>6}{:>13}{:>13}\n", "disk of", "state", "zone", "weight", "used", "capacity");
+    for member in rows(report, "members") {
+        let [id, state, zone, weight] = ["member", "state", "zone", "weight"].map(|name| field(member, name));
+        let [used, capacity] = ["used-bytes", "capacity-bytes"].map(|name| size(member, name));
+        let _ = writeln!(text, "#{id:<7}{state:<10}{zone:<12}{weight:>6}{used:>13}{capacity:>13}");
+    }
+    text + "\n" + &redundancy(report)
+}
+
+/// `larder cluster moves`.
+pub(super) fn moves(server: &ConnectOptions, loaded: &Loaded) -> Result<String, Failure> {
+    let report = report(server, loaded)?;
+    let (mut text, moves) = (redundancy(&report), rows(&report, "moves"));
+    if !moves.is_empty() {
+        let _ =
+            writeln!(text, "\n{:<10}{:>12}{:>12}{:>13}{:>14}", "to member", "files", "done", "copied", "seconds left");
+    }
+    for row in moves {
+        let [to, files, done, left] = ["to", "files", "files-done", "seconds-left"].map(|name| field(row, name));
+        let _ = writeln!(text, "{to:<10}{files:>12}{done:>12}{:>13}{left:>14}", size(row, "bytes-done"));
+    }
+    Ok(text)
+}
+
+/// `larder cluster wait`. A node that does not answer yet is waited for, too.
+pub(super) fn wait(server: &ConnectOptions, loaded: &Loaded, timeout: Option<Duration>) -> Result<String, Failure> {
+    let (begun, mut shown) = (Instant::now(), None);
+    loop {
+        let state = match report(server, loaded) {
+            Ok(report) if field(&report, "state") == "balanced" => return Ok(redundancy(&report)),
+            Ok(report) => redundancy(&report).trim_end().to_owned(),
+            Err(failure) if matches!(failure, Failure::Io(_)) || is_leaderless(&failure) => {
+                failure.message(&server.address(&loaded.settings))
+            }
+            Err(failure) => return Err(failure),
+        };
+        if timeout.is_some_and(|timeout| timeout <= begun.elapsed()) {
+            return Err(Failure::Refused(format!("the cluster is not healthy and balanced yet. {state}")));
+        }
+        if shown.is_none_or(|shown: Instant| 10 * RETRY <= shown.elapsed()) {
+            shown = Some(Instant::now());
+            eprintln!("waiting: {state}");
+        }
+        std::thread::sleep(POLL_INTERVAL);
+    }
+}
+
+/// `larder cluster remove`: repeats the request while the member's files are being copied.
+pub(super) fn remove(server: &ConnectOptions, loaded: &Loaded, words: &[&[u8]]) -> Result<String, Failure> {
+    let mut is_repeated = false;
+    loop {
+        match change(server, loaded, words) {
+            Err(Failure::Refused(why)) if why.starts_with("TRYAGAIN ") => {
+                eprintln!("waiting: {}", &why["TRYAGAIN ".len()..])
+            }
+            Err(failure) if is_repeated && is_leaderless(&failure) => std::thread::sleep(RETRY),
+            // The reply to an earlier request was lost.
+            Err(Failure::Refused(why)) if is_repeated && why.starts_with("there is no member") => {
+                return status(server, loaded);
+            }
+            result => return result,
+        }
+        is_repeated = true;
+    }
+}

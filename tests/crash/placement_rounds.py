@@ -1,0 +1,105 @@
+"""Kills members while blobs are uploaded, deleted and moved. No acknowledged blob may be lost, and no file may leak.
+
+python -m tests.crash.placement_rounds --rounds 20
+"""
+
+import argparse
+import concurrent.futures
+import itertools
+import random
+import threading
+
+from tests.harness.cluster import Cluster
+from tests.harness.placement import body_of, check_readable, holders, request, retried, upload, wait_for_copies
+from tests.harness.waiting import wait_until
+
+SIZE = 5
+WRITER_COUNT = 2
+# Acknowledged requests between two faults.
+PROGRESS = 15
+
+
+class Writer:
+    """Uploads blobs and deletes some of them. A blob is `uncertain` after a request without a reply."""
+
+    def __init__(self, cluster: Cluster, number: int, seed: int) -> None:
+        self.cluster, self.number, self.random = cluster, number, random.Random(seed + number)
+        self.stored: list[str] = []
+        self.uncertain: list[str] = []
+        self.acknowledged = 0
+
+    def run(self, stop: threading.Event) -> None:
+        """Sends requests to random nodes until `stop` is set."""
+        for count in itertools.count():
+            if stop.wait(0.01):
+                return
+            node = self.random.choice(self.cluster.nodes)
+            if self.stored and self.random.random() < 0.35:
+                name = self.stored.pop(self.random.randrange(len(self.stored)))
+                status, body = request(node, "DELETE", f"/{name}")
+            else:
+                name = f"{self.number}-{count}"
+                status, body = request(node, "PUT", f"/{name}", body_of(name))
+                self.stored += [name] * (status == 204)
+            assert status in (204, 503), (name, status, body)
+            self.uncertain += [name] * (status == 503)
+            self.acknowledged += status == 204
+
+
+def run(rounds: int, seed: int) -> str:
+    """Returns a summary."""
+    dice, stop = random.Random(seed), threading.Event()
+    with Cluster(size=SIZE) as cluster, concurrent.futures.ThreadPoolExecutor() as pool:
+        upload(cluster.leader(), [])
+        writers = [Writer(cluster, number, seed) for number in range(WRITER_COUNT)]
+        tasks = [pool.submit(writer.run, stop) for writer in writers]
+
+        def await_progress() -> None:
+            wanted = sum(writer.acknowledged for writer in writers) + PROGRESS
+
+            def has_advanced() -> bool:
+                for task in tasks:
+                    assert not task.done(), task.result()
+                return wanted <= sum(writer.acknowledged for writer in writers)
+
+            wait_until(has_advanced, "requests are acknowledged")
+
+        try:
+            for number in range(rounds):
+                # Another weight moves many files.
+                dice.choice(cluster.nodes).try_call("CONFIG", "SET", "cluster-weight", dice.randint(2, 6))
+                await_progress()
+                victims = {cluster.leader() if number % 2 else dice.choice(cluster.nodes), dice.choice(cluster.nodes)}
+                for node in victims:
+                    node.kill()
+                await_progress()
+                cluster.heal()
+        finally:
+            stop.set()
+        for task in tasks:
+            task.result()
+        names = [name for writer in writers for name in writer.stored]
+        for name in (name for writer in writers for name in writer.uncertain):
+            status, body = retried(cluster.leader(), "GET", f"/{name}")
+            assert status == 404 or body == body_of(name), (name, status)
+            names += [name] * (status == 200)
+        wait_for_copies(cluster, len(names))
+        for node in dice.sample(cluster.nodes, 2):
+            node.kill()
+        assert len(holders(cluster.running())) == len(names)
+        check_readable(cluster.leader(), names)
+    return f"{rounds} rounds, {sum(writer.acknowledged for writer in writers)} requests, {len(names)} blobs: none lost"
+
+
+def main() -> None:
+    """Runs the rounds from the command line."""
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("--rounds", type=int, default=20)
+    parser.add_argument("--seed", type=int, default=random.getrandbits(32))
+    arguments = parser.parse_args()
+    print(f"seed {arguments.seed}", flush=True)
+    print(run(arguments.rounds, arguments.seed))
+
+
+if __name__ == "__main__":
+    main()
