@@ -8,7 +8,6 @@
 use crate::access::resource_of;
 use crate::topology::Binding;
 use base::checksum::crc32c;
-use base::number::parse_u64;
 use wire::amqp::{FieldValue, Properties, Table};
 
 /// The part of a message that is hashed.
@@ -66,7 +65,7 @@ impl<'a> HashSource<'a> {
 
 /// The weight of a binding. Returns `None` if its key is not a positive integer.
 pub fn weight(binding: &Binding) -> Option<u64> {
-    parse_u64(&binding.key).filter(|weight| *weight != 0)
+    str::from_utf8(&binding.key).ok()?.parse().ok().filter(|weight| *weight != 0)
 }
 
 /// The binding that gets a message with this hash.

@@ -50,7 +50,8 @@ pub fn delay_ms(properties: &Properties<'_>) -> Option<u64> {
 /// The properties of a message whose delay has passed. `buffer` receives its headers.
 pub fn after_delay<'p>(properties: &Properties<'p>, buffer: &'p mut Vec<u8>) -> Properties<'p> {
     let Some(ms) = delay_ms(properties) else { return *properties };
-    let negated = FieldValue::Int(b'l', -ms.cast_signed());
+    // The plugin writes 32 bits, which Java clients read as an `Integer`.
+    let negated = FieldValue::Int(if i32::try_from(ms).is_ok() { b'I' } else { b'l' }, -ms.cast_signed());
     for (name, value) in properties.headers.unwrap_or_default().iter() {
         put_entry(buffer, name, if name == HEADER { &negated } else { &value });
     }

@@ -12,6 +12,8 @@ use service::socket::End;
 use wire::amqp::method::LongText;
 use wire::amqp::{ContentHeader, Frame, FrameKind, Method};
 
+/// The only class whose methods have content.
+const BASIC_CLASS: u16 = 60;
 /// Messages up to this size skip the check of the total size of incomplete messages.
 const SHORT_BYTES: usize = 64 << 10;
 /// Longest text in a refusal: the protocol has one byte for its length.
@@ -178,6 +180,11 @@ impl AmqpConnection {
         let unexpected = || Refusal::unexpected_frame("expected method frame, got non method frame instead");
         let incoming = channel.incoming.as_mut().ok_or_else(unexpected)?;
         match (kind, incoming.body_bytes) {
+            (FrameKind::Header, None) if !payload.starts_with(&BASIC_CLASS.to_be_bytes()) => {
+                return Err(Refusal::unexpected_frame(
+                    "expected content header for class 60, got one for another class",
+                ));
+            }
             (FrameKind::Header, None) => {
                 let header = ContentHeader::decode(payload).map_err(Refusal::syntax_error)?;
                 let bytes = usize::try_from(header.body_bytes).unwrap_or(usize::MAX);

@@ -7,6 +7,7 @@ use crate::access::{Access, Permission, Resource};
 use crate::broker::Broker;
 use crate::changes;
 use crate::dead_letters::{self, Reason};
+use crate::delayed;
 use crate::message::{Envelope, MessageReader, QueuedMessage, visible_properties};
 use crate::publish::{Destination, REPLY_TO, address, dead_letter_refused, route, validate_properties};
 use crate::refusal::{MethodError, Refusal};
@@ -16,6 +17,7 @@ use service::executor::{CallError, ErrorCode, Executor};
 use std::sync::Arc;
 use std::time::Instant;
 use wire::amqp::Properties;
+use wire::value::Value;
 
 pub use crate::channel::Settlement;
 
@@ -98,6 +100,20 @@ pub async fn publish(
         one.after_publish(broker, vhost, false).await;
     }
     Ok(true)
+}
+
+/// The number of messages that wait in a delayed-message exchange. `client` is as for [`publish`].
+pub async fn delayed_count(
+    broker: &Broker,
+    access: &Access,
+    client: &mut Executor,
+    exchange: &[u8],
+) -> Result<i64, CallError> {
+    let (key, mut executor) =
+        (access.vhost().key(&delayed::queue_of(exchange)).to_vec(), broker.executor(access.vhost()));
+    let statistics = executor.query(&[b"QSTAT", &key]).await?;
+    client.depend_on(executor.commit_token());
+    Ok(["delayed", "len", "leased"].into_iter().filter_map(|name| statistics.field(name)).map(Value::integer).sum())
 }
 
 /// Takes up to `count` messages from a queue, and settles them at once. `client` is as for [`publish`].

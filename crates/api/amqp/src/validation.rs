@@ -174,25 +174,33 @@ pub fn compare_exchange(
     comparison.flag("auto_delete", declaration.is_auto_delete, exchange.is_auto_delete)?;
     comparison.flag("internal", is_internal, exchange.is_internal)?;
     let current = Table::of(&exchange.arguments).unwrap_or_default();
-    if exchange.kind == ExchangeKind::Delayed {
-        comparison.arguments(&["x-delayed-type"], &declaration.arguments, &current)?;
-    }
-    if exchange.routes_as == ExchangeKind::ConsistentHash {
-        comparison.arguments(&["hash-header", "hash-property"], &declaration.arguments, &current)?;
+    // RabbitMQ does not compare the arguments of plugins, so clients may omit them.
+    let plugin_arguments = [
+        ("x-delayed-type", exchange.kind == ExchangeKind::Delayed),
+        ("hash-header", exchange.routes_as == ExchangeKind::ConsistentHash),
+        ("hash-property", exchange.routes_as == ExchangeKind::ConsistentHash),
+    ];
+    for (argument, applies) in plugin_arguments {
+        if applies && declaration.arguments.find(argument.as_bytes()).is_some() {
+            comparison.arguments(&[argument], &declaration.arguments, &current)?;
+        }
     }
     comparison.arguments(&["alternate-exchange"], &declaration.arguments, &current)
 }
 
 /// Checks the permission to declare something. Declaring what exists changes nothing, so any permission is enough.
 pub fn check_declare(access: &Access, resource: Resource, name: &[u8], is_passive: bool) -> Result<(), Refusal> {
-    let exists = {
-        let topology = access.vhost().topology.lock();
-        match resource {
-            Resource::Exchange => topology.exchanges.contains_key(name),
-            Resource::Queue => topology.queues.contains_key(name),
-        }
-    };
-    access.check(if exists || is_passive { Permission::Inspect } else { Permission::Write }, resource, name)
+    let creates = !is_passive && !exists(access.vhost(), resource, name);
+    access.check(if creates { Permission::Write } else { Permission::Inspect }, resource, name)
+}
+
+/// Whether a queue or an exchange is declared.
+pub fn exists(vhost: &Vhost, resource: Resource, name: &[u8]) -> bool {
+    let topology = vhost.topology.lock();
+    match resource {
+        Resource::Exchange => topology.exchanges.contains_key(name),
+        Resource::Queue => topology.queues.contains_key(name),
+    }
 }
 
 /// Adds an exchange that does not exist, after [`check_declare`].

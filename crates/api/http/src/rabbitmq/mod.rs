@@ -125,8 +125,14 @@ pub async fn handle(ctx: &mut RequestContext<'_>) -> Result<(), CallError> {
             Some(Json::Array(all))
         }
         ["queues", _, name] => queues(ctx, &vhosts[0], Some(name)).await?.pop(),
-        ["exchanges"] | ["exchanges", _] => Some(vhosts.iter().flat_map(exchanges).collect()),
-        ["exchanges", _, name] => exchanges(&vhosts[0]).into_iter().find(|one| one["name"] == *name),
+        ["exchanges"] | ["exchanges", _] => {
+            let mut all = Vec::new();
+            for access in &vhosts {
+                all.extend(exchanges_with_counts(ctx, access, None).await?);
+            }
+            Some(Json::Array(all))
+        }
+        ["exchanges", _, name] => exchanges_with_counts(ctx, &vhosts[0], Some(name)).await?.pop(),
         ["bindings"] | ["bindings", _] => Some(vhosts.iter().flat_map(bindings).collect()),
         ["queues", _, name, "bindings"] => {
             let is_its = |one: &Json| one["destination"] == *name && one["destination_type"] == "queue";
@@ -312,6 +318,22 @@ async fn queues(ctx: &mut RequestContext<'_>, access: &Access, only: Option<&str
                 "ack": number("jobs-done"),
             },
         }));
+    }
+    Ok(all)
+}
+
+/// The visible exchanges, or `only` that one, with the number of waiting messages of each delayed-message exchange.
+async fn exchanges_with_counts(
+    ctx: &mut RequestContext<'_>,
+    access: &Access,
+    only: Option<&str>,
+) -> Result<Vec<Json>, CallError> {
+    let mut all = exchanges(access);
+    all.retain(|one| only.is_none_or(|name| one["name"] == name));
+    for one in all.iter_mut().filter(|one| one["type"] == ExchangeKind::Delayed.name()) {
+        let name = one["name"].as_str().unwrap_or_default().as_bytes();
+        let count = api_amqp::management::delayed_count(ctx.broker, access, ctx.executor, name).await?;
+        one["messages_delayed"] = count.into();
     }
     Ok(all)
 }
