@@ -128,6 +128,27 @@ def test_a_requeued_message_returns_to_the_consumer_with_the_higher_priority(cha
         channel.basic_nack(got[-1].tag)
 
 
+def test_the_credit_of_a_channel_goes_to_the_higher_priority(channel):
+    declare(channel, q={})
+    publish(channel, "q", 2)
+    channel.basic_qos(prefetch_count=1, global_qos=True)
+    got = consume(channel, "q", consumer_tag="low")
+    receive_until(channel, lambda: got)
+    consume(channel, "q", got, consumer_tag="high", arguments={"x-priority": 1})
+    channel.basic_ack(got[0].tag)
+    receive_until(channel, lambda: len(got) == 2)
+    assert got[1].consumer == "high"
+
+
+def test_messages_with_a_ttl_of_0_do_not_fill_a_queue(broker):
+    with broker.channel() as channel:
+        declare(channel, dead={}, q=TO_DEAD | {"x-message-ttl": 0, "x-max-length": 1, "x-overflow": "reject-publish"})
+        channel.tx_select()
+        bodies = publish(channel, "q", 3)
+        channel.tx_commit()
+        assert [death(channel)[0] for _ in bodies] == bodies
+
+
 def test_a_limit_for_consumers_removes_the_limit_of_the_channel(channel):
     declare(channel, q={})
     publish(channel, "q", 3)

@@ -62,6 +62,13 @@ class Rules:
         # RabbitMQ settles the deliveries of each consumer separately, and delivers in between.
         return self.are_independent(queue for queue, _ in {(one.queue, one.consumer) for one in deliveries})
 
+    def may_reject(self, queues: list[str]) -> bool:
+        """Whether dead-lettering one message from each of these queues has a defined outcome."""
+        # RabbitMQ sorts the messages that are rejected together by priority.
+        repeated = [queue for queue in queues if queues.count(queue) > 1]
+        is_sorted = any(self.has(queue, DLX) and self.has(queue, "x-max-priority") for queue in repeated)
+        return not is_sorted and not any(map(self.may_loop, queues))
+
     def may_loop(self, queue: str) -> bool:
         """Whether a message that a consumer rejects here can return through another queue, and then die here again.
 
@@ -104,7 +111,7 @@ class Rules:
                 return arguments["no_ack"] or not self.has(arguments["queue"], "x-queue-type")
             case "Basic.Ack" | "Basic.Nack" | "Basic.Reject" | "Basic.Recover":
                 is_orderly = self.may_settle(settled) and not any(self.races(step, one) for one in settled)
-                if arguments.get("requeue") is False and any(self.may_loop(one.queue) for one in settled):
+                if arguments.get("requeue") is False and not self.may_reject([one.queue for one in settled]):
                     return False
                 return is_alone and is_orderly and not channel.uncommitted
             case "Basic.Consume":

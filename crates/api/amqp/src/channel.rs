@@ -10,6 +10,7 @@ use crate::topology::Name;
 use base::TimeMs;
 use commands::engine::credit::{Allowance, Credit};
 use service::executor::Pending;
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::ops::Range;
 use std::sync::Arc;
@@ -55,6 +56,8 @@ pub struct ChannelConsumer {
     pub no_ack: bool,
     /// Its prefetch limit; 0 is unlimited.
     pub prefetch: u32,
+    /// Its argument `x-priority`.
+    pub priority: i32,
     /// The number of its unacknowledged messages.
     pub unacked: u32,
     /// Its redelivered messages get the header `x-delivery-count`.
@@ -189,6 +192,8 @@ pub struct Channel {
     pub consumer_numbers: HashMap<Name, u64>,
     /// How many of its consumers each queue has.
     consumer_counts: HashMap<Name, usize>,
+    /// It has had a consumer with a priority.
+    has_priorities: bool,
     /// The consumers that may take messages now.
     ready: VecDeque<u64>,
     /// The consumers that wait for the shared prefetch limit.
@@ -217,6 +222,7 @@ impl Channel {
 
     /// Adds a parked consumer.
     pub fn add_consumer(&mut self, number: u64, consumer: ChannelConsumer) {
+        self.has_priorities |= consumer.priority != 0;
         self.consumer_numbers.insert(Arc::clone(&consumer.tag), number);
         *self.consumer_counts.entry(Arc::clone(&consumer.queue)).or_default() += 1;
         self.consumers.insert(number, consumer);
@@ -293,10 +299,22 @@ impl Channel {
 
     /// Parks and returns the consumer whose turn it is. Starved consumers go first, because they have waited longest.
     pub fn next_consumer(&mut self) -> Option<u64> {
-        let starved = if 0 < self.shared_prefetch.left.get() { self.starved.pop_front() } else { None };
+        let starved = if 0 < self.shared_prefetch.left.get() { self.pop_starved() } else { None };
         let number = starved.or_else(|| self.ready.pop_front())?;
         self.set_state(number, ConsumerState::Parked);
         Some(number)
+    }
+
+    /// Removes the first starved consumer, or else the one of the same queue that has the highest priority.
+    fn pop_starved(&mut self) -> Option<u64> {
+        if self.has_priorities {
+            let queue = &self.consumers.get(self.starved.front()?)?.queue;
+            let starved = self.starved.iter().enumerate().filter_map(|(at, one)| Some((at, self.consumers.get(one)?)));
+            let (at, _) =
+                starved.filter(|(_, one)| one.queue == *queue).min_by_key(|(_, one)| Reverse(one.priority))?;
+            self.starved.swap(0, at);
+        }
+        self.starved.pop_front()
     }
 
     /// Returns the credit of a settled message.
@@ -331,6 +349,7 @@ mod tests {
             queue: b"q"[..].into(),
             no_ack,
             prefetch,
+            priority: 0,
             unacked: 0,
             counts_deliveries: false,
             credit: Arc::default(),

@@ -109,6 +109,7 @@ impl AmqpConnection {
             queue: queue.into(),
             no_ack: options.no_ack,
             prefetch,
+            priority: options.priority,
             unacked: 0,
             counts_deliveries: false,
             credit,

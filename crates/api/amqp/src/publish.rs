@@ -59,7 +59,10 @@ pub fn address(routed: &Routed, properties: &Properties<'_>, expiration_ms: Opti
         _ => 0,
     };
     let ttl = ttl_ms.map_or_else(|| "-".to_owned(), |ms| ms.to_string());
-    let length = policy.length_max.filter(|_| policy.refuses).map_or_else(|| "-".to_owned(), |limit| limit.to_string());
+    // With a TTL of 0 no message waits, so those that are about to expire must not fill the queue.
+    let stays_empty = policy.ttl_ms == Some(0) && !policy.holds_dead_letters();
+    let length = policy.length_max.filter(|limit| policy.refuses && (*limit == 0 || !stays_empty));
+    let length = length.map_or_else(|| "-".to_owned(), |limit| limit.to_string());
     let mut terms = format!("{priority} {ttl} {length} {expiry}");
     if let Some(bytes_max) = policy.length_bytes_max {
         // The queue counts bytes even if it drops messages instead of refusing them.
