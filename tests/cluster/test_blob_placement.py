@@ -4,6 +4,7 @@ import concurrent.futures
 import http.client
 import json
 import re
+import shutil
 
 from tests.harness import Server, run_larder, wait_until
 from tests.harness.features import clear_features, upgrade
@@ -19,6 +20,7 @@ from tests.harness.placement import (
     wait_for_report,
 )
 
+FEATURE_BLOBS = 4
 NAMES = [f"blob-{number}" for number in range(40)]
 
 
@@ -192,7 +194,7 @@ def test_a_backup_of_any_member_has_all_blobs(start_cluster, tmp_path):
     assert "no problem" in checked and "are on other members" in checked, checked
 
 
-def test_a_rescued_cluster_gets_its_files_from_the_former_members(start_cluster):
+def test_a_rescued_cluster_gets_its_files_from_the_former_members(start_cluster, tmp_path):
     cluster = start_cluster(size=5)
     upload(cluster.leader(), NAMES)
     wait_for_copies(cluster, 40)
@@ -203,11 +205,16 @@ def test_a_rescued_cluster_gets_its_files_from_the_former_members(start_cluster)
         node.kill()
     for node in lost:
         cluster.discard(node)
-    run_larder("cluster", "rescue", "--data-dir", survivor.dir, check=True)
+    rescued = run_larder("cluster", "rescue", "--data-dir", survivor.dir, check=True).stdout
+    cluster_id = re.search("--keep-blobs ([0-9a-f]+)", rescued)[1]
     survivor.start()
     wait_for_report(cluster, unavailable=40 - len(survivor.blob_files()))
+    partial = run_larder("backup", tmp_path, "--port", survivor.port)
+    assert partial.returncode == 10 and f"lacks {40 - len(survivor.blob_files())} blob files" in partial.stderr, partial
+    # This one was about to be replaced.
+    (other.dir / "RETIRED").write_text(f"reason=damage\ncluster={'0' * 32}\nmember=2\n")
     for node in (other, third):
-        node.flags = [f"--join={survivor.host}:{survivor.cluster_port}", "--keep-blobs"]
+        node.flags = [f"--join={survivor.host}:{survivor.cluster_port}", f"--keep-blobs={cluster_id}"]
         node.start()
         cluster.wait_until_voting(node)
     wait_for_copies(cluster, 40)
@@ -225,7 +232,8 @@ def test_a_dead_member_with_the_only_copies_needs_lose_blobs(start_cluster):
     member, only = cluster.member_id(lost), lost.blob_files()[0].name
     lost.kill()
     for node in cluster.running():
-        (node.dir / "blobs" / only[:2] / only).unlink(missing_ok=True)
+        if (path := node.dir / "blobs" / only[:2] / only).exists():
+            path.write_bytes(b"")
     wait_until(lambda: "1 blob files are on no member" in cluster.leader().cli("remove", member).stderr, "a refusal")
     wait_until(
         lambda: (
@@ -236,6 +244,53 @@ def test_a_dead_member_with_the_only_copies_needs_lose_blobs(start_cluster):
     )
     cluster.discard(lost)
     wait_for_report(cluster, state="degraded", unavailable=1, under_replicated=0)
+
+
+def test_a_member_that_cannot_list_its_files_counts_as_down(start_cluster):
+    cluster = start_cluster("--blob-repair-delay 0", size=4)
+    upload(cluster.leader(), NAMES)
+    wait_for_copies(cluster, 40)
+    faulty = cluster.follower()
+    directory = faulty.blob_files()[0].parent
+    faulty.kill()
+    shutil.rmtree(directory)
+    directory.touch()
+    faulty.start()
+    others = [node for node in cluster.nodes if node is not faulty]
+    wait_until(
+        lambda: report(cluster.leader())["state"] == "degraded", "it is reported", ignore=(OSError, AssertionError)
+    )
+    cluster.remove(faulty)
+    assert [len(nodes) for nodes in holders(others).values()] == [3] * 40
+
+
+def test_a_read_reports_a_lost_file(start_cluster):
+    cluster = start_cluster(size=4)
+    upload(cluster.leader(), ["lost"])
+    wait_for_copies(cluster, 1)
+    for node in cluster.nodes:
+        for path in node.blob_files():
+            path.unlink()
+    assert retried(cluster.leader(), "GET", "/lost")[0] == 500
+    wait_for_report(cluster, state="degraded", unavailable=1)
+
+
+def test_a_full_leader_transfers_the_leadership(start_cluster):
+    cluster = start_cluster(size=4)
+    full = cluster.leader()
+    assert full.call("CONFIG", "SET", "blob-free-min", 1 << 60) == b"OK"
+    wait_until(lambda: cluster.leader() is not full, "another member leads")
+    upload(full, [])
+    wait_until(lambda: retried(full, "PUT", "/one", body_of("one"))[0] == 204, "uploads are accepted")
+
+
+def test_setting_the_copies_does_not_count_as_using_blobs(start_cluster):
+    """That would rule out point-in-time recovery."""
+    node = start_cluster(size=1).nodes[0]
+    assert node.call("CLUSTER", "BLOBCOPIES", "ALL") == b"OK"
+    assert node.call("SAVE") == b"OK"
+    node.stop()
+    assert not (node.dir / "MANIFEST").read_bytes()[14] & FEATURE_BLOBS
 
 
 def test_moves_are_throttled_and_shown(start_cluster):
@@ -265,6 +320,7 @@ def test_an_upgraded_cluster_keeps_all_copies_until_they_are_set(start_cluster):
     upgrade(first)
     wait_for_report(cluster, state="balanced", copies="all")
     wait_for_copies(cluster, 40, copies=4)
+    assert not (first.dir / "blobs/PLACED").exists()
     for wrong in (1, 101, "many"):
         assert "from 2 to 100" in first.cli("blob-copies", wrong).stderr
     for setting, copies in ((2, 2), ("all", 4)):

@@ -130,7 +130,8 @@ impl Store {
                     let is_staged = state.placed.as_ref().is_some_and(|placed| placed.staged.contains(&id));
                     return Ok((!is_staged && !state.uploads.contains(&id)).then(|| piece.data_bytes()));
                 }
-                Err(ReadError::Io(error)) => return Err(error),
+                // After any other error the file counts as missing, so that a good copy replaces it.
+                Err(ReadError::Io(error)) if env::is_out_of_descriptors(&error) => return Err(error),
                 Err(ReadError::Damaged { .. }) if path == home_path(id) => _ = self.set_aside(id)?,
                 Err(_) => {}
             }

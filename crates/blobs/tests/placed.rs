@@ -54,7 +54,7 @@ fn trim_in_order(order: &[usize], fault: Fault) -> usize {
             (1 | 2, _) if fault == Fault::ConfirmationDoesNotCancel => is_confirmed[node] = has(keeper),
             (1 | 2, _) => is_confirmed[node] = keeper.confirm(ID).expect("the disk works").is_some(),
             _ if is_confirmed[node] => {
-                _ = trims[node].take().expect("it was begun").finish(&[ID]).expect("the disk works")
+                _ = trims[node].take().expect("it was begun").finish(&[ID]).expect("the disk works");
             }
             _ => {}
         }

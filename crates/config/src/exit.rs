@@ -74,7 +74,7 @@ impl Exit {
             Exit::AddressUnavailable => "a listen address is in use or does not belong to this machine",
             Exit::DataDirUnusable => "the data directory cannot be created, read or written",
             Exit::DataDirVersion => "the data directory requires another release of larder",
-            Exit::Incomplete => "incomplete import, export or restore; the output lists what is missing",
+            Exit::Incomplete => "incomplete import, export, backup or restore; the output lists what is missing",
             Exit::ReplicasDiffer => "`larder cluster verify` found members whose data differs; the output names them",
         }
     }

@@ -29,7 +29,7 @@ pub const NAME_BYTES_MAX: usize = 1024;
 pub const RECORD_BYTES_MAX: usize = 12 << 10;
 
 /// The key with the number of copies of a blob file. Its partition is that of the text in braces.
-pub(crate) const BLOB_COPIES_KEY: &[u8] = b"{PLACEMENT}s";
+pub const BLOB_COPIES_KEY: &[u8] = b"{PLACEMENT}s";
 
 impl Keyspace {
     /// The number of copies of a blob file, if it has been set. 0 means one on every member. Locks a partition.

@@ -217,7 +217,7 @@ impl Check {
         match read(&self.store, id, named.bytes) {
             Ok(bytes) => self.bytes += bytes,
             Err(ReadError::Absent(_)) if may_have || self.is_placed || self.store.will_fetch(id) => {
-                self.missing_count += 1
+                self.missing_count += 1;
             }
             Err(what) if named.name.is_empty() => self.report.problems.push(format!("blobs: {what}")),
             Err(what) => self.report.problems.push(format!("the blob {}: {what}", named.name)),

@@ -2,8 +2,8 @@
 //!
 //! # Invariants
 //! - A node without room gets no copy, but keeps those that it has.
-//! - While a node is [away](NodeState::Away), no copy is removed. One is added only to restore a majority of the copies, or
-//!   to replace that of a leaving node. So a restart moves nothing.
+//! - While a node is [away](NodeState::Away), no copy is removed. Its own copies are replaced only to restore a majority,
+//!   or to let another node leave. So a restart moves nothing.
 
 use crate::ring::{NodeId, Ring};
 use base::PieceId;
@@ -114,6 +114,15 @@ impl Layout {
         self.copies.min(up_count).max(1) <= holders.iter().filter(|node| self.is_up(**node)).count()
     }
 
+    /// How many of the nodes that are away probably have a file. That includes those whose place on the ring is unknown.
+    fn expected_back(&self, file: PieceId) -> usize {
+        let is_away = |node: NodeId| self.states.get(&node) == Some(&NodeState::Away);
+        let usual = self.ring.choose(file, self.wanted_copies(), |node| is_away(node) || self.is_up(node));
+        let known_count = self.ring.nodes().iter().filter(|node| is_away(node.id)).count();
+        usual.into_iter().filter(|node| is_away(*node)).count() + self.count(|state| state == NodeState::Away)
+            - known_count
+    }
+
     /// What to do about a file that is on these reachable nodes.
     pub fn plan(&self, file: PieceId, bytes: u64, holders: &[NodeId]) -> Plan {
         let is_eligible = |node| self.has_room(node, bytes) || (self.is_up(node) && holders.contains(&node));
@@ -124,7 +133,8 @@ impl Layout {
         if self.count(|state| state == NodeState::Away) == 0 {
             removals.extend(staying().filter(|node| !targets.contains(node)));
         } else {
-            let needed = if staying().count() < holders.len() { self.wanted_copies() } else { self.quorum() };
+            let expected_count = if staying().count() < holders.len() { 0 } else { self.expected_back(file) };
+            let needed = self.wanted_copies().saturating_sub(expected_count).max(self.quorum());
             additions.truncate(needed.saturating_sub(staying().count()));
         }
         Plan { targets, additions, removals }

@@ -125,6 +125,19 @@ fn a_last_copy_is_duplicated_although_its_other_nodes_may_return() {
 }
 
 #[test]
+fn a_node_that_is_away_does_not_delay_the_repair_of_another() {
+    let mut cluster = Cluster::new(equal_nodes(6), 2_000);
+    cluster.set(1, NodeState::Down);
+    cluster.set(2, NodeState::Away);
+    cluster.rebalance();
+    cluster.set(2, UP);
+    let lacks_copy = |holders: &[NodeId]| holders.iter().filter(|node| **node != 1).count() < 3;
+    for (id, _) in cluster.files.iter().filter(|(_, holders)| lacks_copy(holders)) {
+        assert!(cluster.layout.likely_holders(*id).contains(&2), "only a copy that belongs on node 2 waits for it");
+    }
+}
+
+#[test]
 fn a_full_node_keeps_its_files_and_gets_no_others() {
     let mut cluster = Cluster::new(equal_nodes(4), 2_000);
     cluster.set(1, FULL);

@@ -263,12 +263,13 @@ fn rescue(data_dir: &Path, out: &mut dyn Write) -> Exit {
                 .filter(|member| member.id != me)
                 .map(|member| format!("member {} ({})", member.id, member.address))
                 .collect();
+            let id = service::cluster::cluster_id(data_dir).unwrap_or_default();
             let others = if others.is_empty() { "none".to_owned() } else { others.join(", ") };
             print(
                 out,
                 &format!(
                     "Member {me} is now the only member of a new cluster. Removed: {others}.\nStart it as before, and add nodes \
-                     with `larder cluster add`. Start the removed nodes with --join and --keep-blobs: they may have the only \
+                     with `larder cluster add`. Start the removed nodes with --join and `--keep-blobs {id}`: they may have the only \
                      copies of blob files.\nNever rescue \
                      a second member.\n"
                 ),

@@ -66,7 +66,7 @@ pub fn address(routed: &Routed, properties: &Properties<'_>, expiration_ms: Opti
     let mut terms = format!("{priority} {ttl} {length} {expiry}");
     if let Some(bytes_max) = policy.length_bytes_max {
         // The queue counts bytes even if it drops messages instead of refusing them.
-        terms.push_str(&if policy.refuses { format!(" {bytes_max} - 1") } else { " 0".to_owned() });
+        terms = if policy.refuses { format!("{terms} {bytes_max} - 1") } else { terms + " 0" };
     }
     Destination { routed: routed.clone(), terms, ttl: ttl_ms.filter(|_| expiry != 0).map(Duration::from_millis) }
 }

@@ -433,10 +433,10 @@ impl Topology {
             match exchange.routes_as {
                 ExchangeKind::Fanout => exchange.bindings.iter().for_each(&mut follow),
                 ExchangeKind::Direct => {
-                    keys.iter().flat_map(|key| exchange.bindings.with_key(key)).for_each(&mut follow)
+                    keys.iter().flat_map(|key| exchange.bindings.with_key(key)).for_each(&mut follow);
                 }
                 ExchangeKind::Topic => {
-                    keys.iter().flat_map(|key| exchange.bindings.matching_topic(key)).for_each(&mut follow)
+                    keys.iter().flat_map(|key| exchange.bindings.matching_topic(key)).for_each(&mut follow);
                 }
                 ExchangeKind::Headers => {
                     let matching = exchange.bindings.iter().filter(|one| matches_headers(&one.arguments, headers));

@@ -39,9 +39,7 @@ pub(super) const SETTINGS: &[Setting] = &[
     },
     Setting {
         name: "keep-blobs",
-        kind: Kind::Flag,
-        default: "no",
-        summary: "After `larder cluster rescue` on another node, set this member's data aside and join the rescued cluster with its blob files",
+        summary: "Cluster ID that `larder cluster rescue` has printed on another node; this node sets its data aside, and joins that cluster with its blob files",
         ..CLUSTER
     },
     Setting {

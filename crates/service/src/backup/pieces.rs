@@ -58,8 +58,9 @@ pub(super) fn collect(remote: &RemoteFiles, draft: &mut Draft<'_>) -> Result<(),
         match download(remote, &store, id) {
             Ok(()) => draft.add(&piece.path, false)?,
             // All other data can still be saved.
-            Err(ReadError::Absent(_)) => tracing::error!(%id, "a blob file is on no member, and not in the backup"),
-            Err(error) => return Err(Error::Refused(format!("cannot get the blob file {id}: {error}"))),
+            Err(ReadError::Absent(_)) => draft.note_missing(id),
+            Err(ReadError::Io(error)) if error.kind() == io::ErrorKind::NotConnected => draft.note_missing(id),
+            Err(error) => return Err(Error::Refused(format!("cannot save the blob file {id}: {error}"))),
         }
     }
     dirs.insert(draft.dir.join("blobs"));

@@ -37,17 +37,23 @@ pub struct Written {
     pub copied_bytes: u64,
     /// Bytes that it shares with an earlier backup or with the data directory.
     pub linked_bytes: u64,
+    /// Blob files that no reachable member had.
+    pub missing_count: usize,
 }
 
 impl Written {
     /// Writes it as a reply.
     pub fn write_reply(&self, reply: &mut Reply<'_>) {
-        reply.map(3);
+        reply.map(3 + usize::from(0 < self.missing_count));
         reply.bulk(b"folder");
         reply.bulk(self.dir.as_os_str().as_encoded_bytes());
         for (name, bytes) in [("bytes-copied", self.copied_bytes), ("bytes-shared", self.linked_bytes)] {
             reply.bulk(name.as_bytes());
             reply.integer(bytes as i64);
+        }
+        if 0 < self.missing_count {
+            reply.bulk(b"blob-files-missing");
+            reply.count(self.missing_count);
         }
     }
 }
@@ -95,7 +101,7 @@ pub(super) fn write_node(
         previous: previous(target, node_id)?,
         list: FileList::new(Kind::Backup, node_id),
         pace: Pace::default(),
-        written: Written { dir, second, copied_bytes: 0, linked_bytes: 0 },
+        written: Written { dir, second, copied_bytes: 0, linked_bytes: 0, missing_count: 0 },
     };
     draft.fill(node, remote).inspect_err(|_| {
         // What is left is removed before the next backup.
@@ -195,6 +201,12 @@ impl Draft<'_> {
         dirs.iter().try_for_each(|dir| env::sync_dir(dir).map(drop).at(dir))?;
         env::in_background(|| read_back(self.dir, &verified)).at(self.dir)??;
         self.list.write(self.dir)
+    }
+
+    /// Notes a blob file that the backup lacks.
+    pub fn note_missing(&mut self, id: base::PieceId) {
+        tracing::error!(%id, "a blob file is on no member that answers, so the backup lacks it");
+        self.written.missing_count += 1;
     }
 
     /// Copies a small file of the data directory, if it exists.

@@ -295,7 +295,8 @@ impl<'a> Enrollment<'a> {
         members.retain(|(_, info)| info.members.cluster == cluster);
         if members.is_empty() {
             return Ok(Round::Wait(format!(
-                "{first} belongs to another cluster; to join that one, empty the data directory"
+                "{first} belongs to another cluster; if that one was rescued, join it with `keep-blobs`, and otherwise with an \
+                 empty data directory"
             )));
         }
         self.hints =

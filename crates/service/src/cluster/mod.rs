@@ -81,5 +81,5 @@ pub(crate) use promotion::promote;
 pub(crate) use replacement::restart_if_replaceable;
 pub use retirement::Retirement;
 pub use runtime::PeerRuntime;
-pub use startup::{Membership, OpenedNode, exclusion, open};
+pub use startup::{Membership, OpenedNode, cluster_id, exclusion, open};
 pub use view::{Changed, change, has_cluster_mode, has_quorum, invitation, is_joining, view};

@@ -12,7 +12,7 @@
 use super::address::{Address, Endpoint, InvalidAddress, PORT_DEFAULT, joined};
 use super::address_book::AddressBook;
 use super::copy;
-use super::discovery::{self, Founder, State};
+use super::discovery::{Founder, State};
 use super::enrollment::{Applicant, Enrollment, Outcome, Seeds};
 use super::fencing;
 use super::formation::Plan;
@@ -35,7 +35,7 @@ use env::{Entropy, RealEntropy};
 use node::manifest::Features;
 use node::{Node, OpenError};
 use parking_lot::Mutex;
-use replication::ADDRESS_BYTES_MAX;
+use replication::{ADDRESS_BYTES_MAX, ClusterId};
 use socket2::Socket;
 use std::collections::BTreeSet;
 use std::fs;
@@ -100,11 +100,9 @@ pub fn open(
     if let Some(reason) = exclusion(&data_dir) {
         return Err(usage(&format!("{}: {reason}", data_dir.display())));
     }
-    if settings.number(KEEP_BLOBS) == 1 && seeds.is_empty() {
-        return Err(usage(&"`keep-blobs` needs `join` or `cluster-peers`"));
-    }
     let files = MemberFiles::read(&data_dir);
     let retired = Retirement::read(&data_dir).map_err(|error| failed(&error))?;
+    let retired = follow_rescue(settings, &seeds, files.as_ref(), retired)?;
     let plan = Plan::read(&data_dir).map_err(|error| failed(&error))?;
     if plan.is_some() && seeds.peers.is_empty() {
         return Err(usage(&format!(
@@ -139,12 +137,38 @@ pub fn open(
     let node = match retired {
         Some(retired) => startup.replace(retired)?.ok_or(Exit::DataCorrupt)?,
         None if plan.is_some() || is_new => startup.open_new(plan, has_secret)?,
-        None => match startup.rescued_cluster(files.as_ref()) {
-            Some(former) => startup.replace(former)?.ok_or(Exit::DataCorrupt)?,
-            None => startup.open_member()?,
-        },
+        None => startup.open_member()?,
     };
     startup.finish(node)
+}
+
+/// If `keep-blobs` names another cluster than that of the directory, returns the directory as a former member of that
+/// one. It then joins with its blob files. Otherwise returns `retired`.
+fn follow_rescue(
+    settings: &Settings,
+    seeds: &Seeds,
+    files: Option<&MemberFiles>,
+    retired: Option<Retirement>,
+) -> Result<Option<Retirement>, Exit> {
+    let text = settings.text(KEEP_BLOBS);
+    if text.is_empty() {
+        return Ok(retired);
+    }
+    let cluster = base::hex::decode_array(text.as_bytes()).map(ClusterId);
+    let cluster =
+        cluster.ok_or_else(|| usage(&"`keep-blobs` takes the cluster ID that `larder cluster rescue` has printed"))?;
+    let own = retired.clone().or_else(|| Some(files?.retirement("")));
+    let Some(own) = own.filter(|own| own.cluster != Some(cluster)) else { return Ok(retired) };
+    if seeds.is_empty() {
+        return Err(usage(&"`keep-blobs` needs `join` or `cluster-peers`"));
+    }
+    let reason = format!("`keep-blobs` names the cluster {text}, to which this node does not belong");
+    Ok(Some(Retirement { reason, cluster: Some(cluster), member: None, contacts: BTreeSet::new(), ..own }))
+}
+
+/// The ID of the cluster to which a data directory belongs, in hexadecimal.
+pub fn cluster_id(data_dir: &Path) -> Option<String> {
+    Some(base::hex::encode(&MemberFiles::read(data_dir)?.retirement("").cluster?.0))
 }
 
 /// Why the directory must never be opened again, if so.
@@ -184,19 +208,6 @@ impl Startup<'_> {
             return Ok(node);
         }
         Err(directory_refused(&error, self.settings))
-    }
-
-    /// With `keep-blobs`, asks the seeds for their cluster. If this member belongs to another one, returns it as a former
-    /// member of theirs, so that its journal is set aside and its blob files stay.
-    fn rescued_cluster(&self, files: Option<&MemberFiles>) -> Option<Retirement> {
-        let own = files.filter(|_| self.settings.number(KEEP_BLOBS) == 1)?.retirement("");
-        let answers = self.runtime.block_on(discovery::survey(self.seeds.all().cloned(), &self.credentials));
-        let members = answers.values().filter_map(|answer| answer.as_ref().ok()?.member());
-        // Only a working cluster counts. The rescued node must not follow those that it has left behind.
-        let mut led = members.filter(|info| info.leader.is_some()).map(|info| info.members.cluster);
-        let cluster = led.next().filter(|first| Some(*first) != own.cluster && led.all(|other| other == *first))?;
-        let reason = "`keep-blobs` is set, and the other nodes belong to another cluster".to_owned();
-        Some(Retirement { reason, cluster: Some(cluster), member: None, contacts: BTreeSet::new(), ..own })
     }
 
     /// Rejoins under a new number. Returns `None` if no other node is known.

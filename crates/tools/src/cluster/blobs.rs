@@ -103,7 +103,7 @@ pub(super) fn remove(server: &ConnectOptions, loaded: &Loaded, words: &[&[u8]]) 
     loop {
         match change(server, loaded, words) {
             Err(Failure::Refused(why)) if why.starts_with("TRYAGAIN ") => {
-                eprintln!("waiting: {}", &why["TRYAGAIN ".len()..])
+                eprintln!("waiting: {}", &why["TRYAGAIN ".len()..]);
             }
             Err(failure) if is_repeated && is_leaderless(&failure) => std::thread::sleep(RETRY),
             // The reply to an earlier request was lost.

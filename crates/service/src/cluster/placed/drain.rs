@@ -26,7 +26,9 @@ pub(in crate::cluster) async fn drain(server: &Server, member: NodeId) -> Result
         let state = topology.and_then(|topology| topology.layout.states.get(&member).copied());
         match state {
             Some(NodeState::Leaving) if progress.phase == Phase::Done => return Ok(true),
-            Some(NodeState::Down) if progress.unavailable_count == 0 => return Ok(true),
+            Some(NodeState::Down) if progress.phase == Phase::Done && progress.unavailable_count == 0 => {
+                return Ok(true);
+            }
             Some(NodeState::Down) if progress.phase == Phase::Done => {
                 placer.leaving.lock().remove(&member);
                 return Err(format!(
@@ -38,8 +40,12 @@ pub(in crate::cluster) async fn drain(server: &Server, member: NodeId) -> Result
             _ if begun.elapsed() < WAIT_TIME_MAX => tokio::time::sleep(POLL_INTERVAL).await,
             _ => {
                 let reason = match progress.error {
-                    _ if state != Some(NodeState::Leaving) => "the files are being counted".to_owned(),
                     Some(error) => error,
+                    None if !matches!(state, Some(NodeState::Leaving | NodeState::Down))
+                        || progress.phase == Phase::Scanning =>
+                    {
+                        "the files are being counted".to_owned()
+                    }
                     None if 0 < progress.misplaced_count => format!("{} files are left", progress.misplaced_count),
                     None => format!(
                         "{} files belong to unfinished uploads, or the other members have no room for them",

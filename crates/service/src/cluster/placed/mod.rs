@@ -80,6 +80,8 @@ pub(crate) struct Placer {
     leaving: Mutex<BTreeMap<NodeId, Instant>>,
     /// New files that may not be where they belong.
     suspects: Mutex<BTreeSet<PieceId>>,
+    /// Members that cannot list some of their files, with the first byte of these. They count as silent until they can.
+    unlistable: Mutex<BTreeMap<NodeId, u8>>,
     rescan: Notify,
     /// Locked while obsolete files are deleted, so that none of them is being copied at the same time.
     deleting: tokio::sync::Mutex<()>,

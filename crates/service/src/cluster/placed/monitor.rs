@@ -10,7 +10,9 @@ use config::SettingId;
 use node::cluster::LeaderEpoch;
 use node::manifest::Features;
 use placement::{Layout, NodeId, NodeState, Ring, RingNode};
+use replication::MemberId;
 use std::collections::BTreeMap;
+use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::mpsc;
@@ -24,6 +26,8 @@ const TURN_INTERVAL: Duration = Duration::from_millis(100);
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// After this much silence, a member is away.
 const AWAY_AFTER: Duration = Duration::from_secs(4);
+const TRANSFER_TIME_MAX: Duration = Duration::from_secs(2);
+const TRANSFER_INTERVAL: Duration = Duration::from_secs(10);
 
 /// What the leader knows about a member.
 struct Observed {
@@ -58,6 +62,7 @@ async fn lead(coordinator: &Arc<Coordinator>, epoch: LeaderEpoch, generation: &m
     let mut observed: BTreeMap<NodeId, Observed> = BTreeMap::new();
     let (mut polls, (sender, mut answers)) = (JoinSet::new(), mpsc::channel(16));
     let (mut copies, mut next_read) = (COPIES_DEFAULT, Instant::now());
+    let mut next_transfer = Instant::now();
     while node.leader_epoch() == epoch {
         let (members, now) = (cluster.members(), Instant::now());
         if next_read <= now {
@@ -82,12 +87,22 @@ async fn lead(coordinator: &Arc<Coordinator>, epoch: LeaderEpoch, generation: &m
                 member.is_told = enters;
                 let (coordinator, sender, id) = (Arc::clone(coordinator), sender.clone(), *id);
                 polls.spawn(async move {
-                    let stat = call(&coordinator, id, Request::Stat { enters }, NodeStat::decode).await;
+                    let stat = poll(&coordinator, id, enters).await;
                     let _ = sender.send((id, stat.ok())).await; // Fails if the epoch has ended.
                 });
             }
         }
         publish(coordinator, epoch, &observed, copies, generation);
+        if next_transfer <= now
+            && let Some(to) = successor_with_room(coordinator)
+        {
+            tracing::warn!(
+                member = to.0,
+                "there is no room for uploads; transferring leadership to a member that has some"
+            );
+            next_transfer = now + TRANSFER_INTERVAL;
+            let _ = cluster.hand_over(Some(to), TRANSFER_TIME_MAX).await; // It is tried again.
+        }
         while polls.try_join_next().is_some() {}
         if let Ok(Some((id, stat))) = tokio::time::timeout(TURN_INTERVAL, answers.recv()).await
             && let Some(member) = observed.get_mut(&id)
@@ -99,6 +114,29 @@ async fn lead(coordinator: &Arc<Coordinator>, epoch: LeaderEpoch, generation: &m
             }
         }
     }
+}
+
+async fn poll(coordinator: &Arc<Coordinator>, node: NodeId, enters: bool) -> io::Result<NodeStat> {
+    let stat = call(coordinator, node, Request::Stat { enters }, NodeStat::decode).await?;
+    let unlistable = &coordinator.server.placer.unlistable;
+    let first = unlistable.lock().get(&node).copied();
+    if let Some(first) = first {
+        call(coordinator, node, Request::List { first }, |_| Ok(())).await?;
+        unlistable.lock().remove(&node);
+    }
+    Ok(stat)
+}
+
+/// A voter to take over, if this leader has no room for the uploads that pass through its disk, but the cluster has.
+fn successor_with_room(coordinator: &Coordinator) -> Option<MemberId> {
+    let (cluster, topology) = (coordinator.cluster(), coordinator.server.placer.placed()?);
+    let (layout, me) = (&topology.layout, cluster.me());
+    if !layout.is_up(me.0) || layout.has_room(me.0, 0) || !layout.accepts(0) {
+        return None;
+    }
+    let view = cluster.cached_view();
+    let voters = view.reachable_voters(me).map(|voter| voter.member.id).filter(|id| layout.has_room(id.0, 0));
+    voters.max_by_key(|id| topology.stats.get(&id.0).map(|stat| stat.room_bytes))
 }
 
 /// `usize::MAX` means a copy on every member.

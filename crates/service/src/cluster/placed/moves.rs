@@ -81,13 +81,18 @@ async fn relocate_one(
 ) -> io::Result<()> {
     // A member may have filled up since the layout was made. Plan for what it can take now.
     let current = coordinator.server.placer.placed();
-    let plan = current.as_ref().map_or(layout, |topology| &topology.layout).plan(id, moved.bytes, &moved.holders);
-    for target in plan.additions {
-        let mut sources = moved.holders.clone();
-        sources.rotate_left(usize::from(id.0[15]) % moved.holders.len());
-        call(coordinator, target, Request::Fetch { id, sources }, |_| Ok(())).await?;
-        moved.holders.push(target);
-        moved.added.push(target);
+    let layout = current.as_ref().map_or(layout, |topology| &topology.layout);
+    let plan = layout.plan(id, moved.bytes, &moved.holders);
+    for &target in &plan.additions {
+        let Err(error) = copy_to(coordinator, id, target, moved).await else { continue };
+        // One member that cannot write must not keep a file short of copies.
+        let excluded = [&moved.holders[..], &[target]].concat();
+        if layout.is_under_replicated(&moved.holders)
+            && let Some(other) = layout.upload_targets(id, moved.bytes, &excluded, 0).first()
+        {
+            copy_to(coordinator, id, *other, moved).await?;
+        }
+        return Err(error);
     }
     for surplus in plan.removals {
         if call(coordinator, surplus, Request::Trim { id, keepers: plan.targets.clone() }, read_numbers).await? != [1] {
@@ -95,6 +100,15 @@ async fn relocate_one(
         }
         moved.holders.retain(|node| *node != surplus);
     }
+    Ok(())
+}
+
+async fn copy_to(coordinator: &Arc<Coordinator>, id: PieceId, target: NodeId, moved: &mut Moved) -> io::Result<()> {
+    let mut sources = moved.holders.clone();
+    sources.rotate_left(usize::from(id.0[15]) % moved.holders.len());
+    call(coordinator, target, Request::Fetch { id, sources }, |_| Ok(())).await?;
+    moved.holders.push(target);
+    moved.added.push(target);
     Ok(())
 }
 

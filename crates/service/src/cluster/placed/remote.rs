@@ -26,17 +26,20 @@ const RENEW_INTERVAL: Duration = Duration::from_secs(5);
 /// How long a backup waits for this member's log to catch up.
 const CATCH_UP_TIME_MAX: Duration = Duration::from_secs(10);
 
+/// The length and the CRC-64 of a file's data.
+type Summary = (u64, u64);
+
 /// A file on other members.
 pub(crate) struct RemotePiece {
     coordinator: Arc<Coordinator>,
     id: PieceId,
     /// The member to ask first.
     holder: Option<NodeId>,
-    /// The length and the CRC-64 of its data, once something has been read.
-    summary: (u64, u64),
+    /// Known once something has been read.
+    summary: Summary,
 }
 
-fn decode_read(reader: &mut Reader<'_>) -> Result<Option<((u64, u64), Vec<u8>)>, Truncated> {
+fn decode_read(reader: &mut Reader<'_>) -> Result<Option<(Summary, Vec<u8>)>, Truncated> {
     if reader.is_empty() {
         return Ok(None);
     }
@@ -67,7 +70,8 @@ impl Placer {
     /// `Absent` if the file has been deleted. `NotConnected` if too few members could store the copy.
     pub(crate) async fn link(&self, source: PieceId) -> Result<Unnamed, ReadError> {
         let coordinator = self.coordinator()?;
-        let (layout, me) = (&self.await_placed(&coordinator).await?.layout, coordinator.cluster().me().0);
+        let topology = self.await_placed(&coordinator).await?;
+        let (layout, me) = (&topology.layout, coordinator.cluster().me().0);
         let mut remote = self.remote(source)?;
         remote.read(0..0).await?;
         // The same position on the ring.
@@ -85,9 +89,13 @@ impl Placer {
         let has_quorum =
             |holders: &[NodeId]| layout.quorum() <= holders.iter().filter(|node| layout.is_up(**node)).count();
         for target in layout.upload_targets(id, summary.0, &[&holders[..], &[me]].concat(), 0) {
+            if has_quorum(&holders) {
+                break;
+            }
             let fetch = Request::Fetch { id, sources: holders.clone() };
-            if !has_quorum(&holders) && call(&coordinator, target, fetch, |_| Ok(())).await.is_ok() {
-                holders.push(target);
+            tokio::select! {
+                fetched = call(&coordinator, target, fetch, |_| Ok(())) => holders.extend(fetched.ok().map(|()| target)),
+                () = self.await_change(topology.generation) => break,
             }
         }
         if !super::moves::is_in_place(layout, id, summary.0, &holders) {
@@ -132,7 +140,11 @@ impl RemotePiece {
             }
         }
         Err(match failure {
-            None => ReadError::Absent(self.id),
+            None => {
+                // Unless the blob has just been deleted, the file is lost.
+                self.coordinator.server.placer.rescan.notify_one();
+                ReadError::Absent(self.id)
+            }
             Some(error) => io::Error::new(io::ErrorKind::NotConnected, error).into(),
         })
     }

@@ -50,6 +50,8 @@ pub(crate) struct Progress {
     pub(crate) misplaced_count: u64,
     /// Files that need a leaving member and cannot be moved now.
     pub(super) undrained_count: u64,
+    /// A file that was to be moved has no holder any more.
+    pub(super) has_vanished: bool,
     /// By receiving member.
     pub(super) moves: BTreeMap<NodeId, Move>,
     pub(super) moving_since: Option<Instant>,

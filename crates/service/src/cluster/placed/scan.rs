@@ -123,7 +123,8 @@ async fn scan(coordinator: &Arc<Coordinator>, topology: &Topology) -> io::Result
             for (node, ids) in
                 call_each(coordinator, layout.reachable(), &Request::List { first }, read_ids).join_all().await
             {
-                listed.extend(ids?.into_iter().map(|id| (id, node)));
+                let ids = ids.inspect_err(|_| _ = coordinator.server.placer.unlistable.lock().insert(node, first))?;
+                listed.extend(ids.into_iter().map(|id| (id, node)));
             }
             let start = named.files.partition_point(|id| id.0[0] < first);
             let end = named.files.partition_point(|id| id.0[0] <= first);
@@ -172,7 +173,10 @@ impl Findings {
     fn add(&mut self, layout: &Layout, id: PieceId, holders: &[NodeId]) {
         let (plan, progress) = (layout.plan(id, 0, holders), &mut self.progress);
         progress.under_replicated_count += u64::from(layout.is_under_replicated(holders));
-        if plan.additions.is_empty() && plan.removals.is_empty() {
+        // A list does not show that a file is readable. That must be known before a member is given up.
+        let needs_probe =
+            layout.is_under_replicated(holders) && layout.states.values().any(|state| *state == NodeState::Down);
+        if plan.additions.is_empty() && plan.removals.is_empty() && !needs_probe {
             progress.undrained_count += u64::from(has_leaving(layout, holders) && !layout.is_drained(holders));
             return;
         }
@@ -275,8 +279,8 @@ async fn move_all(coordinator: &Arc<Coordinator>, topology: &Arc<Topology>, find
     if 0 < files && failure.is_none() {
         tracing::info!(files, "moved blob files");
     }
-    let has_undrained = 0 < placer.progress.lock().undrained_count;
-    failure.map_or(Ok(!is_partial && !has_undrained && !has_unavailable), Err)
+    let progress = placer.progress.lock();
+    failure.map_or(Ok(!is_partial && progress.undrained_count == 0 && !progress.has_vanished && !has_unavailable), Err)
 }
 
 async fn move_batch(coordinator: Arc<Coordinator>, topology: Arc<Topology>, batch: Vec<Work>) -> io::Result<()> {
@@ -293,6 +297,8 @@ async fn move_batch(coordinator: Arc<Coordinator>, topology: Arc<Topology>, batc
             return;
         }
         progress.misplaced_count -= 1;
+        // Either it was deleted, or all its copies are damaged. The next scan can tell.
+        progress.has_vanished |= moved.holders.is_empty();
         for node in &work.additions {
             let task = progress.moves.entry(*node).or_default();
             task.done_count += 1;
