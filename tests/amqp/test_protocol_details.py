@@ -26,40 +26,12 @@ def names(api, kind):
     return {one["name"] for one in api.request("GET", f"/api/{kind}").json() if not one["name"].startswith("amq.")}
 
 
-def test_line_breaks_are_removed_from_names(py_amqp, channel, api):
-    assert py_amqp.queue_declare("q\r\n", auto_delete=False).queue == "q"
-    assert py_amqp.queue_declare("\nq", passive=True).queue == "q"
-    for exchange in ("x\n", "\ry"):
-        channel.exchange_declare(exchange, "fanout")
-    channel.exchange_bind("y\n", "x\r")
-    channel.queue_bind("q\n", "y\n")
-    channel.basic_publish("x", "", b"bound")
-    channel.queue_unbind("q\n", "y\n")
-    channel.basic_publish("y", "", b"unbound")
-    channel.queue_bind("q", "y")
-    channel.exchange_unbind("y\n", "x\r")
-    channel.basic_publish("x", "", b"unbound")
-    assert drain(channel, "q") == [b"bound"]
-    channel.queue_delete("q\n")
-    channel.exchange_delete("x\n")
-    assert (names(api, "queues"), names(api, "exchanges")) == (set(), {"", "y"})
-
-
-def test_a_stored_name_keeps_its_line_break(channel, api):
-    channel.queue_declare("q")
-    assert api.request("PUT", "/api/queues/%2F/q%0A", {}).status == 201
-    channel.basic_publish("", "q\n", b"")
-    assert count(channel, "q\n") == 1
-    channel.queue_delete("q\n")
-    assert names(api, "queues") == {"q"}
-
-
-def test_permissions_apply_to_the_name_without_line_breaks(broker, channel):
-    channel.queue_declare("ab")
-    assert broker.call("ACL", "SETUSER", "ann", "on", ">secret", "+@queue", "~a?b", "~amq?.x") == b"OK"
-    for attempt in (lambda c: c.queue_delete("a\nb"), lambda c: c.exchange_declare("amq\n.x")):
-        with broker.channel("ann:secret") as ann, pytest.raises(ChannelClosedByBroker, match="ACCESS_REFUSED"):
-            attempt(ann)
+def test_a_name_keeps_its_line_breaks(py_amqp, channel, api):
+    """RabbitMQ removes them from declarations, and then loses what is published to the original name."""
+    assert py_amqp.queue_declare("q\n", auto_delete=False).queue == "q\n"
+    channel.basic_publish("", "q\n", b"kept")
+    assert drain(channel, "q\n") == [b"kept"]
+    assert names(api, "queues") == {"q\n"}
 
 
 @pytest.mark.parametrize("exclusive", [False, True])

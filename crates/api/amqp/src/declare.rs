@@ -11,8 +11,8 @@ use crate::publish::REPLY_TO;
 use crate::refusal::{MethodError, Refusal};
 use crate::topology::{Binding, ExchangeKind, Name, Queue, Target, Topology};
 use crate::validation::{
-    Declaration, add_exchange, add_queue, check_declare, compare_exchange, compare_queue, exists, locked_queue,
-    no_exchange, no_queue, refuse_reserved, text, validate_binding,
+    Declaration, add_exchange, add_queue, check_declare, compare_exchange, compare_queue, locked_queue, no_exchange,
+    no_queue, refuse_reserved, text, validate_binding,
 };
 use std::sync::Arc;
 use std::time::Instant;
@@ -69,7 +69,6 @@ impl AmqpConnection {
             Method::ExchangeDeclare { .. } => self.declare_exchange(number, method).await?,
             Method::QueueDeclare { .. } => self.declare_queue(number, method).await?,
             Method::ExchangeDelete { exchange, if_unused, no_wait, .. } => {
-                let exchange = &*declared_name(&vhost, Resource::Exchange, exchange);
                 refuse_reserved("exchange", exchange)?;
                 self.access().check(Permission::Delete, Resource::Exchange, exchange)?;
                 let mut changes = changes::begin(&broker, &vhost).await;
@@ -87,19 +86,17 @@ impl AmqpConnection {
                 self.reply_unless(no_wait, number, &Method::ExchangeDeleteOk {});
             }
             Method::ExchangeBind { destination, source, routing_key, no_wait, arguments, .. } => {
-                let destination = declared_name(&vhost, Resource::Exchange, destination);
-                let binding = binding(routing_key, Target::Exchange(destination), &arguments);
+                let binding = binding(routing_key, Target::Exchange(destination.into()), &arguments);
                 self.change_binding(&vhost, source, binding, true).await?;
                 self.reply_unless(no_wait, number, &Method::ExchangeBindOk {});
             }
             Method::ExchangeUnbind { destination, source, routing_key, no_wait, arguments, .. } => {
-                let destination = declared_name(&vhost, Resource::Exchange, destination);
-                let binding = binding(routing_key, Target::Exchange(destination), &arguments);
+                let binding = binding(routing_key, Target::Exchange(destination.into()), &arguments);
                 self.change_binding(&vhost, source, binding, false).await?;
                 self.reply_unless(no_wait, number, &Method::ExchangeUnbindOk {});
             }
             Method::QueueBind { queue, exchange, routing_key, no_wait, arguments, .. } => {
-                let name = declared_name(&vhost, Resource::Queue, &self.named(number, queue)?);
+                let name = self.named(number, queue)?;
                 // RabbitMQ has this rule from the specification.
                 let key = if queue.is_empty() && routing_key.is_empty() { &name[..] } else { routing_key };
                 let binding = binding(key, Target::Queue(Arc::clone(&name)), &arguments);
@@ -107,7 +104,7 @@ impl AmqpConnection {
                 self.reply_unless(no_wait, number, &Method::QueueBindOk {});
             }
             Method::QueueUnbind { queue, exchange, routing_key, arguments, .. } => {
-                let name = declared_name(&vhost, Resource::Queue, &self.named(number, queue)?);
+                let name = self.named(number, queue)?;
                 let key = if queue.is_empty() && routing_key.is_empty() { &name[..] } else { routing_key };
                 let binding = binding(key, Target::Queue(Arc::clone(&name)), &arguments);
                 self.change_binding(&vhost, exchange, binding, false).await?;
@@ -122,7 +119,7 @@ impl AmqpConnection {
                 self.reply_unless(no_wait, number, &Method::QueuePurgeOk { message_count });
             }
             Method::QueueDelete { queue, if_unused, if_empty, no_wait, .. } => {
-                let name = declared_name(&vhost, Resource::Queue, &self.named(number, queue)?);
+                let name = self.named(number, queue)?;
                 let message_count = self.delete_queue(&vhost, &name, if_unused, if_empty).await?;
                 self.reply_unless(no_wait, number, &Method::QueueDeleteOk { message_count });
             }
@@ -140,7 +137,6 @@ impl AmqpConnection {
     ) -> Result<(), MethodError> {
         let broker = Arc::clone(&self.broker);
         let mut changes = changes::begin(&broker, vhost).await;
-        let source = &*declared_name(vhost, Resource::Exchange, source);
         if source.is_empty() || binding.target == Target::Exchange([][..].into()) {
             return Err(Refusal::access_refused("operation not permitted on the default exchange").into());
         }
@@ -222,7 +218,6 @@ impl AmqpConnection {
             return Ok(());
         };
         let (vhost, broker) = (self.vhost(), Arc::clone(&self.broker));
-        let queue = &*declared_name(&vhost, Resource::Queue, queue);
         // A direct reply-to address looks like an empty queue with one consumer. It needs no permission.
         if queue == REPLY_TO || broker.find_reply_consumer(&vhost, queue).is_some() {
             self.reply_unless(no_wait, number, &Method::QueueDeclareOk { queue, message_count: 0, consumer_count: 1 });
@@ -301,7 +296,6 @@ impl AmqpConnection {
             return Ok(());
         };
         let (vhost, broker) = (self.vhost(), Arc::clone(&self.broker));
-        let name = &*declared_name(&vhost, Resource::Exchange, name);
         if !passive && !vhost.topology.lock().exchanges.contains_key(name) {
             self.wait_for_unpause().await?;
         }
@@ -316,7 +310,7 @@ impl AmqpConnection {
         check_declare(self.access(), Resource::Exchange, name, passive)?;
         let declaration =
             Declaration { is_durable: durable, is_exclusive: false, is_auto_delete: auto_delete, arguments };
-        let is_declared = {
+        let exists = {
             let topology = vhost.topology.lock();
             let current = topology.exchanges.get(name);
             if let Some(current) = current.filter(|_| !passive) {
@@ -325,7 +319,7 @@ impl AmqpConnection {
             current.is_some()
         };
         match known {
-            _ if is_declared => {}
+            _ if exists => {}
             Some(kind) if !passive => {
                 let access = self.access();
                 add_exchange(access, &mut changes, &name.into(), (kind, internal), &declaration).await?;
@@ -336,15 +330,6 @@ impl AmqpConnection {
         self.reply_unless(no_wait, number, &Method::ExchangeDeclareOk {});
         Ok(())
     }
-}
-
-/// The name that a declaration, a binding or a deletion refers to. As in RabbitMQ, line breaks are removed, except from
-/// the name of something that exists: earlier releases kept them.
-fn declared_name(vhost: &Vhost, resource: Resource, name: &[u8]) -> Name {
-    if memchr::memchr2(b'\r', b'\n', name).is_none() || exists(vhost, resource, name) {
-        return name.into();
-    }
-    name.iter().copied().filter(|byte| !matches!(byte, b'\r' | b'\n')).collect()
 }
 
 /// Builds a binding from the fields of a method.

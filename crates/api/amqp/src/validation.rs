@@ -195,7 +195,7 @@ pub fn check_declare(access: &Access, resource: Resource, name: &[u8], is_passiv
 }
 
 /// Whether a queue or an exchange is declared.
-pub fn exists(vhost: &Vhost, resource: Resource, name: &[u8]) -> bool {
+fn exists(vhost: &Vhost, resource: Resource, name: &[u8]) -> bool {
     let topology = vhost.topology.lock();
     match resource {
         Resource::Exchange => topology.exchanges.contains_key(name),
