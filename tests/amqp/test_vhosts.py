@@ -317,7 +317,6 @@ def test_the_variables_need_an_amqp_port(start_server):
 @pytest.mark.parametrize(
     ("variables", "problem"),
     [
-        ({"RABBITMQ_DEFAULT_USER": "ann", "LARDER_REQUIREPASS": "x"}, "with the password `guest`"),
         ({"RABBITMQ_DEFAULT_USER": "default", "RABBITMQ_DEFAULT_PASS": "x"}, "use `requirepass`"),
         ({"RABBITMQ_DEFAULT_USER": "a b"}, "spaces"),
         ({"RABBITMQ_DEFAULT_PASS_FILE": "password"}, "not supported"),

@@ -16,6 +16,8 @@ const ACLFILE: SettingId = SettingId::of("aclfile");
 const USERS: SettingId = SettingId::of("users");
 const AMQP_USER: SettingId = SettingId::of("amqp-default-user");
 const AMQP_PASSWORD: SettingId = SettingId::of("amqp-default-pass");
+/// RabbitMQ's default name and password.
+const GUEST: &str = "guest";
 
 /// Loads all users.
 ///
@@ -27,7 +29,15 @@ pub fn load(settings: &Settings) -> Result<Users, String> {
     if let Some(named) = named_users(settings)? {
         users.begin_with(named, password.as_bytes());
     }
-    add_amqp_default_user(&users, settings)?;
+    if let Some(notice) = add_amqp_default_user(&users, settings)? {
+        tracing::warn!("{notice}");
+    }
+    if !password.is_empty() && users.default_is_open() {
+        tracing::warn!(
+            "`requirepass` has no effect, and clients need no password: `aclfile` or `users` defines the user `default` \
+             with `nopass`; remove that line"
+        );
+    }
     match settings.exposed_address() {
         Some(address) if users.default_is_open() => Err(format!(
             "refusing to serve {address} while the user `default` needs no password: other machines can reach \
@@ -39,16 +49,20 @@ pub fn load(settings: &Settings) -> Result<Users, String> {
 
 /// Whether the settings name an administrator for AMQP. Its clients then always need a password.
 pub fn has_amqp_default_user(settings: &Settings) -> bool {
-    !settings.text(AMQP_USER).is_empty() || !settings.text(AMQP_PASSWORD).is_empty()
+    amqp_default_user(settings).is_some_and(|(name, password)| name != GUEST || password != GUEST)
 }
 
-/// Adds the user of `amqp-default-user`. As in RabbitMQ, a user that is already defined stays as it is.
-fn add_amqp_default_user(users: &Users, settings: &Settings) -> Result<(), String> {
-    if !has_amqp_default_user(settings) {
-        return Ok(());
-    }
-    let or_guest = |id| Some(settings.text(id)).filter(|text| !text.is_empty()).unwrap_or_else(|| "guest".to_owned());
-    let name = or_guest(AMQP_USER);
+/// The name and the password of `amqp-default-user`, if either is set.
+fn amqp_default_user(settings: &Settings) -> Option<(String, String)> {
+    let (name, password) = (settings.text(AMQP_USER), settings.text(AMQP_PASSWORD));
+    let or_guest = |text: String| if text.is_empty() { GUEST.to_owned() } else { text };
+    (!name.is_empty() || !password.is_empty()).then(|| (or_guest(name), or_guest(password)))
+}
+
+/// Adds the user of `amqp-default-user`. As in RabbitMQ, a user that is already defined stays as it is. Returns a
+/// message for the log.
+fn add_amqp_default_user(users: &Users, settings: &Settings) -> Result<Option<String>, String> {
+    let Some((name, password)) = amqp_default_user(settings) else { return Ok(None) };
     if name == "default" && users.default_is_open() {
         return Err("`amqp-default-user` cannot set the password of the user `default`; use `requirepass`".to_owned());
     }
@@ -56,18 +70,20 @@ fn add_amqp_default_user(users: &Users, settings: &Settings) -> Result<(), Strin
         return Err("`amqp-default-user` must not contain spaces".to_owned());
     }
     if users.find(name.as_bytes()).is_some() {
-        return Ok(());
+        return Ok(None);
     }
-    if settings.text(AMQP_PASSWORD).is_empty() && !users.default_is_open() {
-        return Err(format!(
-            "refusing to create the administrator `{name}` with the password `guest` on a protected server; set \
+    // On an open server, `guest` logs in without a user of its own, which would outlive CONFIG SET requirepass.
+    if password == GUEST && (name == GUEST || !users.default_is_open()) {
+        return Ok(Some(format!(
+            "the administrator `{name}` was not created, because its password would be `guest`; set another one in \
              RABBITMQ_DEFAULT_PASS or `amqp-default-pass`"
-        ));
+        )));
     }
+    let notice = format!("created the administrator `{name}` of RABBITMQ_DEFAULT_USER or `amqp-default-user`");
     let mut all: Vec<NamedUser> = users.all().into_iter().map(|(name, user)| (name, (*user).clone())).collect();
-    all.push((name.into_bytes(), User::unlimited(table(), or_guest(AMQP_PASSWORD).as_bytes())));
+    all.push((name.into_bytes(), User::unlimited(table(), password.as_bytes())));
     users.begin_with(all, b"");
-    Ok(())
+    Ok(Some(notice))
 }
 
 fn named_users(settings: &Settings) -> Result<Option<Vec<NamedUser>>, String> {
@@ -119,6 +135,21 @@ fn warn_of_unknown_commands(source: &str, text: &str) {
     }
 }
 
+/// The users to store in the configuration. Those that only reflect `requirepass` or `amqp-default-user` are left out,
+/// so that they keep following these settings.
+pub fn explicit_users(users: &Users, settings: &Settings) -> Vec<NamedUser> {
+    let listed = named_users(settings).ok().flatten().unwrap_or_default();
+    let default = ("default".to_owned(), settings.password().unwrap_or_default());
+    let mut all: Vec<NamedUser> = users.all().into_iter().map(|(name, user)| (name, (*user).clone())).collect();
+    for (name, password) in std::iter::once(default).chain(amqp_default_user(settings)) {
+        let implied = (name.into_bytes(), User::unlimited(table(), password.as_bytes()));
+        if listed.iter().all(|(name, _)| *name != implied.0) {
+            all.retain(|user| *user != implied);
+        }
+    }
+    all
+}
+
 /// The new value of the setting `users` for these users; `None` if the current value means the same.
 pub fn changed_setting(users: &Users, settings: &Settings) -> Option<String> {
     let password = settings.password().unwrap_or_default();
@@ -126,9 +157,9 @@ pub fn changed_setting(users: &Users, settings: &Settings) -> Option<String> {
     if let Ok(Some(named)) = named_users(settings) {
         configured.begin_with(named, password.as_bytes());
     }
-    // At startup, this has succeeded.
-    _ = add_amqp_default_user(&configured, settings);
-    let wanted = as_setting(users, &password);
+    let explicit = Users::new(table(), password.as_bytes());
+    explicit.begin_with(explicit_users(users, settings), password.as_bytes());
+    let wanted = as_setting(&explicit, &password);
     (as_setting(&configured, &password) != wanted).then_some(wanted)
 }
 

@@ -46,6 +46,8 @@ fn sorted_entries(table: &[u8]) -> Vec<(&[u8], FieldValue<'_>)> {
 #[derive(Clone, Debug)]
 pub struct Bindings {
     all: BTreeSet<Binding>,
+    /// The target and the key of each binding.
+    by_target: BTreeSet<(Target, Name)>,
     /// The keys of all bindings, if they are topic patterns.
     topics: Option<TopicTrie>,
 }
@@ -53,7 +55,7 @@ pub struct Bindings {
 impl Bindings {
     /// An empty set. With `has_topics`, the keys are topic patterns.
     pub fn new(has_topics: bool) -> Bindings {
-        Bindings { all: BTreeSet::new(), topics: has_topics.then(TopicTrie::default) }
+        Bindings { all: BTreeSet::new(), by_target: BTreeSet::new(), topics: has_topics.then(TopicTrie::default) }
     }
 
     /// The bindings whose topic patterns match a routing key.
@@ -79,11 +81,21 @@ impl Bindings {
         self.all.range(first..).take_while(move |binding| *binding.key == *key)
     }
 
+    /// The bindings to a queue or an exchange.
+    pub fn with_target<'b>(&'b self, target: &'b Target) -> impl Iterator<Item = &'b Binding> {
+        let keys = self.by_target.range((target.clone(), Name::default())..).take_while(move |(one, _)| one == target);
+        keys.flat_map(move |(target, key)| self.parallel(key, target))
+    }
+
+    /// The bindings with this key and this target, which differ in their arguments.
+    fn parallel<'b>(&'b self, key: &'b Name, target: &'b Target) -> impl Iterator<Item = &'b Binding> {
+        let first = Binding { key: key.clone(), target: target.clone(), arguments: [].into() };
+        self.all.range(first..).take_while(move |one| one.key == *key && one.target == *target)
+    }
+
     /// The bindings that are equivalent to `binding`. Earlier releases may have stored several.
     pub fn equivalent<'b>(&'b self, binding: &'b Binding) -> impl Iterator<Item = &'b Binding> {
-        let first = Binding { arguments: [].into(), ..binding.clone() };
-        let parallel = self.all.range(first..).take_while(|one| one.key == binding.key && one.target == binding.target);
-        parallel.filter(|one| one.has_same_arguments(binding))
+        self.parallel(&binding.key, &binding.target).filter(|one| one.has_same_arguments(binding))
     }
 
     /// Adds a binding.
@@ -91,12 +103,16 @@ impl Bindings {
         if let Some(topics) = &mut self.topics {
             topics.insert(&binding.key);
         }
+        self.by_target.insert((binding.target.clone(), binding.key.clone()));
         self.all.insert(binding);
     }
 
     /// Removes exactly this binding.
     pub fn remove(&mut self, binding: &Binding) {
         self.all.remove(binding);
+        if self.parallel(&binding.key, &binding.target).next().is_none() {
+            self.by_target.remove(&(binding.target.clone(), binding.key.clone()));
+        }
         if self.with_key(&binding.key).next().is_none()
             && let Some(topics) = &mut self.topics
         {
@@ -106,7 +122,7 @@ impl Bindings {
 
     /// Removes the bindings to a queue or an exchange.
     pub fn remove_to(&mut self, target: &Target) {
-        let gone: Vec<Binding> = self.iter().filter(|binding| binding.target == *target).cloned().collect();
+        let gone: Vec<Binding> = self.with_target(target).cloned().collect();
         for binding in &gone {
             self.remove(binding);
         }

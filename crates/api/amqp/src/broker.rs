@@ -122,6 +122,11 @@ impl Mailbox {
         self.filled.notify_one();
     }
 
+    /// Makes the connection check whether its virtual host still exists.
+    pub fn interrupt(&self) {
+        self.filled.notify_one();
+    }
+
     /// A waker that calls [`Mailbox::wake`].
     pub fn waker(self: &Arc<Self>, consumer: ConsumerId) -> Waker {
         Arc::new(ConsumerWaker(Arc::clone(self), consumer)).into()
@@ -333,6 +338,7 @@ impl Broker {
         for row in rows {
             match row {
                 DecodedRow::Vhost(_, metadata) => *vhost.metadata.lock() = metadata,
+                DecodedRow::QuorumByDefault => topology.is_quorum_by_default = true,
                 DecodedRow::Exchange(name, exchange) => _ = topology.exchanges.insert(name, exchange),
                 DecodedRow::Binding(source, binding) => bindings.push((source, binding)),
                 DecodedRow::NamedPolicy(name, named_policy) => _ = topology.policies.0.insert(name, named_policy),

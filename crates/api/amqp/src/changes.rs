@@ -143,6 +143,15 @@ impl Changes<'_> {
         Ok(())
     }
 
+    /// Sets the default queue type to `quorum` or `classic`. Existing queues keep their type.
+    pub async fn set_quorum_by_default(&mut self, is_quorum: bool) -> Result<(), CallError> {
+        if self.vhost.topology.lock().is_quorum_by_default != is_quorum {
+            self.write(is_quorum, &[rows::of_quorum_by_default()]).await?;
+            self.vhost.topology.lock().is_quorum_by_default = is_quorum;
+        }
+        Ok(())
+    }
+
     /// Removes the row of a named virtual host that has no other rows.
     pub(crate) async fn remove_vhost(&mut self) -> Result<(), CallError> {
         self.write(false, &[(rows::VHOST_FIELD.to_vec(), Vec::new())]).await

@@ -258,6 +258,11 @@ impl AmqpConnection {
         if self.stage == Stage::Ready && !self.is_in_epoch() {
             return Err(End::Killed);
         }
+        if self.stage == Stage::Ready && self.vhost.as_ref().is_some_and(|vhost| vhost.is_deleted()) {
+            let refusal = Refusal::connection_forced(format!("vhost '{}' was deleted", self.vhost().name));
+            self.blocked_publish = None;
+            Box::pin(self.refuse(0, &refusal, (0, 0))).await?;
+        }
         if self.stage == Stage::Ready && !self.reads_slowly() {
             self.handle_notifications().await?;
         }

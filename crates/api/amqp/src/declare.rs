@@ -274,10 +274,11 @@ impl AmqpConnection {
         }
         let queue = self.declared(&mut topology, vhost, name)?;
         queue.used_at = Instant::now();
+        let consumer_count = queue.consumers.len() as u32;
         if let Some(declaration) = declaration {
-            compare_queue(vhost, name, declaration, queue)?;
+            compare_queue(vhost, &topology, name, declaration)?;
         }
-        Ok(Some(queue.consumers.len() as u32))
+        Ok(Some(consumer_count))
     }
 
     async fn declare_exchange(&mut self, number: u16, method: &Method<'_>) -> Result<(), MethodError> {

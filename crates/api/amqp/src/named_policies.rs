@@ -37,11 +37,16 @@ pub enum AppliesTo {
     Queues = 1,
     /// Exchanges.
     Exchanges = 2,
+    /// Queues that were not declared as quorum queues.
+    ClassicQueues = 3,
+    /// Queues that were declared as quorum queues.
+    QuorumQueues = 4,
 }
 
 impl AppliesTo {
     /// All of them.
-    pub const ALL: [AppliesTo; 3] = [AppliesTo::All, AppliesTo::Queues, AppliesTo::Exchanges];
+    pub const ALL: [AppliesTo; 5] =
+        [AppliesTo::All, AppliesTo::Queues, AppliesTo::Exchanges, AppliesTo::ClassicQueues, AppliesTo::QuorumQueues];
 
     /// Its name in the API.
     pub fn name(self) -> &'static str {
@@ -49,6 +54,8 @@ impl AppliesTo {
             AppliesTo::All => "all",
             AppliesTo::Queues => "queues",
             AppliesTo::Exchanges => "exchanges",
+            AppliesTo::ClassicQueues => "classic_queues",
+            AppliesTo::QuorumQueues => "quorum_queues",
         }
     }
 }
@@ -115,6 +122,7 @@ impl NamedPolicy {
     /// Whether releases without the feature `amqp-vhosts` would ignore the stored policy.
     pub fn needs_vhosts(&self) -> bool {
         self.alternate_exchange.is_some()
+            || matches!(self.applies_to, AppliesTo::ClassicQueues | AppliesTo::QuorumQueues)
     }
 
     /// Whether it sends messages to another exchange.
@@ -129,13 +137,14 @@ pub struct NamedPolicies(pub BTreeMap<Name, NamedPolicy>);
 
 impl NamedPolicies {
     /// The policy that applies to a queue, and its name.
-    pub fn of_queue(&self, queue: &[u8]) -> Option<(&Name, &NamedPolicy)> {
-        self.find(AppliesTo::Queues, queue)
+    pub fn of_queue(&self, queue: &[u8], is_quorum: bool) -> Option<(&Name, &NamedPolicy)> {
+        let of_type = if is_quorum { AppliesTo::QuorumQueues } else { AppliesTo::ClassicQueues };
+        self.find(&[AppliesTo::All, AppliesTo::Queues, of_type], queue)
     }
 
     /// The policy that applies to an exchange, and its name.
     pub fn of_exchange(&self, exchange: &[u8]) -> Option<(&Name, &NamedPolicy)> {
-        if exchange.is_empty() { None } else { self.find(AppliesTo::Exchanges, exchange) }
+        if exchange.is_empty() { None } else { self.find(&[AppliesTo::All, AppliesTo::Exchanges], exchange) }
     }
 
     /// The alternate exchange that a policy gives to an exchange.
@@ -143,10 +152,9 @@ impl NamedPolicies {
         self.of_exchange(exchange)?.1.alternate_exchange.as_deref()
     }
 
-    fn find(&self, kind: AppliesTo, name: &[u8]) -> Option<(&Name, &NamedPolicy)> {
-        let matches = |named_policy: &NamedPolicy| {
-            [kind, AppliesTo::All].contains(&named_policy.applies_to) && named_policy.regex.is_match(name)
-        };
+    fn find(&self, kinds: &[AppliesTo], name: &[u8]) -> Option<(&Name, &NamedPolicy)> {
+        let matches =
+            |named_policy: &NamedPolicy| kinds.contains(&named_policy.applies_to) && named_policy.regex.is_match(name);
         self.0
             .iter()
             .filter(|(_, named_policy)| matches(named_policy))
@@ -156,7 +164,7 @@ impl NamedPolicies {
     /// The effective settings of a queue that was declared with these arguments.
     pub fn policy_of(&self, queue: &[u8], arguments: &[u8]) -> Policy {
         let own = Table::of(arguments).ok().and_then(|table| Policy::read(&table, "", "").ok()).unwrap_or_default();
-        match self.of_queue(queue) {
+        match self.of_queue(queue, own.is_quorum) {
             Some((_, named_policy)) => own.with(&named_policy.policy),
             None => own,
         }

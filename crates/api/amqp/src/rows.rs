@@ -8,10 +8,12 @@
 //! binding: source:bytes key:bytes kind:u8 target:bytes arguments    1
 //! rule:NAME                                                     1 applies_to:u8 priority:signed pattern:bytes definition
 //! vhost                                                         1 name:bytes description:bytes tag:bytes…
+//! quorum-by-default                                             1
 //! ```
 //!
 //! With the feature `amqp-vhosts`, the hash also has the rows of the named virtual hosts in that database. Their fields begin
-//! with the host's key prefix, `amq.vhost:HOST:`. Only they have the row `vhost`.
+//! with the host's key prefix, `amq.vhost:HOST:`. Only they have the row `vhost`. The row `quorum-by-default`
+//! needs that feature, too.
 //!
 //! Arguments are an AMQP field table. A value with another first byte was written by a later release.
 //!
@@ -29,6 +31,9 @@ pub const KEY: &[u8] = commands::acl::TOPOLOGY_KEY;
 
 /// The field of a named virtual host.
 pub const VHOST_FIELD: &[u8] = b"vhost";
+
+/// The field that exists if the default queue type of a virtual host is `quorum`.
+const QUORUM_FIELD: &[u8] = b"quorum-by-default";
 
 const VERSION: u8 = 1;
 const DURABLE: u8 = 1;
@@ -52,6 +57,8 @@ pub enum DecodedRow {
     NamedPolicy(Name, NamedPolicy),
     /// A named virtual host.
     Vhost(String, Metadata),
+    /// The default queue type is `quorum`.
+    QuorumByDefault,
 }
 
 /// The stored attributes of a queue.
@@ -137,6 +144,11 @@ pub fn of_vhost(name: &str, metadata: &Metadata) -> Row {
     (VHOST_FIELD.to_vec(), value)
 }
 
+/// The row that makes `quorum` the default queue type.
+pub fn of_quorum_by_default() -> Row {
+    (QUORUM_FIELD.to_vec(), vec![VERSION])
+}
+
 fn decode_vhost(mut value: &[u8]) -> Option<DecodedRow> {
     let mut texts = Vec::new();
     while !value.is_empty() {
@@ -175,6 +187,9 @@ pub fn decode(field: &[u8], value: &[u8]) -> Option<DecodedRow> {
             arguments: table(arguments)?.into(),
         };
         return Some(DecodedRow::Queue(name.into(), queue));
+    }
+    if field == QUORUM_FIELD {
+        return Some(DecodedRow::QuorumByDefault);
     }
     if field == VHOST_FIELD {
         return decode_vhost(value);

@@ -319,6 +319,8 @@ pub struct Topology {
     pub queues: HashMap<Name, Queue>,
     /// The named policies. After a change, call [`Topology::apply_policies`].
     pub policies: NamedPolicies,
+    /// A queue that is declared without a type is a quorum queue.
+    pub is_quorum_by_default: bool,
     default_routes: HashMap<Box<[u8]>, Route>,
     /// What precedes the name of a queue in its key.
     key_prefix: Box<[u8]>,
@@ -355,6 +357,7 @@ impl Topology {
     /// Whether anything was declared.
     pub fn is_used(&self) -> bool {
         !self.queues.is_empty()
+            || self.is_quorum_by_default
             || !self.policies.0.is_empty()
             || self.exchanges.len() != PREDECLARED.len()
             || self.exchanges.values().any(|exchange| !exchange.bindings.is_empty())
@@ -498,7 +501,7 @@ impl Topology {
 
     /// Adds a queue.
     pub fn add_queue(&mut self, name: &Name, mut queue: Queue) {
-        if self.policies.of_queue(name).is_some() {
+        if self.policies.of_queue(name, queue.policy.is_quorum).is_some() {
             queue.policy = Arc::new(self.policies.policy_of(name, &queue.arguments));
         }
         if let Some(owner) = queue.owner {
@@ -559,15 +562,20 @@ impl Topology {
 
     /// The bindings that are removed with a queue or an exchange, each with its source.
     pub fn bindings_of(&self, target: &Target) -> Vec<(Name, Binding)> {
-        let all =
-            self.exchanges.iter().flat_map(|(name, exchange)| exchange.bindings.iter().map(move |one| (name, one)));
-        let is_source = |source: &Name| matches!(target, Target::Exchange(name) if name == source);
-        let affected = all.filter(|(source, binding)| binding.target == *target || is_source(source));
-        affected.map(|(source, binding)| (Arc::clone(source), binding.clone())).collect()
+        let mut affected = Vec::new();
+        for (source, exchange) in &self.exchanges {
+            let with_source = |binding: &Binding| (Arc::clone(source), binding.clone());
+            if matches!(target, Target::Exchange(name) if name == source) {
+                affected.extend(exchange.bindings.iter().map(with_source));
+            } else if !exchange.bindings.is_empty() {
+                affected.extend(exchange.bindings.with_target(target).map(with_source));
+            }
+        }
+        affected
     }
 
     fn remove_bindings_to(&mut self, target: &Target) {
-        for exchange in self.exchanges.values_mut() {
+        for exchange in self.exchanges.values_mut().filter(|exchange| !exchange.bindings.is_empty()) {
             exchange.bindings.remove_to(target);
         }
         self.clear_route_cache();

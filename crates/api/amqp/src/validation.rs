@@ -10,7 +10,8 @@ use crate::names::is_reserved;
 use crate::policy::{Policy, is_at_least_once};
 use crate::refusal::{MethodError, Refusal};
 use crate::rows::{self, StoredQueue};
-use crate::topology::{Binding, Exchange, ExchangeKind, Name, Queue};
+use crate::topology::{Binding, Exchange, ExchangeKind, Name, Queue, Topology};
+use wire::amqp::fields::put_entry;
 use wire::amqp::{FieldValue, Table};
 
 /// Longest name of a queue or an exchange.
@@ -98,9 +99,7 @@ impl Comparison<'_> {
             let is_same = match (&received, &current) {
                 (Some(received), Some(current)) => received.is_same(current),
                 (None, None) => true,
-                (Some(only), None) | (None, Some(only)) => {
-                    *name == "x-queue-type" && only.as_text() == Some(b"classic")
-                }
+                (Some(only), None) | (None, Some(only)) => *name == QUEUE_TYPE && only.as_text() == Some(b"classic"),
             };
             if !is_same {
                 // If both values exist, RabbitMQ leaves out their types.
@@ -120,7 +119,8 @@ impl Comparison<'_> {
     }
 }
 
-const QUEUE_ARGUMENTS: [&str; 13] = [
+const QUEUE_TYPE: &str = "x-queue-type";
+const QUEUE_ARGUMENTS: [&str; 12] = [
     "x-expires",
     "x-message-ttl",
     "x-dead-letter-exchange",
@@ -133,7 +133,6 @@ const QUEUE_ARGUMENTS: [&str; 13] = [
     "x-delivery-limit",
     "x-queue-mode",
     "x-single-active-consumer",
-    "x-queue-type",
 ];
 
 /// The flags and arguments with which a client declares a queue or an exchange.
@@ -148,8 +147,14 @@ pub struct Declaration<'d> {
     pub arguments: Table<'d>,
 }
 
-/// Refuses a declaration that differs from the existing queue.
-pub fn compare_queue(vhost: &Vhost, name: &[u8], declaration: &Declaration<'_>, queue: &Queue) -> Result<(), Refusal> {
+/// Refuses a declaration that differs from the existing queue. `topology` is that of `vhost`.
+pub fn compare_queue(
+    vhost: &Vhost,
+    topology: &Topology,
+    name: &[u8],
+    declaration: &Declaration<'_>,
+) -> Result<(), Refusal> {
+    let queue = topology.queues.get(name).ok_or_else(|| no_queue(name, vhost))?;
     if declaration.is_exclusive != queue.owner.is_some() {
         return Err(locked_queue(name, vhost));
     }
@@ -157,7 +162,12 @@ pub fn compare_queue(vhost: &Vhost, name: &[u8], declaration: &Declaration<'_>, 
     comparison.flag("durable", declaration.is_durable, queue.is_durable)?;
     comparison.flag("auto_delete", declaration.is_auto_delete, queue.is_auto_delete)?;
     let current = Table::of(&queue.arguments).unwrap_or_default();
-    comparison.arguments(&QUEUE_ARGUMENTS, &declaration.arguments, &current)
+    comparison.arguments(&QUEUE_ARGUMENTS, &declaration.arguments, &current)?;
+    // The queue may be older than the default type, so either type matches.
+    if topology.is_quorum_by_default && declaration.arguments.find(QUEUE_TYPE.as_bytes()).is_none() {
+        return Ok(());
+    }
+    comparison.arguments(&[QUEUE_TYPE], &declaration.arguments, &current)
 }
 
 /// Refuses a declaration that differs from the existing exchange.
@@ -302,6 +312,17 @@ pub async fn add_queue(
     owner: Option<u64>,
 ) -> Result<(), MethodError> {
     let vhost = access.vhost();
+    let mut arguments = declaration.arguments.as_bytes().to_vec();
+    // As in RabbitMQ, a queue that cannot be a quorum queue is a classic one.
+    let may_be_quorum = declaration.is_durable && !declaration.is_exclusive && !declaration.is_auto_delete;
+    if may_be_quorum
+        && vhost.topology.lock().is_quorum_by_default
+        && declaration.arguments.find(QUEUE_TYPE.as_bytes()).is_none()
+    {
+        put_entry(&mut arguments, QUEUE_TYPE.as_bytes(), &FieldValue::Text(b"quorum"));
+    }
+    let declaration =
+        &Declaration { arguments: Table::of(&arguments).unwrap_or(declaration.arguments), ..*declaration };
     validate_queue_arguments(vhost, name, &declaration.arguments)?;
     let policy = Policy::read(&declaration.arguments, &text(name), &vhost.name)?;
     access.check_dead_letter_exchange(name, &policy)?;
@@ -347,13 +368,19 @@ pub async fn set_policy(
     if policy.reroutes() {
         access.check_reading_all("policies that reroute messages")?;
     }
+    require_policy_features(changes, &policy)?;
+    Ok(changes.set_policy(name, Some(policy)).await?)
+}
+
+/// Refuses a policy that earlier releases would ignore, until the cluster is upgraded.
+pub fn require_policy_features(changes: &Changes<'_>, policy: &NamedPolicy) -> Result<(), Refusal> {
     if policy.needs_extensions() {
         changes.require_extensions("this policy")?;
     }
     if policy.needs_vhosts() {
-        changes.require_vhosts("alternate-exchange in a policy")?;
+        changes.require_vhosts("a policy with alternate-exchange or for one queue type")?;
     }
-    Ok(changes.set_policy(name, Some(policy)).await?)
+    Ok(())
 }
 
 /// Refuses names that are reserved or too long.

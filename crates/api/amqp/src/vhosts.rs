@@ -18,7 +18,6 @@ use crate::topology::{Name, Topology};
 use base::number::parse_u64;
 use base::{DB_COUNT, DbId};
 use commands::acl::{VHOST_PREFIX, split_vhost};
-use commands::engine::host::Clients;
 use keyspace::queue::parse_id;
 use parking_lot::Mutex;
 use service::executor::CommitToken;
@@ -260,12 +259,11 @@ impl Broker {
         for policy in &policies {
             changes.set_policy(policy, None).await?;
         }
+        changes.set_quorum_by_default(false).await?;
         changes.remove_vhost().await?;
         self.registry.write().remove(vhost);
-        let clients: Vec<u64> =
-            self.connections.lock().iter().filter(|(_, info)| info.vhost == vhost.name).map(|(id, _)| *id).collect();
-        for client in clients {
-            self.server.clients.kill(client);
+        for info in self.connections.lock().values().filter(|info| info.vhost == vhost.name) {
+            info.mailbox.interrupt();
         }
         Ok(changes.token())
     }

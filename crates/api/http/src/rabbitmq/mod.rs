@@ -286,8 +286,8 @@ async fn queues(ctx: &mut RequestContext<'_>, access: &Access, only: Option<&str
         let topology = vhost.topology.lock();
         let wanted = topology.queues.iter().filter(|(name, _)| only.is_none_or(|only| only.as_bytes() == &name[..]));
         let wanted = wanted.filter(|(name, _)| access.allows_command(&[b"QSTAT", &vhost.key(name)]));
-        let rule = |queue: &Name| topology.policies.of_queue(queue).map(|(rule, _)| text(rule));
-        wanted.map(|(name, queue)| (Arc::clone(name), queue.clone(), rule(name))).collect()
+        let rule = |queue: &Name, is_quorum| topology.policies.of_queue(queue, is_quorum).map(|(rule, _)| text(rule));
+        wanted.map(|(name, queue)| (Arc::clone(name), queue.clone(), rule(name, queue.policy.is_quorum))).collect()
     };
     declared.sort_by(|(one, ..), (other, ..)| one.cmp(other));
     ctx.executor.session().db = vhost.db;
@@ -392,7 +392,8 @@ fn policies(access: &Access) -> Vec<Json> {
     let (vhost, topology) = (access.vhost(), access.vhost().topology.lock());
     let is_visible = |name: &&Name| access.allows(Permission::List, name);
     let governs_visible = |rule: &Name| {
-        let of_queues = topology.queues.keys().filter(is_visible).map(|name| topology.policies.of_queue(name));
+        let of_queues = topology.queues.iter().filter(|(name, _)| is_visible(name));
+        let of_queues = of_queues.map(|(name, queue)| topology.policies.of_queue(name, queue.policy.is_quorum));
         let of_exchanges = topology.exchanges.keys().filter(is_visible).map(|name| topology.policies.of_exchange(name));
         of_queues.chain(of_exchanges).flatten().any(|(name, _)| name == rule)
     };

@@ -7,6 +7,7 @@ use super::write::{Body, Changed, wrong_type};
 use crate::apis::RequestContext;
 use crate::request::Method;
 use api_amqp::access::Access;
+use api_amqp::changes;
 use api_amqp::refusal::{MethodError, Refusal};
 use api_amqp::vhosts::{Metadata, Vhost};
 use base::{DB_COUNT, DbId};
@@ -24,6 +25,7 @@ pub async fn change(ctx: &mut RequestContext<'_>, segments: &[&str]) -> Result<O
             validate_options(&body)?;
             let put = ctx.broker.put_vhost(name, database_of(&body.json)?, metadata_of(&body.json)?).await?;
             ctx.executor.depend_on(put.token);
+            set_default_queue_type(ctx, &put.vhost, &body.json).await?;
             Ok(Some(if put.is_new { Changed::Created } else { Changed::Done }))
         }
         (Method::Delete, ["vhosts", name]) => {
@@ -39,6 +41,23 @@ pub async fn change(ctx: &mut RequestContext<'_>, segments: &[&str]) -> Result<O
         }
         _ => Ok(None),
     }
+}
+
+/// Applies the field `default_queue_type`, if it is `classic` or `quorum`.
+pub async fn set_default_queue_type(
+    ctx: &mut RequestContext<'_>,
+    vhost: &Vhost,
+    json: &Json,
+) -> Result<(), MethodError> {
+    let mut given = [json, &json["metadata"]].into_iter().filter_map(|fields| fields["default_queue_type"].as_str());
+    let Some(kind) = given.find(|kind| matches!(*kind, "classic" | "quorum")) else { return Ok(()) };
+    let mut changes = changes::begin(ctx.broker, vhost).await;
+    if kind == "quorum" {
+        changes.require_vhosts("default_queue_type")?;
+    }
+    changes.set_quorum_by_default(kind == "quorum").await?;
+    ctx.executor.depend_on(changes.token());
+    Ok(())
 }
 
 /// Refuses a user that is not an administrator.
@@ -57,14 +76,19 @@ pub fn is_listed(vhost: &Vhost) -> bool {
 /// A virtual host as listings show it.
 pub fn describe(vhost: &Vhost) -> Json {
     let Metadata { description, tags } = vhost.metadata.lock().clone();
-    json!({
+    let mut described = json!({
         "name": vhost.name,
         "description": description,
         "tags": tags,
         "metadata": {"description": description, "tags": tags},
         "tracing": false,
         "database": vhost.db.0,
-    })
+    });
+    if vhost.topology.lock().is_quorum_by_default {
+        described["default_queue_type"] = "quorum".into();
+        described["metadata"]["default_queue_type"] = "quorum".into();
+    }
+    described
 }
 
 /// Refuses the options of a virtual host that Larder does not have.
@@ -73,8 +97,8 @@ pub fn validate_options(body: &Body) -> Result<(), Refusal> {
         return Err(Refusal::precondition_failed("tracing is not supported"));
     }
     for fields in [&body.json, &body.json["metadata"]] {
-        if !matches!(fields["default_queue_type"].as_str(), None | Some("classic" | "undefined")) {
-            return Err(Refusal::precondition_failed("default_queue_type is not supported"));
+        if !matches!(fields["default_queue_type"].as_str(), None | Some("classic" | "quorum" | "undefined")) {
+            return Err(Refusal::precondition_failed("default_queue_type must be classic or quorum"));
         }
         if fields["protected_from_deletion"] == true {
             return Err(Refusal::precondition_failed("protected_from_deletion is not supported"));

@@ -185,8 +185,8 @@ pub async fn put_queue(
     }
     {
         let topology = vhost.topology.lock();
-        if let Some(queue) = topology.queues.get(name) {
-            compare_queue(vhost, name, &declared, queue)?;
+        if topology.queues.contains_key(name) {
+            compare_queue(vhost, &topology, name, &declared)?;
             return Ok(Changed::Done);
         }
     }
@@ -266,14 +266,18 @@ pub fn rule_of(body: &Body) -> Result<NamedPolicy, Refusal> {
             .ok_or_else(|| Refusal::precondition_failed(format_args!("apply-to: '{name}' is unknown")))?,
     };
     let pattern = body.text("pattern")?.ok_or_else(|| Refusal::precondition_failed("a pattern is needed"))?;
-    let priority = match &body.json["priority"] {
+    let priority = priority_of(&body.json).ok_or_else(|| wrong_type("priority", "an integer"))?;
+    let definition = table_field(&body.json, "definition")?;
+    NamedPolicy::new(pattern, applies_to, priority, &Table::of(&definition).unwrap_or_default())
+}
+
+/// The priority of a policy, unless it is invalid.
+pub fn priority_of(policy: &Json) -> Option<i64> {
+    match &policy["priority"] {
         Json::Null => Some(0),
         Json::String(digits) => digits.parse().ok(),
         number => number.as_i64(),
-    };
-    let priority = priority.ok_or_else(|| wrong_type("priority", "an integer"))?;
-    let definition = table_field(&body.json, "definition")?;
-    NamedPolicy::new(pattern, applies_to, priority, &Table::of(&definition).unwrap_or_default())
+    }
 }
 
 /// The body of a request.
@@ -287,6 +291,7 @@ pub struct Body {
 impl Body {
     /// Parses a body. An empty one counts as an empty object.
     pub fn read(bytes: &[u8]) -> Result<Body, Refusal> {
+        let bytes = bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(bytes);
         let bytes = if bytes.is_empty() { b"{}" } else { bytes };
         Body::of(serde_json::from_slice(bytes).map_err(|_| Refusal::precondition_failed("the body is not JSON"))?)
     }

@@ -3,17 +3,20 @@
 //! A file with the wrong structure changes nothing. An item that is refused is listed in the response and in the log, and
 //! the others are imported. A failure of the server, such as a full disk, ends the import.
 
+use super::policies::Policies;
 use super::{access_of, users};
 use crate::apis::RequestContext;
-use crate::rabbitmq::vhosts::{database_of, metadata_of, validate_options};
-use crate::rabbitmq::write::{Body, Changed, bind, name_of, put_exchange, put_queue, rule_of, target_of, wrong_type};
+use crate::rabbitmq::vhosts::{database_of, metadata_of, set_default_queue_type, validate_options};
+use crate::rabbitmq::write::{
+    Body, Changed, bind, name_of, priority_of, put_exchange, put_queue, target_of, wrong_type,
+};
 use api_amqp::changes;
 use api_amqp::refusal::{MethodError, Refusal};
 use api_amqp::topology::Binding;
-use api_amqp::validation::set_policy;
 use api_amqp::vhosts::Vhost;
 use serde_json::{Map, Value as Json, json};
 use service::executor::root;
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -111,10 +114,17 @@ pub async fn import(ctx: &mut RequestContext<'_>, only: Option<&str>) -> Result<
     }
     if target.is_none() {
         import_vhosts(ctx, &file, &mut hosts, &mut report).await?;
+        list_aliases(ctx, &file, &hosts, &mut report);
     }
+    let mut policies = Policies::default();
     for section in TOPOLOGY {
-        for item in items(&file, section) {
+        let mut ordered: Vec<&Json> = items(&file, section).iter().collect();
+        if section == "policies" {
+            ordered.sort_by_key(|item| Reverse(priority_of(item)));
+        }
+        for item in ordered {
             let result = match target.clone().map_or_else(|| hosts.of(ctx, item), Ok) {
+                Ok(vhost) if section == "policies" => policies.import(ctx, &vhost, item, &mut report).await,
                 Ok(vhost) => import_item(ctx, &vhost, section, item).await,
                 Err(refusal) => Err(refusal.into()),
             };
@@ -149,8 +159,12 @@ async fn import_vhosts(
     hosts: &mut Hosts,
     report: &mut Report,
 ) -> Result<(), MethodError> {
-    // In RabbitMQ, `3` and `/3` are two virtual hosts. They must not become one.
+    // In RabbitMQ, `3` and `/3` are two virtual hosts. They must not become one, and the usual name is preferred.
     let mut names_by_host = BTreeMap::new();
+    for name in items(file, "vhosts").iter().filter_map(|item| item["name"].as_str()) {
+        let numbered = ctx.broker.vhost(name.as_bytes()).filter(|vhost| !vhost.is_named() && vhost.name == name);
+        names_by_host.extend(numbered.map(|vhost| (vhost.db.0, name)));
+    }
     for item in items(file, "vhosts") {
         let result = async {
             let name = required(item, "name")?;
@@ -163,7 +177,13 @@ async fn import_vhosts(
             let metadata = metadata_of(item)?.filter(|_| numbered.is_none());
             let put = ctx.broker.put_vhost(name, database_of(item)?, metadata).await?;
             ctx.executor.depend_on(put.token);
-            Ok(())
+            match set_default_queue_type(ctx, &put.vhost, item).await {
+                Err(MethodError::Refused(refusal)) => {
+                    report.skip("vhosts", item, format_args!("it was created without an option: {}", refusal.text));
+                    Ok(())
+                }
+                result => result,
+            }
         };
         let result = result.await;
         if result.is_err() {
@@ -176,6 +196,20 @@ async fn import_vhosts(
         report.record("vhosts", item, result)?;
     }
     Ok(())
+}
+
+/// Lists the names in the file that stand for a virtual host with another name, such as `0` for `/`.
+fn list_aliases(ctx: &RequestContext<'_>, file: &Json, hosts: &Hosts, report: &mut Report) {
+    let used = TOPOLOGY.iter().chain(&SERVER).flat_map(|section| {
+        let field = if *section == "vhosts" { "name" } else { "vhost" };
+        items(file, section).iter().filter_map(move |item| item[field].as_str())
+    });
+    for name in used.filter(|name| !hosts.refused.contains(*name)).collect::<BTreeSet<_>>() {
+        if let Some(vhost) = ctx.broker.vhost(name.as_bytes()).filter(|vhost| vhost.name != name) {
+            let reason = format!("it is another name of '{}', which received its contents and permissions", vhost.name);
+            report.skip("vhosts", &json!({"name": name}), reason);
+        }
+    }
 }
 
 async fn import_item(
@@ -191,7 +225,6 @@ async fn import_item(
     };
     let mut changes = changes::begin(ctx.broker, vhost).await;
     match section {
-        "policies" => _ = set_policy(&access, &mut changes, &name_of(name()?), rule_of(&body)?).await?,
         "exchanges" => _ = put_exchange(&access, &mut changes, name()?, &body).await?,
         "queues" => _ = put_queue(&access, &mut changes, &name_of(name()?), &body).await?,
         _ => {

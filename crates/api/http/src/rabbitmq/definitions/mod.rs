@@ -2,7 +2,8 @@
 //!
 //! | file | what it does |
 //! |---|---|
-//! | `import.rs` | creates virtual hosts, policies, exchanges, queues and bindings, and lists what it has skipped |
+//! | `import.rs` | creates virtual hosts, exchanges, queues and bindings, and lists what it has skipped |
+//! | `policies.rs` | creates policies, without the keys that are refused |
 //! | `users.rs` | creates users, and converts their permissions to ACL rules |
 //! | `export.rs` | the opposite direction |
 //! | `globs.rs` | converts between regular expressions and key patterns |
@@ -12,6 +13,7 @@
 mod export;
 mod globs;
 mod import;
+mod policies;
 mod users;
 
 pub use self::export::export;

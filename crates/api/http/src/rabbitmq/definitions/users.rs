@@ -21,10 +21,10 @@ use crate::rabbitmq::vhosts::tags_of;
 use api_amqp::refusal::MethodError;
 use api_amqp::vhosts::Vhost;
 use base::{base64, hex};
-use commands::acl::{TOPOLOGY_KEY, User, VHOST_PREFIX, split_vhost};
+use commands::acl::{TOPOLOGY_KEY, User, VHOST_PREFIX, print_users, split_vhost};
 use config::SettingId;
 use serde_json::{Value as Json, json};
-use service::executor::OrEnded;
+use service::executor::{OrEnded, may};
 use std::collections::BTreeMap;
 
 /// The rules of an imported user outside its selectors.
@@ -80,7 +80,7 @@ pub async fn import(
             Err(reason) => report.skip("users", &json!({"name": name}), reason),
         }
     }
-    if has_changed { store(ctx).await } else { Ok(Json::Null) }
+    Ok(if has_changed { store(ctx) } else { Json::Null })
 }
 
 /// The rules for ACL SETUSER, or the reason to skip the user with its permissions.
@@ -100,6 +100,9 @@ fn rules_of(
     }
     let existing = ctx.executor.server().host().users().find(name.as_bytes()).map(|account| account.user());
     let (mut rules, mut selectors) = match (&existing, entries.user) {
+        (Some(user), _) if user.is_open() => {
+            return Err("a user of this name exists and needs no password, and was not changed");
+        }
         (Some(user), _) => {
             let selectors = imported_selectors(user).filter(|_| name != "default");
             (Vec::new(), selectors.ok_or("a user of this name exists with other rules, and was not changed")?)
@@ -109,8 +112,13 @@ fn rules_of(
     };
     let mut is_policymaker = false;
     if let Some(user) = entries.user {
+        rules.push("resetpass".to_owned());
         match password_rule(user) {
-            Some(rule) => rules.extend(["resetpass".to_owned(), rule]),
+            // Earlier releases cannot read a salted hash.
+            Some(rule) if rule.starts_with('#') && !ctx.executor.server().has_amqp_vhosts() => {
+                report.skip("users", user, "it has no password; import its hash again after `larder cluster upgrade`");
+            }
+            Some(rule) => rules.push(rule),
             None => report.skip(
                 "users",
                 user,
@@ -252,14 +260,27 @@ fn key_pattern(vhost: &Vhost, glob: &Glob) -> Option<String> {
     (!is_special && !reaches_delayed).then(|| text(&vhost.prefix) + &pattern)
 }
 
+/// As ACL SAVE, but without the users that only reflect a setting. In the file, they would override a later value.
+fn save(ctx: &mut RequestContext<'_>) -> Result<(), String> {
+    if !may(ctx.executor.session(), &[b"ACL", b"SAVE"]) {
+        return Err("this user may not run ACL SAVE".to_owned());
+    }
+    // Otherwise a concurrent import could replace the file with an older list.
+    static SAVING: parking_lot::Mutex<()> = parking_lot::Mutex::new(());
+    let (_one_at_a_time, server) = (SAVING.lock(), ctx.executor.server());
+    let users = service::users::explicit_users(server.host().users(), &server.settings);
+    let lines = print_users(users.iter().map(|(name, user)| (&name[..], user)));
+    server.host().write_users_file(&lines).map_err(|_| "cannot write `aclfile`; see the server's log".to_owned())
+}
+
 /// Saves the users if there is an ACL file, and says where they are.
-async fn store(ctx: &mut RequestContext<'_>) -> Result<Json, MethodError> {
+fn store(ctx: &mut RequestContext<'_>) -> Json {
     let file = ctx.executor.server().settings.text(const { SettingId::of("aclfile") });
     let mut warnings = Vec::new();
     let saved = if file.is_empty() {
         Err("there is no `aclfile`; with a configuration file, run CONFIG REWRITE".to_owned())
     } else {
-        ctx.executor.call(&[b"ACL", b"SAVE"]).await.or_ended()?.map(|_| file).map_err(|error| error.to_string())
+        save(ctx).map(|()| file)
     };
     if let Err(reason) = &saved {
         warnings.push(format!("the users are only in memory, and a restart loses them: {reason}"));
@@ -278,5 +299,5 @@ async fn store(ctx: &mut RequestContext<'_>) -> Result<Json, MethodError> {
     }
     let stored = json!({"node": member.as_deref().unwrap_or("this server"), "file": saved.ok(), "warnings": warnings});
     tracing::warn!("definitions: users were stored: {stored}");
-    Ok(stored)
+    stored
 }
