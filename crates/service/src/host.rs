@@ -185,6 +185,9 @@ impl Host for ServerHost {
     }
 
     fn write_users_file(&self, text: &[u8]) -> Result<(), UsersFileKept> {
+        // All writers use the same temporary file.
+        static WRITING: Mutex<()> = Mutex::new(());
+        let _one_at_a_time = WRITING.lock();
         let path = self.settings.text(SettingId::of("aclfile"));
         replace_file(path.as_ref(), text).map_err(|error| {
             tracing::warn!(%error, path, "cannot save the users");
