@@ -19,7 +19,8 @@ def basic(login: str) -> str:
 @contextlib.contextmanager
 def open_channel(server: Server, vhost: str = "/", login: str = "guest:guest") -> Iterator[Any]:
     """Opens a channel with publisher confirms in a virtual host. The server may close its connection."""
-    credentials = pika.PlainCredentials(*login.split(":"))
+    user, password = login.split(":")
+    credentials = pika.PlainCredentials(user, password)
     connection = pika.BlockingConnection(pika.ConnectionParameters(server.host, server.amqp_port, vhost, credentials))
     try:
         channel = connection.channel()

@@ -25,7 +25,7 @@ def request(node: Server, method: str, path: str, body: bytes | None = None, **h
     """Returns the status and the body of the response. The status is 503 if the connection fails."""
     try:
         with contextlib.closing(node.http()) as client:
-            reply = client.request(method, BUCKET + path, body, **headers)
+            reply = client.request(method, BUCKET + path, body, None, **headers)
     except (OSError, EOFError, http.client.HTTPException):
         return 503, b""
     return reply.status, reply.body
