@@ -172,7 +172,8 @@ def test_a_user_without_a_password_gets_no_permissions(broker):
 def test_a_host_with_many_bindings_is_deleted(broker):
     assert request(broker, "PUT", "vhosts/shop").status == 201
     binding = {"vhost": "shop", "source": "amq.direct", "destination_type": "queue"}
-    for first in range(0, 8000, 500):
+    # A scan of all bindings for each queue would outlast the client's timeout.
+    for first in range(0, 30_000, 500):
         names = [str(number) for number in range(first, first + 500)]
         queues = [{"vhost": "shop", "name": name} for name in names]
         bindings = [binding | {"destination": name, "routing_key": name} for name in names]
