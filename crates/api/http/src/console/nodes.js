@@ -1,10 +1,63 @@
-// Nodes: the members of the cluster, their roles and their replication lag.
+// Nodes: the members of the cluster, their roles, their replication lag and their blob files.
 
 import { showDialog, button, empty, every, fill, h, list, notice, setText } from "./dom.js";
-import { count, some, time } from "./format.js";
+import { count, size, some, time } from "./format.js";
 import { all, may, ServerError, run } from "./server.js";
 
 const STATES = { ALIVE: ["good", "Alive"], SUSPECT: ["watch", "Suspect"], DEAD: ["bad", "Unreachable"] };
+
+const BLOB_STATES = { balanced: ["good", "Balanced"], scanning: ["watch", "Scanning"], moving: ["watch", "Moving files"], degraded: ["bad", "Degraded"] };
+const DISK_STATES = { up: ["good", "Accepts files"], full: ["bad", "Full"], leaving: ["watch", "Leaving"], away: ["watch", "Away"], down: ["bad", "Down"] };
+
+/** The section that shows CLUSTER BLOBS. `update(null)` hides it. */
+function blobFiles() {
+  const [state, counts, error] = [h("span"), h("span"), h("p", { class: "state bad" })];
+  const [disks, moves] = [h("tbody"), h("tbody")];
+  const table = (label, names, numbers, body) => h("div", { class: "scroll" }, h("table", { "aria-label": label },
+    h("thead", {}, h("tr", {}, names.map((name) => h("th", {}, name)), numbers.map((name) => h("th", { class: "number" }, name)))), body));
+  const moving = h("section", { hidden: true }, h("h2", {}, "Moves"), h("p", { class: "details" }, "These nodes are receiving blob files."), table("Moves", ["To", "Progress"], ["Files", "Copied", "Time left"], moves));
+  const files = h("section", { hidden: true }, h("h2", {}, "Blob files"), h("p", {}, state, counts), error, table("Disks", ["Node", "Disk", "Zone"], ["Weight", "Used", "Capacity"], disks));
+  const number = (text) => h("td", { class: "number" }, text);
+
+  /** A row whose cells are replaced only if its item has changed. */
+  const rowOf = (cells) => () => {
+    const element = h("tr");
+    element.update = (item) => {
+      if (element.shown !== JSON.stringify(item)) fill(element, cells(item));
+      element.shown = JSON.stringify(item);
+    };
+    return element;
+  };
+
+  function diskCells({ member, state, zone, weight, "used-bytes": used, "capacity-bytes": capacity }) {
+    const [kind, text] = DISK_STATES[state] ?? ["watch", state];
+    return [h("th", { scope: "row" }, h("strong", {}, `Node ${member}`)), h("td", { class: `state ${kind}` }, text), h("td", {}, zone), number(weight),
+      number(capacity ? `${size(used)} (${Math.round(100 * used / capacity)}%)` : ""), number(capacity ? size(capacity) : "")];
+  }
+
+  function moveCells({ to, files, "files-done": done, "bytes-done": bytes, "seconds-left": seconds }) {
+    return [h("th", { scope: "row" }, h("strong", {}, `Node ${to}`)), h("td", {}, h("progress", { max: files, value: done, "aria-label": `Files copied to node ${to}` })),
+      number(`${count(done)} of ${count(files)}`), number(size(bytes)), number(seconds === null ? "unknown" : time(seconds))];
+  }
+
+  function update(report) {
+    files.hidden = !report;
+    moving.hidden = !report?.moves.length;
+    if (!report) return;
+    const [kind, text] = BLOB_STATES[report.state] ?? ["watch", report.state];
+    setText(state, `${text}. `);
+    state.className = `state ${kind}`;
+    const copies = report.copies === "all" || report.members.length <= Number(report.copies) && report.files === null ? "Every node stores every file." : `Each file has ${report.copies} copies.`;
+    setText(counts, report.files === null ? copies
+      : `${copies} Last scan: ${some(report.files, "file")}, ${count(report["under-replicated"])} under-replicated, ${count(report.unavailable)} unavailable, ${count(report.misplaced)} to be moved.`);
+    error.hidden = !report.error;
+    setText(error, report.error ?? "");
+    list(disks, report.members, (disk) => disk.member, rowOf(diskCells));
+    list(moves, report.moves, (move) => move.to, rowOf(moveCells));
+  }
+
+  return { sections: [files, moving], update };
+}
 
 export async function nodes(element, _, signal) {
   const [members] = await all([["CLUSTER", "MEMBERS"]]);
@@ -15,11 +68,12 @@ export async function nodes(element, _, signal) {
       h("p", {}, "Then this page shows the command that adds a node.")));
     return;
   }
-  const [mayInvite, mayRemove, mayTransfer] = await may([["CLUSTER", "INVITE"], ["CLUSTER", "FORGET", 1], ["CLUSTER", "FAILOVER"]]);
+  const [mayInvite, mayRemove, mayTransfer, maySeeBlobs] = await may([["CLUSTER", "INVITE"], ["CLUSTER", "FORGET", 1], ["CLUSTER", "FAILOVER"], ["CLUSTER", "BLOBS"]]);
+  const blobs = blobFiles();
   const summary = h("p", { class: "details" });
   const body = h("tbody");
   fill(element, h("header", {}, h("div", { class: "row" }, h("h1", {}, "Nodes"), mayInvite && button("Add a node", invite, "main")), summary),
-    h("div", { class: "scroll" }, h("table", {}, h("thead", {}, h("tr", {}, ["Node", "Role", "State"].map((name) => h("th", {}, name)), h("th", { class: "number" }, "Replication lag"), h("th", {}, h("span", { class: "unseen" }, "Change")))), body)));
+    h("div", { class: "scroll" }, h("table", {}, h("thead", {}, h("tr", {}, ["Node", "Role", "State"].map((name) => h("th", {}, name)), h("th", { class: "number" }, "Replication lag"), h("th", {}, h("span", { class: "unseen" }, "Change")))), body)), blobs.sections);
 
   async function invite() {
     const command = await run("CLUSTER", "INVITE").catch((error) => error.message);
@@ -63,7 +117,14 @@ export async function nodes(element, _, signal) {
     list(body, found, (member) => `${member.member} ${member.role}`, row);
   }
 
+  async function drawBlobs() {
+    const [report] = maySeeBlobs ? await all([["CLUSTER", "BLOBS"]]).catch(() => []) : [];
+    blobs.update(report instanceof ServerError ? null : report);
+  }
+
   draw(members);
+  drawBlobs();
+  every(2, signal, drawBlobs);
   every(2, signal, async () => {
     const [now] = await all([["CLUSTER", "MEMBERS"]]).catch(() => []);
     if (now && !(now instanceof ServerError)) draw(now);

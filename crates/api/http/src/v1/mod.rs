@@ -14,6 +14,7 @@
 //! | `blobs.rs`        | blobs, of any size                               |
 //! | `blob_page.rs`    | blob listings                                    |
 //! | `part_senders.rs` | detects concurrent senders of one upload         |
+//! | `cluster.rs`      | the members of a cluster, and their blob files   |
 //! | `command.rs`      | any command as a JSON array, and several of them |
 //! | `body.rs`         | JSON to arguments                                |
 //! | `conditions.rs`   | `If-Match` and `If-None-Match` of reads          |
@@ -28,6 +29,7 @@
 mod blob_page;
 pub mod blobs;
 pub mod body;
+mod cluster;
 mod command;
 pub mod conditions;
 mod cors;
@@ -223,6 +225,7 @@ pub async fn handle(found: RouteMatch, ctx: &mut RequestContext<'_>) -> Result<(
         Action::BlobPost => Box::pin(blobs::post(BlobRef::of(found, ctx.request.path), ctx)).await,
         Action::BlobDelete => Box::pin(blobs::delete(BlobRef::of(found, ctx.request.path), ctx)).await,
         Action::BlobList => Box::pin(blob_page::list(found, ctx)).await,
+        Action::Cluster => Box::pin(cluster::get(ctx)).await,
         Action::Command => Box::pin(command::one(ctx)).await,
         Action::PathCommand => Box::pin(command::of_path(found, ctx)).await,
         Action::Pipeline => Box::pin(command::pipeline(ctx)).await,

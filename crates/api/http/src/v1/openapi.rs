@@ -350,6 +350,7 @@ fn content(route: &Route) -> Json {
         Action::Command | Action::PathCommand => {
             json!({ "type": "object", "required": ["result"], "properties": { "result": value } })
         }
+        Action::Cluster => super::cluster::schema(),
         Action::Pipeline | Action::MultiExec => results,
         Action::Batch => json!({ "type": "object", "required": ["results"], "properties": { "results": results } }),
         Action::Allowed => json!({ "type": "array", "items": { "type": "boolean" } }),

@@ -39,6 +39,8 @@ pub enum Action {
     BlobDelete,
     /// Lists blobs.
     BlobList,
+    /// Lists the members of the cluster.
+    Cluster,
     /// Runs a command.
     Command,
     /// Runs a command whose arguments are in the path.

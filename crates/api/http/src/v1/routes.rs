@@ -170,10 +170,14 @@ pub static ROUTES: &[Route] = &[
     },
     Route {
         path: "/v1/cluster",
-        action: Action::Run(&[Is("CLUSTER"), Is("MEMBERS")], ReplyFormat::Json),
-        summary: "Returns the members of the cluster with their roles, states (ALIVE, SUSPECT, DEAD) and addresses.",
+        action: Action::Cluster,
+        summary: "Returns the members of the cluster with their roles, states (ALIVE, SUSPECT, DEAD), addresses and blob storage.",
         parameters: &[],
-        statuses: &[(200, "A list of members."), (400, "This node does not belong to a cluster.")],
+        statuses: &[
+            (200, "A list of members. `storage`, `move` and `blobs` need a leader and permission for CLUSTER BLOBS."),
+            (400, "This node does not belong to a cluster."),
+        ],
+        may_wait: true,
         ..ROW
     },
     Route {

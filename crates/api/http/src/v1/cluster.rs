@@ -1,0 +1,98 @@
+//! `GET /v1/cluster`: the rows of CLUSTER MEMBERS, with what CLUSTER BLOBS says about each member.
+//!
+//! The response is a list, so the figures of the whole cluster are in the leader's row.
+
+use super::reply::{Bytes, put_json};
+use crate::apis::RequestContext;
+use serde_json::{Value as Json, json};
+use service::executor::{CallError, OrEnded, may};
+use wire::value::Value;
+
+/// Serves the route.
+pub async fn get(ctx: &mut RequestContext<'_>) -> Result<(), CallError> {
+    let report = blob_report(ctx).await?;
+    ctx.arguments.begin(b"CLUSTER").add(b"MEMBERS");
+    let reply = ctx.execute().await?;
+    let members = Value::of_reply(&ctx.executor.replies()[reply]);
+    let rows = Value::Array(members.elements().iter().map(|member| extended(member, &report)).collect());
+    put_json(ctx.response.header("content-type", "application/json").body(), &rows, Bytes::Marked);
+    Ok(())
+}
+
+/// The reply to CLUSTER BLOBS. It is null without a leader, or if the user may not run that command.
+async fn blob_report(ctx: &mut RequestContext<'_>) -> Result<Value, CallError> {
+    if ctx.executor.server().must_forward() || !may(ctx.executor.session(), &[b"CLUSTER", b"BLOBS"]) {
+        return Ok(Value::Null);
+    }
+    ctx.arguments.begin(b"CLUSTER").add(b"BLOBS");
+    let reply = ctx.execute().await.or_ended()?;
+    Ok(reply.map_or(Value::Null, |reply| Value::of_reply(&ctx.executor.replies()[reply])))
+}
+
+fn extended(member: &Value, report: &Value) -> Value {
+    let Value::Map(fields) = member else { return member.clone() };
+    let entry = |list: &str, key: &str| {
+        let entries = report.field(list).map_or(&[][..], Value::elements);
+        let found = entries.iter().find(|entry| entry.field(key) == member.field("member"));
+        found.map_or(Value::Null, |entry| without(entry, &[key]))
+    };
+    let is_leader = member.field("role").and_then(Value::as_bytes) == Some(b"leader");
+    let added = [
+        ("storage", entry("members", "member")),
+        ("move", entry("moves", "to")),
+        ("blobs", if is_leader { without(report, &["members", "moves"]) } else { Value::Null }),
+    ];
+    Value::Map(fields.iter().cloned().chain(added.map(|(name, value)| (Value::Bulk(name.into()), value))).collect())
+}
+
+/// A map without these fields, or null if `map` is not a map.
+fn without(map: &Value, names: &[&str]) -> Value {
+    let Value::Map(fields) = map else { return Value::Null };
+    let is_kept = |key: &Value| !names.iter().any(|name| key.as_bytes() == Some(name.as_bytes()));
+    Value::Map(fields.iter().filter(|(key, _)| is_kept(key)).cloned().collect())
+}
+
+/// The OpenAPI schema of the response.
+pub fn schema() -> Json {
+    let optional = |kind: &str, text: &str| json!({ "type": [kind, "null"], "description": text });
+    let object =
+        |text: &str, fields: Json| json!({ "type": ["object", "null"], "description": text, "properties": fields });
+    let storage = json!({
+        "state": { "type": "string", "description": "up, full, leaving, away or down." },
+        "zone": optional("string", "The setting cluster-zone."),
+        "weight": optional("integer", "The member's share of the blob files."),
+        "capacity-bytes": optional("integer", "The size of its data file system."),
+        "used-bytes": optional("integer", "The used part of that file system."),
+    });
+    let current_move = json!({
+        "files": { "type": "integer" },
+        "files-done": { "type": "integer" },
+        "bytes-done": { "type": "integer" },
+        "seconds-left": optional("integer", "An estimate; null until a file has been copied."),
+    });
+    let blobs = json!({
+        "state": { "type": "string", "description": "balanced, scanning, moving or degraded." },
+        "copies": { "type": "string", "description": "The number of copies of each file, or all." },
+        "files": optional("integer", "Files at the last scan. The counts are null if every member stores every file."),
+        "under-replicated": optional("integer", "Files with too few reachable copies."),
+        "unavailable": optional("integer", "Files without a reachable copy."),
+        "misplaced": optional("integer", "Files that are yet to be moved."),
+        "error": optional("string", "Why the last attempt to move files failed."),
+    });
+    let member = json!({
+        "member": { "type": "integer" },
+        "role": { "type": "string" },
+        "state": { "type": "string" },
+        "host": { "type": "string" },
+        "port": { "type": "integer" },
+        "http-port": { "type": "integer" },
+        "cluster-port": { "type": "integer" },
+        "entries-behind": optional("integer", "The replication lag."),
+        "lacks-blobs": { "type": ["boolean", "null"] },
+        "silent-ms": optional("integer", "The time since its last message."),
+        "storage": object("The member's disk.", storage),
+        "move": object("The blob files that the member is receiving; null if there are none.", current_move),
+        "blobs": object("The blob files of the whole cluster; null except for the leader.", blobs),
+    });
+    json!({ "type": "array", "items": { "type": "object", "required": ["member", "role", "state"], "properties": member } })
+}

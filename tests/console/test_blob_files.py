@@ -1,0 +1,33 @@
+"""The Nodes page shows the disks of the members, the redundancy of the blob files, and moves."""
+
+import contextlib
+import re
+
+from playwright.sync_api import expect
+
+from tests.harness.console import Console
+from tests.harness.placement import upload, wait_for_copies
+
+
+def test_nodes_page_shows_disks_moves_and_missing_copies(start_cluster, browser):
+    cluster = start_cluster()
+    first = cluster.nodes[0]
+    upload(first, [f"blob-{number}" for number in range(40)])
+    with contextlib.closing(Console(first, browser)) as console, console.page("nodes") as page:
+        disks, moves = page.get_by_role("table", name="Disks"), page.get_by_role("table", name="Moves")
+        expect(page.get_by_text("Every node stores every file.")).to_be_visible()
+        expect(disks.get_by_role("row", name="Node 3")).to_contain_text(re.compile(r"Accepts files.*B \(\d+%\).*B"))
+
+        secret = (first.dir / "CLUSTER-SECRET").read_text().strip()
+        join = f"--join {first.host}:{first.cluster_port} --cluster-secret {secret}"
+        new = cluster.create_node(join, "--move-rate 64kb")
+        new.start()
+        expect(moves.get_by_role("row", name="Node 4")).to_contain_text(re.compile(r"[1-9]\d* of \d+.*B\d+ (s|min)"))
+        assert new.call("CONFIG", "SET", "move-rate", 0) == b"OK"
+        wait_for_copies(cluster, 40)
+        expect(moves).to_be_hidden()
+
+        short_count = len(new.blob_files())
+        new.kill()
+        expect(page.get_by_text(f"40 files, {short_count} under-replicated, 0 unavailable")).to_be_visible()
+        expect(disks.get_by_role("row", name="Node 4")).to_contain_text("Away")
