@@ -2,7 +2,7 @@
 
 use crate::arguments::Arguments;
 use crate::auth::Login;
-use crate::compat::{CompatState, hustcache, hustdb, hustmq, json_store, kalavara, minikeyvalue};
+use crate::compat::{CompatState, direct_reads, hustcache, hustdb, hustmq, json_store, kalavara, minikeyvalue};
 use crate::console;
 use crate::cross_site::NonBrowser;
 use crate::incoming::Incoming;
@@ -105,7 +105,7 @@ pub enum Admission {
     },
     /// It is accepted, and receives its body itself.
     Streams(StreamingApi),
-    /// It is refused. The error response is set.
+    /// It is refused, or has been served already. The response is set.
     No,
 }
 
@@ -133,6 +133,9 @@ async fn choose(ctx: &mut RequestContext<'_>) -> Result<Admission, CallError> {
     }
     if options::refuses_for_compatibility_api(ctx) {
         return Ok(Admission::No);
+    }
+    if direct_reads::applies(ctx.executor.server(), ctx.port, ctx.request) {
+        return Box::pin(direct_reads::serve(ctx)).await.map(|()| Admission::No);
     }
     if ctx.port == Port::Json {
         return json_store::admit(ctx).await;

@@ -329,7 +329,7 @@ impl HttpConnection {
         let is_elsewhere = if is_about_node {
             may_hand_back
         } else {
-            server.must_forward() && placement::needs_leader(server, request)
+            server.must_forward() && placement::needs_leader(server, self.port, request)
         };
         // Other APIs use INFO to describe the data.
         self.executor.session().has_first_node = self.socket.has_first_node() && request.path.starts_with("/v1");

@@ -4,6 +4,7 @@
 //! those about a node to the first node (`service::executor`).
 
 use crate::apis::has_v1;
+use crate::compat::direct_reads;
 use crate::request::Request;
 use crate::v1::routes::Action;
 use crate::v1::routing::{self, Match};
@@ -45,11 +46,13 @@ fn names_node_command<'a>(mut args: impl Iterator<Item = &'a [u8]>) -> bool {
 }
 
 /// Whether the leader must serve a request that is not about a node. Only the leader hears from all members, so it serves
-/// `/v1/cluster`. Without a leader, any member does. Any member also serves reads at level ONE.
-pub fn needs_leader(server: &Server, request: &Request<'_>) -> bool {
+/// `/v1/cluster`. Without a leader, any member does. Any member also serves reads at level ONE, and tries to
+/// serve reads on a volume port.
+pub fn needs_leader(server: &Server, port: Port, request: &Request<'_>) -> bool {
     let is_at_one = || request.header("larder-level").and_then(Level::named) == Some(Level::One);
     match request.path {
         "/v1/cluster" => server.has_leader(),
+        _ if direct_reads::applies(server, port, request) => false,
         path => !(is_at_one() && server.is_readable() && v1::only_reads(request.method, path)),
     }
 }

@@ -76,6 +76,7 @@ pub use coordinator::start;
 pub(crate) use forwarding::{Answer, Call};
 pub use forwarding::{ForwardResult, ForwardedClient, ForwardedStream, forward};
 pub use handshake::Credentials;
+pub use placed::direct::{DirectReads, MemberVolume, VolumeApi};
 pub use port::PENDING_HANDSHAKES_MAX;
 pub(crate) use promotion::promote;
 pub(crate) use replacement::restart_if_replaceable;

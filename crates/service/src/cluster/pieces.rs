@@ -7,6 +7,7 @@
 //! UNNAMED 3  count:u32 (id:16)*                        ─► 0 count:u32 (id:16)*     asks the leader
 //! NAMED 4    first:u8 entry:u64                        ─► 0 count:u32 (id:16)*     once that entry is applied
 //! PLACED 5    see `placed::message`
+//! DIRECT 6   see `placed::direct`
 //! refused                                              ─► 1
 //! data       (count:u32 bytes)* 0:u32 crc64:u64
 //! ```
@@ -45,6 +46,7 @@ const GET: u8 = 2;
 const UNNAMED: u8 = 3;
 pub(super) const NAMED: u8 = 4;
 pub(super) const PLACED: u8 = 5;
+pub(super) const DIRECT: u8 = 6;
 pub(super) const DONE: u8 = 0;
 const REFUSED: u8 = 1;
 const SEND: u8 = 2;
@@ -430,6 +432,7 @@ pub(super) async fn serve(coordinator: &Arc<Coordinator>, mut stream: Stream) ->
                 reply_with_ids(&mut stream, named).await?;
             }
             PLACED => placed::serve(coordinator, &mut stream).await?,
+            DIRECT => placed::direct::serve(coordinator, &mut stream).await?,
             _ => return Err(io::ErrorKind::InvalidData.into()),
         }
         stream.flush().await?;

@@ -7,8 +7,10 @@
 //! | [`hustmq`] | hustmq |
 //! | [`endpoints`] | finds the endpoints of these three |
 //! | [`kalavara`], [`minikeyvalue`] | the blob stores kalavara and minikeyvalue, on ports of their own |
+//! | [`direct_reads`] | spreads their reads over the members of a cluster |
 //! | [`json_store`] | the JSON store, on its own port |
 
+pub mod direct_reads;
 pub mod endpoints;
 pub mod hustcache;
 pub mod hustdb;

@@ -20,6 +20,7 @@ use super::part_senders::PartSender;
 use super::routing::RouteMatch;
 use super::run::{INVALID_ESCAPE, integer, parameter};
 use crate::apis::RequestContext;
+use crate::compat::direct_reads;
 use crate::incoming::{BodyError, Incoming};
 use crate::media_type;
 use crate::problem::{refuse, refuse_error};
@@ -633,21 +634,7 @@ async fn send(blob_ref: BlobRef<'_>, ctx: &mut RequestContext<'_>) -> Result<(),
     }
     for _ in 0..TRIES_MAX {
         let Some(blob) = open(blob_ref, ctx).await? else { return Ok(()) };
-        if conditions::are_given(ctx.request) && !conditions::hold(ctx.request, ctx.response, &blob.etag, "") {
-            return Ok(());
-        }
-        let Some(part) = part_of(ctx, &blob) else { return Ok(()) };
-        let is_part = part.end - part.start != blob.bytes;
-        ctx.response.status(if is_part { 206 } else { 200 });
-        if is_part {
-            let content_range = format!("bytes {}-{}/{}", part.start, part.end - 1, blob.bytes);
-            ctx.response.header("content-range", content_range);
-        }
-        put_headers(ctx, &blob);
-        if ctx.request.method == Method::Head {
-            ctx.response.announce(part.end - part.start);
-            return Ok(());
-        }
+        let Some(part) = describe(ctx, &blob) else { return Ok(()) };
         if let Some(body) = blob.body {
             ctx.response.body().extend_from_slice(&body[part.start as usize..part.end as usize]);
             return Ok(());
@@ -665,6 +652,7 @@ async fn send(blob_ref: BlobRef<'_>, ctx: &mut RequestContext<'_>) -> Result<(),
         match opened {
             Ok(outgoing) => {
                 ctx.response.announce(part.end - part.start).stream_blob(outgoing);
+                direct_reads::end_forwarding(ctx);
                 return Ok(());
             }
             // It was replaced at this moment.
@@ -683,6 +671,26 @@ async fn send(blob_ref: BlobRef<'_>, ctx: &mut RequestContext<'_>) -> Result<(),
     tracing::error!(path = ctx.request.path, "the blob's data file is missing");
     refuse(ctx.response, 500, "the bytes of the blob are missing; see the server's log");
     Ok(())
+}
+
+/// Sets the status and the headers for GET or HEAD. Returns the bytes to send, or `None` if the response is complete.
+pub fn describe(ctx: &mut RequestContext<'_>, blob: &BlobInfo) -> Option<Range<u64>> {
+    if conditions::are_given(ctx.request) && !conditions::hold(ctx.request, ctx.response, &blob.etag, "") {
+        return None;
+    }
+    let part = part_of(ctx, blob)?;
+    let is_part = part.end - part.start != blob.bytes;
+    ctx.response.status(if is_part { 206 } else { 200 });
+    if is_part {
+        let content_range = format!("bytes {}-{}/{}", part.start, part.end - 1, blob.bytes);
+        ctx.response.header("content-range", content_range);
+    }
+    put_headers(ctx, blob);
+    if ctx.request.method == Method::Head {
+        ctx.response.announce(part.end - part.start);
+        return None;
+    }
+    Some(part)
 }
 
 async fn open(blob_ref: BlobRef<'_>, ctx: &mut RequestContext<'_>) -> Result<Option<BlobInfo>, CallError> {

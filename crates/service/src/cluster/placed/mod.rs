@@ -10,6 +10,7 @@
 //! | `monitor` | the leader polls the members, and publishes the layout |
 //! | `upload` | sends a new file to its members |
 //! | `remote` | reads and copies files that are on other members |
+//! | `direct` | lets the members that store a blob send it to clients |
 //! | `scan` | the leader finds misplaced, missing and orphaned files |
 //! | `moves` | the leader has files copied, trimmed and deleted |
 //! | `drain` | empties a member before its removal |
@@ -20,6 +21,7 @@
 //!   confirmed leader has found no name after it saw the file. IDs are not reused, so such an order is never out of date.
 //! - A file with a name is only *trimmed*: its holder removes it after enough others have confirmed theirs (`blobs::Trim`).
 
+pub(super) mod direct;
 mod drain;
 mod holder;
 mod message;

@@ -9,11 +9,14 @@
 use super::volumes::{self, Volume, Volumes};
 use super::{BUCKET, Endpoint, NOT_ALLOWED, NOT_FOUND, PREFIX, key_of, respond};
 use crate::apis::{Admission, Api, RequestContext, StreamingApi};
+use crate::compat::direct_reads;
 use crate::incoming::{BodyError, Incoming};
 use crate::problem::{refuse, unless_absent};
 use crate::request::Method;
 use crate::v1::blobs::{BlobRef, begin, ensure_bucket};
 use config::SettingId;
+use service::blob_io::blob_info::BlobInfo;
+use service::cluster::VolumeApi;
 use service::executor::CallError;
 use wire::value::Value;
 
@@ -69,6 +72,18 @@ fn own_volume(ctx: &RequestContext<'_>) -> Option<String> {
     (port != 0).then(|| format!("http://{}:{port}", ctx.request.host_name()))
 }
 
+/// As [`own_volume`], but in a cluster the volume of a member that stores the value.
+async fn volume_for_read(ctx: &mut RequestContext<'_>) -> Result<Option<String>, CallError> {
+    let Some(own) = own_volume(ctx) else { return Ok(None) };
+    let holder = direct_reads::find_volume(ctx, VolumeApi::Kalavara, BUCKET, key_of(ctx.request.path)).await?;
+    Ok(Some(holder.map_or(own, |holder| format!("http://{}:{}", holder.host, holder.ports[0]))))
+}
+
+/// Whether a blob only stands for a value on a foreign volume.
+pub fn is_on_foreign_volume(blob: &BlobInfo) -> bool {
+    blob.fields.iter().any(|(name, _)| name == VOLUME_FIELD.as_bytes())
+}
+
 fn redirect(ctx: &mut RequestContext<'_>, volume: &str, query: &str) {
     let key = key_of(ctx.request.path);
     ctx.response.status(307).header("Location", [volume.as_bytes(), b"/", key, query.as_bytes()].concat());
@@ -78,7 +93,7 @@ fn redirect(ctx: &mut RequestContext<'_>, volume: &str, query: &str) {
 pub(super) async fn find(ctx: &mut RequestContext<'_>) -> Result<(), CallError> {
     let volume = match locate(ctx).await? {
         Found::Nowhere => None,
-        Found::Here => own_volume(ctx),
+        Found::Here => Box::pin(volume_for_read(ctx)).await?,
         Found::At(volume) => Some(volume),
     };
     match volume {

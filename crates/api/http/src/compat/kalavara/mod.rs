@@ -85,6 +85,6 @@ pub async fn handle(endpoint: Endpoint, ctx: &mut RequestContext<'_>) -> Result<
 }
 
 /// The key that a path names.
-fn key_of(path: &str) -> &[u8] {
+pub(super) fn key_of(path: &str) -> &[u8] {
     path.strip_prefix(PREFIX).or_else(|| path.strip_prefix('/')).unwrap_or(path).as_bytes()
 }

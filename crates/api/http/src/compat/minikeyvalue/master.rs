@@ -4,10 +4,12 @@ use super::multipart;
 use super::placement::{path_of, volumes_of};
 use super::{BUCKET, UNLINKED_BUCKET, is_permitted, listing, xml};
 use crate::apis::RequestContext;
+use crate::compat::direct_reads;
 use crate::incoming::Incoming;
 use crate::problem::unless_absent;
 use crate::request::Method;
 use crate::v1::blobs::{self, BlobRef, MD5_FIELD, begin, ensure_bucket};
+use service::cluster::VolumeApi;
 use service::executor::CallError;
 use wire::value::Value;
 
@@ -49,11 +51,17 @@ async fn find(key: &[u8], ctx: &mut RequestContext<'_>) -> Result<(), CallError>
         ctx.response.status(404);
         return Ok(());
     };
-    let host = ctx.request.host_name();
-    let ports = ctx.executor.server().settings.minikeyvalue_volume_ports();
+    let is_signed = S3_HEADERS.iter().any(|name| ctx.request.header(name).is_some());
+    let mut host = ctx.request.host_name().to_owned();
+    let mut ports = ctx.executor.server().settings.minikeyvalue_volume_ports();
+    if !is_signed
+        && !ports.is_empty()
+        && let Some(holder) = Box::pin(direct_reads::find_volume(ctx, VolumeApi::Minikeyvalue, BUCKET, key)).await?
+    {
+        (host, ports) = (holder.host, holder.ports);
+    }
     let volumes: Vec<String> = ports.into_iter().map(|port| format!("{host}:{port}")).collect();
     let volumes = volumes_of(key, &volumes);
-    let is_signed = S3_HEADERS.iter().any(|name| ctx.request.header(name).is_some());
     match volumes.first().filter(|_| !is_signed) {
         None => Box::pin(blobs::get(BlobRef::named(BUCKET, key), ctx)).await?,
         Some(first) => _ = ctx.response.status(302).header("Location", format!("http://{first}{}", path_of(key))),

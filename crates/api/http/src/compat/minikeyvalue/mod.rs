@@ -31,7 +31,7 @@ mod xml;
 use crate::apis::{Admission, Api, RequestContext, StreamingApi};
 use crate::auth::AuthResult;
 use crate::incoming::Incoming;
-use crate::request::Method;
+use crate::request::{Method, Request};
 use base::DbId;
 use config::Port;
 use service::executor::{CallError, may};
@@ -39,19 +39,22 @@ use wire::http::percent_decode;
 use wire::reply::Protocol;
 
 /// The bucket with all values, and the one with those that UNLINK has hidden.
-const BUCKET: &[u8] = b"minikeyvalue";
+pub(super) const BUCKET: &[u8] = b"minikeyvalue";
 const UNLINKED_BUCKET: &[u8] = b"minikeyvalue-unlinked";
 /// Longest document that a client sends: names of keys to delete, or numbers of parts.
 const DOCUMENT_BYTES_MAX: usize = 4 << 20;
+
+/// The credentials of a request. S3 signatures are ignored: minikeyvalue has no users, so S3 clients sign with any key.
+pub(super) fn authorization<'r>(request: &Request<'r>) -> Option<&'r [u8]> {
+    request.header("authorization").filter(|header| !header.starts_with(b"AWS"))
+}
 
 /// Decides whether to accept a request.
 ///
 /// # Errors
 /// [`CallError::Ended`] if the connection must close.
 pub async fn admit(ctx: &mut RequestContext<'_>) -> Result<Admission, CallError> {
-    // minikeyvalue has no users. S3 clients sign their requests with any key.
-    let authorization = ctx.request.header("authorization").filter(|header| !header.starts_with(b"AWS"));
-    if ctx.login.check(ctx.executor, authorization).await? != AuthResult::Yes {
+    if ctx.login.check(ctx.executor, authorization(ctx.request)).await? != AuthResult::Yes {
         ctx.response.status(401).header("WWW-Authenticate", "Basic realm=\"larder\"");
         return Ok(Admission::No);
     }
@@ -101,7 +104,7 @@ fn is_permitted(ctx: &mut RequestContext<'_>, subcommand: &[u8], bucket: &[u8], 
 }
 
 /// The key in the path. `None` if that names none; the error response is set.
-fn key(ctx: &mut RequestContext<'_>) -> Option<Vec<u8>> {
+pub(super) fn key(ctx: &mut RequestContext<'_>) -> Option<Vec<u8>> {
     let mut path = Vec::new();
     if percent_decode(ctx.request.path.as_bytes(), &mut path).is_none() {
         ctx.response.status(400);
