@@ -7,7 +7,7 @@ import shutil
 import urllib.request
 
 from tests.harness import wait_until
-from tests.harness.placement import holders, upload, wait_for_copies
+from tests.harness.placement import holders, upload, wait_for_copies, wait_for_report
 
 NAMES = [f"blob-{number}" for number in range(30)]
 
@@ -44,8 +44,15 @@ def wait_for_metrics(cluster, **wanted):
     return wait_until(find, f"the metrics show {wanted}", ignore=OSError)
 
 
-def test_disks_moves_and_missing_copies_are_shown(start_cluster):
-    cluster = start_cluster("--cluster-weight 2")
+def described_fields(node):
+    """Returns the schemas of a member's fields in the OpenAPI description."""
+    with contextlib.closing(node.http()) as client:
+        route = json.loads(client.request("GET", "/v1/openapi.json").body)["paths"]["/v1/cluster"]["get"]
+    return route["responses"]["200"]["content"]["application/json"]["schema"]["items"]["properties"]
+
+
+def test_a_move_is_shown_with_its_progress(start_cluster):
+    cluster = start_cluster()
     first = cluster.nodes[0]
     upload(first, NAMES)
     wait_for_copies(cluster, len(NAMES))
@@ -63,12 +70,18 @@ def test_disks_moves_and_missing_copies_are_shown(start_cluster):
     assert 0 < move["files-done"] < move["files"] <= len(NAMES) and move["bytes-done"] > 0, move
     assert summary(found)["copies"] == "3"
     wait_until(lambda: wait_for_metrics(cluster).get("blob_files_misplaced"), "the metrics show misplaced files")
-    assert new.call("CONFIG", "SET", "move-rate", 0) == b"OK"
+    assert described_fields(first)["move"]["properties"].keys() == move.keys()
+
+
+def test_disks_and_missing_copies_are_shown(start_cluster):
+    cluster = start_cluster("--cluster-weight 2", size=4)
+    first, last = cluster.nodes[0], cluster.nodes[-1]
+    wait_for_report(cluster, state="balanced")
+    upload(first, NAMES)
     wait_for_copies(cluster, len(NAMES))
 
     capacity = shutil.disk_usage(first.dir).total
-    found = wait_for_rows(new, lambda found: summary(found)["state"] == "balanced", "the files are balanced")
-    assert summary(found)["files"] == len(NAMES)
+    found = wait_for_rows(last, lambda found: summary(found)["state"] == "balanced", "the files are balanced")
     for row in found.values():
         storage = row["storage"]
         assert (storage["state"], storage["weight"], storage["capacity-bytes"]) == ("up", 2, capacity)
@@ -78,20 +91,19 @@ def test_disks_moves_and_missing_copies_are_shown(start_cluster):
     for member in (row["member"] for row in found.values()):
         assert metrics[f'cluster_disk_bytes{{member="{member}"}}'] == capacity
         assert 0 < metrics[f'cluster_disk_free_bytes{{member="{member}"}}'] < capacity
-    schema = json.loads(first.http().request("GET", "/v1/openapi.json").body)["paths"]["/v1/cluster"]["get"]
-    fields = schema["responses"]["200"]["content"]["application/json"]["schema"]["items"]["properties"]
-    assert fields.keys() == found[new.port].keys()
-    for name, value in (("storage", storage), ("move", move), ("blobs", summary(found))):
+    fields = described_fields(first)
+    assert fields.keys() == found[last.port].keys()
+    for name, value in (("storage", storage), ("blobs", summary(found))):
         assert fields[name]["properties"].keys() == value.keys()
 
-    # One file is lost on every member, and the others lose their copy on the new one.
+    # One file is lost on every member, and the others lose their copy on the last one.
     files = holders(cluster.nodes)
     lost = next(iter(files))
     for path in [path for node in cluster.nodes for path in node.blob_files() if path.name == lost]:
         path.unlink()
-    short_count = len(new.blob_files())
-    new.kill()
-    wanted = {"state": "degraded", "under-replicated": short_count, "unavailable": 1}
+    short_count = len(last.blob_files())
+    last.kill()
+    wanted = {"state": "degraded", "files": len(NAMES), "under-replicated": short_count, "unavailable": 1}
     wait_for_rows(first, lambda found: wanted.items() <= summary(found).items(), f"the response shows {wanted}")
     wait_for_metrics(cluster, under_replicated=short_count, unavailable=1)
 
