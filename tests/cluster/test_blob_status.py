@@ -52,23 +52,22 @@ def described_fields(node):
 
 
 def test_a_move_is_shown_with_its_progress(start_cluster):
-    cluster = start_cluster()
+    cluster = start_cluster(size=4)
     first = cluster.nodes[0]
+    wait_for_report(cluster, state="balanced")
     upload(first, NAMES)
     wait_for_copies(cluster, len(NAMES))
+    for node in cluster.nodes:
+        assert node.call("CONFIG", "SET", "move-rate", "64kb") == b"OK"
+    wait_until(lambda: first.try_call("CLUSTER", "BLOBCOPIES", 4) == b"OK", "a fourth copy is wanted")
 
-    # The new node receives a file every two seconds.
-    secret = (first.dir / "CLUSTER-SECRET").read_text().strip()
-    new = cluster.create_node(f"--join {first.host}:{first.cluster_port} --cluster-secret {secret} --move-rate 64kb")
-    new.start()
+    def estimated(found):
+        return [row["move"] for row in found.values() if row["move"] and row["move"]["seconds-left"]]
 
-    def is_moving(found):
-        return summary(found)["state"] == "moving" and found[new.port]["move"]["seconds-left"]
-
-    found = wait_for_rows(first, is_moving, "a move has an estimate")
-    move = found[new.port]["move"]
+    found = wait_for_rows(first, lambda found: summary(found)["state"] == "moving" and estimated(found), "a move")
+    move = estimated(found)[0]
     assert 0 < move["files-done"] < move["files"] <= len(NAMES) and move["bytes-done"] > 0, move
-    assert summary(found)["copies"] == "3"
+    assert summary(found)["copies"] == "4"
     wait_until(lambda: wait_for_metrics(cluster).get("blob_files_misplaced"), "the metrics show misplaced files")
     assert described_fields(first)["move"]["properties"].keys() == move.keys()
 

@@ -5,8 +5,9 @@ import re
 
 from playwright.sync_api import expect
 
+from tests.harness import wait_until
 from tests.harness.console import Console
-from tests.harness.placement import upload
+from tests.harness.placement import upload, wait_for_copies
 
 
 def test_nodes_page_shows_disks_moves_and_missing_copies(start_cluster, browser):
@@ -18,11 +19,12 @@ def test_nodes_page_shows_disks_moves_and_missing_copies(start_cluster, browser)
         expect(page.get_by_text("Every node stores every file.")).to_be_visible()
         expect(disks.get_by_role("row", name="Node 3")).to_contain_text(re.compile(r"Accepts files.*B \(\d+%\).*B"))
 
-        secret = (first.dir / "CLUSTER-SECRET").read_text().strip()
-        join = f"--join {first.host}:{first.cluster_port} --cluster-secret {secret}"
-        new = cluster.create_node(join, "--move-rate 64kb")
-        new.start()
-        expect(moves.get_by_role("row", name="Node 4")).to_contain_text(re.compile(r"[1-9]\d* of \d+.*B\d+ (s|min)"))
+        new = cluster.add()
+        wait_for_copies(cluster, 40)
+        for node in cluster.nodes:
+            assert node.call("CONFIG", "SET", "move-rate", "64kb") == b"OK"
+        wait_until(lambda: first.try_call("CLUSTER", "BLOBCOPIES", 4) == b"OK", "a fourth copy is wanted")
+        expect(moves).to_contain_text(re.compile(r"[1-9]\d* of \d+.*B\d+ (s|min)"))
 
         new.kill()
         expect(disks.get_by_role("row", name="Node 4")).to_contain_text("Away")
