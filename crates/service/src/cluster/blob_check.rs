@@ -17,15 +17,17 @@ use base::DbId;
 use base::PieceId;
 use journal::Position;
 use node::cluster::Cluster;
-use replication::Member;
+use replication::{Member, MemberId};
 use std::io;
 use std::ops::RangeInclusive;
+use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::task::block_in_place;
 use wire::value::Value;
 
 /// Most ids that the leader compares at once, unless more begin with the same byte.
 const IDS_MAX: usize = 4_000_000;
+const CATCH_UP_TIME_MAX: Duration = Duration::from_secs(2);
 
 /// Compares once. If this fails, some files without a name may be gone already. Call it again.
 ///
@@ -47,6 +49,21 @@ pub(super) async fn compare(coordinator: &Coordinator) -> io::Result<()> {
         }
     }
     Err(last)
+}
+
+/// Whether a member has applied the log as far as this node has, so that it has noted the files that it must fetch.
+pub(super) async fn knows_its_files(coordinator: &Coordinator, member: MemberId) -> bool {
+    let cluster = coordinator.cluster();
+    if member == cluster.me() || coordinator.node.blobs.store.is_placed() {
+        return true;
+    }
+    let ask = async {
+        let mut stream = dial(coordinator, cluster.members().get(member).ok_or(io::ErrorKind::NotFound)?).await?;
+        stream.write_all(&[&[NAMED, 0][..], &cluster.cached_view().last.index.to_be_bytes()].concat()).await?;
+        stream.flush().await?;
+        stream.read_u8().await
+    };
+    matches!(tokio::time::timeout(CATCH_UP_TIME_MAX, ask).await, Ok(Ok(DONE)))
 }
 
 async fn compare_with(coordinator: &Coordinator, cluster: &Cluster, member: &Member) -> io::Result<()> {

@@ -9,6 +9,7 @@
 //!
 //! Invariant: a member is never removed at the request of another process while it is connected to the leader.
 
+use super::blob_check;
 use super::coordinator::Coordinator;
 use super::copy;
 use super::discovery::{self, Removal, Requester};
@@ -17,10 +18,10 @@ use super::identity::Peer;
 use super::repeats::RepeatFilter;
 use super::retirement::MemberFiles;
 use super::view::{await_remaining_majority, view};
-use commands::engine::cluster::MemberState;
+use commands::engine::cluster::{MemberState, MemberView};
 use node::OpenError;
 use node::cluster::Cluster;
-use replication::{Change, Role};
+use replication::{Change, MemberId, Role};
 use std::error::Error;
 use std::io;
 use std::path::Path;
@@ -163,10 +164,22 @@ pub(super) async fn remove(coordinator: &Coordinator, request: Removal) -> Resul
 /// Checks that the other members need neither the vote nor the blob files of a running member.
 async fn check_dispensable(coordinator: &Coordinator, member: u64) -> Result<(), String> {
     let (node, settings) = (&coordinator.node, &coordinator.server.settings);
+    // A member that has just returned does not know yet which files it lacks.
+    let members = view(node, settings).map_or_else(Vec::new, |view| view.members);
+    for other in members.iter().filter(|other| other.id != member && other.state == MemberState::Alive) {
+        if !blob_check::knows_its_files(coordinator, MemberId(other.id)).await {
+            return Err("another member is still catching up".to_owned());
+        }
+    }
     await_remaining_majority(node, settings, member).await.map_err(|_| "the other members would have no majority")?;
     let view = view(node, settings).ok_or("the peer is not a member")?;
     // A new leader may have applied names whose files it has not looked for yet.
     block_in_place(|| coordinator.node.settle_blobs()).map_err(|error| error.to_string())?;
+    let has_returned =
+        |other: &MemberView| members.iter().all(|before| before.id != other.id || before.state != MemberState::Alive);
+    if view.members.iter().any(|other| other.id != member && other.state == MemberState::Alive && has_returned(other)) {
+        return Err("another member is still catching up".to_owned());
+    }
     let others_lack =
         view.members.iter().any(|other| other.id != member && other.lacks_blobs && other.state == MemberState::Alive);
     if others_lack || coordinator.node.blobs.store.wanted_count() != Some(0) {
