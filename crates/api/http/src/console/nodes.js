@@ -86,6 +86,11 @@ export async function nodes(element, _, signal) {
       notice(text);
     } catch (error) {
       if (!(error instanceof ServerError)) throw error;
+      // The removal of a node goes on only while it is requested. Each reply takes 10 seconds.
+      if (error.code === "TRYAGAIN") {
+        notice(`Keep this page open: ${error.message.slice("TRYAGAIN ".length)}.`);
+        return act(text, ...args);
+      }
       notice(error.message, "wrong");
     }
   }
