@@ -66,7 +66,7 @@ fn leader_on(disk: &SimDisk) -> Arc<Node> {
 #[test]
 fn features_that_this_release_lacks_are_neither_accepted_nor_enabled() {
     let disk = SimDisk::new();
-    let (node, unknown) = (open(&disk), crate::manifest::Features::from_bits(1 << 15));
+    let (node, unknown) = (open(&disk), crate::manifest::Features::from_bits(1 << 4));
     let before = node.manifest_now();
     assert!(node.accept_features(unknown).is_err() && node.enable_features(unknown).is_err());
     assert!(!node.features.is_enabled(unknown));
