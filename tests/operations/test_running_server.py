@@ -237,10 +237,15 @@ def dict_of(flat: list) -> dict:
     return {name.decode(): value for name, value in zip(flat[::2], flat[1::2], strict=True)}
 
 
-def test_alerts_and_dashboard_use_existing_metrics(start_server: StartServer):
-    """Checks the files in `contrib` against the first member of a cluster."""
-    server = start_server(admin=True, ports=["cluster"])
-    served = Http(server.admin_port).request("GET", "/metrics").body.decode()
+def test_alerts_and_dashboard_use_existing_metrics(start_cluster):
+    """Checks the files in `contrib` against the leader of a cluster that distributes its blob files."""
+    cluster = start_cluster(size=4)
+
+    def metrics() -> str | None:
+        text = Http(cluster.leader().admin_port).request("GET", "/metrics").body.decode()
+        return text if "larder_blob_files_unavailable" in text else None
+
+    served = wait_until(metrics, "the leader has counted the blob files")
     files = [ROOT / "contrib" / name for name in ("alerts.yml", "grafana.json")]
     named = {name for file in files for name in re.findall(r"\blarder_\w+", file.read_text())}
     assert len(named) > 10 and not {name for name in named if name not in served}, named

@@ -41,7 +41,11 @@ impl Node {
             let image = fetch::read(&node.journal, &spilled, ReadMode::Wait)?;
             Ok(image.expect("a waiting read does not give up"))
         };
-        tokio::task::spawn_blocking(read).await.expect("reading does not panic")
+        match tokio::task::spawn_blocking(read).await {
+            // The runtime is shutting down, and is about to drop the caller, too.
+            Err(error) if error.is_cancelled() => std::future::pending().await,
+            joined => joined.expect("reading does not panic"),
+        }
     }
 
     pub(crate) fn give_back(&self, spilled: &Spilled, image: SharedBytes) -> Result<(), ReadError> {

@@ -12,6 +12,7 @@
 //! Deliberately not here: `sendfile`. It cannot check what it sends.
 
 use super::throttle::throttled;
+use super::upload::run_blocking;
 use crate::Server;
 use crate::cluster::placed::{Placer, RemotePiece};
 use crate::socket::{End, MinRate, Socket};
@@ -136,10 +137,9 @@ impl BlobReader {
 
     async fn replace(&mut self, id: PieceId, error: ReadError) -> Result<(), ReadError> {
         let store = Arc::clone(&self.store);
-        let run_blocking =
-            tokio::task::spawn_blocking(move || store.set_aside(id)).await.expect("renaming does not panic")?;
+        let aside = run_blocking(move || store.set_aside(id)).await?;
         // Without a name, it is nowhere else either.
-        let Some(path) = run_blocking else { return Err(error) };
+        let Some(path) = aside else { return Err(error) };
         tracing::error!(%error, path, "a blob file is damaged; fetching it from another member");
         self.open = None;
         self.read_once().await
@@ -168,7 +168,7 @@ impl BlobReader {
                     Err(ReadError::WouldWait) => {
                         let mut blocks = std::mem::take(&mut self.blocks);
                         let read = move || piece.read_blocks(first..end, &mut blocks, ReadMode::Wait).map(|()| blocks);
-                        self.blocks = tokio::task::spawn_blocking(read).await.expect("reading does not panic")?;
+                        self.blocks = run_blocking(read).await?;
                     }
                     read => read?,
                 }
@@ -200,7 +200,7 @@ impl BlobReader {
 async fn wait_for(store: &Arc<Store>, id: PieceId, waits: &mut u32) -> Result<Piece, ReadError> {
     loop {
         let here = Arc::clone(store);
-        match tokio::task::spawn_blocking(move || here.open_here(id)).await.expect("opening does not panic") {
+        match run_blocking(move || here.open_here(id)).await {
             Err(ReadError::Absent(_)) if store.may_arrive(id, *waits) => {
                 *waits += 1;
                 tokio::time::sleep(LOOK_EVERY).await;

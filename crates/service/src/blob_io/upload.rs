@@ -29,7 +29,12 @@ pub async fn acquire_upload_permit() -> SemaphorePermit<'static> {
 
 /// Runs something that may wait for the disk, where no other client waits for it.
 pub async fn run_blocking<R: Send + 'static>(work: impl FnOnce() -> R + Send + 'static) -> R {
-    tokio::task::spawn_blocking(work).await.expect("writing does not panic")
+    match tokio::task::spawn_blocking(work).await {
+        Ok(result) => result,
+        // The runtime is shutting down, and is about to drop the caller, too.
+        Err(error) if error.is_cancelled() => std::future::pending().await,
+        Err(error) => std::panic::resume_unwind(error.into_panic()),
+    }
 }
 
 /// Checksums that are computed while a body is written.
@@ -133,5 +138,20 @@ impl<S: Checksummer> BlobWriter<S> {
     /// The files, and the checksums of all of them together.
     pub fn into_parts(self) -> (Vec<Unnamed>, S) {
         (self.pieces, self.checksums.expect("they are computed nowhere else"))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::task::{Context, Waker};
+
+    #[test]
+    fn work_that_is_begun_during_the_shutdown_never_returns() {
+        let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
+        let handle = runtime.handle().clone();
+        drop(runtime);
+        let _entered = handle.enter();
+        let work = std::pin::pin!(super::run_blocking(|| ()));
+        assert!(work.poll(&mut Context::from_waker(Waker::noop())).is_pending());
     }
 }

@@ -19,6 +19,7 @@ use super::copy::{read_text, write_text};
 use super::handshake::{self, Credentials, Purpose};
 use super::identity::{InstanceId, read_str};
 use super::replacement;
+use crate::cluster::tasks::Results;
 use crate::socket::Stream;
 use base::Reader;
 use base::codec::{put_bytes, put_varint};
@@ -173,7 +174,7 @@ pub(super) async fn survey(endpoints: impl IntoIterator<Item = Endpoint>, creden
             (endpoint, status)
         }
     };
-    endpoints.into_iter().map(ask).collect::<JoinSet<_>>().join_all().await.into_iter().collect()
+    endpoints.into_iter().map(ask).collect::<JoinSet<_>>().results().await.into_iter().collect()
 }
 
 /// Whether this process has given the answer itself.

@@ -35,6 +35,7 @@
 //! | `clock` | compares the clocks of the members |
 //! | `removal` | checks which members know of a removal |
 //! | `coordinator` | implements the node's hooks; promotes learners to voters |
+//! | `tasks` | waits for a set of tasks |
 //! | `upgrade` | enables the features of a new release once all members have them |
 //! | `verify` | compares the data of the members |
 //! | `view` | lists the members; removes one, or transfers leadership |
@@ -68,6 +69,7 @@ mod replacement;
 mod retirement;
 mod runtime;
 mod startup;
+mod tasks;
 pub(crate) mod upgrade;
 pub(crate) mod verify;
 mod view;

@@ -573,12 +573,15 @@ pub(super) fn others(cluster: &Cluster) -> Vec<Member> {
 /// Fetches a file, from a member that has it.
 ///
 /// # Errors
-/// `WouldBlock`: nobody has it, but its blob may have been removed since.
+/// `WouldBlock`: nobody has it, but its blob may have been removed since. Or the leader will place it.
 async fn fetch(coordinator: &Coordinator, id: PieceId) -> io::Result<()> {
     let Some(cluster) = &coordinator.node.cluster else { return Ok(()) };
     let store = &coordinator.node.blobs.store;
     if block_in_place(|| store.place(id))? {
         return Ok(());
+    }
+    if placed::is_imminent(coordinator).await {
+        return Err(io::ErrorKind::WouldBlock.into());
     }
     let (mut refused, mut last) = (None, 0);
     for member in others(cluster) {

@@ -17,6 +17,7 @@ use super::copy::{self, read_text, write_text};
 use super::handshake::{self, Credentials, Purpose};
 use super::view::Changed;
 use crate::Server;
+use crate::cluster::tasks::Results;
 use crate::executor::Executor;
 use crate::socket::Stream;
 use base::DbId;
@@ -143,7 +144,7 @@ async fn ask_others(
         let request = Request { step, cluster: members.cluster, member: member.id, features };
         answers.spawn(blocker(member.clone(), credentials.clone(), request));
     }
-    let mut blockers: Vec<_> = answers.join_all().await.into_iter().flatten().collect();
+    let mut blockers: Vec<_> = answers.results().await.into_iter().flatten().collect();
     blockers.sort();
     blockers
 }

@@ -6,6 +6,7 @@ use crate::blob_io::upload::run_blocking;
 use crate::cluster::coordinator::Coordinator;
 use crate::cluster::copy::with_stall_timeout;
 use crate::cluster::pieces::{self, DONE};
+use crate::cluster::tasks::Results;
 use crate::socket::Stream;
 use base::PieceId;
 use base::checksum::crc32c;
@@ -153,7 +154,7 @@ async fn trim(coordinator: &Arc<Coordinator>, id: PieceId, keepers: Vec<NodeId>)
         return Err(io::ErrorKind::InvalidInput.into());
     }
     let trim = coordinator.node.blobs.store.begin_trim(&[id]);
-    for (_, lengths) in call_each(coordinator, keepers, &Request::Confirm(vec![id]), read_numbers).join_all().await {
+    for (_, lengths) in call_each(coordinator, keepers, &Request::Confirm(vec![id]), read_numbers).results().await {
         if lengths?.first().is_none_or(|length| *length == 0) {
             return Ok(0);
         }

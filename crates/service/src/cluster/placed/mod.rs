@@ -102,6 +102,12 @@ pub(super) fn start(coordinator: &Arc<Coordinator>) {
     tokio::spawn(moves::check_suspects(Arc::clone(coordinator)));
 }
 
+/// Whether the leader is about to tell this member to store only its share. It should fetch nothing by itself then.
+pub(super) async fn is_imminent(coordinator: &Coordinator) -> bool {
+    coordinator.node.features.is_enabled(node::manifest::Features::BLOB_PLACEMENT)
+        && monitor::configured_copies(coordinator).await < coordinator.cluster().members().list().len()
+}
+
 impl Placer {
     fn coordinator(&self) -> io::Result<Arc<Coordinator>> {
         self.coordinator.get().and_then(Weak::upgrade).ok_or_else(|| io::ErrorKind::NotConnected.into())

@@ -4,6 +4,7 @@
 
 use super::message::{Request, call, call_each, read_numbers};
 use crate::cluster::coordinator::Coordinator;
+use crate::cluster::tasks::Results;
 use base::PieceId;
 use placement::{Layout, NodeId};
 use std::io;
@@ -44,7 +45,7 @@ pub(super) async fn locate(
 ) -> io::Result<Vec<(u64, Vec<NodeId>)>> {
     let mut found = vec![(0, Vec::new()); ids.len()];
     let replies = call_each(coordinator, layout.reachable(), &Request::Probe(ids.to_vec()), read_numbers);
-    for (node, lengths) in replies.join_all().await {
+    for (node, lengths) in replies.results().await {
         for ((bytes, holders), length) in found.iter_mut().zip(lengths?).filter(|(_, length)| 0 < *length) {
             *bytes = length - 1;
             holders.push(node);
@@ -126,7 +127,7 @@ pub(super) async fn delete_obsolete(coordinator: Arc<Coordinator>) {
         let has_more = ids.len() == DELETED_AT_ONCE_MAX;
         if let Some(topology) = topology.filter(|_| !ids.is_empty()) {
             let replies = call_each(&coordinator, topology.layout.reachable(), &Request::Delete(ids), |_| Ok(()));
-            if replies.join_all().await.iter().any(|(_, reply)| reply.is_err()) {
+            if replies.results().await.iter().any(|(_, reply)| reply.is_err()) {
                 placer.rescan.notify_one();
             }
         }
@@ -162,7 +163,7 @@ pub(super) async fn check_suspects(coordinator: Arc<Coordinator>) {
             };
             let checks: JoinSet<bool> = round.chunks(BATCH_SIZE).map(check).collect();
             let is_done = tokio::select! {
-                results = checks.join_all() => results.into_iter().all(|is_done| is_done),
+                results = checks.results() => results.into_iter().all(|is_done| is_done),
                 () = placer.await_change(topology.generation) => false,
             };
             if !is_done {

@@ -9,6 +9,7 @@ use super::message::{Request, call, call_each, read_numbers};
 use crate::blob_io::random_id;
 use crate::blob_io::upload::run_blocking;
 use crate::cluster::coordinator::Coordinator;
+use crate::cluster::tasks::Results;
 use base::checksum::crc32c;
 use base::{PieceId, Reader, Truncated};
 use blobs::{BLOCK_BYTES, ReadError, Unnamed};
@@ -80,7 +81,7 @@ impl Placer {
         let (store, summary) = (Arc::clone(&coordinator.node.blobs.store), remote.summary);
         let (copy, is_here) = run_blocking(move || store.begin_copy(source, id, summary)).await?;
         let others = layout.reachable().filter(|node| *node != me);
-        let linked = call_each(&coordinator, others, &Request::Link { source, id }, read_numbers).join_all().await;
+        let linked = call_each(&coordinator, others, &Request::Link { source, id }, read_numbers).results().await;
         let linked = linked.into_iter().filter(|(_, reply)| reply.as_ref().is_ok_and(|reply| *reply == [1]));
         let mut holders: Vec<NodeId> = linked.map(|(node, _)| node).chain(is_here.then_some(me)).collect();
         if holders.is_empty() {
@@ -184,7 +185,7 @@ pub(crate) struct RemoteFiles {
 /// Returns the end of the longest log among the members that answer.
 async fn hold(coordinator: Arc<Coordinator>, token: u64, seconds: u64) -> u64 {
     let request = Request::Hold { token, seconds };
-    let replies = call_each(&coordinator, all_members(&coordinator), &request, read_numbers).join_all().await;
+    let replies = call_each(&coordinator, all_members(&coordinator), &request, read_numbers).results().await;
     replies.into_iter().filter_map(|(_, reply)| reply.ok()?.first().copied()).max().unwrap_or_default()
 }
 

@@ -15,6 +15,7 @@ use crate::blob_io::upload::run_blocking;
 use crate::cluster::blob_check::named_files;
 use crate::cluster::coordinator::Coordinator;
 use crate::cluster::repeats::RepeatFilter;
+use crate::cluster::tasks::Results;
 use base::PieceId;
 use placement::{Layout, NodeId, NodeState};
 use std::collections::{BTreeMap, BTreeSet};
@@ -121,7 +122,7 @@ async fn scan(coordinator: &Arc<Coordinator>, topology: &Topology) -> io::Result
         for first in first..=named.last {
             let mut listed = Vec::new();
             for (node, ids) in
-                call_each(coordinator, layout.reachable(), &Request::List { first }, read_ids).join_all().await
+                call_each(coordinator, layout.reachable(), &Request::List { first }, read_ids).results().await
             {
                 let ids = ids.inspect_err(|_| _ = coordinator.server.placer.unlistable.lock().insert(node, first))?;
                 listed.extend(ids.into_iter().map(|id| (id, node)));

@@ -6,6 +6,7 @@
 use super::{Placer, Topology};
 use crate::cluster::coordinator::Coordinator;
 use crate::cluster::pieces::OutgoingPiece;
+use crate::cluster::tasks::Results;
 use blobs::Copying;
 use placement::{Layout, NodeId};
 use replication::MemberId;
@@ -126,7 +127,7 @@ impl PlacedCopies {
         // A copy that arrived after the file's deletion would stay.
         let pins = outgoing.coordinator.node.blobs.store.pin(vec![outgoing.id]);
         tokio::spawn(async move {
-            holders.extend(sent.join_all().await.into_iter().filter(|(_, is_stored)| *is_stored).map(|(node, _)| node));
+            holders.extend(sent.results().await.into_iter().filter(|(_, is_stored)| *is_stored).map(|(node, _)| node));
             let placer = &outgoing.coordinator.server.placer;
             if placer
                 .placed()

@@ -20,6 +20,7 @@ use super::report::Report;
 use super::tally::{Difference, Tally, differences};
 use crate::Server;
 use crate::cluster::handshake::{self, Credentials, Purpose};
+use crate::cluster::tasks::Results;
 use crate::socket::Stream;
 use base::PartitionId;
 use keyspace::checksums::{KeyChecksum, KeyId, POSITION_END, scheme};
@@ -175,7 +176,7 @@ impl<'s> Comparison<'s> {
             exchanges.spawn(async move { (member, exchange(&mut stream, &request, time_max).await, stream) });
         }
         let (mut answers, mut covered_end) = (Vec::new(), range.end);
-        for (member, answer, stream) in exchanges.join_all().await {
+        for (member, answer, stream) in exchanges.results().await {
             let keys = match answer {
                 Ok(Answer::Agreed) => Ok(None),
                 Ok(Answer::Keys { end, keys }) if range.start < end => {
@@ -205,7 +206,7 @@ pub(super) async fn publish(server: &Server, report: &Report) {
     for member in members.list().iter().filter(|member| member.id != cluster.me()) {
         deliveries.spawn(deliver(members.cluster, member.clone(), credentials.clone(), report.clone()));
     }
-    for error in deliveries.join_all().await.into_iter().filter_map(Result::err) {
+    for error in deliveries.results().await.into_iter().filter_map(Result::err) {
         tracing::debug!(%error, "cannot send the result of a comparison to a member");
     }
 }
