@@ -66,7 +66,15 @@ impl Ring {
 
     /// Every node once, in the order in which they follow the file's position.
     fn successors(&self, file: PieceId) -> impl Iterator<Item = &RingNode> {
-        let position = u32::from_be_bytes([file.0[0], file.0[1], file.0[2], file.0[3]]);
+        self.nodes_after(u32::from_be_bytes([file.0[0], file.0[1], file.0[2], file.0[3]]))
+    }
+
+    /// Every node once, in the order in which they follow the position of a group of replicas.
+    pub(crate) fn group_successors(&self, group: u64) -> impl Iterator<Item = &RingNode> {
+        self.nodes_after(point(group, 0))
+    }
+
+    fn nodes_after(&self, position: u32) -> impl Iterator<Item = &RingNode> {
         let (before, after) = self.points.split_at(self.points.partition_point(|(at, _)| *at < position));
         let mut seen = vec![false; self.nodes.len()];
         let indexes = after.iter().chain(before).map(|(_, index)| *index as usize);
