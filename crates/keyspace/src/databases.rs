@@ -8,6 +8,7 @@
 //!          (`tx/amqp.rs`)
 //! 49       names of blobs (`names.rs`)
 //! 50       bodies of small blobs
+//! 51       the catalog (`catalog.rs`)
 //! ```
 //!
 //! Clients cannot SELECT 16 and above, so commands that walk, count, flush or evict keys never see what is there.
@@ -31,8 +32,12 @@ const BODIES_DB_FIRST: u8 = ANNOTATIONS_DB_FIRST + DB_COUNT as u8;
 pub const NAMES_DB: u8 = BODIES_DB_FIRST + DB_COUNT as u8;
 /// The physical database of the bodies of small blobs.
 pub const BODIES_DB: u8 = NAMES_DB + 1;
+/// The physical database of the catalog.
+pub const CATALOG_DB: u8 = BODIES_DB + 1;
+/// The partition that has the whole catalog.
+pub const CATALOG_PARTITION: PartitionId = LIBRARY_PARTITION;
 /// How many physical databases there are.
-pub const PHYSICAL_DB_COUNT: u8 = BODIES_DB + 1;
+pub const PHYSICAL_DB_COUNT: u8 = CATALOG_DB + 1;
 
 /// The physical database with the annotations of the keys in `db`. An annotation has the name of its key.
 ///

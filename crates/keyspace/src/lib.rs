@@ -16,6 +16,7 @@
 pub mod access;
 pub mod annotations;
 pub mod batch;
+pub mod catalog;
 pub mod checkpoint;
 pub mod checksums;
 mod chunk;
@@ -58,7 +59,7 @@ pub mod waiting;
 pub mod watching;
 
 pub use access::AccessClock;
-pub use databases::{BODIES_DB, LIBRARY_DB, LIBRARY_PARTITION, NAMES_DB, PHYSICAL_DB_COUNT};
+pub use databases::{BODIES_DB, CATALOG_PARTITION, LIBRARY_DB, LIBRARY_PARTITION, NAMES_DB, PHYSICAL_DB_COUNT};
 pub use entry::Home;
 pub use events::Event;
 pub use fetch::Spilled;

@@ -10,7 +10,7 @@
 
 use crate::databases::{LIBRARY_DB, LIBRARY_PARTITION};
 use crate::effect;
-use crate::entry::Stored;
+use crate::entry::{EntryRef, Stored};
 use crate::fetch::{self, ReadError, Spilled};
 use crate::keyspace::Keyspace;
 use crate::tx::Tx;
@@ -39,22 +39,26 @@ pub fn libraries(keyspace: &Keyspace, journal: &Journal) -> Result<Vec<StoredLib
     let partition = keyspace.lock(LIBRARY_PARTITION);
     let mut found = Vec::new();
     partition.index(LIBRARY_DB).each(|entry| {
-        let name = entry.key().to_vec();
-        let code = match entry.stored() {
-            Stored::Inline(bytes) => Ok(bytes.to_vec()),
-            Stored::Int(number) => Ok(format_i64(number).as_bytes().to_vec()),
-            Stored::Boxed(Value::Bytes(bytes)) => Ok(bytes.to_vec()),
-            Stored::Boxed(_) => unreachable!("libraries are strings"),
-            Stored::Spilled => {
-                let (version, position) = (entry.version(), Position::unpack(entry.home().0));
-                let (partition, db, key) = (LIBRARY_PARTITION, LIBRARY_DB, name.clone());
-                let read = fetch::read(journal, &Spilled { partition, db, key, version, position }, ReadMode::Wait);
-                read.map(|code| code.expect("a waiting read does not give up").to_vec())
-            }
-        };
-        found.push(code.map(|code| StoredLibrary { name, code }));
+        let code = read_string(journal, LIBRARY_DB, &entry);
+        found.push(code.map(|code| StoredLibrary { name: entry.key().to_vec(), code }));
     });
     found.into_iter().collect()
+}
+
+/// Copies a string of [`LIBRARY_PARTITION`], from the journal if it is spilled.
+pub(crate) fn read_string(journal: &Journal, db: u8, entry: &EntryRef<'_>) -> Result<Vec<u8>, ReadError> {
+    match entry.stored() {
+        Stored::Inline(bytes) => Ok(bytes.to_vec()),
+        Stored::Int(number) => Ok(format_i64(number).as_bytes().to_vec()),
+        Stored::Boxed(Value::Bytes(bytes)) => Ok(bytes.to_vec()),
+        Stored::Boxed(_) => unreachable!("this database holds only strings"),
+        Stored::Spilled => {
+            let (version, position) = (entry.version(), Position::unpack(entry.home().0));
+            let (partition, key) = (LIBRARY_PARTITION, entry.key().to_vec());
+            let read = fetch::read(journal, &Spilled { partition, db, key, version, position }, ReadMode::Wait);
+            read.map(|value| value.expect("a waiting read does not give up").to_vec())
+        }
+    }
 }
 
 impl Tx<'_> {

@@ -677,7 +677,12 @@ impl<'a> Tx<'a> {
         self.signal_gone(part, db, key);
     }
 
-    /// Changes libraries. Nothing is reported about that.
+    /// The partition of the libraries and the catalog.
+    pub(crate) fn library_partition(&self) -> &Partition {
+        &self.parts[self.position_of(LIBRARY_PARTITION).expect("the caller has locked it")].guard
+    }
+
+    /// Changes libraries or the catalog. Nothing is reported about that.
     pub(crate) fn change_library(&mut self, encode: impl FnOnce(&mut Vec<u8>)) {
         let part = self.position_of(LIBRARY_PARTITION).expect("who changes libraries has locked them");
         self.change_alone(part, encode);
