@@ -78,7 +78,7 @@ def test_the_import_lists_what_it_leaves_out(api):
     ]
     counts = {"vhosts": 3, "policies": 1, "exchanges": 3, "queues": 5, "bindings": 4, "users": 8, "permissions": 8}
     assert report["imported"] == counts
-    assert report["users"]["file"] is None and "only in memory" in report["users"]["warnings"][0]
+    assert report["users"]["file"] is None and "only in memory" not in str(report["users"]["warnings"])
 
 
 def test_an_application_runs_on_imported_definitions(broker, api):
@@ -288,8 +288,8 @@ def test_the_import_names_the_member_that_has_the_users(start_cluster):
             return api.request("POST", "/api/definitions", user("ann")).json().get("users")
 
     stored = wait_until(attempt, "the cluster answers", ignore=OSError)
-    (node,) = [node for node in cluster.nodes if f":{node.port})" in stored["node"]]
-    assert b"ann" in node.call("ACL", "USERS") and "not replicated" in stored["warnings"][1]
+    assert stored["node"] == "all members"
+    assert all(b"ann" in node.call("ACL", "USERS") for node in cluster.nodes)
 
 
 @pytest.mark.skipif(not shutil.which("rabbitmqadmin"), reason="rabbitmqadmin is not installed")

@@ -62,7 +62,7 @@ def test_changes_apply_to_the_dialled_node(cluster, tmp_path):
     assert [node.call("CONFIG", "GET", ZONE)[1] for node in (follower, leader)] == [b"east", b""]
     assert connection.call("CONFIG", "SET", ZONE, "") == b"OK"
     assert connection.call("ACL", "SETUSER", "local") == b"OK"
-    assert [b"local" in node.call("ACL", "USERS") for node in (follower, leader)] == [True, False]
+    assert [b"local" in node.call("ACL", "USERS") for node in (follower, leader)] == [True, True]
     assert connection.call("ACL", "DELUSER", "local") == 1
     for node in (follower, leader):
         node.call("CONFIG", "RESETSTAT")
@@ -198,15 +198,13 @@ def test_http_commands_act_on_the_dialled_node(cluster):
 
 @needs_stable_leader
 def test_the_dialled_node_checks_http_credentials_itself(cluster):
-    leader, follower = cluster.leader(), cluster.follower()
-    leader.call("ACL", "SETUSER", "ann", "reset", "on", ">both", ">leader", "~*", "+@all")
-    follower.call("ACL", "SETUSER", "ann", "reset", "on", ">both", "+acl|whoami")
+    follower = cluster.follower()
+    follower.call("ACL", "SETUSER", "ann", "reset", "on", ">both", "~*", "+get", "+acl|whoami")
     client, commands = follower.http(), [["GET", "missing"], ["ACL", "WHOAMI"], ["ROLE"]]
     _, user, role = client.request("POST", "/v1/pipeline", commands, authorization="Bearer ann:both").json()
     assert user == {"result": "ann"} and "NOPERM" in role["error"]
     assert client.request("GET", "/v1/acl/whoami").json() == {"result": "default"}
-    _, user, _ = client.request("POST", "/v1/pipeline", commands, authorization="Bearer ann:leader").json()
-    assert "WRONGPASS" in user["error"]
+    assert client.request("POST", "/v1/pipeline", commands, authorization="Bearer ann:wrong").status == 401
 
 
 @needs_stable_leader

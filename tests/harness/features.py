@@ -5,13 +5,14 @@ import struct
 
 import pytest
 
-from tests.harness.cluster import Node
+from tests.harness.cluster import Cluster, Node, StartCluster
 from tests.harness.server import Server
 from tests.harness.waiting import wait_until
 
-BLOB_PLACEMENT, PEER_IDENTITY = 32, 256
+BLOB_PLACEMENT, CATALOG, PEER_IDENTITY = 32, 64, 256
 NAMES = [
     b"blob-placement",
+    b"catalog",
     b"peer-identity",
     b"clock-exchange",
     b"framed-forwarding",
@@ -44,10 +45,23 @@ def has_accepted(server: Server) -> bool:
 def clear_features(server: Server) -> None:
     """Turns a directory that has never seen an upgrade command into one of release 2f690ea."""
     manifest = bytearray((server.dir / "MANIFEST").read_bytes()[:-4])
-    manifest[14] &= ~BLOB_PLACEMENT
+    manifest[14] &= ~(BLOB_PLACEMENT | CATALOG)
     manifest[15] = 0
     (server.dir / "MANIFEST").write_bytes(with_checksum(bytes(manifest)))
     (server.dir / "FEATURES").unlink(missing_ok=True)
+    (server.dir / "CATALOG").unlink(missing_ok=True)
+
+
+def start_pending_cluster(start_cluster: StartCluster, size: int, **options: object) -> Cluster:
+    """Starts a cluster that is not upgraded yet."""
+    cluster = start_cluster(size=1, **options)
+    first = cluster.nodes[0]
+    first.stop()
+    clear_features(first)
+    first.start()
+    for _ in range(size - 1):
+        cluster.add()
+    return cluster
 
 
 def features(server: Server) -> dict[bytes, list[bytes]]:

@@ -103,12 +103,9 @@ def test_a_new_user_does_not_inherit_the_keys_of_a_missing_one(node: Server, use
     node.restart()
     assert [works(node, key) for key in ("BOB", "NEW")] == [False, True]
     assert keys(node) == [b"ANN", b"BOB", b"NEW"]
-    wait_until(lambda: "`replaced` line" in node.log(), "the log names the remedy")
-    assert node.stop() == 0
-    record = node.dir / "USERS"
-    record.write_text("".join(line for line in record.read_text().splitlines(True) if "replaced" not in line))
-    node.start()
-    assert works(node, "BOB")
+    wait_until(lambda: "belongs to an earlier user" in node.log(), "the log names the key")
+    assert node.call("ACL", "LOAD") == b"OK"
+    assert not works(node, "BOB")
 
 
 def test_a_start_without_any_stored_users_loses_no_keys(node: Server):

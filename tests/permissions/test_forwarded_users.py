@@ -6,14 +6,15 @@ import pika
 import pytest
 
 from tests.harness import Http
+from tests.harness.features import start_pending_cluster
 
 READ_ONLY = ["on", ">pw", "~*", "+@read"]
 
 
 @pytest.fixture
 def nodes(start_cluster):
-    """The leader and the follower of a cluster that has the key `k`."""
-    cluster = start_cluster(size=2, s3=True, amqp=True, gearman=True)
+    """The leader and the follower of a cluster that has the key `k`. Users can differ only until the upgrade."""
+    cluster = start_pending_cluster(start_cluster, 2, s3=True, amqp=True, gearman=True)
     assert cluster.leader().call("SET", "k", "v") == b"OK"
     return cluster.leader(), cluster.follower()
 

@@ -40,6 +40,8 @@ macro_rules! negotiated_features {
 negotiated_features! {
     /// Members may store only their share of the blob files.
     BLOB_PLACEMENT = 32, "blob-placement";
+    /// The journal may contain the catalog, which has the users of all nodes.
+    CATALOG = 64, "catalog";
     /// Every connection between members carries the cluster ID and the number of the member that opens it.
     PEER_IDENTITY = 256, "peer-identity";
     /// Members compare their clocks over connections of their own.

@@ -21,6 +21,7 @@ use config::{Loaded, LogLevel, Port, SettingId, Settings};
 use node::{Node, OpenError};
 use service::Server;
 use service::backup::{Archiver, ensure_no_backups_in};
+use service::catalog;
 use service::clients::ClientRegistry;
 use service::cluster::{self, Membership};
 use service::data_dir;
@@ -200,7 +201,7 @@ async fn serve_node(
     }
     follow_settings(&server);
     server.serve_removed_keys();
-    if let Err(problem) = deleted_users::begin(&server) {
+    if let Err(problem) = catalog::begin(&server).await.and_then(|()| deleted_users::begin(&server)) {
         tracing::error!("{problem}");
         return failed(Exit::DataCorrupt, false);
     }
@@ -209,6 +210,9 @@ async fn serve_node(
         return failed(Exit::Usage, true);
     }
     let begun = membership.map(|membership| cluster::start(&server, membership)).transpose();
+    if begun.is_ok() {
+        catalog::await_first_copy(&server).await;
+    }
     // This node keeps sending heartbeats until the end of this function.
     let _lines = match begun.and_then(|lines| listener::open(&server, reserved).map(|()| lines)) {
         Ok(lines) => lines,

@@ -9,7 +9,7 @@
 //!          replaced MS NAME     a missing user whose name was then stored for a new user
 //! ```
 //!
-//! The file belongs to the node, as its users do.
+//! The file belongs to the node. Once there is a catalog, that has the deletions, and the file is no longer used.
 //!
 //! Invariant: a start never removes keys. It suspends those of missing users, and records nothing about users that were
 //! never stored.
@@ -75,7 +75,7 @@ impl UserRecord {
         let stored = state.stored.iter().map(|name| [b"stored ", &name[..], b"\n"].concat());
         let deleted = deletions
             .iter()
-            .map(|(cause, name, at)| [format!("{} {} ", keyword(*cause), at.0).as_bytes(), name, b"\n"].concat());
+            .map(|(cause, name, at)| [format!("{} {} ", cause.keyword(), at.0).as_bytes(), name, b"\n"].concat());
         let text: Vec<u8> = stored.chain(deleted).flatten().collect();
         if text != state.written {
             match write(&path, &text) {
@@ -86,6 +86,11 @@ impl UserRecord {
         if deletions.iter().any(|(cause, ..)| *cause == Cause::Deleted) {
             self.changed.notify_one();
         }
+    }
+
+    /// Has the revoked keys removed.
+    pub(crate) fn purge_soon(&self) {
+        self.changed.notify_one();
     }
 
     /// Reads the file. Stored users that are absent count as missing since `now`.
@@ -100,7 +105,7 @@ impl UserRecord {
             match line.split(|byte| *byte == b' ').collect::<Vec<_>>()[..] {
                 [b"stored", name] => missing.extend(users.find(name).is_none().then_some(name)),
                 [cause, at, name] => {
-                    let cause = Cause::ALL.into_iter().find(|known| keyword(*known).as_bytes() == cause);
+                    let cause = Cause::ALL.into_iter().find(|known| known.keyword().as_bytes() == cause);
                     let (cause, at) = cause.zip(parse_i64(at)).ok_or_else(damaged)?;
                     users.deletions().record(cause, name, TimeMs(at));
                 }
@@ -120,14 +125,6 @@ fn write(path: &Path, text: &[u8]) -> io::Result<()> {
     replace_file(path, text)
 }
 
-fn keyword(cause: Cause) -> &'static str {
-    match cause {
-        Cause::Deleted => "deleted",
-        Cause::Missing => "missing",
-        Cause::Replaced => "replaced",
-    }
-}
-
 /// Suspends the keys of stored users that are missing, and starts removing revoked keys. Call it before clients connect.
 ///
 /// # Errors
@@ -135,8 +132,10 @@ fn keyword(cause: Cause) -> &'static str {
 pub fn begin(server: &Arc<Server>) -> Result<(), String> {
     let (host, now) = (server.host(), server.node.clock.report().estimate());
     let record = server.user_record();
-    record.load(server.settings.data_dir().join(FILE_NAME), host.users(), now)?;
-    record.update(host.users(), UsersChange::Loaded);
+    if !server.server_host().follows_catalog() {
+        record.load(server.settings.data_dir().join(FILE_NAME), host.users(), now)?;
+        record.update(host.users(), UsersChange::Loaded);
+    }
     tokio::spawn(warn_of_suspended_keys(Arc::clone(server)));
     tokio::spawn(purge(Arc::clone(server)));
     Ok(())
@@ -152,7 +151,7 @@ async fn warn_of_suspended_keys(server: Arc<Server>) {
         let problem = if users.find(&user).is_none() {
             "its user does not exist; restore the user"
         } else if users.deletions().is_of_earlier_user(&user, TimeMs(created.integer())) {
-            "it belongs to an earlier user with this name; stop the server and remove the user's `replaced` line from USERS"
+            "it belongs to an earlier user with this name; list that user in the configuration again"
         } else {
             continue;
         };

@@ -2,6 +2,7 @@
 //!
 //! Deliberately not here: INFO's text (`stats/info.rs`), counting (`stats/statistics.rs`), connections (`clients.rs`).
 
+use crate::catalog::Catalog;
 use crate::clients::{self, ClientRegistry};
 use crate::cluster;
 use crate::deleted_users::UserRecord;
@@ -13,6 +14,7 @@ use crate::users;
 use base::checksum::Crc64;
 use base::{DbId, TimeMs};
 use commands::acl::Users;
+use commands::acl::catalog::{Edit, Edited, version};
 use commands::engine::cluster::ClusterView;
 use commands::engine::host::{
     Clients, CommandLog, Host, JobEvent, Latency, LatencyEvent, LatencyHistogram, LogKind, Memory, Upload, UsersChange,
@@ -60,6 +62,7 @@ pub struct ServerHost {
     /// The users.
     pub users: Arc<Users>,
     pub(crate) user_record: UserRecord,
+    pub(crate) catalog: Catalog,
     hot_keys: HotKeys,
     pub(crate) run_id: String,
     pub(crate) rates: info::Rates,
@@ -84,13 +87,6 @@ impl ServerHost {
         node.keyspace.set_long_wait(wait_aside);
         clients.monitors().want_sample();
         let users = Arc::new(users);
-        let weak = Arc::downgrade(&users);
-        settings.on_change(SettingId::of("requirepass"), move |value| {
-            if let Some(users) = weak.upgrade() {
-                users.set_default_password(value.text.as_bytes());
-            }
-            Ok(())
-        });
         ServerHost {
             node,
             settings,
@@ -99,12 +95,21 @@ impl ServerHost {
             scripts,
             users,
             user_record: UserRecord::default(),
+            catalog: Catalog::default(),
             hot_keys: HotKeys::default(),
             run_id,
             rates: info::Rates::default(),
             history: History::default(),
             baseline,
         }
+    }
+
+    /// Records that the users, the password or both have been written to the configuration.
+    fn note_saved(&self, has_users: bool, has_password: bool) {
+        if has_users && !self.follows_catalog() {
+            self.user_record.update(&self.users, UsersChange::Saved);
+        }
+        self.note_configured(has_users.then(|| users::configured_rows(&self.settings).ok()).flatten(), has_password);
     }
 
     /// The counters since the last reset.
@@ -193,12 +198,31 @@ impl Host for ServerHost {
             tracing::warn!(%error, path, "cannot save the users");
             UsersFileKept
         })?;
-        self.user_record.update(&self.users, UsersChange::Saved);
+        self.note_saved(true, false);
         Ok(())
     }
 
     fn users_changed(&self, change: UsersChange) {
         self.user_record.update(&self.users, change);
+    }
+
+    fn purge_access_keys(&self) {
+        self.user_record.purge_soon();
+    }
+
+    fn has_catalog(&self) -> bool {
+        self.uses_catalog()
+    }
+
+    fn edit_catalog(&self, tx: &mut keyspace::Tx<'_>, client: u64, edit: &Edit) -> Result<Edited, String> {
+        self.edit_in_transaction(tx, client, edit)
+    }
+
+    fn has_old_catalog(&self, member: u64) -> bool {
+        let is_follower =
+            self.node.cluster.as_ref().is_some_and(|cluster| cluster.serves() && cluster.me().0 != member);
+        let confirmed = self.catalog.confirmed.lock().get(&member).copied().unwrap_or(0);
+        is_follower && confirmed < version(&self.committed_rows())
     }
 
     fn fill_secret(&self, out: &mut [u8]) {
@@ -238,6 +262,12 @@ impl Host for ServerHost {
 
     fn set_settings(&self, pairs: &[(&[u8], &[u8])]) -> Result<(), String> {
         let changed = self.settings.set(pairs).map_err(|refusal| refusal.to_string())?;
+        if let Some(password) = changed.iter().find(|setting| setting.name == "requirepass")
+            && !self.uses_catalog()
+        {
+            self.users.set_default_password(password.text.as_bytes());
+            self.catalog.own_password.lock().clone_from(&password.text);
+        }
         if changed.iter().any(|setting| setting.name == "lua-enable-insecure-api") {
             self.scripts.renew();
         }
@@ -255,9 +285,7 @@ impl Host for ServerHost {
             self.settings.note(SettingId::of("users"), changed);
         }
         self.settings.rewrite().map_err(|refusal| refusal.to_string())?;
-        if stores_users {
-            self.user_record.update(&self.users, UsersChange::Saved);
-        }
+        self.note_saved(stores_users, true);
         Ok(())
     }
 

@@ -16,6 +16,7 @@
 pub mod backup;
 pub mod blob_io;
 pub mod browser;
+pub mod catalog;
 pub mod clients;
 pub mod cluster;
 pub mod data_dir;

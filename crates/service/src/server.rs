@@ -195,6 +195,10 @@ impl Server {
         self.host.history.add(&self.host);
     }
 
+    pub(crate) fn server_host(&self) -> &ServerHost {
+        &self.host
+    }
+
     /// The node as commands see it.
     pub fn host(&self) -> &dyn Host {
         &self.host

@@ -5,6 +5,7 @@
 //! the server does not start, because it would enforce fewer rules.
 
 use crate::data_dir;
+use commands::acl::catalog::{Rows, password_row, user_row};
 use commands::acl::{Defaults, NamedUser, User, Users, foreign_rules, parse_users};
 use commands::groups::table;
 use config::users::as_file;
@@ -45,6 +46,22 @@ pub fn load(settings: &Settings) -> Result<Users, String> {
         )),
         _ => Ok(users),
     }
+}
+
+/// The rows of the catalog that the configuration defines. The user `default` is among them only if it is listed.
+///
+/// # Errors
+/// As [`load`].
+pub(crate) fn configured_rows(settings: &Settings) -> Result<Rows, String> {
+    let password = settings.password().unwrap_or_default();
+    let named = named_users(settings)?.unwrap_or_default();
+    let lists_default = named.iter().any(|(name, _)| name == b"default");
+    let users = Users::new(table(), password.as_bytes());
+    users.begin_with(named, password.as_bytes());
+    // At startup, this has succeeded.
+    _ = add_amqp_default_user(&users, settings);
+    let listed = users.all().into_iter().filter(|(name, _)| lists_default || name != b"default");
+    Ok(listed.map(|(name, user)| user_row(&name, &user)).chain([password_row(password.as_bytes())]).collect())
 }
 
 /// Whether the settings name an administrator for AMQP. Its clients then always need a password.

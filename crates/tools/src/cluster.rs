@@ -58,7 +58,7 @@ pub fn run(request: ClusterRequest, loaded: Loaded, out: &mut dyn Write) -> Exit
         ClusterTask::BlobCopies(count) => change(&server, &loaded, &[b"CLUSTER", b"BLOBCOPIES", count.as_bytes()]),
         ClusterTask::Transfer(None) => change(&server, &loaded, &[b"CLUSTER", b"FAILOVER"]),
         ClusterTask::Transfer(Some(id)) => change(&server, &loaded, &[b"CLUSTER", b"FAILOVER", b"TO", id.as_bytes()]),
-        ClusterTask::Upgrade => upgrade(&server, &loaded),
+        ClusterTask::Upgrade(from) => upgrade(&server, &loaded, from.as_deref()),
         ClusterTask::Verify => match verify::run(&server, &loaded.settings) {
             Ok((text, exit)) => return if print(out, &text) == Exit::Success { exit } else { Exit::Failed },
             Err(Failure::Refused(why)) if why.starts_with("unknown subcommand") => {
@@ -79,10 +79,12 @@ pub fn run(request: ClusterRequest, loaded: Loaded, out: &mut dyn Write) -> Exit
         Err(Failure::Refused(why)) if why == DISABLED && task == ClusterTask::Status => {
             print(out, &format!("{single}\n"))
         }
-        Err(Failure::Refused(why)) if why == DISABLED && task == ClusterTask::Upgrade => {
+        Err(Failure::Refused(why)) if why == DISABLED && matches!(task, ClusterTask::Upgrade(_)) => {
             print(out, &format!("{address} is a single node, which upgrades by itself when it starts.\n"))
         }
-        Err(Failure::Refused(why)) if why.starts_with("unknown subcommand") && task == ClusterTask::Upgrade => {
+        Err(Failure::Refused(why))
+            if why.starts_with("unknown subcommand") && matches!(task, ClusterTask::Upgrade(_)) =>
+        {
             failed(&format!("cannot upgrade: {address} runs an old release"))
         }
         Err(Failure::Refused(why)) if why.starts_with("unknown subcommand") => {
@@ -132,8 +134,9 @@ fn change(server: &ConnectOptions, loaded: &Loaded, words: &[&[u8]]) -> Result<S
     read_status(&mut connection).or_else(|_| status(server, loaded))
 }
 
-fn upgrade(server: &ConnectOptions, loaded: &Loaded) -> Result<String, Failure> {
-    open(server, loaded)?.execute(&[b"CLUSTER", b"UPGRADE"])?;
+fn upgrade(server: &ConnectOptions, loaded: &Loaded, from: Option<&str>) -> Result<String, Failure> {
+    let words: [&[u8]; 4] = [b"CLUSTER", b"UPGRADE", b"FROM", from.unwrap_or_default().as_bytes()];
+    open(server, loaded)?.execute(if from.is_some() { &words } else { &words[..2] })?;
     Ok("The cluster is upgraded: all features of this release are enabled.\n".to_owned())
 }
 
@@ -238,7 +241,9 @@ fn table(members: &Value) -> String {
             ["member", "role", "state", "host", "port", "entries-behind"].map(|name| field(member, name));
         // RESP2 has no other way to say yes.
         let note = if field(member, "lacks-blobs") == "1" { "  fetches blobs" } else { "" };
-        let _ = writeln!(text, "{id:<8}{role:<10}{state:<9}{:<28}{behind:>8}{note}", format!("{host}:{port}"));
+        // A member that is ALIVE confirms the catalog within moments.
+        let users = if field(member, "old-catalog") == "1" && state != "ALIVE" { "  may have old users" } else { "" };
+        let _ = writeln!(text, "{id:<8}{role:<10}{state:<9}{:<28}{behind:>8}{note}{users}", format!("{host}:{port}"));
     }
     text
 }

@@ -1,8 +1,8 @@
 //! When users were deleted or went missing on this node. A later user with the same name does not inherit the access
 //! keys and buckets from before that time.
 //!
-//! Users belong to a node, but access keys are in the journal, which only a leader writes. So deleting a user cannot
-//! remove its keys in the same step. The time of the deletion revokes them until ACCESSKEY PURGE removes them.
+//! Access keys are in all partitions, and only a leader writes them. So deleting a user does not remove its keys in
+//! the same step. The time of the deletion revokes them until ACCESSKEY PURGE removes them.
 //!
 //! Invariant: only [`Cause::Deleted`] lets keys be removed. The other causes may be accidents, so they only suspend keys.
 //!
@@ -13,7 +13,7 @@ use parking_lot::Mutex;
 use std::collections::BTreeMap;
 
 /// Most names that are remembered. The oldest deletion is forgotten first; a leader has removed its keys long before.
-const DELETIONS_MAX: usize = 10_000;
+pub(super) const DELETIONS_MAX: usize = 10_000;
 
 /// How a user has gone.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -29,6 +29,15 @@ pub enum Cause {
 impl Cause {
     /// All causes.
     pub const ALL: [Cause; 3] = [Cause::Deleted, Cause::Missing, Cause::Replaced];
+
+    /// The name under which it is stored.
+    pub fn keyword(self) -> &'static str {
+        match self {
+            Cause::Deleted => "deleted",
+            Cause::Missing => "missing",
+            Cause::Replaced => "replaced",
+        }
+    }
 }
 
 /// The last time of each cause for each user name.
@@ -46,6 +55,14 @@ impl Deletions {
         {
             times.remove(&oldest);
         }
+    }
+
+    /// Sets or removes a record, as the catalog has it.
+    pub(super) fn set(&self, cause: Cause, name: &[u8], at: Option<TimeMs>) {
+        match at {
+            Some(at) => self.0.lock().insert((cause, name.to_vec()), at),
+            None => self.0.lock().remove(&(cause, name.to_vec())),
+        };
     }
 
     /// Forgets that a user is missing. Returns since when it was.

@@ -18,6 +18,7 @@
 //!
 //! Source: behaviour of Redis 7.2 and Valkey 9.1, `acl.c`; rules for databases are Valkey's.
 
+pub mod catalog;
 mod categories;
 mod check;
 mod command_rules;
@@ -41,7 +42,7 @@ pub(crate) use gate::{Context, is_permitted, may_read_any_key, note_login, permi
 pub use gate::{may_run, may_run_with_other_keys, permit};
 pub use log::{Entry, Log};
 pub use readable::ReadableKeys;
-pub(crate) use rows::ACL;
+pub(crate) use rows::{ACL, submit};
 pub use text::{NamedUser, parse_users, print_users};
 pub use user::{Defaults, RuleError, User};
 pub use users::{Account, DeniedCounts, Users};

@@ -3,6 +3,7 @@
 //! Invariant: if a command removes a user, or a channel to which a connection has subscribed, it closes these
 //! connections.
 
+use super::catalog::{Edit, user_row};
 use super::categories::Categories;
 use super::check::{Reason, check};
 use super::deletions::Cause;
@@ -11,12 +12,12 @@ use super::text::{is_name, parse_users, print_users};
 use super::user::{ChangeError, Defaults, may_stay};
 use super::users::{Affected, DEFAULT};
 use crate::connection::client::kill_all;
-use crate::engine::call::{Call, Flow};
+use crate::engine::call::{Await, Call, Flow};
 use crate::engine::error::Error;
 use crate::engine::help::{HELP, help};
-use crate::engine::host::{ClientView, UsersChange};
+use crate::engine::host::{ClientView, Host, UsersChange};
 use crate::engine::run;
-use crate::engine::spec::{ADMIN, Arity, Flags, ROW, Spec};
+use crate::engine::spec::{ADMIN, Arity, Flags, ROW, Scope, Spec};
 use crate::engine::touches::{Secrets, Touches};
 use crate::messages::channels::ChannelKind;
 use crate::refuse;
@@ -60,6 +61,7 @@ pub const ACL: Spec = Spec {
             complexity: "O(N) where N is the number of connections",
             summary: "Removes users, closes their connections, and revokes their access keys.",
             syntax: "username [username ...]",
+            scope: Scope::Each,
             handler: deluser,
             ..USERS
         },
@@ -103,6 +105,7 @@ pub const ACL: Spec = Spec {
             arity: Arity::Exactly(2),
             complexity: "O(N) where N is the number of users and connections",
             summary: "Reads the users from the file in `aclfile`: all or none.",
+            scope: Scope::Each,
             handler: load,
             ..USERS
         },
@@ -130,6 +133,7 @@ pub const ACL: Spec = Spec {
             complexity: "O(N) where N is the number of rules",
             summary: "Applies rules to a user, and creates it if necessary.",
             syntax: "username [rule [rule ...]]",
+            scope: Scope::Each,
             handler: setuser,
             ..USERS
         },
@@ -213,24 +217,46 @@ fn setuser(call: &mut Call<'_>) -> Result<Flow, Error> {
         return Err(Error::text("ERR Usernames can't contain spaces or null characters"));
     }
     let rules: Vec<&[u8]> = call.args.skip(3).iter().collect();
-    let changed = call.host.users().change(name, &rules, defaults(call));
-    let affected = changed.map_err(|error| match error {
+    if call.host.has_catalog() {
+        let (name, rules) = (name.to_vec(), rules.into_iter().map(<[u8]>::to_vec).collect());
+        let (all_channels, ignores_repeat) = (defaults(call).all_channels, call.host.cluster().is_some());
+        return submit(call, Edit::SetUser { name, rules, all_channels, ignores_repeat });
+    }
+    let affected = call.host.users().change(name, &rules, defaults(call)).map_err(rule_refusal)?;
+    let flow = close_affected(call, &affected);
+    call.reply.ok();
+    Ok(flow)
+}
+
+pub(super) fn rule_refusal(error: ChangeError) -> Error {
+    match error {
         ChangeError::Unmatched(rule) => {
             refuse!("ERR Unmatched parenthesis in acl selector starting at '{}'.", shown(&rule))
         }
         ChangeError::Rule(rule, error) => {
             refuse!("ERR Error in ACL SETUSER modifier '{}': {}", shown(&rule), error.text())
         }
-    })?;
-    let flow = close_affected(call, &affected);
-    call.reply.ok();
-    Ok(flow)
+    }
+}
+
+/// Changes the catalog, and replies. The command's row must have [`Scope::Each`], so that EXEC locks the catalog.
+pub(crate) fn submit(call: &mut Call<'_>, edit: Edit) -> Result<Flow, Error> {
+    if call.may_wait {
+        return Ok(Flow::Await(Await::Catalog(Box::new(edit))));
+    }
+    let edited = call.host.edit_catalog(&mut call.tx, call.session.id, &edit);
+    let edited = edited.map_err(|error| Error::Reply(error.into()))?;
+    edited.write(&edit, &mut call.reply);
+    Ok(if edited.closes { Flow::Close } else { Flow::Done })
 }
 
 fn deluser(call: &mut Call<'_>) -> Result<Flow, Error> {
     let names: Vec<&[u8]> = call.args.skip(2).iter().collect();
     if names.contains(&DEFAULT) {
         return Err(Error::text("ERR The 'default' user cannot be removed"));
+    }
+    if call.host.has_catalog() {
+        return submit(call, Edit::DeleteUsers(names.into_iter().map(<[u8]>::to_vec).collect()));
     }
     let removed: BTreeSet<Vec<u8>> =
         names.into_iter().filter(|name| call.host.users().remove(name)).map(<[u8]>::to_vec).collect();
@@ -253,19 +279,23 @@ fn revoke_access_keys(call: &Call<'_>, removed: &BTreeSet<Vec<u8>>, change: User
 
 /// Closes connections of removed users, and subscribers that are no longer allowed to use their channels.
 fn close_affected(call: &Call<'_>, affected: &Affected) -> Flow {
-    if affected.removed.is_empty() && affected.fewer_channels.is_empty() {
-        return Flow::Done;
-    }
-    let must_go = |view: &ClientView| affected.removed.contains(&view.user) || has_lost_channel(call, affected, view);
-    let ids = call.host.clients().views().into_iter().filter(must_go).map(|view| view.id);
-    let (_, includes_self) = kill_all(call, ids);
+    let (_, includes_self) = kill_all(call, affected_clients(call.host, affected).into_iter());
     if includes_self { Flow::Close } else { Flow::Done }
 }
 
-fn has_lost_channel(call: &Call<'_>, affected: &Affected, view: &ClientView) -> bool {
+/// The connections that must close after a change of users.
+pub(super) fn affected_clients(host: &dyn Host, affected: &Affected) -> Vec<u64> {
+    if affected.removed.is_empty() && affected.fewer_channels.is_empty() {
+        return Vec::new();
+    }
+    let must_go = |view: &ClientView| affected.removed.contains(&view.user) || has_lost_channel(host, affected, view);
+    host.clients().views().into_iter().filter(must_go).map(|view| view.id).collect()
+}
+
+fn has_lost_channel(host: &dyn Host, affected: &Affected, view: &ClientView) -> bool {
     let Some(left) = affected.fewer_channels.get(&view.user) else { return false };
     [ChannelKind::Channel, ChannelKind::Shard, ChannelKind::Pattern].into_iter().any(|kind| {
-        let names = call.host.channels().names_of(view.id, kind);
+        let names = host.channels().names_of(view.id, kind);
         names.iter().any(|name| !may_stay(left, name, kind == ChannelKind::Pattern))
     })
 }
@@ -420,6 +450,9 @@ fn load(call: &mut Call<'_>) -> Result<Flow, Error> {
             "ERR {problem}. WARNING: ACL errors detected, no change to the previously active ACL rules was performed"
         )
     })?;
+    if call.host.has_catalog() {
+        return submit(call, Edit::Load(users.iter().map(|(name, user)| user_row(name, user)).collect()));
+    }
     let password = call.host.setting("requirepass").unwrap_or_default();
     let affected = call.host.users().replace(users, password.as_bytes());
     revoke_access_keys(call, &affected.removed, UsersChange::Loaded);

@@ -295,6 +295,23 @@ impl User {
 
     /// The user as rules, in the form of ACL LIST and ACL files.
     pub fn describe(&self) -> Vec<u8> {
+        self.describe_with(b' ')
+    }
+
+    /// The user as the catalog stores it. A pattern may end with a parenthesis, so each further selector has its own line.
+    pub(crate) fn encode(&self) -> Vec<u8> {
+        self.describe_with(b'\n')
+    }
+
+    /// Reverses [`User::encode`]. Returns `None` if a rule is invalid.
+    pub(crate) fn decode(value: &[u8], table: &'static Table) -> Option<User> {
+        let (defaults, mut lines) = (Defaults { table, all_channels: false }, value.split(|byte| *byte == b'\n'));
+        let mut user = User::new(defaults);
+        words_of(lines.next()?).chain(lines).try_for_each(|rule| user.apply(rule, defaults)).ok()?;
+        Some(user)
+    }
+
+    fn describe_with(&self, before_selector: u8) -> Vec<u8> {
         let mut out = Vec::new();
         for flag in self.flags() {
             out.extend_from_slice(flag.as_bytes());
@@ -305,7 +322,7 @@ impl User {
         }
         self.root.describe(&mut out);
         for selector in &self.more {
-            out.extend_from_slice(b" (");
+            out.extend_from_slice(&[before_selector, b'(']);
             selector.describe(&mut out);
             out.push(b')');
         }

@@ -184,6 +184,17 @@ impl Users {
         Ok(affected)
     }
 
+    /// Creates a user, or replaces its rules.
+    pub(crate) fn put(&self, name: &[u8], user: User, affected: &mut Affected) {
+        let mut accounts = self.accounts.write();
+        if let Some(account) = accounts.get(name) {
+            affected.note(name, &account.user(), &user);
+            account.set(user);
+        } else {
+            accounts.insert(name.to_vec(), Account::new(name, user));
+        }
+    }
+
     /// Removes a user, except the default one. Returns whether there was one.
     pub(crate) fn remove(&self, name: &[u8]) -> bool {
         if name == DEFAULT {

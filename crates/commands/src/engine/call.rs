@@ -82,6 +82,8 @@ pub enum Await {
     Cluster(ClusterChange),
     /// The placement of the blob files is known (CLUSTER BLOBS).
     ClusterBlobs,
+    /// The catalog has changed, and all ALIVE members know it (ACL SETUSER, …).
+    Catalog(Box<crate::acl::catalog::Edit>),
     /// The other members have said whether they support the pending features (CLUSTER FEATURES).
     ClusterFeatures,
     /// The result of a comparison of the members is known (CLUSTER VERIFY, CLUSTER LASTVERIFY).

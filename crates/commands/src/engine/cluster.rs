@@ -131,5 +131,8 @@ pub enum ClusterChange {
     /// Makes this member the leader, or the follower with the longest log.
     HandOver(Option<u64>),
     /// Enables the features of this release, if every member has them.
-    Upgrade,
+    Upgrade {
+        /// The member whose users the cluster keeps if they differ.
+        from: Option<u64>,
+    },
 }

@@ -3,6 +3,7 @@
 //! Deliberately not here: replies and their wording. A host returns facts; commands write the replies.
 
 use crate::acl::Users;
+use crate::acl::catalog::{Edit, Edited};
 use crate::engine::cluster::ClusterView;
 use crate::engine::hot_keys::HotKeys;
 use crate::engine::session::Session;
@@ -52,6 +53,24 @@ pub trait Host: Send + Sync {
 
     /// Users may have been deleted. The node stores [`Users::deletions`], and removes the revoked access keys.
     fn users_changed(&self, _change: UsersChange) {}
+
+    /// Has the node remove the access keys of deleted users soon.
+    fn purge_access_keys(&self) {}
+
+    /// Whether changes of users go to the catalog. Otherwise they apply only to this node's memory.
+    fn has_catalog(&self) -> bool {
+        false
+    }
+
+    /// Changes the catalog in a transaction that has locked it. The error is the reply.
+    fn edit_catalog(&self, _tx: &mut keyspace::Tx<'_>, _client: u64, _edit: &Edit) -> Result<Edited, String> {
+        Err("ERR this node has no catalog".to_owned())
+    }
+
+    /// Whether this node leads, and the member has not confirmed the newest catalog.
+    fn has_old_catalog(&self, _member: u64) -> bool {
+        false
+    }
 
     /// Counts what a command did with jobs. Not called for changes that only time brings.
     fn count_jobs(&self, _db: DbId, _queue: &[u8], _event: JobEvent, _count: u64) {}

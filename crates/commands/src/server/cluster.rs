@@ -210,6 +210,8 @@ const SUBCOMMANDS: &[Spec] = &[
         since: "larder 0.1",
         complexity: "O(N) for N members",
         summary: "Enables the features of this release. Afterwards, no member can run an earlier release.",
+        arity: Arity::AtLeast(2),
+        syntax: "[FROM member]",
         handler: upgrade,
         ..CHANGE
     },
@@ -467,7 +469,7 @@ fn members(call: &mut Call<'_>) -> Result<Flow, Error> {
             true => b"follower",
             false => b"joining",
         };
-        reply.map(10);
+        reply.map(11);
         reply.bulk(b"member");
         reply.integer(member.id as i64);
         reply.bulk(b"role");
@@ -491,6 +493,8 @@ fn members(call: &mut Call<'_>) -> Result<Flow, Error> {
         }
         reply.bulk(b"lacks-blobs");
         reply.boolean(member.lacks_blobs);
+        reply.bulk(b"old-catalog");
+        reply.boolean(call.host.has_old_catalog(member.id));
         reply.bulk(b"silent-ms");
         match member.silent_ms {
             Some(silent_ms) => reply.integer(silent_ms as i64),
@@ -552,7 +556,12 @@ fn features(call: &mut Call<'_>) -> Result<Flow, Error> {
 /// A follower checks the members before it forwards the client, because a leader of an earlier release lacks this command.
 fn upgrade(call: &mut Call<'_>) -> Result<Flow, Error> {
     view(call)?;
-    Ok(Flow::Await(Await::Cluster(ClusterChange::Upgrade)))
+    let from = match call.arg_count() {
+        2 => None,
+        4 if call.is_word(2, "FROM") => Some(u64::try_from(call.integer(3)?).map_err(|_| Error::Syntax)?),
+        _ => return Err(Error::Syntax),
+    };
+    Ok(Flow::Await(Await::Cluster(ClusterChange::Upgrade { from })))
 }
 
 fn verify(call: &mut Call<'_>) -> Result<Flow, Error> {

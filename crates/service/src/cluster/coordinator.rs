@@ -104,6 +104,7 @@ pub fn start(server: &Arc<Server>, membership: Membership) -> Result<PeerRuntime
     server.node.blobs.store.set_spread(Arc::new(PieceReplicator(Arc::clone(&coordinator))));
     server.node.start_cluster(Arc::clone(&coordinator) as Arc<dyn ClusterHooks>);
     tokio::spawn(super::verify::maintain(Arc::clone(server)));
+    tokio::spawn(super::catalog::maintain(Arc::clone(server)));
     tokio::spawn(super::clock::maintain(Arc::clone(&coordinator)));
     tokio::spawn(pieces::maintain(Arc::clone(&coordinator)));
     super::placed::start(&coordinator);
@@ -130,6 +131,7 @@ impl ClusterHooks for Coordinator {
 
     fn begin_serving(&self) {
         self.server.read_libraries();
+        self.server.server_host().enforce_stored_rows();
         let server = Arc::clone(&self.server);
         self.runtime.spawn(async move {
             if let Some(cluster) = &server.node.cluster

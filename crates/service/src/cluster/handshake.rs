@@ -35,7 +35,7 @@ use tokio::time::timeout;
 const GREETING: &[u8; 5] = b"LRDR1";
 const NONCE_BYTES: usize = 32;
 const PROOF_BYTES: usize = 32;
-/// Takes the place of the purpose if an identity follows. Numbers 10 to 14 are reserved.
+/// Takes the place of the purpose if an identity follows. Numbers 11 to 14 are reserved.
 const IDENTIFIED: u8 = 15;
 /// Longest handshake.
 const TIME_MAX: Duration = Duration::from_secs(5);
@@ -71,6 +71,8 @@ pub(super) enum Purpose {
     Pieces = 8,
     /// Asks whether a member supports features, or has it accept them.
     Features = 9,
+    /// A change of the catalog, or a copy of it.
+    Catalog = 10,
     /// Asks a voter for its clocks.
     Clock = 16,
     /// A client that another node accepted, in frames.
@@ -93,6 +95,7 @@ impl Purpose {
             7 => Some(Purpose::Removal),
             8 => Some(Purpose::Pieces),
             9 => Some(Purpose::Features),
+            10 => Some(Purpose::Catalog),
             16 => Some(Purpose::Clock),
             17 => Some(Purpose::FramedClient),
             18 => Some(Purpose::Digests),
@@ -111,7 +114,7 @@ impl Purpose {
     /// A joining node has no cluster yet, and the other messages contain the cluster ID. They must be accepted without an
     /// identity: a member needs frames to learn that the feature is enabled.
     fn needs_identity(self) -> bool {
-        matches!(self, Purpose::Copy | Purpose::Client | Purpose::FramedClient | Purpose::Address)
+        matches!(self, Purpose::Copy | Purpose::Client | Purpose::FramedClient | Purpose::Address | Purpose::Catalog)
     }
 }
 

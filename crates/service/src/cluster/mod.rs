@@ -32,6 +32,7 @@
 //! | `forwarding` | forwards clients to the leader, and their commands about a node back |
 //! | `placed` | stores each blob file on some of the members, and rebalances |
 //! | `promotion` | asks the leader to transfer leadership to this follower |
+//! | `catalog` | sends changes of users to the leader, and from there to all members |
 //! | `clock` | compares the clocks of the members |
 //! | `removal` | checks which members know of a removal |
 //! | `coordinator` | implements the node's hooks; promotes learners to voters |
@@ -45,6 +46,7 @@
 pub mod address;
 mod address_book;
 mod blob_check;
+pub(crate) mod catalog;
 mod clock;
 mod coordinator;
 mod copy;

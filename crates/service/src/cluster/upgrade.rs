@@ -13,6 +13,7 @@
 //! node has joined meanwhile, and `join` refuses later nodes that lack the feature.
 
 use super::address::{Address, joined};
+use super::catalog;
 use super::copy::{self, read_text, write_text};
 use super::handshake::{self, Credentials, Purpose};
 use super::view::Changed;
@@ -97,6 +98,7 @@ pub(super) async fn upgrade(
     server: &Arc<Server>,
     cluster: &Cluster,
     credentials: &Credentials,
+    from: Option<u64>,
 ) -> Result<Changed, String> {
     let node = &server.node;
     let (members, features) = (cluster.members(), node.features.pending());
@@ -112,6 +114,10 @@ pub(super) async fn upgrade(
         return Ok(Changed::Elsewhere);
     }
     if features != Features::NONE {
+        let mut users = None;
+        if features.has(Features::CATALOG) {
+            users = Some(catalog::initial_rows(server, cluster, from).await.map_err(refused)?);
+        }
         accept(node, features).map_err(|reason| refused(format!("member {} {reason}", cluster.me())))?;
         ask(Step::Accept).await?;
         if features.has(Features::BLOB_PLACEMENT) {
@@ -120,8 +126,14 @@ pub(super) async fn upgrade(
             let kept = executor.query(&[b"CLUSTER", b"BLOBCOPIES", b"ALL"]).await;
             kept.map_err(|_| refused("the number of copies of blob files cannot be stored".to_owned()))?;
         }
+        if let Some(users) = &users {
+            catalog::store_initial_rows(server, users).await.map_err(refused)?;
+        }
         let enable = Change::Enable { features: features.bits(), next_id: members.next_id() };
         copy::change_members(node, enable).await.map_err(refused)?;
+        if users.is_some() {
+            catalog::activate(server).await?;
+        }
     }
     Ok(Changed::Done)
 }

@@ -135,7 +135,7 @@ pub async fn change(server: &Arc<Server>, change: ClusterChange) -> Result<Chang
         return Err("ERR this node does not belong to a cluster".to_owned());
     };
     match change {
-        ClusterChange::Upgrade => return upgrade::upgrade(server, cluster, credentials).await,
+        ClusterChange::Upgrade { from } => return upgrade::upgrade(server, cluster, credentials, from).await,
         ClusterChange::Remove { id, may_lose_blobs } => {
             let view = await_member_states(node, settings).await;
             let Some(view) = view.filter(ClusterView::leads) else { return Ok(Changed::Elsewhere) };

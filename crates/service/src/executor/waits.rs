@@ -12,6 +12,7 @@ use crate::backup;
 use crate::cluster::{self, Changed, ForwardedClient, ForwardedStream};
 use crate::socket::{End, Socket};
 use commands::Debugging;
+use commands::acl::catalog::Edit;
 use commands::engine::host::Unblock;
 use commands::engine::placement::Placement;
 use commands::engine::run::{Moment, Resolved};
@@ -353,6 +354,7 @@ impl Executor {
                 self.begin_turn();
                 report.write(&mut Reply::new(&mut self.out, self.session.protocol));
             }
+            Await::Catalog(ref edit) => return self.edit_catalog(edit).await,
             Await::ClusterFeatures => {
                 let status = self.unless_killed(transport, cluster::upgrade::status(&server)).await?;
                 self.begin_turn();
@@ -382,6 +384,30 @@ impl Executor {
             Await::Shutdown { checkpoint } => {
                 server.stop(checkpoint);
                 return Ok(Some(End::Closed));
+            }
+        }
+        Ok(None)
+    }
+
+    /// Changes the catalog and replies. Returns `Some` if the connection has lost its user or its channels.
+    async fn edit_catalog(&mut self, edit: &Edit) -> Result<Option<End>, End> {
+        // On a task of its own, so that the edit is completed if the client disconnects.
+        let (server, client, copy) = (Arc::clone(&self.server), self.session.id, edit.clone());
+        let edited = tokio::spawn(async move { crate::catalog::edit(&server, client, &copy).await });
+        match edited.await.map_err(|_| End::Killed)? {
+            Ok(edited) => {
+                edited.write(edit, &mut Reply::new(&mut self.out, self.session.protocol));
+                if edited.closes {
+                    self.client.close();
+                    return Ok(Some(End::Closed));
+                }
+            }
+            Err(error) => {
+                let start = self.out.len();
+                self.reply_error(&error);
+                if let Some(number) = self.client.command() {
+                    self.server.statistics.failed_late(number, &self.out[start..]);
+                }
             }
         }
         Ok(None)

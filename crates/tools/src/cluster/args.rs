@@ -30,7 +30,7 @@ pub enum ClusterTask {
     /// Make this member the leader, or any other than the present one.
     Transfer(Option<String>),
     /// Enable the features of the release that all members run.
-    Upgrade,
+    Upgrade(Option<String>),
     /// Compare the data of the members.
     Verify,
     /// Show the blob files that are being moved.
@@ -62,7 +62,14 @@ impl ClusterRequest {
                 ),
             )
             .subcommand(online("transfer", "Transfer leadership to another member without losing writes").arg(member()))
-            .subcommand(online("upgrade", "Irreversibly enable the features of a release that all members run"))
+            .subcommand(
+                online("upgrade", "Irreversibly enable the features of a release that all members run").arg(
+                    Arg::new("from")
+                        .long("from")
+                        .value_name("MEMBER")
+                        .help("If the members have different users, keep those of this member"),
+                ),
+            )
             .subcommand(online("verify", "Compare the data of all members; the exit status is 11 if it differs"))
             .subcommand(online("moves", "Show the blob files that are being moved between members"))
             .subcommand(
@@ -93,7 +100,7 @@ impl ClusterRequest {
             "add" => ClusterTask::Add,
             "remove" => ClusterTask::Remove { id: text("member")?, may_lose_blobs: sub.get_flag("lose-blobs") },
             "transfer" => ClusterTask::Transfer(text("member")),
-            "upgrade" => ClusterTask::Upgrade,
+            "upgrade" => ClusterTask::Upgrade(text("from")),
             "verify" => ClusterTask::Verify,
             "moves" => ClusterTask::Moves,
             "wait" => ClusterTask::Wait(sub.get_one("timeout").copied()),

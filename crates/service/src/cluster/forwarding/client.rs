@@ -319,7 +319,7 @@ impl ForwardedClient {
             (session.user, session.is_authenticated) = (account, true);
         } else {
             let user = String::from_utf8_lossy(user);
-            tracing::warn!(%user, "a forwarded client's user is missing or disabled here; give all nodes the same users");
+            tracing::warn!(%user, "a forwarded client's user is missing or disabled here");
             require_password(session);
         }
     }

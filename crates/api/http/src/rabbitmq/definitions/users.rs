@@ -277,23 +277,24 @@ fn save(ctx: &mut RequestContext<'_>) -> Result<(), String> {
 fn store(ctx: &mut RequestContext<'_>) -> Json {
     let file = ctx.executor.server().settings.text(const { SettingId::of("aclfile") });
     let mut warnings = Vec::new();
+    let has_catalog = ctx.executor.server().host().has_catalog();
     let saved = if file.is_empty() {
         Err("there is no `aclfile`; with a configuration file, run CONFIG REWRITE".to_owned())
     } else {
         save(ctx).map(|()| file)
     };
-    if let Err(reason) = &saved {
+    if let Some(reason) = saved.as_ref().err().filter(|_| !has_catalog) {
         warnings.push(format!("the users are only in memory, and a restart loses them: {reason}"));
     }
     let server = ctx.executor.server();
     let member = server.host().cluster().map(|cluster| {
+        if has_catalog {
+            return "all members".to_owned();
+        }
+        warnings.push("users are not replicated until `larder cluster upgrade`".to_owned());
         let address = cluster.member(cluster.me).map(|member| format!(" ({}:{})", member.host, member.port));
         format!("member {}{}", cluster.me, address.unwrap_or_default())
     });
-    if member.is_some() {
-        warnings
-            .push("users are not replicated; copy them to the other nodes with ACL LIST and ACL SETUSER".to_owned());
-    }
     if server.host().users().default_is_open() {
         warnings.push("the user `default` needs no password, so permissions protect nothing yet".to_owned());
     }

@@ -1,0 +1,350 @@
+//! Users as rows of the catalog, and the edits that change them.
+//!
+//! ```text
+//! version               a decimal number that each change increments
+//! user/NAME             the user's rules; each selector after the first has its own line
+//! requirepass           the user `default` as `requirepass` defines it
+//! deleted/NAME, missing/NAME, replaced/NAME      Unix time in milliseconds; see `Cause`
+//! change/NAME           SHA-256 of the last ACL SETUSER and of its result; only in a cluster
+//! ```
+//!
+//! Deliberately not here: storing and replicating the rows (`service::catalog`).
+//!
+//! Invariants: no row contains a password. Rows with other names are kept unchanged.
+
+use super::deletions::{Cause, DELETIONS_MAX};
+use super::rows::{affected_clients, rule_refusal};
+use super::user::{Defaults, User};
+use super::users::{Affected, DEFAULT, Users};
+use crate::engine::host::Host;
+use crate::groups::table;
+use base::TimeMs;
+use base::number::{parse_i64, parse_u64};
+use sha2::{Digest, Sha256};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// The catalog, or a part of it: values by name.
+pub type Rows = BTreeMap<Vec<u8>, Vec<u8>>;
+/// New values of rows. `None` removes a row.
+pub type Changes = BTreeMap<Vec<u8>, Option<Vec<u8>>>;
+
+/// The name of the row with the version.
+pub const VERSION: &[u8] = b"version";
+/// The name of the row that `requirepass` sets.
+pub const REQUIREPASS: &[u8] = b"requirepass";
+/// The prefix of the rows of users.
+pub const USER: &[u8] = b"user/";
+const DEFAULT_USER: &[u8] = b"user/default";
+const LAST_CHANGE: &[u8] = b"change/";
+
+/// A change that a command or the start of a node asks for.
+#[derive(Clone, Debug, PartialEq)]
+pub enum Edit {
+    /// ACL SETUSER.
+    SetUser {
+        /// The user.
+        name: Vec<u8>,
+        /// The rules, which may contain passwords.
+        rules: Vec<Vec<u8>>,
+        /// New selectors allow every channel.
+        all_channels: bool,
+        /// Repeating the last change does nothing, so that a client can send it to every node of a cluster.
+        ignores_repeat: bool,
+    },
+    /// ACL DELUSER.
+    DeleteUsers(BTreeSet<Vec<u8>>),
+    /// ACL LOAD of a file with these users.
+    Load(Rows),
+    /// CONFIG SET with `requirepass`.
+    Password {
+        /// The new password.
+        password: Vec<u8>,
+        /// The values that the command's settings had before. They are restored if the edit fails.
+        previous: Vec<(String, String)>,
+    },
+    /// The start of a node.
+    Configure {
+        /// What its configuration defined before, or `None` if that is unknown.
+        before: Option<Rows>,
+        /// What it defines now.
+        now: Rows,
+    },
+}
+
+/// Whether the catalog's `requirepass` is this password.
+pub fn has_password(rows: &Rows, password: &[u8]) -> bool {
+    rows.get(REQUIREPASS) == Some(&password_row(password).1)
+}
+
+/// The version of a catalog; 0 if it is empty.
+pub fn version(rows: &Rows) -> u64 {
+    rows.get(VERSION).and_then(|digits| parse_u64(digits)).unwrap_or(0)
+}
+
+/// The row of a user.
+pub fn user_row(name: &[u8], user: &User) -> (Vec<u8>, Vec<u8>) {
+    ([USER, name].concat(), user.encode())
+}
+
+/// The row of `requirepass`.
+pub fn password_row(password: &[u8]) -> (Vec<u8>, Vec<u8>) {
+    (REQUIREPASS.to_vec(), User::unlimited(table(), password).encode())
+}
+
+/// The rows for the users that a node has in memory.
+pub fn rows_of(users: &Users, password: &[u8]) -> Rows {
+    let mut rows: Rows = users.all().iter().map(|(name, user)| user_row(name, user)).collect();
+    rows.extend([password_row(password)]);
+    rows.extend(users.deletions().all().iter().map(|(cause, name, at)| (gone_row(*cause, name), digits(*at))));
+    rows
+}
+
+/// The changes that turn `before` into `after`.
+pub fn difference(before: &Rows, after: &Rows) -> Changes {
+    let removed = before.keys().filter(|name| !after.contains_key(*name)).map(|name| (name.clone(), None));
+    let set = after.iter().filter(|(name, value)| before.get(*name) != Some(value));
+    removed.chain(set.map(|(name, value)| (name.clone(), Some(value.clone())))).collect()
+}
+
+/// Applies changes to rows.
+pub fn apply(rows: &mut Rows, changes: &Changes) {
+    for (name, value) in changes {
+        match value {
+            Some(value) => rows.insert(name.clone(), value.clone()),
+            None => rows.remove(name),
+        };
+    }
+}
+
+/// Dates the deletions among `changes` no earlier than `now`. The leader calls this, because its clock dates access keys.
+pub fn date_deletions(changes: &mut Changes, now: TimeMs) {
+    for (row, value) in changes {
+        if let (Some((Cause::Deleted | Cause::Missing, _)), Some(value)) = (parse_gone_row(row), value) {
+            *value = digits(time(value).max(now));
+        }
+    }
+}
+
+/// Applies changes of rows to the users in memory. Returns the connections that must close.
+///
+/// A user whose rules this release cannot parse is disabled.
+pub fn enforce(host: &dyn Host, changes: &Changes) -> Vec<u64> {
+    let (users, mut affected) = (host.users(), Affected::default());
+    let mut has_deletions = false;
+    // Before the users change, so that a new user never has the access keys of an earlier one.
+    for (row, value) in changes {
+        if let Some((cause, name)) = parse_gone_row(row) {
+            users.deletions().set(cause, name, value.as_deref().map(time));
+            has_deletions |= cause == Cause::Deleted;
+        }
+    }
+    for (name, value) in changes.iter().filter_map(|(row, value)| Some((row.strip_prefix(USER)?, value))) {
+        match value {
+            Some(value) => users.put(name, decode_or_disable(value), &mut affected),
+            None => affected.removed.extend(users.remove(name).then(|| name.to_vec())),
+        }
+    }
+    if has_deletions {
+        host.purge_access_keys();
+    }
+    affected_clients(host, &affected)
+}
+
+fn decode_or_disable(value: &[u8]) -> User {
+    User::decode(value, table()).unwrap_or_else(|| User::new(Defaults { table: table(), all_channels: false }))
+}
+
+fn needs_no_password(value: &[u8]) -> bool {
+    let user = decode_or_disable(value);
+    user.is_enabled() && user.is_open()
+}
+
+fn gone_row(cause: Cause, name: &[u8]) -> Vec<u8> {
+    [cause.keyword().as_bytes(), b"/", name].concat()
+}
+
+fn parse_gone_row(row: &[u8]) -> Option<(Cause, &[u8])> {
+    let name = |cause: Cause| row.strip_prefix(cause.keyword().as_bytes())?.strip_prefix(b"/");
+    Cause::ALL.into_iter().find_map(|cause| Some((cause, name(cause)?)))
+}
+
+fn digits(time: TimeMs) -> Vec<u8> {
+    time.0.to_string().into_bytes()
+}
+
+fn time(digits: &[u8]) -> TimeMs {
+    TimeMs(parse_i64(digits).unwrap_or(0))
+}
+
+/// The names and values of the users among `rows`.
+fn users_in(rows: &Rows) -> impl Iterator<Item = (&[u8], &Vec<u8>)> {
+    rows.iter().filter_map(|(row, value)| Some((row.strip_prefix(USER)?, value)))
+}
+
+/// Collects the changes of one edit.
+struct Editor<'r> {
+    rows: &'r Rows,
+    changes: Changes,
+    now: TimeMs,
+}
+
+impl Editor<'_> {
+    fn set(&mut self, row: &[u8], value: Option<&Vec<u8>>) {
+        if self.rows.get(row) == value {
+            self.changes.remove(row);
+        } else {
+            self.changes.insert(row.to_vec(), value.cloned());
+        }
+    }
+
+    /// Removes a user, if it exists, and records when.
+    fn remove_user(&mut self, name: &[u8], cause: Cause) {
+        let (rows, row) = (self.rows, [USER, name].concat());
+        if name == DEFAULT || !rows.contains_key(&row) {
+            return;
+        }
+        self.set(&row, None);
+        self.set(&[LAST_CHANGE, name].concat(), None);
+        let earlier = rows.get(&gone_row(cause, name));
+        if cause == Cause::Missing && earlier.is_some() {
+            // This user has taken the name of a missing one, whose keys must stay suspended.
+            self.set(&gone_row(Cause::Replaced, name), earlier);
+        }
+        // Later than every key of this user, even if the clock has not advanced.
+        let times = Cause::ALL.into_iter().filter_map(|cause| rows.get(&gone_row(cause, name)));
+        let at = times.map(|at| TimeMs(time(at).0.saturating_add(1))).fold(self.now, TimeMs::max);
+        self.set(&gone_row(cause, name), Some(&digits(at)));
+    }
+
+    /// Sets a user from a file. If the file did not have it `before`, a missing user is back.
+    fn load_user(&mut self, name: &[u8], value: &Vec<u8>, before: Option<&Rows>) {
+        let row = [USER, name].concat();
+        self.set(&row, Some(value));
+        if before.is_none_or(|before| !before.contains_key(&row)) {
+            self.set(&gone_row(Cause::Missing, name), None);
+        }
+    }
+
+    fn set_user(&mut self, name: &[u8], rules: &[Vec<u8>], all_channels: bool, once: bool) -> Result<(), String> {
+        let (row, last_change) = ([USER, name].concat(), [LAST_CHANGE, name].concat());
+        let defaults = Defaults { table: table(), all_channels };
+        let digest = |result: &[u8]| {
+            let parts = rules.iter().map(Vec::as_slice).chain([result]);
+            let add = |sum: Sha256, part: &[u8]| sum.chain_update((part.len() as u64).to_le_bytes()).chain_update(part);
+            parts.fold(Sha256::new(), add).finalize().to_vec()
+        };
+        let stored = self.rows.get(&row);
+        if once && stored.is_some_and(|stored| self.rows.get(&last_change) == Some(&digest(stored))) {
+            return Ok(());
+        }
+        let before = stored.map_or_else(|| User::new(defaults), |stored| decode_or_disable(stored));
+        let value = before.changed(rules, defaults).map_err(|error| rule_refusal(error).reply().to_string())?.encode();
+        if User::decode(&value, table()).is_none_or(|user| user.encode() != value) {
+            return Err("ERR these rules cannot be stored; remove the white space inside them".to_owned());
+        }
+        if once && stored != Some(&value) {
+            self.set(&last_change, Some(&digest(&value)));
+        }
+        self.set(&row, Some(&value));
+        Ok(())
+    }
+
+    fn configure(&mut self, before: Option<&Rows>, now: &Rows) {
+        let rows = self.rows;
+        for (name, value) in users_in(now) {
+            let is_changed = match before {
+                Some(before) => before.get(&[USER, name].concat()) != Some(value),
+                None => !rows.contains_key(&gone_row(Cause::Deleted, name)),
+            };
+            if is_changed {
+                self.load_user(name, value, before);
+            }
+        }
+        for (name, _) in before.into_iter().flat_map(users_in) {
+            if !now.contains_key(&[USER, name].concat()) {
+                self.remove_user(name, Cause::Missing);
+            }
+        }
+        let default_in = |rows: &Rows| rows.get(DEFAULT_USER).or_else(|| rows.get(REQUIREPASS)).cloned();
+        let Some(default) = default_in(now) else { return };
+        let is_protected = !needs_no_password(&default);
+        let is_changed = before.map_or(is_protected, |before| default_in(before).as_ref() != Some(&default));
+        // A node that was started with a password must not serve without one.
+        let is_exposed = is_protected && rows.get(DEFAULT_USER).is_some_and(|value| needs_no_password(value));
+        if is_changed || is_exposed {
+            self.set(DEFAULT_USER, Some(&default));
+            self.set(REQUIREPASS, now.get(REQUIREPASS));
+        }
+    }
+
+    fn forget_oldest_deletions(&mut self) {
+        let is_added = |(row, value): (&Vec<u8>, &Option<Vec<u8>>)| value.is_some() && parse_gone_row(row).is_some();
+        if !self.changes.iter().any(is_added) {
+            return;
+        }
+        let is_old = |row: &Vec<u8>| parse_gone_row(row).is_some() && !self.changes.contains_key(row);
+        let mut old: Vec<_> =
+            self.rows.iter().filter(|(row, _)| is_old(row)).map(|(row, at)| (time(at), row)).collect();
+        old.sort_unstable();
+        old.truncate(old.len().saturating_sub(DELETIONS_MAX));
+        self.changes.extend(old.into_iter().map(|(_, row)| (row.clone(), None)));
+    }
+}
+
+impl Edit {
+    /// The changes that this edit makes to `rows`. `configured` has the rows that this node's configuration defines.
+    ///
+    /// # Errors
+    /// An error reply.
+    pub fn changes(&self, rows: &Rows, configured: &Rows, now: TimeMs) -> Result<Changes, String> {
+        let mut editor = Editor { rows, changes: Changes::new(), now };
+        match self {
+            Edit::SetUser { name, rules, all_channels, ignores_repeat } => {
+                editor.set_user(name, rules, *all_channels, *ignores_repeat)?;
+            }
+            Edit::DeleteUsers(names) => names.iter().for_each(|name| editor.remove_user(name, Cause::Deleted)),
+            Edit::Load(loaded) => {
+                users_in(loaded).for_each(|(name, value)| editor.load_user(name, value, Some(configured)));
+                let removed = users_in(rows).filter(|(name, _)| !loaded.contains_key(&[USER, name].concat()));
+                removed.for_each(|(name, _)| editor.remove_user(name, Cause::Deleted));
+                if let Some(default) = rows.get(REQUIREPASS).filter(|_| !loaded.contains_key(DEFAULT_USER)) {
+                    editor.set(DEFAULT_USER, Some(default));
+                }
+            }
+            Edit::Password { password, .. } => {
+                let (row, value) = password_row(password);
+                if rows.get(&row) != Some(&value) {
+                    let mut user = decode_or_disable(rows.get(DEFAULT_USER).map_or(&[][..], Vec::as_slice));
+                    user.set_password(password);
+                    editor.set(DEFAULT_USER, Some(&user.encode()));
+                    editor.set(&row, Some(&value));
+                }
+            }
+            Edit::Configure { before, now } => editor.configure(before.as_ref(), now),
+        }
+        editor.forget_oldest_deletions();
+        Ok(editor.changes)
+    }
+}
+
+/// The result of an edit that has been stored.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Edited {
+    /// How many users it removed.
+    pub removed_count: usize,
+    /// The connection that asked for it must close after the reply.
+    pub closes: bool,
+}
+
+impl Edited {
+    /// The result of these changes.
+    pub fn of(changes: &Changes, closes: bool) -> Edited {
+        let removed = changes.iter().filter(|(row, value)| row.starts_with(USER) && value.is_none());
+        Edited { removed_count: removed.count(), closes }
+    }
+
+    /// Writes the reply to the command that made `edit`.
+    pub fn write(self, edit: &Edit, reply: &mut wire::reply::Reply<'_>) {
+        if matches!(edit, Edit::DeleteUsers(_)) { reply.count(self.removed_count) } else { reply.ok() }
+    }
+}

@@ -1,0 +1,491 @@
+//! The catalog: the users of a single node or of a whole cluster, as versioned rows in the journal (ADR 0036).
+//!
+//! ```text
+//! command at any node ─► edit ─► changes of version N ─► leader: journal, commit ─► all ALIVE members ─► reply
+//! ```
+//!
+//! A single node has no catalog until a command changes a user. A cluster has one once the feature `catalog` is enabled.
+//!
+//! Deliberately not here: what rows mean (`commands::acl::catalog`), and the messages (`cluster/catalog.rs`).
+//!
+//! Invariants:
+//! - A leader enforces the rows in its journal. A follower enforces the newest committed rows that it knows.
+//! - Changes of the configuration are enforced from the start, before they are committed.
+//! - The partition of the catalog is locked before [`State`].
+
+pub(crate) mod file;
+
+use crate::Server;
+use crate::cluster::catalog as members;
+use crate::host::ServerHost;
+use crate::users;
+use base::{DbId, TimeMs};
+use commands::Host;
+use commands::acl::catalog::{self as rows, Changes, Edit, Edited, REQUIREPASS, Rows, VERSION, version};
+use commands::engine::run::NO_SPACE;
+use config::SettingId;
+use keyspace::{Barred, Begin, CATALOG_PARTITION, Needs, Partition, Tx};
+use node::manifest::Features;
+use parking_lot::Mutex;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// Pause between two looks at this node's journal.
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// Pause before a failed write is repeated.
+const RETRY_AFTER: Duration = Duration::from_millis(500);
+/// How long a member without a copy of the catalog waits for one before it accepts clients.
+const FIRST_COPY_TIME_MAX: Duration = Duration::from_secs(10);
+/// The client ID of changes that no client has asked for.
+pub(crate) const NO_CLIENT: u64 = 0;
+
+/// A node's copy of the catalog.
+#[derive(Default)]
+pub(crate) struct Catalog {
+    state: Mutex<State>,
+    /// The `requirepass` of the users in memory, until there is a catalog. CONFIG SET changes the setting earlier.
+    pub(crate) own_password: Mutex<String>,
+    /// Held while this node makes an edit.
+    editing: tokio::sync::Mutex<()>,
+    /// The version that each member has confirmed to this node.
+    pub(crate) confirmed: Mutex<BTreeMap<u64, u64>>,
+}
+
+#[derive(Default)]
+struct State {
+    has_begun: bool,
+    /// The newest rows that this node knows to be committed.
+    committed: Arc<Rows>,
+    /// As `committed`, except on a leader, which includes its uncommitted changes.
+    current: Arc<Rows>,
+    /// The rows that the users in memory follow: `current` with `pending`. `None` until there is a catalog.
+    enforced: Option<Arc<Rows>>,
+    /// What this node's configuration defines.
+    configured: Rows,
+    /// The change of the configuration since the last start, until it is committed.
+    pending: Option<Edit>,
+    /// The file is older than this state.
+    is_unsaved: bool,
+    /// Clients that wait for their own edit, and whether each must close afterwards.
+    editors: BTreeMap<u64, bool>,
+}
+
+/// Why changes were not stored.
+pub(crate) enum Failure {
+    /// This node does not lead. Nothing was changed.
+    NotLeader,
+    /// An error reply.
+    Refused(String),
+}
+
+/// Keeps a client's connection open while it waits for an edit that may remove its user.
+pub(crate) struct EditorGuard<'h>(&'h ServerHost, u64);
+
+impl<'h> EditorGuard<'h> {
+    pub(crate) fn new(host: &'h ServerHost, client: u64) -> Self {
+        host.catalog.state.lock().editors.entry(client).or_default();
+        EditorGuard(host, client)
+    }
+
+    /// Returns whether the caller must close the connection.
+    pub(crate) fn finish(self) -> bool {
+        self.0.catalog.state.lock().editors.remove(&self.1) == Some(true)
+    }
+}
+
+impl Drop for EditorGuard<'_> {
+    fn drop(&mut self) {
+        if self.0.catalog.state.lock().editors.remove(&self.1) == Some(true) {
+            self.0.clients().kill(self.1);
+        }
+    }
+}
+
+fn unreadable(error: impl std::fmt::Display) -> String {
+    format!("ERR the users cannot be read from the journal: {error}")
+}
+
+impl ServerHost {
+    /// Whether changes of users go to the catalog.
+    pub(crate) fn uses_catalog(&self) -> bool {
+        let state = self.catalog.state.lock();
+        state.enforced.is_some() || (state.has_begun && self.node.features.is_enabled(Features::CATALOG))
+    }
+
+    /// Whether the users in memory come from the catalog.
+    pub(crate) fn follows_catalog(&self) -> bool {
+        self.catalog.state.lock().enforced.is_some()
+    }
+
+    /// The newest rows that this node knows to be committed.
+    pub(crate) fn committed_rows(&self) -> Arc<Rows> {
+        Arc::clone(&self.catalog.state.lock().committed)
+    }
+
+    /// The rows for the users in memory, from which a new catalog is made.
+    pub(crate) fn own_rows(&self) -> Rows {
+        rows::rows_of(&self.users, self.catalog.own_password.lock().as_bytes())
+    }
+
+    fn time(&self) -> TimeMs {
+        self.node.moment().now.max(TimeMs(self.wall_us() / 1_000))
+    }
+
+    /// The changes that `edit` makes to `rows`.
+    pub(crate) fn changes_of(&self, edit: &Edit, rows: &Rows) -> Result<Changes, String> {
+        let now = self.time();
+        edit.changes(rows, &self.catalog.state.lock().configured, now)
+    }
+
+    /// Makes the users in memory follow `current`.
+    fn enforce(&self, state: &mut State, current: Arc<Rows>) {
+        let mut wanted = Arc::clone(&current);
+        if let Some(pending) = &state.pending {
+            let changes = pending.changes(&current, &state.configured, self.time()).unwrap_or_default();
+            rows::apply(Arc::make_mut(&mut wanted), &changes);
+        }
+        state.is_unsaved |= state.enforced.is_none();
+        let before = state.enforced.take().unwrap_or_else(|| Arc::new(self.own_rows()));
+        for client in rows::enforce(self, &rows::difference(&before, &wanted)) {
+            match state.editors.get_mut(&client) {
+                Some(closes) => *closes = true,
+                None => _ = self.clients().kill(client),
+            }
+        }
+        (state.current, state.enforced) = (current, Some(wanted));
+    }
+
+    /// Takes committed rows from the journal or from another node, unless this node has newer ones.
+    pub(crate) fn accept_rows(&self, committed: Arc<Rows>) {
+        let mut state = self.catalog.state.lock();
+        if version(&state.committed) < version(&committed) {
+            state.committed = committed;
+            state.is_unsaved |= self.node.cluster.is_some();
+        }
+        // A former leader drops the changes that were not committed.
+        let follows = self.node.must_forward() && !self.node.leader_epoch().leads();
+        let is_outdated = follows || version(&state.current) <= version(&state.committed);
+        if is_outdated && !state.committed.is_empty() && state.current != state.committed {
+            let committed = Arc::clone(&state.committed);
+            self.enforce(&mut state, committed);
+        }
+        // A failure is retried by `maintain`.
+        drop(self.save(&mut state));
+    }
+
+    /// Writes the file if it is out of date.
+    fn save(&self, state: &mut State) -> std::io::Result<()> {
+        if !state.is_unsaved || state.enforced.is_none() {
+            return Ok(());
+        }
+        let configured = match &state.pending {
+            Some(Edit::Configure { before: Some(before), .. }) => before,
+            Some(_) => return Ok(()),
+            None => &state.configured,
+        };
+        let none = Rows::new();
+        let committed = if self.node.cluster.is_some() { &*state.committed } else { &none };
+        file::write(&self.settings.data_dir(), self.cluster_id(), configured, committed)?;
+        state.is_unsaved = false;
+        Ok(())
+    }
+
+    fn cluster_id(&self) -> [u8; 16] {
+        self.node.cluster.as_ref().map_or([0; 16], |cluster| cluster.members().cluster.0)
+    }
+
+    /// Records what a command has written to the configuration, or read from it. The next start then finds no change.
+    pub(crate) fn note_configured(&self, users: Option<Rows>, has_password: bool) {
+        let mut state = self.catalog.state.lock();
+        if let Some(users) = users {
+            state.configured.retain(|row, _| row == REQUIREPASS);
+            state.configured.extend(users.into_iter().filter(|(row, _)| row != REQUIREPASS));
+        }
+        if has_password {
+            state.configured.extend([rows::password_row(self.settings.password().unwrap_or_default().as_bytes())]);
+        }
+        state.is_unsaved = true;
+        drop(self.save(&mut state));
+    }
+
+    fn stored_version(&self, partition: &Partition) -> Result<u64, String> {
+        let digits = keyspace::catalog::row(partition, &self.node.journal, VERSION).map_err(unreadable)?;
+        Ok(digits.and_then(|digits| base::number::parse_u64(&digits)).unwrap_or(0))
+    }
+
+    fn stored_rows(&self, partition: &Partition) -> Result<Rows, String> {
+        keyspace::catalog::rows(partition, &self.node.journal).map_err(unreadable)
+    }
+
+    /// Enforces the rows in the journal. A member calls this before it serves as the leader.
+    pub(crate) fn enforce_stored_rows(&self) {
+        let partition = self.node.keyspace.lock(CATALOG_PARTITION);
+        match self.stored_rows(&partition) {
+            Ok(rows) if rows.is_empty() || !self.uses_catalog() => {}
+            Ok(rows) => self.enforce(&mut self.catalog.state.lock(), Arc::new(rows)),
+            Err(error) => tracing::error!(%error, "cannot read the catalog"),
+        }
+    }
+
+    /// Stores the changes that `edit` returns for the present rows. If there is no catalog yet, it begins with this node's
+    /// users. Returns the new rows and the changes.
+    fn write_rows(
+        &self,
+        tx: &mut Tx<'_>,
+        edit: impl FnOnce(&Rows) -> Result<Changes, String>,
+    ) -> Result<(Arc<Rows>, Changes), String> {
+        let stored = self.stored_rows(tx.catalog_partition())?;
+        let mut rows = if stored.is_empty() { self.own_rows() } else { stored.clone() };
+        let mut changes = edit(&rows)?;
+        rows::date_deletions(&mut changes, self.time());
+        rows::apply(&mut rows, &changes);
+        if rows != stored {
+            rows.insert(VERSION.to_vec(), (version(&stored) + 1).to_string().into_bytes());
+            let written = rows::difference(&stored, &rows);
+            let bytes: usize =
+                written.iter().map(|(row, value)| row.len() + value.as_ref().map_or(0, Vec::len) + 16).sum();
+            // The memory limit does not apply, and the reserve of a full disk is used: revoking a user must be possible.
+            if !u32::try_from(bytes + 1024).is_ok_and(|bytes| self.node.journal.has_reserve(bytes)) {
+                return Err(NO_SPACE.to_owned());
+            }
+            for (row, value) in &written {
+                tx.set_catalog_row(row, value.as_deref());
+            }
+        }
+        let rows = Arc::new(rows);
+        // During an upgrade, the rows are written before the feature is enabled.
+        if self.uses_catalog() {
+            self.enforce(&mut self.catalog.state.lock(), Arc::clone(&rows));
+        }
+        Ok((rows, changes))
+    }
+
+    /// Makes an edit inside MULTI. The other members receive it soon after the commit.
+    pub(crate) fn edit_in_transaction(&self, tx: &mut Tx<'_>, client: u64, edit: &Edit) -> Result<Edited, String> {
+        let editor = EditorGuard::new(self, client);
+        let written = self.write_rows(tx, |rows| self.changes_of(edit, rows));
+        self.conclude(edit, written.is_ok());
+        Ok(Edited::of(&written?.1, editor.finish()))
+    }
+
+    /// Brings this node's configuration in line with the outcome of an edit.
+    fn conclude(&self, edit: &Edit, is_stored: bool) {
+        match edit {
+            Edit::Load(loaded) if is_stored => self.note_configured(Some(loaded.clone()), false),
+            Edit::Password { password, previous } if !is_stored => {
+                if !rows::has_password(&self.committed_rows(), password)
+                    && let Err(error) = self.settings.set(previous)
+                {
+                    tracing::warn!(%error, "cannot restore the settings after a failed CONFIG SET");
+                }
+            }
+            _ => {}
+        }
+    }
+
+    /// As [`ServerHost::write_rows`] in a transaction of its own. Returns when that is durable and committed.
+    pub(crate) async fn commit_rows(
+        &self,
+        edit: impl FnOnce(&Rows) -> Result<Changes, String>,
+    ) -> Result<(Arc<Rows>, Changes), Failure> {
+        let node = &self.node;
+        let epoch = node.leader_epoch();
+        let (written, revealed) = {
+            let (moment, mut spare, mut garbage) = (node.moment(), Vec::new(), Vec::new());
+            let begin = Begin { db: DbId(0), now: moment.now, clock: moment.clock, no_touch: true };
+            let ids = [CATALOG_PARTITION];
+            let begun = Tx::begin_command(&node.keyspace, &node.journal, &ids, || Needs::Leader, begin, &mut spare);
+            let mut tx = begun.map_err(|barred| match barred {
+                Barred::Elsewhere => Failure::NotLeader,
+                Barred::Busy => Failure::Refused("BUSY A script is running. Try again.".to_owned()),
+            })?;
+            let written = self.write_rows(&mut tx, edit);
+            (written, tx.commit(&mut garbage).revealed)
+        };
+        let (rows, changes) = written.map_err(Failure::Refused)?;
+        let unknown = |error: String| Failure::Refused(format!("ERR the change may or may not be stored: {error}"));
+        node.settle(epoch, revealed).await.map_err(|error| unknown(error.to_string()))?;
+        if node.cluster.is_none() {
+            node.durable(revealed).await.map_err(|error| unknown(error.to_string()))?;
+        }
+        if self.uses_catalog() {
+            self.accept_rows(Arc::clone(&rows));
+        }
+        Ok((rows, changes))
+    }
+
+    /// Takes the rows in this node's journal, if they are committed and differ from what it enforces.
+    async fn follow_journal(&self) -> Result<(), String> {
+        let Some(cluster) = &self.node.cluster else { return Ok(()) };
+        let (rows, epoch, revealed) = {
+            let Some(partition) = self.node.keyspace.lock_within(CATALOG_PARTITION, Duration::from_millis(1)) else {
+                return Ok(());
+            };
+            let epoch = self.node.leader_epoch();
+            if !epoch.leads() && !cluster.is_readable() {
+                return Ok(());
+            }
+            let (stored, state) = (self.stored_version(&partition)?, self.catalog.state.lock());
+            if stored <= version(&state.committed) && version(&state.current) == version(&state.committed) {
+                return Ok(());
+            }
+            (self.stored_rows(&partition)?, epoch, partition.revealed)
+        };
+        if !epoch.leads() || self.node.settle(epoch, revealed).await.is_ok() {
+            self.accept_rows(Arc::new(rows));
+        }
+        Ok(())
+    }
+}
+
+async fn submit(server: &Arc<Server>, client: u64, edit: &Edit) -> Result<Edited, String> {
+    let host = server.server_host();
+    let editor = EditorGuard::new(host, client);
+    let mut edited = members::submit(server, client, edit).await?;
+    edited.closes |= editor.finish();
+    Ok(edited)
+}
+
+/// Commits the change of the configuration, if there is one. The caller holds `editing`.
+async fn commit_pending(server: &Arc<Server>) -> Result<(), String> {
+    let host = server.server_host();
+    let Some(pending) = host.catalog.state.lock().pending.clone() else { return Ok(()) };
+    let current = Arc::clone(&host.catalog.state.lock().current);
+    if !host.follows_catalog() || !host.changes_of(&pending, &current)?.is_empty() || has_changed(&pending) {
+        submit(server, NO_CLIENT, &pending).await?;
+    }
+    let mut state = host.catalog.state.lock();
+    (state.pending, state.is_unsaved) = (None, true);
+    let current = Arc::clone(&state.current);
+    host.enforce(&mut state, current);
+    drop(host.save(&mut state));
+    Ok(())
+}
+
+fn has_changed(pending: &Edit) -> bool {
+    !matches!(pending, Edit::Configure { before: Some(before), now } if before == now)
+}
+
+/// Makes an edit for a client. Returns when all ALIVE members enforce it.
+///
+/// # Errors
+/// An error reply.
+pub(crate) async fn edit(server: &Arc<Server>, client: u64, edit: &Edit) -> Result<Edited, String> {
+    let host = server.server_host();
+    let edited = async {
+        let _one_at_a_time = host.catalog.editing.lock().await;
+        commit_pending(server).await?;
+        submit(server, client, edit).await
+    };
+    let edited = edited.await;
+    host.conclude(edit, edited.is_ok());
+    edited
+}
+
+/// In a cluster, a node that is started without a password or without users does not remove those of the others.
+fn keep_omitted(host: &ServerHost, before: &Rows, now: &mut Rows) {
+    let is_set = |name| !host.settings.text(SettingId::of(name)).is_empty();
+    let (has_users, has_password) = (is_set("aclfile") || is_set("users"), is_set("requirepass"));
+    for (row, value) in before {
+        let is_omitted = match &row[..] {
+            REQUIREPASS => !has_password && now.get(row) != Some(value),
+            b"user/default" => !has_password && !now.contains_key(row),
+            _ => !has_users && !now.contains_key(row),
+        };
+        if is_omitted {
+            let row_name = row.escape_ascii();
+            tracing::warn!("this node's configuration no longer has `{row_name}`; the cluster keeps it");
+            now.insert(row.clone(), value.clone());
+        }
+    }
+}
+
+/// Enforces the stored catalog, together with what has changed in the configuration. Call it before clients connect.
+///
+/// # Errors
+/// A sentence that says what cannot be read.
+pub async fn begin(server: &Arc<Server>) -> Result<(), String> {
+    let host = server.server_host();
+    *host.catalog.own_password.lock() = host.settings.password().unwrap_or_default();
+    let saved = file::read(&host.settings.data_dir())?;
+    let mut now = users::configured_rows(&host.settings)?;
+    let mut before = saved.as_ref().map(|saved| saved.configured.clone());
+    let stored = match &host.node.cluster {
+        None => host.stored_rows(&host.node.keyspace.lock(CATALOG_PARTITION))?,
+        Some(_) => {
+            saved.filter(|saved| saved.cluster == host.cluster_id()).map_or_else(Rows::new, |saved| saved.committed)
+        }
+    };
+    if host.node.cluster.as_ref().is_some_and(|cluster| 1 < cluster.members().list().len()) {
+        // The configuration of a new member is no change.
+        let before = before.get_or_insert_with(|| now.clone());
+        keep_omitted(host, before, &mut now);
+    }
+    {
+        let mut state = host.catalog.state.lock();
+        let is_enabled = host.node.features.is_enabled(Features::CATALOG);
+        let may_exist = !stored.is_empty() || (host.node.cluster.is_some() && is_enabled);
+        state.pending = may_exist.then(|| Edit::Configure { before, now: now.clone() });
+        (state.has_begun, state.configured) = (true, now);
+        if !stored.is_empty() {
+            state.committed = Arc::new(stored);
+            let committed = Arc::clone(&state.committed);
+            host.enforce(&mut state, committed);
+        }
+    }
+    if host.node.cluster.is_none()
+        && let Err(error) = commit_pending(server).await
+    {
+        tracing::warn!(%error, "cannot store the changed users of the configuration; will retry");
+    }
+    tokio::spawn(follow(Arc::clone(server)));
+    tokio::spawn(maintain(Arc::clone(server)));
+    Ok(())
+}
+
+/// Waits until a new member has the users of its cluster, so that it does not accept those of its own configuration.
+pub async fn await_first_copy(server: &Server) {
+    let (host, begun) = (server.server_host(), tokio::time::Instant::now());
+    while host.node.cluster.is_some() && host.uses_catalog() && !host.follows_catalog() {
+        if FIRST_COPY_TIME_MAX < begun.elapsed() {
+            tracing::warn!("this node has not received the cluster's users; until then it uses its configured ones");
+            return;
+        }
+        tokio::time::sleep(POLL_INTERVAL / 5).await;
+    }
+}
+
+/// Follows a member's journal.
+async fn follow(server: Arc<Server>) {
+    let host = server.server_host();
+    while host.node.cluster.is_some() {
+        if host.uses_catalog()
+            && let Err(error) = host.follow_journal().await
+        {
+            tracing::error!(%error, "cannot read the catalog");
+            tokio::time::sleep(RETRY_AFTER).await;
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// Creates a new cluster's catalog, commits changes of the configuration, and repeats failed writes of the file.
+async fn maintain(server: Arc<Server>) {
+    let host = server.server_host();
+    loop {
+        let is_pending = host.catalog.state.lock().pending.is_some();
+        let leads = host.node.cluster.as_ref().is_some_and(node::cluster::Cluster::serves);
+        if is_pending && (leads || host.follows_catalog()) {
+            let _one_at_a_time = host.catalog.editing.lock().await;
+            if let Err(error) = commit_pending(&server).await {
+                tracing::debug!(%error, "cannot commit the configured users; will retry");
+            }
+        }
+        if let Err(error) = host.save(&mut host.catalog.state.lock()) {
+            tracing::debug!(%error, "cannot write the file CATALOG; will retry");
+        }
+        let awaits_copy = is_pending && !host.follows_catalog();
+        tokio::time::sleep(if awaits_copy { POLL_INTERVAL / 5 } else { RETRY_AFTER }).await;
+    }
+}

@@ -1,0 +1,294 @@
+//! Sends changes of the catalog to the leader, and the committed catalog to the other members.
+//!
+//! ```text
+//! message   bytes:u32 kind:u8 body                    big-endian; rows and changes as in `catalog/file.rs`
+//! PROPOSE   version:u64 client:u64 changes         ─► STORED closes:u8 rows, ROWS (the version is not the leader's), or REFUSED
+//! PUSH      rows                                   ─► STORED
+//! DESCRIBE                                         ─► ROWS: the member's own users, before the upgrade
+//! ```
+//!
+//! Invariants: the leader applies changes only to the version for which they were computed. Only committed rows are pushed.
+
+use super::handshake::{self, Purpose};
+use super::view::view;
+use crate::Server;
+use crate::catalog::file::{put_changes, put_rows, read_changes, read_rows};
+use crate::catalog::{EditorGuard, Failure};
+use crate::executor::NO_LEADER;
+use crate::socket::Stream;
+use base::{Reader, Truncated};
+use commands::acl::catalog::{Changes, Edit, Edited, Rows, USER, VERSION, difference, version};
+use commands::engine::cluster::MemberState;
+use node::cluster::Cluster;
+use replication::MemberId;
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep, timeout};
+
+// The numbers are sent between nodes: never reuse one.
+const PROPOSE: u8 = 1;
+const PUSH: u8 = 2;
+const DESCRIBE: u8 = 3;
+const STORED: u8 = 4;
+const ROWS: u8 = 5;
+const REFUSED: u8 = 6;
+const NOT_LEADER: u8 = 7;
+
+/// Longest wait for a leader.
+const LEADER_TIME_MAX: Duration = Duration::from_secs(10);
+/// Longest wait for a member's answer. A member that does not answer at all is no longer ALIVE by then.
+const ANSWER_TIME_MAX: Duration = Duration::from_secs(4);
+/// Pause before another attempt.
+const RETRY_AFTER: Duration = Duration::from_millis(50);
+/// Pause between two checks for members with an old catalog.
+const CHECK_INTERVAL: Duration = Duration::from_millis(250);
+/// Most differences that a refused upgrade lists.
+const LISTED_MAX: usize = 10;
+
+async fn send(stream: &mut Stream, message: &[u8]) -> io::Result<()> {
+    let bytes = u32::try_from(message.len()).map_err(|_| io::ErrorKind::InvalidInput)?;
+    stream.write_all(&[&bytes.to_be_bytes()[..], message].concat()).await?;
+    stream.flush().await
+}
+
+async fn receive(stream: &mut Stream) -> io::Result<(u8, Vec<u8>)> {
+    let (bytes, kind, mut body) = (stream.read_u32().await?.saturating_sub(1), stream.read_u8().await?, Vec::new());
+    let read = (&mut *stream).take(u64::from(bytes)).read_to_end(&mut body).await?;
+    if read < bytes as usize { Err(io::ErrorKind::UnexpectedEof.into()) } else { Ok((kind, body)) }
+}
+
+fn malformed(_: Truncated) -> io::Error {
+    io::ErrorKind::InvalidData.into()
+}
+
+fn with_rows(kind: u8, rows: &Rows) -> Vec<u8> {
+    let mut message = vec![kind];
+    put_rows(&mut message, rows);
+    message
+}
+
+async fn dial(server: &Server, id: MemberId) -> io::Result<Stream> {
+    let member = server.node.cluster.as_ref().and_then(|cluster| cluster.members().get(id).cloned());
+    let (member, credentials) = member.zip(server.cluster_credentials()).ok_or(io::ErrorKind::NotFound)?;
+    timeout(ANSWER_TIME_MAX, handshake::dial_member(&member, credentials, Purpose::Catalog)).await?
+}
+
+async fn exchange(mut stream: Stream, message: &[u8], time_max: Duration) -> io::Result<(u8, Vec<u8>)> {
+    let exchanged = async {
+        send(&mut stream, message).await?;
+        receive(&mut stream).await
+    };
+    timeout(time_max, exchanged).await?
+}
+
+/// Has the leader commit an edit, and returns when all ALIVE members enforce it. The error is a reply.
+pub(crate) async fn submit(server: &Arc<Server>, client: u64, edit: &Edit) -> Result<Edited, String> {
+    let (host, begun) = (server.server_host(), Instant::now());
+    let mut rows = host.committed_rows();
+    while begun.elapsed() < LEADER_TIME_MAX {
+        match host.commit_rows(|rows| host.changes_of(edit, rows)).await {
+            Ok((rows, changes)) => return spread(server, &rows).await.map(|()| Edited::of(&changes, false)),
+            Err(Failure::Refused(error)) => return Err(error),
+            Err(Failure::NotLeader) => {}
+        }
+        let leader = server.node.cluster.as_ref().and_then(|cluster| cluster.leader().filter(|id| *id != cluster.me()));
+        if let Some(leader) = leader
+            && let Ok(stream) = dial(server, leader).await
+        {
+            // An edit that fails here may succeed on the leader's newer rows.
+            let changes = host.changes_of(edit, &rows);
+            let mut message = [&[PROPOSE][..], &version(&rows).to_be_bytes(), &client.to_be_bytes()].concat();
+            put_changes(&mut message, changes.as_ref().unwrap_or(&Changes::new()));
+            let unknown =
+                |error| format!("ERR the change may or may not be stored: the leader did not answer: {error}");
+            match exchange(stream, &message, LEADER_TIME_MAX + ANSWER_TIME_MAX).await.map_err(unknown)? {
+                (STORED, closes) => {
+                    let changes = changes?;
+                    // The leader does not wait for this node unless it is ALIVE.
+                    let (closes, committed) = closes.split_first().unwrap_or((&0, &[]));
+                    host.accept_rows(Arc::new(
+                        read_rows(&mut Reader::new(committed)).map_err(malformed).map_err(unknown)?,
+                    ));
+                    return Ok(Edited::of(&changes, *closes != 0));
+                }
+                (ROWS, newer) => {
+                    rows = Arc::new(read_rows(&mut Reader::new(&newer)).map_err(malformed).map_err(unknown)?);
+                    continue;
+                }
+                (NOT_LEADER, _) => {}
+                (_, error) => return Err(String::from_utf8_lossy(&error).into_owned()),
+            }
+        }
+        sleep(RETRY_AFTER).await;
+    }
+    Err(NO_LEADER.to_owned())
+}
+
+/// Answers another node.
+pub(super) async fn serve(server: &Arc<Server>, mut stream: Stream) -> io::Result<()> {
+    let (host, (kind, body)) = (server.server_host(), timeout(LEADER_TIME_MAX, receive(&mut stream)).await??);
+    let mut reader = Reader::new(&body);
+    let answer = match kind {
+        PROPOSE => {
+            let mut number = || reader.array().map(u64::from_be_bytes).map_err(malformed);
+            let (expected, client) = (number()?, number()?);
+            answer_proposal(server, expected, client, read_changes(&mut reader).map_err(malformed)?).await
+        }
+        PUSH => {
+            host.accept_rows(Arc::new(read_rows(&mut reader).map_err(malformed)?));
+            vec![STORED]
+        }
+        DESCRIBE => with_rows(ROWS, &host.own_rows()),
+        _ => return Err(io::ErrorKind::InvalidData.into()),
+    };
+    send(&mut stream, &answer).await
+}
+
+async fn answer_proposal(server: &Arc<Server>, expected: u64, client: u64, changes: Changes) -> Vec<u8> {
+    let host = server.server_host();
+    if !host.uses_catalog() {
+        return vec![NOT_LEADER];
+    }
+    let (editor, mut is_current) = (EditorGuard::new(host, client), false);
+    let committed = host.commit_rows(|rows| {
+        is_current = expected != 0 && expected == version(rows);
+        Ok(if is_current { changes } else { Changes::new() })
+    });
+    let refused = |error: String| [&[REFUSED][..], error.as_bytes()].concat();
+    match committed.await {
+        Ok((rows, _)) if !is_current => with_rows(ROWS, &rows),
+        Ok((rows, _)) => match spread(server, &rows).await {
+            Ok(()) => [vec![STORED], with_rows(u8::from(editor.finish()), &rows)].concat(),
+            Err(error) => refused(error),
+        },
+        Err(Failure::NotLeader) => vec![NOT_LEADER],
+        Err(Failure::Refused(error)) => refused(error),
+    }
+}
+
+/// The members that may be running, and have not confirmed this version.
+fn lagging(server: &Server, wanted: u64) -> Vec<u64> {
+    let Some(view) = view(&server.node, &server.settings) else { return Vec::new() };
+    let confirmed = server.server_host().catalog.confirmed.lock();
+    // After an election, members are UNKNOWN for up to a second.
+    let running =
+        view.members.iter().filter(|member| matches!(member.state, MemberState::Alive | MemberState::Unknown));
+    let lags = |id: &u64| *id != view.me && confirmed.get(id).is_none_or(|version| *version < wanted);
+    running.map(|member| member.id).filter(lags).collect()
+}
+
+/// Sends committed rows to the members, and waits until each has confirmed them or is no longer ALIVE.
+async fn spread(server: &Arc<Server>, rows: &Rows) -> Result<(), String> {
+    let (wanted, begun) = (version(rows), Instant::now());
+    let (mut pushes, mut asked) = (JoinSet::new(), Vec::new());
+    loop {
+        let lagging = lagging(server, wanted);
+        let Some(first) = lagging.first() else { return Ok(()) };
+        if ANSWER_TIME_MAX < begun.elapsed() {
+            return Err(format!("ERR the change is stored, but member {first} has not confirmed it yet"));
+        }
+        for id in lagging {
+            if !asked.contains(&id) {
+                asked.push(id);
+                pushes.spawn(push(Arc::clone(server), id, wanted, with_rows(PUSH, rows)));
+            }
+        }
+        if let Ok(None) = timeout(RETRY_AFTER, pushes.join_next()).await {
+            sleep(RETRY_AFTER).await;
+        }
+    }
+}
+
+/// Sends rows to a member until it confirms them.
+async fn push(server: Arc<Server>, id: u64, version: u64, message: Vec<u8>) {
+    loop {
+        if let Ok(stream) = dial(&server, MemberId(id)).await
+            && let Ok((STORED, _)) = exchange(stream, &message, ANSWER_TIME_MAX).await
+        {
+            let mut confirmed = server.server_host().catalog.confirmed.lock();
+            let known = confirmed.entry(id).or_default();
+            *known = version.max(*known);
+            return;
+        }
+        sleep(CHECK_INTERVAL).await;
+    }
+}
+
+/// While this node leads, sends the catalog to members that have returned or joined.
+pub(super) async fn maintain(server: Arc<Server>) {
+    loop {
+        sleep(CHECK_INTERVAL).await;
+        let rows = server.server_host().committed_rows();
+        if !rows.is_empty() && !server.must_forward() {
+            // The next turn tries again.
+            drop(spread(&server, &rows).await);
+        }
+    }
+}
+
+/// The users with which the catalog of an upgraded cluster begins: those of the member `from`, or else those that all
+/// members have. The error lists the differences.
+pub(super) async fn initial_rows(server: &Server, cluster: &Cluster, from: Option<u64>) -> Result<Rows, String> {
+    let (me, members) = (cluster.me(), cluster.members());
+    let own = server.server_host().own_rows();
+    let rows_at = async |id: MemberId| {
+        if id == me {
+            return Ok(own.clone());
+        }
+        let (_, rows) = exchange(dial(server, id).await?, &[DESCRIBE], ANSWER_TIME_MAX).await?;
+        read_rows(&mut Reader::new(&rows)).map_err(malformed)
+    };
+    let unreachable = |id: MemberId, error: io::Error| format!("member {id} cannot be reached: {error}");
+    if let Some(from) = from.map(MemberId) {
+        members.get(from).ok_or_else(|| format!("there is no member {from}"))?;
+        return rows_at(from).await.map_err(|error| unreachable(from, error));
+    }
+    let mut differences = Vec::new();
+    for id in members.list().iter().map(|member| member.id) {
+        for (row, value) in difference(&own, &rows_at(id).await.map_err(|error| unreachable(id, error))?) {
+            let Some(name) = row.strip_prefix(USER).map(<[u8]>::escape_ascii) else { continue };
+            differences.push(match (value, own.contains_key(&row)) {
+                (None, _) => format!("user '{name}' is on member {me} but not on member {id}"),
+                (_, false) => format!("user '{name}' is on member {id} but not on member {me}"),
+                (_, true) => format!("user '{name}' differs between members {me} and {id}"),
+            });
+        }
+    }
+    if differences.is_empty() {
+        return Ok(own);
+    }
+    if LISTED_MAX < differences.len() {
+        let more = differences.split_off(LISTED_MAX).len();
+        differences.push(format!("{more} more differences"));
+    }
+    Err(format!(
+        "{}. Make the users equal, or keep those of one member with `larder cluster upgrade --from MEMBER`",
+        differences.join("; ")
+    ))
+}
+
+/// Stores the first catalog. It takes effect when the feature is enabled.
+pub(super) async fn store_initial_rows(server: &Server, rows: &Rows) -> Result<(), String> {
+    let replace = |present: &Rows| {
+        let mut changes = difference(present, rows);
+        changes.remove(VERSION);
+        Ok(changes)
+    };
+    match server.server_host().commit_rows(replace).await {
+        Ok(_) => Ok(()),
+        Err(Failure::NotLeader) => Err("another member leads now; try again".to_owned()),
+        Err(Failure::Refused(error)) => Err(error),
+    }
+}
+
+/// Enforces the first catalog on all members.
+pub(super) async fn activate(server: &Arc<Server>) -> Result<(), String> {
+    match server.server_host().commit_rows(|_| Ok(Changes::new())).await {
+        Ok((rows, _)) => spread(server, &rows).await,
+        // The next leader does it.
+        Err(_) => Ok(()),
+    }
+}
