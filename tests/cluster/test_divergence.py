@@ -191,7 +191,9 @@ def test_a_difference_in_any_type_is_found(start_cluster):
     expected = all_consistent(cluster) | {node.number: ("diverged", len(differing) + 1)}
     report = verify(node)
     assert results(report) == expected
-    assert (as_dict(report)["keys-compared"], as_dict(report)["keys-skipped"]) == (len(many) + len(differing), 0)
+    # The catalog has three rows: its version, the default user and `requirepass`.
+    compared = len(many) + len(differing) + 3
+    assert (as_dict(report)["keys-compared"], as_dict(report)["keys-skipped"]) == (compared, 0)
 
     # The same in the journal only, and with the wrong data on the leader.
     cluster.make_leader(node)
