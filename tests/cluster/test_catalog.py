@@ -1,25 +1,15 @@
 """Users and passwords are the same on all members, and survive restarts."""
 
-import contextlib
 import stat
 
-from tests.harness import Connection, Server, wait_until
-from tests.harness.cluster import needs_stable_leader
+import pytest
+
+from tests.harness import wait_until
+from tests.harness.catalog import accepts, change
+from tests.harness.cluster import Cluster, needs_stable_leader
 from tests.harness.features import start_pending_cluster, wait_until_upgraded
 
 ALL = ["~*", "&*", "+@all"]
-
-
-def accepts(server: Server, user: str, password: str) -> bool:
-    with contextlib.closing(Connection(server.port, server.host)) as connection:
-        reply = connection.call("AUTH", user, password)
-    assert reply == b"OK" or "WRONGPASS" in str(reply), reply
-    return reply == b"OK"
-
-
-def change(node: Server, *command: object) -> None:
-    """Repeats a change that an election has interrupted."""
-    wait_until(lambda: not isinstance(node.call(*command), Exception), f"{command} succeeds", ignore=OSError)
 
 
 def is_closed(connection) -> bool:
@@ -153,3 +143,22 @@ def test_users_change_in_a_transaction_but_not_by_a_refused_config_set(server):
         assert connection.pipeline(commands)[-1] == [b"OK", 1]
     assert "Unknown option" in str(server.call("CONFIG", "SET", "requirepass", "pw", "nonsense", 1))
     assert accepts(server, "default", "other")
+
+
+@pytest.mark.netns
+def test_a_user_is_deleted_on_a_full_disk():
+    with Cluster(size=1) as cluster:
+        (node,) = cluster.nodes
+        if node.disk is None:
+            pytest.skip("loop devices are not available")
+        change(node, "ACL", "SETUSER", "ann", "on", ">pw")
+        node.disk.fill()
+        with node.connect() as connection:
+            wait_until(lambda: connection.call("SET", "ballast", "x" * 500_000) != b"OK", "writes are refused")
+        assert node.call("ACL", "DELUSER", "ann") == 1
+        assert not accepts(node, "ann", "pw")
+        node.kill()
+        node.disk.repair()
+        node.start()
+        cluster.wait_until_serving()
+        assert not accepts(node, "ann", "pw")

@@ -73,11 +73,13 @@ pub struct Setting {
     pub summary: &'static str,
 }
 
-/// When a setting can change.
+/// When a setting can change, and on which nodes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Reload {
-    /// At any time by CONFIG SET.
+    /// At any time by CONFIG SET, on the node that receives the command.
     Live,
+    /// At any time by CONFIG SET, on all nodes: it is a *cluster setting*. All others are *node settings*.
+    Shared,
     /// Only at start, unless running code has registered with `on_change`.
     Start,
     /// Only at start. CONFIG SET answers "protected", as Redis does for names of files and directories.
@@ -151,6 +153,11 @@ impl Setting {
     /// Whether its value must not be shown.
     pub fn is_secret(&self) -> bool {
         self.effect == Effect::Secret
+    }
+
+    /// Whether all nodes of a cluster have the same value.
+    pub fn is_shared(&self) -> bool {
+        self.reload == Reload::Shared
     }
 
     /// Whether it has an effect. Only then it has a flag and an environment variable.

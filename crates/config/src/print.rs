@@ -78,10 +78,11 @@ fn rows_of(group: Group) -> impl Iterator<Item = &'static Setting> {
 }
 
 fn reference_row(row: &Setting) -> String {
-    let reload = if row.reload == Reload::Live { "yes" } else { "no" };
+    let reload = if matches!(row.reload, Reload::Live | Reload::Shared) { "yes" } else { "no" };
+    let scope = if row.is_shared() { "cluster" } else { "node" };
     let others = row.also.iter().fold(String::new(), |text, name| text + &format!(" (CONFIG also: `{name}`)"));
     let (name, values, default) = (row.name, values_of(row), shown_default(row));
-    format!("| `{name}` | {values} | {default} | {reload} | {}{others} |\n", row.summary)
+    format!("| `{name}` | {values} | {default} | {reload} | {scope} | {}{others} |\n", row.summary)
 }
 
 fn accepted_row(row: &Setting) -> String {
@@ -152,6 +153,8 @@ file, and the parameter `log-level` of CONFIG GET and CONFIG SET.
   byte-order mark, be encoded in UTF-16, and use LF, CR LF or CR line endings.
 - **Live settings** can be changed with CONFIG SET while the server runs. CONFIG REWRITE writes such changes into the
   file and keeps everything else in it.
+- **The scope** matters in a cluster. A `node` setting applies to one node. A `cluster` setting has the same value on all
+  nodes, and a change by CONFIG SET survives restarts; see [cluster settings](cluster.md#cluster-settings).
 
 ## Reading secrets from files
 
@@ -205,7 +208,7 @@ GETVER. ACL rules use the old names. COMMAND does not list renamed commands, and
 The console and the `larder` subcommands use the old names. In a cluster, give all nodes the same setting.
 ";
 
-const TABLE_HEAD: &str = "| setting | values | default | live | description |\n|---|---|---|---|---|\n";
+const TABLE_HEAD: &str = "| setting | values | default | live | scope | description |\n|---|---|---|---|---|---|\n";
 
 const COMPATIBILITY: &str = "
 ## Accepted for compatibility

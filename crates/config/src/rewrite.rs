@@ -63,7 +63,7 @@ impl Settings {
         let file = ConfigFile::read(path.to_owned()).map_err(RewriteError::Unreadable)?;
         let changes: Vec<(SettingId, Value)> = SettingId::all()
             .map(|id| (id, self.entry(id)))
-            .filter(|(_, entry)| entry.source == Source::Runtime)
+            .filter(|(_, entry)| matches!(entry.source, Source::Runtime | Source::Cluster))
             .map(|(id, entry)| (id, entry.value))
             .collect();
         let text = if redis_conf::is_redis_conf(&file) {

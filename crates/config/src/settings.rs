@@ -42,6 +42,8 @@ pub enum Source {
     Flag,
     /// CONFIG SET.
     Runtime,
+    /// The catalog of the node's cluster.
+    Cluster,
 }
 
 impl fmt::Display for Source {
@@ -52,6 +54,7 @@ impl fmt::Display for Source {
             Source::Environment(variable) => write!(f, "environment {variable}"),
             Source::Flag => f.write_str("flag"),
             Source::Runtime => f.write_str("CONFIG SET"),
+            Source::Cluster => f.write_str("cluster"),
         }
     }
 }
@@ -197,6 +200,32 @@ impl Settings {
         self.apply(requested, &Source::Runtime)
     }
 
+    /// Checks the arguments of CONFIG SET, and returns the row and the value of each pair. Changes nothing.
+    ///
+    /// # Errors
+    /// The first change that is not possible.
+    pub fn check<N: AsRef<[u8]>, V: AsRef<[u8]>>(&self, pairs: &[(N, V)]) -> Result<Vec<(SettingId, Value)>, SetError> {
+        Ok(self.requested_changes(pairs)?.into_iter().map(|change| (change.id, change.value)).collect())
+    }
+
+    /// Gives a setting its cluster's value. Returns whether that is a change.
+    ///
+    /// # Errors
+    /// This release does not accept the value. Nothing was changed.
+    pub fn adopt(&self, id: SettingId, text: &[u8]) -> Result<bool, SetError> {
+        let _one_at_a_time = self.change.lock();
+        let requested = self.requested_changes(&[(id.row().name, text)])?;
+        if requested.iter().all(|change| change.value == self.entry(id).value) {
+            return Ok(false);
+        }
+        self.apply(requested, &Source::Cluster).map(|_| true)
+    }
+
+    /// Whether a flag or a variable has set it, so that its line in the file has no effect.
+    pub fn overrides_file(&self, id: SettingId) -> bool {
+        matches!(self.started_with[id.index()].source, Source::Flag | Source::Environment(_))
+    }
+
     /// Reverts all changes made by CONFIG SET.
     ///
     /// # Errors
@@ -254,7 +283,7 @@ impl Settings {
         let is_hooked = || self.hooks.read().iter().any(|(other, _)| *other == id);
         let is_same = || row.kind.spelled(&self.entry(id).value, spelling).as_bytes() == text;
         match row.reload {
-            Reload::Live => Ok(()),
+            Reload::Live | Reload::Shared => Ok(()),
             Reload::Start if is_hooked() || is_same() => Ok(()),
             Reload::Start => Err(refused(name, "can't set immutable config")),
             Reload::Protected if spelling == Spelling::Larder && is_same() => Ok(()),

@@ -7,7 +7,7 @@
 use self::cluster::CLUSTER;
 use crate::Effect::{Real, Secret};
 use crate::Group::{Memory, Network, Observability, Security, Storage};
-use crate::Reload::{Live, Protected, Start};
+use crate::Reload::{Live, Protected, Shared, Start};
 use crate::choices::{CHANNEL_DEFAULTS, LOG_FORMATS, LOG_LEVELS, POLICIES, RDB_VERSION_CHECKS, SYNC, TLS_AUTH_CLIENTS};
 use crate::kind::Kind;
 use crate::{Setting, special};
@@ -97,7 +97,7 @@ const NODE_SETTINGS: &[Setting] = &[
         also: &[],
         kind: Kind::Words(special::origins),
         default: "",
-        reload: Live,
+        reload: Shared,
         effect: Real,
         group: Network,
         summary: "Origins allowed to send cross-origin (CORS) requests; `*` allows all, empty allows none",
@@ -107,7 +107,7 @@ const NODE_SETTINGS: &[Setting] = &[
         also: &[],
         kind: Kind::Words(special::domains),
         default: "",
-        reload: Live,
+        reload: Shared,
         effect: Real,
         group: Network,
         summary: "Domains for virtual-hosted-style S3 requests, in which the bucket is a subdomain; `localhost` is always included",
@@ -157,7 +157,7 @@ const NODE_SETTINGS: &[Setting] = &[
         also: &[],
         kind: Kind::Integer { min: 1, max: 86_400 },
         default: "20",
-        reload: Live,
+        reload: Shared,
         effect: Real,
         group: Network,
         summary: "Seconds between attempts to deliver the writes in the hustdb binlog",
@@ -167,7 +167,7 @@ const NODE_SETTINGS: &[Setting] = &[
         also: &[],
         kind: Kind::Integer { min: 1, max: u32::MAX as i64 },
         default: "950400",
-        reload: Live,
+        reload: Shared,
         effect: Real,
         group: Network,
         summary: "Seconds after which an undelivered write in the hustdb binlog is discarded",
@@ -307,7 +307,7 @@ const NODE_SETTINGS: &[Setting] = &[
         also: &[],
         kind: Kind::Integer { min: 1, max: 86_400 },
         default: "180",
-        reload: Live,
+        reload: Shared,
         effect: Real,
         group: Network,
         summary: "Timeout in seconds for `evget`, `evsub`, `do_get` and `do_post` of the hustmq HA API",
@@ -437,7 +437,7 @@ const NODE_SETTINGS: &[Setting] = &[
         also: &[],
         kind: Kind::Words(special::notify_events),
         default: "",
-        reload: Live,
+        reload: Shared,
         effect: Real,
         group: Network,
         summary: "Classes of keyspace notifications to publish, with the same letters as in Redis; empty disables them",
@@ -567,7 +567,7 @@ const NODE_SETTINGS: &[Setting] = &[
         also: &[],
         kind: Kind::Choice(RDB_VERSION_CHECKS),
         default: "strict",
-        reload: Live,
+        reload: Shared,
         effect: Real,
         group: Storage,
         summary: "RDB versions that RESTORE accepts: `strict` accepts known versions, `relaxed` accepts any version if the value's type is known",
@@ -577,7 +577,7 @@ const NODE_SETTINGS: &[Setting] = &[
         also: &[],
         kind: Kind::Bytes { min: 0, max: i64::MAX },
         default: "4096",
-        reload: Live,
+        reload: Shared,
         effect: Real,
         group: Memory,
         summary: "Maximum size of a block of stream entries; 0 means one megabyte, which is also the upper limit",
@@ -587,7 +587,7 @@ const NODE_SETTINGS: &[Setting] = &[
         also: &[],
         kind: Kind::Integer { min: 0, max: i64::MAX },
         default: "100",
-        reload: Live,
+        reload: Shared,
         effect: Real,
         group: Memory,
         summary: "Maximum number of entries in a stream block; XTRIM ~ removes whole blocks; 0 means no limit",
@@ -606,13 +606,13 @@ const NODE_SETTINGS: &[Setting] = &[
         name: "lua-enable-insecure-api",
         kind: Kind::Flag,
         default: "no",
-        reload: Live,
+        reload: Shared,
         summary: "Allow Lua scripts to use `getfenv`, `setfenv` and `newproxy`, with which scripts can affect each other",
         ..SECURITY
     },
     Setting {
         name: "requirepass",
-        reload: Live,
+        reload: Shared,
         effect: Secret,
         summary: "Password of the default user; empty means no password. Flags are visible to other users of the machine, so prefer the environment variable or the configuration file",
         ..SECURITY
@@ -657,7 +657,7 @@ const NODE_SETTINGS: &[Setting] = &[
         name: "acl-pubsub-default",
         kind: Kind::Choice(CHANNEL_DEFAULTS),
         default: "resetchannels",
-        reload: Live,
+        reload: Shared,
         summary: "Default Pub/Sub permissions of a new user: all channels or none",
         ..SECURITY
     },
@@ -766,6 +766,7 @@ const NODE_SETTINGS: &[Setting] = &[
         name: "busy-reply-threshold",
         also: &["lua-time-limit"],
         default: "5000",
+        reload: Shared,
         summary: "Milliseconds that a script may run before other clients receive BUSY and the script can be killed; 0 means no limit",
         ..MONITORING
     },

@@ -56,6 +56,7 @@ const SCRIPTS_GRACE: Duration = Duration::from_secs(5);
 
 /// Runs the server until it is asked to stop.
 pub fn serve(loaded: Loaded) -> Exit {
+    data_dir::create_private_files();
     let settings = Arc::new(loaded.settings);
     let log = logging::start(settings.log_format(), settings.log_level());
     settings.on_change(SettingId::of("log-level"), move |value| {
@@ -109,6 +110,7 @@ pub fn serve(loaded: Loaded) -> Exit {
         Ok(cluster::OpenedNode { node, membership }) => (Arc::new(node), membership),
         Err(exit) => return exit,
     };
+    data_dir::restrict_journal(&settings.data_dir());
     let archiver = Archiver::start(&node, &settings);
     let running = Arc::clone(&node).start();
     let inputs = Inputs { reserved, membership, signals };
@@ -211,7 +213,12 @@ async fn serve_node(
     }
     let begun = membership.map(|membership| cluster::start(&server, membership)).transpose();
     if begun.is_ok() {
-        catalog::await_first_copy(&server).await;
+        tokio::select! {
+            () = catalog::await_first_copy(&server) => {}
+            exit = wait_for_stop(&server, &mut signals) => {
+                return Stopped { exit, checkpoint: false, scripts, restarts: server.wants_restart() };
+            }
+        }
     }
     // This node keeps sending heartbeats until the end of this function.
     let _lines = match begun.and_then(|lines| listener::open(&server, reserved).map(|()| lines)) {
@@ -230,7 +237,7 @@ async fn serve_node(
     tokio::spawn(Arc::clone(&server.tls).follow(Arc::clone(&server.settings)));
     opening.done(Arc::new(service::host::NodeMetrics::new(&server)));
     supervisor::notify(supervisor::State::Ready);
-    let exit = wait_for_stop(&server, signals).await;
+    let exit = wait_for_stop(&server, &mut signals).await;
     supervisor::notify(supervisor::State::Stopping);
     if let Some(cluster) = &node.cluster {
         // Clients continue with another leader while this node finishes. A slow script would prevent that, and ends anyway.
@@ -310,7 +317,7 @@ fn listen_admin(settings: &Settings, opening: &Arc<Opening>, tls: &Arc<Tls>) -> 
     Ok(())
 }
 
-async fn wait_for_stop(server: &Server, mut signals: StopSignals) -> Exit {
+async fn wait_for_stop(server: &Server, signals: &mut StopSignals) -> Exit {
     tokio::select! {
         () = signals.received() => {}
         () = server.stopped() => tracing::info!("stopping on SHUTDOWN"),

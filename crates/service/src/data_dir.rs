@@ -11,6 +11,7 @@ use config::shell_word;
 use env::{Disk, LockError, RealDisk};
 use node::{OpenError, inspect};
 use std::io::{Error, ErrorKind};
+use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -25,6 +26,27 @@ pub fn create(data_dir: &Path) -> Result<Arc<dyn Disk>, OpenError> {
     match RealDisk::open(data_dir) {
         Ok(disk) => Ok(Arc::new(disk)),
         Err(error) => Err(cannot_open(data_dir, error)),
+    }
+}
+
+/// Makes every file and directory that this process creates from now on accessible only to its owner. The journal,
+/// checkpoints and their copies contain password hashes and access keys.
+pub fn create_private_files() {
+    use rustix::fs::Mode;
+    let private = Mode::RWXG | Mode::RWXO;
+    rustix::process::umask(rustix::process::umask(private) | private);
+}
+
+/// Makes the journal segments in a data directory accessible only to their owner. An earlier release has
+/// created them for all users, and the last one is still appended to.
+pub fn restrict_journal(dir: &Path) {
+    for entry in std::fs::read_dir(dir.join(journal::JOURNAL_DIR)).into_iter().flatten().flatten() {
+        let mode = entry.metadata().map_or(0, |metadata| metadata.permissions().mode());
+        if mode & 0o077 != 0
+            && let Err(error) = std::fs::set_permissions(entry.path(), PermissionsExt::from_mode(mode & 0o700))
+        {
+            tracing::warn!(%error, path = %entry.path().display(), "cannot restrict the permissions of a file");
+        }
     }
 }
 

@@ -14,7 +14,7 @@ use crate::users;
 use base::checksum::Crc64;
 use base::{DbId, TimeMs};
 use commands::acl::Users;
-use commands::acl::catalog::{Edit, Edited, version};
+use commands::acl::catalog::{Edit, Edited, Rows, version};
 use commands::engine::cluster::ClusterView;
 use commands::engine::host::{
     Clients, CommandLog, Host, JobEvent, Latency, LatencyEvent, LatencyHistogram, LogKind, Memory, Upload, UsersChange,
@@ -104,12 +104,19 @@ impl ServerHost {
         }
     }
 
-    /// Records that the users, the password or both have been written to the configuration.
-    fn note_saved(&self, has_users: bool, has_password: bool) {
+    /// Applies a changed setting that has no hook.
+    pub(crate) fn setting_changed(&self, name: &str) {
+        if name == "lua-enable-insecure-api" {
+            self.scripts.renew();
+        }
+    }
+
+    /// Records that the users, these settings or both have been written to the configuration.
+    fn note_saved(&self, has_users: bool, settings: Rows) {
         if has_users && !self.follows_catalog() {
             self.user_record.update(&self.users, UsersChange::Saved);
         }
-        self.note_configured(has_users.then(|| users::configured_rows(&self.settings).ok()).flatten(), has_password);
+        self.note_configured(has_users.then(|| users::configured_rows(&self.settings).ok()).flatten(), settings);
     }
 
     /// The counters since the last reset.
@@ -198,7 +205,7 @@ impl Host for ServerHost {
             tracing::warn!(%error, path, "cannot save the users");
             UsersFileKept
         })?;
-        self.note_saved(true, false);
+        self.note_saved(true, Rows::new());
         Ok(())
     }
 
@@ -216,6 +223,10 @@ impl Host for ServerHost {
 
     fn edit_catalog(&self, tx: &mut keyspace::Tx<'_>, client: u64, edit: &Edit) -> Result<Edited, String> {
         self.edit_in_transaction(tx, client, edit)
+    }
+
+    fn set_node_settings(&self, pairs: &[(&[u8], &[u8])]) -> Result<Option<Edit>, String> {
+        self.begin_config_set(pairs)
     }
 
     fn has_old_catalog(&self, member: u64) -> bool {
@@ -268,10 +279,8 @@ impl Host for ServerHost {
             self.users.set_default_password(password.text.as_bytes());
             self.catalog.own_password.lock().clone_from(&password.text);
         }
-        if changed.iter().any(|setting| setting.name == "lua-enable-insecure-api") {
-            self.scripts.renew();
-        }
         for setting in changed {
+            self.setting_changed(setting.name);
             let is_secret = config::SettingId::find(setting.name).is_some_and(|(id, _)| id.row().is_secret());
             let shown = if is_secret { "(redacted)" } else { &setting.text };
             tracing::info!(setting = setting.name, value = shown, "changed by CONFIG SET");
@@ -285,7 +294,7 @@ impl Host for ServerHost {
             self.settings.note(SettingId::of("users"), changed);
         }
         self.settings.rewrite().map_err(|refusal| refusal.to_string())?;
-        self.note_saved(stores_users, true);
+        self.note_saved(stores_users, self.rewritten_rows());
         Ok(())
     }
 

@@ -5,7 +5,7 @@
 //! the server does not start, because it would enforce fewer rules.
 
 use crate::data_dir;
-use commands::acl::catalog::{Rows, password_row, user_row};
+use commands::acl::catalog::{Rows, USER, password_row, user_row};
 use commands::acl::{Defaults, NamedUser, User, Users, foreign_rules, parse_users};
 use commands::groups::table;
 use config::users::as_file;
@@ -58,10 +58,16 @@ pub(crate) fn configured_rows(settings: &Settings) -> Result<Rows, String> {
     let lists_default = named.iter().any(|(name, _)| name == b"default");
     let users = Users::new(table(), password.as_bytes());
     users.begin_with(named, password.as_bytes());
+    let added = amqp_default_user(settings).filter(|(name, _)| users.find(name.as_bytes()).is_none());
+    let added = added.map(|(name, _)| (crate::catalog::AMQP_USER.to_vec(), [USER, name.as_bytes()].concat()));
     // At startup, this has succeeded.
     _ = add_amqp_default_user(&users, settings);
     let listed = users.all().into_iter().filter(|(name, _)| lists_default || name != b"default");
-    Ok(listed.map(|(name, user)| user_row(&name, &user)).chain([password_row(password.as_bytes())]).collect())
+    Ok(listed
+        .map(|(name, user)| user_row(&name, &user))
+        .chain([password_row(password.as_bytes())])
+        .chain(added)
+        .collect())
 }
 
 /// Whether the settings name an administrator for AMQP. Its clients then always need a password.

@@ -40,6 +40,7 @@ fn open(server: &ConnectOptions, loaded: &Loaded) -> Result<Connection, Failure>
 
 /// Runs `larder cluster …`.
 pub fn run(request: ClusterRequest, loaded: Loaded, out: &mut dyn Write) -> Exit {
+    service::data_dir::create_private_files();
     let ClusterRequest { server, task } = request;
     let Some(server) = server.filter(|_| task != ClusterTask::Rescue) else {
         return rescue(&loaded.settings.data_dir(), out);

@@ -73,6 +73,9 @@ Example:
 
 /// Runs the subcommand and prints its result.
 pub fn run(request: DataRequest, loaded: Loaded, out: &mut dyn Write) -> Exit {
+    if !matches!(request, DataRequest::Export(_)) {
+        service::data_dir::create_private_files();
+    }
     match request {
         DataRequest::Backup { server, target } => crate::backup::request(&server, &target, &loaded, out),
         DataRequest::Restore { source, until } => backup::restore(&source, until, &loaded.settings.data_dir(), out),

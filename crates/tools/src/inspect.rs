@@ -104,6 +104,7 @@ fn report_to(report: &Report, blobs: &blob_files::Report, data_dir: &Path, out: 
 
 /// Reports what a repair would discard, or discards it.
 pub fn repair(request: RepairRequest, out: &mut dyn Write) -> Exit {
+    service::data_dir::create_private_files();
     let RepairRequest { data_dir, salvage } = request;
     let mismatches = match verify::mismatches(&data_dir) {
         Ok(mismatches) => mismatches,

@@ -1,4 +1,4 @@
-//! Users as rows of the catalog, and the edits that change them.
+//! Users and cluster settings as rows of the catalog, and the edits that change them.
 //!
 //! ```text
 //! version               a decimal number that each change increments
@@ -6,6 +6,8 @@
 //! requirepass           the user `default` as `requirepass` defines it
 //! deleted/NAME, missing/NAME, replaced/NAME      Unix time in milliseconds; see `Cause`
 //! change/NAME           SHA-256 of the last ACL SETUSER and of its result; only in a cluster
+//! setting/NAME          the value of a cluster setting, unless it has never been set; only in a cluster
+//! applied/ROW           SHA-256 of the last change of ROW in a configuration, then the member that applied it (u64)
 //! ```
 //!
 //! Deliberately not here: storing and replicating the rows (`service::catalog`).
@@ -34,6 +36,9 @@ pub const VERSION: &[u8] = b"version";
 pub const REQUIREPASS: &[u8] = b"requirepass";
 /// The prefix of the rows of users.
 pub const USER: &[u8] = b"user/";
+/// The prefix of the rows of cluster settings.
+pub const SETTING: &[u8] = b"setting/";
+const APPLIED: &[u8] = b"applied/";
 const DEFAULT_USER: &[u8] = b"user/default";
 const LAST_CHANGE: &[u8] = b"change/";
 
@@ -55,11 +60,13 @@ pub enum Edit {
     DeleteUsers(BTreeSet<Vec<u8>>),
     /// ACL LOAD of a file with these users.
     Load(Rows),
-    /// CONFIG SET with `requirepass`.
-    Password {
-        /// The new password.
-        password: Vec<u8>,
-        /// The values that the command's settings had before. They are restored if the edit fails.
+    /// CONFIG SET with cluster settings.
+    Settings {
+        /// The new value of `requirepass`.
+        password: Option<Vec<u8>>,
+        /// The rows of the other cluster settings.
+        rows: Rows,
+        /// The previous values of the settings that this node has already changed. They are restored if the edit fails.
         previous: Vec<(String, String)>,
     },
     /// The start of a node.
@@ -69,6 +76,15 @@ pub enum Edit {
         /// What it defines now.
         now: Rows,
     },
+}
+
+/// The node that makes an edit.
+#[derive(Clone, Copy, Debug)]
+pub struct Origin<'n> {
+    /// The rows that its configuration defines.
+    pub configured: &'n Rows,
+    /// Its number, if it belongs to a cluster.
+    pub member: Option<u64>,
 }
 
 /// Whether the catalog's `requirepass` is this password.
@@ -181,9 +197,16 @@ fn users_in(rows: &Rows) -> impl Iterator<Item = (&[u8], &Vec<u8>)> {
     rows.iter().filter_map(|(row, value)| Some((row.strip_prefix(USER)?, value)))
 }
 
+/// SHA-256 of a list of byte strings.
+fn digest<'p>(parts: impl IntoIterator<Item = &'p [u8]>) -> Vec<u8> {
+    let add = |sum: Sha256, part: &[u8]| sum.chain_update((part.len() as u64).to_le_bytes()).chain_update(part);
+    parts.into_iter().fold(Sha256::new(), add).finalize().to_vec()
+}
+
 /// Collects the changes of one edit.
 struct Editor<'r> {
     rows: &'r Rows,
+    member: Option<u64>,
     changes: Changes,
     now: TimeMs,
 }
@@ -228,11 +251,7 @@ impl Editor<'_> {
     fn set_user(&mut self, name: &[u8], rules: &[Vec<u8>], all_channels: bool, once: bool) -> Result<(), String> {
         let (row, last_change) = ([USER, name].concat(), [LAST_CHANGE, name].concat());
         let defaults = Defaults { table: table(), all_channels };
-        let digest = |result: &[u8]| {
-            let parts = rules.iter().map(Vec::as_slice).chain([result]);
-            let add = |sum: Sha256, part: &[u8]| sum.chain_update((part.len() as u64).to_le_bytes()).chain_update(part);
-            parts.fold(Sha256::new(), add).finalize().to_vec()
-        };
+        let digest = |result: &[u8]| digest(rules.iter().map(Vec::as_slice).chain([result]));
         let stored = self.rows.get(&row);
         if once && stored.is_some_and(|stored| self.rows.get(&last_change) == Some(&digest(stored))) {
             return Ok(());
@@ -249,31 +268,85 @@ impl Editor<'_> {
         Ok(())
     }
 
+    /// Repeating the present password keeps the other passwords of `default`. Repeating an empty one removes none.
+    fn set_password(&mut self, password: &[u8]) {
+        let (row, value) = password_row(password);
+        let mut user = self.default_user();
+        let is_in_force = password.is_empty() || (!user.is_open() && user.may_log_in(password));
+        if self.rows.get(&row) != Some(&value) || !is_in_force {
+            user.set_password(password);
+            self.set(DEFAULT_USER, Some(&user.encode()));
+            self.set(&row, Some(&value));
+        }
+    }
+
+    fn default_user(&self) -> User {
+        decode_or_disable(self.rows.get(DEFAULT_USER).map_or(&[][..], Vec::as_slice))
+    }
+
+    /// Whether `row` has changed in this node's configuration, and no other member has applied the same change. If so,
+    /// records that this one applies it. So a node that reads a shared file late does not undo later commands.
+    fn claim_change(&mut self, row: &[u8], before: &Rows, now: &Rows) -> bool {
+        let (before, now) = (before.get(row), now.get(row));
+        let Some(member) = self.member.filter(|_| before != now) else { return before != now };
+        let change = digest([before, now].map(|value| value.map_or(&[][..], Vec::as_slice)));
+        let (applied, member) = ([APPLIED, row].concat(), member.to_be_bytes());
+        let applied_by = self.rows.get(&applied).and_then(|value| value.strip_prefix(&change[..]));
+        if applied_by.is_some_and(|other| other != member) {
+            return false;
+        }
+        self.set(&applied, Some(&[&change[..], &member].concat()));
+        true
+    }
+
     fn configure(&mut self, before: Option<&Rows>, now: &Rows) {
         let rows = self.rows;
-        for (name, value) in users_in(now) {
-            let is_changed = match before {
-                Some(before) => before.get(&[USER, name].concat()) != Some(value),
-                None => !rows.contains_key(&gone_row(Cause::Deleted, name)),
+        for (name, value) in users_in(now).filter(|(name, _)| *name != DEFAULT) {
+            let row = [USER, name].concat();
+            let was_deleted = rows.contains_key(&gone_row(Cause::Deleted, name));
+            let applies = match before {
+                // A member cannot tell whether its file was changed before or after the deletion.
+                Some(_) if self.member.is_some() && was_deleted && !rows.contains_key(&row) => false,
+                Some(before) => self.claim_change(&row, before, now),
+                None => !was_deleted,
             };
-            if is_changed {
+            if applies {
                 self.load_user(name, value, before);
             }
         }
-        for (name, _) in before.into_iter().flat_map(users_in) {
-            if !now.contains_key(&[USER, name].concat()) {
-                self.remove_user(name, Cause::Missing);
+        if let Some(before) = before {
+            for (name, _) in users_in(before).filter(|(name, _)| *name != DEFAULT) {
+                let row = [USER, name].concat();
+                if !now.contains_key(&row) && self.claim_change(&row, before, now) {
+                    self.remove_user(name, Cause::Missing);
+                }
             }
         }
-        let default_in = |rows: &Rows| rows.get(DEFAULT_USER).or_else(|| rows.get(REQUIREPASS)).cloned();
-        let Some(default) = default_in(now) else { return };
-        let is_protected = !needs_no_password(&default);
-        let is_changed = before.map_or(is_protected, |before| default_in(before).as_ref() != Some(&default));
+        for (row, value) in now.iter().filter(|(row, _)| row.starts_with(SETTING)) {
+            if before.is_none_or(|before| self.claim_change(row, before, now)) || !rows.contains_key(row) {
+                self.set(row, Some(value));
+            }
+        }
+        self.configure_default(before, now);
+    }
+
+    fn configure_default(&mut self, before: Option<&Rows>, now: &Rows) {
+        let (listed, password) = (now.get(DEFAULT_USER), now.get(REQUIREPASS));
+        let Some(default) = listed.or(password) else { return };
+        let is_protected = !needs_no_password(default);
+        let [has_new_rules, has_new_password] = [DEFAULT_USER, REQUIREPASS]
+            .map(|row| before.map_or(is_protected, |before| self.claim_change(row, before, now)));
         // A node that was started with a password must not serve without one.
-        let is_exposed = is_protected && rows.get(DEFAULT_USER).is_some_and(|value| needs_no_password(value));
-        if is_changed || is_exposed {
-            self.set(DEFAULT_USER, Some(&default));
-            self.set(REQUIREPASS, now.get(REQUIREPASS));
+        let is_exposed = is_protected && self.rows.get(DEFAULT_USER).is_some_and(|value| needs_no_password(value));
+        if has_new_rules || is_exposed || (has_new_password && listed.is_none()) {
+            self.set(DEFAULT_USER, Some(default));
+            self.set(REQUIREPASS, password);
+        } else if let Some(password) = password.filter(|value| has_new_password && !needs_no_password(value)) {
+            // ACL SAVE lists `default`, which must not prevent a change of its password.
+            let mut user = self.default_user();
+            user.copy_passwords(&decode_or_disable(password));
+            self.set(DEFAULT_USER, Some(&user.encode()));
+            self.set(REQUIREPASS, Some(password));
         }
     }
 
@@ -287,23 +360,32 @@ impl Editor<'_> {
             self.rows.iter().filter(|(row, _)| is_old(row)).map(|(row, at)| (time(at), row)).collect();
         old.sort_unstable();
         old.truncate(old.len().saturating_sub(DELETIONS_MAX));
-        self.changes.extend(old.into_iter().map(|(_, row)| (row.clone(), None)));
+        for (_, row) in old {
+            self.set(row, None);
+            if let Some((_, name)) = parse_gone_row(row) {
+                self.set(&[APPLIED, USER, name].concat(), None);
+            }
+        }
     }
 }
 
 impl Edit {
-    /// The changes that this edit makes to `rows`. `configured` has the rows that this node's configuration defines.
+    /// The changes that this edit makes to `rows`.
     ///
     /// # Errors
     /// An error reply.
-    pub fn changes(&self, rows: &Rows, configured: &Rows, now: TimeMs) -> Result<Changes, String> {
-        let mut editor = Editor { rows, changes: Changes::new(), now };
+    pub fn changes(&self, rows: &Rows, origin: Origin<'_>, now: TimeMs) -> Result<Changes, String> {
+        let Origin { configured, member } = origin;
+        let mut editor = Editor { rows, member, changes: Changes::new(), now };
         match self {
             Edit::SetUser { name, rules, all_channels, ignores_repeat } => {
                 editor.set_user(name, rules, *all_channels, *ignores_repeat)?;
             }
             Edit::DeleteUsers(names) => names.iter().for_each(|name| editor.remove_user(name, Cause::Deleted)),
             Edit::Load(loaded) => {
+                for row in configured.keys().chain(loaded.keys()).filter(|row| row.starts_with(USER)) {
+                    editor.claim_change(row, configured, loaded);
+                }
                 users_in(loaded).for_each(|(name, value)| editor.load_user(name, value, Some(configured)));
                 let removed = users_in(rows).filter(|(name, _)| !loaded.contains_key(&[USER, name].concat()));
                 removed.for_each(|(name, _)| editor.remove_user(name, Cause::Deleted));
@@ -311,13 +393,12 @@ impl Edit {
                     editor.set(DEFAULT_USER, Some(default));
                 }
             }
-            Edit::Password { password, .. } => {
-                let (row, value) = password_row(password);
-                if rows.get(&row) != Some(&value) {
-                    let mut user = decode_or_disable(rows.get(DEFAULT_USER).map_or(&[][..], Vec::as_slice));
-                    user.set_password(password);
-                    editor.set(DEFAULT_USER, Some(&user.encode()));
-                    editor.set(&row, Some(&value));
+            Edit::Settings { password, rows: settings, .. } => {
+                if let Some(password) = password {
+                    editor.set_password(password);
+                }
+                for (row, value) in settings {
+                    editor.set(row, Some(value));
                 }
             }
             Edit::Configure { before, now } => editor.configure(before.as_ref(), now),

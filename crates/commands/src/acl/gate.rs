@@ -142,6 +142,24 @@ fn note(host: &dyn Host, session: &Session, reason: Reason, context: Context, ob
     host.users().log().lock().note(entry, count_max);
 }
 
+/// Whether a client that has not logged in sends `CONFIG SET requirepass` with the password that its cluster already has.
+/// A program that protects each node in turn does that. The reply reveals no more than that of AUTH.
+#[cold]
+pub(crate) fn repeats_password(host: &dyn Host, session: &Session, resolved: Resolved, args: &Args<'_>) -> bool {
+    let is_config_set = (resolved.row.spec.name, resolved.spec.name) == ("config", "set") && args.iter().count() == 4;
+    let is_attempt = !session.is_authenticated && is_config_set && args.at(2).eq_ignore_ascii_case(b"requirepass");
+    if !is_attempt || !host.has_catalog() || host.cluster().is_none() {
+        return false;
+    }
+    let account = host.users().default();
+    let user = account.user();
+    if user.is_open() || !user.may_log_in(args.at(3)) {
+        note(host, session, Reason::Auth, Context::Toplevel, args.at(0).to_vec(), account.name());
+        return false;
+    }
+    check(&user, resolved, args, session.db).is_ok()
+}
+
 /// Counts and logs a failed login.
 pub(crate) fn note_login(call: &Call<'_>, username: &[u8]) {
     let context = if call.may_wait { Context::of(call.session) } else { Context::Multi };

@@ -38,7 +38,9 @@ pub use categories::Categories;
 pub use check::{Denied, Reason};
 pub use deletions::{Cause, Deletions};
 pub use foreign::foreign_rules;
-pub(crate) use gate::{Context, is_permitted, may_read_any_key, note_login, permit_again, permit_inner};
+pub(crate) use gate::{
+    Context, is_permitted, may_read_any_key, note_login, permit_again, permit_inner, repeats_password,
+};
 pub use gate::{may_run, may_run_with_other_keys, permit};
 pub use log::{Entry, Log};
 pub use readable::ReadableKeys;

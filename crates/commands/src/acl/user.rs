@@ -144,6 +144,12 @@ impl User {
         self.passwords = if password.is_empty() { Vec::new() } else { vec![hash(password)] };
     }
 
+    /// Replaces the passwords with those of another user.
+    pub(super) fn copy_passwords(&mut self, source: &User) {
+        self.is_open = source.is_open;
+        self.passwords.clone_from(&source.passwords);
+    }
+
     /// Whether everything is allowed.
     pub fn is_unlimited(&self) -> bool {
         self.selectors().any(Selector::is_unlimited)

@@ -132,7 +132,7 @@ pub enum ClusterChange {
     HandOver(Option<u64>),
     /// Enables the features of this release, if every member has them.
     Upgrade {
-        /// The member whose users the cluster keeps if they differ.
+        /// The member whose users and settings the cluster keeps if they differ.
         from: Option<u64>,
     },
 }

@@ -67,6 +67,11 @@ pub trait Host: Send + Sync {
         Err("ERR this node has no catalog".to_owned())
     }
 
+    /// As [`Host::set_settings`], but returns the edit that sets the cluster settings among `pairs`, if there are any.
+    fn set_node_settings(&self, pairs: &[(&[u8], &[u8])]) -> Result<Option<Edit>, String> {
+        self.set_settings(pairs).map(|()| None)
+    }
+
     /// Whether this node leads, and the member has not confirmed the newest catalog.
     fn has_old_catalog(&self, _member: u64) -> bool {
         false

@@ -261,6 +261,10 @@ pub fn run<'e>(
     }
     let protocol = session.protocol;
     if let Err(error) = allowed(spec.flags, session, moment).and_then(|()| ensure_heard(resolved, session)) {
+        if acl::repeats_password(engine.host, session, resolved, &args) {
+            Reply::new(out, protocol).ok();
+            return Ran::Done { flow: Flow::Done, revealed: Position::ZERO, wrote: false, verdict: Verdict::Answered };
+        }
         Reply::new(out, protocol).error(error.reply());
         return Ran::refused();
     }

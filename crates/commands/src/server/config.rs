@@ -2,7 +2,7 @@
 //!
 //! Deliberately not here: what settings there are, which the server knows.
 
-use crate::acl::{self, catalog::Edit};
+use crate::acl;
 use crate::engine::call::{Call, Flow};
 use crate::engine::error::Error;
 use crate::engine::help::{HELP, help};
@@ -84,13 +84,7 @@ fn set(call: &mut Call<'_>) -> Result<Flow, Error> {
     }
     let pairs: Vec<(&[u8], &[u8])> =
         (2..call.arg_count()).step_by(2).map(|at| (call.arg(at), call.arg(at + 1))).collect();
-    let password = pairs.iter().find(|(name, _)| name.eq_ignore_ascii_case(b"requirepass"));
-    let edit = password.filter(|_| call.host.has_catalog()).map(|(_, password)| {
-        let names: Vec<&[u8]> = pairs.iter().map(|(name, _)| *name).collect();
-        Edit::Password { password: password.to_vec(), previous: call.host.settings_matching(&names) }
-    });
-    call.host.set_settings(&pairs).map_err(|refusal| Error::Reply(refusal.into()))?;
-    if let Some(edit) = edit {
+    if let Some(edit) = call.host.set_node_settings(&pairs).map_err(|refusal| Error::Reply(refusal.into()))? {
         return acl::submit(call, edit);
     }
     call.reply.ok();

@@ -3,7 +3,8 @@
 use super::{INT_MAX, PORT_MAX};
 use crate::Effect::{Real, Secret};
 use crate::Group::Cluster;
-use crate::Reload::{Live, Start};
+use crate::Reload::{Live, Shared, Start};
+use crate::choices::SWITCH;
 use crate::kind::Kind;
 use crate::{Setting, special};
 
@@ -71,7 +72,7 @@ pub(super) const SETTINGS: &[Setting] = &[
         name: "cluster-verify-interval",
         kind: Kind::Integer { min: 0, max: INT_MAX },
         default: "21600",
-        reload: Live,
+        reload: Shared,
         summary: "Seconds between background comparisons of the members' data; 0 disables them",
         ..CLUSTER
     },
@@ -90,6 +91,22 @@ pub(super) const SETTINGS: &[Setting] = &[
         ..CLUSTER
     },
     Setting {
+        name: "shard-copies",
+        kind: Kind::Integer { min: 1, max: 7 },
+        default: "3",
+        reload: Shared,
+        summary: "Number of members that store the keys and vote",
+        ..CLUSTER
+    },
+    Setting {
+        name: "cluster-balance",
+        kind: Kind::Choice(SWITCH),
+        default: "yes",
+        reload: Shared,
+        summary: "Whether replicas and blob files move to balance the members (`on` and `off` are accepted, too); repair continues regardless",
+        ..CLUSTER
+    },
+    Setting {
         name: "move-rate",
         kind: Kind::Bytes { min: 0, max: i64::MAX },
         default: "50mb",
@@ -101,7 +118,7 @@ pub(super) const SETTINGS: &[Setting] = &[
         name: "blob-repair-delay",
         kind: Kind::Integer { min: 0, max: INT_MAX },
         default: "600",
-        reload: Live,
+        reload: Shared,
         summary: "Seconds for which the leader waits for a silent member before it restores that member's blob files elsewhere",
         ..CLUSTER
     },
@@ -109,7 +126,7 @@ pub(super) const SETTINGS: &[Setting] = &[
         name: "sentinel-master-names",
         kind: Kind::Words(special::master_names),
         default: "larder mymaster",
-        reload: Live,
+        reload: Shared,
         summary: "Names under which SENTINEL MASTERS lists the leader",
         ..CLUSTER
     },

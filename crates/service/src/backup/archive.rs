@@ -358,6 +358,8 @@ fn last_segment_in(backup: &Path) -> Result<Option<u32>, Error> {
 fn copy_range(from: &Path, to: &Path, start: u64, end: u64) -> Result<Checksum, Error> {
     let mut source = fs::File::open(from).at(from)?;
     let mut target = fs::File::options().create(true).truncate(false).write(true).open(to).at(to)?;
+    // An earlier release has created the file for all users. Some file systems have no permissions.
+    _ = target.set_permissions(std::os::unix::fs::PermissionsExt::from_mode(0o600));
     source.seek(SeekFrom::Start(start)).at(from)?;
     target.seek(SeekFrom::Start(start)).at(to)?;
     let checksum = Checksum::of_reader(source.take(end - start), from, None, |chunk| target.write_all(chunk).at(to))?;

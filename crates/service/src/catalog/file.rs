@@ -71,9 +71,9 @@ pub(super) fn read(data_dir: &Path) -> Result<Option<Saved>, String> {
         let (cluster, configured) = (reader.array().ok()?, read_rows(&mut reader).ok()?);
         Some(Saved { cluster, configured, committed: read_rows(&mut reader).ok()? })
     };
-    decode()
-        .map(Some)
-        .ok_or_else(|| format!("{} is damaged; remove it, because the journal has the users", path.display()))
+    decode().map(Some).ok_or_else(|| {
+        format!("{} is damaged; remove it, because the journal or the other members have the users", path.display())
+    })
 }
 
 /// Replaces the file atomically and durably.

@@ -1,4 +1,5 @@
-//! The catalog: the users of a single node or of a whole cluster, as versioned rows in the journal (ADR 0036).
+//! The catalog: the users of a single node, or the users and settings of a cluster, as versioned rows in the journal
+//! (ADR 0036).
 //!
 //! ```text
 //! command at any node ─► edit ─► changes of version N ─► leader: journal, commit ─► all ALIVE members ─► reply
@@ -14,6 +15,7 @@
 //! - The partition of the catalog is locked before [`State`].
 
 pub(crate) mod file;
+pub(crate) mod settings;
 
 use crate::Server;
 use crate::cluster::catalog as members;
@@ -21,7 +23,9 @@ use crate::host::ServerHost;
 use crate::users;
 use base::{DbId, TimeMs};
 use commands::Host;
-use commands::acl::catalog::{self as rows, Changes, Edit, Edited, REQUIREPASS, Rows, VERSION, version};
+use commands::acl::catalog::{
+    self as rows, Changes, Edit, Edited, Origin, REQUIREPASS, Rows, SETTING, USER, VERSION, version,
+};
 use commands::engine::run::NO_SPACE;
 use config::SettingId;
 use keyspace::{Barred, Begin, CATALOG_PARTITION, Needs, Partition, Tx};
@@ -35,8 +39,10 @@ use std::time::Duration;
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Pause before a failed write is repeated.
 const RETRY_AFTER: Duration = Duration::from_millis(500);
-/// How long a member without a copy of the catalog waits for one before it accepts clients.
-const FIRST_COPY_TIME_MAX: Duration = Duration::from_secs(10);
+/// How long a member without a copy of the catalog waits for one before it logs a warning.
+const FIRST_COPY_WARN_AFTER: Duration = Duration::from_secs(3);
+/// A configured row with the name of the row of `amqp-default-user`. It is never part of the catalog.
+pub(crate) const AMQP_USER: &[u8] = b"amqp-default-user";
 /// The client ID of changes that no client has asked for.
 pub(crate) const NO_CLIENT: u64 = 0;
 
@@ -123,9 +129,15 @@ impl ServerHost {
         Arc::clone(&self.catalog.state.lock().committed)
     }
 
-    /// The rows for the users in memory, from which a new catalog is made.
+    /// The rows for the users and settings in memory, from which a new catalog is made.
     pub(crate) fn own_rows(&self) -> Rows {
-        rows::rows_of(&self.users, self.catalog.own_password.lock().as_bytes())
+        let mut rows = rows::rows_of(&self.users, self.catalog.own_password.lock().as_bytes());
+        rows.extend(self.own_settings());
+        rows
+    }
+
+    fn origin<'s>(&self, state: &'s State) -> Origin<'s> {
+        Origin { configured: &state.configured, member: self.node.cluster.as_ref().map(|cluster| cluster.me().0) }
     }
 
     fn time(&self) -> TimeMs {
@@ -135,14 +147,14 @@ impl ServerHost {
     /// The changes that `edit` makes to `rows`.
     pub(crate) fn changes_of(&self, edit: &Edit, rows: &Rows) -> Result<Changes, String> {
         let now = self.time();
-        edit.changes(rows, &self.catalog.state.lock().configured, now)
+        edit.changes(rows, self.origin(&self.catalog.state.lock()), now)
     }
 
-    /// Makes the users in memory follow `current`.
+    /// Makes the users and settings in memory follow `current`.
     fn enforce(&self, state: &mut State, current: Arc<Rows>) {
         let mut wanted = Arc::clone(&current);
         if let Some(pending) = &state.pending {
-            let changes = pending.changes(&current, &state.configured, self.time()).unwrap_or_default();
+            let changes = pending.changes(&current, self.origin(state), self.time()).unwrap_or_default();
             rows::apply(Arc::make_mut(&mut wanted), &changes);
         }
         state.is_unsaved |= state.enforced.is_none();
@@ -153,6 +165,7 @@ impl ServerHost {
                 None => _ = self.clients().kill(client),
             }
         }
+        self.enforce_settings(&wanted);
         (state.current, state.enforced) = (current, Some(wanted));
     }
 
@@ -196,15 +209,13 @@ impl ServerHost {
     }
 
     /// Records what a command has written to the configuration, or read from it. The next start then finds no change.
-    pub(crate) fn note_configured(&self, users: Option<Rows>, has_password: bool) {
+    pub(crate) fn note_configured(&self, users: Option<Rows>, settings: Rows) {
         let mut state = self.catalog.state.lock();
         if let Some(users) = users {
-            state.configured.retain(|row, _| row == REQUIREPASS);
+            state.configured.retain(|row, _| !row.starts_with(USER) && row != AMQP_USER);
             state.configured.extend(users.into_iter().filter(|(row, _)| row != REQUIREPASS));
         }
-        if has_password {
-            state.configured.extend([rows::password_row(self.settings.password().unwrap_or_default().as_bytes())]);
-        }
+        state.configured.extend(settings);
         state.is_unsaved = true;
         drop(self.save(&mut state));
     }
@@ -222,7 +233,8 @@ impl ServerHost {
     pub(crate) fn enforce_stored_rows(&self) {
         let partition = self.node.keyspace.lock(CATALOG_PARTITION);
         match self.stored_rows(&partition) {
-            Ok(rows) if rows.is_empty() || !self.uses_catalog() => {}
+            Ok(rows) if rows.is_empty() => {}
+            Ok(rows) if !self.uses_catalog() => self.prepare_upgrade(&rows),
             Ok(rows) => self.enforce(&mut self.catalog.state.lock(), Arc::new(rows)),
             Err(error) => tracing::error!(%error, "cannot read the catalog"),
         }
@@ -257,6 +269,8 @@ impl ServerHost {
         // During an upgrade, the rows are written before the feature is enabled.
         if self.uses_catalog() {
             self.enforce(&mut self.catalog.state.lock(), Arc::clone(&rows));
+        } else {
+            self.prepare_upgrade(&rows);
         }
         Ok((rows, changes))
     }
@@ -272,9 +286,9 @@ impl ServerHost {
     /// Brings this node's configuration in line with the outcome of an edit.
     fn conclude(&self, edit: &Edit, is_stored: bool) {
         match edit {
-            Edit::Load(loaded) if is_stored => self.note_configured(Some(loaded.clone()), false),
-            Edit::Password { password, previous } if !is_stored => {
-                if !rows::has_password(&self.committed_rows(), password)
+            Edit::Load(loaded) if is_stored => self.note_configured(Some(loaded.clone()), Rows::new()),
+            Edit::Settings { password, previous, .. } if !is_stored => {
+                if !password.as_ref().is_some_and(|password| rows::has_password(&self.committed_rows(), password))
                     && let Err(error) = self.settings.set(previous)
                 {
                     tracing::warn!(%error, "cannot restore the settings after a failed CONFIG SET");
@@ -323,7 +337,8 @@ impl ServerHost {
                 return Ok(());
             };
             let epoch = self.node.leader_epoch();
-            if !epoch.leads() && !cluster.is_readable() {
+            // A follower's journal may lag by any amount, so its first copy comes from another member.
+            if !(epoch.leads() || (cluster.is_readable() && self.follows_catalog())) {
                 return Ok(());
             }
             let (stored, state) = (self.stored_version(&partition)?, self.catalog.state.lock());
@@ -359,6 +374,7 @@ async fn commit_pending(server: &Arc<Server>) -> Result<(), String> {
     (state.pending, state.is_unsaved) = (None, true);
     let current = Arc::clone(&state.current);
     host.enforce(&mut state, current);
+    warn_of_overridden(&state);
     drop(host.save(&mut state));
     Ok(())
 }
@@ -383,20 +399,40 @@ pub(crate) async fn edit(server: &Arc<Server>, client: u64, edit: &Edit) -> Resu
     edited
 }
 
-/// In a cluster, a node that is started without a password or without users does not remove those of the others.
+/// In a cluster, a node that is started without a password, or without a source of users, removes nothing.
 fn keep_omitted(host: &ServerHost, before: &Rows, now: &mut Rows) {
     let is_set = |name| !host.settings.text(SettingId::of(name)).is_empty();
     let (has_users, has_password) = (is_set("aclfile") || is_set("users"), is_set("requirepass"));
+    let has_amqp_user = is_set("amqp-default-user") || is_set("amqp-default-pass");
     for (row, value) in before {
         let is_omitted = match &row[..] {
             REQUIREPASS => !has_password && now.get(row) != Some(value),
-            b"user/default" => !has_password && !now.contains_key(row),
-            _ => !has_users && !now.contains_key(row),
+            _ if now.contains_key(row) || row.starts_with(SETTING) => false,
+            b"user/default" => !has_password,
+            _ if row == AMQP_USER || before.get(AMQP_USER) == Some(row) => !has_amqp_user,
+            _ => !has_users,
         };
         if is_omitted {
             let row_name = row.escape_ascii();
             tracing::warn!("this node's configuration no longer has `{row_name}`; the cluster keeps it");
             now.insert(row.clone(), value.clone());
+        }
+    }
+}
+
+/// Logs the configured users and settings that have no effect.
+fn warn_of_overridden(state: &State) {
+    for (row, configured) in &state.configured {
+        match (row.strip_prefix(USER), row.strip_prefix(SETTING), state.current.get(row)) {
+            (Some(name), _, None) => {
+                let user = name.escape_ascii();
+                tracing::warn!(%user, "a configured user is not among the stored users; ACL LOAD or ACL SETUSER adds it");
+            }
+            (_, Some(name), Some(value)) if value != configured => {
+                let (setting, value) = (name.escape_ascii(), value.escape_ascii());
+                tracing::warn!(%setting, %value, "the cluster's value overrides the configured one; CONFIG SET changes it");
+            }
+            _ => {}
         }
     }
 }
@@ -410,6 +446,7 @@ pub async fn begin(server: &Arc<Server>) -> Result<(), String> {
     *host.catalog.own_password.lock() = host.settings.password().unwrap_or_default();
     let saved = file::read(&host.settings.data_dir())?;
     let mut now = users::configured_rows(&host.settings)?;
+    now.extend(host.own_settings());
     let mut before = saved.as_ref().map(|saved| saved.configured.clone());
     let stored = match &host.node.cluster {
         None => host.stored_rows(&host.node.keyspace.lock(CATALOG_PARTITION))?,
@@ -444,15 +481,17 @@ pub async fn begin(server: &Arc<Server>) -> Result<(), String> {
     Ok(())
 }
 
-/// Waits until a new member has the users of its cluster, so that it does not accept those of its own configuration.
+/// Waits until a member has the users of its cluster, so that it never accepts those of its own configuration.
 pub async fn await_first_copy(server: &Server) {
-    let (host, begun) = (server.server_host(), tokio::time::Instant::now());
-    while host.node.cluster.is_some() && host.uses_catalog() && !host.follows_catalog() {
-        if FIRST_COPY_TIME_MAX < begun.elapsed() {
-            tracing::warn!("this node has not received the cluster's users; until then it uses its configured ones");
-            return;
+    let host = server.server_host();
+    let received = async || {
+        while host.node.cluster.is_some() && host.uses_catalog() && !host.follows_catalog() {
+            tokio::time::sleep(POLL_INTERVAL / 5).await;
         }
-        tokio::time::sleep(POLL_INTERVAL / 5).await;
+    };
+    if tokio::time::timeout(FIRST_COPY_WARN_AFTER, received()).await.is_err() {
+        tracing::warn!("this node accepts no clients until another member has sent it the cluster's users");
+        received().await;
     }
 }
 

@@ -4,23 +4,27 @@
 //! message   bytes:u32 kind:u8 body                    big-endian; rows and changes as in `catalog/file.rs`
 //! PROPOSE   version:u64 client:u64 changes         ─► STORED closes:u8 rows, ROWS (the version is not the leader's), or REFUSED
 //! PUSH      rows                                   ─► STORED
-//! DESCRIBE                                         ─► ROWS: the member's own users, before the upgrade
+//! DESCRIBE                                         ─► ROWS: the member's own users and settings, before the upgrade
+//! FETCH     version:u64                            ─► ROWS: the member's committed rows if they are newer, else none
 //! ```
 //!
-//! Invariants: the leader applies changes only to the version for which they were computed. Only committed rows are pushed.
+//! Invariants: the leader applies changes only to the version for which they were computed. Only committed rows are pushed
+//! or fetched, so a member without a copy of the keys needs nothing else.
 
 use super::handshake::{self, Purpose};
-use super::view::view;
+use super::view::{has_quorum, view};
 use crate::Server;
 use crate::catalog::file::{put_changes, put_rows, read_changes, read_rows};
+use crate::catalog::settings::{self, SHARD_COPIES};
 use crate::catalog::{EditorGuard, Failure};
 use crate::executor::NO_LEADER;
 use crate::socket::Stream;
 use base::{Reader, Truncated};
-use commands::acl::catalog::{Changes, Edit, Edited, Rows, USER, VERSION, difference, version};
+use commands::acl::catalog::{Changes, Edit, Edited, Rows, SETTING, USER, VERSION, difference, version};
 use commands::engine::cluster::MemberState;
 use node::cluster::Cluster;
-use replication::MemberId;
+use replication::{MemberId, Role};
+use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
@@ -36,6 +40,7 @@ const STORED: u8 = 4;
 const ROWS: u8 = 5;
 const REFUSED: u8 = 6;
 const NOT_LEADER: u8 = 7;
+const FETCH: u8 = 8;
 
 /// Longest wait for a leader.
 const LEADER_TIME_MAX: Duration = Duration::from_secs(10);
@@ -45,6 +50,8 @@ const ANSWER_TIME_MAX: Duration = Duration::from_secs(4);
 const RETRY_AFTER: Duration = Duration::from_millis(50);
 /// Pause between two checks for members with an old catalog.
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
+/// Pause between two requests for a newer catalog while there is no leader.
+const FETCH_INTERVAL: Duration = Duration::from_secs(1);
 /// Most differences that a refused upgrade lists.
 const LISTED_MAX: usize = 10;
 
@@ -142,6 +149,10 @@ pub(super) async fn serve(server: &Arc<Server>, mut stream: Stream) -> io::Resul
             vec![STORED]
         }
         DESCRIBE => with_rows(ROWS, &host.own_rows()),
+        FETCH => {
+            let (known, rows) = (reader.array().map(u64::from_be_bytes).map_err(malformed)?, host.committed_rows());
+            if known < version(&rows) { with_rows(ROWS, &rows) } else { with_rows(ROWS, &Rows::new()) }
+        }
         _ => return Err(io::ErrorKind::InvalidData.into()),
     };
     send(&mut stream, &answer).await
@@ -170,14 +181,14 @@ async fn answer_proposal(server: &Arc<Server>, expected: u64, client: u64, chang
 }
 
 /// The members that may be running, and have not confirmed this version.
-fn lagging(server: &Server, wanted: u64) -> Vec<u64> {
+fn lagging(server: &Server, wanted: u64) -> Vec<(u64, MemberState)> {
     let Some(view) = view(&server.node, &server.settings) else { return Vec::new() };
     let confirmed = server.server_host().catalog.confirmed.lock();
     // After an election, members are UNKNOWN for up to a second.
     let running =
         view.members.iter().filter(|member| matches!(member.state, MemberState::Alive | MemberState::Unknown));
     let lags = |id: &u64| *id != view.me && confirmed.get(id).is_none_or(|version| *version < wanted);
-    running.map(|member| member.id).filter(lags).collect()
+    running.filter(|member| lags(&member.id)).map(|member| (member.id, member.state)).collect()
 }
 
 /// Sends committed rows to the members, and waits until each has confirmed them or is no longer ALIVE.
@@ -186,11 +197,13 @@ async fn spread(server: &Arc<Server>, rows: &Rows) -> Result<(), String> {
     let (mut pushes, mut asked) = (JoinSet::new(), Vec::new());
     loop {
         let lagging = lagging(server, wanted);
-        let Some(first) = lagging.first() else { return Ok(()) };
-        if ANSWER_TIME_MAX < begun.elapsed() {
-            return Err(format!("ERR the change is stored, but member {first} has not confirmed it yet"));
+        if lagging.is_empty() || ANSWER_TIME_MAX < begun.elapsed() {
+            return match lagging.iter().find(|(_, state)| *state == MemberState::Alive) {
+                Some((id, _)) => Err(format!("ERR the change is stored, but member {id} has not confirmed it yet")),
+                None => Ok(()),
+            };
         }
-        for id in lagging {
+        for (id, _) in lagging {
             if !asked.contains(&id) {
                 asked.push(id);
                 pushes.spawn(push(Arc::clone(server), id, wanted, with_rows(PUSH, rows)));
@@ -219,6 +232,7 @@ async fn push(server: Arc<Server>, id: u64, version: u64, message: Vec<u8>) {
 
 /// While this node leads, sends the catalog to members that have returned or joined.
 pub(super) async fn maintain(server: Arc<Server>) {
+    tokio::spawn(fetch_newer(Arc::clone(&server)));
     loop {
         sleep(CHECK_INTERVAL).await;
         let rows = server.server_host().committed_rows();
@@ -229,45 +243,90 @@ pub(super) async fn maintain(server: Arc<Server>) {
     }
 }
 
-/// The users with which the catalog of an upgraded cluster begins: those of the member `from`, or else those that all
-/// members have. The error lists the differences.
+/// Asks each new leader for a newer catalog once: it may not know that this node has lost its copy. Without a leader,
+/// asks the other members in turn.
+async fn fetch_newer(server: Arc<Server>) {
+    let (Some(cluster), host) = (&server.node.cluster, server.server_host()) else { return };
+    let mut asked_leader = None;
+    for turn in 0_usize.. {
+        let leader = cluster.leader().filter(|_| has_quorum(cluster));
+        let members = cluster.members();
+        let others: Vec<_> = members.list().iter().map(|member| member.id).filter(|id| *id != cluster.me()).collect();
+        let source = match leader {
+            Some(leader) => Some(leader).filter(|id| *id != cluster.me() && Some(*id) != asked_leader),
+            None => turn.checked_rem(others.len()).map(|index| others[index]),
+        };
+        if let Some(source) = source.filter(|_| host.uses_catalog()) {
+            let request = [&[FETCH][..], &version(&host.committed_rows()).to_be_bytes()].concat();
+            if let Ok(rows) = ask_for_rows(&server, source, &request).await {
+                host.accept_rows(Arc::new(rows));
+                asked_leader = leader.filter(|_| host.follows_catalog());
+            }
+        }
+        sleep(if host.follows_catalog() { FETCH_INTERVAL } else { RETRY_AFTER }).await;
+    }
+}
+
+async fn ask_for_rows(server: &Server, id: MemberId, request: &[u8]) -> io::Result<Rows> {
+    let (_, rows) = exchange(dial(server, id).await?, request, ANSWER_TIME_MAX).await?;
+    read_rows(&mut Reader::new(&rows)).map_err(malformed)
+}
+
+/// The users and settings with which the catalog of an upgraded cluster begins: those of the member `from`, or else those
+/// that all members have. The error lists the differences.
 pub(super) async fn initial_rows(server: &Server, cluster: &Cluster, from: Option<u64>) -> Result<Rows, String> {
     let (me, members) = (cluster.me(), cluster.members());
-    let own = server.server_host().own_rows();
-    let rows_at = async |id: MemberId| {
-        if id == me {
-            return Ok(own.clone());
-        }
-        let (_, rows) = exchange(dial(server, id).await?, &[DESCRIBE], ANSWER_TIME_MAX).await?;
-        read_rows(&mut Reader::new(&rows)).map_err(malformed)
-    };
-    let unreachable = |id: MemberId, error: io::Error| format!("member {id} cannot be reached: {error}");
-    if let Some(from) = from.map(MemberId) {
-        members.get(from).ok_or_else(|| format!("there is no member {from}"))?;
-        return rows_at(from).await.map_err(|error| unreachable(from, error));
+    let mut described = BTreeMap::from([(me, server.server_host().own_rows())]);
+    for id in members.list().iter().map(|member| member.id).filter(|id| *id != me) {
+        let rows = ask_for_rows(server, id, &[DESCRIBE]).await;
+        described.insert(id, rows.map_err(|error| format!("member {id} cannot be reached: {error}"))?);
     }
-    let mut differences = Vec::new();
-    for id in members.list().iter().map(|member| member.id) {
-        for (row, value) in difference(&own, &rows_at(id).await.map_err(|error| unreachable(id, error))?) {
-            let Some(name) = row.strip_prefix(USER).map(<[u8]>::escape_ascii) else { continue };
-            differences.push(match (value, own.contains_key(&row)) {
-                (None, _) => format!("user '{name}' is on member {me} but not on member {id}"),
-                (_, false) => format!("user '{name}' is on member {id} but not on member {me}"),
-                (_, true) => format!("user '{name}' differs between members {me} and {id}"),
-            });
+    // A setting that any member has set gets a row. Otherwise that member would set it at its next start.
+    let voter_count = members.list().iter().filter(|member| member.role == Role::Voter).count();
+    for id in settings::all() {
+        let row = settings::row_name(id);
+        let default = match id {
+            SHARD_COPIES => voter_count.clamp(3, 7).to_string(),
+            _ if described.values().any(|rows| rows.contains_key(&row)) => id.row().default.to_owned(),
+            _ => continue,
+        };
+        for rows in described.values_mut() {
+            rows.entry(row.clone()).or_insert_with(|| default.clone().into_bytes());
         }
     }
-    if differences.is_empty() {
-        return Ok(own);
+    let source = from.map_or(me, MemberId);
+    let chosen = described.remove(&source).ok_or_else(|| format!("there is no member {source}"))?;
+    let mut differences: Vec<_> =
+        described.iter().flat_map(|(id, rows)| describe_differences((source, &chosen), (*id, rows))).collect();
+    if from.is_some() || differences.is_empty() {
+        return Ok(chosen);
     }
     if LISTED_MAX < differences.len() {
         let more = differences.split_off(LISTED_MAX).len();
         differences.push(format!("{more} more differences"));
     }
     Err(format!(
-        "{}. Make the users equal, or keep those of one member with `larder cluster upgrade --from MEMBER`",
+        "{}. Make the users and cluster settings equal, or keep those of one member with `larder cluster upgrade --from \
+         MEMBER`",
         differences.join("; ")
     ))
+}
+
+/// A sentence for each user or setting in which two members differ.
+fn describe_differences((me, own): (MemberId, &Rows), (id, other): (MemberId, &Rows)) -> Vec<String> {
+    let describe = |(row, value): (Vec<u8>, Option<Vec<u8>>)| {
+        if let Some(name) = row.strip_prefix(SETTING).map(<[u8]>::escape_ascii) {
+            let [here, there] = [own.get(&row)?, &value?].map(|value| value.escape_ascii().to_string());
+            return Some(format!("setting '{name}' is '{here}' on member {me} but '{there}' on member {id}"));
+        }
+        let name = row.strip_prefix(USER)?.escape_ascii();
+        Some(match (value, own.contains_key(&row)) {
+            (None, _) => format!("user '{name}' is on member {me} but not on member {id}"),
+            (_, false) => format!("user '{name}' is on member {id} but not on member {me}"),
+            (_, true) => format!("user '{name}' differs between members {me} and {id}"),
+        })
+    };
+    difference(own, other).into_iter().filter_map(describe).collect()
 }
 
 /// Stores the first catalog. It takes effect when the feature is enabled.

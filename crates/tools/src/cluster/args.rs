@@ -67,7 +67,7 @@ impl ClusterRequest {
                     Arg::new("from")
                         .long("from")
                         .value_name("MEMBER")
-                        .help("If the members have different users, keep those of this member"),
+                        .help("If the members have different users or cluster settings, keep those of this member"),
                 ),
             )
             .subcommand(online("verify", "Compare the data of all members; the exit status is 11 if it differs"))

@@ -94,6 +94,7 @@ impl Failure {
 
 /// Runs the import and writes a summary to `out`.
 pub fn import(request: ImportRequest, loaded: Loaded, out: &mut dyn Write) -> Exit {
+    service::data_dir::create_private_files();
     for warning in &loaded.warnings {
         eprintln!("larder: {warning}");
     }

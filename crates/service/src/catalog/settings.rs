@@ -1,0 +1,103 @@
+//! Cluster settings as rows of the catalog.
+//!
+//! Deliberately not here: `requirepass`, which is stored as a hash with the users.
+//!
+//! Invariants: a member that has a catalog gives each setting the value of its row, or else its default. A single node
+//! neither writes nor reads these rows.
+
+use crate::host::ServerHost;
+use commands::Host;
+use commands::acl::catalog::{Edit, Rows, SETTING};
+use config::{SettingId, Settings, Source};
+
+/// The number of members that store the keys.
+pub(crate) const SHARD_COPIES: SettingId = SettingId::of("shard-copies");
+const PASSWORD: SettingId = SettingId::of("requirepass");
+
+fn has_row(id: SettingId) -> bool {
+    id.row().is_shared() && !id.row().is_secret()
+}
+
+/// The settings that the catalog stores.
+pub(crate) fn all() -> impl Iterator<Item = SettingId> {
+    SettingId::all().filter(|id| has_row(*id))
+}
+
+/// The name of a setting's row.
+pub(crate) fn row_name(id: SettingId) -> Vec<u8> {
+    [SETTING, id.row().name.as_bytes()].concat()
+}
+
+/// The row with the present value of a setting.
+pub(super) fn row(settings: &Settings, id: SettingId) -> (Vec<u8>, Vec<u8>) {
+    (row_name(id), settings.text(id).into_bytes())
+}
+
+impl ServerHost {
+    /// The rows of the cluster settings that were set on this member, by its configuration or by CONFIG SET.
+    pub(super) fn own_settings(&self) -> Rows {
+        let is_set = |id: &SettingId| !matches!(self.settings.entry(*id).source, Source::Default | Source::Cluster);
+        all().filter(|id| self.node.cluster.is_some() && is_set(id)).map(|id| row(&self.settings, id)).collect()
+    }
+
+    /// Gives all cluster settings their values in `rows`.
+    pub(super) fn enforce_settings(&self, rows: &Rows) {
+        for id in all().filter(|_| self.node.cluster.is_some()) {
+            self.adopt(id, rows.get(&row_name(id)).map_or(id.row().default.as_bytes(), Vec::as_slice));
+        }
+    }
+
+    /// Applies `shard-copies` from the rows that an upgrade has stored before it enables the feature. With the default,
+    /// the leader would take the keys from some voters as soon as the feature is enabled.
+    pub(super) fn prepare_upgrade(&self, rows: &Rows) {
+        if let Some(value) = rows.get(&row_name(SHARD_COPIES)) {
+            self.adopt(SHARD_COPIES, value);
+        }
+    }
+
+    fn adopt(&self, id: SettingId, value: &[u8]) {
+        let setting = id.row().name;
+        match self.settings.adopt(id, value) {
+            Ok(false) => {}
+            Ok(true) => {
+                self.setting_changed(setting);
+                tracing::info!(setting, value = self.settings.text(id), "using the cluster's value of a setting");
+            }
+            Err(error) => tracing::warn!(setting, %error, "cannot use the cluster's value of a setting"),
+        }
+    }
+
+    /// Checks all pairs of a CONFIG SET, and applies those that have no row. Returns the edit of the catalog, if the
+    /// command needs one. The error is a reply.
+    pub(crate) fn begin_config_set(&self, pairs: &[(&[u8], &[u8])]) -> Result<Option<Edit>, String> {
+        if !self.uses_catalog() {
+            return self.set_settings(pairs).map(|()| None);
+        }
+        let checked = self.settings.check(pairs).map_err(|refusal| refusal.to_string())?;
+        let (mut password, mut rows, mut local, mut previous) = (None, Rows::new(), Vec::new(), Vec::new());
+        for (pair, (id, value)) in pairs.iter().zip(checked) {
+            if has_row(id) && self.node.cluster.is_some() {
+                rows.insert(row_name(id), value.text.into_bytes());
+                continue;
+            }
+            if id == PASSWORD {
+                password = Some(value.text.into_bytes());
+            }
+            local.push(*pair);
+            previous.push((id.row().name.to_owned(), self.settings.text(id)));
+        }
+        self.set_settings(&local)?;
+        Ok((password.is_some() || !rows.is_empty()).then_some(Edit::Settings { password, rows, previous }))
+    }
+
+    /// The rows for what CONFIG REWRITE has just written, and the next start will read.
+    pub(crate) fn rewritten_rows(&self) -> Rows {
+        let is_written = |id: &SettingId| {
+            matches!(self.settings.entry(*id).source, Source::Runtime | Source::Cluster)
+                && !self.settings.overrides_file(*id)
+        };
+        let settings = all().filter(|id| self.node.cluster.is_some() && is_written(id));
+        let password = commands::acl::catalog::password_row(self.settings.text(PASSWORD).as_bytes());
+        settings.map(|id| row(&self.settings, id)).chain(is_written(&PASSWORD).then_some(password)).collect()
+    }
+}
