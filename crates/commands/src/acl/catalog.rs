@@ -341,8 +341,10 @@ impl Editor<'_> {
         if has_new_rules || is_exposed || (has_new_password && listed.is_none()) {
             self.set(DEFAULT_USER, Some(default));
             self.set(REQUIREPASS, password);
-        } else if let Some(password) = password.filter(|value| has_new_password && !needs_no_password(value)) {
-            // ACL SAVE lists `default`, which must not prevent a change of its password.
+        } else if let Some(password) = password.filter(|value| has_new_password && !needs_no_password(value))
+            && is_protected
+        {
+            // ACL SAVE lists `default`, which must not prevent a change of its password. As in Redis, `nopass` does.
             let mut user = self.default_user();
             user.copy_passwords(&decode_or_disable(password));
             self.set(DEFAULT_USER, Some(&user.encode()));
