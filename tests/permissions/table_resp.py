@@ -34,7 +34,7 @@ TABLE = {
         HUSTDB|TABLES; HUSTDB|ITEMS $file 0 1000 0 1024 VALUES
     """,
     KEYLESS: """
-        PING; ECHO x; SELECT 1; READONLY; READWRITE; LEVEL; TIME; INFO everything
+        !ASKING; PING; ECHO x; SELECT 1; READONLY; READWRITE; LEVEL; TIME; INFO everything
         MULTI; !EXEC; !DISCARD; UNWATCH; WAIT 0 1; WAITAOF 0 0 1; FLUSHALL; FLUSHDB; SWAPDB 0 1
         ACL|CAT; ACL|GENPASS; ACL|WHOAMI
         !CLIENT|CACHING YES; CLIENT|CAPA x; CLIENT|GETNAME; CLIENT|GETREDIR; CLIENT|ID; CLIENT|INFO
@@ -56,7 +56,7 @@ TABLE = {
         MEMORY|HELP; MODULE|HELP; OBJECT|HELP; PUBSUB|HELP; SCRIPT|HELP; SLOWLOG|HELP; XGROUP|HELP; XINFO|HELP
     """,
     READ: """
-        GET str; GETRANGE str 0 -1; GETVER str; LCS str str; MGET other str; STRLEN str; SUBSTR str 0 -1
+        DIGEST str; GET str; GETRANGE str 0 -1; GETVER str; LCS str str; MGET other str; STRLEN str; SUBSTR str 0 -1
         BITCOUNT str; BITFIELD_RO str GET u8 0; BITPOS str 1; GETBIT str 0; PFCOUNT hll
         DUMP str; EXISTS str; EXPIRETIME str; PEXPIRETIME str; PTTL str; TOUCH str; TTL str; TYPE str
         SORT_RO list ALPHA; SORT_RO otherlist BY nosort GET st*; MEMORY|USAGE str
@@ -112,7 +112,8 @@ TABLE = {
         XACK stream g 1-1; XADD stream * f x; ~XAUTOCLAIM stream g d 0 0; ~XCLAIM stream g d 0 1-1; XDEL stream 1-1
         XGROUP|CREATE stream h 0; XGROUP|CREATECONSUMER stream g d; XGROUP|DELCONSUMER stream g c
         XGROUP|DESTROY stream g; XGROUP|SETID stream g 0; ~XREADGROUP GROUP g c STREAMS stream >; XSETID stream 9-9
-        XTRIM stream MAXLEN 0
+        XTRIM stream MAXLEN 0; XDELEX stream DELREF IDS 1 1-1; XACKDEL stream g IDS 1 1-1
+        DELEX str; DELEX num IFEQ 1; SET str x IFNE y
         ACKJOB $leased; DELJOB $job; DEQUEUE $job; ENQUEUE $dead; FASTACK $leased; NACK $leased
         WORKING $leased LEASE 9000; GETJOB NOHANG FROM others queue; PAUSE queue all; QPURGE queue; QREVIVE queue
         ADDJOB queue x 0; ADDJOB others x 0 DEADTO queue; ADDJOB others x 0 KEY DEADTO DEADTO otherq DEADTO queue

@@ -71,6 +71,7 @@ const TEMPLATES: &[(&str, &str)] = &[
     ("decr", "key"),
     ("decrby", "key int"),
     ("del", "key|key key key"),
+    ("delex", "key|key IFEQ value|key IFNE value|key IFDNE 0123456789abcdef"),
     ("delifeq", "key value"),
     ("delifver", "key int"),
     ("deljob", "job|job job"),
@@ -227,6 +228,8 @@ const TEMPLATES: &[(&str, &str)] = &[
          stream group consumer 0 id FORCE RETRYCOUNT int LASTID id",
     ),
     ("xdel", "stream id id|stream id"),
+    ("xdelex", "stream IDS 1 id|stream DELREF IDS 2 id id|stream ACKED IDS 2 id id"),
+    ("xackdel", "stream group IDS 3 3 4 5|stream group DELREF IDS 3 3 id id|stream group ACKED IDS 3 4 id id"),
     (
         "xgroup",
         "CREATE stream group 0 MKSTREAM|SETID stream group id|SETID stream group 0 ENTRIESREAD 2|\
@@ -235,11 +238,12 @@ const TEMPLATES: &[(&str, &str)] = &[
     (
         "xreadgroup",
         "GROUP group consumer STREAMS stream >|GROUP group consumer COUNT 1 NOACK STREAMS stream >|\
+         GROUP group consumer CLAIM 0 COUNT 2 STREAMS stream >|\
          GROUP group consumer STREAMS stream 0|GROUP group consumer COUNT 2 STREAMS stream stream > 0|\
          GROUP group consumer BLOCK 0 STREAMS stream >|GROUP group consumer BLOCK 0 NOACK STREAMS stream stream > >",
     ),
     ("xsetid", "stream 90 ENTRIESADDED 50|stream entry_at MAXDELETEDID id"),
-    ("xtrim", "stream MAXLEN 2|stream MINID id|stream MAXLEN ~ 1"),
+    ("xtrim", "stream MAXLEN 2|stream MINID id|stream MAXLEN ~ 1|stream MAXLEN 1 DELREF|stream MAXLEN 0 ACKED"),
 ];
 
 /// What is there before the random commands: what takes too many of them to come about by chance.

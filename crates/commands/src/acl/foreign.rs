@@ -4,17 +4,33 @@
 //! read, and what it forbids stays forbidden. Deliberately a list: a rule about any other unknown command is probably
 //! misspelled, and is refused.
 //!
-//! Source: commands of Redis 2.6 to 8.6 and Valkey 7 to 9. Commands of modules have a dot in their name.
+//! Source: commands of Redis 2.6 to 8.8 and Valkey 7 to 9. Commands of modules have a dot in their name.
 
 use super::Categories;
 use super::text::words_of;
 use crate::engine::table::Table;
 
 const COMMANDS: &[&str] = &[
-    "asking",
-    "delex",
-    "digest",
+    "arcount",
+    "ardel",
+    "ardelrange",
+    "arget",
+    "argetrange",
+    "argrep",
+    "arinfo",
+    "arinsert",
+    "arlastitems",
+    "arlen",
+    "armget",
+    "armset",
+    "arnext",
+    "arop",
+    "arring",
+    "arscan",
+    "arseek",
+    "arset",
     "failover",
+    "increx",
     "migrate",
     "psync",
     "replconf",
@@ -35,14 +51,13 @@ const COMMANDS: &[&str] = &[
     "vrem",
     "vsetattr",
     "vsim",
-    "xackdel",
     "xcfgset",
-    "xdelex",
     "xidmprecord",
+    "xnack",
 ];
 /// Commands of which this release has only some subcommands.
 const CONTAINERS: [&str; 3] = ["cluster", "module", "sentinel"];
-const CATEGORIES: [&str; 8] = ["bloom", "cms", "cuckoo", "json", "search", "tdigest", "timeseries", "topk"];
+const CATEGORIES: [&str; 9] = ["array", "bloom", "cms", "cuckoo", "json", "search", "tdigest", "timeseries", "topk"];
 
 /// Whether `name`, or `name|subcommand`, is a command of another server but not of this one.
 pub(super) fn is_foreign_command(table: &Table, name: &[u8]) -> bool {

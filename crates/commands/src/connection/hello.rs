@@ -45,6 +45,14 @@ const BEFORE_AUTH: Flags =
 /// The rows, sorted by name.
 pub static COMMANDS: &[Spec] = &[
     Spec {
+        name: "asking",
+        flags: Flags::FAST,
+        since: "3.0.0",
+        summary: "Precedes a command that follows an ASK redirection. Has no effect, because a cluster sends none.",
+        handler: asking,
+        ..ROW
+    },
+    Spec {
         name: "auth",
         touches: Touches::secrets(Secrets::From(1)),
         arity: Arity::AtLeast(2),
@@ -193,6 +201,12 @@ fn select(call: &mut Call<'_>) -> Result<Flow, Error> {
 
 fn readonly(call: &mut Call<'_>) -> Result<Flow, Error> {
     set_readonly(call, true)
+}
+
+fn asking(call: &mut Call<'_>) -> Result<Flow, Error> {
+    call.host.cluster().ok_or(crate::server::cluster::DISABLED)?;
+    call.reply.ok();
+    Ok(Flow::Done)
 }
 
 fn readwrite(call: &mut Call<'_>) -> Result<Flow, Error> {

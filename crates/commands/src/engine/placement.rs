@@ -58,7 +58,7 @@ impl Placement {
             | ("debug", "error" | "protocol" | "sleep" | "stringmatch-len") => Placement::NodeReport,
             ("client", "kill" | "pause" | "unpause") | ("cluster", "failover") => Placement::NodeChange,
             (
-                "client" | "echo" | "level" | "ping" | "quit" | "readonly" | "readwrite" | "select" | "wait"
+                "asking" | "client" | "echo" | "level" | "ping" | "quit" | "readonly" | "readwrite" | "select" | "wait"
                 | "waitaof",
                 _,
             )

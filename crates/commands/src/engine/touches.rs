@@ -35,6 +35,8 @@ impl KeyUse {
     pub const RW_INSERT: KeyUse = KeyUse(RW | INSERT);
     /// Removes from the value without returning what.
     pub const RW_DELETE: KeyUse = KeyUse(RW | DELETE);
+    /// Changes the value and removes from it, without returning anything of it.
+    pub const RW_UPDATE_DELETE: KeyUse = KeyUse(RW | UPDATE | DELETE);
     /// Changes the value and returns it.
     pub const RW_ACCESS_UPDATE: KeyUse = KeyUse(RW | ACCESS | UPDATE);
     /// Removes from the value and returns what was removed.

@@ -55,6 +55,8 @@ struct WaiterState {
     phase: WaiterPhase,
     /// A key became ready while the waiter was being served for another.
     is_ready_again: bool,
+    /// See [`Waiter::retry_after`].
+    retry_ms: Option<u64>,
     waker: Option<Waker>,
 }
 
@@ -98,6 +100,21 @@ impl Waiter {
     /// Longest wait in milliseconds; 0 is for ever.
     pub fn timeout_ms(&self) -> u64 {
         self.timeout_ms
+    }
+
+    /// Asks for the command to run again after this many milliseconds, even if none of its keys changes.
+    pub(crate) fn retry_after(&self, retry_ms: u64) {
+        self.state.lock().retry_ms = Some(retry_ms);
+    }
+
+    /// After how many milliseconds the command wants to run again, if time alone can give it a result.
+    pub fn retry_ms(&self) -> Option<u64> {
+        self.state.lock().retry_ms
+    }
+
+    /// Its keys, in the form in which [`serve`] takes them.
+    pub fn ready_keys(&self, keyspace: &Keyspace) -> impl Iterator<Item = Ready> {
+        self.keys.iter().map(|key| Ready { partition: keyspace.partition_of(key), db: self.db, key: key.clone() })
     }
 
     /// Waits until it is served.
@@ -235,7 +252,12 @@ impl Call<'_> {
             timeout_ms: wait.timeout_ms,
             request: self.request(wait.replaced),
             session: Session { transaction: None, ..self.session.clone() },
-            state: Mutex::new(WaiterState { phase: WaiterPhase::Waiting, is_ready_again: false, waker: None }),
+            state: Mutex::new(WaiterState {
+                phase: WaiterPhase::Waiting,
+                is_ready_again: false,
+                retry_ms: None,
+                waker: None,
+            }),
         });
         for key in &waiter.keys {
             self.tx.wait(key, waiter.order, wait.wanted, Arc::<Waiter>::clone(&waiter));

@@ -144,7 +144,7 @@ fn count_keys(call: &mut Call<'_>, mut counts: impl FnMut(&mut Call<'_>, &[u8]) 
     Ok(Flow::Done)
 }
 
-fn delete(call: &mut Call<'_>) -> Result<Flow, Error> {
+pub(crate) fn delete(call: &mut Call<'_>) -> Result<Flow, Error> {
     count_keys(call, |call, key| {
         // Not an error, because clients clear a cache by deleting every key that SCAN returns.
         let is_removed = !call.tx.belongs_to_amqp(key) && call.tx.delete(key);

@@ -24,7 +24,7 @@ use std::ops::ControlFlow;
 use wire::reply::{Protocol, Reply};
 
 /// The reply of a single node.
-const DISABLED: Error = Error::text("ERR This instance has cluster support disabled");
+pub(crate) const DISABLED: Error = Error::text("ERR This instance has cluster support disabled");
 const SLOT_LAST: i64 = SLOT_COUNT as i64 - 1;
 
 const SUB: Spec = Spec { arity: Arity::Exactly(2), flags: Flags::STALE.and(Flags::NOSCRIPT), since: "3.0.0", ..ROW };

@@ -16,7 +16,7 @@
 //! | `sentinel.rs`     | SENTINEL                                                                |
 
 pub mod basics;
-mod cluster;
+pub(crate) mod cluster;
 pub mod command;
 mod command_docs;
 pub mod command_log;

@@ -13,6 +13,7 @@ use crate::engine::touches::{KeyUse, Touches};
 use crate::refuse;
 use crate::streams::ids::write_id;
 use crate::streams::ids::{INVALID_ID, halves, parse_end, parse_half, parse_id, parse_ids, parse_start, write_entries};
+use crate::streams::references::{References, release_through, trim_acknowledged};
 use keyspace::events::Event;
 use keyspace::stream::{BlockLimits, Counters, ENTRY_BYTES_MAX, Stream, StreamId, Trim};
 
@@ -43,8 +44,8 @@ pub static COMMANDS: &[Spec] = &[
         flags: Flags::WRITE.and(Flags::DENYOOM).and(Flags::FAST),
         complexity: "O(1) when adding, O(N) for N entries trimmed",
         summary: "Adds an entry at the end of a stream, and returns its id. Creates the stream if necessary.",
-        syntax: "key [NOMKSTREAM] [<MAXLEN | MINID> [= | ~] threshold [LIMIT count]] <* | id> field value \
-                 [field value ...]",
+        syntax: "key [NOMKSTREAM] [KEEPREF | DELREF | ACKED] [<MAXLEN | MINID> [= | ~] threshold [LIMIT count]] \
+                 <* | id> field value [field value ...]",
         handler: add,
         ..WRITE
     },
@@ -98,7 +99,7 @@ pub static COMMANDS: &[Spec] = &[
         flags: Flags::WRITE,
         complexity: "O(N) for N entries removed",
         summary: "Removes the first entries of a stream down to a length or up to an id; returns how many.",
-        syntax: "key <MAXLEN | MINID> [= | ~] threshold [LIMIT count]",
+        syntax: "key <MAXLEN | MINID> [= | ~] threshold [LIMIT count] [KEEPREF | DELREF | ACKED]",
         handler: trim,
         ..WRITE
     },
@@ -112,12 +113,14 @@ struct Trimming {
     approximate: bool,
     /// Most entries to remove; 0 means no limit.
     limit: u64,
+    references: References,
 }
 
 impl Trimming {
     /// The last id that is removed from a stream.
     fn end_in(&self, stream: &Stream) -> Option<StreamId> {
-        stream.trim_end(self.trim, self.approximate, self.limit)
+        // DELREF visits every entry anyway, so it gains nothing by keeping a block whole.
+        stream.trim_end(self.trim, self.approximate && self.references == References::Keep, self.limit)
     }
 }
 
@@ -127,6 +130,7 @@ struct TrimOptions {
     trim: Option<(Trim, bool)>,
     limit: Option<u64>,
     no_create: bool,
+    references: Option<References>,
     /// The position of the first argument that is no option.
     end: usize,
 }
@@ -153,6 +157,9 @@ impl TrimOptions {
                 options.end += 2;
             } else if call.is_word(options.end, "NOMKSTREAM") {
                 options.no_create = true;
+                options.end += 1;
+            } else if let (None, Some(references)) = (options.references, References::at(call, options.end)) {
+                options.references = Some(references);
                 options.end += 1;
             } else {
                 break;
@@ -185,7 +192,7 @@ impl TrimOptions {
             }
             (Some((trim, approximate)), limit) => {
                 let limit = limit.unwrap_or(if approximate { default_limit(limits) } else { 0 });
-                Ok(Some(Trimming { trim, approximate, limit }))
+                Ok(Some(Trimming { trim, approximate, limit, references: self.references.unwrap_or_default() }))
             }
         }
     }
@@ -275,10 +282,19 @@ fn add(call: &mut Call<'_>) -> Result<Flow, Error> {
 /// Trims the stream if it exists. Returns the number of removed entries.
 fn trim_now(call: &mut Call<'_>, trimming: Trimming) -> Result<u64, Error> {
     let key = call.arg(1);
-    let end = call.tx.stream(key)?.and_then(|stream| trimming.end_in(stream));
-    let Some(end) = end else { return Ok(0) };
-    let removed_count = call.tx.stream_trim(key, end);
-    call.notify(Event::Stream, "xtrim", key);
+    let removed_count = if trimming.references == References::Respect {
+        trim_acknowledged(call, key, trimming.trim, trimming.limit)?
+    } else {
+        let end = call.tx.stream(key)?.and_then(|stream| trimming.end_in(stream));
+        let Some(end) = end else { return Ok(0) };
+        if trimming.references == References::Delete {
+            release_through(call, key, end)?;
+        }
+        call.tx.stream_trim(key, end)
+    };
+    if 0 < removed_count {
+        call.notify(Event::Stream, "xtrim", key);
+    }
     Ok(removed_count)
 }
 

@@ -4,9 +4,12 @@
 //! If the stream or the group is deleted, consumers that wait for entries get an error. A consumer counts as seen when
 //! it begins to wait, and again when it receives entries.
 //!
-//! Source: behaviour of Valkey 9.1 `t_stream.c`.
+//! With CLAIM, the consumer first takes over pending entries that have been idle long enough. Time alone makes an entry
+//! idle, so a waiting command asks to run again when the next one is due.
+//!
+//! Source: behaviour of Valkey 9.1 `t_stream.c`, and of Redis 8.8 for CLAIM.
 
-use crate::engine::call::{Call, Flow};
+use crate::engine::call::{Await, Call, Flow};
 use crate::engine::error::Error;
 use crate::engine::spec::{Arity, Flags, Keys, Share, Spec};
 use crate::engine::touches::{KeyUse, Touches};
@@ -14,14 +17,19 @@ use crate::engine::waiting::Wait;
 use crate::refuse;
 use crate::streams::entries::WRITE;
 use crate::streams::groups::CONSUMER_CREATED;
-use crate::streams::ids::{parse_id, write_entry, write_id};
+use crate::streams::ids::{parse_id, write_entry, write_entry_with_history, write_id};
 use crate::streams::read::{KeysAndIds, OPTIONS, ReadOptions};
 use base::TimeMs;
 use keyspace::Kind;
 use keyspace::effect::stream::{ConsumerName, PendingEntry};
 use keyspace::events::Event;
-use keyspace::stream::{Group, StreamId};
+use keyspace::stream::{Group, Pending, Stream, StreamId};
 use wire::reply::Protocol;
+
+/// A waiting CLAIM runs again after at most this time, because XCLAIM can make an entry idle without waking it.
+const CLAIM_RETRY_MS_MAX: i64 = 1000;
+/// It runs again after at least this time, so that `CLAIM 0` does not spin.
+const CLAIM_RETRY_MS_MIN: i64 = 10;
 
 /// The rows, sorted by name.
 pub static COMMANDS: &[Spec] = &[Spec {
@@ -30,10 +38,11 @@ pub static COMMANDS: &[Spec] = &[Spec {
     arity: Arity::AtLeast(7),
     flags: Flags::WRITE.and(Flags::BLOCKING).and(Flags::MOVABLEKEYS),
     keys: Keys::After { word: "STREAMS", share: Share::Half, from: 4, options: OPTIONS },
-    complexity: "O(M) for M entries returned",
+    complexity: "O(M) for M entries returned; with CLAIM, plus O(P) for P pending entries",
     summary: "Returns entries of streams that no consumer of a group has received yet, or that are \
         pending for this one. With BLOCK, waits if there are none.",
-    syntax: "GROUP group consumer [COUNT count] [BLOCK milliseconds] [NOACK] STREAMS key [key ...] id [id ...]",
+    syntax: "GROUP group consumer [COUNT count] [BLOCK milliseconds] [CLAIM min-idle-time] [NOACK] \
+        STREAMS key [key ...] id [id ...]",
     handler: read,
     ..WRITE
 }];
@@ -44,6 +53,8 @@ struct GroupRead<'a> {
     options: ReadOptions,
     /// NOACK: delivered entries count as acknowledged.
     no_ack: bool,
+    /// CLAIM: pending entries that have been idle for this many milliseconds are delivered first.
+    idle_ms_min: Option<i64>,
 }
 
 /// Which entries to read from a stream.
@@ -57,7 +68,7 @@ enum ReadFrom {
 
 fn parse<'a>(call: &Call<'a>) -> Result<(GroupRead<'a>, KeysAndIds<'a>), Error> {
     let (mut who, mut options, mut no_ack) = (None, ReadOptions::default(), false);
-    let mut index = 1;
+    let (mut index, mut idle_ms_min) = (1, None);
     while index + 1 < call.arg_count() {
         if call.is_word(index, "COUNT") {
             options.count = usize::try_from(call.integer(index + 1)?).unwrap_or(0);
@@ -68,13 +79,20 @@ fn parse<'a>(call: &Call<'a>) -> Result<(GroupRead<'a>, KeysAndIds<'a>), Error> 
         } else if call.is_word(index, "GROUP") && index + 2 < call.arg_count() {
             who = Some(ConsumerName { group: call.arg(index + 1), consumer: call.arg(index + 2) });
             index += 3;
+        } else if call.is_word(index, "CLAIM") {
+            let ms = call.integer(index + 1);
+            match ms.map_err(|_| Error::text("ERR min-idle-time is not an integer or out of range"))? {
+                ..0 => return Err(Error::text("ERR min-idle-time must be a positive integer")),
+                ms => idle_ms_min = Some(ms),
+            }
+            index += 2;
         } else if call.is_word(index, "NOACK") {
             no_ack = true;
             index += 1;
         } else if call.is_word(index, "STREAMS") {
             let wanted = KeysAndIds::parse(call.args, index + 1, "xreadgroup", '>')?;
             let who = who.ok_or(Error::text("ERR Missing GROUP option for XREADGROUP"))?;
-            return Ok((GroupRead { who, options, no_ack }, wanted));
+            return Ok((GroupRead { who, options, no_ack, idle_ms_min }, wanted));
         } else {
             break;
         }
@@ -131,7 +149,12 @@ fn read(call: &mut Call<'_>) -> Result<Flow, Error> {
     }
     if let (0, Some(timeout_ms)) = (served_count, read.options.block_ms) {
         let kind = keyspace::waiting::WakeWhen { or_gone: true, ..keyspace::waiting::WakeWhen::has(Kind::Stream) };
-        return Ok(call.wait_for_keys(wanted.keys(), &Wait { wanted: kind, timeout_ms, replaced: &[] }));
+        let retry_ms = claim_retry_ms(call, &read, &wanted)?;
+        let flow = call.wait_for_keys(wanted.keys(), &Wait { wanted: kind, timeout_ms, replaced: &[] });
+        if let (Flow::Await(Await::Keys(waiter)), Some(retry_ms)) = (&flow, retry_ms) {
+            waiter.retry_after(retry_ms);
+        }
+        return Ok(flow);
     }
     match (served_count, call.reply.protocol()) {
         (0, _) => call.reply.null_array(),
@@ -139,6 +162,33 @@ fn read(call: &mut Call<'_>) -> Result<Flow, Error> {
         (_, Protocol::Resp3) => call.reply.map_since(mark, served_count),
     }
     Ok(Flow::Done)
+}
+
+/// With CLAIM: the time until a pending entry of one of the streams may be idle long enough.
+fn claim_retry_ms(call: &mut Call<'_>, read: &GroupRead<'_>, wanted: &KeysAndIds<'_>) -> Result<Option<u64>, Error> {
+    let Some(idle_ms_min) = read.idle_ms_min else { return Ok(None) };
+    let (now, mut retry_ms) = (call.now(), idle_ms_min);
+    for index in 0..wanted.count {
+        let group = call.tx.stream(wanted.key(index))?.and_then(|stream| stream.group(read.who.group));
+        let pending = group.into_iter().flat_map(|group| group.pending(StreamId::MIN, StreamId::MAX));
+        // Entries that are due already were deleted from the stream.
+        let left = pending.map(|pending| idle_ms_min - idle_ms(&pending, now)).filter(|left_ms| 0 < *left_ms);
+        retry_ms = left.fold(retry_ms, i64::min);
+    }
+    Ok(Some(retry_ms.clamp(CLAIM_RETRY_MS_MIN, CLAIM_RETRY_MS_MAX) as u64))
+}
+
+fn idle_ms(pending: &Pending<'_>, now: TimeMs) -> i64 {
+    now.0.saturating_sub(pending.delivered_at.0).max(0)
+}
+
+/// The pending entries that CLAIM delivers, longest idle first. Entries that were deleted from the stream stay pending.
+fn claimable<'s>(stream: &Stream, group: &'s Group, read: &GroupRead<'_>, now: TimeMs) -> Vec<Pending<'s>> {
+    let Some(idle_ms_min) = read.idle_ms_min else { return Vec::new() };
+    let pending = group.pending(StreamId::MIN, StreamId::MAX);
+    let mut idle: Vec<Pending<'s>> = pending.filter(|pending| idle_ms_min <= idle_ms(pending, now)).collect();
+    idle.sort_by_key(|pending| pending.delivered_at);
+    idle.into_iter().filter(|pending| stream.entry(pending.id).is_some()).take(read.options.most()).collect()
 }
 
 /// What the group knows about the consumer when it reads.
@@ -169,23 +219,37 @@ impl ConsumerState {
     }
 }
 
-/// Delivers entries that no consumer has received yet. Returns whether there were any.
+/// Delivers claimed entries, then those that no consumer has received yet. Returns whether there were any.
 fn read_new(call: &mut Call<'_>, key: &[u8], read: &GroupRead<'_>) -> Result<bool, Error> {
     let (who, now) = (read.who, call.now());
     let stream = call.tx.stream(key)?.expect("it was looked at above");
     let group = stream.group(who.group).expect("it was looked at above");
-    let seen = ConsumerState::of(group, who, now);
+    let mut seen = ConsumerState::of(group, who, now);
     let mut progress = group.progress();
     let start = progress.last_id.next().filter(|start| stream.top_id().is_some_and(|top| *start <= top));
-    let mut ids = Vec::new();
+    let (mark, mut ids, mut claimed) = (call.reply.mark(), Vec::new(), Vec::<PendingEntry>::new());
+    for pending in claimable(stream, group, read, now) {
+        let entry = stream.entry(pending.id).expect("only existing entries are claimed");
+        write_entry_with_history(&mut call.reply, &entry, idle_ms(&pending, now), pending.delivery_count);
+        claimed.push((pending.id, now, pending.delivery_count.saturating_add(1)));
+    }
     if let Some(start) = start {
-        let mark = call.reply.mark();
-        for entry in stream.range(start, StreamId::MAX).take(read.options.most()) {
-            write_entry(&mut call.reply, &entry);
+        for entry in stream.range(start, StreamId::MAX).take(read.options.most() - claimed.len()) {
+            match read.idle_ms_min {
+                Some(_) => write_entry_with_history(&mut call.reply, &entry, 0, 0),
+                None => write_entry(&mut call.reply, &entry),
+            }
             progress = stream.progress_to(progress, entry.id);
             ids.push(entry.id);
         }
-        call.reply.array_since(mark, ids.len());
+    }
+    call.reply.array_since(mark, claimed.len() + ids.len());
+    if !claimed.is_empty() {
+        claimed.sort_unstable_by_key(|(id, ..)| *id);
+        call.tx.stream_see(key, who, now, Some(now));
+        seen.tell(call, key);
+        seen = ConsumerState::Already;
+        call.tx.stream_claim(key, who, &claimed);
     }
     if !ids.is_empty() && !read.no_ack {
         call.tx.stream_deliver(key, who, now, progress, &ids);
@@ -200,7 +264,7 @@ fn read_new(call: &mut Call<'_>, key: &[u8], read: &GroupRead<'_>) -> Result<boo
     if !ids.is_empty() {
         call.tx.stream_put_group(key, who.group, progress);
     }
-    Ok(!ids.is_empty())
+    Ok(!ids.is_empty() || !claimed.is_empty())
 }
 
 /// Delivers the consumer's pending entries again.

@@ -98,6 +98,18 @@ pub(crate) fn write_id(reply: &mut Reply<'_>, id: StreamId) {
 /// Writes an entry: its id, then its names and values.
 pub(crate) fn write_entry(reply: &mut Reply<'_>, entry: &StreamEntry<'_>) {
     reply.array(2);
+    write_id_and_fields(reply, entry);
+}
+
+/// Writes an entry as XREADGROUP CLAIM does: followed by its idle time and the number of earlier deliveries.
+pub(crate) fn write_entry_with_history(reply: &mut Reply<'_>, entry: &StreamEntry<'_>, idle_ms: i64, count: u64) {
+    reply.array(4);
+    write_id_and_fields(reply, entry);
+    reply.integer(idle_ms);
+    reply.integer(count as i64);
+}
+
+fn write_id_and_fields(reply: &mut Reply<'_>, entry: &StreamEntry<'_>) {
     write_id(reply, entry.id);
     let fields = entry.fields();
     reply.array(2 * fields.len());

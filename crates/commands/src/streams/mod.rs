@@ -3,6 +3,7 @@
 //! | file            | what it does                            |
 //! |-----------------|-----------------------------------------|
 //! | `entries.rs`    | XADD, XRANGE, XDEL, XTRIM               |
+//! | `references.rs` | XDELEX, XACKDEL; DELREF and ACKED       |
 //! | `read.rs`       | XREAD                                   |
 //! | `groups.rs`     | XGROUP, XACK, XPENDING                  |
 //! | `group_read.rs` | XREADGROUP                              |
@@ -19,9 +20,17 @@ pub(crate) mod groups;
 mod ids;
 pub(crate) mod info;
 pub mod read;
+mod references;
 
 use crate::engine::spec::Spec;
 
 /// The rows of this folder, file by file.
-pub(crate) static ROWS: &[&[Spec]] =
-    &[entries::COMMANDS, read::COMMANDS, groups::COMMANDS, group_read::COMMANDS, claims::COMMANDS, info::COMMANDS];
+pub(crate) static ROWS: &[&[Spec]] = &[
+    entries::COMMANDS,
+    read::COMMANDS,
+    groups::COMMANDS,
+    group_read::COMMANDS,
+    claims::COMMANDS,
+    info::COMMANDS,
+    references::COMMANDS,
+];

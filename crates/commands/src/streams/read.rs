@@ -28,7 +28,7 @@ pub static COMMANDS: &[Spec] = &[Spec {
 }];
 
 /// The options of a read, and how many arguments each has.
-pub(crate) const OPTIONS: &[(&str, u8)] = &[("COUNT", 1), ("BLOCK", 1), ("GROUP", 2)];
+pub(crate) const OPTIONS: &[(&str, u8)] = &[("COUNT", 1), ("BLOCK", 1), ("GROUP", 2), ("CLAIM", 1)];
 
 /// The options of a read.
 #[derive(Default)]
@@ -102,6 +102,8 @@ fn parse<'a>(call: &Call<'a>) -> Result<(ReadOptions, KeysAndIds<'a>), Error> {
             return Ok((options, KeysAndIds::parse(call.args, index + 1, "xread", '$')?));
         } else if call.is_word(index, "GROUP") && index + 2 < call.arg_count() {
             return Err(Error::text("ERR The GROUP option is only supported by XREADGROUP. You called XREAD instead."));
+        } else if call.is_word(index, "CLAIM") {
+            return Err(Error::text("ERR The CLAIM option is only supported by XREADGROUP. You called XREAD instead."));
         } else if call.is_word(index, "NOACK") {
             return Err(Error::text("ERR The NOACK option is only supported by XREADGROUP. You called XREAD instead."));
         } else {

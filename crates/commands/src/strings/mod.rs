@@ -6,6 +6,7 @@
 //! | `read.rs`      | GET, MGET, GETRANGE, STRLEN                                        |
 //! | `write.rs`     | SET, MSET, APPEND, SETRANGE, GETEX, GETDEL                         |
 //! | `options.rs`   | the options of SET, GETEX and MSETEX                               |
+//! | `compare.rs`   | DIGEST, DELEX, and the conditions that SET shares with it          |
 //! | `counters.rs`  | INCR, DECR, INCRBYFLOAT                                            |
 //! | `lcs.rs`       | LCS                                                                |
 //! | `bits.rs`      | GETBIT, SETBIT, BITCOUNT, BITPOS; the rows of all commands on bits |
@@ -17,6 +18,7 @@ mod bitfield;
 pub mod bits;
 mod bits_op;
 mod bits_span;
+mod compare;
 mod counters;
 mod lcs;
 mod options;

@@ -6,6 +6,7 @@
 use crate::engine::error::Error;
 use crate::engine::touches::KeyUse;
 use crate::refuse;
+use crate::strings::compare::Comparison;
 use base::TimeMs;
 use base::media_type::{MEDIA_TYPE_BYTES_MAX, essence, is_media_type};
 use base::number::{parse_i64, parse_u64};
@@ -13,8 +14,14 @@ use wire::args::Args;
 
 /// What SET does with its key. With the option GET, it also returns the old value.
 pub(crate) fn set_use(args: &Args<'_>) -> KeyUse {
-    let gets = args.skip(3.min(args.count())).iter().any(|arg| arg.eq_ignore_ascii_case(b"GET"));
-    if gets { KeyUse::RW_ACCESS_UPDATE } else { KeyUse::OW_UPDATE }
+    let options = args.skip(3.min(args.count()));
+    if options.iter().any(|arg| arg.eq_ignore_ascii_case(b"GET")) {
+        KeyUse::RW_ACCESS_UPDATE
+    } else if options.iter().any(|arg| Comparison::named(arg).is_some()) {
+        KeyUse::RW_UPDATE
+    } else {
+        KeyUse::OW_UPDATE
+    }
 }
 
 /// Longest option word.
@@ -29,8 +36,8 @@ pub(crate) enum Condition<'a> {
     Absent,
     /// XX: the key is there.
     Present,
-    /// IFEQ: the key has this string.
-    Equals(&'a [u8]),
+    /// IFEQ, IFNE, IFDEQ or IFDNE, with its argument.
+    Value(Comparison, &'a [u8]),
     /// IFVER: the batch with this version changed the key last. 0 means that the key is absent.
     Version(u64),
 }
@@ -75,7 +82,7 @@ pub(crate) enum Taker {
 /// See the module's text.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct SetOptions<'a> {
-    /// NX, XX, IFEQ or IFVER.
+    /// NX, XX, IFVER, or a comparison such as IFEQ.
     pub condition: Condition<'a>,
     /// GET.
     pub get: bool,
@@ -107,7 +114,6 @@ impl<'a> SetOptions<'a> {
         match &*folded {
             b"NX" if sets => self.require(Condition::Absent),
             b"XX" if sets => self.require(Condition::Present),
-            b"IFEQ" if taker == Taker::Set => self.require(Condition::Equals(next()?)),
             b"IFVER" if taker == Taker::Set => self.require(Condition::Version(version(next()?)?)),
             b"GET" if taker == Taker::Set => {
                 self.get = true;
@@ -123,7 +129,10 @@ impl<'a> SetOptions<'a> {
             b"PX" => self.live(KeyExpiry::Until(ExpiryWord::Milliseconds, next()?)),
             b"EXAT" => self.live(KeyExpiry::Until(ExpiryWord::SecondsAt, next()?)),
             b"PXAT" => self.live(KeyExpiry::Until(ExpiryWord::MillisecondsAt, next()?)),
-            _ => Err(Error::Syntax),
+            other => match Comparison::named(other) {
+                Some(comparison) if taker == Taker::Set => self.require(Condition::Value(comparison, next()?)),
+                _ => Err(Error::Syntax),
+            },
         }
     }
 

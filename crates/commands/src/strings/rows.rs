@@ -3,7 +3,7 @@
 
 use crate::engine::spec::{Arity, Flags, Group, Keys, Scope, Spec};
 use crate::engine::touches::{KeyUse, Touches};
-use crate::strings::{counters, lcs, read, write};
+use crate::strings::{compare, counters, lcs, read, write};
 
 const READ: Spec = Spec {
     name: "",
@@ -54,6 +54,17 @@ pub static COMMANDS: &[Spec] = &[
         ..WRITE_FAST
     },
     Spec {
+        name: "delex",
+        touches: Touches::keys(&[KeyUse::RW_DELETE]),
+        arity: Arity::AtLeast(2),
+        since: "8.4.0",
+        complexity: "O(N) where N is the length of the value",
+        summary: "Deletes a key if its value, or the digest of its value, meets a condition.",
+        syntax: "key [IFEQ ifeq-value | IFNE ifne-value | IFDEQ ifdeq-digest | IFDNE ifdne-digest]",
+        handler: compare::delex,
+        ..SHRINK_FAST
+    },
+    Spec {
         name: "delifeq",
         touches: Touches::keys(&[KeyUse::RM_DELETE]),
         arity: Arity::Exactly(3),
@@ -72,6 +83,14 @@ pub static COMMANDS: &[Spec] = &[
         syntax: "key version",
         handler: write::delifver,
         ..SHRINK_FAST
+    },
+    Spec {
+        name: "digest",
+        since: "8.4.0",
+        complexity: "O(N) where N is the length of the value",
+        summary: "Returns the XXH3 hash of a string value, in hexadecimal.",
+        handler: compare::digest,
+        ..READ
     },
     Spec {
         name: "get",
@@ -227,7 +246,8 @@ pub static COMMANDS: &[Spec] = &[
         arity: Arity::AtLeast(3),
         flags: WRITE.flags.and(Flags::BLIND),
         summary: "Sets the string value of a key, ignoring its type. The key is created if it doesn't exist.",
-        syntax: "key value [NX | XX | IFEQ comparison-value | IFVER version] [GET] [EX seconds | PX milliseconds | \
+        syntax: "key value [NX | XX | IFEQ comparison-value | IFNE ifne-value | IFDEQ ifdeq-digest | \
+                 IFDNE ifdne-digest | IFVER version] [GET] [EX seconds | PX milliseconds | \
                  EXAT unix-time-seconds | PXAT unix-time-milliseconds | KEEPTTL] [MEDIATYPE media-type]",
         handler: write::set,
         ..WRITE

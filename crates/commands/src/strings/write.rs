@@ -34,7 +34,7 @@ fn ensure_length(host: &dyn Host, bytes: Option<usize>) -> Result<(), Error> {
     }
 }
 
-/// `SET key value [NX | XX | IFEQ value | IFVER version] [GET] [EX s | PX ms | EXAT s | PXAT ms | KEEPTTL]`
+/// `SET key value [condition] [GET] [EX s | PX ms | EXAT s | PXAT ms | KEEPTTL]`
 pub(crate) fn set(call: &mut Call<'_>) -> Result<Flow, Error> {
     if call.arg_count() > 3 {
         return set_with_options(call);
@@ -87,7 +87,7 @@ fn condition_holds(
         Condition::Always => true,
         Condition::Absent => found.is_none(),
         Condition::Present => found.is_some(),
-        Condition::Equals(wanted) => call.tx.string(key)?.is_some_and(|string| *string.bytes() == *wanted),
+        Condition::Value(comparison, operand) => comparison.is_met(call, key, operand)?,
         Condition::Version(wanted) => found.map_or(0, |found| call.tx.entry(found).version().0) == wanted,
     })
 }

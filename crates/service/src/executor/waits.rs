@@ -15,7 +15,7 @@ use commands::Debugging;
 use commands::acl::catalog::Edit;
 use commands::engine::host::Unblock;
 use commands::engine::placement::Placement;
-use commands::engine::run::{Moment, Resolved};
+use commands::engine::run::{Moment, Resolved, Scratch};
 use commands::engine::waiting::{Outcome, Waiter};
 use commands::{Await, Flags, Scope};
 use journal::Position;
@@ -420,18 +420,18 @@ impl Executor {
     async fn wait_for_keys(&mut self, waiter: &Waiter, transport: &mut dyn Transport) -> Result<(), End> {
         let (client, server) = (Arc::clone(&self.client), Arc::clone(&self.server));
         let is_detached = self.is_detached();
-        let served = async {
+        let waited = async {
             if !server.can_serve_waiters() {
                 return Err(End::Forwarded);
             }
             tokio::select! {
                 biased;
-                outcome = within(waiter.timeout_ms(), waiter.served()) => Ok(outcome),
+                outcome = within(waiter.timeout_ms(), served(&server, waiter)) => Ok(outcome),
                 // Registered connections are closed instead.
                 () = server.await_leadership_loss(), if is_detached => Err(End::Forwarded),
             }
         };
-        let ended = match self.unless_killed(transport, client.blocked(served)).await {
+        let ended = match self.unless_killed(transport, client.blocked(waited)).await {
             // The connection may still send a reply: it drains, or the client has only closed its sending side.
             Err(end @ (End::Killed | End::Closed)) => Ok(Err(end)),
             ended => ended?,
@@ -460,6 +460,21 @@ impl Executor {
         }
         Ok(())
     }
+}
+
+/// Waits until a blocking command is served. If the command asks for it, serves its keys again from time to time.
+async fn served(server: &Server, waiter: &Waiter) -> Outcome {
+    while let Some(retry_ms) = waiter.retry_ms() {
+        if let Some(outcome) = within(retry_ms, waiter.served()).await {
+            return outcome;
+        }
+        if !server.clients.is_paused(true) {
+            let mut scratch = Scratch::default();
+            scratch.ready.extend(waiter.ready_keys(&server.node.keyspace));
+            Box::pin(server.serve_waiters(&server.node.moment(), &mut scratch)).await;
+        }
+    }
+    waiter.served().await
 }
 
 /// Removes a waiter from all queues when it is dropped.

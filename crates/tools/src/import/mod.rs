@@ -301,9 +301,9 @@ mod tests {
         let (exit, output) = bench.import(bench.put("aof", &recorded(lines)), Target::Empty, "0");
         assert_eq!(exit, Exit::Success, "{output}");
         assert!(output.contains("keys 6 (strings 3, lists 2, streams 1)"), "{output}");
-        let lost = recorded("SADD s m; EXPIREMEMBER s m 10; XDELEX s DELREF IDS 1 1-1");
+        let lost = recorded("SADD s m; EXPIREMEMBER s m 10; VADD v VALUES 1 1 e");
         let (exit, output) = bench.import(bench.put("aof", &lost), Target::Replace, "0");
-        assert!(exit == Exit::Incomplete && output.contains("EXPIREMEMBER") && output.contains("XDELEX"), "{output}");
+        assert!(exit == Exit::Incomplete && output.contains("EXPIREMEMBER") && output.contains("VADD"), "{output}");
     }
 
     #[test]

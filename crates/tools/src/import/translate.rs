@@ -4,10 +4,10 @@
 //! ```text
 //! RESTORE-ASKING key …                     RESTORE key …            a slot was moved in a cluster
 //! BRPOPLPUSH from to timeout               RPOPLPUSH from to        Redis before 4.0 records it unchanged
-//! XACKDEL key group KEEPREF IDS n id …     XACK key group id …, XDEL key id …
+//! XADD key IDMP producer id …              XADD key …               recorded only if the entry was added
 //! SET key value IFDEQ digest               SET key value            recorded only if the condition held
 //! ```
-//! Deliberately not here: commands for data that Larder does not have (vector sets, XDELEX … DELREF, modules). The
+//! Deliberately not here: commands for data that Larder does not have (vector sets, arrays, modules). The
 //! summary lists them with their keys.
 //!
 //! Source: what `rewriteClientCommandVector` and `alsoPropagate` leave in the files of Redis 2.6 to 8 and Valkey 7 to 9.
@@ -18,8 +18,7 @@ use commands::groups::table;
 use wire::args::{Args, ArgsQueue};
 
 /// The commands that may need a translation.
-const NAMES: [&[u8]; 8] =
-    [b"restore-asking", b"brpoplpush", b"blmove", b"xdelex", b"xackdel", b"set", b"xadd", b"xtrim"];
+const NAMES: [&[u8]; 5] = [b"restore-asking", b"brpoplpush", b"blmove", b"set", b"xadd"];
 
 /// Whether `args` can run, as they are or translated.
 pub(super) fn is_known(args: &Args<'_>) -> bool {
@@ -38,21 +37,15 @@ pub(super) fn translated(args: &Args<'_>) -> Option<ArgsQueue> {
         (b"restore-asking", rest) => put("restore", &[rest]),
         (b"brpoplpush", [from, to, _]) => put("rpoplpush", &[&[from, to]]),
         (b"blmove", [from, to, from_end, to_end, _]) => put("lmove", &[&[from, to, from_end, to_end]]),
-        (b"xdelex", [key, rest @ ..]) => put("xdel", &[&[key], ids(rest)?]),
-        (b"xackdel", [key, group, rest @ ..]) => {
-            put("xack", &[&[key, group], ids(rest)?]);
-            put("xdel", &[&[key], ids(rest)?]);
-        }
         (b"set", [key, value, rest @ ..]) => put("set", &[&[key, value], &without(rest, &SET_WORDS)?]),
         (b"xadd", [key, rest @ ..]) => put("xadd", &[&[key], &without(rest, &STREAM_WORDS)?]),
-        (b"xtrim", [key, rest @ ..]) => put("xtrim", &[&[key], &without(rest, &STREAM_WORDS)?]),
         _ => return None,
     }
     Some(commands)
 }
 
-/// An option: its name, how many arguments it has, and whether this release has it. Options that it does not have make
-/// no difference during an import.
+/// An option: its name, how many arguments it has, and whether an import keeps it. The others make no difference to a
+/// recorded command.
 type Known = (&'static [u8], usize, bool);
 const SET_WORDS: [Known; 12] = [
     (b"EX", 1, true),
@@ -68,41 +61,30 @@ const SET_WORDS: [Known; 12] = [
     (b"IFDEQ", 1, false),
     (b"IFDNE", 1, false),
 ];
-const STREAM_WORDS: [Known; 7] = [
+const STREAM_WORDS: [Known; 9] = [
     (b"NOMKSTREAM", 0, true),
     (b"MAXLEN", 1, true),
     (b"MINID", 1, true),
     (b"LIMIT", 1, true),
-    (b"KEEPREF", 0, false),
+    (b"KEEPREF", 0, true),
+    (b"DELREF", 0, true),
+    (b"ACKED", 0, true),
     (b"IDMPAUTO", 1, false),
     (b"IDMP", 2, false),
 ];
 
-/// `words`, which begin with options, without the options that this release does not have. `None` if all of them are
-/// known.
+/// `words`, which begin with options, without those that an import drops. `None` if there are none.
 fn without<'w>(words: &[&'w [u8]], options: &[Known]) -> Option<Vec<&'w [u8]>> {
     let find = |word: &&[u8]| options.iter().find(|(name, ..)| name.eq_ignore_ascii_case(word));
     let (mut kept, mut rest) = (Vec::new(), words);
-    while let Some((name, count, is_here)) = rest.first().and_then(find) {
+    while let Some((name, count, is_kept)) = rest.first().and_then(find) {
         let has_sign = name.starts_with(b"M") && matches!(rest.get(1), Some([b'=' | b'~']));
         let (option, behind) = rest.split_at_checked(1 + count + usize::from(has_sign))?;
-        kept.extend_from_slice(if *is_here { option } else { &[] });
+        kept.extend_from_slice(if *is_kept { option } else { &[] });
         rest = behind;
     }
     kept.extend_from_slice(rest);
     (kept.len() < words.len()).then_some(kept)
-}
-
-/// The IDs that follow `[KEEPREF] IDS count`.
-fn ids<'w, 'i>(words: &'w [&'i [u8]]) -> Option<&'w [&'i [u8]]> {
-    let words = match words {
-        [first, rest @ ..] if first.eq_ignore_ascii_case(b"KEEPREF") => rest,
-        words => words,
-    };
-    match words {
-        [word, _, ids @ ..] if word.eq_ignore_ascii_case(b"IDS") && !ids.is_empty() => Some(ids),
-        _ => None,
-    }
 }
 
 #[cfg(test)]
@@ -124,14 +106,11 @@ mod tests {
             ("RESTORE-ASKING k 0 payload REPLACE", "restore k 0 payload REPLACE"),
             ("BRPOPLPUSH a b 0", "rpoplpush a b"),
             ("BLMOVE a b LEFT RIGHT 0", "lmove a b LEFT RIGHT"),
-            ("XDELEX s IDS 2 1-1 2-1", "xdel s 1-1 2-1"),
-            ("XACKDEL s g keepref IDS 1 1-1", "xack s g 1-1; xdel s 1-1"),
             ("SET k v EX 5 IFNE old", "set k v EX 5"),
             ("SET k v IFDEQ 0123 PXAT 5", "set k v PXAT 5"),
-            ("XADD s KEEPREF MAXLEN = 9 1-1 f KEEPREF", "xadd s MAXLEN = 9 1-1 f KEEPREF"),
             ("XADD s NOMKSTREAM IDMP p i MINID 3 1-1 f v", "xadd s NOMKSTREAM MINID 3 1-1 f v"),
-            ("XTRIM s MAXLEN ~ 9 LIMIT 5 KEEPREF", "xtrim s MAXLEN ~ 9 LIMIT 5"),
-            ("XADD s 1-1 f KEEPREF", ""),
+            ("XADD s DELREF IDMPAUTO p MAXLEN = 9 1-1 f v", "xadd s DELREF MAXLEN = 9 1-1 f v"),
+            ("XADD s 1-1 f IDMPAUTO", ""),
             ("XDELEX s DELREF IDS 1 1-1", ""),
             ("SET k v", ""),
             ("VADD v VALUES 1 1 e", ""),
