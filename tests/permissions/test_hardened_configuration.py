@@ -64,7 +64,6 @@ def test_default_http_port_closes_when_the_server_becomes_tls_only(start_server,
         "tls-auth-clients-user CN\ntls-port 6380",
         "hide-user-data-from-log yes",
         "socket-mark-id 7",
-        "unixsocket /run/redis.sock\nport 0",
         "requirpass secret",
     ],
 )

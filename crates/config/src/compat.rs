@@ -143,8 +143,6 @@ pub static ACCEPTED: &[Setting] = &[
     plain("daemonize", YES_NO, "no", Start),
     plain("supervised", Kind::Text, "no", Start),
     plain("pidfile", Kind::Text, "", Start),
-    plain("unixsocket", Kind::Text, "", Start),
-    plain("unixsocketperm", Kind::Text, "0", Start),
     plain("bind-source-addr", Kind::Text, "", Live),
     plain("disable-thp", YES_NO, "yes", Start),
     plain("enable-protected-configs", Kind::Text, "no", Start),

@@ -26,6 +26,7 @@ mod port;
 mod print;
 mod readers;
 mod redis_advice;
+mod redis_command_line;
 mod redis_conf;
 mod redis_rewrite;
 mod redis_security;
@@ -48,6 +49,7 @@ pub use load::{ConfigError, ConfigFile, FILE_VARIABLE, Inputs, Loaded, load, var
 pub use port::Port;
 pub use print::{effective_toml, reference_markdown, sample_toml, values_of};
 pub use readers::{ClientClass, LogFormat, LogLevel, MaxmemoryPolicy, OutputLimit, TlsAuthClients};
+pub use redis_command_line::{RedisCommandLine, RedisProcess};
 pub use rewrite::{RewriteError, replace_file};
 pub use settings::{ChangedSetting, Entry, PORTS, SetError, Settings, Source};
 pub use shell::shell_word;

@@ -11,6 +11,7 @@
 
 use crate::kind::{Kind, Spelling};
 use crate::print::MASK;
+use crate::redis_command_line::{PROTECTED_MODE_VARIABLE, RedisCommandLine, RedisProcess};
 use crate::redis_conf::{self, RedisDataDir};
 use crate::redis_security::Deferred;
 use crate::rewrite::toml_line;
@@ -52,6 +53,8 @@ pub struct Inputs {
     pub variables: Vec<(String, String)>,
     /// The configuration file, if one was named.
     pub file: Option<ConfigFile>,
+    /// The command line, if it has the style of `redis-server`.
+    pub redis_command_line: Option<RedisCommandLine>,
 }
 
 /// Settings, and warnings to log once logging works.
@@ -60,6 +63,8 @@ pub struct Loaded {
     pub settings: Settings,
     /// One sentence each. None of them prevents the start.
     pub warnings: Vec<String>,
+    /// `Some` if the command line has the style of `redis-server`.
+    pub redis_process: Option<RedisProcess>,
 }
 
 /// Why the settings are invalid.
@@ -106,6 +111,15 @@ pub enum ConfigError {
         /// What is wrong.
         reason: String,
     },
+    /// A directive of `redis-server` needs a feature that Larder does not have.
+    FeatureMissing {
+        /// The directive.
+        name: String,
+        /// Where it comes from.
+        source: Source,
+        /// The feature, and an alternative if there is one.
+        reason: &'static str,
+    },
     /// Two settings name the same port of the same address.
     PortTwice {
         /// The port.
@@ -133,6 +147,7 @@ impl fmt::Display for ConfigError {
                 nearest.map_or(Ok(()), |name| write!(f, "; did you mean `{name}`?"))
             }
             ConfigError::ValueRefused { name, source, reason } => write!(f, "`{name}` ({source}): {reason}"),
+            ConfigError::FeatureMissing { name, source, reason } => write!(f, "`{name}` ({source}): {reason}"),
             ConfigError::PortTwice { port, settings: [(one, one_source), (other, other_source)] } => write!(
                 f,
                 "`{one}` ({one_source}) and `{other}` ({other_source}) are both {port}; give one of them another port"
@@ -154,6 +169,7 @@ impl std::error::Error for ConfigError {
             | ConfigError::FileSyntax { .. }
             | ConfigError::KeyUnknown { .. }
             | ConfigError::ValueRefused { .. }
+            | ConfigError::FeatureMissing { .. }
             | ConfigError::PortTwice { .. }
             | ConfigError::Exposed { .. } => None,
         }
@@ -201,22 +217,22 @@ pub fn load(inputs: Inputs) -> Result<Loaded, ConfigError> {
         redis_data_dir: None,
         deferred: Deferred::default(),
     };
-    match &inputs.file {
-        Some(file) if redis_conf::is_redis_conf(file) => builder.apply_redis_conf(file)?,
-        Some(file) => builder.apply_file(file)?,
-        None => {}
-    }
-    for (variable, text) in &inputs.variables {
-        builder.apply_variable(variable, text)?;
-    }
-    for (id, text, source) in secret_file::read_all(&inputs.variables)? {
-        builder.take(id, &text, source)?;
+    let mut redis_process = None;
+    if let Some(line) = &inputs.redis_command_line {
+        redis_process = Some(builder.apply_redis_command_line(line, inputs.file.as_ref(), &inputs.variables)?);
+    } else {
+        match &inputs.file {
+            Some(file) if redis_conf::is_redis_conf(file) => builder.apply_redis_conf(file)?,
+            Some(file) => builder.apply_file(file)?,
+            None => {}
+        }
+        builder.apply_variables(&inputs.variables)?;
     }
     for (id, text) in &inputs.flags {
         builder.take(*id, text, Source::Flag)?;
     }
     builder.apply_rabbitmq_variables(&inputs.variables)?;
-    builder.finish(inputs.file.map(|file| file.path))
+    Ok(Loaded { redis_process, ..builder.finish(inputs.file.map(|file| file.path))? })
 }
 
 /// The default value of every setting.
@@ -271,7 +287,7 @@ impl SettingsBuilder {
         }
     }
 
-    fn apply_file(&mut self, file: &ConfigFile) -> Result<(), ConfigError> {
+    pub(super) fn apply_file(&mut self, file: &ConfigFile) -> Result<(), ConfigError> {
         for line in file_lines(file)? {
             let source = Source::File { path: file.path.clone(), line: line.number };
             if !line.id.row().is_real() {
@@ -280,6 +296,13 @@ impl SettingsBuilder {
             self.take(line.id, &line.text, source)?;
         }
         Ok(())
+    }
+
+    pub(super) fn apply_variables(&mut self, variables: &[(String, String)]) -> Result<(), ConfigError> {
+        for (variable, text) in variables {
+            self.apply_variable(variable, text)?;
+        }
+        secret_file::read_all(variables)?.into_iter().try_for_each(|(id, text, source)| self.take(id, &text, source))
     }
 
     fn apply_variable(&mut self, variable: &str, text: &str) -> Result<(), ConfigError> {
@@ -291,7 +314,8 @@ impl SettingsBuilder {
                 Ok(())
             }
             Some(id) => self.take(id, text, Source::Environment(variable.to_owned())),
-            None if variable == FILE_VARIABLE || secret_file::setting_of(variable).is_some() => Ok(()),
+            None if [FILE_VARIABLE, PROTECTED_MODE_VARIABLE].contains(&variable) => Ok(()),
+            None if secret_file::setting_of(variable).is_some() => Ok(()),
             None => {
                 self.warnings.push(format!("the variable {variable} does not match any setting{}", advice(tail)));
                 Ok(())
@@ -340,6 +364,15 @@ impl SettingsBuilder {
         }
     }
 
+    /// Closes the default HTTP port if `port` is off in favor of a Unix socket, whose permissions it would bypass.
+    fn apply_socket_only(&mut self) {
+        let value = |name| &self.entries[SettingId::of(name).index()].value;
+        let is_socket_only = value("port").number == 0 && !value("unixsocket").text.is_empty();
+        if is_socket_only && self.entries[HTTP_PORT.index()].source == Source::Default {
+            self.entries[HTTP_PORT.index()].value = no_port();
+        }
+    }
+
     /// Whether the settings make this node a member of a cluster without TLS.
     pub(super) fn has_plaintext_cluster(&self) -> bool {
         let value = |name| &self.entries[SettingId::of(name).index()].value;
@@ -349,6 +382,7 @@ impl SettingsBuilder {
 
     fn finish(mut self, file: Option<PathBuf>) -> Result<Loaded, ConfigError> {
         self.apply_tls_only();
+        self.apply_socket_only();
         self.apply_deferred()?;
         let data_dir = &self.entries[const { SettingId::of("data-dir") }.index()].value.text;
         if let Some(redis_data_dir) = self.redis_data_dir.take() {
@@ -366,7 +400,7 @@ impl SettingsBuilder {
             let settings = ids.map(|id| (id.row().name, self.entries[id.index()].source.clone()));
             return Err(ConfigError::PortTwice { port, settings });
         }
-        Ok(Loaded { settings: Settings::new(self.entries, file), warnings: self.warnings })
+        Ok(Loaded { settings: Settings::new(self.entries, file), warnings: self.warnings, redis_process: None })
     }
 }
 
@@ -489,6 +523,7 @@ pub(super) mod tests {
         let text = "port = 1\nmaxclients = 1\ntimeout = 1\n".to_owned();
         let variable = |name: &str| (name.to_owned(), "2".to_owned());
         let settings = load(Inputs {
+            redis_command_line: None,
             flags: vec![(SettingId::of("port"), "3".to_owned())],
             variables: vec![variable("LARDER_PORT"), variable("LARDER_MAXCLIENTS"), variable("OTHER")],
             file: Some(ConfigFile { path: PathBuf::from("larder.toml"), text }),

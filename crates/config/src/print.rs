@@ -187,14 +187,15 @@ Subcommands such as
 | `enable-debug-command no` or `local` | disables DEBUG for all clients |
 | `hide-user-data-from-log yes`, `socket-mark-id`; with TLS, `tls-auth-clients-user` and cipher lists that demand 256-bit keys | an error, because the restriction cannot be applied |
 | `tls-cluster yes`, `tls-replication yes` | an error in a cluster without `cluster-tls` |
-| `unixsocket` with `port 0` | an error if only the default HTTP port would be open |
+| `unixsocket` | applies; if the socket cannot be created and clients can use TCP, that is only a warning |
 | a misspelled security setting | an error |
 | `dir` | not applied; the log shows the `larder import` command that imports the data in it |
 | a directive that matches Larder's behaviour (`daemonize no`, `databases 16`) | none |
 | `cluster-enabled yes`, `cluster-port` | none; to form a Larder [cluster](cluster.md), use `--cluster-peers` |
 | any other directive | none; a warning at each startup suggests an alternative |
 
-`larder --config redis.conf config` prints the result as TOML, without secrets.
+`larder --config redis.conf config` prints the result as TOML, without secrets. Larder also accepts
+[the command line of `redis-server`](from-redis.md#using-the-command-line-of-redis-server).
 
 ## Renaming and disabling commands
 

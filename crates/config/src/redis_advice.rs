@@ -48,8 +48,12 @@ const ADVICE: &[(&str, &[&str])] = &[
         &["tls-*"],
     ),
     (
-        "clients connect only over TCP; configure them to use an address of `bind` and `port`",
-        &["unixsocket*", "bind-source-addr", "socket-mark-id", "rdma-*", "*mptcp", "gopher-enabled"],
+        "connections use plain TCP or `unixsocket`, with the default options of the operating system",
+        &["bind-source-addr", "socket-mark-id", "rdma-*", "*mptcp", "gopher-enabled"],
+    ),
+    (
+        "the Unix socket has the group of the process, or of its directory if that has the setgid bit",
+        &["unixsocketgroup"],
     ),
     (
         "larder runs in the foreground and writes no PID file; use a service manager (systemd with Type=exec) or a \

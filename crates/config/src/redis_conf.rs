@@ -27,6 +27,7 @@ use wire::args::Ranges;
 const INCLUDES_DEEP_MAX: usize = 16;
 
 /// One directive.
+#[derive(Clone, Debug)]
 pub(super) struct Directive {
     /// In lowercase.
     pub name: String,
@@ -84,19 +85,24 @@ impl SettingsBuilder {
     pub(super) fn apply_redis_conf(&mut self, file: &ConfigFile) -> Result<(), ConfigError> {
         let mut directives = Vec::new();
         read(file, 0, &mut directives)?;
-        let dir = last(&directives, "dir").map(Directive::text);
+        self.apply_directives(&file.path.display().to_string(), &directives)
+    }
+
+    /// Applies `directives`. Warnings name `origin` as their source.
+    pub(super) fn apply_directives(&mut self, origin: &str, directives: &[Directive]) -> Result<(), ConfigError> {
+        let dir = last(directives, "dir").map(Directive::text);
         let mut unapplied = Vec::new();
-        for directive in &directives {
+        for directive in directives {
             if !self.apply_directive(directive, dir.as_deref())? {
                 unapplied.push((directive.name.as_str(), advice(directive)));
             }
         }
-        self.apply_users(&directives)?;
-        self.apply_restrictions(&directives)?;
-        self.apply_bind(&directives)?;
-        let name = file.path.display().to_string();
-        self.redis_data_dir = dir.map(|dir| RedisDataDir { file: name.clone(), saved: saved(&directives, &dir), dir });
-        self.warnings.extend(redis_advice::warnings(&name, &unapplied));
+        self.apply_users(directives)?;
+        self.apply_restrictions(directives)?;
+        self.apply_bind(directives)?;
+        self.redis_data_dir =
+            dir.map(|dir| RedisDataDir { file: origin.to_owned(), saved: saved(directives, &dir), dir });
+        self.warnings.extend(redis_advice::warnings(origin, &unapplied));
         Ok(())
     }
 
@@ -130,7 +136,8 @@ impl SettingsBuilder {
         };
         let kind = &id.row().kind;
         if !matches!(kind, Kind::Words(_) | Kind::Lines(_)) && directive.values.len() != 1 {
-            let reason = "takes one value; a comment needs a line of its own".to_owned();
+            let hint = if *source == Source::Flag { "" } else { "; a comment needs a line of its own" };
+            let reason = format!("takes one value{hint}");
             return Err(ConfigError::ValueRefused { name: id.row().name, source: source.clone(), reason });
         }
         let text = match (kind, dir) {
@@ -199,7 +206,8 @@ fn advice(directive: &Directive) -> String {
     }
 }
 
-fn read(file: &ConfigFile, depth: usize, found: &mut Vec<Directive>) -> Result<(), ConfigError> {
+/// Appends the directives of `file`, and of the files that it includes, to `found`.
+pub(super) fn read(file: &ConfigFile, depth: usize, found: &mut Vec<Directive>) -> Result<(), ConfigError> {
     for (index, line) in file.text.lines().enumerate().filter(|(_, line)| !line.trim_start().starts_with('#')) {
         let syntax = |problem: &str| ConfigError::FileSyntax {
             path: file.path.clone(),
@@ -216,11 +224,17 @@ fn read(file: &ConfigFile, depth: usize, found: &mut Vec<Directive>) -> Result<(
         if depth == INCLUDES_DEEP_MAX {
             return Err(syntax("files that include each other"));
         }
-        for pattern in &values {
-            let path = last(found, "dir").map_or_else(|| pattern.into(), |dir| Path::new(&dir.text()).join(pattern));
-            for path in matching(path) {
-                read(&ConfigFile::read(path)?, depth + 1, found)?;
-            }
+        include(&values, depth, found)?;
+    }
+    Ok(())
+}
+
+/// Appends the directives of the files that an `include` names to `found`.
+pub(super) fn include(patterns: &[String], depth: usize, found: &mut Vec<Directive>) -> Result<(), ConfigError> {
+    for pattern in patterns {
+        let path = last(found, "dir").map_or_else(|| pattern.into(), |dir| Path::new(&dir.text()).join(pattern));
+        for path in matching(path) {
+            read(&ConfigFile::read(path)?, depth + 1, found)?;
         }
     }
     Ok(())
@@ -233,7 +247,8 @@ pub(super) fn name_in(line: &str) -> Option<String> {
     Some(name.to_ascii_lowercase())
 }
 
-fn words(line: &str) -> Result<Vec<String>, &'static str> {
+/// Splits a line into words, with the quoting rules of Redis.
+pub(super) fn words(line: &str) -> Result<Vec<String>, &'static str> {
     let mut words = Ranges::new();
     wire::inline::split(line.as_bytes(), &mut words).map_err(|_| "quotes that do not match")?;
     let texts = words.args(b"").iter().map(|word| String::from_utf8(word.to_vec()));
@@ -300,10 +315,11 @@ mod tests {
 
     #[test]
     fn every_directive_of_a_file_is_in_force_or_told_once() {
-        let names = "save 900 1\nsave 300 10\nhz 10\nunixsocket /run/x\ndaemonize yes\nport 1\nlodmodule x\nft.timeout 5\ndatabases 16";
+        let names =
+            "save 900 1\nsave 300 10\nhz 10\nlogfile x\ndaemonize yes\nport 1\nlodmodule x\nft.timeout 5\ndatabases 16";
         let loaded = loaded(names).unwrap();
         let messages = loaded.warnings.join("\n");
-        for name in ["save", "hz", "unixsocket", "daemonize", "lodmodule", "ft.timeout"] {
+        for name in ["save", "hz", "logfile", "daemonize", "lodmodule", "ft.timeout"] {
             assert_eq!(messages.matches(&format!("not applied: {name}: ")).count(), 1, "{name} in {messages}");
         }
         assert!(!messages.contains("databases") && messages.contains("unknown directive"), "{messages}");

@@ -7,7 +7,7 @@
 use crate::load::{ConfigError, SettingsBuilder};
 use crate::redis_conf::{Directive, last};
 use crate::renamed_commands::{SETTING as RENAMES, is_command};
-use crate::settings::{HTTP_PORT, Source, has_tls_port};
+use crate::settings::{Source, has_tls_port};
 use crate::{Group, SettingId, nearest_name, redis_advice};
 
 /// Restrictions that Larder cannot apply: the directive, its value that restricts nothing, and the reason.
@@ -26,8 +26,6 @@ pub(super) struct Deferred {
     node_tls: Option<(&'static str, Source)>,
     /// The error for a restriction of TLS that cannot be applied. It counts only if TLS is on.
     tls_error: Option<ConfigError>,
-    /// `unixsocket` with a path.
-    unix_socket: Option<Source>,
 }
 
 fn refused(name: &'static str, source: &Source, reason: impl Into<String>) -> ConfigError {
@@ -85,7 +83,6 @@ impl SettingsBuilder {
             node_tls: ["tls-cluster", "tls-replication"]
                 .into_iter()
                 .find_map(|name| Some((name, source_of(name, "no")?))),
-            unix_socket: source_of("unixsocket", ""),
         };
         Ok(())
     }
@@ -110,22 +107,13 @@ impl SettingsBuilder {
 
     /// Applies or refuses the deferred directives, once all settings are known.
     pub(super) fn apply_deferred(&mut self) -> Result<(), ConfigError> {
-        let Deferred { debug_off, node_tls, tls_error, unix_socket } = std::mem::take(&mut self.deferred);
+        let Deferred { debug_off, node_tls, tls_error } = std::mem::take(&mut self.deferred);
         let number = |id: SettingId| self.entries[id.index()].value.number;
         if let Some(error) = tls_error.filter(|_| has_tls_port(number) || number(SettingId::of("cluster-tls")) != 0) {
             return Err(error);
         }
         if let Some((name, source)) = node_tls.filter(|_| self.has_plaintext_cluster()) {
             return Err(refused(name, &source, "does not apply to Larder's cluster; set `cluster-tls` on all nodes"));
-        }
-        let (port, http_port) =
-            (&self.entries[const { SettingId::of("port") }.index()], &self.entries[HTTP_PORT.index()]);
-        let opens_only_http =
-            port.value.number == 0 && http_port.source == Source::Default && http_port.value.number != 0;
-        if let Some(source) = unix_socket.filter(|_| opens_only_http) {
-            let reason =
-                "is not supported, and the default HTTP port would bypass its permissions; set `port` or `http-port`";
-            return Err(refused("unixsocket", &source, reason));
         }
         if let Some(source) = debug_off {
             self.replace_rename("debug", "", source)?;

@@ -370,6 +370,16 @@ impl Settings {
         }
     }
 
+    /// Turns off a port that is open only by default. Returns false, and changes nothing, if the port was configured.
+    pub fn close_default_port(&self, port: SettingId) -> bool {
+        let _one_at_a_time = self.change.lock();
+        let is_default = self.entry(port).source == Source::Default;
+        if is_default {
+            self.publish(port, Entry { value: no_port(), source: Source::Default });
+        }
+        is_default
+    }
+
     /// The first address that other machines can reach without a password, unless that is allowed.
     pub fn exposed_address(&self) -> Option<IpAddr> {
         exposed_address(&self.text(BIND), "", self.number(ALLOW_UNPROTECTED) == 1)

@@ -248,6 +248,12 @@ pub fn shutdown_flags(text: &str, _current: &str) -> Result<String, String> {
     Ok(if chosen.is_empty() { FLAGS[0].to_owned() } else { chosen.join(" ") })
 }
 
+/// The permissions of a file, in octal.
+pub fn file_mode(text: &str, _current: &str) -> Result<String, String> {
+    let mode = u32::from_str_radix(text.trim(), 8).ok().filter(|mode| *mode <= 0o777);
+    mode.map(|mode| format!("{mode:o}")).ok_or_else(|| "argument must be an octal number from 0 to 777".to_owned())
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -73,6 +73,21 @@ const NODE_SETTINGS: &[Setting] = &[
         summary: "TCP port for the Redis protocol over TLS, on the same addresses; 0 disables it",
     },
     Setting {
+        name: "unixsocket",
+        kind: Kind::File,
+        group: Network,
+        summary: "Path of a Unix socket for the Redis protocol; empty disables it",
+        ..SECURITY
+    },
+    Setting {
+        name: "unixsocketperm",
+        kind: Kind::Words(special::file_mode),
+        default: "0",
+        group: Network,
+        summary: "Permissions of the Unix socket, in octal, such as 770; with 0, only the server's user may connect",
+        ..SECURITY
+    },
+    Setting {
         name: "http-port",
         also: &[],
         kind: Kind::Integer { min: 0, max: PORT_MAX },
@@ -80,7 +95,7 @@ const NODE_SETTINGS: &[Setting] = &[
         reload: Live,
         effect: Real,
         group: Network,
-        summary: "TCP port for the HTTP API and the console; 0 disables it, and is the default if `port` is 0 and a TLS port is set",
+        summary: "TCP port for the HTTP API and the console; 0 disables it, and is the default if `port` is 0 and a TLS port or `unixsocket` is set",
     },
     Setting {
         name: "http-tls-port",

@@ -5,20 +5,21 @@
 //!
 //! Invariants: stdout has only the requested output. Errors go to stderr, and the process exits with an `Exit` status.
 
-use crate::packaging;
-use clap::error::{ContextKind, ContextValue, ErrorKind};
+use crate::{packaging, redis_server};
+use clap::error::ErrorKind;
 use clap::{Arg, ArgAction, ArgMatches, Command, value_parser};
 use clap_complete::Shell;
+use commands::connection::hello::REDIS_VERSION;
 use config::exit::Exit;
 use config::flags::{config_flag, flag, with_data_dir};
 use config::{
-    ConfigError, ConfigFile, FILE_VARIABLE, Group, Inputs, Loaded, SettingId, effective_toml, load, sample_toml,
-    variables_as_text,
+    ConfigError, ConfigFile, FILE_VARIABLE, Group, Inputs, Loaded, RedisCommandLine, SettingId, effective_toml, load,
+    sample_toml, variables_as_text,
 };
 use std::ffi::OsString;
 use std::fmt::Write as _;
 use std::io::Write;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use tools::access_keys::KeysRequest;
 use tools::cluster::ClusterRequest;
 use tools::data_transfer::DataRequest;
@@ -66,9 +67,22 @@ pub fn run(
     actions: Actions,
     out: &mut dyn Write,
 ) -> Exit {
-    let matches = match command(&actions).try_get_matches_from(arguments) {
+    let arguments: Vec<OsString> = arguments.into_iter().collect();
+    if let Some(rest) = redis_server::named_arguments(&arguments) {
+        return run_as_redis_server("serve", rest, variables, actions, out);
+    }
+    let matches = match command(&actions).try_get_matches_from(&arguments) {
         Ok(matches) => matches,
-        Err(error) => return report_parse_error(&error, out),
+        Err(error) => {
+            let (name, rest) = match arguments.get(1).and_then(|first| first.to_str()) {
+                Some(name @ ("serve" | "config")) => (name, &arguments[2..]),
+                _ => ("serve", arguments.get(1..).unwrap_or_default()),
+            };
+            if redis_server::is_meant(rest, &error) {
+                return run_as_redis_server(name, rest, variables, actions, out);
+            }
+            return report_parse_error(&error, out);
+        }
     };
     let (name, sub) = matches.subcommand().unwrap_or(("serve", &matches));
     match name {
@@ -90,6 +104,47 @@ pub fn run(
             Exit::Usage
         }
     }
+}
+
+/// Runs the subcommand `name`, which is `serve` or `config`, with the arguments of `redis-server`.
+fn run_as_redis_server(
+    name: &str,
+    arguments: &[OsString],
+    variables: Vec<(OsString, OsString)>,
+    actions: Actions,
+    out: &mut dyn Write,
+) -> Exit {
+    match arguments.first().and_then(|first| first.to_str()) {
+        // Scripts look for `v=`.
+        Some("-v" | "--version") => {
+            return exit_status(writeln!(out, "Larder server v={REDIS_VERSION} larder={VERSION}"));
+        }
+        Some("-h" | "--help") => return exit_status(write!(out, "{}", command(&actions).render_long_help())),
+        _ => {}
+    }
+    match load_redis_settings(arguments, variables) {
+        Ok(loaded) => dispatch(name, &ArgMatches::default(), loaded, actions, out),
+        Err(problem) => {
+            eprintln!("larder: {problem}");
+            Exit::Usage
+        }
+    }
+}
+
+fn load_redis_settings(
+    arguments: &[OsString],
+    variables: Vec<(OsString, OsString)>,
+) -> Result<Loaded, Box<dyn std::error::Error>> {
+    let texts: Option<Vec<String>> = arguments.iter().map(|argument| argument.to_str().map(str::to_owned)).collect();
+    let line = RedisCommandLine::parse(&texts.ok_or("an argument is not UTF-8")?)?;
+    let file = line.file.clone().or_else(|| file_in(&variables)).map(ConfigFile::read).transpose()?;
+    let variables = variables_as_text(variables)?;
+    Ok(load(Inputs { flags: Vec::new(), variables, file, redis_command_line: Some(line) })?)
+}
+
+/// The configuration file that the environment names.
+fn file_in(variables: &[(OsString, OsString)]) -> Option<PathBuf> {
+    variables.iter().find(|(name, _)| name == FILE_VARIABLE).map(|(_, path)| PathBuf::from(path))
 }
 
 /// Runs the subcommand `name`, whose arguments are `sub`.
@@ -122,28 +177,7 @@ fn report_parse_error(error: &clap::Error, out: &mut dyn Write) -> Exit {
         return exit_status(write!(out, "{}", error.render()));
     }
     eprint!("{}", error.render());
-    if let Some(advice) = redis_advice(error) {
-        eprintln!("\n  tip: {advice}");
-    }
     Exit::Usage
-}
-
-/// The Larder equivalent of a `redis-server` argument.
-fn redis_advice(error: &clap::Error) -> Option<&'static str> {
-    let word = [ContextKind::InvalidArg, ContextKind::InvalidSubcommand].into_iter().find_map(|kind| error.get(kind));
-    let Some(ContextValue::String(word)) = word else { return None };
-    match word.as_str() {
-        "--dir" => Some("use --data-dir to set the data directory"),
-        "--appendonly" | "--save" | "--dbfilename" | "--appendfilename" => {
-            Some("every write is persisted in a journal; there is nothing to enable")
-        }
-        "--appendfsync" => Some("use --sync to set the fsync policy: always, everysec or os"),
-        "--replicaof" | "--slaveof" => Some("--join adds this node to a cluster; see docs/cluster.md"),
-        file if Path::new(file).extension().is_some_and(|extension| extension == "conf") => {
-            Some("use --config to read a redis.conf")
-        }
-        _ => None,
-    }
 }
 
 fn exit_status(result: std::io::Result<()>) -> Exit {
@@ -156,15 +190,13 @@ fn load_settings(
     variables: Vec<(OsString, OsString)>,
 ) -> Result<Loaded, ConfigError> {
     let named = |matches: &ArgMatches| matches.try_get_one::<PathBuf>("config").ok().flatten().cloned();
-    let from_variable =
-        || variables.iter().find(|(name, _)| name == FILE_VARIABLE).map(|(_, path)| PathBuf::from(path));
-    let path = named(sub).or_else(|| named(root)).or_else(from_variable);
+    let path = named(sub).or_else(|| named(root)).or_else(|| file_in(&variables));
     let file = path.map(ConfigFile::read).transpose()?;
     let mut flags = flags_of(root);
     if !std::ptr::eq(root, sub) {
         flags.extend(flags_of(sub));
     }
-    load(Inputs { flags, variables: variables_as_text(variables)?, file })
+    load(Inputs { flags, variables: variables_as_text(variables)?, file, redis_command_line: None })
 }
 
 fn flags_of(matches: &ArgMatches) -> Vec<(SettingId, String)> {
@@ -244,6 +276,7 @@ fn examples() -> String {
   larder --maxmemory 4gb                        keep 4 GiB in memory and the rest on disk
   larder --config /etc/larder.toml              read settings from a TOML file or a redis.conf
   LARDER_REQUIREPASS=secret larder --bind '*'   accept connections from other machines
+  larder redis.conf --appendonly yes            accept the command line of redis-server
   larder config                                 print the effective configuration
 
 Exit statuses:
@@ -341,17 +374,17 @@ mod tests {
     }
 
     #[test]
-    fn words_of_redis_server_are_answered_with_those_of_here() {
-        for (line, advice) in [
-            ("larder serve --dir x", Some("--data-dir")),
-            ("larder --appendfsync always", Some("--sync")),
-            ("larder redis.conf", Some("--config")),
-            ("larder --prot 1", None),
+    fn the_command_line_of_redis_server_is_recognized() {
+        for line in [
+            "/usr/bin/redis-server --port 1 --port 7000",
+            "larder valkey-server --port 7000",
+            "larder serve --dir x --port 7000",
+            "larder --save --port 7000",
+            "larder --port 7000 --bind 127.0.0.1 -::1",
         ] {
-            let error = command(&ALL).try_get_matches_from(line.split(' ')).expect_err("it is refused");
-            assert_eq!(redis_advice(&error).is_some(), advice.is_some(), "{line}");
-            assert!(redis_advice(&error).unwrap_or_default().contains(advice.unwrap_or_default()), "{line}");
+            assert_eq!(run_cli(line, &[], ALL).0, Exit::Success, "{line}");
         }
+        assert_eq!(run_cli("larder --prot 7000", &[], ALL).0, Exit::Usage);
     }
 
     #[test]

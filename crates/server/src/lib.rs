@@ -2,7 +2,7 @@
 //!
 //! | to understand | start at |
 //! |---|---|
-//! | the command line | `main.rs`, [`cli`] |
+//! | the command line | `main.rs`, [`cli`], [`redis_server`] |
 //! | how the server starts and stops, and registers its protocols | [`serve`] |
 //! | the log, the admin port, systemd | [`logging`], [`admin`], [`supervisor`] |
 //! | what a package installs besides the program | [`packaging`] |
@@ -16,5 +16,6 @@ pub mod cli;
 pub mod descriptors;
 pub mod logging;
 pub mod packaging;
+pub mod redis_server;
 pub mod serve;
 pub mod supervisor;

@@ -13,11 +13,12 @@
 use crate::admin;
 use crate::descriptors;
 use crate::logging;
+use crate::redis_server::{self, PidFile};
 use crate::supervisor;
 use commands::Scripts;
 use commands::acl::Users;
 use config::exit::Exit;
-use config::{Loaded, LogLevel, Port, SettingId, Settings};
+use config::{Loaded, LogLevel, Port, SettingId, Settings, Source};
 use node::{Node, OpenError};
 use service::Server;
 use service::backup::{Archiver, ensure_no_backups_in};
@@ -36,6 +37,7 @@ use service::stats::history;
 use service::stats::metrics::{MetricsSource, Opening};
 use service::stats::statistics::Statistics;
 use service::tls::Tls;
+use service::unix_socket::UnixSocket;
 use service::users;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -58,6 +60,10 @@ const SCRIPTS_GRACE: Duration = Duration::from_secs(5);
 pub fn serve(loaded: Loaded) -> Exit {
     data_dir::create_private_files();
     let settings = Arc::new(loaded.settings);
+    if let Some(exit) = loaded.redis_process.as_ref().and_then(|process| redis_server::relaunch(process, &settings)) {
+        return exit;
+    }
+    let is_redis_style = loaded.redis_process.is_some();
     let log = logging::start(settings.log_format(), settings.log_level());
     settings.on_change(SettingId::of("log-level"), move |value| {
         log.set_level(LogLevel::of(value));
@@ -101,7 +107,7 @@ pub fn serve(loaded: Loaded) -> Exit {
     };
     let opening = Arc::new(Opening::default());
     // Bind the ports first, so that a port conflict leaves no empty data directory behind.
-    let reserved = match runtime.block_on(async { reserve_ports(&settings, &opening, &tls) }) {
+    let reserved = match runtime.block_on(async { reserve_ports(&settings, &opening, &tls, is_redis_style) }) {
         Ok(reserved) => reserved,
         Err(refused) => return addresses_refused(&refused, &settings),
     };
@@ -111,9 +117,12 @@ pub fn serve(loaded: Loaded) -> Exit {
         Err(exit) => return exit,
     };
     data_dir::restrict_journal(&settings.data_dir());
+    // The data directory exists and is locked by now. Both files may be in it.
+    let _pid_file = loaded.redis_process.as_ref().and_then(PidFile::write);
+    let unix_socket = bind_unix_socket(&settings, is_redis_style);
     let archiver = Archiver::start(&node, &settings);
     let running = Arc::clone(&node).start();
-    let inputs = Inputs { reserved, membership, signals };
+    let inputs = Inputs { reserved, unix_socket, is_redis_style, membership, signals };
     let Stopped { exit, checkpoint, scripts, restarts } =
         runtime.block_on(serve_node(Arc::clone(&node), settings, users, tls, &opening, inputs));
     runtime.shutdown_timeout(DRAIN);
@@ -174,6 +183,9 @@ struct Stopped {
 /// The ports and signals that a server takes over from its startup.
 struct Inputs {
     reserved: Vec<Reserved>,
+    unix_socket: Result<Option<UnixSocket>, String>,
+    /// The command line has the style of `redis-server`.
+    is_redis_style: bool,
     membership: Option<Membership>,
     signals: StopSignals,
 }
@@ -184,13 +196,20 @@ async fn serve_node(
     users: Users,
     tls: Arc<Tls>,
     opening: &Opening,
-    Inputs { reserved, membership, mut signals }: Inputs,
+    Inputs { reserved, unix_socket, is_redis_style, membership, mut signals }: Inputs,
 ) -> Stopped {
     let statistics = Arc::new(Statistics::new(&settings));
     let clients = Arc::new(ClientRegistry::new());
     let host = ServerHost::new(Arc::clone(&node), settings, clients, statistics, users);
     let scripts = Arc::clone(&host.scripts);
     let failed = |exit, checkpoint| Stopped { exit, checkpoint, scripts: Arc::clone(&scripts), restarts: false };
+    let unix_socket = match unix_socket {
+        Ok(unix_socket) => unix_socket,
+        Err(problem) => {
+            tracing::error!("{problem}");
+            return failed(Exit::AddressUnavailable, false);
+        }
+    };
     let credentials = membership.as_ref().map(Membership::credentials);
     let server = Arc::new(Server::new(host, tls, credentials));
     // A cluster member loads them when it becomes the leader.
@@ -221,13 +240,17 @@ async fn serve_node(
         }
     }
     // This node keeps sending heartbeats until the end of this function.
-    let _lines = match begun.and_then(|lines| listener::open(&server, reserved).map(|()| lines)) {
+    let _lines = match begun.and_then(|lines| open_ports(&server, reserved, is_redis_style).map(|()| lines)) {
         Ok(lines) => lines,
         Err(refused) => {
             tracing::error!("{refused}");
             return failed(Exit::AddressUnavailable, true);
         }
     };
+    if let Some(Err(error)) = unix_socket.as_ref().map(|socket| socket.listen(&server)) {
+        tracing::error!(%error, "cannot listen on the Unix socket");
+        return failed(Exit::AddressUnavailable, true);
+    }
     tokio::spawn(listener::sweep(Arc::clone(&server)));
     tokio::spawn(history::record(Arc::clone(&server)));
     if node.cluster.is_none() {
@@ -291,6 +314,7 @@ fn reserve_ports(
     settings: &Settings,
     opening: &Arc<Opening>,
     tls: &Arc<Tls>,
+    is_redis_style: bool,
 ) -> Result<Vec<Reserved>, Vec<Unavailable>> {
     let (mut reserved, mut refused) = (Vec::new(), Vec::new());
     for port in Port::ALL {
@@ -300,7 +324,42 @@ fn reserve_ports(
         }
     }
     refused.extend(listen_admin(settings, opening, tls).err());
+    refused.retain(|unavailable| !(is_redis_style && continues_without(unavailable, settings)));
     if refused.is_empty() { Ok(reserved) } else { Err(refused) }
+}
+
+/// Turns off an unavailable HTTP or admin port that is only a default, so that several servers that stand in for
+/// `redis-server` can run on one machine. Returns whether it did.
+fn continues_without(unavailable: &Unavailable, settings: &Settings) -> bool {
+    let is_closed = matches!(unavailable.setting, "http-port" | "admin-port")
+        && settings.close_default_port(SettingId::of(unavailable.setting));
+    if is_closed {
+        tracing::warn!("{unavailable}; continuing without this port");
+    }
+    is_closed
+}
+
+/// Listens on the reserved ports. Two servers that start together can both reserve the default HTTP port.
+fn open_ports(server: &Arc<Server>, reserved: Vec<Reserved>, is_redis_style: bool) -> Result<(), Unavailable> {
+    let (optional, required) = reserved.into_iter().partition(|one| is_redis_style && one.port() == Port::Http);
+    match listener::open(server, optional) {
+        Err(unavailable) if !continues_without(&unavailable, &server.settings) => Err(unavailable),
+        _ => listener::open(server, required),
+    }
+}
+
+/// Creates the Unix socket. A file of `--config` may name the socket of a Redis that still runs, or a directory that only
+/// Redis may write to, so a failure is then a warning if clients can use TCP.
+fn bind_unix_socket(settings: &Settings, is_redis_style: bool) -> Result<Option<UnixSocket>, String> {
+    let is_from_file = matches!(settings.entry(SettingId::of("unixsocket")).source, Source::File { .. });
+    let has_tcp = [Port::Resp, Port::Tls, Port::Http].iter().any(|port| settings.number(port.setting()) != 0);
+    UnixSocket::bind(settings).or_else(|problem| {
+        if is_redis_style || !is_from_file || !has_tcp {
+            return Err(problem);
+        }
+        tracing::warn!("{problem}; continuing without it");
+        Ok(None)
+    })
 }
 
 /// Serves the admin port. It answers before the data directory is open, so that monitoring sees a live process.

@@ -29,7 +29,7 @@ use commands::messages::channels::SubscriptionCounts;
 use commands::messages::tracking::TrackingView;
 use journal::Position;
 use parking_lot::Mutex;
-use std::net::SocketAddr;
+use std::fmt::Display;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU16, AtomicU64, AtomicUsize, Ordering};
 use std::task::{Context, Poll, Waker};
@@ -171,7 +171,7 @@ fn add(counter: &AtomicU64, more: u64) {
 }
 
 impl Client {
-    fn accepted(id: u64, peer: SocketAddr, local: SocketAddr, fd: i32, limits: &Arc<FeedLimits>) -> Client {
+    fn accepted(id: u64, peer: impl Display, local: impl Display, fd: i32, limits: &Arc<FeedLimits>) -> Client {
         let now_ns = env::monotonic_ns();
         Client {
             id,
@@ -449,6 +449,7 @@ impl Client {
             ('R', tracking.is_some_and(|tracking| tracking.is_broken)),
             ('B', tracking.is_some_and(|tracking| tracking.by_prefix)),
             ('A', self.killed.load(Ordering::Relaxed)),
+            ('U', self.local_address.starts_with('/')),
             ('r', modes.readonly),
             ('e', modes.no_evict),
             ('T', modes.no_touch),

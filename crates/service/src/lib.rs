@@ -39,6 +39,7 @@ pub mod signals;
 pub mod socket;
 pub mod stats;
 pub mod tls;
+pub mod unix_socket;
 pub mod users;
 
 pub use self::server::Server;

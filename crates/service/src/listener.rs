@@ -20,11 +20,11 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::task::AbortHandle;
 
 /// Connections that the system queues before they are accepted.
-const BACKLOG: i32 = 511;
+pub(crate) const BACKLOG: i32 = 511;
 /// How often idle and slow connections are closed.
 const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
 /// Pause after a failed accept. The process has no free descriptors, so an immediate retry would fail as well.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
+pub(crate) const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 
 /// The addresses on which `settings` want `port`. Port 0 disables it.
 fn addresses(port: Port, settings: &Settings) -> Vec<SocketAddr> {
@@ -104,6 +104,11 @@ pub struct Reserved {
 }
 
 impl Reserved {
+    /// The port that this address belongs to.
+    pub fn port(&self) -> Port {
+        self.port
+    }
+
     fn listen(self) -> Result<(Port, SocketAddr, Arc<TcpListener>), Unavailable> {
         let Reserved { port, address, socket } = self;
         let refused = |error| Unavailable { setting: port.setting().row().name, address, error };
@@ -111,6 +116,8 @@ impl Reserved {
     }
 }
 
+/// The RESP reply when there are too many clients.
+pub(crate) const TOO_MANY_CLIENTS: &[u8] = b"-ERR max number of clients reached\r\n";
 /// The HTTP answer when there are too many clients.
 const HTTP_TOO_MANY_CLIENTS: &[u8] =
     b"HTTP/1.1 503 Service Unavailable\r\nconnection: close\r\ncontent-length: 0\r\n\r\n";
@@ -252,7 +259,7 @@ fn spawn_connection(server: &Arc<Server>, mut stream: TcpStream, peer: SocketAdd
     let Some(client) = registered else {
         server.statistics.count(Counter::ConnectionsRejected, 1);
         let refusal: &[u8] = match port {
-            Port::Resp => b"-ERR max number of clients reached\r\n",
+            Port::Resp => TOO_MANY_CLIENTS,
             _ if port.is_plain_http() => HTTP_TOO_MANY_CLIENTS,
             // Before its handshake the client could not read the reason, and the others would not expect one.
             _ => return,

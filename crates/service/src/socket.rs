@@ -2,7 +2,7 @@
 //!
 //! | file | contents |
 //! |---|---|
-//! | `socket/stream.rs` | TCP with or without TLS |
+//! | `socket/stream.rs` | TCP with or without TLS, or a Unix socket |
 //! | `socket/send.rs` | sending with a minimum rate |
 //! | `socket/duplex.rs` | sending and receiving at the same time |
 //!

@@ -12,7 +12,7 @@
 use crate::step::{Failure, at, cargo, step, target};
 use std::fmt::Write;
 use std::fs;
-use std::os::unix::fs::PermissionsExt;
+use std::os::unix::fs::{PermissionsExt, symlink};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
@@ -65,6 +65,12 @@ fn install_program(built: &Path, tree: &Path) -> Result<(), Failure> {
     let program = tree.join("usr/bin/larder");
     create_parent(&program)?;
     step("strip", Command::new("strip").arg("-o").arg(&program).arg(built))?;
+    // Not in `/usr/bin`, so that the package can be installed together with Redis.
+    for name in ["redis-server", "valkey-server"] {
+        let link = tree.join("usr/lib/larder").join(name);
+        create_parent(&link)?;
+        symlink("../../bin/larder", &link).map_err(io(&link))?;
+    }
     for (arguments, path) in PRINTED {
         write(&tree.join("usr/share").join(path), &output(Command::new(&program).args(*arguments))?)?;
     }
@@ -87,6 +93,7 @@ fn pack_archive(tree: &Path, out: &Path, name: &str) -> Result<String, Failure> 
     let folder = out.join(name);
     for (from, to) in [
         ("usr/bin/larder", "bin/larder"),
+        ("usr/lib/larder", "lib/larder"),
         ("usr/share", "share"),
         ("etc/larder/larder.toml", "larder.toml"),
         ("usr/lib/systemd/system/larder.service", "larder.service"),

@@ -15,6 +15,7 @@ use commands::messages::tracking::Tracking;
 use parking_lot::Mutex;
 use replication::MemberId;
 use std::collections::{BTreeMap, BTreeSet};
+use std::fmt::Display;
 use std::net::SocketAddr;
 use std::os::fd::AsRawFd;
 use std::sync::Arc;
@@ -124,8 +125,8 @@ impl ClientRegistry {
     /// Registers a new connection. Returns `None` if there are `clients_max` already.
     pub fn register(
         &self,
-        peer: SocketAddr,
-        local: SocketAddr,
+        peer: impl Display,
+        local: impl Display,
         socket: &impl AsRawFd,
         clients_max: usize,
     ) -> Option<Arc<Client>> {
@@ -137,8 +138,8 @@ impl ClientRegistry {
     pub(crate) fn register_as(
         &self,
         first_id: Option<u64>,
-        peer: SocketAddr,
-        local: SocketAddr,
+        peer: impl Display,
+        local: impl Display,
         socket: &impl AsRawFd,
         clients_max: usize,
     ) -> Option<Arc<Client>> {

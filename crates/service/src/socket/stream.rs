@@ -1,4 +1,4 @@
-//! A TCP connection, with or without TLS.
+//! A connection: TCP with or without TLS, or a Unix socket.
 //!
 //! It is an enum and not a type parameter, so that each protocol is compiled once and not once for each kind of stream.
 
@@ -7,7 +7,7 @@ use std::io;
 use std::pin::Pin;
 use std::task::{Context, Poll};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
-use tokio::net::TcpStream;
+use tokio::net::{TcpStream, UnixStream};
 use tokio_rustls::TlsStream;
 
 /// A connection to a client or to another node.
@@ -17,17 +17,20 @@ pub enum Stream {
     Plain(TcpStream),
     /// With TLS.
     Tls(Box<TlsStream<TcpStream>>),
+    /// A client of the Unix socket.
+    Unix(UnixStream),
     /// A client's bytes, which another node forwards in frames.
     Forwarded(Box<ForwardedStream>),
 }
 
 impl Stream {
-    /// The TCP connection.
+    /// The TCP connection of a stream between two nodes.
     pub(crate) fn tcp(&self) -> &TcpStream {
         match self {
             Stream::Plain(stream) => stream,
             Stream::Tls(stream) => stream.get_ref().0,
             Stream::Forwarded(stream) => stream.tcp(),
+            Stream::Unix(_) => unreachable!("nodes connect to each other over TCP"),
         }
     }
 
@@ -36,7 +39,7 @@ impl Stream {
     pub(crate) fn forwarded(&mut self) -> Option<&mut ForwardedStream> {
         match self {
             Stream::Forwarded(stream) => Some(stream),
-            Stream::Plain(_) | Stream::Tls(_) => None,
+            Stream::Plain(_) | Stream::Tls(_) | Stream::Unix(_) => None,
         }
     }
 
@@ -44,7 +47,7 @@ impl Stream {
     pub(crate) fn move_to_current_runtime(self) -> io::Result<Stream> {
         match self {
             Stream::Plain(stream) => TcpStream::from_std(stream.into_std()?).map(Stream::Plain),
-            Stream::Tls(_) | Stream::Forwarded(_) => Ok(self),
+            Stream::Tls(_) | Stream::Unix(_) | Stream::Forwarded(_) => Ok(self),
         }
     }
 }
@@ -54,6 +57,7 @@ impl AsyncRead for Stream {
     fn poll_read(self: Pin<&mut Self>, ctx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         match self.get_mut() {
             Stream::Plain(stream) => Pin::new(stream).poll_read(ctx, buffer),
+            Stream::Unix(stream) => Pin::new(stream).poll_read(ctx, buffer),
             Stream::Forwarded(stream) => Pin::new(stream).poll_read(ctx, buffer),
             Stream::Tls(stream) => {
                 // TLS may hold back the end of a request. Its answer would never come.
@@ -71,6 +75,7 @@ impl AsyncWrite for Stream {
     fn poll_write(self: Pin<&mut Self>, ctx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         match self.get_mut() {
             Stream::Plain(stream) => Pin::new(stream).poll_write(ctx, bytes),
+            Stream::Unix(stream) => Pin::new(stream).poll_write(ctx, bytes),
             Stream::Tls(stream) => Pin::new(stream).poll_write(ctx, bytes),
             Stream::Forwarded(stream) => Pin::new(stream).poll_write(ctx, bytes),
         }
@@ -80,6 +85,7 @@ impl AsyncWrite for Stream {
     fn poll_flush(self: Pin<&mut Self>, ctx: &mut Context<'_>) -> Poll<io::Result<()>> {
         match self.get_mut() {
             Stream::Plain(stream) => Pin::new(stream).poll_flush(ctx),
+            Stream::Unix(stream) => Pin::new(stream).poll_flush(ctx),
             Stream::Tls(stream) => Pin::new(stream).poll_flush(ctx),
             Stream::Forwarded(stream) => Pin::new(stream).poll_flush(ctx),
         }
@@ -88,6 +94,7 @@ impl AsyncWrite for Stream {
     fn poll_shutdown(self: Pin<&mut Self>, ctx: &mut Context<'_>) -> Poll<io::Result<()>> {
         match self.get_mut() {
             Stream::Plain(stream) => Pin::new(stream).poll_shutdown(ctx),
+            Stream::Unix(stream) => Pin::new(stream).poll_shutdown(ctx),
             Stream::Tls(stream) => Pin::new(stream).poll_shutdown(ctx),
             Stream::Forwarded(stream) => Pin::new(stream).poll_shutdown(ctx),
         }
