@@ -38,7 +38,7 @@ def test_a_restart_with_a_shared_acl_file_undoes_no_command(start_cluster, tmp_p
 
 
 def test_a_member_without_a_catalog_serves_nobody_until_another_sends_it(start_cluster):
-    cluster = start_cluster(size=4)
+    cluster = start_cluster("--shard-copies 4", size=4)
     first, second = cluster.nodes[:2]
     with first.connect() as connection:
         wait_until(lambda: connection.call("CONFIG", "SET", "requirepass", "pw") == b"OK")
@@ -108,6 +108,9 @@ def test_a_restored_backup_has_the_users_and_only_the_owner_reads_them(start_ser
             segment.chmod(0o644)
         server.start()
         assert server.call("ACL", "SETUSER", "joe", "on", ">pw") == b"OK"
+        key = server.call("ACCESSKEY", "ADD", "joe")[0]
+        server.restart(kill=True)
+        assert accepts(server, "joe", "pw")
         run_larder("backup", tmp_path / "backups", "--port", server.port, check=True)
         with Server() as restored:
             run_larder("restore", tmp_path / "backups", "--data-dir", restored.dir, check=True)
@@ -116,5 +119,6 @@ def test_a_restored_backup_has_the_users_and_only_the_owner_reads_them(start_ser
                 assert {stat.S_IMODE(path.stat().st_mode) & 0o077 for path in files} == {0}
             restored.start()
             assert accepts(restored, "joe", "pw")
+            assert [row[:2] for row in restored.call("ACCESSKEY", "LIST")] == [[key, b"joe"]]
     finally:
         os.umask(umask)
