@@ -63,6 +63,7 @@ pub struct ServerHost {
     pub users: Arc<Users>,
     pub(crate) user_record: UserRecord,
     pub(crate) catalog: Catalog,
+    pub(crate) gossip: Arc<cluster::gossip::GossipState>,
     hot_keys: HotKeys,
     pub(crate) run_id: String,
     pub(crate) rates: info::Rates,
@@ -96,6 +97,7 @@ impl ServerHost {
             users,
             user_record: UserRecord::default(),
             catalog: Catalog::default(),
+            gossip: Arc::default(),
             hot_keys: HotKeys::default(),
             run_id,
             rates: info::Rates::default(),
@@ -402,7 +404,7 @@ impl Host for ServerHost {
     }
 
     fn cluster(&self) -> Option<ClusterView> {
-        cluster::view(&self.node, &self.settings)
+        self.gossip.view(&self.node, &self.settings)
     }
 
     fn invitation(&self) -> Result<String, String> {

@@ -82,7 +82,7 @@ fn install_program(built: &Path, tree: &Path) -> Result<(), Failure> {
     });
     write(&tree.join("etc/larder/larder.toml"), &settings)?;
     copy(&at("packaging/larder.service"), &tree.join("usr/lib/systemd/system/larder.service"))?;
-    for name in ["README.md", "CHANGELOG.md"] {
+    for name in ["README.md", "CHANGELOG.md", "NOTICE"] {
         copy(&at(name), &tree.join("usr/share/doc/larder").join(name))?;
     }
     copy(&at("LICENSE"), &tree.join("usr/share/doc/larder/copyright"))

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! server > api-http > api-amqp, api-gearman, api-s3, tools > service > config > node
-//! node > commands > replication > keyspace, rdb, script > blobs, journal, placement > wire > env > base
+//! node > commands > replication > keyspace, rdb, script > blobs, gossip, journal, placement > wire > env > base
 //! sim, bench, xtask: may use any crate; none uses them, except tests, which may use sim
 //! ```
 //!
@@ -25,7 +25,7 @@ const ROWS: &[&[&str]] = &[
     &["commands"],
     &["replication"],
     &["keyspace", "rdb", "script"],
-    &["blobs", "journal", "placement"],
+    &["blobs", "gossip", "journal", "placement"],
     &["wire"],
     &["env"],
     &["base"],
@@ -46,6 +46,7 @@ const UNKNOWN: &[(&str, &[&str])] = &[
     ("rdb", &["wire", "env", "tokio", "hyper", "socket2", "rustix"]),
     ("script", &["env", "journal", "tokio", "hyper", "socket2", "rustix"]),
     ("blobs", &["wire", "tokio", "hyper", "socket2", "rustix"]),
+    ("gossip", &["wire", "env", "tokio", "hyper", "socket2", "rustix"]),
     ("placement", &["wire", "env", "tokio", "hyper", "socket2", "rustix"]),
     ("journal", &["wire", "tokio", "hyper", "socket2", "rustix"]),
     ("wire", &["env", "tokio", "hyper", "socket2", "rustix"]),

@@ -4,16 +4,16 @@
 //!
 //! Invariant: the Redis name of a member has 40 hexadecimal digits: 32 of the cluster's id and 8 of the member's number.
 
-/// Whether this node still hears from a member.
+/// Whether a member answers this node or, by gossip, any other.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum MemberState {
-    /// A message arrived in the last 2 seconds.
+    /// It has answered in about the last 2 seconds.
     Alive,
     /// Silent for 2 to 10 seconds.
     Suspect,
     /// Silent for 10 seconds or more.
     Dead,
-    /// Followers only hear from the leader, so they do not know the state of other followers.
+    /// This node has no information: it has just started, or the cluster does not gossip yet.
     Unknown,
 }
 
@@ -44,7 +44,7 @@ pub struct MemberView {
     pub http_port: u16,
     /// Its port for other nodes.
     pub cluster_port: u16,
-    /// Whether this node still hears from it.
+    /// Whether it answers.
     pub state: MemberState,
     /// Milliseconds since its last message. `None` if this node does not hear from it.
     pub silent_ms: Option<u64>,
@@ -54,7 +54,14 @@ pub struct MemberView {
     pub lacks_blobs: bool,
 }
 
-/// See the module's text.
+impl MemberView {
+    /// Whether this node itself has heard from it in the last 2 seconds. A member can be alive without that.
+    pub fn is_heard(&self) -> bool {
+        self.silent_ms.is_some_and(|silent_ms| silent_ms < 2000)
+    }
+}
+
+/// The cluster as one node knows it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ClusterView {
     /// The cluster's id.

@@ -486,7 +486,7 @@ fn members(call: &mut Call<'_>) -> Result<Flow, Error> {
         }
         reply.bulk(b"entries-behind");
         // A leader that has not heard from a member since its election does not know.
-        if view.leads() && (0 < member.stored || member.state == MemberState::Alive) {
+        if view.leads() && (0 < member.stored || member.is_heard()) {
             reply.integer(view.last.saturating_sub(member.stored) as i64);
         } else {
             reply.null();

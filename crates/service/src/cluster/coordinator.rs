@@ -16,7 +16,6 @@ use super::removal;
 use super::replacement;
 use super::runtime::PeerRuntime;
 use super::startup::Membership;
-use super::view::view;
 use crate::Server;
 use crate::listener::{self, Unavailable};
 use commands::engine::cluster::{MemberState, MemberView};
@@ -103,6 +102,7 @@ pub fn start(server: &Arc<Server>, membership: Membership) -> Result<PeerRuntime
     }
     server.node.blobs.store.set_spread(Arc::new(PieceReplicator(Arc::clone(&coordinator))));
     server.node.start_cluster(Arc::clone(&coordinator) as Arc<dyn ClusterHooks>);
+    peer_runtime.handle().spawn(super::gossip::run(Arc::clone(&coordinator)));
     tokio::spawn(super::verify::maintain(Arc::clone(server)));
     tokio::spawn(super::catalog::maintain(Arc::clone(server)));
     tokio::spawn(super::clock::maintain(Arc::clone(&coordinator)));
@@ -236,7 +236,7 @@ impl Coordinator {
 
     /// Logs members that fall silent or return. `states` has their last known states.
     fn log_states(&self, states: &mut BTreeMap<u64, MemberState>) {
-        let Some(view) = view(&self.node, &self.server.settings) else { return };
+        let Some(view) = self.server.server_host().gossip.view(&self.node, &self.server.settings) else { return };
         for MemberView { id, host, state, .. } in view.members {
             if state == MemberState::Unknown {
                 continue;

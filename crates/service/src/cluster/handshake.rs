@@ -35,7 +35,7 @@ use tokio::time::timeout;
 const GREETING: &[u8; 5] = b"LRDR1";
 const NONCE_BYTES: usize = 32;
 const PROOF_BYTES: usize = 32;
-/// Takes the place of the purpose if an identity follows. Numbers 11 to 14 are reserved.
+/// Takes the place of the purpose if an identity follows. Numbers 12 to 14 are reserved.
 const IDENTIFIED: u8 = 15;
 /// Longest handshake.
 const TIME_MAX: Duration = Duration::from_secs(5);
@@ -73,6 +73,8 @@ pub(super) enum Purpose {
     Features = 9,
     /// A change of the catalog, or a copy of it.
     Catalog = 10,
+    /// Packets of the failure detector.
+    Gossip = 11,
     /// Asks a voter for its clocks.
     Clock = 16,
     /// A client that another node accepted, in frames.
@@ -96,6 +98,7 @@ impl Purpose {
             8 => Some(Purpose::Pieces),
             9 => Some(Purpose::Features),
             10 => Some(Purpose::Catalog),
+            11 => Some(Purpose::Gossip),
             16 => Some(Purpose::Clock),
             17 => Some(Purpose::FramedClient),
             18 => Some(Purpose::Digests),
@@ -109,12 +112,25 @@ impl Purpose {
         matches!(self, Purpose::Urgent | Purpose::Bulk)
     }
 
+    /// Whether the connection runs on the thread for frames, and fails within seconds if nothing arrives.
+    pub(super) fn is_timely(self) -> bool {
+        self.has_frames() || self == Purpose::Gossip
+    }
+
     /// Whether only the handshake can tell that the other node belongs to this cluster.
     ///
     /// A joining node has no cluster yet, and the other messages contain the cluster ID. They must be accepted without an
     /// identity: a member needs frames to learn that the feature is enabled.
     fn needs_identity(self) -> bool {
-        matches!(self, Purpose::Copy | Purpose::Client | Purpose::FramedClient | Purpose::Address | Purpose::Catalog)
+        matches!(
+            self,
+            Purpose::Copy
+                | Purpose::Client
+                | Purpose::FramedClient
+                | Purpose::Address
+                | Purpose::Catalog
+                | Purpose::Gossip
+        )
     }
 }
 
@@ -205,11 +221,10 @@ fn refused(why: &str) -> io::Error {
 /// disk, and there may be many: they fail within a minute, and only if the machine does not answer.
 fn set_keepalive(stream: &TcpStream, purpose: Purpose) -> io::Result<()> {
     let socket = SockRef::from(stream);
-    let has_frames = purpose.has_frames();
-    let pause = Duration::from_secs(if has_frames { 1 } else { 15 });
+    let pause = Duration::from_secs(if purpose.has_frames() { 1 } else { 15 });
     socket.set_tcp_keepalive(&TcpKeepalive::new().with_time(pause).with_interval(pause).with_retries(3))?;
     #[cfg(target_os = "linux")]
-    if has_frames {
+    if purpose.is_timely() {
         socket.set_tcp_user_timeout(Some(SILENCE_MAX))?;
     }
     Ok(())
@@ -505,7 +520,7 @@ mod tests {
         for byte in 0..=u8::MAX {
             assert_eq!(
                 Purpose::decode(byte).map(|purpose| purpose as u8),
-                matches!(byte, 1..=10 | 16..=19).then_some(byte)
+                matches!(byte, 1..=11 | 16..=19).then_some(byte)
             );
         }
     }

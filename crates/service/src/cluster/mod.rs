@@ -15,6 +15,7 @@
 //! | `own_address` | finds this member's address, and has it recorded |
 //! | `runtime` | a dedicated thread for frames, so that heartbeats never wait for clients |
 //! | `peers` | sends frames to the other members |
+//! | `gossip` | finds out which members are alive |
 //! | `pieces` | replicates blob files |
 //! | `blob_check` | finds the blob files that a member lacks |
 //! | `port` | accepts connections from other nodes |
@@ -55,6 +56,7 @@ mod enrollment;
 mod fencing;
 mod formation;
 mod forwarding;
+pub(crate) mod gossip;
 mod handshake;
 mod identity;
 mod isolation;

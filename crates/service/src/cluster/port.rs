@@ -123,7 +123,7 @@ pub(super) fn admit(
             registration = Some(identity.book.register(peer).ok_or_else(duplicate)?);
         }
     }
-    let runtime = if purpose.has_frames() { Handle::current() } else { coordinator.runtime.clone() };
+    let runtime = if purpose.is_timely() { Handle::current() } else { coordinator.runtime.clone() };
     let coordinator = Arc::clone(coordinator);
     runtime.spawn(async move {
         serve(coordinator, stream, source, purpose).await;
@@ -147,6 +147,7 @@ async fn serve(coordinator: Arc<Coordinator>, stream: Stream, peer: SocketAddr, 
             Purpose::Catalog => super::catalog::serve(&coordinator.server, stream).await,
             Purpose::Digests => super::verify::serve(&coordinator.server, stream).await,
             Purpose::Discovery => discovery::serve(&coordinator, stream).await,
+            Purpose::Gossip => super::gossip::serve(&coordinator, stream).await,
             Purpose::Clock => clock::serve(&coordinator.node, stream).await,
             Purpose::Removal => removal::serve(&coordinator, stream).await,
         }

@@ -56,7 +56,20 @@ pub fn is_joining(cluster: &Cluster) -> bool {
     voter_count < super::coordinator::VOTERS_MAX && members.get(cluster.me()).is_some_and(|me| me.role == Role::Learner)
 }
 
+/// How long this node has not heard from a member, if it would hear from it. Does not wait.
+pub(super) fn silence(cluster: &Cluster, member: MemberId) -> Option<Duration> {
+    let view = cluster.cached_view();
+    view.members.iter().find(|status| status.member.id == member)?.silent_ns.map(Duration::from_nanos)
+}
+
+/// Whether this node itself has just heard from a member. Does not wait.
+pub(super) fn is_heard(cluster: &Cluster, member: MemberId) -> bool {
+    state(silence(cluster, member)) == MemberState::Alive
+}
+
 /// The cluster as this node knows it; `None` for a single node. Does not wait.
+///
+/// A member is alive here only if this node itself hears from it. Operators see the states from gossip.
 pub fn view(node: &Node, settings: &Settings) -> Option<ClusterView> {
     let cluster = node.cluster.as_ref()?;
     let (seen, members) = (cluster.cached_view(), cluster.members());

@@ -13,7 +13,7 @@ use crate::stats::distribution::percentile_ns;
 use crate::stats::process;
 use crate::stats::statistics::{Counter, Totals};
 use commands::connection::hello::{REDIS_VERSION, SERVER_NAME, VERSION};
-use commands::engine::cluster::{ClusterView, MemberState, MemberView};
+use commands::engine::cluster::{ClusterView, MemberView};
 use commands::engine::host::{Host, Memory, PauseMode};
 use commands::groups::table;
 use commands::messages::channels::ChannelKind;
@@ -361,7 +361,7 @@ fn replication(ctx: &InfoContext<'_>, out: &mut String) {
 fn leader(view: &ClusterView, out: &mut String) {
     fields! { out, "role": "master", "connected_slaves": view.replicas().count(), }
     for (index, member) in view.replicas().enumerate() {
-        let state = if member.state == MemberState::Alive { "online" } else { "offline" };
+        let state = if member.is_heard() { "online" } else { "offline" };
         let MemberView { host, port, stored, .. } = member;
         let lag = member.silent_ms.unwrap_or(0) / 1000;
         let _ = write!(out, "slave{index}:ip={host},port={port},state={state},offset={stored},lag={lag}\r\n");

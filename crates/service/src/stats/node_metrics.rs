@@ -5,6 +5,7 @@
 use crate::Server;
 use crate::clients::ClientRegistry;
 use crate::cluster;
+use crate::cluster::gossip::GossipState;
 use crate::cluster::placed::{Placer, Progress};
 use crate::cluster::verify::Verifier;
 use crate::stats::distribution::{BUCKET_COUNT, bucket_end_ns};
@@ -34,6 +35,7 @@ pub struct NodeMetrics {
     statistics: Arc<Statistics>,
     verifier: Arc<Verifier>,
     placer: Arc<Placer>,
+    gossip: Arc<GossipState>,
 }
 
 impl NodeMetrics {
@@ -46,6 +48,7 @@ impl NodeMetrics {
             statistics: Arc::clone(&server.statistics),
             verifier: Arc::clone(&server.verifier),
             placer: Arc::clone(&server.placer),
+            gossip: Arc::clone(&server.server_host().gossip),
         }
     }
 
@@ -69,7 +72,7 @@ impl NodeMetrics {
 
     /// A single node has no members.
     fn read_members(&self, readings: &mut Readings) {
-        let Some(view) = cluster::view(&self.node, &self.settings) else { return };
+        let Some(view) = self.gossip.view(&self.node, &self.settings) else { return };
         for state in [MemberState::Alive, MemberState::Suspect, MemberState::Dead, MemberState::Unknown] {
             let count = view.members.iter().filter(|member| member.state == state).count();
             readings.labelled(state.name(), count as f64);

@@ -6,7 +6,9 @@ use super::Topology;
 use super::message::{NodeStat, Request, call};
 use crate::blob_io::upload::run_blocking;
 use crate::cluster::coordinator::Coordinator;
+use crate::cluster::view::is_heard;
 use config::SettingId;
+use gossip::DEAD_AFTER;
 use node::cluster::LeaderEpoch;
 use node::manifest::Features;
 use placement::{Layout, NodeId, NodeState, Ring, RingNode};
@@ -34,6 +36,8 @@ struct Observed {
     stat: Option<NodeStat>,
     /// The time of its last answer, or else the time when this leader first asked.
     heard: Instant,
+    /// The last time at which no frames arrived from it.
+    disconnected: Instant,
     /// `None` while a poll is in progress.
     next_poll: Option<Instant>,
     /// It has answered or failed to since this leader was elected.
@@ -73,6 +77,7 @@ async fn lead(coordinator: &Arc<Coordinator>, epoch: LeaderEpoch, generation: &m
             observed.entry(member.id.0).or_insert(Observed {
                 stat: None,
                 heard: now,
+                disconnected: now,
                 next_poll: Some(now),
                 is_known: false,
                 is_told: false,
@@ -81,6 +86,9 @@ async fn lead(coordinator: &Arc<Coordinator>, epoch: LeaderEpoch, generation: &m
         let is_placed = node.blobs.store.is_placed();
         let has_placed = observed.values().any(|member| member.stat.as_ref().is_some_and(|stat| stat.seed.is_some()));
         for (id, member) in &mut observed {
+            if !is_heard(cluster, MemberId(*id)) {
+                member.disconnected = now;
+            }
             // This node first, so that it never relies on another member having every file.
             let enters = is_placed || (*id == cluster.me().0 && (has_placed || copies < members.list().len()));
             if member.next_poll.take_if(|at| *at <= now || (enters && !member.is_told)).is_some() {
@@ -149,6 +157,15 @@ pub(super) async fn configured_copies(coordinator: &Coordinator) -> usize {
     }
 }
 
+/// Whether a member that fails its polls is to be replaced: it has been dead for the repair delay, or has been connected for
+/// that long, so the fault is in its disk. A member that only this leader cannot reach is neither.
+fn is_lost(coordinator: &Coordinator, id: NodeId, member: &Observed) -> bool {
+    let delay = coordinator.server.settings.number(const { SettingId::of("blob-repair-delay") });
+    let delay = Duration::from_secs(delay.unsigned_abs());
+    let is_dead = coordinator.dead_for(MemberId(id)).is_some_and(|time| delay <= time + DEAD_AFTER);
+    delay <= member.heard.elapsed() && (is_dead || delay.max(DEAD_AFTER) <= member.disconnected.elapsed())
+}
+
 fn publish(
     coordinator: &Coordinator,
     epoch: LeaderEpoch,
@@ -166,7 +183,6 @@ fn publish(
     if is_first && observed.values().any(|member| !is_ready(member) && member.heard.elapsed() < POLL_INTERVAL) {
         return;
     }
-    let repair_delay = coordinator.server.settings.number(const { SettingId::of("blob-repair-delay") });
     let mut leaving = placer.leaving.lock();
     leaving.retain(|id, until| Instant::now() < *until && observed.contains_key(id));
     let state = |id: &NodeId, member: &Observed| {
@@ -175,7 +191,7 @@ fn publish(
             Some(_) if leaving.contains_key(id) => NodeState::Leaving,
             Some(stat) => NodeState::Up { room_bytes: stat.room_bytes },
             None if silence < AWAY_AFTER => NodeState::Away,
-            None if leaving.contains_key(id) || repair_delay.unsigned_abs() <= silence.as_secs() => NodeState::Down,
+            None if leaving.contains_key(id) || is_lost(coordinator, *id, member) => NodeState::Down,
             None => NodeState::Away,
         }
     };
