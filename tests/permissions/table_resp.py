@@ -6,8 +6,9 @@ A row that begins with `!` may fail for a permitted user. With `*`, it shows all
 
 import re
 import shlex
+import socket
 
-from tests.harness import Connection, Refused
+from tests.harness import Connection, Refused, encode
 from tests.permissions.driver import (
     ADMIN_ONLY,
     ANONYMOUS,
@@ -113,6 +114,7 @@ TABLE = {
         XGROUP|CREATE stream h 0; XGROUP|CREATECONSUMER stream g d; XGROUP|DELCONSUMER stream g c
         XGROUP|DESTROY stream g; XGROUP|SETID stream g 0; ~XREADGROUP GROUP g c STREAMS stream >; XSETID stream 9-9
         XTRIM stream MAXLEN 0; XDELEX stream DELREF IDS 1 1-1; XACKDEL stream g IDS 1 1-1
+        MIGRATE 127.0.0.1 $port str 1 60000 AUTH2 admin $password
         DELEX str; DELEX num IFEQ 1; SET str x IFNE y
         ACKJOB $leased; DELJOB $job; DEQUEUE $job; ENQUEUE $dead; FASTACK $leased; NACK $leased
         WORKING $leased LEASE 9000; GETJOB NOHANG FROM others queue; PAUSE queue all; QPURGE queue; QREVIVE queue
@@ -142,6 +144,7 @@ TABLE = {
         ACCESSKEY|GET KEY; ACCESSKEY|LIST; ACCESSKEY|PURGE
         ACL|DRYRUN reader get str; ACL|GETUSER admin; ACL|LIST; ACL|LOAD; ACL|LOG; ACL|SAVE; ACL|USERS
         BACKUP $home/backups; !BGREWRITEAOF; !BGSAVE; !SAVE; !SHUTDOWN ABORT; MONITOR; REPLICAOF NO ONE; SLAVEOF NO ONE
+        REPLCONF capa eof; SYNC
         LASTSAVE; ROLE; MODULE|LIST
         CLIENT|KILL ID 999999999; CLIENT|LIST; CLIENT|NO-EVICT OFF; CLIENT|PAUSE 0; CLIENT|UNBLOCK 999999999
         CLIENT|UNPAUSE; CLIENT|IMPORT-SOURCE OFF; DEBUG|HELP
@@ -192,6 +195,7 @@ class Resp(Protocol):
         world.call("ACCESSKEY", "ADD", "admin", "KEY", "s3cr3t-key")
         world.call("FUNCTION", "LOAD", "REPLACE", LIBRARY)
         world.values["version"] = str(world.call("OBJECT", "VERSION", "str"))
+        world.values["password"] = PASSWORD
         world.values["file"] = str(world.hustdb_file())
         world.call("HUSTMQ", "PUT", "queue", 2, "x")
         world.values["token"] = world.call("HUSTMQ", "GET", "queue", "worker", 0)[2].decode()
@@ -202,7 +206,10 @@ class Resp(Protocol):
         with Connection(world.server.port, timeout=60) as connection:
             if user != ANONYMOUS:
                 assert connection.call("AUTH", user, PASSWORD) == b"OK"
-            reply = connection.call(*name.split("|"), *arguments)
+            connection.send(encode(*name.split("|"), *arguments))
+            # The file that SYNC sends does not end as a bulk string does.
+            is_file = name == "SYNC" and connection.socket.recv(1, socket.MSG_PEEK) == b"$"
+            reply = connection.socket.makefile("rb").read() if is_file else connection.read()
         received = repr(reply).encode()
         if not isinstance(reply, Refused):
             return Outcome.OK, received

@@ -57,8 +57,8 @@ mod tests {
         let names: Vec<String> = numbers.map(|number| table().full_name(number)).collect();
         let expected = "auth client|caching client|capa client|import-source client|no-evict client|no-touch client|reply \
                         client|setinfo client|setname client|tracking discard exec hello level monitor multi psubscribe \
-                        punsubscribe quit readonly readwrite reset script|debug select ssubscribe subscribe sunsubscribe \
-                        unsubscribe unwatch watch";
+                        punsubscribe quit readonly readwrite replconf reset script|debug select ssubscribe subscribe \
+                        sunsubscribe sync unsubscribe unwatch watch";
         assert_eq!(names.join(" "), expected);
     }
 }

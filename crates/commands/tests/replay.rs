@@ -685,7 +685,9 @@ fn every_write_command_has_a_template() {
     // PFCOUNT only reads, as its row says, but may keep its answer in the value. What EVAL and FCALL write, their commands do.
     let writes = |spec: &Spec| spec.flags.has(Flags::WRITE) || matches!(spec.name, "pfcount" | "eval" | "fcall");
     let is_write = |spec: &&'static Spec| writes(spec) || spec.subcommands.iter().any(writes);
-    let written: BTreeSet<&str> = table().all().iter().copied().filter(is_write).map(|spec| spec.name).collect();
+    let mut written: BTreeSet<&str> = table().all().iter().copied().filter(is_write).map(|spec| spec.name).collect();
+    // Its handler writes nothing. The server deletes the keys with DELIFVER.
+    assert!(written.remove("migrate"));
     let templates: BTreeMap<&str, &str> = TEMPLATES.iter().copied().collect();
     let missing: Vec<&&str> = written.iter().filter(|name| !templates.contains_key(**name)).collect();
     assert!(missing.is_empty(), "write commands without a template: {missing:?}");

@@ -117,6 +117,7 @@ pub fn serve(loaded: Loaded) -> Exit {
         Err(exit) => return exit,
     };
     data_dir::restrict_journal(&settings.data_dir());
+    service::snapshot::remove_leftover(&settings.data_dir());
     // The data directory exists and is locked by now. Both files may be in it.
     let _pid_file = loaded.redis_process.as_ref().and_then(PidFile::write);
     let unix_socket = bind_unix_socket(&settings, is_redis_style);

@@ -53,7 +53,7 @@ enum Waiting {
     Not,
     /// In a blocking command. CLIENT UNBLOCK can end it.
     Blocked,
-    /// For the end of CLIENT PAUSE.
+    /// For the end of CLIENT PAUSE, or of a transfer.
     Postponed,
     /// For a person who debugs a script, without a time limit.
     Debugging,
@@ -409,6 +409,11 @@ impl Client {
     /// The client debugs a script until the returned guard is dropped. Meanwhile it is not closed for being idle.
     pub(crate) fn debugging(&self) -> WaitGuard<'_> {
         self.wait(Waiting::Debugging)
+    }
+
+    /// MIGRATE or SYNC runs until the returned guard is dropped. Meanwhile the client is not closed for being idle.
+    pub(crate) fn transferring(&self) -> WaitGuard<'_> {
+        self.wait(Waiting::Postponed)
     }
 
     fn wait(&self, what: Waiting) -> WaitGuard<'_> {

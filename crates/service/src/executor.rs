@@ -20,6 +20,7 @@
 //! | `executor/resolve.rs` | looks commands up for other protocols than RESP |
 //! | `executor/run.rs` | runs one command to completion |
 //! | `executor/waits.rs` | waits for keys, a pause, memory and the leader |
+//! | `executor/transfer.rs` | MIGRATE and SYNC |
 //! | `executor/level.rs` | consistency levels |
 //! | `executor/first_node.rs` | commands about a node, on a forwarded connection |
 //! | `executor/redirect.rs` | MOVED and REDIRECT |
@@ -42,6 +43,7 @@ mod pushes;
 mod redirect;
 mod resolve;
 mod run;
+mod transfer;
 mod waits;
 
 pub use self::blocking::{Completed, Pending, Started};
@@ -109,6 +111,8 @@ pub struct Executor {
     written_first: Position,
     origin: Origin,
     ignores_memory_limit: bool,
+    /// This executor works for the one that has paused all clients.
+    pub(crate) ignores_pause: bool,
     /// The user and password of the current request, for the client's first node to check.
     credentials: Option<Box<[Vec<u8>; 2]>>,
     /// The session may have changed since the client's first node last heard of it.
@@ -144,6 +148,7 @@ impl Executor {
             written_first: Position::ZERO,
             origin,
             ignores_memory_limit: false,
+            ignores_pause: false,
             credentials: None,
             has_unreported_modes: false,
             bounces_count: 0,

@@ -9,6 +9,7 @@ use crate::engine::session::Session;
 use crate::engine::slices::Begun;
 use crate::engine::table::Table;
 use crate::engine::waiting::Waiter;
+use crate::keys::migrate::Migration;
 use crate::scripts::debug::Debugging;
 use base::TimeMs;
 use base::number::parse_i64;
@@ -66,6 +67,10 @@ pub enum Await {
     Checkpoint,
     /// A backup is complete in a new folder of this directory (BACKUP): the folder and its size are the reply.
     Backup(PathBuf),
+    /// The keys have moved to another server (MIGRATE): +OK.
+    Migration(Box<Migration>),
+    /// An RDB file with all keys has been sent (SYNC). Then the connection closes.
+    Snapshot,
     /// Time passes (DEBUG SLEEP): +OK.
     Sleep {
         /// Milliseconds.

@@ -48,7 +48,7 @@ impl Placement {
     /// For a command without subcommands, both names are the same.
     fn of_server_command(command: &str, subcommand: &str) -> Placement {
         match (command, subcommand) {
-            ("client", "tracking" | "unblock") => Placement::Leader,
+            ("client", "tracking" | "unblock") | ("replconf" | "sync", _) => Placement::Leader,
             ("client", "list")
             | ("info" | "lastsave" | "role" | "time" | "command" | "memory" | "module" | "sentinel", _)
             | ("config" | "hotkeys", "get")

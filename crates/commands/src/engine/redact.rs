@@ -36,6 +36,9 @@ impl Secrets {
             Secrets::None => false,
             Secrets::From(first) => usize::from(first) <= index,
             Secrets::Login => (2..index).any(|at| is(at, b"auth") && index <= at + 2),
+            Secrets::TargetLogin => {
+                6 < index && (is(index - 1, b"auth") || is(index - 1, b"auth2") || is(index - 2, b"auth2"))
+            }
             Secrets::Settings => 2 < index && !index.is_multiple_of(2) && is_setting(index - 1),
         }
     }

@@ -134,6 +134,8 @@ pub struct Session {
     pub redirects: bool,
     /// READONLY.
     pub readonly: bool,
+    /// The client has introduced itself as a Redis replica, so SYNC is refused.
+    pub is_replica: bool,
     /// LEVEL.
     pub level: Level,
     /// How many times nodes of the cluster have handed this connection over.
@@ -191,6 +193,7 @@ impl Session {
             imports: false,
             redirects: false,
             readonly: false,
+            is_replica: false,
             level: Level::default(),
             hops: 0,
             has_first_node: false,

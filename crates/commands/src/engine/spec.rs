@@ -212,6 +212,17 @@ pub enum Keys {
         /// keyword.
         options: &'static [(&'static str, u8)],
     },
+    /// One argument or, if that is empty and a keyword is given, all arguments after the keyword.
+    OneOrList {
+        /// The position of the single key.
+        at: u8,
+        /// The keyword, in upper case.
+        word: &'static str,
+        /// The first argument that can be the keyword.
+        from: u8,
+        /// Options in upper case, and how many arguments each of them takes.
+        options: &'static [(&'static str, u8)],
+    },
 }
 
 impl Keys {
@@ -271,6 +282,19 @@ impl Keys {
                     Share::All => behind,
                 };
                 (at + 1..=at + key_count).for_each(each);
+            }
+            Keys::OneOrList { at: single, word, from, options } => {
+                let is = |index: usize, word: &str| args.at(index).eq_ignore_ascii_case(word.as_bytes());
+                let mut at = usize::from(from);
+                while at < count && !is(at, word) {
+                    let option = options.iter().find(|(option, _)| is(at, option));
+                    at += 1 + option.map_or(0, |(_, operand_count)| usize::from(*operand_count));
+                }
+                match args.nth(usize::from(single)) {
+                    Some([]) if at < count => (at + 1..count).for_each(each),
+                    Some(_) => each(usize::from(single)),
+                    None => {}
+                }
             }
             Keys::OneAndBehind { words, from, options } => {
                 each(1);

@@ -127,6 +127,8 @@ pub enum Secrets {
     From(u8),
     /// The two behind the keyword AUTH.
     Login,
+    /// The one after the keyword AUTH, and the two after AUTH2.
+    TargetLogin,
     /// The values of secret settings. Names and values alternate from argument 2 on.
     Settings,
 }

@@ -9,11 +9,13 @@
 //! | `sort.rs`      | SORT                                  |
 //! | `object.rs`    | OBJECT                                |
 //! | `dump.rs`      | DUMP, RESTORE                         |
+//! | `migrate.rs`   | MIGRATE                               |
 
 pub mod basics;
 pub mod databases;
 pub mod dump;
 pub mod expire;
+pub mod migrate;
 pub mod object;
 pub mod scan;
 pub mod sort;
@@ -26,6 +28,7 @@ pub(crate) static ROWS: &[&[Spec]] = &[
     databases::COMMANDS,
     dump::COMMANDS,
     expire::COMMANDS,
+    migrate::COMMANDS,
     object::COMMANDS,
     scan::COMMANDS,
     sort::COMMANDS,

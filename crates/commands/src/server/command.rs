@@ -176,6 +176,7 @@ fn key_range(keys: Keys) -> (i64, i64, i64) {
         Keys::Range { first, last, step } => (i64::from(first), i64::from(last), i64::from(step)),
         Keys::Counted { also: also @ 1.., .. } => (i64::from(also), i64::from(also), 1),
         Keys::OneAndBehind { .. } => (1, 1, 1),
+        Keys::OneOrList { at, .. } => (i64::from(at), i64::from(at), 1),
         Keys::None | Keys::Counted { .. } | Keys::After { .. } | Keys::InIds => (0, 0, 0),
     }
 }
@@ -202,6 +203,12 @@ fn write_key_specs(spec: &Spec, reply: &mut Reply<'_>) {
                 Share::All => (-1, 0),
             };
             let find = [("lastkey", last), ("keystep", 1), ("limit", limit)];
+            write_key_spec_behind(key_use(spec, 0), word, from, &find, reply);
+        }
+        Keys::OneOrList { at, word, from, .. } => {
+            reply.set(2);
+            write_key_spec(key_use(spec, 0), at, "range", [("lastkey", 0), ("keystep", 1), ("limit", 0)], reply);
+            let find = [("lastkey", -1), ("keystep", 1), ("limit", 0)];
             write_key_spec_behind(key_use(spec, 0), word, from, &find, reply);
         }
         Keys::OneAndBehind { words, from, .. } => {

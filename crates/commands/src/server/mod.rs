@@ -12,6 +12,7 @@
 //! | `latency.rs`      | LATENCY                                                                 |
 //! | `command_log.rs`  | SLOWLOG, COMMANDLOG                                                     |
 //! | `debug.rs`        | DEBUG                                                                   |
+//! | `sync.rs`         | SYNC, REPLCONF                                                          |
 //! | `cluster.rs`      | CLUSTER                                                                 |
 //! | `sentinel.rs`     | SENTINEL                                                                |
 
@@ -26,9 +27,10 @@ mod hotkeys;
 pub mod latency;
 pub mod memory;
 mod sentinel;
+mod sync;
 mod syntax;
 
 use crate::engine::spec::Spec;
 
 /// The rows of this folder, file by file.
-pub(crate) static ROWS: &[&[Spec]] = &[basics::COMMANDS];
+pub(crate) static ROWS: &[&[Spec]] = &[basics::COMMANDS, sync::COMMANDS];

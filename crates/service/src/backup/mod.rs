@@ -43,6 +43,7 @@ pub use archive::Archiver;
 pub use error::Error;
 pub use restore::restore;
 pub use time::Until;
+pub(crate) use write::copy_keys;
 pub use write::{Written, write};
 
 use self::error::At;

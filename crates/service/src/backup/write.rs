@@ -112,6 +112,27 @@ pub(super) fn write_node(
     Ok(draft.written)
 }
 
+/// Copies the keys of a running node, without blob files, into the new directory `dir`. The copy is consistent, but is
+/// neither synced nor verified.
+pub(crate) fn copy_keys(node: &Node, data_dir: &Path, dir: &Path) -> io::Result<()> {
+    node::cluster::files::COPIED_DIRS.iter().try_for_each(|name| fs::create_dir_all(dir.join(name)))?;
+    let files = node.copy_files()?;
+    // After the journal, so that they know every term and feature in there.
+    for path in OWN_FILES.into_iter().chain([node::manifest::MANIFEST_PATH]).filter(|path| data_dir.join(path).exists())
+    {
+        fs::copy(data_dir.join(path), dir.join(path))?;
+    }
+    let active = files.iter().filter_map(|file| segment_number(&file.path)).max();
+    for file in files {
+        let (from, to) = (data_dir.join(&file.path), dir.join(&file.path));
+        let is_sealed = segment_number(&file.path).is_some_and(|number| Some(number) != active);
+        if !(is_sealed && has_bytes(&from, file.bytes) && fs::hard_link(&from, &to).is_ok()) {
+            copy(&*file.file, file.bytes, &mut fs::File::create_new(&to)?)?;
+        }
+    }
+    Ok(())
+}
+
 /// Refuses a directory for backups that is inside the data directory.
 pub(super) fn ensure_outside(data_dir: &Path, target: &Path) -> Result<(), Error> {
     if target.starts_with(data_dir) {

@@ -65,7 +65,7 @@ impl Executor {
 
     /// Makes [`Executor::wait_committed`] wait for every write of this node so far.
     pub fn depend_on_all_writes(&mut self) {
-        self.depend_on(CommitToken::new(self.server.node.journal.content_end(), Position::ZERO));
+        self.depend_on(CommitToken::new(self.server.node.journal.effects_end(), Position::ZERO));
     }
 
     /// Waits until the replies so far may be sent.

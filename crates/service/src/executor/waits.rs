@@ -112,7 +112,7 @@ impl Executor {
         }
         let flags = self.session.flags_of(resolved.spec);
         let is_write = flags.has(Flags::WRITE);
-        if self.server.clients.is_pausing() && !resolved.spec.flags.has(Flags::UNPAUSED) {
+        if self.server.clients.is_pausing() && !self.ignores_pause && !resolved.spec.flags.has(Flags::UNPAUSED) {
             let (scripts, keyspace) = (self.server.scripts(), &self.server.node.keyspace);
             let is_held = match resolved.spec.scope {
                 Scope::Script => commands::flags_of(scripts, keyspace, resolved.spec, args).is_held(),
@@ -333,6 +333,8 @@ impl Executor {
                     Err(_) => self.reply_error("ERR the backup was interrupted"),
                 }
             }
+            Await::Migration(ref request) => self.migrate((**request).clone(), transport).await?,
+            Await::Snapshot => return self.send_snapshot(transport).await,
             Await::Sleep { duration_ms } => {
                 self.unless_killed(transport, tokio::time::sleep(Duration::from_millis(duration_ms))).await?;
                 Reply::new(&mut self.out, self.session.protocol).ok();

@@ -2,7 +2,7 @@
 
 use crate::remote::ConnectOptions;
 use clap::{Arg, ArgMatches, Command, value_parser};
-use config::flags::setting;
+use config::flags::{setting, switch};
 use std::path::PathBuf;
 
 /// What `larder export` is asked to do.
@@ -18,6 +18,8 @@ pub struct ExportRequest {
     pub is_json: bool,
     /// The newest RDB version that the target server supports.
     pub version_max: Option<u16>,
+    /// Use a newer RDB version only for data, not for statistics. This is the default without `version_max`.
+    pub prefers_lowest: bool,
 }
 
 impl ExportRequest {
@@ -35,6 +37,10 @@ impl ExportRequest {
                     "Newest RDB version that the target supports (10 for Redis 7.0); attributes that need a newer \
                  version are omitted",
                 ),
+                switch("lowest-version").help(
+                    "With --rdb-version: omit the active times of stream consumers, so that the file has version 10 \
+                     unless a hash field expires",
+                ),
                 setting("data-dir").conflicts_with_all(ConnectOptions::args().map(|arg| arg.get_id().clone())),
             ])
             .after_help(EXPORT_HELP)
@@ -48,6 +54,7 @@ impl ExportRequest {
             is_offline: matches.contains_id("data-dir"),
             is_json: matches.get_one::<String>("format").is_some_and(|format| format == "json"),
             version_max: matches.get_one::<u16>("rdb-version").copied(),
+            prefers_lowest: matches.get_flag("lowest-version") || !matches.contains_id("rdb-version"),
         })
     }
 }

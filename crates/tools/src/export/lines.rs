@@ -4,13 +4,14 @@
 //! {"db":0,"key":"user:1","type":"hash","value":[["name","Ada"]],"expires_ms":1766505600000}
 //! ```
 //! Strings that are not UTF-8 are `{"base64":"…"}`. A hash is a list of fields, `[name, value]` or `[name, value,
-//! expires_ms]`; a sorted set is a list of `[member, score]`.
+//! expires_ms]`; a sorted set is a list of `[member, score]`. A stream also has a member `state`, with its counters,
+//! consumers and pending entries. `import/json_lines.rs` reads this format.
 
 use base::TimeMs;
 use base::base64;
 use base::json::put_string;
 use base::number::format_f64;
-use rdb::{Object, StreamId};
+use rdb::{Object, StreamId, StreamState};
 use std::fmt::Write;
 
 /// The JSON object for a key, followed by a newline.
@@ -27,6 +28,9 @@ pub(super) fn line(db: u64, name: &[u8], object: &Object, expires: Option<TimeMs
     put_text(&mut out, name);
     let _ = write!(out, ",\"type\":\"{kind}\",\"value\":");
     put_value(&mut out, object);
+    if let Object::Stream(stream) = object {
+        put_state(&mut out, &stream.state);
+    }
     if let Some(at) = expires {
         let _ = write!(out, ",\"expires_ms\":{}", at.0);
     }
@@ -70,6 +74,32 @@ fn put_value(out: &mut String, object: &Object) {
             out.push('}');
         }
     }
+}
+
+/// Writes what a stream has beside its entries. The groups have the same order as in the value.
+fn put_state(out: &mut String, state: &StreamState) {
+    let (last, deleted, added) = (id(state.last_id), id(state.max_deleted_id), state.entries_added);
+    let _ =
+        write!(out, r#","state":{{"last_id":"{last}","max_deleted_id":"{deleted}","entries_added":{added},"groups":"#);
+    put_all(out, &state.groups, |out, group| {
+        let _ = write!(out, r#"{{"entries_read":{},"consumers":"#, or_null(group.entries_read));
+        put_all(out, &group.consumers, |out, consumer| {
+            out.push_str(r#"{"name":"#);
+            put_text(out, &consumer.name);
+            let (seen, active) = (consumer.seen_at.0, or_null(consumer.active_at.map(|at| at.0)));
+            let _ = write!(out, r#","seen_ms":{seen},"active_ms":{active},"pending":"#);
+            put_all(out, &consumer.pending, |out, pending| {
+                let _ = write!(out, r#"["{}",{},{}]"#, id(pending.id), pending.delivered_at.0, pending.delivery_count);
+            });
+            out.push('}');
+        });
+        out.push('}');
+    });
+    out.push('}');
+}
+
+fn or_null(number: Option<impl ToString>) -> String {
+    number.map_or_else(|| "null".to_owned(), |number| number.to_string())
 }
 
 fn id(id: StreamId) -> String {

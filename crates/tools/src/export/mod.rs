@@ -101,7 +101,7 @@ fn run(request: &ExportRequest, loaded: &Loaded) -> Result<(String, bool), Strin
         (false, true) => return Err("only `--format json` can be written to standard output".to_owned()),
         (false, false) => {
             let writer = Box::new(rdb::FileWriter::new(create()?).map_err(file_error)?);
-            Output::Rdb { writer, version_max: request.version_max }
+            Output::Rdb { writer, version_max: request.version_max, prefers_lowest: request.prefers_lowest }
         }
     };
     let mut report = Report::default();

@@ -16,6 +16,7 @@ use std::path::Path;
 use std::process::{Child, Stdio};
 use std::time::Duration;
 
+const USER: &str = "larder-offline-export";
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// A server in a child process. Dropping this value stops it.
@@ -75,6 +76,8 @@ impl ChildServer {
         for (name, _) in std::env::vars_os().filter(|(name, _)| name.as_encoded_bytes().starts_with(b"LARDER_")) {
             command.env_remove(name);
         }
+        // The users that are stored with the data may lack permissions, or be disabled.
+        command.env("LARDER_USERS", format!("{USER} on >{password} ~* &* +@all"));
         command.env("LARDER_REQUIREPASS", &password).stdin(Stdio::null()).stdout(Stdio::null());
         Ok(ChildServer { process: command.spawn()?, port, password, _scratch: scratch })
     }
@@ -82,7 +85,7 @@ impl ChildServer {
     /// Opens an authenticated connection to the server.
     pub fn connect(&self) -> Result<Connection, Failure> {
         let mut connection = Connection::open("127.0.0.1", self.port, None, None)?;
-        connection.execute(&[b"AUTH", self.password.as_bytes()])?;
+        connection.execute(&[b"AUTH", USER.as_bytes(), self.password.as_bytes()])?;
         Ok(connection)
     }
 }

@@ -5,7 +5,7 @@ use super::report::{Loss, Report};
 use base::TimeMs;
 use env::{Clock, RealClock};
 use memchr::memmem;
-use rdb::{Attribute, Object};
+use rdb::Attribute;
 use std::fs::File;
 use std::io::{self, BufWriter, Write};
 
@@ -15,6 +15,7 @@ pub(super) enum Output {
     Rdb {
         writer: Box<rdb::FileWriter<BufWriter<File>>>,
         version_max: Option<u16>,
+        prefers_lowest: bool,
     },
     Json(Box<dyn Write>),
 }
@@ -23,7 +24,7 @@ impl Output {
     /// Writes the libraries in a payload of FUNCTION DUMP.
     pub fn libraries(&mut self, payload: &[u8], report: &mut Report) -> io::Result<()> {
         let mut codes = rdb::decode_functions(payload, usize::MAX).map_err(io::Error::other)?;
-        let Output::Rdb { writer, version_max } = self else {
+        let Output::Rdb { writer, version_max, .. } = self else {
             for code in &codes {
                 report.add(Loss::Note, "function libraries are not part of JSON", library_name(code));
             }
@@ -63,10 +64,10 @@ impl Output {
         report: &mut Report,
     ) -> io::Result<bool> {
         match self {
-            Output::Rdb { writer, version_max } => {
+            Output::Rdb { writer, version_max, prefers_lowest } => {
                 let version = rdb::payload_version(payload).map_err(io::Error::other)?;
                 // Version 11 adds only a statistic. Unless it was asked for, that must not exclude Redis 7.0.
-                let target = version_max.unwrap_or(if version == 11 { 10 } else { version });
+                let target = if version == 11 && *prefers_lowest { 10 } else { version_max.unwrap_or(version) };
                 if version <= target {
                     return writer.key(name, payload, expires).map(|()| true);
                 }
@@ -79,11 +80,6 @@ impl Output {
             }
             Output::Json(out) => {
                 let object = rdb::decode_dump(payload).map_err(io::Error::other)?;
-                if let Object::Stream(stream) = &object
-                    && stream.state.groups.iter().any(|group| !group.consumers.is_empty())
-                {
-                    report.add(Loss::Note, "streams without their consumers, which are not part of JSON", name);
-                }
                 out.write_all(lines::line(db, name, &object, expires).as_bytes())?;
             }
         }

@@ -28,12 +28,14 @@ impl ImportRequest {
     /// Defines the subcommand.
     pub fn command() -> Command {
         with_data_dir(Command::new("import"))
-            .about("Import a Redis or Valkey RDB file or append-only file (AOF) into a data directory")
+            .about(
+                "Import a Redis or Valkey RDB file or append-only file (AOF), or a JSON export, into a data directory",
+            )
             .long_about(IMPORT_ABOUT)
             .after_help(IMPORT_EXAMPLES)
             .arg(Arg::new("source").value_name("SOURCE").required(true).value_parser(value_parser!(PathBuf)).help(
-                "An RDB file (dump.rdb), an append-only directory (appendonlydir), its manifest, or an append-only \
-                 file from before Redis 7",
+                "An RDB file (dump.rdb), an append-only directory (appendonlydir), its manifest, an append-only \
+                 file from before Redis 7, or the output of `larder export --format json`",
             ))
             .arg(
                 switch("merge")

@@ -11,6 +11,7 @@
 //! never run.
 
 use super::extras::{LastKey, MemberExpiry};
+use super::json_lines::JsonKey;
 use super::summary::{Missing, Read, printable};
 use super::translate::translated;
 use super::walk::{SourceFacts, Visitor};
@@ -168,6 +169,21 @@ impl<'l> Loader<'l> {
 
     fn not_imported(&mut self, key: &[u8], why: &str) {
         self.report.missing.add(format!("database {}, key {}: {why}", self.db, printable(key)));
+    }
+
+    /// Begins a key. Returns its database, or `None` if the key is left out.
+    fn admit(&mut self, key: &Key<'_>) -> Option<DbId> {
+        self.last_key.begin(key.name);
+        let Some(db) = u8::try_from(self.db).ok().filter(|db| usize::from(*db) < DB_COUNT) else {
+            self.report.missing.add_of_database(self.db);
+            return None;
+        };
+        let now = self.node.moment().now;
+        if !self.keeps_expired && key.expires.is_some_and(|at| at <= now) {
+            self.report.read.ended += 1;
+            return None;
+        }
+        Some(DbId(db))
     }
 
     fn put(&mut self, key: &Key<'_>, db: DbId, object: Object) -> Result<(), Failure> {
@@ -377,20 +393,11 @@ impl Visitor for Loader<'_> {
     }
 
     fn key(&mut self, key: &Key<'_>) -> Result<(), Failure> {
-        self.last_key.begin(key.name);
-        let Some(db) = u8::try_from(self.db).ok().filter(|db| usize::from(*db) < DB_COUNT) else {
-            self.report.missing.add_of_database(self.db);
-            return Ok(());
-        };
-        let now = self.node.moment().now;
-        if !self.keeps_expired && key.expires.is_some_and(|at| at <= now) {
-            self.report.read.ended += 1;
-            return Ok(());
-        }
+        let Some(db) = self.admit(key) else { return Ok(()) };
         match &key.value {
             Value::Encoded(encoded) => match encoded.object_and_extras() {
                 Ok((object, extras)) => {
-                    self.put(key, DbId(db), object)?;
+                    self.put(key, db, object)?;
                     return self.put_extras(key, extras);
                 }
                 Err(rdb::DumpError::BadFormat(why)) => self.not_imported(key.name, why),
@@ -401,6 +408,14 @@ impl Visitor for Loader<'_> {
             Value::TooLarge => self.not_imported(key.name, "a value too large to hold in memory"),
         }
         Ok(())
+    }
+
+    fn json_key(&mut self, JsonKey { db, name, expires, object }: JsonKey) -> Result<(), Failure> {
+        self.db = db;
+        // `put` takes the value separately.
+        let value = Value::Foreign("JSON");
+        let key = Key { name: &name, expires, idle_seconds: None, frequency: None, attached: Vec::new(), value };
+        self.admit(&key).map_or(Ok(()), |db| self.put(&key, db, object))
     }
 
     /// Loads it with the command FUNCTION LOAD.

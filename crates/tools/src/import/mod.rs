@@ -1,5 +1,5 @@
-//! `larder import`: copies the keys of a Redis or Valkey RDB file or append-only file, or of a hustdb export, into a
-//! data directory. No server may use the directory.
+//! `larder import`: copies the keys of a Redis or Valkey RDB file or append-only file, or of a JSON or hustdb export,
+//! into a data directory. No server may use the directory.
 //!
 //! ```text
 //! source ─► read once without changes: is it complete? ─► open the directory ─► read again, key by key and command
@@ -17,6 +17,7 @@ mod args;
 mod commands_file;
 mod extras;
 mod hustdb_export;
+mod json_lines;
 mod load;
 mod manifest;
 mod parts;

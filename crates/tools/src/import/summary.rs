@@ -192,6 +192,9 @@ impl SourceFacts {
             words.extend(self.written_by.as_ref().map(|who| format!("written by {who}")));
             words.push(if self.is_summed { "checksum verified" } else { "no checksum" }.to_owned());
         }
+        if self.is_json {
+            words.push(format!("{} keys in JSON Lines", self.key_count));
+        }
         if 0 < self.command_count {
             words.push(format!("{} commands of an append-only file", self.command_count));
         }

@@ -4,6 +4,7 @@
 
 use super::Target;
 use super::commands_file::{CommandsReader, Next};
+use super::json_lines::{self, JsonKey};
 use super::parts::Part;
 use super::progress::{Counted, Progress};
 use super::summary::printable;
@@ -34,6 +35,8 @@ pub(super) trait Visitor {
     fn database(&mut self, _number: u64) {}
     /// A key.
     fn key(&mut self, key: &Key<'_>) -> Result<(), Failure>;
+    /// A key of a JSON export.
+    fn json_key(&mut self, key: JsonKey) -> Result<(), Failure>;
     /// A library of functions.
     fn library(&mut self, _code: &[u8]) -> Result<(), Failure> {
         Ok(())
@@ -71,6 +74,9 @@ fn file(part: &Part, progress: &Progress, visitor: &mut dyn Visitor) -> Result<(
     if head.starts_with(hustdb_export::HEAD) {
         return hustdb_export::commands(file)
             .try_for_each(|command| visitor.command(command.map_err(|what| failure(part, what))?.args(b"")));
+    }
+    if head.starts_with(b"{") {
+        return json_lines::keys(file).try_for_each(|key| visitor.json_key(key.map_err(|what| failure(part, what))?));
     }
     if !head.starts_with(b"REDIS") && !head.starts_with(b"VALKEY") {
         if let Some(what) = unknown_format(&head) {
@@ -180,7 +186,9 @@ pub(super) struct SourceFacts {
     pub is_summed: bool,
     /// The program that wrote it, such as `Redis 7.0.15`.
     pub written_by: Option<String>,
-    /// Keys in its RDB file.
+    /// Whether it is a JSON export.
+    pub is_json: bool,
+    /// Keys in its RDB or JSON file.
     pub key_count: u64,
     /// The least memory that its keys need, even if all values are spilled.
     pub names_bytes: u64,
@@ -198,6 +206,7 @@ impl SourceFacts {
     pub(super) fn empty_reason(&self, source_bytes: u64, target: Target) -> Option<&'static str> {
         match (self.rdb_version, self.command_count, self.known_count) {
             (Some(_), ..) | (None, 1.., 1..) => None,
+            _ if self.is_json => None,
             (None, 1.., 0) => Some("contains no known command, so it is not an append-only file"),
             (None, 0, _) if source_bytes == 0 && target == Target::Empty => None,
             (None, 0, _) => Some("contains no complete command: there is nothing to import"),
@@ -218,6 +227,12 @@ impl Check {
     /// What was found.
     pub(super) fn found(self) -> SourceFacts {
         self.found
+    }
+
+    fn count_key(&mut self, name: &[u8], expires: bool) {
+        self.found.key_count += 1;
+        // A key with an expiry time may have expired by the time it is imported.
+        self.found.names_bytes += if expires { 0 } else { name.len() as u64 + KEY_BYTES_MIN };
     }
 }
 
@@ -241,9 +256,13 @@ impl Visitor for Check {
     }
 
     fn key(&mut self, key: &Key<'_>) -> Result<(), Failure> {
-        self.found.key_count += 1;
-        // A key with an expiry time may have expired by the time it is imported.
-        self.found.names_bytes += if key.expires.is_none() { key.name.len() as u64 + KEY_BYTES_MIN } else { 0 };
+        self.count_key(key.name, key.expires.is_some());
+        Ok(())
+    }
+
+    fn json_key(&mut self, key: JsonKey) -> Result<(), Failure> {
+        self.found.is_json = true;
+        self.count_key(&key.name, key.expires.is_some());
         Ok(())
     }
 

@@ -1,0 +1,60 @@
+//! The commands that send data to other programs: MIGRATE and SYNC.
+//!
+//! Deliberately not here: the work itself (`migrate`, `snapshot.rs`).
+
+use super::{Executor, Transport};
+use crate::migrate;
+use crate::snapshot::Snapshot;
+use crate::socket::End;
+use commands::keys::migrate::Migration;
+use std::io::Read;
+use std::sync::Arc;
+use wire::reply::Reply;
+
+/// Bytes of a snapshot that are in memory at a time.
+const PIECE_BYTES: u64 = 256 << 10;
+
+impl Executor {
+    /// Carries out MIGRATE. It runs to its end even if the client disconnects.
+    pub(super) async fn migrate(&mut self, request: Migration, transport: &mut dyn Transport) -> Result<(), End> {
+        let client = Arc::clone(&self.client);
+        let _waiting = client.transferring();
+        let task = tokio::spawn(migrate::run(Arc::clone(&self.server), self.session.db, request));
+        let (result, written) = self.unless_killed(transport, task).await?.map_err(|_| End::Killed)?;
+        self.session.written = self.session.written.max(written);
+        self.session.revealed = self.session.revealed.max(written);
+        client.wait_in_command(env::monotonic_ns());
+        match result {
+            Ok(status) => Reply::new(&mut self.out, self.session.protocol).simple(status),
+            Err(error) => self.reply_error(&error),
+        }
+        Ok(())
+    }
+
+    /// Carries out SYNC. Returns `Some` after the file was sent, because the connection then ends.
+    pub(super) async fn send_snapshot(&mut self, transport: &mut dyn Transport) -> Result<Option<End>, End> {
+        let client = Arc::clone(&self.client);
+        let _waiting = client.transferring();
+        let (_snapshot, mut file) =
+            match self.unless_killed(transport, Snapshot::write(Arc::clone(&self.server))).await? {
+                Ok(written) => written,
+                Err(error) => {
+                    tracing::error!(%error, "cannot write an RDB file for SYNC");
+                    self.reply_error(&format!("ERR cannot write the snapshot: {error}"));
+                    return Ok(None);
+                }
+            };
+        // The copy may end with writes that were not committed yet.
+        self.depend_on_all_writes();
+        self.out.extend_from_slice(format!("${}\r\n", file.metadata()?.len()).as_bytes());
+        while !self.out.is_empty() {
+            transport.flush(self).await?;
+            let read = move || {
+                let mut piece = Vec::with_capacity(PIECE_BYTES as usize);
+                (&file).take(PIECE_BYTES).read_to_end(&mut piece).map(|_| (piece, file))
+            };
+            (self.out, file) = tokio::task::spawn_blocking(read).await.map_err(|_| End::Killed)??;
+        }
+        Ok(Some(End::Closed))
+    }
+}

@@ -1,0 +1,169 @@
+//! Reads the JSON Lines that `larder export --format json` writes (`export/lines.rs`).
+//!
+//! People edit such files, so every value is checked: an [`Object`] from here is one that Redis could have.
+
+use base::{TimeMs, base64};
+use rdb::{Object, Stream, StreamConsumer, StreamEntry, StreamGroup, StreamId, StreamPending, StreamState};
+use serde_json::Value;
+use serde_json::value::RawValue;
+use std::collections::{BTreeMap, BTreeSet};
+use std::io::{BufRead, BufReader, Read};
+
+/// What is wrong with a line, as the object of "has".
+type Problem = &'static str;
+
+/// One key of the file.
+pub(super) struct JsonKey {
+    pub db: u64,
+    pub name: Vec<u8>,
+    pub expires: Option<TimeMs>,
+    pub object: Object,
+}
+
+/// The keys of a file. An error says which line is wrong.
+pub(super) fn keys(file: impl Read) -> impl Iterator<Item = Result<JsonKey, String>> {
+    let lines = BufReader::new(file).split(b'\n').zip(1u64..);
+    lines.filter_map(|(line, number)| match line {
+        Err(error) => Some(Err(format!("cannot be read: {error}"))),
+        Ok(line) if line.trim_ascii().is_empty() => None,
+        Ok(line) => Some(key(&line).map_err(|problem| format!("has {problem} in line {number}"))),
+    })
+}
+
+fn key(line: &[u8]) -> Result<JsonKey, Problem> {
+    let members: BTreeMap<String, &RawValue> = serde_json::from_slice(line).map_err(|_| "no complete JSON object")?;
+    if members.keys().any(|name| !["db", "key", "type", "value", "state", "expires_ms"].contains(&name.as_str())) {
+        return Err("an unknown member");
+    }
+    let raw = |name: &str| members.get(name).map_or("null", |raw| raw.get());
+    let member = |name: &str| serde_json::from_str::<Value>(raw(name)).map_err(|_| "a value that is not valid JSON");
+    let object = match member("type")?.as_str() {
+        Some("string") => Object::String(text(&member("value")?)?),
+        Some("list") => Object::List(nonempty(each(&member("value")?, text)?)?),
+        Some("set") => {
+            let members = nonempty(each(&member("value")?, text)?)?;
+            ensure_unique(members.iter())?;
+            Object::Set(members)
+        }
+        Some("hash") => hash(&member("value")?)?,
+        Some("zset") => sorted_set(raw("value"))?,
+        Some("stream") => Object::Stream(stream(&member("value")?, &member("state")?)?),
+        _ => return Err("an unknown type"),
+    };
+    let (db, name) = (count(&member("db")?)?, text(&member("key")?)?);
+    Ok(JsonKey { db, name, expires: optional(&member("expires_ms")?, time)?, object })
+}
+
+fn text(value: &Value) -> Result<Vec<u8>, Problem> {
+    match (value.as_str(), value["base64"].as_str()) {
+        (Some(text), _) => Ok(text.as_bytes().to_vec()),
+        (_, Some(encoded)) => base64::decode(encoded.as_bytes()).ok_or("invalid base64"),
+        _ => Err("a missing or invalid string"),
+    }
+}
+
+fn count(value: &Value) -> Result<u64, Problem> {
+    value.as_u64().ok_or("a missing or invalid number")
+}
+
+fn time(value: &Value) -> Result<TimeMs, Problem> {
+    value.as_i64().filter(|ms| 0 <= *ms).map(TimeMs).ok_or("a missing or invalid time")
+}
+
+fn optional<T>(value: &Value, parse: fn(&Value) -> Result<T, Problem>) -> Result<Option<T>, Problem> {
+    if value.is_null() { Ok(None) } else { parse(value).map(Some) }
+}
+
+fn items(value: &Value) -> Result<&[Value], Problem> {
+    value.as_array().map(Vec::as_slice).ok_or("a missing or invalid array")
+}
+
+fn each<T>(value: &Value, parse: impl FnMut(&Value) -> Result<T, Problem>) -> Result<Vec<T>, Problem> {
+    items(value)?.iter().map(parse).collect()
+}
+
+fn pair(value: &Value) -> Result<&[Value; 2], Problem> {
+    items(value)?.try_into().map_err(|_| "an array that is not a pair")
+}
+
+fn nonempty<T>(items: Vec<T>) -> Result<Vec<T>, Problem> {
+    if items.is_empty() { Err("an empty collection") } else { Ok(items) }
+}
+
+fn ensure_unique<T: Ord>(mut names: impl Iterator<Item = T>) -> Result<(), Problem> {
+    let mut seen = BTreeSet::new();
+    if names.all(|name| seen.insert(name)) { Ok(()) } else { Err("a duplicate element") }
+}
+
+fn hash(value: &Value) -> Result<Object, Problem> {
+    let fields = nonempty(each(value, |field| match items(field)? {
+        [name, value] => Ok((text(name)?, text(value)?, None)),
+        [name, value, expires] => Ok((text(name)?, text(value)?, Some(time(expires)?))),
+        _ => Err("an invalid hash field"),
+    })?)?;
+    ensure_unique(fields.iter().map(|(name, ..)| name))?;
+    Ok(Object::Hash(fields))
+}
+
+fn sorted_set(json: &str) -> Result<Object, Problem> {
+    // The JSON library may round a number differently in its last bit, so scores are parsed from their text.
+    let pairs: Vec<(Value, &RawValue)> = serde_json::from_str(json).map_err(|_| "an invalid sorted set")?;
+    let scored = pairs.iter().map(|(member, score)| {
+        let score = score.get().trim_matches('"').parse::<f64>().ok().filter(|score| !score.is_nan());
+        Ok((text(member)?, score.ok_or("an invalid score")?))
+    });
+    let mut members = nonempty(scored.collect::<Result<Vec<_>, Problem>>()?)?;
+    ensure_unique(members.iter().map(|(member, _)| member))?;
+    // Adding 0 makes -0 equal to 0.
+    members.sort_by(|one, other| (one.1 + 0.0).total_cmp(&(other.1 + 0.0)).then_with(|| one.0.cmp(&other.0)));
+    Ok(Object::SortedSet(members))
+}
+
+fn id(value: &Value) -> Result<StreamId, Problem> {
+    let parse = |(ms, seq): (&str, &str)| Some(StreamId { ms: ms.parse().ok()?, seq: seq.parse().ok()? });
+    value.as_str().and_then(|text| text.split_once('-')).and_then(parse).ok_or("an invalid stream ID")
+}
+
+/// Files of earlier releases have no `state`.
+fn stream(value: &Value, state: &Value) -> Result<Stream, Problem> {
+    let entries = each(&value["entries"], |entry| {
+        let [entry_id, fields] = pair(entry)?;
+        let fields = each(fields, |field| pair(field).and_then(|[name, value]| Ok((text(name)?, text(value)?))))?;
+        let (names, values): (Vec<_>, Vec<_>) = nonempty(fields)?.into_iter().unzip();
+        Ok(StreamEntry { id: id(entry_id)?, names: names.into(), values })
+    })?;
+    let ids = || std::iter::once(StreamId::default()).chain(entries.iter().map(|entry| entry.id));
+    if !ids().is_sorted_by(|one, next| one < next) {
+        return Err("stream entries that are out of order");
+    }
+    let groups = items(&value["groups"])?.iter().enumerate().map(|(at, named)| group(named, &state["groups"][at]));
+    let groups = groups.collect::<Result<Vec<_>, _>>()?;
+    ensure_unique(groups.iter().map(|group| &group.name))?;
+    // New entries must follow everything that a group has read.
+    let read = groups.iter().map(|group| group.last_id).max();
+    let max_deleted_id = optional(&state["max_deleted_id"], id)?.unwrap_or_default();
+    let last_id = ids().chain(optional(&state["last_id"], id)?.or(read)).fold(max_deleted_id, Ord::max);
+    let entries_added = optional(&state["entries_added"], count)?.unwrap_or(0).max(entries.len() as u64);
+    Ok(Stream { entries, state: StreamState { last_id, max_deleted_id, entries_added, groups } })
+}
+
+fn group(named: &Value, state: &Value) -> Result<StreamGroup, Problem> {
+    let [name, last_id] = pair(named)?;
+    let consumers = if state.is_null() { Vec::new() } else { each(&state["consumers"], consumer)? };
+    ensure_unique(consumers.iter().map(|consumer| &consumer.name))?;
+    ensure_unique(consumers.iter().flat_map(|consumer| &consumer.pending).map(|pending| pending.id))?;
+    let entries_read = optional(&state["entries_read"], count)?.filter(|read| i64::try_from(*read).is_ok());
+    Ok(StreamGroup { name: text(name)?, last_id: id(last_id)?, entries_read, consumers })
+}
+
+fn consumer(value: &Value) -> Result<StreamConsumer, Problem> {
+    let mut pending = each(&value["pending"], |pending| match items(pending)? {
+        [entry, at, deliveries] => {
+            Ok(StreamPending { id: id(entry)?, delivered_at: time(at)?, delivery_count: count(deliveries)? })
+        }
+        _ => Err("an invalid pending entry"),
+    })?;
+    pending.sort_by_key(|pending| pending.id);
+    let (seen_at, active_at) = (time(&value["seen_ms"])?, optional(&value["active_ms"], time)?);
+    Ok(StreamConsumer { name: text(&value["name"])?, seen_at, active_at, pending })
+}
