@@ -11,17 +11,18 @@
 
 use crate::inspect;
 use crate::manifest::{Features, MANIFEST_PATH, Manifest};
-use crate::open::{OpenError, checkpoint_path, io_error, read_file};
+use crate::open::{OpenError, checkpoint_path, corrupt_log, io_error, read_file};
 use base::{PartitionId, PieceId, Reader};
 use blobs::{ReadError, Store};
 use env::{Disk, ReadMode};
-use journal::{Offline, Position, Record};
+use journal::{Offline, Position, Record, RecordKind, SegmentId, record_bytes};
 use keyspace::effect::Effect;
 use keyspace::effect::run::RunChange;
 use keyspace::entry::{EntryRef, Stored};
 use keyspace::names::{body_key, bucket_of_run};
 use keyspace::run::Run;
 use keyspace::{BODIES_DB, NAMES_DB, Partition, Spilled, Value, batch, checkpoint, fetch};
+use replication::{Entries, LogEnd};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -79,6 +80,30 @@ pub fn needed(disk: &Arc<dyn Disk>, files_of: FilesOf) -> Result<Vec<PieceId>, O
     ids.sort_unstable();
     ids.dedup();
     Ok(ids)
+}
+
+/// The end of the log in a member's directory. No server may be using the directory.
+///
+/// # Errors
+/// As [`inspect::check`].
+pub fn log_end(disk: &Arc<dyn Disk>, partition_count: u16) -> Result<LogEnd, OpenError> {
+    Ok(read_log(&Offline::new(Arc::clone(disk)), replay_start(&**disk, partition_count)?)?.end())
+}
+
+/// Where the earliest checkpoint begins. `None` if a partition has none, and so needs the whole journal.
+fn replay_start(disk: &dyn Disk, partition_count: u16) -> Result<Option<Position>, OpenError> {
+    let mut starts = Vec::new();
+    for id in (0..partition_count).map(PartitionId) {
+        let bytes = read_file(disk, &checkpoint_path(id))?;
+        starts.push(bytes.and_then(|bytes| checkpoint::read_header(&bytes).ok()).map(|header| header.start));
+    }
+    Ok(starts.into_iter().min().flatten().filter(|start| *start != Position::ZERO))
+}
+
+fn read_log(offline: &Offline, start: Option<Position>) -> Result<Entries, OpenError> {
+    let (mut entries, mut noted) = (Entries::new(), Ok(()));
+    offline.records(start, |record| noted = noted.and_then(|()| entries.note(record)))?;
+    noted.map(|()| entries).map_err(|disorder| corrupt_log(&disorder))
 }
 
 /// Finds all files with a name. Returns `None` if there cannot be any.
@@ -142,16 +167,21 @@ impl Check {
     }
 
     fn read_tail(&mut self, partitions: &[PartitionId]) -> Result<(), OpenError> {
-        let mut start = None;
-        for id in partitions {
-            let bytes = read_file(&*self.disk, &checkpoint_path(*id))?;
-            let header = bytes.and_then(|bytes| checkpoint::read_header(&bytes).ok());
-            // Without its checkpoint, a partition needs the whole journal.
-            let found = header.map_or(Position::ZERO, |header| header.start);
-            start = Some(start.map_or(found, |start: Position| start.min(found)));
-        }
+        let start = replay_start(&*self.disk, partitions.len() as u16)?;
+        let entries = self.is_member.then(|| read_log(&self.offline, start)).transpose()?;
         let (tail, files_of) = (&mut self.tail, self.files_of);
-        self.offline.records(start.filter(|start| *start != Position::ZERO), |record| tail.note(record, files_of))?;
+        let first_in = |segment| Position { segment, offset: journal::HEADER_BYTES };
+        let mut at = start.unwrap_or(first_in(SegmentId::FIRST));
+        self.offline.records(start, |record| {
+            // A former leader may have journaled batches that never took effect.
+            if entries.as_ref().is_none_or(|entries| entries.owns(at, record.head.term)) {
+                tail.note(record, files_of);
+            }
+            at.offset += record_bytes(record.body.len() as u32);
+            if record.head.kind == RecordKind::Seal {
+                at = first_in(at.segment.next());
+            }
+        })?;
         for (id, named) in std::mem::take(&mut self.tail.kept) {
             // A member looks for these files when it applies its log. It may also find that the others have not agreed.
             self.file(id, &named, self.is_member);

@@ -47,6 +47,7 @@
 //! | `entries` | the log's index: where each entry is in this node's journal |
 //! | `storage` | the same for the `raft` crate |
 //! | `append`, `payload` | writing an entry into a journal; its batches as followers get them |
+//! | `archived` | reads and writes entries without a driver, for archives |
 //! | `frame` | messages between nodes as bytes |
 //! | `members`, `vote` | the files `MEMBERS` and `VOTE` |
 //! | `lease` | until when a leader may answer reads without asking the others |
@@ -72,6 +73,7 @@
 
 mod action;
 mod append;
+mod archived;
 mod checkpoints;
 mod device;
 mod driver;
@@ -92,6 +94,7 @@ mod vote;
 
 pub use action::Action;
 pub use append::{Append, Appended};
+pub use archived::StatedEntry;
 pub use driver::{Driver, MemberStatus, Outcome, Settings};
 pub use entries::{Disorder, Entries, Entry, LogEnd};
 pub use event::{Event, Refused};
