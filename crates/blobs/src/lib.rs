@@ -21,6 +21,7 @@
 //! | `held.rs`   | the pieces of one moment, for a backup                  |
 //! | `members.rs`| in a cluster: pieces that this member lacks, and others' |
 //! | `placed.rs` | in a cluster: a member that stores only its share       |
+//! | `retained.rs` | deleted pieces that are still to be archived          |
 //!
 //! # What keeps bytes and names together
 //! A name is journaled only after its piece was synced. The piece is moved out of `new` only after the name is durable. So a
@@ -36,6 +37,7 @@ mod layout;
 mod members;
 mod piece;
 mod placed;
+mod retained;
 mod space;
 mod store;
 mod writer;
@@ -45,5 +47,6 @@ pub use layout::{BLOCK_BYTES, PIECE_BYTES_MAX};
 pub use members::{Copying, LACKS_ANY_PATH, LOOK_EVERY, Spread};
 pub use piece::{Piece, ReadError};
 pub use placed::{PLACED_PATH, Trim};
+pub use retained::retained_path;
 pub use store::{Changes, Pins, Store, Unnamed, places};
 pub use writer::{BUFFER_BYTES, Writer};

@@ -90,8 +90,9 @@ impl Store {
     /// # Errors
     /// The operating system refused. Nothing that a name needs was removed.
     pub fn resume(&self) -> io::Result<()> {
+        self.read_retention()?;
         for id in self.ids_in(GONE_DIR)? {
-            found(self.disk.remove(&gone_path(id)))?;
+            self.discard(id, &gone_path(id))?;
         }
         for name in self.names_in(NEW_DIR)?.iter().filter(|name| name.ends_with(PART)) {
             found(self.disk.remove(&format!("{NEW_DIR}/{name}")))?;

@@ -111,7 +111,11 @@ impl Store {
         Ok(ids)
     }
 
-    fn open_at(&self, id: PieceId, path: &str) -> Result<Piece, ReadError> {
+    /// Opens the file at `path` as a piece.
+    ///
+    /// # Errors
+    /// See [`ReadError`].
+    pub fn open_at(&self, id: PieceId, path: &str) -> Result<Piece, ReadError> {
         match self.disk.open(path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Err(ReadError::Absent(id)),
             opened => Piece::open(id, opened?),

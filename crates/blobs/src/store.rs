@@ -11,7 +11,7 @@ use env::Disk;
 use parking_lot::{Condvar, Mutex};
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
 pub(crate) const NEW_DIR: &str = "blobs/new";
@@ -61,6 +61,8 @@ pub struct Store {
     pub(crate) spread: OnceLock<Arc<dyn Spread>>,
     /// Grows when other members may remove what this process has uploaded and not named ([`Store::end_era`]).
     pub(crate) era: AtomicU64,
+    /// Deleted pieces are kept until they are archived.
+    pub(crate) retains: AtomicBool,
     /// Damaged pieces that were put aside.
     aside_count: AtomicU64,
     /// Files created in `new`, and how many of them the last sync of that directory covered. `None` after a sync that
@@ -99,6 +101,7 @@ impl Store {
             arrived: Condvar::new(),
             spread: OnceLock::new(),
             era: AtomicU64::new(0),
+            retains: AtomicBool::new(false),
             aside_count: AtomicU64::new(0),
             created_count: AtomicU64::new(0),
             synced_count: Mutex::new(Some(0)),
@@ -340,7 +343,7 @@ impl Store {
             state.gone.iter().filter(|id| !state.readers.contains_key(id)).copied().collect()
         };
         for id in unread {
-            found(self.disk.remove(&gone_path(id)))?;
+            self.discard(id, &gone_path(id))?;
             self.state.lock().gone.remove(&id);
         }
         Ok(())
@@ -370,13 +373,14 @@ impl Store {
     pub fn start(&self, changes: &Changes, knows_all: bool) -> io::Result<()> {
         let kept: BTreeSet<PieceId> = changes.kept.iter().copied().collect();
         let dropped: BTreeSet<PieceId> = changes.dropped.iter().copied().collect();
+        self.read_retention()?;
         for id in self.ids_in(GONE_DIR)? {
-            found(self.disk.remove(&gone_path(id)))?;
+            self.discard(id, &gone_path(id))?;
         }
         let has_name = |id: &PieceId| (kept.contains(id) || !knows_all) && !dropped.contains(id);
         let (named, nameless): (Vec<_>, Vec<_>) = self.ids_in(NEW_DIR)?.into_iter().partition(has_name);
         for id in nameless {
-            found(self.disk.remove(&new_path(id)))?;
+            self.discard(id, &new_path(id))?;
         }
         self.settle(&Changes { kept: named, dropped: dropped.into_iter().collect() })?;
         self.clean()
