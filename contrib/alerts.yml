@@ -22,6 +22,16 @@ groups:
         for: 1h
         annotations:
           summary: "No checkpoint for a day: the next start takes long. The log says why"
+      - alert: LarderArchiveFailing
+        expr: larder_archive_failing > 0
+        for: 5m
+        annotations:
+          summary: "The journal cannot be archived, so the data directory grows. `INFO persistence` says why"
+      - alert: LarderBackupFailing
+        expr: larder_backup_failing > 0
+        for: 15m
+        annotations:
+          summary: "The scheduled backup fails. `INFO persistence` says why"
       - alert: LarderMemberLost
         expr: larder_cluster_members{state="DEAD"} > 0
         for: 5m

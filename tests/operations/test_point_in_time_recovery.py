@@ -182,25 +182,6 @@ def test_another_history_does_not_overwrite_the_archive(server, target, tmp_path
     assert len(list(target.glob("archive/*"))) == 1
 
 
-def test_a_server_with_blobs_warns_at_once_and_after_a_restart(server, target, tmp_path):
-    warning = "point-in-time recovery is not possible"
-    assert warning not in server.log()
-    assert server.http().request("PUT", "/v1/blobs/box").status == 204
-    wait_until(lambda: warning in server.log(), "the server warns")
-    server.restart()
-    assert server.stop() == 0
-    assert server.log().count(warning) == 2
-    for flags, status in ((LATEST, 2), ((), 0)):
-        result = restore(target, tmp_path / "restored", *flags)
-        assert result.returncode == status
-        assert warning in result.stderr
-
-
-def test_a_cluster_member_warns(start_cluster, target):
-    (node,) = start_cluster("--archive", target, size=1).running()
-    assert "no point-in-time recovery" in node.log()
-
-
 def test_a_server_warns_if_it_cannot_write_the_archive(start_server, target):
     target.write_text("a file")
     server = start_server("--archive", target)

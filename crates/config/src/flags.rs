@@ -41,6 +41,7 @@ pub fn flag(row: &'static Setting) -> Arg {
         Kind::Bytes { .. } | Kind::BytesOrPercent => arg.value_name("BYTES"),
         Kind::Path => arg.value_name("DIR"),
         Kind::File => arg.value_name("FILE"),
+        Kind::Location => arg.value_name("DIR|URL"),
         Kind::Text => arg.value_name("TEXT"),
         Kind::Lines(_) => arg.value_name("LINES"),
     }

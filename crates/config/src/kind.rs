@@ -42,6 +42,8 @@ pub enum Kind {
     /// The path of a file, or empty. It is stored as an absolute path. Setting the same path again makes the server
     /// read the file again.
     File,
+    /// A directory, an `s3://` URL, or empty. A directory is stored as an absolute path.
+    Location,
     /// Several words in one text. A function of (new, current) checks and normalises them.
     Words(fn(&str, &str) -> Result<String, String>),
     /// Several lines in one text, checked in the same way.
@@ -110,7 +112,8 @@ impl Kind {
             Kind::Choice(choices) => parse_choice(text, choices, spelling),
             Kind::Text => Ok(Value { text: text.to_owned(), number: 0 }),
             Kind::File if text.is_empty() => Ok(Value { text: String::new(), number: 0 }),
-            Kind::Path | Kind::File => parse_path(text),
+            Kind::Location if text.is_empty() || text.contains("://") => Ok(Value { text: text.to_owned(), number: 0 }),
+            Kind::Path | Kind::File | Kind::Location => parse_path(text),
             Kind::Words(check) | Kind::Lines(check) => check(text, current).map(|text| Value { text, number: 0 }),
         }
     }

@@ -141,7 +141,9 @@ impl SettingsBuilder {
             return Err(ConfigError::ValueRefused { name: id.row().name, source: source.clone(), reason });
         }
         let text = match (kind, dir) {
-            (Kind::File, Some(dir)) if !text.is_empty() => Path::new(dir).join(text).display().to_string(),
+            (Kind::File | Kind::Location, Some(dir)) if !text.is_empty() && !text.contains("://") => {
+                Path::new(dir).join(text).display().to_string()
+            }
             _ => text,
         };
         self.take(id, &text, source.clone())?;

@@ -20,6 +20,9 @@ const PORT_MAX: i64 = u16::MAX as i64;
 /// What the settings of users and TLS have in common.
 const SECURITY: Setting = Setting { group: Security, ..CLUSTER };
 
+/// What the settings of archiving and scheduled backups have in common.
+const BACKUP: Setting = Setting { kind: Kind::Text, reload: Start, group: Storage, ..CLUSTER };
+
 /// What the thresholds and limits of monitoring have in common.
 const MONITORING: Setting = Setting {
     name: "",
@@ -479,13 +482,65 @@ const NODE_SETTINGS: &[Setting] = &[
     },
     Setting {
         name: "archive",
-        also: &[],
-        kind: Kind::File,
-        default: "",
-        reload: Start,
-        effect: Real,
-        group: Storage,
-        summary: "Backup directory in which the journal is archived, for point-in-time recovery with `larder restore --until`; empty disables archiving",
+        kind: Kind::Location,
+        summary: "Backup directory or `s3://BUCKET/PREFIX` in which the journal and blob files are archived, for point-in-time recovery with `larder restore --until`; empty disables archiving",
+        ..BACKUP
+    },
+    Setting {
+        name: "archive-interval",
+        kind: Kind::Integer { min: 1, max: 86_400 },
+        default: "60",
+        reload: Live,
+        summary: "Seconds after which new writes are archived",
+        ..BACKUP
+    },
+    Setting {
+        name: "backup-schedule",
+        summary: "Cron expression, in UTC, for scheduled backups, such as `0 2 * * *`; empty disables them",
+        ..BACKUP
+    },
+    Setting {
+        name: "backup-dir",
+        kind: Kind::Location,
+        summary: "Directory or `s3://BUCKET/PREFIX` for scheduled backups; empty uses `archive`",
+        ..BACKUP
+    },
+    Setting {
+        name: "backup-keep",
+        kind: Kind::Integer { min: 0, max: INT_MAX },
+        default: "7",
+        reload: Live,
+        summary: "Number of backups that remain after a scheduled backup; 0 keeps all",
+        ..BACKUP
+    },
+    Setting {
+        name: "backup-keep-days",
+        kind: Kind::Integer { min: 0, max: 36_500 },
+        default: "0",
+        reload: Live,
+        summary: "Also keep the backups that are needed to recover any time in this many past days",
+        ..BACKUP
+    },
+    Setting {
+        name: "backup-s3-endpoint",
+        summary: "URL of the S3 service for `s3://` locations; empty uses `AWS_ENDPOINT_URL_S3` or `AWS_ENDPOINT_URL`",
+        ..BACKUP
+    },
+    Setting {
+        name: "backup-s3-region",
+        summary: "Region for `s3://` locations; empty uses `AWS_REGION`, `AWS_DEFAULT_REGION` or `us-east-1`",
+        ..BACKUP
+    },
+    Setting {
+        name: "backup-s3-access-key",
+        summary: "Access key ID for `s3://` locations; empty uses `AWS_ACCESS_KEY_ID`",
+        ..BACKUP
+    },
+    Setting {
+        name: "backup-s3-secret-key",
+        effect: Secret,
+        summary: "Secret of `backup-s3-access-key`; empty uses `AWS_SECRET_ACCESS_KEY`",
+        ..BACKUP
     },
     Setting {
         name: "sync",

@@ -21,7 +21,7 @@ use config::exit::Exit;
 use config::{Loaded, LogLevel, Port, SettingId, Settings, Source};
 use node::{Node, OpenError};
 use service::Server;
-use service::backup::{Archiver, ensure_no_backups_in};
+use service::backup::{Jobs, ensure_no_backups_in};
 use service::catalog;
 use service::clients::ClientRegistry;
 use service::cluster::{self, Membership};
@@ -52,6 +52,8 @@ const SCRIPTS_TIME_MAX: Duration = Duration::from_secs(1);
 /// Longest wait for the leader to confirm that the end of the log is committed. Each heartbeat carries this
 /// confirmation.
 const COMMITS_TIME_MAX: Duration = Duration::from_millis(500);
+/// How long a stopping member archives. The other members have what it leaves.
+const ARCHIVE_TIME_MAX: Duration = Duration::from_secs(20);
 
 /// When the server stops, scripts that have written have this long to finish. Others are stopped at once.
 const SCRIPTS_GRACE: Duration = Duration::from_secs(5);
@@ -89,6 +91,13 @@ pub fn serve(loaded: Loaded) -> Exit {
         tracing::error!("{problem}");
         return Exit::Usage;
     }
+    let mut backups = match Jobs::new(&settings) {
+        Ok(backups) => backups,
+        Err(error) => {
+            tracing::error!("{error}");
+            return error.exit();
+        }
+    };
     let tls = Arc::new(Tls::default());
     if let Err(error) = tls.load(&settings) {
         tracing::error!("{error}");
@@ -121,17 +130,15 @@ pub fn serve(loaded: Loaded) -> Exit {
     // The data directory exists and is locked by now. Both files may be in it.
     let _pid_file = loaded.redis_process.as_ref().and_then(PidFile::write);
     let unix_socket = bind_unix_socket(&settings, is_redis_style);
-    let archiver = Archiver::start(&node, &settings);
+    backups.prepare(&node, &settings);
     let running = Arc::clone(&node).start();
-    let inputs = Inputs { reserved, unix_socket, is_redis_style, membership, signals };
+    let inputs = Inputs { reserved, unix_socket, is_redis_style, membership, signals, backups: &mut backups };
     let Stopped { exit, checkpoint, scripts, restarts } =
         runtime.block_on(serve_node(Arc::clone(&node), settings, users, tls, &opening, inputs));
     runtime.shutdown_timeout(DRAIN);
     let have_scripts_ended = wait_for_scripts(&scripts);
-    if let Some(archiver) = archiver {
-        // A script that still runs holds locks, which a backup would wait for.
-        archiver.finish(if have_scripts_ended { Duration::MAX } else { SCRIPTS_GRACE });
-    }
+    // A script that still runs holds locks, which a backup would wait for.
+    backups.finish(if have_scripts_ended { Duration::MAX } else { SCRIPTS_GRACE });
     if !have_scripts_ended {
         tracing::warn!(
             "a script that has written data did not finish; its changes are discarded, and no final checkpoint is \
@@ -181,14 +188,15 @@ struct Stopped {
     restarts: bool,
 }
 
-/// The ports and signals that a server takes over from its startup.
-struct Inputs {
+/// The ports, signals and jobs that a server takes over from its startup.
+struct Inputs<'i> {
     reserved: Vec<Reserved>,
     unix_socket: Result<Option<UnixSocket>, String>,
     /// The command line has the style of `redis-server`.
     is_redis_style: bool,
     membership: Option<Membership>,
     signals: StopSignals,
+    backups: &'i mut Jobs,
 }
 
 async fn serve_node(
@@ -197,7 +205,7 @@ async fn serve_node(
     users: Users,
     tls: Arc<Tls>,
     opening: &Opening,
-    Inputs { reserved, unix_socket, is_redis_style, membership, mut signals }: Inputs,
+    Inputs { reserved, unix_socket, is_redis_style, membership, mut signals, backups }: Inputs<'_>,
 ) -> Stopped {
     let statistics = Arc::new(Statistics::new(&settings));
     let clients = Arc::new(ClientRegistry::new());
@@ -252,6 +260,7 @@ async fn serve_node(
         tracing::error!(%error, "cannot listen on the Unix socket");
         return failed(Exit::AddressUnavailable, true);
     }
+    backups.start(&server);
     tokio::spawn(listener::sweep(Arc::clone(&server)));
     tokio::spawn(history::record(Arc::clone(&server)));
     if node.cluster.is_none() {
@@ -282,6 +291,8 @@ async fn serve_node(
     if let Some(cluster) = &node.cluster {
         // The last checkpoint needs that, and is written after the connections to the other members have ended.
         cluster.await_commits(COMMITS_TIME_MAX).await;
+        // While blob files can still be read from the other members. No task runs on this thread.
+        backups.finish(ARCHIVE_TIME_MAX);
     }
     Stopped { exit, checkpoint: server.wants_checkpoint(), scripts, restarts: server.wants_restart() }
 }

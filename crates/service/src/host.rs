@@ -68,6 +68,7 @@ pub struct ServerHost {
     pub(crate) run_id: String,
     pub(crate) rates: info::Rates,
     pub(crate) history: History,
+    pub(crate) backups: Arc<crate::backup::Status>,
     baseline: Mutex<NodeCounts>,
 }
 
@@ -102,6 +103,7 @@ impl ServerHost {
             run_id,
             rates: info::Rates::default(),
             history: History::default(),
+            backups: Arc::default(),
             baseline,
         }
     }

@@ -113,6 +113,11 @@ impl Server {
         }
     }
 
+    /// The state of archiving and of scheduled backups.
+    pub(crate) fn backups(&self) -> &Arc<crate::backup::Status> {
+        &self.host.backups
+    }
+
     /// The time by which keys expire.
     pub fn now(&self) -> TimeMs {
         self.node.moment().now

@@ -36,14 +36,20 @@ impl DataRequest {
     /// Defines the three subcommands.
     pub fn commands() -> [Command; 3] {
         let path = |name| Arg::new("path").value_name(name).required(true).value_parser(value_parser!(PathBuf));
-        let backup = ConnectOptions::add_to(Command::new("backup"))
-            .about("Create an online backup of a running server")
-            .arg(path("DIR").help("Directory on the server's machine; each backup is a new subdirectory"))
-            .after_help(BACKUP_HELP);
+        let backup =
+            ConnectOptions::add_to(Command::new("backup"))
+                .about("Create an online backup of a running server")
+                .arg(path("DIR").help(
+                    "Directory on the server's machine, or s3://BUCKET/PREFIX; each backup is a new subdirectory",
+                ))
+                .after_help(BACKUP_HELP);
         let until = Arg::new("until").long("until").value_name("TIME").value_parser(backup::Until::parse);
         let restore = with_data_dir(Command::new("restore"))
             .about("Restore a backup into a data directory, optionally to a point in time")
-            .arg(path("BACKUP").help("A backup, or a directory of backups, of which the latest is used"))
+            .arg(
+                path("BACKUP")
+                    .help("A backup, or a directory of backups, of which the latest is used; it may be an s3:// URL"),
+            )
             .arg(until.help(UNTIL_HELP));
         [backup, restore, ExportRequest::command()]
     }
@@ -78,7 +84,7 @@ pub fn run(request: DataRequest, loaded: Loaded, out: &mut dyn Write) -> Exit {
     }
     match request {
         DataRequest::Backup { server, target } => crate::backup::request(&server, &target, &loaded, out),
-        DataRequest::Restore { source, until } => backup::restore(&source, until, &loaded.settings.data_dir(), out),
+        DataRequest::Restore { source, until } => backup::restore(&source, until, &loaded.settings, out),
         DataRequest::Export(request) => export::export(&request, &loaded, out),
     }
 }

@@ -4,6 +4,7 @@
 //! removed, and the directory gets a node ID of its own, as after a restore. No archive continues it then, so a backup that
 //! an archive continues is refused.
 
+use super::blob_archive::BLOBS_DIR;
 use super::catalog;
 use super::checksum::{Checksum, Extent};
 use super::error::Error;
@@ -41,9 +42,13 @@ fn ensure_no_archive_needs(dir: &Path) -> Result<(), Error> {
     if !dir.is_dir() {
         return Ok(());
     }
+    if super::log::continues(dir)? {
+        return Err(needed_by("the archive next to it", dir));
+    }
     let Some((base, archive)) = catalog::with_archive(dir)? else { return Ok(()) };
-    // With blobs, point-in-time recovery is impossible anyway.
-    if read_manifest(&archive.dir).is_ok_and(|manifest| manifest.features.has(Features::BLOBS)) {
+    // Earlier releases archived no blob files, so point-in-time recovery is impossible anyway.
+    let has_blobs = read_manifest(&archive.dir).is_ok_and(|manifest| manifest.features.has(Features::BLOBS));
+    if has_blobs && !archive.dir.join(BLOBS_DIR).exists() {
         return Ok(());
     }
     if !FileList::exists(dir) {
@@ -54,12 +59,15 @@ fn ensure_no_archive_needs(dir: &Path) -> Result<(), Error> {
             return Ok(());
         }
     }
-    Err(Error::Refused(format!(
-        "the archive {} needs this backup unchanged for point-in-time recovery; make a data directory of it with `larder \
+    Err(needed_by(&format!("the archive {}", archive.dir.display()), dir))
+}
+
+fn needed_by(archive: &str, dir: &Path) -> Error {
+    Error::Refused(format!(
+        "{archive} needs this backup unchanged for point-in-time recovery; make a data directory of it with `larder \
          restore {} --data-dir NEW`",
-        archive.dir.display(),
         config::shell_word(dir)
-    )))
+    ))
 }
 
 /// Makes a damaged backup a data directory, after the operator has accepted the loss.
@@ -74,6 +82,7 @@ pub fn adopt_unverified(dir: &Path) -> Result<(), OpenError> {
 /// The new node ID invalidates the list, so a crash between the two steps does no harm.
 fn convert(dir: &Path) -> Result<(), Error> {
     write_manifest_of_new_node(read_manifest(dir)?, dir)?;
+    super::remove_if_exists(&dir.join(super::log::POSITION_PATH))?;
     FileList::remove(dir)
 }
 

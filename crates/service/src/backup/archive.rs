@@ -1,143 +1,106 @@
-//! `--archive`: copies the journal while the server runs, for point-in-time recovery.
+//! `--archive` on a single node, into a directory: copies the journal while the server runs.
 //!
 //! ```text
 //! DIR/2026-12-23T16-20-07Z/       a backup, from which recovery starts; the server writes one if there is none
 //! DIR/archive/NODE/               every segment since the oldest backup, and their file list
+//! DIR/archive/NODE/blobs/N/ID     the blob files that segment N names
 //! DIR/archive/NODE.TIME/          a closed archive, for the backups before TIME
 //! ```
 //! Complete segments are linked where the file system allows it, and copied otherwise. The synced part of the open one is
-//! copied every minute, whenever one was completed, and at shutdown.
+//! copied after `archive-interval`, whenever one was completed, and at shutdown.
 //!
 //! An archive cannot be continued if it is damaged, or if the journal has a gap or another history, as after a repair.
 //! Then it is closed, not overwritten: it may have the only copy of some writes. A new backup starts a new archive.
 //!
-//! Deliberately not here: cluster members, which may discard uncommitted records, and blob files, which are not in the
-//! journal. The server logs a warning for both.
+//! Deliberately not here: cluster members and buckets (`log`).
 //!
 //! Invariants:
 //! - Replacing the file list commits a round. Listed bytes never change, and a restore reads no others. So the archive is
 //!   valid while it is written, and after a crash.
 //! - The node removes no segment before it is listed here.
 
+use super::blob_archive::{BLOBS_DIR, Named, Retained, store_all};
 use super::catalog::{self, ARCHIVES_DIR, Source, UNTIL_PATH, archive_name, segment_number, segments_in};
 use super::checksum::{Checksum, Extent};
 use super::error::{At, Error};
 use super::file_list::{FileList, Kind};
-use super::time::name_of;
-use super::{node_of, read_manifest, remove_if_exists, write, write_atomically};
-use config::Settings;
-use journal::{JOURNAL_DIR, SegmentId, segment_path};
-use node::Node;
-use node::manifest::{Features, MANIFEST_PATH};
+use super::jobs::Archiving;
+use super::storage::Storage;
+use super::time::{end_of, name_of};
+use super::{node_of, read_manifest, remove_dir_if_exists, remove_if_exists, sync_journal, write, write_atomically};
+use crate::Server;
+use journal::{HEADER_BYTES, JOURNAL_DIR, Position, SegmentId, segment_path};
+use node::manifest::MANIFEST_PATH;
+use node::{Node, OpenError};
 use std::fs;
-use std::io::{self, Read, Seek, SeekFrom, Write};
+use std::io::{Read, Seek, SeekFrom, Write};
+use std::ops::Range;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
-use std::sync::mpsc::{self, Receiver, RecvTimeoutError, Sender};
-use std::time::{Duration, Instant};
 
-/// Why a server with blobs has no point-in-time recovery.
-pub(super) const HAS_BLOBS: &str =
-    "point-in-time recovery is not possible, because the server has had blobs, whose files are not archived";
-
-/// How often the archiver looks for complete segments.
-const POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// The time until the next attempt after one has failed.
-const RETRY_INTERVAL: Duration = Duration::from_secs(30);
-/// How often the open segment is copied, if none was completed meanwhile.
-const ROUND_INTERVAL: Duration = Duration::from_mins(1);
-
-/// The thread that archives the journal.
-pub struct Archiver {
-    stop: Sender<()>,
-    /// Disconnects when the thread has ended.
-    ended: Receiver<()>,
-}
-
-impl Archiver {
-    /// Starts archiving, if the settings ask for it. Call it before the node starts, which may remove segments.
-    pub fn start(node: &Arc<Node>, settings: &Settings) -> Option<Archiver> {
-        if settings.archive().as_os_str().is_empty() {
-            return None;
-        }
-        if node.cluster.is_some() {
-            tracing::error!(
-                "`archive` has no effect: members of a cluster do not archive their journal, so there is no point-in-time \
-                 recovery; use `larder backup`"
-            );
-            return None;
-        }
-        let ((stop, stopped), (running, ended)) = (mpsc::channel(), mpsc::channel());
-        let started = Archive::new(node, settings).and_then(|archive| {
-            node.keep_segments_from(SegmentId::FIRST);
-            std::thread::Builder::new().name("archiver".to_owned()).spawn(move || {
-                archive.run(&stopped);
-                drop(running);
-            })
-        });
-        if let Err(error) = started {
-            tracing::error!(%error, "the journal cannot be archived, so there is no point-in-time recovery");
-            return None;
-        }
-        Some(Archiver { stop, ended })
-    }
-
-    /// Archives the rest of the journal, and waits for that, at most for `timeout`. Call it after the last write, and before
-    /// the node stops.
-    pub fn finish(self, timeout: Duration) {
-        drop(self.stop);
-        if self.ended.recv_timeout(timeout) == Err(RecvTimeoutError::Timeout) {
-            tracing::error!("the archive was not finished: point-in-time recovery lacks the last writes");
-        }
-    }
-}
-
-struct Archive {
-    node: Arc<Node>,
+/// The writer of a single node's archive.
+pub struct Archive<'s> {
+    server: &'s Server,
+    node: &'s Node,
     node_id: u128,
     data_dir: PathBuf,
     /// The directory with the backups.
     target: PathBuf,
     dir: PathBuf,
-    /// When the last round was committed, and the segment that was open then. `None` at first and after an error.
-    last_round: Option<(Instant, SegmentId)>,
-    has_blobs: bool,
+    /// Whether the last round was committed. If not, the next one verifies more.
+    has_succeeded: bool,
+    retained: Retained,
 }
 
-impl Archive {
-    fn new(node: &Arc<Node>, settings: &Settings) -> io::Result<Archive> {
-        let (target, data_dir) = (std::path::absolute(settings.archive())?, std::path::absolute(settings.data_dir())?);
+impl Archiving for Archive<'_> {
+    fn round(&mut self, is_last: bool) -> Result<Option<i64>, Error> {
+        let is_first = !std::mem::take(&mut self.has_succeeded);
+        let mut list = self.prepare(is_first)?;
+        let start = self.backups()?.first().map_or(Ok(None), |(_, oldest)| end_of_journal(oldest))?;
+        let start = start.unwrap_or(Position::ZERO);
+        let first = start.segment.0;
+        let until = self.node.moment().now.0.div_euclid(1000) - i64::from(!is_last);
+        let durable = sync_journal(self.node)?;
+        for segment in self.node.journal.segments().into_iter().filter(|segment| first <= segment.id.0) {
+            let (id, is_sealed) = (segment.id, segment.id < durable.segment);
+            let bytes = if is_sealed { segment.bytes } else { u64::from(durable.offset) };
+            let listed_bytes = list.files.get(&segment_path(id)).map_or(0, |listed| listed.bytes);
+            if id <= durable.segment && listed_bytes < bytes {
+                let from = Position { segment: id, offset: HEADER_BYTES.max(listed_bytes as u32) }.max(start);
+                let to = if is_sealed { Position { segment: id.next(), offset: HEADER_BYTES } } else { durable };
+                if u64::from(from.offset) < bytes {
+                    self.add_blobs(&mut list, from..to)?;
+                }
+                self.add_segment(&mut list, id, bytes, is_sealed)?;
+            }
+        }
+        let (journal, blobs) = (self.dir.join(JOURNAL_DIR), self.dir.join(BLOBS_DIR));
+        env::sync_dir(&journal).at(&journal)?;
+        env::RealDisk::open(&blobs).at(&blobs)?;
+        write_atomically(&self.dir, MANIFEST_PATH, &read_manifest(&self.data_dir)?.encode())?;
+        let is_needed =
+            |path: &str| segment_number(path).or(naming_segment(path)).is_some_and(|number| first <= number);
+        list.files.retain(|path, _| is_needed(path));
+        list.kind = Kind::Archive(Some(until));
+        list.write(&self.dir)?;
+        write_atomically(&self.dir, UNTIL_PATH, name_of(until).as_bytes())?;
+        self.node.keep_segments_from(durable.segment);
+        self.retained.release(self.node, end_of(until)).at(&self.data_dir)?;
+        self.remove_unneeded(first)?;
+        self.has_succeeded = true;
+        Ok(Some(until))
+    }
+}
+
+impl<'s> Archive<'s> {
+    /// A writer that archives in `target`, an absolute path. It has done nothing yet.
+    pub fn new(server: &'s Server, target: PathBuf) -> Archive<'s> {
+        let (node, data_dir) = (&*server.node, server.settings.data_dir());
         let node_id = u128::from_be_bytes(node.manifest.node_id);
         let dir = target.join(ARCHIVES_DIR).join(archive_name(node_id, None));
-        Ok(Archive { node: Arc::clone(node), node_id, data_dir, target, dir, last_round: None, has_blobs: false })
-    }
-
-    /// Archives until `stop` disconnects, and once more after that.
-    fn run(mut self, stop: &Receiver<()>) {
-        self.warn_of_other_servers();
-        let mut is_failing = false;
-        loop {
-            self.warn_of_blobs();
-            let done = if self.is_due() { self.round(false) } else { Ok(()) };
-            match &done {
-                Ok(()) if is_failing => tracing::info!("the journal is archived again"),
-                Err(error) if !is_failing => tracing::error!(
-                    %error,
-                    "the journal cannot be archived: until it can, its files stay in the data directory, and point-in-time \
-                     recovery lacks new writes"
-                ),
-                _ => {}
-            }
-            is_failing = done.is_err();
-            let pause = if is_failing { RETRY_INTERVAL } else { POLL_INTERVAL };
-            if stop.recv_timeout(pause) != Err(RecvTimeoutError::Timeout) {
-                break;
-            }
-        }
-        self.warn_of_blobs();
-        if let Err(error) = self.round(true) {
-            tracing::error!(%error, "the archive was not finished: point-in-time recovery lacks the last writes");
-        }
+        let retained = Retained::default();
+        let archive = Archive { server, node, node_id, data_dir, target, dir, has_succeeded: false, retained };
+        archive.warn_of_other_servers();
+        archive
     }
 
     fn warn_of_other_servers(&self) {
@@ -150,53 +113,8 @@ impl Archive {
         }
     }
 
-    fn warn_of_blobs(&mut self) {
-        if !self.has_blobs && read_manifest(&self.data_dir).is_ok_and(|found| found.features.has(Features::BLOBS)) {
-            self.has_blobs = true;
-            tracing::warn!("{HAS_BLOBS}; only backups can be restored, so run `larder backup` regularly");
-        }
-    }
-
-    fn is_due(&self) -> bool {
-        let open = self.node.journal.written().segment;
-        self.last_round.is_none_or(|(time, segment)| ROUND_INTERVAL <= time.elapsed() || segment < open)
-    }
-
-    /// Archives everything that is in the journal now. `is_last` means that no more writes will follow.
-    fn round(&mut self, is_last: bool) -> Result<(), Error> {
-        let is_first = self.last_round.take().is_none();
-        let mut list = self.prepare(is_first)?;
-        let first = self.backups()?.first().map_or(Ok(None), |(_, oldest)| last_segment_in(oldest))?.unwrap_or(0);
-        let until = self.node.moment().now.0.div_euclid(1000) - i64::from(!is_last);
-        match self.node.journal.sync() {
-            // Records that found no space were never acknowledged, and all before them are durable.
-            Ok(()) | Err(journal::Error::Full) => {}
-            Err(error) => return Err(Error::Open(error.into())),
-        }
-        let durable = self.node.journal.durable();
-        for segment in self.node.journal.segments().into_iter().filter(|segment| first <= segment.id.0) {
-            if segment.id < durable.segment {
-                self.add_segment(&mut list, segment.id, segment.bytes, true)?;
-            } else if segment.id == durable.segment {
-                self.add_segment(&mut list, segment.id, u64::from(durable.offset), false)?;
-            }
-        }
-        let journal = self.dir.join(JOURNAL_DIR);
-        env::sync_dir(&journal).at(&journal)?;
-        write_atomically(&self.dir, MANIFEST_PATH, &read_manifest(&self.data_dir)?.encode())?;
-        list.files.retain(|path, _| segment_number(path).is_some_and(|number| first <= number));
-        list.kind = Kind::Archive(Some(until));
-        list.write(&self.dir)?;
-        write_atomically(&self.dir, UNTIL_PATH, name_of(until).as_bytes())?;
-        self.node.keep_segments_from(durable.segment);
-        self.remove_unneeded(first)?;
-        self.last_round = Some((Instant::now(), durable.segment));
-        Ok(())
-    }
-
     /// Makes sure that there is a backup and an archive that the journal continues. Returns the archive's file list.
     fn prepare(&self, is_first: bool) -> Result<FileList, Error> {
-        write::ensure_outside(&self.data_dir, &self.target)?;
         fs::create_dir_all(&self.target).at(&self.target)?;
         let list = match self.read_list(is_first) {
             Err(Error::Damaged(problem)) => {
@@ -230,7 +148,7 @@ impl Archive {
     }
 
     fn write_backup(&self) -> Result<i64, Error> {
-        let written = write::write_node(&self.node, None, &self.data_dir, &self.target)?;
+        let written = write::write_to(self.server, &Storage::Dir(self.target.clone()))?;
         tracing::info!(backup = %written.dir.display(), "wrote a backup to start the archive from");
         Ok(written.second)
     }
@@ -254,12 +172,18 @@ impl Archive {
             }
             None => return Err(Error::damaged(&self.dir, "the archive was removed")),
         };
-        list.verify_lengths(&self.dir)?;
+        Self::verify_lengths(&list, &self.dir, is_first)?;
         let last = list.files.iter().max_by_key(|(path, _)| segment_number(path));
         if let Some((path, checksum)) = last.filter(|_| is_first) {
             self.verify_history(path, *checksum)?;
         }
         Ok(list)
+    }
+
+    /// Verifies the lengths of the files in `dir`. There can be very many blob files, so only the first round looks at them.
+    fn verify_lengths(list: &FileList, dir: &Path, is_first: bool) -> Result<(), Error> {
+        let mut files = list.files.iter().filter(|(path, _)| is_first || !path.starts_with(BLOBS_DIR));
+        files.try_for_each(|(path, checksum)| checksum.verify_length(&dir.join(path), list.extent()))
     }
 
     /// Verifies that the node still has a segment, and that it starts with the bytes that were copied earlier.
@@ -274,13 +198,15 @@ impl Archive {
     fn verify_backup(&self, list: &FileList, is_first: bool) -> Result<(), Error> {
         let none = || Error::damaged(&self.target, "there is no backup of this server");
         let (_, backup) = self.backups()?.pop().ok_or_else(none)?;
-        let start = last_segment_in(&backup)?.ok_or_else(none)?;
+        let start = end_of_journal(&backup)?.ok_or_else(none)?.segment.0;
+        // A node creates this directory for its first blob file.
+        let has_had_blobs = self.data_dir.join(BLOBS_DIR).join("new").exists();
+        if has_had_blobs && !list.files.is_empty() && !self.dir.join(BLOBS_DIR).exists() {
+            return Err(Error::damaged(&self.dir, "an earlier release has archived no blob files"));
+        }
         let in_node: Vec<u32> = self.node.journal.segments().iter().map(|segment| segment.id.0).collect();
-        // With blobs, the list can be very long, and recovery is impossible anyway.
-        if !self.has_blobs
-            && let Some(backup_list) = FileList::read(&backup)?
-        {
-            backup_list.verify_lengths(&backup)?;
+        if let Some(backup_list) = FileList::read(&backup)? {
+            Self::verify_lengths(&backup_list, &backup, is_first)?;
             let path = segment_path(SegmentId(start));
             if let Some(checksum) = backup_list.files.get(&path).filter(|_| is_first && in_node.contains(&start)) {
                 self.verify_history(&path, *checksum)?;
@@ -309,14 +235,31 @@ impl Archive {
         Ok(catalog::entries_of(&self.target.join(ARCHIVES_DIR))?.into_iter().filter_map(closed).collect())
     }
 
+    /// Archives the blob files that the records in `range` name, and adds them to the list. The records are in one segment.
+    fn add_blobs(&self, list: &mut FileList, range: Range<Position>) -> Result<(), Error> {
+        let (mut named, dir) = (Named::default(), format!("{BLOBS_DIR}/{:08}", range.start.segment.0));
+        let mut scan = |range| {
+            self.node.journal.scan_range(range, &mut |_, record| {
+                named.note_record(record);
+                Ok(())
+            })
+        };
+        // After a crash, the archive of an earlier release may end in the middle of a record.
+        let whole = Position { offset: HEADER_BYTES, ..range.start }..range.end;
+        scan(range).or_else(|_| scan(whole)).map_err(OpenError::from)?;
+        store_all(self.server, &named.kept, &Storage::Dir(self.dir.clone()), &dir)?;
+        for path in named.kept.iter().map(|id| format!("{dir}/{id}")) {
+            let checksum = Checksum::of_file(&self.dir.join(&path), None)?;
+            list.files.insert(path, checksum);
+        }
+        Ok(())
+    }
+
     /// Archives the first `bytes` of a segment, and adds it to the list.
     fn add_segment(&self, list: &mut FileList, id: SegmentId, bytes: u64, is_sealed: bool) -> Result<(), Error> {
         let path = segment_path(id);
         let (from, to) = (self.data_dir.join(&path), self.dir.join(&path));
         let listed = list.files.get(&path).copied();
-        if listed.is_some_and(|listed| bytes <= listed.bytes) {
-            return Ok(());
-        }
         let draft = to.with_extension("part");
         remove_if_exists(&draft)?;
         let is_trimmed = is_sealed && fs::metadata(&from).at(&from)?.len() == bytes;
@@ -336,10 +279,16 @@ impl Archive {
         Ok(())
     }
 
-    /// Removes the segments before `first`, and closed archives whose backups are gone: no restore reads them.
+    /// Removes the segments before `first` with their blob files, and closed archives whose backups are gone: no restore reads them.
     fn remove_unneeded(&self, first: u32) -> Result<(), Error> {
         for number in segments_in(&self.dir)?.into_iter().filter(|number| *number < first) {
             remove_if_exists(&self.dir.join(segment_path(SegmentId(number))))?;
+        }
+        for dir in catalog::entries_of(&self.dir.join(BLOBS_DIR))? {
+            let number = dir.file_name().and_then(|name| name.to_str()?.parse::<u32>().ok());
+            if number.is_some_and(|number| number < first) {
+                remove_dir_if_exists(&dir)?;
+            }
         }
         // A backup with a damaged manifest may be of this node, too.
         let may_be_own = |(_, dir): &(i64, PathBuf)| node_of(dir).is_none_or(|node| node == self.node_id);
@@ -349,9 +298,17 @@ impl Archive {
     }
 }
 
-/// The segment in which the journal of a backup ends, and recovery from it goes on.
-fn last_segment_in(backup: &Path) -> Result<Option<u32>, Error> {
-    Ok(segments_in(backup)?.pop())
+/// Where the journal of a backup ends, and recovery from it goes on.
+fn end_of_journal(backup: &Path) -> Result<Option<Position>, Error> {
+    let Some(segment) = segments_in(backup)?.pop().map(SegmentId) else { return Ok(None) };
+    // The file may have been truncated since, but the list has the end of a record.
+    let listed = FileList::read(backup).ok().flatten().and_then(|list| list.files.get(&segment_path(segment)).copied());
+    Ok(Some(Position { segment, offset: listed.map_or(HEADER_BYTES, |listed| listed.bytes as u32) }))
+}
+
+/// The number of the segment that names the blob file at `path` in an archive. `None` for other files.
+fn naming_segment(path: &str) -> Option<u32> {
+    path.strip_prefix(BLOBS_DIR)?.strip_prefix('/')?.split_once('/')?.0.parse().ok()
 }
 
 /// Copies the bytes `start..end` of one file to the same place in another, durably. Returns their checksum.

@@ -55,7 +55,8 @@ pub struct Source {
     pub has_list: bool,
     /// Why its file list or manifest cannot be used. Damage to other files shows only when they are read.
     pub damage: Option<String>,
-    is_member: bool,
+    /// Whether a member of a cluster wrote it.
+    pub is_member: bool,
 }
 
 impl Source {
@@ -114,6 +115,13 @@ impl Source {
     /// Fails if the file list or the manifest cannot be used.
     pub fn ensure_usable(&self) -> Result<(), Error> {
         self.damage.clone().map_or(Ok(()), |damage| Err(Error::Damaged(damage)))
+    }
+
+    /// The ID of the cluster or of the single node that wrote it.
+    fn server(&self) -> Option<u128> {
+        let members = fs::read(self.dir.join(replication::MEMBERS_PATH)).ok();
+        let members = members.and_then(|bytes| replication::Members::decode(&bytes).ok());
+        members.map(|members| u128::from_be_bytes(members.cluster.0)).or(self.node)
     }
 
     /// The path of one of its segments.
@@ -296,7 +304,11 @@ impl Catalog {
             return Ok(plan);
         }
         self.backups.iter().rev().chain(&self.archives).try_for_each(Source::ensure_usable)?;
-        Err(Error::Refused(format!("{} cannot recover {until}; {}", self.dir.display(), self.describe())))
+        Err(Error::Refused(format!(
+            "{} cannot recover {until}; {}",
+            self.dir.display(),
+            describe_ranges(self.ranges())
+        )))
     }
 
     fn plan_latest(&self) -> Result<Plan<'_>, Error> {
@@ -352,11 +364,11 @@ impl Catalog {
 
     /// The notice that the directory has the histories of several servers. It marks the server of `restored`.
     pub fn servers_notice(&self, restored: Option<&Source>) -> Option<String> {
-        let nodes: BTreeSet<u128> =
-            self.backups.iter().chain(&self.archives).filter_map(|source| source.node).collect();
+        let nodes: BTreeSet<u128> = self.backups.iter().chain(&self.archives).filter_map(Source::server).collect();
         let line = |node: &u128| {
-            let mark = if restored.is_some_and(|base| base.node == Some(*node)) { " (restored)" } else { "" };
-            let times = self.describe_from(self.backups.iter().filter(|base| base.node == Some(*node)));
+            let mark = if restored.is_some_and(|base| base.server() == Some(*node)) { " (restored)" } else { "" };
+            let times =
+                describe_ranges(self.ranges_from(self.backups.iter().filter(|base| base.server() == Some(*node))));
             format!("\n  server {node:032x}{mark}: {times}")
         };
         (1 < nodes.len()).then(|| {
@@ -369,28 +381,32 @@ impl Catalog {
         })
     }
 
-    /// Says which times can be recovered.
-    pub fn describe(&self) -> String {
-        self.describe_from(self.backups.iter())
+    /// The first and the last second that each backup can recover.
+    pub fn ranges(&self) -> Vec<(i64, i64)> {
+        self.ranges_from(self.backups.iter())
     }
 
-    fn describe_from<'c>(&'c self, backups: impl Iterator<Item = &'c Source>) -> String {
-        let mut ranges: Vec<(i64, i64)> = Vec::new();
-        for base in backups {
-            let (Some(taken), Some(plan)) = (base.taken, self.plan_from(base)) else { continue };
-            let until = plan.until.max(taken);
-            match ranges.last_mut() {
-                Some((_, end)) if taken <= *end + 1 => *end = until.max(*end),
-                _ => ranges.push((taken, until)),
-            }
+    fn ranges_from<'c>(&'c self, backups: impl Iterator<Item = &'c Source>) -> Vec<(i64, i64)> {
+        backups.filter_map(|base| Some((base.taken?, self.plan_from(base)?.until.max(base.taken?)))).collect()
+    }
+}
+
+/// Says which times can be recovered. Each range has its first and its last second.
+pub fn describe_ranges(mut ranges: Vec<(i64, i64)>) -> String {
+    ranges.sort_unstable();
+    let mut joined: Vec<(i64, i64)> = Vec::new();
+    for (from, until) in ranges {
+        match joined.last_mut() {
+            Some((_, end)) if from <= *end + 1 => *end = until.max(*end),
+            _ => joined.push((from, until)),
         }
-        let one = |(from, until): &(i64, i64)| {
-            if from == until { name_of(*from) } else { format!("{} to {}", name_of(*from), name_of(*until)) }
-        };
-        match ranges.as_slice() {
-            [] => "there is no backup".to_owned(),
-            list => format!("these can be restored: {}", list.iter().map(one).collect::<Vec<_>>().join(", ")),
-        }
+    }
+    let one = |(from, until): &(i64, i64)| {
+        if from == until { name_of(*from) } else { format!("{} to {}", name_of(*from), name_of(*until)) }
+    };
+    match joined.as_slice() {
+        [] => "there is no backup".to_owned(),
+        list => format!("these can be restored: {}", list.iter().map(one).collect::<Vec<_>>().join(", ")),
     }
 }
 

@@ -25,7 +25,8 @@ use std::{fs, io};
 pub const LIST_PATH: &str = "BACKUP_CHECKSUMS";
 /// The name of the label.
 pub const LABEL_PATH: &str = "BACKUP_LABEL";
-const LABEL: &str = "This directory is a backup or an archive of Larder. BACKUP_CHECKSUMS lists its files.\n";
+/// The content of the label.
+pub const LABEL: &str = "This directory is a backup or an archive of Larder. BACKUP_CHECKSUMS lists its files.\n";
 const FORMAT: u32 = 1;
 
 /// What a list describes.
@@ -105,7 +106,8 @@ impl FileList {
         self.files.iter().try_for_each(|(path, checksum)| checksum.verify_length(&dir.join(path), self.extent()))
     }
 
-    fn encode(&self) -> String {
+    /// The text of the list.
+    pub fn encode(&self) -> String {
         let kind = match self.kind {
             Kind::Backup => "backup".to_owned(),
             Kind::Archive(None) => "archive".to_owned(),
@@ -120,7 +122,8 @@ impl FileList {
         text + &trailer
     }
 
-    fn decode(bytes: &[u8], path: &Path) -> Result<FileList, Error> {
+    /// Decodes the content of the file at `path`.
+    pub fn decode(bytes: &[u8], path: &Path) -> Result<FileList, Error> {
         let (body, trailer) = bytes.split_at(bytes.len().saturating_sub(trailer_of(b"").len()));
         if trailer != trailer_of(body).as_bytes() {
             return Err(Error::damaged(path, "checksum mismatch"));

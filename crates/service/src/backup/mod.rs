@@ -3,7 +3,8 @@
 //! ```text
 //! TARGET/2026-12-23T16-20-07Z/     a consistent snapshot of the data directory, and its file list
 //! TARGET/2026-12-24T02-00-00Z/     the next one; it shares old segments and blob files with the first
-//! TARGET/archive/NODE/             with `--archive`: the journal since the oldest backup
+//! TARGET/archive/NODE/             with `--archive`: the journal and the blob files since the oldest backup
+//! TARGET/log/                      the same for a cluster, and in a bucket
 //! ```
 //! A backup is what a crash would leave, so opening one needs no code of its own. But after a crash a short journal is
 //! normal, while in a backup it is data loss. The file list tells the two apart.
@@ -12,7 +13,12 @@
 //! |---|---|
 //! | `write.rs` | writes a backup |
 //! | `pieces.rs` | adds the blob files to it |
-//! | `archive.rs` | `--archive`: copies the journal while the server runs |
+//! | `jobs.rs`, `status.rs` | the threads that archive and that write scheduled backups, and their state |
+//! | `archive.rs` | `--archive` on a single node, into a directory: copies the segments |
+//! | `log/` | `--archive` in a cluster, or into a bucket: copies the committed batches |
+//! | `blob_archive.rs` | adds the blob files to either |
+//! | `schedule.rs` | scheduled backups and their retention |
+//! | `storage.rs`, `s3/`, `staging.rs` | a directory or a bucket as the target |
 //! | `file_list.rs`, `checksum.rs` | the lengths and checksums of the files |
 //! | `catalog.rs` | finds backups and archives, and the times that they can recover |
 //! | `restore.rs` | `larder restore` |
@@ -27,21 +33,31 @@
 
 mod adopt;
 mod archive;
+mod blob_archive;
 mod catalog;
 mod checksum;
 mod destination;
 mod error;
 mod file_list;
+mod jobs;
+mod log;
 mod pieces;
 mod restore;
+mod s3;
+mod schedule;
+mod staging;
+mod status;
+mod storage;
 mod time;
 pub mod verify;
 mod write;
 
 pub use adopt::{adopt, adopt_unverified};
-pub use archive::Archiver;
 pub use error::Error;
+pub use jobs::Jobs;
 pub use restore::restore;
+pub use status::{JobStatus, Status};
+pub use storage::as_url;
 pub use time::Until;
 pub(crate) use write::copy_keys;
 pub use write::{Written, write};
@@ -98,8 +114,12 @@ fn all(target: &Path) -> Result<Vec<(i64, PathBuf)>, Error> {
 
 fn read_manifest(dir: &Path) -> Result<Manifest, Error> {
     let path = dir.join(MANIFEST_PATH);
-    Manifest::decode(&std::fs::read(&path).required_at(&path)?).map_err(|refusal| match refusal {
-        Refusal::Damaged => Error::damaged(&path, "checksum mismatch"),
+    decode_manifest(&std::fs::read(&path).required_at(&path)?, &path)
+}
+
+fn decode_manifest(bytes: &[u8], path: &Path) -> Result<Manifest, Error> {
+    Manifest::decode(bytes).map_err(|refusal| match refusal {
+        Refusal::Damaged => Error::damaged(path, "checksum mismatch"),
         Refusal::Format(format) => OpenError::Format { file: path.display().to_string(), format }.into(),
         Refusal::Features(features) => OpenError::Features { features }.into(),
     })
@@ -126,6 +146,22 @@ fn remove_if_exists(path: &Path) -> Result<(), Error> {
     match std::fs::remove_file(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
         removed => removed.at(path),
+    }
+}
+
+fn remove_dir_if_exists(dir: &Path) -> Result<(), Error> {
+    match std::fs::remove_dir_all(dir) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        removed => removed.at(dir),
+    }
+}
+
+/// Syncs the journal, and returns the position up to which it has every acknowledged write.
+fn sync_journal(node: &node::Node) -> Result<journal::Position, Error> {
+    match node.journal.sync() {
+        // Records that found no space were never acknowledged, and all before them are durable.
+        Ok(()) | Err(journal::Error::Full) => Ok(node.journal.durable()),
+        Err(error) => Err(Error::Open(error.into())),
     }
 }
 

@@ -4,7 +4,7 @@
 
 use super::error::{At, Error};
 use super::write::Draft;
-use crate::cluster::placed::RemoteFiles;
+use crate::cluster::placed::{RemoteFiles, RemotePiece};
 use base::PieceId;
 use blobs::{Changes, Held, HeldPiece, ReadError, Store, places};
 use commands::blobs::record::files_of;
@@ -27,7 +27,7 @@ pub(super) fn copy(held: &Held, draft: &mut Draft<'_>) -> Result<(), Error> {
             fs::create_dir_all(dir)?;
         }
         // A file that was moved meanwhile is listed twice.
-        if to.exists() { Ok(()) } else { add(&piece, &store, draft) }
+        if draft.has(&piece.path) { Ok(()) } else { add(&piece, &store, draft) }
     });
     added.at(draft.dir)?;
     dirs.insert(draft.dir.join("blobs"));
@@ -55,7 +55,7 @@ pub(super) fn collect(remote: &RemoteFiles, draft: &mut Draft<'_>) -> Result<(),
         } else if is_linked {
             fs::remove_file(&to).at(&to)?;
         }
-        match download(remote, &store, id) {
+        match remote.open(id).map_err(ReadError::from).and_then(|remote| download(remote, &store, id)) {
             Ok(()) => draft.add(&piece.path, false)?,
             // All other data can still be saved.
             Err(ReadError::Absent(_)) => draft.note_missing(id),
@@ -68,9 +68,9 @@ pub(super) fn collect(remote: &RemoteFiles, draft: &mut Draft<'_>) -> Result<(),
 }
 
 /// Writes a file from any member to its place in `store`.
-fn download(remote: &RemoteFiles, store: &Arc<Store>, id: PieceId) -> Result<(), ReadError> {
+pub(super) fn download(remote: RemotePiece, store: &Arc<Store>, id: PieceId) -> Result<(), ReadError> {
     let mut writer = store.receive(id, None)?;
-    let crc64 = remote.open(id)?.read_all(|mut rest| {
+    let crc64 = remote.read_all(|mut rest| {
         while !rest.is_empty() && !writer.is_full() {
             rest = &rest[writer.take(rest)..];
             if writer.must_flush() {

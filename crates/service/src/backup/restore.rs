@@ -10,16 +10,21 @@
 //! having, it is restored with the status `Incomplete`: a blob was damaged before the backup was taken, `--until latest`
 //! finds no archive, or a directory that may be a crashed data directory has a torn end.
 
+use super::blob_archive::Named;
 use super::catalog::{self, Catalog, Plan, Segment, Source, entries_of};
 use super::checksum::{Checksum, Extent};
 use super::destination::Destination;
 use super::error::{At, Error};
 use super::file_list::{FileList, LABEL_PATH, LIST_PATH};
+use super::log::{self, POSITION_PATH};
+use super::storage::Storage;
 use super::time::{Until, name_of};
 use super::verify::{self, no_list_notice};
-use super::{LOCK_PATH, archive, read_manifest, write_manifest_of_new_node};
+use super::{LOCK_PATH, read_manifest, write_manifest_of_new_node};
 use crate::data_dir;
+use base::PieceId;
 use base::TimeMs;
+use config::Settings;
 use config::exit::Exit;
 use config::shell_word;
 use env::{RealDisk, RealEntropy};
@@ -34,25 +39,27 @@ use std::sync::Arc;
 
 /// A data directory that was restored.
 #[derive(Debug, Default)]
-struct Restored {
+pub(super) struct Restored {
     /// The state that it has, to complete "The directory is …".
-    state: String,
-    was_member: bool,
+    pub state: String,
+    pub was_member: bool,
     /// What the operator should know about the result.
-    notices: Vec<String>,
+    pub notices: Vec<String>,
     /// Blobs that were damaged before the backup was taken.
-    lost_blobs: Vec<String>,
+    pub lost_blobs: Vec<String>,
     /// Why later writes may be missing.
-    gaps: Vec<String>,
+    pub gaps: Vec<String>,
 }
 
-/// Restores into `data_dir`, which must not hold data, and reports the result. `source` is a backup, or a directory with
-/// several, of which the newest is restored. With `until`, it must be such a directory.
-pub fn restore(source: &Path, until: Option<Until>, data_dir: &Path, out: &mut dyn Write) -> Exit {
-    let done = match until {
-        Some(until) => recover(source, until, data_dir),
-        None => restore_backup(source, data_dir),
-    };
+/// Restores into the data directory of `settings`, which must not hold data, and reports the result. `source` is a backup, or a
+/// directory with several, of which the newest is restored. With `until`, it must be such a directory. It may be an `s3://` URL.
+pub fn restore(source: &Path, until: Option<Until>, settings: &Settings, out: &mut dyn Write) -> Exit {
+    let data_dir = &settings.data_dir();
+    let done = Storage::open(source, settings).and_then(|storage| match (&storage, until) {
+        (Storage::Bucket(_), _) => restore_from_bucket(&storage, until, data_dir),
+        (Storage::Dir(_), Some(until)) => recover(&storage, until, data_dir),
+        (Storage::Dir(_), None) => restore_backup(source, data_dir),
+    });
     let restored = match done {
         Ok(restored) => restored,
         Err(error) => {
@@ -80,6 +87,22 @@ pub fn restore(source: &Path, until: Option<Until>, data_dir: &Path, out: &mut d
         Ok(()) => Exit::Incomplete,
         Err(_) => Exit::Failed,
     }
+}
+
+fn restore_from_bucket(storage: &Storage, until: Option<Until>, data_dir: &Path) -> Result<Restored, Error> {
+    if storage.list("")?.iter().any(|name| name == LIST_PATH || name == LABEL_PATH) {
+        let refused = until.map(|_| not_a_catalog(storage.root()));
+        return refused.map_or_else(|| log::restore::restore_alone(storage, "", data_dir), Err);
+    }
+    let catalog = log::restore::Catalog::read(storage)?;
+    let no_backup = || Error::Refused(format!("{} has no backup of Larder", storage.root().display()));
+    let newest = catalog.backups.last().ok_or_else(no_backup)?;
+    if let Some(until) = until {
+        return catalog.recover(until, data_dir)?.ok_or_else(|| catalog.refusal(until, Vec::new()));
+    }
+    let mut restored = log::restore::restore_alone(storage, &newest.name, data_dir)?;
+    restored.notices.extend(catalog.reach_beyond(newest).map(|until| newer_notice(until, storage.root())));
+    Ok(restored)
 }
 
 /// Restores the backup `source`, or the newest in that directory, without later writes from an archive.
@@ -125,12 +148,20 @@ fn restore_alone(backup: &Path, data_dir: &Path) -> Result<Restored, Error> {
 }
 
 /// Point-in-time recovery.
-fn recover(source: &Path, until: Until, data_dir: &Path) -> Result<Restored, Error> {
+fn recover(storage: &Storage, until: Until, data_dir: &Path) -> Result<Restored, Error> {
+    let source = storage.root();
     if catalog::is_single(source) {
         return Err(not_a_catalog(source));
     }
     let catalog = Catalog::read(source)?;
-    let plan = catalog.plan(until)?;
+    let logs = log::restore::Catalog::read(storage)?;
+    if let Some(restored) = logs.recover(until, data_dir)? {
+        return Ok(restored);
+    }
+    let plan = match catalog.plan(until) {
+        Err(Error::Refused(_)) if !logs.ranges().is_empty() => return Err(logs.refusal(until, catalog.ranges())),
+        planned => planned?,
+    };
     if until == Until::Latest {
         catalog.ensure_latest(&plan)?;
     }
@@ -146,13 +177,10 @@ fn recover_by(plan: &Plan<'_>, until: Until, source: &Path, data_dir: &Path) -> 
     let base = plan.base;
     let Some(furthest) = plan.furthest() else { return restore_alone(&base.dir, data_dir) };
     let manifest = read_manifest(&furthest.dir)?;
-    if manifest.features.has(Features::BLOBS) {
-        let is_backup = match until {
-            Until::Latest => !has_newer_writes(furthest, base)?,
-            Until::Millisecond(time_ms) => Some(time_ms.div_euclid(1000)) == base.taken,
-        };
-        let refused = || Error::Refused(format!("{}; restore a backup without --until", archive::HAS_BLOBS));
-        return if is_backup { restore_named(&base.dir, data_dir) } else { Err(refused()) };
+    if base.is_member && manifest.features.has(Features::BLOBS) {
+        // Without an archive, it is not known which of the records in a member's journal were committed.
+        let is_backup = matches!(until, Until::Millisecond(time_ms) if Some(time_ms.div_euclid(1000)) == base.taken);
+        return if is_backup { restore_named(&base.dir, data_dir) } else { Err(not_archived()) };
     }
     let (time, state) = match until {
         Until::Millisecond(time_ms) => (TimeMs(time_ms), format!("as the server was at {until}")),
@@ -164,11 +192,59 @@ fn recover_by(plan: &Plan<'_>, until: Until, source: &Path, data_dir: &Path) -> 
     let mut restored = Restored { state, ..Restored::default() };
     let (mut destination, _) = copy_backup(&base.dir, data_dir, &mut restored)?;
     replay(plan, time, &mut destination, &mut restored)?;
-    finish(destination, manifest, source, Expected { may_be_torn: false, may_lack_blobs: false }, restored)
+    add_blobs(plan, &mut destination)?;
+    finish(destination, manifest, source, Expected { may_be_torn: false, may_lack_blobs: base.has_list }, restored)
+}
+
+fn not_archived() -> Error {
+    Error::Refused(
+        "point-in-time recovery is not possible for that time, because its blob files were not archived; restore a backup \
+         without --until"
+            .to_owned(),
+    )
+}
+
+/// Adds the blob files that the records after the backup name, from the archive or from later backups.
+fn add_blobs(plan: &Plan<'_>, destination: &mut Destination) -> Result<(), Error> {
+    let start = plan.base.end().map(|(number, bytes)| Position { segment: SegmentId(number), offset: bytes as u32 });
+    let mut named = Named::default();
+    let read = Offline::new(Arc::clone(&destination.disk)).records(start, |record| named.note_record(record));
+    read.map_err(OpenError::from)?;
+    let (mut missing, mut lost) = (named.missing_in(&destination.dir), Vec::new());
+    for source in plan.later.iter().rev().filter(|source| source.damage.is_none()) {
+        if missing.is_empty() {
+            break;
+        }
+        let files: Vec<(String, Option<Checksum>)> = if let Some(list) = FileList::read(&source.dir)? {
+            list.files.into_iter().map(|(path, checksum)| (path, Some(checksum))).collect()
+        } else {
+            let places = missing.iter().flat_map(|id| blobs::places(*id));
+            places.filter(|path| source.dir.join(path).exists()).map(|path| (path, None)).collect()
+        };
+        for (path, checksum) in files {
+            let Some(id) = path.rsplit('/').next().and_then(|name| PieceId::parse(name.as_bytes())) else { continue };
+            if checksum.is_some_and(|checksum| checksum.bytes == 0) {
+                lost.push(id);
+            } else if missing.remove(&id) {
+                let [home, ..] = blobs::places(id);
+                copy_file(&source.dir.join(path), checksum, Extent::Whole, &destination.add_file(home)?)?;
+            }
+        }
+    }
+    // The final check names the blobs that were lost before they could be archived.
+    if missing.iter().all(|id| lost.contains(id)) {
+        return Ok(());
+    }
+    plan.later.iter().try_for_each(|source| source.ensure_usable())?;
+    Err(not_archived())
 }
 
 /// Copies all files of a backup but its manifest. Also returns whether it has a file list.
-fn copy_backup(backup: &Path, data_dir: &Path, restored: &mut Restored) -> Result<(Destination, bool), Error> {
+pub(super) fn copy_backup(
+    backup: &Path,
+    data_dir: &Path,
+    restored: &mut Restored,
+) -> Result<(Destination, bool), Error> {
     if let Some(held) = data_dir::lock_holder(backup) {
         return Err(Error::Refused(format!("{held}: `larder backup` makes a consistent copy")));
     }
@@ -187,7 +263,7 @@ fn copy_backup(backup: &Path, data_dir: &Path, restored: &mut Restored) -> Resul
     // The journal goes first: it keeps a server from taking an interrupted restore for a new directory.
     for (path, checksum) in files.into_iter().rev() {
         let from = backup.join(&path);
-        if path == Path::new(MANIFEST_PATH) {
+        if path == Path::new(MANIFEST_PATH) || path == Path::new(POSITION_PATH) {
             checksum.map_or(Ok(()), |checksum| checksum.verify(&from, Extent::Whole, None))?;
         } else if [LOCK_PATH, LIST_PATH, LABEL_PATH].iter().all(|name| path != Path::new(name)) {
             copy_file(&from, checksum, Extent::Whole, &destination.add_file(path)?)?;
@@ -267,15 +343,15 @@ fn add_segment(source: &Source, number: u32, segment: Segment, destination: &mut
 
 /// Which findings in the restored directory are no reason to fail.
 #[derive(Clone, Copy)]
-struct Expected {
+pub(super) struct Expected {
     /// The source is a data directory, whose server may have crashed.
-    may_be_torn: bool,
+    pub may_be_torn: bool,
     /// All files match the file list, so a damaged blob was damaged in the original too.
-    may_lack_blobs: bool,
+    pub may_lack_blobs: bool,
 }
 
 /// Writes the manifest, without which no server opens the directory, and reads everything back.
-fn finish(
+pub(super) fn finish(
     mut destination: Destination,
     manifest: Manifest,
     source: &Path,
@@ -292,7 +368,7 @@ fn finish(
         return Err(Error::damaged(source, problem));
     }
     restored.was_member = node::cluster::files::rescue(&destination.disk, &RealEntropy)?.is_some();
-    restored.lost_blobs = content.lost_blobs;
+    restored.lost_blobs.extend(content.lost_blobs);
     restored.gaps.extend(content.torn.map(|torn| format!("{}: {torn}", source.display())));
     restored.notices.extend(content.orphans);
     destination.keep();
@@ -301,18 +377,29 @@ fn finish(
 
 /// The notice that an archive next to `backup` has writes that the backup lacks.
 fn newer_writes_notice(backup: &Path) -> Result<Option<String>, Error> {
+    if backup.join(POSITION_PATH).exists() {
+        let backup = backup.canonicalize().at(backup)?;
+        let Some(dir) = backup.parent().filter(|_| super::second_in_name(&backup).is_some()) else { return Ok(None) };
+        let storage = Storage::Dir(dir.to_owned());
+        let logs = log::restore::Catalog::read(&storage)?;
+        let found = logs.backups.iter().find(|found| backup.ends_with(&found.name));
+        return Ok(found.and_then(|found| logs.reach_beyond(found)).map(|until| newer_notice(until, dir)));
+    }
     let Some((base, archive)) = catalog::with_archive(backup)? else { return Ok(None) };
     let (Some(taken), Some(dir)) = (base.taken, base.dir.parent()) else { return Ok(None) };
     if !has_newer_writes(&archive, &base)? {
         return Ok(None);
     }
-    let advice = if read_manifest(&archive.dir)?.features.has(Features::BLOBS) {
-        format!("They cannot be restored: {}", archive::HAS_BLOBS)
-    } else {
-        format!("To restore them too, run `larder restore {} --until latest` with a new --data-dir", shell_word(dir))
-    };
-    let until = name_of(archive.until.unwrap_or(taken).max(taken));
-    Ok(Some(format!("the archive has newer writes, up to {until}, which were not restored. {advice}")))
+    Ok(Some(newer_notice(archive.until.unwrap_or(taken).max(taken), dir)))
+}
+
+fn newer_notice(until: i64, source: &Path) -> String {
+    format!(
+        "the archive has newer writes, up to {}, which were not restored. To restore them too, run `larder restore {} \
+         --until latest` with a new --data-dir",
+        name_of(until),
+        shell_word(source)
+    )
 }
 
 /// Whether `archive` has writes after the end of `base`. An idle server appends records too, but they change nothing.

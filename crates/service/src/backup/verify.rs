@@ -3,11 +3,13 @@
 //! Two checks complement each other. The file list proves that the files are those that were written. Reading them as a
 //! data directory proves that they were valid then, and is the only check for directories without a list.
 
-use super::catalog::{self, Catalog, Source, segments_in};
+use super::blob_archive::lost_notice;
+use super::catalog::{self, Catalog, Source, describe_ranges, segments_in};
 use super::error::{At, Error};
 use super::file_list::{FileList, LIST_PATH};
-use super::read_manifest;
+use super::storage::Storage;
 use super::time::{Until, name_of};
+use super::{log, read_manifest};
 use crate::data_dir;
 use commands::blobs::record::files_of;
 use env::Disk;
@@ -32,7 +34,7 @@ pub struct Report {
 
 impl Report {
     /// Records damage, and passes other errors on.
-    fn note<T>(&mut self, result: Result<T, Error>) -> Result<Option<T>, Error> {
+    pub(super) fn note<T>(&mut self, result: Result<T, Error>) -> Result<Option<T>, Error> {
         match result {
             Err(Error::Damaged(problem)) if !self.problems.contains(&problem) => self.problems.push(problem),
             Err(Error::Damaged(_)) => {}
@@ -144,8 +146,10 @@ pub fn check(dir: &Path) -> Result<Option<Report>, Error> {
 
 /// Returns whether `dir` has any backup or archive.
 fn check_all(dir: &Path, report: &mut Report) -> Result<bool, Error> {
-    let catalog = Catalog::read(dir)?;
-    if catalog.backups.is_empty() && catalog.archives.is_empty() {
+    let (catalog, storage) = (Catalog::read(dir)?, Storage::Dir(dir.to_owned()));
+    let logs = log::restore::Catalog::read(&storage)?;
+    logs.check(report)?;
+    if catalog.backups.is_empty() && catalog.archives.is_empty() && report.facts.is_empty() {
         return Ok(false);
     }
     for backup in &catalog.backups {
@@ -169,7 +173,7 @@ fn check_all(dir: &Path, report: &mut Report) -> Result<bool, Error> {
         Err(Error::Refused(no_backup)) => report.problems.push(no_backup),
         planned => drop(report.note(planned)?),
     }
-    report.facts.push(catalog.describe());
+    report.facts.push(describe_ranges([catalog.ranges(), logs.ranges()].concat()));
     Ok(true)
 }
 
@@ -203,7 +207,11 @@ fn check_archive(archive: &Source, report: &mut Report) -> Result<(), Error> {
         return Ok(());
     }
     match FileList::read(dir)? {
-        Some(list) => check_list(&list, dir, report)?,
+        Some(list) => {
+            check_list(&list, dir, report)?;
+            let lost = list.files.iter().filter(|(_, checksum)| checksum.bytes == 0);
+            report.notices.extend(lost.map(|(path, _)| lost_notice(&dir.join(path))));
+        }
         None if archive.segments.is_empty() => {}
         None => {
             report.notices.push(no_list_notice(dir));
@@ -212,9 +220,6 @@ fn check_archive(archive: &Source, report: &mut Report) -> Result<(), Error> {
     }
     if let Some(until) = archive.until {
         report.facts.push(format!("{}: archive until {}", dir.display(), name_of(until)));
-    }
-    if read_manifest(dir).is_ok_and(|manifest| manifest.features.has(Features::BLOBS)) {
-        report.notices.push(format!("{}: {}", dir.display(), super::archive::HAS_BLOBS));
     }
     Ok(())
 }

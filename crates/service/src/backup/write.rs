@@ -3,16 +3,27 @@
 //! Complete segments and blob files never change. They are linked where the file system allows it, from the previous
 //! backup or else from the data directory, and copied otherwise. A file of the previous backup is linked only if it still
 //! matches its checksum, so damage does not spread to new backups.
+//!
+//! A backup for a bucket is written and verified in the data directory, where it consists mostly of links. Each blob file
+//! leaves that draft as soon as it is uploaded.
 
+use super::blob_archive::BLOBS_DIR;
 use super::catalog::segment_number;
 use super::checksum::{Checksum, Extent};
 use super::error::{At, Error};
+use super::file_list::LIST_PATH;
 use super::file_list::{FileList, Kind};
+use super::log::{self, Backup, POSITION_PATH};
+use super::s3::Bucket;
+use super::s3::upload::Upload;
+use super::staging::Staging;
+use super::storage::{Storage, as_url};
 use super::time::{name_of, second_of};
-use super::{DRAFT, LOCK_PATH, all, node_of, pieces};
+use super::{DRAFT, LOCK_PATH, node_of, pieces};
 use crate::Server;
 use crate::cluster::placed::RemoteFiles;
-use env::{Disk, File, LockError, Pace, ReadMode, RealDisk};
+use env::{DirLock, Disk, File, LockError, Pace, ReadMode, RealDisk};
+use journal::{Position, SegmentId};
 use node::{Node, inspect};
 use std::collections::BTreeSet;
 use std::fs;
@@ -58,7 +69,7 @@ impl Written {
     }
 }
 
-/// Writes a backup into a new directory in `target`, which is created if it does not exist.
+/// Writes a backup into a new directory in `target`, which is created if it does not exist. It may be an `s3://` URL.
 ///
 /// # Durability
 /// The backup is on disk on return, and has been read back.
@@ -69,47 +80,67 @@ impl Written {
 /// # Errors
 /// The text says what is wrong. No directory with the name of a backup is left then.
 pub fn write(server: &Server, target: &Path) -> Result<Written, String> {
-    let data_dir = std::path::absolute(server.settings.data_dir()).map_err(|error| error.to_string())?;
-    if !target.is_absolute() {
+    if !target.is_absolute() && as_url(target).is_none() {
         return Err("the directory must be a path from the root, since the server resolves it".to_owned());
     }
-    let remote = server.node.blobs.store.is_placed().then(|| RemoteFiles::hold(&server.placer));
-    let remote = remote.transpose().map_err(|error| error.to_string())?;
-    write_node(&server.node, remote.as_ref(), &data_dir, target).map_err(|error| error.to_string())
+    let written = Storage::open(target, &server.settings).and_then(|storage| write_to(server, &storage));
+    written.map_err(|error| error.to_string())
 }
 
-/// As [`write()`]. Both paths are absolute. A member that stores only its share of the blob files needs `remote`.
-pub(super) fn write_node(
-    node: &Node,
-    remote: Option<&RemoteFiles>,
-    data_dir: &Path,
-    target: &Path,
-) -> Result<Written, Error> {
-    ensure_outside(data_dir, target)?;
-    let _lock = RealDisk::open(target).at(target)?.lock(LOCK_PATH).map_err(|error| match error {
+/// As [`write()`]. The path of a directory is absolute.
+pub(super) fn write_to(server: &Server, storage: &Storage) -> Result<Written, Error> {
+    let (node, data_dir) = (&*server.node, server.settings.data_dir());
+    let data_dir = std::path::absolute(&data_dir).at(&data_dir)?;
+    // A member that stores only its share of the blob files reads the rest from the others.
+    let remote = node.blobs.store.is_placed().then(|| RemoteFiles::hold(&server.placer));
+    let remote = remote.transpose().map_err(|error| Error::Refused(error.to_string()))?;
+    match storage {
+        Storage::Dir(_) => write_dir(node, remote.as_ref(), &data_dir, storage),
+        Storage::Bucket(bucket) => write_bucket(node, remote.as_ref(), &data_dir, storage, bucket),
+    }
+}
+
+/// Locks a directory with backups, and creates it if it does not exist.
+pub(super) fn lock(target: &Path) -> Result<DirLock, Error> {
+    RealDisk::open(target).at(target)?.lock(LOCK_PATH).map_err(|error| match error {
         LockError::Held { .. } => Error::Refused(format!("another backup is being written to {}", target.display())),
         LockError::Io { .. } => Error::Refused(error.to_string()),
-    })?;
+    })
+}
+
+fn write_dir(node: &Node, remote: Option<&RemoteFiles>, data_dir: &Path, storage: &Storage) -> Result<Written, Error> {
+    let target = storage.root();
+    ensure_outside(data_dir, target)?;
+    let _lock = lock(target)?;
     remove_drafts(target).at(target)?;
-    let second = unused_second(node, target)?;
-    let name = name_of(second);
-    let (dir, draft_dir) = (target.join(&name), target.join(name + DRAFT));
-    let node_id = u128::from_be_bytes(node.manifest.node_id);
-    let mut draft = Draft {
-        dir: &draft_dir,
-        data_dir,
-        previous: previous(target, node_id)?,
-        list: FileList::new(Kind::Backup, node_id),
-        pace: Pace::default(),
-        written: Written { dir, second, copied_bytes: 0, linked_bytes: 0, missing_count: 0 },
-    };
-    draft.fill(node, remote).inspect_err(|_| {
+    let previous = previous(storage, node).map(|(name, list)| (target.join(name), list));
+    let (second, ()) = reserve_second(node, target, |name| Ok((!target.join(name).exists()).then_some(())))?;
+    let draft_dir = target.join(name_of(second) + DRAFT);
+    let mut draft = Draft { previous, ..Draft::new(node, &draft_dir, data_dir, target, second) };
+    draft.fill(node, remote).and_then(|()| draft.list.write(&draft_dir)).inspect_err(|_| {
         // What is left is removed before the next backup.
         let _ = fs::remove_dir_all(&draft_dir);
     })?;
     fs::rename(&draft_dir, &draft.written.dir).at(&draft_dir)?;
     env::sync_dir(target).at(target)?;
     Ok(draft.written)
+}
+
+fn write_bucket(
+    node: &Node,
+    remote: Option<&RemoteFiles>,
+    data_dir: &Path,
+    storage: &Storage,
+    bucket: &Bucket,
+) -> Result<Written, Error> {
+    let (staging, previous) = (Staging::new(data_dir)?, previous(storage, node));
+    let (second, upload) = reserve_second(node, &bucket.url, |name| Upload::begin(bucket, name, previous.clone()))?;
+    let mut draft = Draft { upload: Some(upload), ..Draft::new(node, &staging.0, data_dir, &bucket.url, second) };
+    draft.fill(node, remote)?;
+    let Draft { list, written, upload, .. } = draft;
+    let mut upload = upload.expect("the draft keeps its upload");
+    upload.finish(&staging.0, &list)?;
+    Ok(Written { copied_bytes: upload.sent_bytes, linked_bytes: upload.reused_bytes, ..written })
 }
 
 /// Copies the keys of a running node, without blob files, into the new directory `dir`. The copy is consistent, but is
@@ -141,12 +172,16 @@ pub(super) fn ensure_outside(data_dir: &Path, target: &Path) -> Result<(), Error
     Ok(())
 }
 
-/// The current second. If a backup has its name already, waits for the next one.
-fn unused_second(node: &Node, target: &Path) -> Result<i64, Error> {
+/// The current second, and what `reserve` returns for its name. If a backup has that name already, waits for the next second.
+fn reserve_second<T>(
+    node: &Node,
+    target: &Path,
+    mut reserve: impl FnMut(String) -> Result<Option<T>, Error>,
+) -> Result<(i64, T), Error> {
     for _ in 0..3 {
         let now_ms = node.clock.report().estimate().0;
-        if !target.join(name_of(now_ms.div_euclid(1000))).exists() {
-            return Ok(now_ms.div_euclid(1000));
+        if let Some(reserved) = reserve(name_of(now_ms.div_euclid(1000)))? {
+            return Ok((now_ms.div_euclid(1000), reserved));
         }
         // The server time may run a tenth slower.
         std::thread::sleep(Duration::from_millis(1000 - now_ms.rem_euclid(1000) as u64) * 9 / 8);
@@ -154,10 +189,17 @@ fn unused_second(node: &Node, target: &Path) -> Result<i64, Error> {
     Err(Error::Refused(format!("{} has a backup of this second already", target.display())))
 }
 
-/// The node's newest backup in `target`, if it has a valid file list.
-fn previous(target: &Path, node_id: u128) -> Result<Option<(PathBuf, FileList)>, Error> {
-    let newest = all(target)?.into_iter().rfind(|(_, dir)| node_of(dir) == Some(node_id));
-    Ok(newest.and_then(|(_, dir)| FileList::read(&dir).ok().flatten().map(|list| (dir, list))))
+/// The name of the newest backup of this node or its cluster, if it has a valid file list.
+fn previous(storage: &Storage, node: &Node) -> Option<(String, FileList)> {
+    let (stream, node_id) = (log::stream_of(node), u128::from_be_bytes(node.manifest.node_id));
+    let is_own = |backup: &Backup| match (backup.head, storage) {
+        (None, Storage::Dir(dir)) => node_of(&dir.join(&backup.name)) == Some(node_id),
+        (head, _) => head.is_some_and(|head| head.stream == stream),
+    };
+    let name = Backup::all(storage).ok()?.into_iter().rfind(is_own)?.name;
+    let path = format!("{name}/{LIST_PATH}");
+    let list = storage.read(&path).and_then(|bytes| FileList::decode(&bytes, &storage.locate(&path)));
+    Some((name, list.ok()?))
 }
 
 fn remove_drafts(target: &Path) -> io::Result<()> {
@@ -184,21 +226,34 @@ pub(super) struct Draft<'d> {
     /// Leaves the disk to clients between reads.
     pub pace: Pace,
     previous: Option<(PathBuf, FileList)>,
+    /// Only for a bucket.
+    upload: Option<Upload<'d>>,
     list: FileList,
     written: Written,
 }
 
-impl Draft<'_> {
+impl<'d> Draft<'d> {
+    fn new(node: &Node, dir: &'d Path, data_dir: &'d Path, target: &Path, second: i64) -> Draft<'d> {
+        let list = FileList::new(Kind::Backup, u128::from_be_bytes(node.manifest.node_id));
+        let written =
+            Written { dir: target.join(name_of(second)), second, copied_bytes: 0, linked_bytes: 0, missing_count: 0 };
+        Draft { dir, data_dir, pace: Pace::default(), previous: None, upload: None, list, written }
+    }
+
     fn fill(&mut self, node: &Node, remote: Option<&RemoteFiles>) -> Result<(), Error> {
         let dirs = node::cluster::files::COPIED_DIRS.map(|dir| self.dir.join(dir));
         dirs.iter().try_for_each(|dir| fs::create_dir_all(dir).at(dir))?;
         OWN_FILES.iter().try_for_each(|path| self.add_own_file(path))?;
         let (files, blobs) = node.copy_with_blobs().at(self.data_dir)?;
+        let copied_ms = node.clock.report().estimate().0;
         // After the journal, so that it names every feature in there, even during an upgrade.
         self.add_own_file(node::manifest::MANIFEST_PATH)?;
         let active = files.iter().filter_map(|file| segment_number(&file.path)).max();
-        let mut verified = BTreeSet::new();
+        let (mut verified, mut end) = (BTreeSet::new(), Position::ZERO);
         for file in files {
+            if let Some(number) = segment_number(&file.path) {
+                end = end.max(Position { segment: SegmentId(number), offset: file.bytes as u32 });
+            }
             let (from, to) = (self.data_dir.join(&file.path), self.dir.join(&file.path));
             let sealed = segment_number(&file.path).filter(|number| Some(*number) != active);
             if sealed.is_some() && self.link_previous(&file.path, &file.path, Some(file.bytes)) {
@@ -211,6 +266,9 @@ impl Draft<'_> {
             }
             self.add(&file.path, is_linked)?;
         }
+        if node.cluster.is_some() || self.upload.is_some() {
+            self.add_bytes(POSITION_PATH, &log::position_of_backup(node, self.dir, end, copied_ms)?)?;
+        }
         match remote {
             Some(remote) => pieces::collect(remote, self)?,
             None if node.blobs.store.is_placed() => {
@@ -220,8 +278,12 @@ impl Draft<'_> {
         }
         drop(blobs);
         dirs.iter().try_for_each(|dir| env::sync_dir(dir).map(drop).at(dir))?;
-        env::in_background(|| read_back(self.dir, &verified)).at(self.dir)??;
-        self.list.write(self.dir)
+        env::in_background(|| read_back(self.dir, &verified)).at(self.dir)?
+    }
+
+    /// Whether it has this file already.
+    pub fn has(&self, path: &str) -> bool {
+        self.list.files.contains_key(path)
     }
 
     /// Notes a blob file that the backup lacks.
@@ -232,20 +294,32 @@ impl Draft<'_> {
 
     /// Copies a small file of the data directory, if it exists.
     fn add_own_file(&mut self, path: &str) -> Result<(), Error> {
-        let (from, to) = (self.data_dir.join(path), self.dir.join(path));
-        let bytes = match fs::read(&from) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
-            read => read.at(&from)?,
-        };
-        write_file(&to, |file| file.write_all(&bytes)).at(&to)?;
-        self.list.files.insert(path.to_owned(), Checksum::of(&bytes));
+        let from = self.data_dir.join(path);
+        match fs::read(&from) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+            read => self.add_bytes(path, &read.at(&from)?),
+        }
+    }
+
+    fn add_bytes(&mut self, path: &str, bytes: &[u8]) -> Result<(), Error> {
+        let to = self.dir.join(path);
+        write_file(&to, |file| file.write_all(bytes)).at(&to)?;
+        self.list.files.insert(path.to_owned(), Checksum::of(bytes));
         Ok(())
     }
 
     /// Links the file `from` of the previous backup to `to`, if it is intact and has the expected length. Returns whether
     /// it did.
     pub fn link_previous(&mut self, from: &str, to: &str, expected_bytes: Option<u64>) -> bool {
-        let Some((dir, list)) = &self.previous else { return false };
+        let is_blob = to.starts_with(BLOBS_DIR);
+        if let Some(upload) = self.upload.as_mut().filter(|_| is_blob) {
+            let reused = upload.reuse(from, to, None);
+            self.list.files.extend(reused.map(|checksum| (to.to_owned(), checksum)));
+            return reused.is_some();
+        }
+        // The members of a cluster have the same blob files, but different segments.
+        let previous = self.previous.as_ref().filter(|(_, list)| is_blob || list.node == self.list.node);
+        let Some((dir, list)) = previous else { return false };
         let has_length = |checksum: &Checksum| expected_bytes.is_none_or(|bytes| bytes == checksum.bytes);
         let Some(checksum) = list.files.get(from).copied().filter(has_length) else { return false };
         let from = dir.join(from);
@@ -266,6 +340,10 @@ impl Draft<'_> {
         let checksum = Checksum::of_file(&self.dir.join(path), Some(&self.pace))?;
         self.list.files.insert(path.to_owned(), checksum);
         *(if is_linked { &mut self.written.linked_bytes } else { &mut self.written.copied_bytes }) += checksum.bytes;
+        if let Some(upload) = self.upload.as_mut().filter(|_| path.starts_with(BLOBS_DIR)) {
+            upload.add(self.dir, path, checksum)?;
+            super::remove_if_exists(&self.dir.join(path))?;
+        }
         Ok(())
     }
 }

@@ -233,6 +233,7 @@ fn persistence(ctx: &InfoContext<'_>, out: &mut String) {
     let (took, runs_for) = (seconds(node.checkpoint_took()), seconds(node.checkpoint_runs_for()));
     let segments = node.journal.segments();
     let load = |counter: &std::sync::atomic::AtomicU64| counter.load(std::sync::atomic::Ordering::Relaxed);
+    let (archive, backup) = (ctx.host.backups.archive.lock().clone(), ctx.host.backups.backup.lock().clone());
     fields! { out,
         "loading": 0,
         "async_loading": 0,
@@ -264,6 +265,14 @@ fn persistence(ctx: &InfoContext<'_>, out: &mut String) {
         "journal_merged_bytes": load(&node.counters.merged_bytes),
         "journal_replayed_records": node.recovered.records,
         "journal_replayed_bytes": node.recovered.bytes,
+        "archive_status": archive.state(),
+        "archive_until_time": archive.time,
+        "archive_failures": archive.failure_count,
+        "archive_last_error": archive.error.as_deref().unwrap_or_default(),
+        "backup_schedule_status": backup.state(),
+        "backup_last_time": backup.time,
+        "backup_failures": backup.failure_count,
+        "backup_last_error": backup.error.as_deref().unwrap_or_default(),
     }
 }
 

@@ -36,6 +36,7 @@ pub struct NodeMetrics {
     verifier: Arc<Verifier>,
     placer: Arc<Placer>,
     gossip: Arc<GossipState>,
+    backups: Arc<crate::backup::Status>,
 }
 
 impl NodeMetrics {
@@ -49,6 +50,7 @@ impl NodeMetrics {
             verifier: Arc::clone(&server.verifier),
             placer: Arc::clone(&server.placer),
             gossip: Arc::clone(&server.server_host().gossip),
+            backups: Arc::clone(server.backups()),
         }
     }
 
@@ -181,6 +183,12 @@ impl MetricsSource for NodeMetrics {
             Metric::BlobFilesDamaged => readings.number(self.node.blobs.store.aside_count() as f64),
             Metric::CheckpointTimestampSeconds => readings.number(node.checkpoint_finished().0 as f64 / 1000.0),
             Metric::MergedBytes => readings.number(counter(&counters.merged_bytes)),
+            Metric::ArchiveFailing => readings.number(f64::from(u8::from(self.backups.archive.lock().error.is_some()))),
+            Metric::ArchiveFailures => readings.number(self.backups.archive.lock().failure_count as f64),
+            Metric::ArchiveTimestampSeconds => readings.number(self.backups.archive.lock().time as f64),
+            Metric::BackupFailing => readings.number(f64::from(u8::from(self.backups.backup.lock().error.is_some()))),
+            Metric::BackupFailures => readings.number(self.backups.backup.lock().failure_count as f64),
+            Metric::BackupTimestampSeconds => readings.number(self.backups.backup.lock().time as f64),
             Metric::KeysSpilled => readings.number(self.sum(|partition| partition.spilled_count() as u64)),
             Metric::JournalLiveBytes => readings.number(self.sum(live_bytes)),
             Metric::JournalSyncs => readings.number(node.journal.sync_times().count() as f64),

@@ -124,7 +124,7 @@ fn stat(coordinator: &Coordinator) -> io::Result<NodeStat> {
 }
 
 fn read(store: &Store, id: PieceId, first_block: u64, block_count: u64) -> Result<Vec<u8>, ReadError> {
-    let (piece, mut blocks) = (store.open_here(id)?, Vec::new());
+    let (piece, mut blocks) = (store.open_retained(id)?, Vec::new());
     let end = first_block.saturating_add(block_count.min(READ_BLOCKS_MAX)).min(piece.block_count());
     if first_block < end {
         piece.read_blocks(first_block..end, &mut blocks, ReadMode::Wait)?;

@@ -165,7 +165,11 @@ impl RemotePiece {
     pub(crate) fn read_all(mut self, mut each: impl FnMut(&[u8]) -> io::Result<()>) -> Result<u64, ReadError> {
         let (runtime, mut offset) = (self.coordinator.runtime.clone(), 0);
         loop {
-            let blocks = runtime.block_on(self.read(offset / BLOCK_BYTES as u64..u64::MAX))?;
+            // In a task, which the shutdown cancels. A timer on this thread would panic then.
+            let read = runtime.spawn(async move { (self.read(offset / BLOCK_BYTES as u64..u64::MAX).await, self) });
+            let (blocks, piece) = runtime.block_on(read).map_err(io::Error::other)?;
+            let blocks = blocks?;
+            self = piece;
             each(&blocks)?;
             offset += blocks.len() as u64;
             if self.summary.0 <= offset || blocks.is_empty() {
@@ -197,7 +201,8 @@ impl RemoteFiles {
     pub(crate) fn hold(placer: &Placer) -> io::Result<RemoteFiles> {
         let coordinator = placer.coordinator()?;
         let (token, renewer) = (coordinator.node.random(), Arc::clone(&coordinator));
-        let last = coordinator.runtime.block_on(hold(Arc::clone(&coordinator), token, HOLD_SECONDS));
+        let held = coordinator.runtime.spawn(hold(Arc::clone(&coordinator), token, HOLD_SECONDS));
+        let last = coordinator.runtime.block_on(held).map_err(io::Error::other)?;
         let renewal = coordinator.runtime.spawn(async move {
             loop {
                 tokio::time::sleep(RENEW_INTERVAL).await;

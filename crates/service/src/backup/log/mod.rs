@@ -1,0 +1,248 @@
+//! The log archive: committed batches in immutable files. Clusters use it, and so does every server that archives in a bucket.
+//!
+//! ```text
+//! TARGET/2026-12-23T16-20-07Z/BACKUP_POSITION     where this backup ends; recovery from it goes on there
+//! TARGET/log/STREAM.TIME/START.log                a chunk: the batches after the position START
+//! TARGET/log/STREAM.TIME/blobs/START/ID           the blob files that these batches name
+//! TARGET/log/STREAM.TIME/TIP                      where the last chunk ends, and up to which time nothing follows
+//! ```
+//! The journals of members differ, so their segments cannot continue one another. Their committed entries are the same, so
+//! any member can continue the archive, and a backup of any member is a base for it (ADR 0040).
+//!
+//! | file | what it does |
+//! |---|---|
+//! | `chunk.rs` | the format of the files |
+//! | `reader.rs` | reads the committed batches of a running node |
+//! | `writer.rs` | archives them |
+//! | `restore.rs` | chooses a backup, and replays the archive into it |
+//! | `verify.rs` | `larder check` |
+//!
+//! Invariants:
+//! - A chunk is named after the end of the previous one, and is created only if it does not exist. So a *chain* of chunks has
+//!   no gap and no duplicate, even if two members write at once.
+//! - A chain that cannot be continued is left as it is. A new backup starts a new one.
+
+mod chunk;
+mod reader;
+pub mod restore;
+pub mod verify;
+mod writer;
+
+pub use reader::position_of_backup;
+pub use writer::LogArchive;
+
+use self::chunk::{Chunk, Head};
+use super::blob_archive::BLOBS_DIR;
+use super::error::{At, Error};
+use super::file_list::LIST_PATH;
+use super::storage::Storage;
+use super::time::{end_of, name_of, second_of};
+use super::{node_of, second_in_name};
+use node::Node;
+use std::path::Path;
+
+/// The file in a backup that says where it ends. Backups of a single node in a directory do not have it.
+pub const POSITION_PATH: &str = "BACKUP_POSITION";
+const LOG_DIR: &str = "log";
+const TIP_PATH: &str = "TIP";
+
+/// The ID of the history that a node belongs to: that of its cluster, or else its own.
+pub fn stream_of(node: &Node) -> u128 {
+    u128::from_be_bytes(node.cluster.as_ref().map_or(node.manifest.node_id, |cluster| cluster.members().cluster.0))
+}
+
+fn read_chunk(storage: &Storage, path: &str) -> Result<Chunk, Error> {
+    Chunk::decode(&storage.read(path)?, &storage.locate(path))
+}
+
+/// The head of a file, or `None` if the file is missing or damaged.
+fn read_head(storage: &Storage, path: &str) -> Result<Option<Head>, Error> {
+    match read_chunk(storage, path) {
+        Err(Error::Damaged(_)) => Ok(None),
+        read => read.map(|chunk| Some(chunk.head)),
+    }
+}
+
+/// A complete backup.
+#[derive(Clone, Debug)]
+pub struct Backup {
+    /// The name of its directory.
+    pub name: String,
+    /// The second in that name.
+    pub taken: i64,
+    /// The content of its position file, if it has a valid one.
+    pub head: Option<Head>,
+}
+
+impl Backup {
+    /// The backups in `storage`, oldest first.
+    pub fn all(storage: &Storage) -> Result<Vec<Backup>, Error> {
+        let mut backups = Vec::new();
+        for name in storage.list("")? {
+            let Some(taken) = second_of(&name) else { continue };
+            let is_complete = match storage {
+                Storage::Dir(dir) => dir.join(&name).is_dir(),
+                Storage::Bucket(_) => storage.exists(&format!("{name}/{LIST_PATH}"))?,
+            };
+            if is_complete {
+                backups.push(Backup { head: read_head(storage, &format!("{name}/{POSITION_PATH}"))?, name, taken });
+            }
+        }
+        backups.sort_by_key(|backup| backup.taken);
+        Ok(backups)
+    }
+
+    /// The backups of this node, or of any member of its cluster, oldest first.
+    pub fn own(storage: &Storage, node: &Node) -> Result<Vec<Backup>, Error> {
+        let (mut backups, stream) = (Backup::all(storage)?, stream_of(node));
+        backups.retain(|backup| match (backup.head, storage) {
+            (Some(head), _) => head.stream == stream,
+            (None, Storage::Dir(dir)) => node_of(&dir.join(&backup.name)) == Some(stream),
+            (None, Storage::Bucket(_)) => false,
+        });
+        Ok(backups)
+    }
+
+    /// Where it ends, if a log archive can continue it.
+    pub fn position(&self) -> Option<u64> {
+        self.head.map(|head| head.end.position).filter(|position| *position != 0)
+    }
+
+    /// The earliest time that it can recover: the end of the second in which its journal was copied.
+    pub fn first_ms(&self) -> i64 {
+        end_of(self.head.map_or(self.taken, |head| self.taken.max(head.until_ms.div_euclid(1000))))
+    }
+}
+
+/// A log archive without gaps.
+#[derive(Clone, Debug)]
+struct Chain {
+    /// Its directory, relative to the storage.
+    dir: String,
+    stream: u128,
+    /// The second of the backup that it began with.
+    begun: i64,
+    /// Where its chunks start, ascending.
+    starts: Vec<u64>,
+    /// Where and when it ends.
+    tip: Head,
+    /// Why its end is not known. `tip` is an earlier position then.
+    damage: Option<String>,
+}
+
+impl Chain {
+    fn new(stream: u128, begun: i64) -> Chain {
+        let dir = format!("{LOG_DIR}/{stream:032x}.{}", name_of(begun));
+        Chain { dir, stream, begun, starts: Vec::new(), tip: Head::default(), damage: None }
+    }
+
+    /// The chains in `storage`, oldest first. They are not loaded yet.
+    fn list(storage: &Storage) -> Result<Vec<Chain>, Error> {
+        let parse = |name: &String| {
+            let (stream, time) = name.split_once('.')?;
+            Some(Chain::new(u128::from_str_radix(stream, 16).ok()?, second_of(time)?))
+        };
+        let mut chains: Vec<Chain> = storage.list(LOG_DIR)?.iter().filter_map(parse).collect();
+        chains.sort_by_key(|chain| chain.begun);
+        Ok(chains)
+    }
+
+    /// The chains in `storage`, oldest first.
+    fn all(storage: &Storage) -> Result<Vec<Chain>, Error> {
+        Chain::list(storage)?.into_iter().map(|chain| chain.load(storage)).collect()
+    }
+
+    /// Finds its chunks and its end.
+    fn load(mut self, storage: &Storage) -> Result<Chain, Error> {
+        // Before the list, so that the list has every chunk up to the tip.
+        let tip = read_head(storage, &self.tip_path())?;
+        let start = |name: &String| u64::from_str_radix(name.strip_suffix(".log")?, 16).ok();
+        self.starts = storage.list(&self.dir)?.iter().filter_map(start).collect();
+        (self.tip, self.damage) = (tip.unwrap_or_default(), None);
+        // A writer may have stopped between a chunk and the tip, or a slow one may have written an old tip.
+        for start in self.starts.iter().rev().take_while(|start| self.tip.end.position <= **start) {
+            match read_chunk(storage, &self.chunk_path(*start)) {
+                Err(Error::Damaged(problem)) => self.damage = Some(problem),
+                read => return Ok(Chain { tip: read?.head, ..self.clone() }),
+            }
+        }
+        if tip.is_none() && self.damage.is_none() {
+            self.damage = Some(Error::damaged(&storage.locate(&self.tip_path()), "missing or damaged").to_string());
+        }
+        Ok(self)
+    }
+
+    fn tip_path(&self) -> String {
+        format!("{}/{TIP_PATH}", self.dir)
+    }
+
+    fn chunk_path(&self, start: u64) -> String {
+        format!("{}/{start:016x}.log", self.dir)
+    }
+
+    fn blobs_dir(&self, start: u64) -> String {
+        format!("{}/{BLOBS_DIR}/{start:016x}", self.dir)
+    }
+
+    /// Reads the chunk that starts at `start`.
+    fn chunk(&self, storage: &Storage, start: u64) -> Result<Chunk, Error> {
+        let path = self.chunk_path(start);
+        let chunk = read_chunk(storage, &path)?;
+        if chunk.head.stream != self.stream || chunk.head.start != start || chunk.head.end.position <= start {
+            return Err(Error::damaged(&storage.locate(&path), "the file belongs elsewhere"));
+        }
+        Ok(chunk)
+    }
+
+    /// The position of `backup`, if this chain continues it, or will when it has grown.
+    fn position_of(&self, backup: &Backup) -> Option<u64> {
+        let first = self.starts.first().copied().unwrap_or(self.tip.end.position);
+        let is_related = backup.head?.stream == self.stream && self.begun <= backup.taken;
+        backup.position().filter(|position| is_related && first <= *position)
+    }
+
+    /// Whether it has the batches after `backup`.
+    fn continues(&self, backup: &Backup) -> bool {
+        // A later backup may belong to another history, with the same positions.
+        let is_in_time = backup.taken * 1000 - 1 <= self.tip.until_ms;
+        is_in_time && self.position_of(backup).is_some_and(|position| position <= self.tip.end.position)
+    }
+}
+
+/// Whether a log archive next to the backup in `dir` continues it.
+pub fn continues(dir: &Path) -> Result<bool, Error> {
+    if !dir.join(POSITION_PATH).exists() {
+        return Ok(false);
+    }
+    let dir = dir.canonicalize().at(dir)?;
+    let Some(parent) = dir.parent().filter(|_| second_in_name(&dir).is_some()) else { return Ok(false) };
+    let storage = Storage::Dir(parent.to_owned());
+    let catalog = restore::Catalog::read(&storage)?;
+    Ok(catalog.backups.iter().any(|backup| dir.ends_with(&backup.name) && catalog.needs(backup)))
+}
+
+/// Removes the chunks and chains of `stream` that no recovery from the `kept` backups reads.
+pub fn remove_unneeded(storage: &Storage, stream: u128, kept: &[Backup]) -> Result<(), Error> {
+    let mut chains = Chain::list(storage)?;
+    chains.retain(|chain| chain.stream == stream);
+    // A backup whose position file is damaged is not among `kept`, and cannot be restored.
+    let Some(oldest) = kept.first() else { return Ok(()) };
+    for (index, chain) in chains.iter().enumerate() {
+        if chains.get(index + 1).is_some_and(|next| next.begun <= oldest.taken) {
+            storage.remove_all(&chain.dir)?;
+            continue;
+        }
+        let chain = chain.clone().load(storage)?;
+        let Some(needed) = kept.iter().filter_map(|backup| chain.position_of(backup)).min() else { continue };
+        for pair in chain.starts.windows(2).take_while(|pair| pair[1] <= needed) {
+            storage.remove_all(&chain.blobs_dir(pair[0]))?;
+            storage.remove(&chain.chunk_path(pair[0]))?;
+        }
+        // A writer that was killed has left these.
+        let start = |name: &String| u64::from_str_radix(name.strip_suffix(".tmp")?.split_once('.')?.0, 16).ok();
+        for name in storage.list(&chain.dir)?.iter().filter(|name| start(name).is_some_and(|start| start < needed)) {
+            storage.remove(&format!("{}/{name}", chain.dir))?;
+        }
+    }
+    Ok(())
+}

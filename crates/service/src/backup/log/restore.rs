@@ -1,0 +1,340 @@
+//! Point-in-time recovery from a log archive, and every restore from a bucket.
+//!
+//! ```text
+//! copy the backup ─► append the batches up to the target ─► add their blob files ─► verify, as every restore does
+//! ```
+//! In the backup of a member, the batches become new entries after its last one. Changes of the membership are left out,
+//! because the result is the only member of a new cluster.
+
+use super::chunk::{Batch, Head};
+use super::{Backup, Chain, POSITION_PATH};
+use crate::backup::blob_archive::{self, Named};
+use crate::backup::catalog::{describe_ranges, entries_of};
+use crate::backup::checksum::Checksum;
+use crate::backup::destination::Destination;
+use crate::backup::error::{At, Error};
+use crate::backup::file_list::{FileList, LIST_PATH};
+use crate::backup::restore::{Expected, Restored, copy_backup, finish};
+use crate::backup::storage::Storage;
+use crate::backup::time::{Until, name_of};
+use crate::backup::{decode_manifest, read_manifest, write_atomically};
+use base::{PieceId, TimeMs};
+use env::{Entropy, RealClock, RealEntropy};
+use journal::{JOURNAL_DIR, Journal, Options, Position, Record, RecordHead, Reserve, SegmentId, SyncMode};
+use node::OpenError;
+use node::manifest::{Features, MANIFEST_PATH, Manifest};
+use replication::{Append, FEATURES_PATH, LogEnd, decode_features, encode_features};
+use std::collections::BTreeMap;
+use std::fs;
+use std::ops::Range;
+use std::path::Path;
+use std::sync::Arc;
+
+/// A new entry ends after so many bytes, so that it fits into a frame for members that join later.
+const ENTRY_BYTES_MAX: usize = 1 << 20;
+const EXPECTED: Expected = Expected { may_be_torn: false, may_lack_blobs: true };
+
+/// The backups and log archives in a storage.
+pub struct Catalog<'s> {
+    pub(super) storage: &'s Storage,
+    /// The backups, oldest first.
+    pub backups: Vec<Backup>,
+    pub(super) chains: Vec<Chain>,
+}
+
+impl<'s> Catalog<'s> {
+    /// Reads the positions of all backups, and the ends of all archives.
+    pub fn read(storage: &'s Storage) -> Result<Catalog<'s>, Error> {
+        Ok(Catalog { storage, backups: Backup::all(storage)?, chains: Chain::all(storage)? })
+    }
+
+    /// The chain that continues `backup` furthest.
+    fn chain_of(&self, backup: &Backup) -> Option<&Chain> {
+        self.chains.iter().filter(|chain| chain.continues(backup)).max_by_key(|chain| chain.tip.until_ms)
+    }
+
+    /// The newest chain of the server or cluster that wrote `backup`.
+    fn newest_chain(&self, backup: &Backup) -> Option<&Chain> {
+        self.chains.iter().rfind(|chain| backup.head.is_some_and(|head| head.stream == chain.stream))
+    }
+
+    /// The last time that can be recovered from `backup`. Without a later archive, the backup stands for its second.
+    fn last_ms(&self, backup: &Backup) -> i64 {
+        backup.first_ms().max(self.chain_of(backup).map_or(i64::MIN, |chain| chain.tip.until_ms))
+    }
+
+    /// The first and the last second that each backup can recover. In a directory, only backups with a log archive count.
+    pub fn ranges(&self) -> Vec<(i64, i64)> {
+        let range = |backup| (Backup::first_ms(backup) / 1000, (self.last_ms(backup) + 1) / 1000 - 1);
+        self.backups.iter().filter(|backup| self.is_in_charge_of(backup)).map(range).collect()
+    }
+
+    fn is_in_charge_of(&self, backup: &Backup) -> bool {
+        matches!(self.storage, Storage::Bucket(_)) || self.newest_chain(backup).is_some()
+    }
+
+    /// The newest second that an archive has completely, if it continues `backup` with further writes or records.
+    pub fn reach_beyond(&self, backup: &Backup) -> Option<i64> {
+        let chain = self.chain_of(backup).filter(|chain| backup.position() < Some(chain.tip.end.position))?;
+        Some(backup.taken.max((chain.tip.until_ms + 1) / 1000 - 1))
+    }
+
+    /// Whether an archive continues `backup`, or will when it has grown.
+    pub fn needs(&self, backup: &Backup) -> bool {
+        self.chains.iter().any(|chain| chain.position_of(backup).is_some())
+    }
+
+    /// Point-in-time recovery. Returns `None`, and does nothing, if it is not for a log archive to recover that time.
+    pub fn recover(&self, until: Until, data_dir: &Path) -> Result<Option<Restored>, Error> {
+        let Until::Millisecond(time_ms) = until else { return self.recover_latest(data_dir) };
+        let covers = |base: &&Backup| (base.first_ms()..=self.last_ms(base)).contains(&time_ms);
+        let candidates = || self.backups.iter().rev().filter(|base| self.is_in_charge_of(base)).filter(covers);
+        let is_complete = |base: &&Backup| self.chain_of(base).is_some_and(|chain| time_ms <= chain.tip.until_ms);
+        let Some(base) = candidates().find(is_complete).or_else(|| candidates().next()) else {
+            let damage = self.chains.last().and_then(|chain| chain.damage.clone());
+            return damage.map_or(Ok(None), |damage| Err(Error::Damaged(damage)));
+        };
+        self.recover_from(base, TimeMs(time_ms), format!("as the server was at {until}"), data_dir).map(Some)
+    }
+
+    fn recover_latest(&self, data_dir: &Path) -> Result<Option<Restored>, Error> {
+        let Some(newest) = self.backups.last() else { return Ok(None) };
+        if newest.head.is_none() && self.storage.exists(&format!("{}/{POSITION_PATH}", newest.name))? {
+            super::read_chunk(self.storage, &format!("{}/{POSITION_PATH}", newest.name))?;
+        }
+        if !self.is_in_charge_of(newest) {
+            return Ok(None);
+        }
+        let chain = self.newest_chain(newest);
+        chain.and_then(|chain| chain.damage.clone()).map_or(Ok(()), |damage| Err(Error::Damaged(damage)))?;
+        // The newest backup may be that of a follower that was behind.
+        let reaches_tip = |base: &&Backup| {
+            chain.is_some_and(|chain| chain.continues(base) || chain.position_of(base) >= Some(chain.tip.end.position))
+        };
+        let found = self.backups.iter().rev().find(reaches_tip);
+        let base = found.unwrap_or(newest);
+        let last_ms = self.last_ms(base);
+        let second = name_of((last_ms + 1) / 1000 - 1);
+        let is_further = |other: &&Chain| Some(other.stream) != base.head.map(|head| head.stream);
+        if let Some(other) = self.chains.iter().filter(is_further).find(|other| last_ms < other.tip.until_ms) {
+            return Err(Error::Refused(format!(
+                "the newest backup is {}, but {} is of another server and reaches further. To restore that server, use \
+                 `--until {}`. To restore the server of the newest backup, use `--until {second}`",
+                self.storage.locate(&base.name).display(),
+                self.storage.locate(&other.dir).display(),
+                name_of((other.tip.until_ms + 1) / 1000 - 1),
+            )));
+        }
+        let state = format!("as the server was at the end of its archive, {second}");
+        let mut restored = self.recover_from(base, TimeMs(i64::MAX), state, data_dir)?;
+        if found.is_none() {
+            let dir = self.storage.locate(&base.name);
+            restored.gaps.push(format!("no archive continues {}, so later writes are missing", dir.display()));
+        }
+        Ok(Some(restored))
+    }
+
+    fn recover_from(&self, base: &Backup, time: TimeMs, state: String, data_dir: &Path) -> Result<Restored, Error> {
+        let mut restored = Restored { state, ..Restored::default() };
+        let (mut destination, mut manifest) = fetch_backup(self.storage, &base.name, data_dir, &mut restored)?;
+        if let (Some(chain), Some(head)) = (self.chain_of(base), base.head) {
+            let is_member = manifest.features.has(Features::CLUSTER);
+            let mut replay = Replay { storage: self.storage, chain, is_member, found: Found::default() };
+            let appended = replay.append(head, time, &destination);
+            // A failed restore removes the new segments, too.
+            for segment in entries_of(&destination.dir.join(JOURNAL_DIR))? {
+                destination.add_file(Path::new(JOURNAL_DIR).join(segment.file_name().unwrap_or_default()))?;
+            }
+            appended?;
+            replay.add_blobs(&mut destination, &mut restored)?;
+            let features = Features::from_bits(replay.found.features);
+            manifest.features = manifest.features.with(features);
+            if is_member {
+                enable(features, &mut destination)?;
+            }
+        }
+        let mut streams: Vec<u128> = self.chains.iter().map(|chain| chain.stream).collect();
+        streams.retain(|stream| base.head.is_some_and(|head| head.stream != *stream));
+        if !streams.is_empty() {
+            let (root, name) = (self.storage.root().display(), &base.name);
+            restored
+                .notices
+                .push(format!("{root} has the histories of several servers; this is that of the backup {name}"));
+        }
+        finish(destination, manifest, self.storage.root(), EXPECTED, restored)
+    }
+
+    /// The error for a time that cannot be recovered. `other_ranges` can be recovered without a log archive.
+    pub fn refusal(&self, until: Until, other_ranges: Vec<(i64, i64)>) -> Error {
+        let ranges = describe_ranges([self.ranges(), other_ranges].concat());
+        Error::Refused(format!("{} cannot recover {until}; {ranges}", self.storage.root().display()))
+    }
+}
+
+/// Restores the backup `name` in a bucket, without later writes. An empty name is the bucket's prefix itself.
+pub fn restore_alone(storage: &Storage, name: &str, data_dir: &Path) -> Result<Restored, Error> {
+    let source = if name.is_empty() { storage.root().to_owned() } else { storage.locate(name) };
+    let mut restored = Restored { state: format!("as {} was", source.display()), ..Restored::default() };
+    let (destination, manifest) = fetch_backup(storage, name, data_dir, &mut restored)?;
+    finish(destination, manifest, &source, EXPECTED, restored)
+}
+
+/// Copies all files of a backup but its manifest, which it returns.
+fn fetch_backup(
+    storage: &Storage,
+    name: &str,
+    data_dir: &Path,
+    restored: &mut Restored,
+) -> Result<(Destination, Manifest), Error> {
+    if let Storage::Dir(dir) = storage {
+        return Ok((copy_backup(&dir.join(name), data_dir, restored)?.0, read_manifest(&dir.join(name))?));
+    }
+    let in_backup = |path: &str| if name.is_empty() { path.to_owned() } else { format!("{name}/{path}") };
+    let list = FileList::decode(&storage.read(&in_backup(LIST_PATH))?, &storage.locate(&in_backup(LIST_PATH)))?;
+    let manifest =
+        decode_manifest(&storage.read(&in_backup(MANIFEST_PATH))?, &storage.locate(&in_backup(MANIFEST_PATH)))?;
+    let mut destination = Destination::create(data_dir)?;
+    // The journal goes first: it keeps a server from taking an interrupted restore for a new directory.
+    for (path, checksum) in list.files.iter().rev().filter(|(path, _)| *path != MANIFEST_PATH && *path != POSITION_PATH)
+    {
+        let (from, to) = (in_backup(path), destination.add_file(path)?);
+        storage.download(&from, &to)?;
+        if Checksum::of_file(&to, None)? != *checksum {
+            return Err(Error::damaged(&storage.locate(&from), "checksum mismatch"));
+        }
+    }
+    Ok((destination, manifest))
+}
+
+/// Enables the negotiated ones among `features` in a member's directory: the archive has no entries that do so.
+fn enable(features: Features, destination: &mut Destination) -> Result<(), Error> {
+    let bits = features.bits() & Features::NEGOTIATED.bits();
+    if bits == 0 {
+        return Ok(());
+    }
+    let before = fs::read(destination.add_file(FEATURES_PATH)?).ok().and_then(|bytes| decode_features(&bytes).ok());
+    write_atomically(&destination.dir, FEATURES_PATH, &encode_features(bits | before.unwrap_or(0)))
+}
+
+/// What the replayed batches need.
+#[derive(Default)]
+struct Found {
+    named: Named,
+    /// The start of the chunk that named each blob file.
+    chunks: BTreeMap<PieceId, u64>,
+    features: u16,
+}
+
+/// Continues a copy of a backup with the batches of a chain.
+struct Replay<'r> {
+    storage: &'r Storage,
+    chain: &'r Chain,
+    is_member: bool,
+    found: Found,
+}
+
+impl Replay<'_> {
+    /// Appends the batches after `base`, up to the first one that is later than `time`.
+    fn append(&mut self, base: Head, time: TimeMs, destination: &Destination) -> Result<(), Error> {
+        let (chain, after) = (self.chain, base.end.position);
+        if chain.tip.end.position <= after {
+            return Ok(());
+        }
+        let log_end = self.is_member.then_some(LogEnd { index: after, term: base.end.check });
+        let mut out = Appender::open(destination, log_end)?;
+        let mut start = chain.starts.iter().copied().rfind(|start| *start <= after).unwrap_or(after);
+        // A chunk is read only if it can have a batch up to `time`, so later damage does not matter.
+        'chunks: while start < chain.tip.end.position {
+            let chunk = chain.chunk(self.storage, start)?;
+            self.found.features |= chunk.head.features().bits();
+            for batch in chunk.batches().filter(|batch| after < batch.position) {
+                if time < batch.head.time {
+                    break 'chunks;
+                }
+                out.push(&batch).map_err(OpenError::from)?;
+                let mut named = Named::default();
+                named.note(&batch.head, batch.body);
+                self.found.chunks.extend(named.kept.iter().map(|id| (*id, start)));
+                self.found.named.kept.extend(named.kept);
+                self.found.named.dropped.extend(named.dropped);
+            }
+            if time.0 <= chunk.head.until_ms && after <= chunk.head.end.position {
+                break;
+            }
+            start = chunk.head.end.position;
+        }
+        Ok(out.close().map_err(OpenError::from)?)
+    }
+
+    fn add_blobs(&self, destination: &mut Destination, restored: &mut Restored) -> Result<(), Error> {
+        for id in self.found.named.missing_in(&destination.dir) {
+            let [home, ..] = blobs::places(id);
+            let (from, to) =
+                (format!("{}/{id}", self.chain.blobs_dir(self.found.chunks[&id])), destination.add_file(home)?);
+            self.storage.download(&from, &to)?;
+            if 0 < fs::metadata(&to).at(&to)?.len() {
+                blob_archive::verify(id, &to, &self.storage.locate(&from))?;
+                continue;
+            }
+            fs::remove_file(&to).at(&to)?;
+            // For a single node, the final check names the blob.
+            if self.is_member {
+                restored.lost_blobs.push(format!("the blob file {id} was lost before it could be archived"));
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Appends batches to the journal of a directory that no server uses.
+struct Appender {
+    journal: Arc<Journal>,
+    /// For a member: the end of its log.
+    log_end: Option<LogEnd>,
+    /// The batches that are in no entry yet, and their size.
+    open: Option<Range<Position>>,
+    open_bytes: usize,
+}
+
+impl Appender {
+    fn open(destination: &Destination, log_end: Option<LogEnd>) -> Result<Appender, Error> {
+        let dir = &destination.dir;
+        let options = Options {
+            segment_bytes: journal::SEGMENT_BYTES_DEFAULT,
+            sync: SyncMode::Os,
+            salt: RealEntropy.random_u64().at(dir)?,
+            clock: Arc::new(RealClock::default()),
+            // The call that fails returns the error, too.
+            fatal: Box::new(|_| {}),
+        };
+        let last = crate::backup::catalog::segments_in(dir)?.pop();
+        let start = last.map(|number| Position { segment: SegmentId(number), offset: journal::HEADER_BYTES });
+        let mut skip = |_: Position, _: &Record<'_>| -> Result<(), journal::BoxError> { Ok(()) };
+        let opened = Journal::open(Arc::clone(&destination.disk), options, start, &mut skip);
+        Ok(Appender { journal: opened.map_err(OpenError::from)?.0, log_end, open: None, open_bytes: 0 })
+    }
+
+    fn push(&mut self, batch: &Batch<'_>) -> Result<(), journal::Error> {
+        let head = RecordHead { term: self.log_end.map_or(0, |end| end.term), ..batch.head };
+        let appended = self.journal.append(&head, batch.body, Reserve::Use)?;
+        self.open.get_or_insert(appended.start..appended.end).end = appended.end;
+        self.open_bytes += journal::record_bytes(batch.body.len() as u32) as usize;
+        if ENTRY_BYTES_MAX <= self.open_bytes { self.end_entry() } else { Ok(()) }
+    }
+
+    fn end_entry(&mut self) -> Result<(), journal::Error> {
+        self.open_bytes = 0;
+        if let (Some(end), Some(batches)) = (&mut self.log_end, self.open.take()) {
+            // The time of an entry would only raise the clock of the restored server.
+            Append::recovered(*end, batches).write(&self.journal, TimeMs(0))?;
+            end.index += 1;
+        }
+        Ok(())
+    }
+
+    fn close(mut self) -> Result<(), journal::Error> {
+        self.end_entry()?;
+        self.journal.sync()?;
+        self.journal.close()
+    }
+}

@@ -1,0 +1,88 @@
+//! Uploads the files of a backup. In the bucket, it has the same layout as in a directory.
+//!
+//! ```text
+//! label, which reserves the name ─► files ─► file list, which completes the backup
+//! ```
+//! Files that the previous backup has are copied within the bucket. So only new data is sent, and removing one backup harms
+//! no other.
+
+use super::Bucket;
+use crate::backup::checksum::Checksum;
+use crate::backup::error::{At, Error};
+use crate::backup::file_list::{FileList, LABEL, LABEL_PATH, LIST_PATH};
+use std::collections::BTreeSet;
+use std::io;
+use std::path::Path;
+
+/// A backup that is being uploaded. Dropping it before [`Upload::finish`] removes its objects.
+pub struct Upload<'b> {
+    bucket: &'b Bucket,
+    name: String,
+    /// The name and the file list of the previous backup.
+    previous: Option<(String, FileList)>,
+    stored: BTreeSet<String>,
+    is_finished: bool,
+    /// Bytes that were sent.
+    pub sent_bytes: u64,
+    /// Bytes that were copied from the previous backup.
+    pub reused_bytes: u64,
+}
+
+impl<'b> Upload<'b> {
+    /// Reserves `name`. Returns `None` if another backup has it.
+    pub fn begin(
+        bucket: &'b Bucket,
+        name: String,
+        previous: Option<(String, FileList)>,
+    ) -> Result<Option<Upload<'b>>, Error> {
+        match bucket.put(&format!("{name}/{LABEL_PATH}"), LABEL.into(), false) {
+            Err(error) if error.kind() == io::ErrorKind::AlreadyExists => return Ok(None),
+            reserved => reserved.at(&bucket.url)?,
+        }
+        let stored = BTreeSet::new();
+        Ok(Some(Upload { bucket, name, previous, stored, is_finished: false, sent_bytes: 0, reused_bytes: 0 }))
+    }
+
+    /// Copies the file `from` of the previous backup to `to`, if it has the `expected` checksum. Returns its checksum then.
+    pub fn reuse(&mut self, from: &str, to: &str, expected: Option<Checksum>) -> Option<Checksum> {
+        let (previous, list) = self.previous.as_ref()?;
+        let checksum = *list.files.get(from).filter(|found| expected.is_none_or(|expected| expected == **found))?;
+        self.bucket.copy(&format!("{previous}/{from}"), &format!("{}/{to}", self.name)).ok()?;
+        self.stored.insert(to.to_owned());
+        self.reused_bytes += checksum.bytes;
+        Some(checksum)
+    }
+
+    /// Stores the file `path` of the local directory `dir`, unless it is stored already.
+    pub fn add(&mut self, dir: &Path, path: &str, checksum: Checksum) -> Result<(), Error> {
+        if !self.stored.contains(path) && self.reuse(path, path, Some(checksum)).is_none() {
+            let to = format!("{}/{path}", self.name);
+            self.bucket.put_file(&to, &dir.join(path)).at(&self.bucket.url.join(&to))?;
+            self.stored.insert(path.to_owned());
+            self.sent_bytes += checksum.bytes;
+        }
+        Ok(())
+    }
+
+    /// Stores the remaining files of `list`, and then the list itself.
+    pub fn finish(&mut self, dir: &Path, list: &FileList) -> Result<(), Error> {
+        list.files.iter().try_for_each(|(path, checksum)| self.add(dir, path, *checksum))?;
+        let (to, url) = (format!("{}/{LIST_PATH}", self.name), &self.bucket.url);
+        // Retention may have taken this for an interrupted upload.
+        if !self.bucket.exists(&format!("{}/{LABEL_PATH}", self.name)).at(url)? {
+            return Err(Error::Refused(format!("{} was removed during its upload", url.join(&self.name).display())));
+        }
+        // Even a request that fails may have completed the backup.
+        self.is_finished = true;
+        self.bucket.put(&to, list.encode().into_bytes(), true).at(&url.join(&to))
+    }
+}
+
+impl Drop for Upload<'_> {
+    fn drop(&mut self) {
+        if !self.is_finished {
+            // Retention removes what is left.
+            let _ = self.bucket.remove_all(&self.name);
+        }
+    }
+}

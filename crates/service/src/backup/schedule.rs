@@ -1,0 +1,175 @@
+//! Scheduled backups, and their retention.
+//!
+//! The next backup is due at the first time of the schedule after the newest backup. So there is no state besides the backups:
+//! a run that was missed is made up for, and a new leader neither repeats nor skips one.
+//!
+//! Invariants: backups are removed only after a complete new one was written, and only those of this server or cluster. An
+//! archive is shortened only after the backups that needed it are gone.
+
+use super::error::{At, Error};
+use super::file_list::{LABEL_PATH, LIST_PATH};
+use super::jobs::POLL_INTERVAL;
+use super::log::{self, Backup};
+use super::storage::Storage;
+use super::time::{end_of, name_of, second_of};
+use super::{DRAFT, write};
+use crate::Server;
+use config::{SettingId, Settings};
+use croner::Cron;
+use croner::parser::{CronParser, Seconds};
+use jiff::Timestamp;
+use jiff::tz::TimeZone;
+use std::path::PathBuf;
+use std::sync::mpsc::{Receiver, RecvTimeoutError};
+
+/// The longest time until the next attempt after a backup has failed.
+const RETRY_SECONDS: i64 = 60;
+const SECONDS_PER_DAY: i64 = 86_400;
+
+/// When and where backups are written.
+pub struct Schedule {
+    cron: Cron,
+    storage: Storage,
+    /// The journal is archived in the same place. The archiver writes the first backup then.
+    has_archive: bool,
+}
+
+impl Schedule {
+    /// Reads the settings. Returns `None` if there is no schedule.
+    pub fn new(settings: &Settings) -> Result<Option<Schedule>, Error> {
+        let line = settings.text(const { SettingId::of("backup-schedule") });
+        let dir = settings.text(const { SettingId::of("backup-dir") });
+        if line.is_empty() {
+            let refused = Error::Refused("`backup-dir` needs `backup-schedule`".to_owned());
+            return if dir.is_empty() { Ok(None) } else { Err(refused) };
+        }
+        let invalid = |why: String| Error::Refused(format!("`backup-schedule` must be a cron expression: {why}"));
+        let parser = CronParser::builder().seconds(Seconds::Optional).build();
+        let cron = parser.parse(&line).map_err(|error| invalid(error.to_string()))?;
+        let location = if dir.is_empty() { settings.archive() } else { PathBuf::from(dir) };
+        if location.as_os_str().is_empty() {
+            return Err(Error::Refused("`backup-schedule` needs `backup-dir` or `archive`".to_owned()));
+        }
+        write::ensure_outside(&settings.data_dir(), &location)?;
+        let has_archive = location == settings.archive();
+        let schedule = Schedule { cron, storage: Storage::open(&location, settings)?, has_archive };
+        if schedule.next_after(Timestamp::now().as_second()) == i64::MAX {
+            return Err(invalid("this one matches no future time".to_owned()));
+        }
+        Ok(Some(schedule))
+    }
+
+    /// The first second of the schedule after `second`, or `i64::MAX`.
+    fn next_after(&self, second: i64) -> i64 {
+        let Ok(after) = Timestamp::from_second(second) else { return i64::MAX };
+        let next = self.cron.find_next_occurrence(&after.to_zoned_datetime(TimeZone::UTC), false);
+        next.map_or(i64::MAX, |next| next.timestamp().as_second())
+    }
+
+    /// Writes backups until `stop` disconnects. In a cluster, only the leader does.
+    pub fn run(&self, server: &Server, stop: &Receiver<()>) {
+        let (status, mut due) = (&server.backups().backup, i64::MIN);
+        let now = || server.now().0.div_euclid(1000);
+        while stop.recv_timeout(POLL_INTERVAL) == Err(RecvTimeoutError::Timeout) {
+            if server.must_forward() {
+                // The leader reports on the backups.
+                status.lock().error = None;
+                due = i64::MIN;
+            } else if due <= now() {
+                let done = self.write_if_due(server, now());
+                status.lock().note(&done);
+                due = match done {
+                    Ok(newest) => newest.map_or(now() + 1, |newest| self.next_after(newest)),
+                    Err(error) => {
+                        tracing::error!(%error, "the scheduled backup has failed");
+                        self.next_after(now()).min(now() + RETRY_SECONDS)
+                    }
+                };
+            }
+        }
+    }
+
+    /// Returns the second of the newest backup.
+    fn write_if_due(&self, server: &Server, now: i64) -> Result<Option<i64>, Error> {
+        let newest = Backup::own(&self.storage, &server.node)?.pop().map(|backup| backup.taken);
+        if newest.map_or(self.has_archive, |newest| now < self.next_after(newest)) {
+            return Ok(newest);
+        }
+        let written = write::write_to(server, &self.storage)?;
+        if 0 < written.missing_count {
+            let (dir, count) = (written.dir.display(), written.missing_count);
+            return Err(Error::Refused(format!("{dir} lacks {count} blob files, so no older backup was removed")));
+        }
+        tracing::info!(backup = %written.dir.display(), "wrote a scheduled backup");
+        self.remove_expired(server, server.now().0.div_euclid(1000))?;
+        Ok(Some(written.second))
+    }
+
+    fn remove_expired(&self, server: &Server, now: i64) -> Result<(), Error> {
+        let (storage, settings) = (&self.storage, &server.settings);
+        let _lock = if let Storage::Dir(dir) = storage { Some(write::lock(dir)?) } else { None };
+        let backups = Backup::own(storage, &server.node)?;
+        let count = settings.number(const { SettingId::of("backup-keep") }) as usize;
+        let days = settings.number(const { SettingId::of("backup-keep-days") });
+        let (expired, kept) = backups.split_at(expired_count(&backups, count, now - days * SECONDS_PER_DAY));
+        for backup in expired {
+            self.remove(&backup.name)?;
+            tracing::info!(backup = %storage.locate(&backup.name).display(), "removed an expired backup");
+        }
+        if let (Storage::Bucket(_), Some(oldest)) = (storage, kept.first()) {
+            // Interrupted uploads, and backups whose removal was interrupted.
+            for name in storage.list("")?.into_iter().filter(|name| is_before(name, oldest.taken)) {
+                if !storage.exists(&format!("{name}/{LIST_PATH}"))?
+                    && storage.exists(&format!("{name}/{LABEL_PATH}"))?
+                {
+                    self.remove(&name)?;
+                }
+            }
+        }
+        log::remove_unneeded(storage, log::stream_of(&server.node), kept)
+    }
+
+    /// Removes a backup. Its first step makes it no backup, so that an interruption leaves no damaged one.
+    fn remove(&self, name: &str) -> Result<(), Error> {
+        let storage = &self.storage;
+        if let Storage::Dir(dir) = storage {
+            let draft = format!("{name}{DRAFT}");
+            std::fs::rename(dir.join(name), dir.join(&draft)).and_then(|()| env::sync_dir(dir)).at(&dir.join(name))?;
+            return storage.remove_all(&draft);
+        }
+        storage.remove(&format!("{name}/{LIST_PATH}"))?;
+        storage.remove_all(name)
+    }
+}
+
+fn is_before(name: &str, limit: i64) -> bool {
+    second_of(name).is_some_and(|second| second < limit && name_of(second) == name)
+}
+
+/// How many of the `backups`, oldest first, may go. The last `count` stay, and those that recover the times from `since` on.
+fn expired_count(backups: &[Backup], count: usize, since: i64) -> usize {
+    if count == 0 {
+        return 0;
+    }
+    // Point-in-time recovery cannot start from a backup whose position is not known.
+    let is_base = |backup: &Backup| backup.head.is_none() || backup.position().is_some();
+    let needed = backups.iter().rposition(|backup| is_base(backup) && backup.first_ms() <= end_of(since));
+    backups.len().saturating_sub(count).min(needed.unwrap_or(0))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn retention_keeps_the_count_and_the_base_of_the_window() {
+        let backups = [10, 20, 30, 40].map(|taken| Backup { name: name_of(taken), taken, head: None });
+        assert_eq!(expired_count(&backups, 0, 50), 0);
+        assert_eq!(expired_count(&backups, 1, 50), 3);
+        assert_eq!(expired_count(&backups, 3, 50), 1);
+        assert_eq!(expired_count(&backups, 9, 50), 0);
+        assert_eq!(expired_count(&backups, 1, 29), 1);
+        assert_eq!(expired_count(&backups, 1, 30), 2);
+        assert_eq!(expired_count(&backups, 1, 5), 0);
+    }
+}

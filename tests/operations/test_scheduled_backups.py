@@ -1,0 +1,93 @@
+"""`--backup-schedule` and the retention of backups."""
+
+import pytest
+
+from tests.harness import ServerDied, run_larder, wait_until
+from tests.operations.backups import SMALL, backups_in, take_backup, write_keys
+from tests.operations.recovery import EVERY_SECOND, Target, assert_blobs, delete, metric, only_blob_file, put, restored
+
+
+@pytest.fixture
+def target(tmp_path):
+    return Target(tmp_path)
+
+
+def wait_until_replaced(target):
+    """Waits until retention has removed all backups that exist or are being written now."""
+    present = {path.name.removesuffix(".part") for path in wait_until(lambda: list(target.glob("2*")), "a backup")}
+    wait_until(lambda: max(present) < backups_in(target)[0].name, "the backups are removed", ignore=IndexError)
+
+
+@pytest.mark.parametrize("is_cluster", [False, True])
+def test_retention_keeps_what_the_remaining_backups_need(start_server, start_cluster, target, is_cluster):
+    flags = (SMALL, *EVERY_SECOND, "--backup-keep 2 --archive-interval 1 --archive", target.dir)
+    server = start_cluster(*flags, size=1).leader() if is_cluster else start_server(*flags, http=True)
+    put(server, "old")
+    file = only_blob_file(server)
+    put(server, "kept")
+    delete(server, "old")
+    write_keys(server, "key", 150)
+
+    def is_removed():
+        # An archive keeps its last chunk.
+        assert server.call("INCR", "counter")
+        return not list(target.dir.rglob(file)) and not list(target.dir.glob("archive/*/journal/00000001.seg"))
+
+    wait_until_replaced(target.dir)
+    wait_until(is_removed, "the deleted blob has left the backups and the archive", ignore=OSError)
+    put(server, "new")
+    assert server.stop() == 0
+    backups = backups_in(target.dir)
+    # The server may have stopped between a backup and its retention.
+    assert len(backups) in (2, 3)
+    assert run_larder("check", "--data-dir", target.dir).returncode == 0
+    for backup in backups[1:]:
+        backup.rename(backup.with_suffix(".hidden"))
+    with restored(target.dir, "--until", "latest") as copy:
+        assert_blobs(copy, {"kept": "kept", "new": "new"})
+        assert copy.call("DBSIZE") == 151
+
+
+def test_retention_spares_other_servers_and_the_recovery_window(start_server, target):
+    foreign = take_backup(start_server(SMALL), target.dir)
+    server = start_server(SMALL, *EVERY_SECOND, "--backup-keep 1 --backup-keep-days 1 --backup-dir", target.dir)
+    wait_until(lambda: len(backups_in(target.dir)) >= 4, "three scheduled backups")
+    own = backups_in(target.dir)[1:]
+    assert server.call("CONFIG", "SET", "backup-keep-days", 0) == b"OK"
+    wait_until(lambda: not any(backup.exists() for backup in own), "the backups are removed")
+    assert foreign.exists()
+
+
+def test_a_failing_backup_is_visible_and_removes_nothing(start_server, target):
+    server = start_server(SMALL, *EVERY_SECOND, "--backup-keep 1 --backup-dir", target.link, admin=True)
+    wait_until(lambda: metric(server, "backup_timestamp_seconds") > 0, "the first backup")
+    target.fail()
+    wait_until(lambda: server.info("persistence")["backup_schedule_status"] == "err", "INFO shows the failure")
+    assert metric(server, "backup_failing") == 1 <= metric(server, "backup_failures_total")
+    wait_until(lambda: "the scheduled backup has failed" in server.log(), "the log shows the failure")
+    assert backups_in(target.dir)
+    target.repair()
+    wait_until(lambda: server.info("persistence")["backup_schedule_status"] == "ok", "backups work again")
+
+
+def test_a_new_leader_does_not_repeat_the_backup(start_cluster, target):
+    cluster = start_cluster(SMALL, "--backup-schedule '0 0 29 2 *' --backup-dir", target.dir, size=2)
+    (backup,) = wait_until(lambda: backups_in(target.dir), "the first backup")
+    follower = cluster.follower()
+    cluster.make_leader(follower)
+    wait_until(lambda: cluster.leader().info("persistence")["backup_last_time"] != "0", "the leader has looked")
+    assert backups_in(target.dir) == [backup]
+
+
+@pytest.mark.parametrize(
+    ("flags", "message"),
+    [
+        ("--backup-schedule daily --backup-dir {target}", "must be a cron expression"),
+        ("--backup-schedule '0 0 31 2 *' --backup-dir {target}", "must be a cron expression"),
+        ("--backup-schedule '0 2 * * *'", "needs `backup-dir` or `archive`"),
+        ("--backup-dir {target}", "needs `backup-schedule`"),
+    ],
+)
+def test_invalid_settings_are_refused(start_server, target, flags, message):
+    with pytest.raises(ServerDied, match=message):
+        start_server(flags.format(target=target.dir))
