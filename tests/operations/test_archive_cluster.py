@@ -233,6 +233,7 @@ def test_damage_is_reported_and_the_result_can_grow_into_a_cluster(start_cluster
     write_keys(node, "key", 1)
     wait_until_archived(node)
     put(node, "a")
+    time = mark(node)
     wait_until_archived(node)
     write_keys(node, "key", 250)
     assert node.stop() == 0
@@ -244,6 +245,12 @@ def test_damage_is_reported_and_the_result_can_grow_into_a_cluster(start_cluster
         assert restore(target.dir, tmp_path / "restored", *LATEST).returncode == DATA_CORRUPT
         assert run_larder("check", "--data-dir", target.dir).returncode == DATA_CORRUPT
         file.write_bytes(content)
+    first = min(target.dir.glob("log/*/*.log"))
+    first.rename(tmp_path / "hidden")
+    for until in ("latest", time):
+        result = restore(target.dir, tmp_path / "restored", "--until", until)
+        assert (result.returncode, str(first) in result.stderr) == (DATA_CORRUPT, True)
+    (tmp_path / "hidden").rename(first)
     result = restore(target.dir, tmp_path / "restored", "--until", "2100-01-01T00:00:00Z")
     assert (result.returncode, "these can be restored" in result.stderr) == (2, True)
     assert "--until latest" in restore(target.dir, tmp_path / "restored").stderr

@@ -196,9 +196,24 @@ impl Chain {
 
     /// The position of `backup`, if this chain continues it, or will when it has grown.
     fn position_of(&self, backup: &Backup) -> Option<u64> {
-        let first = self.starts.first().copied().unwrap_or(self.tip.end.position);
+        self.related_position(backup).filter(|position| self.first() <= *position)
+    }
+
+    /// The position of `backup`, if it was taken while or after this chain was written.
+    fn related_position(&self, backup: &Backup) -> Option<u64> {
         let is_related = backup.head?.stream == self.stream && self.begun <= backup.taken;
-        backup.position().filter(|position| is_related && first <= *position)
+        backup.position().filter(|_| is_related)
+    }
+
+    /// Where its first chunk starts.
+    fn first(&self) -> u64 {
+        self.starts.first().copied().unwrap_or(self.tip.end.position)
+    }
+
+    /// Fails if the chunks that follow `backup` are missing at the start of this chain.
+    fn ensure_reaches_back(&self, storage: &Storage, backup: &Backup) -> Result<(), Error> {
+        let lost = self.related_position(backup).filter(|position| *position < self.first());
+        lost.map_or(Ok(()), |position| Err(Error::missing(&storage.locate(&self.chunk_path(position)))))
     }
 
     /// Whether it has the batches after `backup`.
@@ -234,9 +249,14 @@ pub fn remove_unneeded(storage: &Storage, stream: u128, kept: &[Backup]) -> Resu
         }
         let chain = chain.clone().load(storage)?;
         let Some(needed) = kept.iter().filter_map(|backup| chain.position_of(backup)).min() else { continue };
-        for pair in chain.starts.windows(2).take_while(|pair| pair[1] <= needed) {
-            storage.remove_all(&chain.blobs_dir(pair[0]))?;
-            storage.remove(&chain.chunk_path(pair[0]))?;
+        let Some(first) = chain.starts.iter().copied().rfind(|start| *start <= needed) else { continue };
+        // The chunks go first, so that an interruption leaves none without its blob files.
+        for start in chain.starts.iter().take_while(|start| **start < first) {
+            storage.remove(&chain.chunk_path(*start))?;
+        }
+        let names = storage.list(&format!("{}/{BLOBS_DIR}", chain.dir))?;
+        for start in names.iter().filter_map(|name| u64::from_str_radix(name, 16).ok()).filter(|start| *start < first) {
+            storage.remove_all(&chain.blobs_dir(start))?;
         }
         // A writer that was killed has left these.
         let start = |name: &String| u64::from_str_radix(name.strip_suffix(".tmp")?.split_once('.')?.0, 16).ok();

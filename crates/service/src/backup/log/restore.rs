@@ -91,6 +91,10 @@ impl<'s> Catalog<'s> {
         let candidates = || self.backups.iter().rev().filter(|base| self.is_in_charge_of(base)).filter(covers);
         let is_complete = |base: &&Backup| self.chain_of(base).is_some_and(|chain| time_ms <= chain.tip.until_ms);
         let Some(base) = candidates().find(is_complete).or_else(|| candidates().next()) else {
+            if let Some(base) = self.backups.iter().rfind(|base| base.first_ms() <= time_ms) {
+                let mut reaching = self.chains.iter().filter(|chain| time_ms <= chain.tip.until_ms);
+                reaching.try_for_each(|chain| chain.ensure_reaches_back(self.storage, base))?;
+            }
             let damage = self.chains.last().and_then(|chain| chain.damage.clone());
             return damage.map_or(Ok(None), |damage| Err(Error::Damaged(damage)));
         };
@@ -112,6 +116,9 @@ impl<'s> Catalog<'s> {
             chain.is_some_and(|chain| chain.continues(base) || chain.position_of(base) >= Some(chain.tip.end.position))
         };
         let found = self.backups.iter().rev().find(reaches_tip);
+        if let (None, Some(chain)) = (found, chain) {
+            chain.ensure_reaches_back(self.storage, newest)?;
+        }
         let base = found.unwrap_or(newest);
         let last_ms = self.last_ms(base);
         let second = name_of((last_ms + 1) / 1000 - 1);
