@@ -74,6 +74,7 @@ pub fn serve(loaded: Loaded) -> Exit {
     for warning in loaded.warnings {
         tracing::warn!("{warning}");
     }
+    service::program::restore_settings(&settings);
     descriptors::limit_clients(&settings);
     config::renamed_commands::apply(&settings);
     if let Err(error) = signals::ignore(&[signals::HANGUP, signals::FILE_TOO_LONG]) {
@@ -132,9 +133,9 @@ pub fn serve(loaded: Loaded) -> Exit {
     let unix_socket = bind_unix_socket(&settings, is_redis_style);
     backups.prepare(&node, &settings);
     let running = Arc::clone(&node).start();
-    let inputs = Inputs { reserved, unix_socket, is_redis_style, membership, signals, backups: &mut backups };
+    let inputs = Inputs { reserved, unix_socket, is_redis_style, membership, signals: &mut signals, backups: &mut backups };
     let Stopped { exit, checkpoint, scripts, restarts } =
-        runtime.block_on(serve_node(Arc::clone(&node), settings, users, tls, &opening, inputs));
+        runtime.block_on(serve_node(Arc::clone(&node), Arc::clone(&settings), users, tls, &opening, inputs));
     runtime.shutdown_timeout(DRAIN);
     let have_scripts_ended = wait_for_scripts(&scripts);
     // A script that still runs holds locks, which a backup would wait for.
@@ -157,8 +158,8 @@ pub fn serve(loaded: Loaded) -> Exit {
             "the disk is full, so the last writes are discarded; none of them was acknowledged to a client"
         );
     }
-    if restarts {
-        service::program::restart();
+    if restarts && !signals.was_received() {
+        service::program::restart(Some(&settings));
         return Exit::Failed;
     }
     exit
@@ -195,7 +196,7 @@ struct Inputs<'i> {
     /// The command line has the style of `redis-server`.
     is_redis_style: bool,
     membership: Option<Membership>,
-    signals: StopSignals,
+    signals: &'i mut StopSignals,
     backups: &'i mut Jobs,
 }
 
@@ -205,7 +206,7 @@ async fn serve_node(
     users: Users,
     tls: Arc<Tls>,
     opening: &Opening,
-    Inputs { reserved, unix_socket, is_redis_style, membership, mut signals, backups }: Inputs<'_>,
+    Inputs { reserved, unix_socket, is_redis_style, membership, signals, backups }: Inputs<'_>,
 ) -> Stopped {
     let statistics = Arc::new(Statistics::new(&settings));
     let clients = Arc::new(ClientRegistry::new());
@@ -243,7 +244,7 @@ async fn serve_node(
     if begun.is_ok() {
         tokio::select! {
             () = catalog::await_first_copy(&server) => {}
-            exit = wait_for_stop(&server, &mut signals) => {
+            exit = wait_for_stop(&server, signals) => {
                 return Stopped { exit, checkpoint: false, scripts, restarts: server.wants_restart() };
             }
         }
@@ -270,7 +271,7 @@ async fn serve_node(
     tokio::spawn(Arc::clone(&server.tls).follow(Arc::clone(&server.settings)));
     opening.done(Arc::new(service::host::NodeMetrics::new(&server)));
     supervisor::notify(supervisor::State::Ready);
-    let exit = wait_for_stop(&server, &mut signals).await;
+    let exit = wait_for_stop(&server, signals).await;
     supervisor::notify(supervisor::State::Stopping);
     if let Some(cluster) = &node.cluster {
         // Clients continue with another leader while this node finishes. A slow script would prevent that, and ends anyway.

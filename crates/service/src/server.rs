@@ -267,15 +267,20 @@ impl Server {
         read.is_ok()
     }
 
-    /// Stops the server and starts it again in the same process.
+    /// Stops the server and starts it again in the same process, unless [`Server::stop`] is called before or after this.
     pub fn restart(&self) {
-        self.restarts.store(true, Ordering::Release);
-        self.stop(false);
+        let mut checkpoint = self.stop_checkpoint.lock();
+        if checkpoint.is_none() {
+            *checkpoint = Some(false);
+            self.restarts.store(true, Ordering::Release);
+        }
+        self.stopping.notify_one();
     }
 
     /// Stops the server, with a last checkpoint or without.
     pub fn stop(&self, checkpoint: bool) {
         self.stop_checkpoint.lock().get_or_insert(checkpoint);
+        self.restarts.store(false, Ordering::Release);
         self.stopping.notify_one();
     }
     /// Waits until another task calls [`Server::stop`].

@@ -1,6 +1,7 @@
 //! Receives the signals that stop a server, and ignores others whose default action would silently terminate the process.
 
 use std::io;
+use std::time::Duration;
 use tokio::runtime::Builder;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
@@ -11,24 +12,37 @@ pub const FILE_TOO_LONG: SignalKind = SignalKind::from_raw(env::OVER_FILE_SIZE_S
 
 /// SIGTERM and SIGINT. Until they are registered, they end the process at once.
 #[derive(Default)]
-pub struct StopSignals(Option<[Signal; 2]>);
+pub struct StopSignals {
+    signals: Option<[Signal; 2]>,
+    was_received: bool,
+}
 
 impl StopSignals {
     /// Catches the signals from now on. Must be called inside the runtime. Further calls have no effect.
     pub fn register(&mut self) -> io::Result<()> {
-        if self.0.is_none() {
-            self.0 = Some([signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?]);
+        if self.signals.is_none() {
+            self.signals = Some([signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?]);
         }
         Ok(())
     }
 
     /// Waits for one of the signals, and logs it.
     pub async fn received(&mut self) {
-        let Some([term, int]) = &mut self.0 else { return std::future::pending().await };
+        let Some([term, int]) = &mut self.signals else { return std::future::pending().await };
         tokio::select! {
             _ = term.recv() => tracing::info!("stopping on SIGTERM"),
             _ = int.recv() => tracing::info!("stopping on SIGINT"),
         }
+        self.was_received = true;
+    }
+
+    /// Whether a signal has arrived at any time. Must be called outside a runtime.
+    pub fn was_received(&mut self) -> bool {
+        if let Ok(runtime) = Builder::new_current_thread().enable_all().build() {
+            // A runtime notices a signal only while it waits.
+            let _ = runtime.block_on(async { tokio::time::timeout(Duration::from_millis(1), self.received()).await });
+        }
+        self.was_received
     }
 }
 

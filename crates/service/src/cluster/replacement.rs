@@ -204,6 +204,6 @@ pub(crate) fn restart_if_replaceable(data_dir: &Path, error: &journal::Error) {
         && files.retirement(&error.to_string()).write(data_dir).is_ok()
     {
         tracing::error!("{error}; restarting, because a command cannot continue");
-        crate::program::restart();
+        crate::program::restart(None);
     }
 }
