@@ -223,7 +223,7 @@ def test_a_rescued_cluster_gets_its_files_from_the_former_members(start_cluster,
     for node in (other, third):
         node.flags = [f"--join={survivor.host}:{survivor.cluster_port}", f"--keep-blobs={cluster_id}"]
         node.start()
-        cluster.wait_until_voting(node)
+        cluster.wait_until_joined(node)
     wait_for_copies(cluster, 40)
     check_readable(third, NAMES)
     third.restart()

@@ -399,7 +399,7 @@ def test_a_joining_node_waits_for_a_leader(cluster):
     eventually(lambda: "waiting for the cluster: it has no leader" in node.log(), "it says what it waits for")
     for other in others:
         other.start()
-    cluster.wait_until_voting(node)
+    cluster.wait_until_joined(node)
     remove_through_itself(cluster, node)
 
 

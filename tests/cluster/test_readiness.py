@@ -1,6 +1,7 @@
 """`/health/ready` tells whether a member can serve commands, which needs a quorum."""
 
 from tests.harness import Http, wait_until
+from tests.harness.catalog import change
 from tests.harness.faults import flip_bit
 
 
@@ -30,6 +31,8 @@ def test_a_member_is_ready_only_with_a_quorum(start_cluster):
 def test_a_new_member_is_ready_only_when_it_votes(start_cluster):
     """It stays a learner while it lacks a blob file, which only a stopped member has."""
     cluster = start_cluster(peers=True)
+    change(cluster.leader(), "CONFIG", "SET", "shard-copies", 4)
+    change(cluster.leader(), "CLUSTER", "BLOBCOPIES", "ALL")
     holder = cluster.follower()
     wait_until(lambda: holder.call("BLOB", "CREATE", "files") == b"OK", "the bucket exists")
     wait_until(lambda: holder.http().request("PUT", "/v1/blobs/files/one", b"x" * 200_000).status == 204, "a blob")

@@ -7,6 +7,7 @@ import shutil
 import pytest
 
 from tests.harness import Cluster, Node, run_larder, wait_until
+from tests.harness.catalog import change
 from tests.harness.faults import copy_directory, flip_bit, flip_bit_in, restore_directory, wipe
 
 BLOB = os.urandom(200_000)
@@ -85,7 +86,7 @@ def test_two_wiped_nodes_form_no_cluster_and_join_the_rescued_survivor(start_clu
 
 def test_a_rolled_back_member_is_replaced_and_keeps_its_blob_files(start_cluster, tmp_path):
     """With five members, the leader keeps its quorum while two of them are away."""
-    cluster = start_cluster(size=5, peers=True)
+    cluster = start_cluster("--shard-copies 5", size=5, peers=True)
     eventually(lambda: cluster.leader().call("CLUSTER", "BLOBCOPIES", "ALL") == b"OK", "every member stores every file")
     fill(cluster)
 
@@ -309,6 +310,7 @@ def test_a_retired_member_can_be_rescued_if_the_others_are_lost(start_cluster):
 def test_a_node_restarts_itself_after_its_program_file_was_replaced(start_cluster, tmp_path):
     """A package upgrade does that."""
     cluster = start_cluster(peers=True)
+    change(cluster.leader(), "CONFIG", "SET", "shard-copies", 4)
     write(cluster.nodes[0], "key", level="ALL")
     node = cluster.follower()
     node.program = shutil.copy(node.program, tmp_path / "larder")

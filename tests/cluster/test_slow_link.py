@@ -30,7 +30,7 @@ def slow(cluster):
     )
     with Throttle((LINK_HOST, node.cluster_port), (node.host, node.cluster_port), BYTES_PER_SECOND) as link:
         node.start()
-        cluster.wait_until_voting(node)
+        cluster.wait_until_joined(node)
         yield node, link
 
 

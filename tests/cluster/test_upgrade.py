@@ -266,7 +266,7 @@ def test_an_old_member_blocks_the_upgrade_and_the_others_can_be_downgraded(start
         joined = cluster.create_node(join_flags(leader))
         joined.program = program
         joined.start()
-        cluster.wait_until_voting(joined)
+        cluster.wait_until_joined(joined)
     for node in cluster.nodes:
         restart_with(node, OLD)
         write(node, f"downgraded {node.number}", "ALL")

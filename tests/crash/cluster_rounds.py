@@ -206,6 +206,7 @@ def replace_leader(cluster: Cluster, _rng):
     wait_until(lambda: cluster.last_leader(other_than=lost).is_serving(), "another node leads")
     cluster.add()
     cluster.remove(lost)
+    cluster.wait_for_voters()
 
 
 def move_one(cluster: Cluster, rng):
@@ -213,6 +214,7 @@ def move_one(cluster: Cluster, rng):
     moved = rng.choice(cluster.nodes)
     cluster.add()
     cluster.remove(moved)
+    cluster.wait_for_voters()
 
 
 CHANGES = (move_one, replace_leader)

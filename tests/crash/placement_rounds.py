@@ -13,7 +13,8 @@ from tests.harness.cluster import Cluster
 from tests.harness.placement import body_of, check_readable, holders, request, retried, upload, wait_for_copies
 from tests.harness.waiting import wait_until
 
-SIZE = 5
+# Five of the nodes vote, so that any two can be killed.
+SIZE = 6
 WRITER_COUNT = 2
 # Acknowledged requests between two faults.
 PROGRESS = 15
@@ -49,7 +50,7 @@ class Writer:
 def run(rounds: int, seed: int) -> str:
     """Returns a summary."""
     dice, stop = random.Random(seed), threading.Event()
-    with Cluster(size=SIZE) as cluster, concurrent.futures.ThreadPoolExecutor() as pool:
+    with Cluster("--shard-copies 5", size=SIZE) as cluster, concurrent.futures.ThreadPoolExecutor() as pool:
         upload(cluster.leader(), [])
         writers = [Writer(cluster, number, seed) for number in range(WRITER_COUNT)]
         tasks = [pool.submit(writer.run, stop) for writer in writers]

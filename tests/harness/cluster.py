@@ -42,6 +42,10 @@ class Node(Server):
             return super().command()
         return [*self.network.prefix(self.number), *super().command(), "--allow-unprotected"]
 
+    def has_keys(self) -> bool:
+        """Returns False for a storage member. Reads only the data directory, so it never blocks."""
+        return any(self.dir.glob("checkpoints/*.ckpt"))
+
     def try_call(self, *args: object) -> Any:
         """Like `call`, but returns the exception if the connection fails."""
         try:
@@ -195,7 +199,7 @@ class NodeGroup:
 
 
 class Cluster(NodeGroup):
-    """A running cluster in which all nodes vote.
+    """A running cluster. Three nodes vote, unless `--shard-copies` is set; the others are storage members.
 
         Cluster("--segment-bytes 1mb", amqp=True)
 
@@ -243,7 +247,7 @@ class Cluster(NodeGroup):
             node.env["LARDER_CLUSTER_PEERS"] = ",".join(f"{peer.host}:{peer.cluster_port}" for peer in self.nodes)
 
     def wait_until_whole(self) -> None:
-        """Waits until the members are exactly the running nodes, at their current addresses, and all vote and serve."""
+        """Waits until the members are exactly the running nodes, at their current addresses, and all have joined."""
         wanted = sorted((node.host.encode(), node.cluster_port, True, b"ALIVE") for node in self.running())
 
         def is_whole(node: Node) -> bool:
@@ -253,10 +257,10 @@ class Cluster(NodeGroup):
             return sorted(found) == wanted and node.is_serving()
 
         ignored = (OSError, EOFError, AssertionError)
-        wait_until(lambda: all(map(is_whole, self.running())), "all nodes are voting members", ignore=ignored)
+        wait_until(lambda: all(map(is_whole, self.running())), "all nodes have joined", ignore=ignored)
 
     def add(self) -> Node:
-        """Starts one more node and waits until it votes."""
+        """Starts one more node and waits until it has joined."""
         flags = ""
         if self.nodes:
             member = max(self.running(), key=Node.last_term_led)
@@ -264,19 +268,19 @@ class Cluster(NodeGroup):
             flags = f"--join {member.host}:{member.cluster_port} --cluster-secret {secret}"
         node = self.create_node(flags)
         node.start()
-        self.wait_until_voting(node)
+        self.wait_until_joined(node)
         return node
 
-    def wait_until_voting(self, node: Node) -> None:
-        """Waits until `node` serves clients and all running nodes know it as a voter."""
+    def wait_until_joined(self, node: Node) -> None:
+        """Waits until `node` serves clients and all running nodes know it as a voter or a storage member."""
 
-        def is_voter_for(other: Node) -> bool:
+        def is_known_to(other: Node) -> bool:
             roles = {row[b"port"]: row[b"role"] for row in other.members().values()}
-            return roles.get(node.port) in (b"leader", b"follower")
+            return roles.get(node.port) in (b"leader", b"follower", b"storage")
 
         wait_until(
-            lambda: node.is_serving() and all(map(is_voter_for, self.running())),
-            f"node {node.number} votes",
+            lambda: node.is_serving() and all(map(is_known_to, self.running())),
+            f"node {node.number} has joined",
             ignore=(OSError, AssertionError),
         )
 
@@ -328,9 +332,21 @@ class Cluster(NodeGroup):
         wait_until(leads, f"node {node.number} leads", ignore=(OSError, AssertionError))
 
     def follower(self) -> Node:
-        """Returns a running node that is not the leader."""
+        """Returns a running node that has the keys and is not the leader."""
         leader = self.leader()
-        return next(node for node in self.running() if node is not leader)
+        return next(node for node in self.running() if node is not leader and node.has_keys())
+
+    def wait_for_voters(self, count: int = 3) -> set[Node]:
+        """Waits until exactly this many running nodes vote and have the keys, and returns them."""
+
+        def find() -> set[Node] | None:
+            roles = {row[b"port"]: row[b"role"] for row in self.leader().members().values()}
+            ports = {port for port, role in roles.items() if role != b"storage"}
+            voters = {node for node in self.running() if node.has_keys()}
+            is_settled = {node.port for node in voters} == ports and b"joining" not in roles.values()
+            return voters if is_settled and len(voters) == count and all(map(Node.is_serving, self.running())) else None
+
+        return set(wait_until(find, f"{count} nodes vote", ignore=(OSError, EOFError, AssertionError)))
 
     def last_leader(self, other_than: Node | None = None) -> Node:
         """Returns the node that was elected last, even if it is down. Reads only the logs, so it never blocks."""
@@ -349,7 +365,8 @@ class Cluster(NodeGroup):
             states = {row[b"port"]: row[b"state"] for row in leader.members().values()}
             followed = {node.call("ROLE")[2] for node in running if node is not leader}
             is_settled = followed <= {leader.port} and all(states.get(node.port) == b"ALIVE" for node in running)
-            terms = {line for node in running for line in node.call("CLUSTER", "INFO").split() if b"log_term:" in line}
+            replicas = filter(Node.has_keys, running)
+            terms = {line for node in replicas for line in node.call("CLUSTER", "INFO").split() if b"log_term:" in line}
             return int(terms.pop().split(b":")[1]) if is_settled and len(terms) == 1 else None
 
         return wait_until(find, "all nodes follow one leader", ignore=(OSError, TypeError))

@@ -339,7 +339,7 @@ impl Node {
         self.checkpoints.begun_ns.store(begun_ns, Ordering::Relaxed);
         let result = {
             let _state = self.cluster.as_ref().map(Cluster::lock_state);
-            self.checkpoint_cycle(even_when_stopping)
+            if self.has_keys() { self.checkpoint_cycle(even_when_stopping) } else { Ok(()) }
         };
         self.checkpoints.took_ns.store(self.clock.monotonic_ns().saturating_sub(begun_ns), Ordering::Relaxed);
         self.checkpoints.begun_ns.store(NONE_NS, Ordering::Relaxed);

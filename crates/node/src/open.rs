@@ -26,7 +26,7 @@ use journal::{Journal, Offline, Position, Record, Replay, SegmentId};
 use keyspace::checkpoint::{self, Header, Loaded};
 use keyspace::replay::{Order, finish_restart, replay_record, spill_record};
 use keyspace::{Garbage, Keyspace, Partition, Spilled, fetch};
-use replication::{Damaged, Disorder, Entries, MEMBERS_PATH, Members, VOTE_PATH, Vote};
+use replication::{Damaged, Disorder, Entries, MEMBERS_PATH, Members, Role, VOTE_PATH, Vote};
 use std::fmt;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -88,6 +88,8 @@ pub enum OpenError {
         /// How many others there are.
         count: usize,
     },
+    /// The directory belongs to a storage member of a cluster.
+    NoKeys,
     /// The journal could not be opened.
     Journal(journal::Error),
     /// The operating system refused.
@@ -122,6 +124,10 @@ impl fmt::Display for OpenError {
                 "this is a member of a cluster with {count} others. They rely on everything that it has \
                  stored, so nothing here can be discarded"
             ),
+            OpenError::NoKeys => f.write_str(
+                "this is a storage member, which has blob files but no keys; use a member that `larder cluster status` \
+                 shows as leader or follower",
+            ),
             OpenError::Journal(error) => error.fmt(f),
             OpenError::Io { op, file, source } => write!(f, "cannot {op} {file}: {source}"),
         }
@@ -134,7 +140,9 @@ impl std::error::Error for OpenError {
             OpenError::Lock(error) => Some(error),
             OpenError::Journal(error) => Some(error),
             OpenError::Io { source, .. } => Some(source),
-            OpenError::Corrupt { .. } | OpenError::NoData { .. } | OpenError::HasPeers { .. } => None,
+            OpenError::Corrupt { .. } | OpenError::NoData { .. } | OpenError::HasPeers { .. } | OpenError::NoKeys => {
+                None
+            }
             OpenError::DamagedBackup { .. } | OpenError::Format { .. } | OpenError::Features { .. } => None,
         }
     }
@@ -196,6 +204,13 @@ pub struct OpenedMember {
     pub entries: Entries,
 }
 
+impl OpenedMember {
+    /// Whether the member is listed as one without keys.
+    pub(crate) fn is_storage(&self) -> bool {
+        self.members.role(self.vote.member) == Some(Role::Storage)
+    }
+}
+
 pub(crate) fn io_error(op: &'static str, file: &str, source: std::io::Error) -> OpenError {
     OpenError::Io { op, file: file.to_owned(), source }
 }
@@ -249,7 +264,7 @@ pub fn open(
     match &mut member {
         None => finish_restart(&keyspace, recovered.tail, is_salvaged),
         // Every cluster's log begins with entry 1.
-        Some(member) if member.entries.end().index == 0 => {
+        Some(member) if member.entries.end().index == 0 && !member.is_storage() => {
             return Err(corrupt(journal::JOURNAL_DIR, 0, "the log is missing, but the node is a member"));
         }
         Some(member) => member.entries.finish(start).map_err(|disorder| corrupt_log(&disorder))?,

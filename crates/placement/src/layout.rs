@@ -49,6 +49,8 @@ pub struct Layout {
     pub states: BTreeMap<NodeId, NodeState>,
     /// The configured number of copies.
     pub copies: usize,
+    /// Whether a file that has enough copies moves to where the ring wants it.
+    pub balances: bool,
 }
 
 impl Layout {
@@ -126,9 +128,14 @@ impl Layout {
     /// What to do about a file that is on these reachable nodes.
     pub fn plan(&self, file: PieceId, bytes: u64, holders: &[NodeId]) -> Plan {
         let is_eligible = |node| self.has_room(node, bytes) || (self.is_up(node) && holders.contains(&node));
-        let targets = self.ring.choose(file, self.wanted_copies(), is_eligible);
-        let mut additions: Vec<NodeId> = targets.iter().copied().filter(|node| !holders.contains(node)).collect();
         let staying = || holders.iter().copied().filter(|node| self.is_up(*node));
+        let mut targets = self.ring.choose(file, self.wanted_copies(), is_eligible);
+        if !self.balances {
+            let kept = self.ring.choose(file, self.wanted_copies(), |node| staying().any(|holder| holder == node));
+            targets.retain(|node| !holders.contains(node));
+            targets = kept.into_iter().chain(targets).take(self.wanted_copies()).collect();
+        }
+        let mut additions: Vec<NodeId> = targets.iter().copied().filter(|node| !holders.contains(node)).collect();
         let mut removals = Vec::new();
         if self.count(|state| state == NodeState::Away) == 0 {
             removals.extend(staying().filter(|node| !targets.contains(node)));

@@ -20,7 +20,8 @@ struct Cluster {
 impl Cluster {
     fn new(nodes: impl IntoIterator<Item = RingNode>, file_count: u32) -> Cluster {
         let ring = Arc::new(Ring::new(nodes.into_iter().collect()));
-        let layout = Layout { states: ring.nodes().iter().map(|node| (node.id, UP)).collect(), ring, copies: 3 };
+        let layout =
+            Layout { states: ring.nodes().iter().map(|node| (node.id, UP)).collect(), ring, copies: 3, balances: true };
         let upload = |number: u32| {
             let mut id = PieceId([0; 16]);
             id.0[..4].copy_from_slice(&number.wrapping_mul(0x9e37_79b9).to_be_bytes());

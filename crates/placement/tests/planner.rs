@@ -19,7 +19,8 @@ impl Cluster {
     fn new(zones: &str, group_count: u64, voters: &[NodeId]) -> Cluster {
         let node = |(id, zone): (u64, char)| RingNode { id, seed: id << 32, weight: 1, zone: zone.to_string() };
         let ring = Arc::new(Ring::new((1..).zip(zones.chars()).map(node).collect()));
-        let layout = Layout { states: ring.nodes().iter().map(|node| (node.id, UP)).collect(), ring, copies: 3 };
+        let layout =
+            Layout { states: ring.nodes().iter().map(|node| (node.id, UP)).collect(), ring, copies: 3, balances: true };
         let group =
             |id| Group { id, voters: voters.to_vec(), leader: Some(voters[0]), bytes: 1000, ..Group::default() };
         Cluster {

@@ -99,4 +99,7 @@ pub enum Action {
     /// This member's log lacks or contradicts entries that it has acknowledged. The driver ignores all further events. Record
     /// durably that the directory must never be opened under this number again, and have the member replaced.
     Retire(LogFault),
+    /// This member has become a storage member. The driver ignores all further events. Atomically replace the journal and the
+    /// checkpoints with empty ones and [`crate::MEMBERS_PATH`] with this list, keep [`crate::VOTE_PATH`], and open again.
+    DeleteLog(Members),
 }

@@ -103,11 +103,15 @@ impl Driver {
             if self.raw.raft.prs().get(to).is_none_or(|progress| served <= progress.next_idx) {
                 continue;
             }
-            let offered = self.files_offered.get(&to).copied();
-            if offered.is_none_or(|offered_ns| offered_ns + self.election_ns <= self.now_ns) {
-                self.files_offered.insert(to, self.now_ns);
-                self.queue.push_back(Action::GiveFiles { to: crate::MemberId(to) });
-            }
+            self.offer_files_to(to);
+        }
+    }
+
+    pub(crate) fn offer_files_to(&mut self, to: u64) {
+        let offered = self.files_offered.get(&to).copied();
+        if offered.is_none_or(|offered_ns| offered_ns + self.election_ns <= self.now_ns) {
+            self.files_offered.insert(to, self.now_ns);
+            self.queue.push_back(Action::GiveFiles { to: crate::MemberId(to) });
         }
     }
 }

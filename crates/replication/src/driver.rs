@@ -17,11 +17,12 @@ use crate::checkpoints::Draft;
 use crate::device::Device;
 use crate::entries::{Disorder, Entries, Entry, LogEnd};
 use crate::event::{Event, Refused};
-use crate::frame::{self, FrameError, Notes};
+use crate::frame::{self, FrameError, MEMBER_LIST, MEMBER_LIST_RESPONSE, Notes};
 use crate::leading::{Doors, Transfer};
 use crate::lease::{self, Lease};
 use crate::members::{ADDRESS_BYTES_MAX, Change, Member, MemberId, Members, Role};
 use crate::storage::Store;
+use crate::storage_members::MemberLists;
 use crate::turn::{Half, Unsynced};
 use crate::vote::Vote;
 use bytes::Bytes;
@@ -32,7 +33,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 /// Ticks of an election timeout. Raft gets one more, as the first may be cut short.
 const ELECTION_TICKS: u64 = 10;
-const HEARTBEAT_TICKS: usize = 2;
+pub(crate) const HEARTBEAT_TICKS: usize = 2;
 /// Ticks made up for at once. After a longer sleep this node must not believe that the others were silent.
 const TICKS_AT_ONCE_MAX: u64 = 2;
 /// Messages with entries on their way to one member.
@@ -125,8 +126,11 @@ pub struct Driver {
     pub(crate) files_offered: BTreeMap<u64, u64>,
     pub(crate) draft: Option<Draft>,
     pub(crate) device: Device,
-    /// [`Action::Retire`] was issued.
-    is_retired: bool,
+    pub(crate) has_log: bool,
+    pub(crate) lists: MemberLists,
+    pub(crate) features: u16,
+    /// [`Action::Retire`] or [`Action::DeleteLog`] was issued.
+    is_withdrawn: bool,
 }
 
 /// The answer without which there is no next action.
@@ -164,6 +168,7 @@ impl Driver {
         let hard_state = HardState { term, vote: voted_for, commit, ..HardState::default() };
         // Changes that the file does not know are given out again.
         let applied = members.index.min(commit).max(entries.served() - 1);
+        let has_log = 0 < end.index || members.role(vote.member) != Some(Role::Storage);
         let store = Store::new(entries, hard_state, members.ids(Role::Voter), members.ids(Role::Learner));
         let config = config(vote.member, applied);
         let raw = RawNode::new(&config, store, &crate::logger::logger()).expect("the configuration is valid");
@@ -190,7 +195,7 @@ impl Driver {
             appended_end: tail,
             applied: commit,
             shown: commit,
-            must_load: true,
+            must_load: has_log,
             job: 0,
             job_done: 0,
             doors: Doors::Closed,
@@ -203,7 +208,10 @@ impl Driver {
             files_offered: BTreeMap::new(),
             draft: None,
             device: Device::default(),
-            is_retired: false,
+            has_log,
+            lists: MemberLists::default(),
+            features: 0,
+            is_withdrawn: false,
         };
         driver.draw();
         if driver.members.ids(Role::Voter) == [driver.me.0] {
@@ -227,7 +235,7 @@ impl Driver {
     pub fn step(&mut self, now_ns: u64, event: Event) -> Result<(), Refused> {
         assert!(self.queue.is_empty() && self.half.is_none(), "every action is taken before the next event");
         assert!(matches!(self.awaited, Awaited::Nothing), "the last action was not answered");
-        if self.is_retired {
+        if self.is_withdrawn {
             return match event {
                 Event::Change(_) | Event::Transfer { .. } => Err(Refused::NotLeader { leader: None }),
                 _ => Ok(()),
@@ -278,6 +286,9 @@ impl Driver {
         }
         if 0 < ticks {
             self.tell_commit();
+            if !self.has_log {
+                self.forget_silent_leader();
+            }
         }
         self.renew_lease();
     }
@@ -407,10 +418,17 @@ impl Driver {
             self.heard.insert(from, self.now_ns);
         }
         self.device.hear(from, notes);
+        match kind {
+            _ if !self.has_log => return self.receive_without_log(&message),
+            MEMBER_LIST => return self.receive_list(&message),
+            MEMBER_LIST_RESPONSE => {
+                self.receive_list_response(&message);
+                return Ok(());
+            }
+            _ => {}
+        }
         if let Some(fault) = self.log_fault(&message) {
-            self.is_retired = true;
-            self.resign();
-            self.queue.push_back(Action::Retire(fault));
+            self.withdraw(Action::Retire(fault));
             return Ok(());
         }
         if self.is_impossible(&message) {
@@ -437,6 +455,13 @@ impl Driver {
             _ => {}
         }
         Ok(())
+    }
+
+    /// Ignores all further events, after a last action.
+    pub(crate) fn withdraw(&mut self, last: Action) {
+        self.is_withdrawn = true;
+        self.resign();
+        self.queue.push_back(last);
     }
 
     /// Whether a member acknowledges an entry that this leader does not have. Raft would stop the process for that.
@@ -480,10 +505,15 @@ impl Driver {
         match change {
             Change::Set(member) if ADDRESS_BYTES_MAX < member.address.len() => Err(Refused::AddressTooLong),
             Change::Set(member) if self.members.is_spent(member.id) => Err(Refused::NumberUsed(member.id)),
-            Change::Set(member) => {
-                let is_demoted = member.role == Role::Learner && self.members.ids(Role::Voter) == [member.id.0];
-                if is_demoted { Err(Refused::LastVoter) } else { Ok(()) }
-            }
+            Change::Set(Member { id, role, .. }) => match (self.members.role(*id), role) {
+                (Some(Role::Voter), Role::Storage) | (Some(Role::Storage), Role::Voter) => {
+                    Err(Refused::RoleSkipped(*id))
+                }
+                (Some(Role::Storage), Role::Learner) if !self.has_confirmed_list(id.0) => Err(Refused::ChangePending),
+                (Some(Role::Learner), Role::Voter) if !self.has_stored_list(id.0) => Err(Refused::ChangePending),
+                (_, Role::Learner) if self.members.ids(Role::Voter) == [id.0] => Err(Refused::LastVoter),
+                _ => Ok(()),
+            },
             Change::Remove(id) if self.members.get(*id).is_none() => Err(Refused::NotMember(*id)),
             Change::Remove(id) if self.members.ids(Role::Voter) == [id.0] => Err(Refused::LastVoter),
             Change::Enable { next_id, .. } if *next_id != self.members.next_id() => Err(Refused::MemberJoined),
@@ -502,7 +532,7 @@ pub(crate) fn conf_change(change: &Change) -> ConfChange {
     let (kind, node_id) = match change {
         Change::Set(Member { role: Role::Voter, id, .. }) => (ConfChangeType::AddNode, id.0),
         Change::Set(Member { role: Role::Learner, id, .. }) => (ConfChangeType::AddLearnerNode, id.0),
-        Change::Remove(id) => (ConfChangeType::RemoveNode, id.0),
+        Change::Set(Member { role: Role::Storage, id, .. }) | Change::Remove(id) => (ConfChangeType::RemoveNode, id.0),
         // Node 0 changes nothing, but no other change can be proposed until this one is applied.
         Change::Enable { .. } => (ConfChangeType::AddNode, 0),
     };

@@ -88,7 +88,7 @@ pub enum Refused {
     ChangePending,
     /// No member has this number.
     NotMember(MemberId),
-    /// A learner cannot lead.
+    /// Only a voter can lead.
     NotVoter(MemberId),
     /// The number was another member's, and is never used again.
     NumberUsed(MemberId),
@@ -100,6 +100,8 @@ pub enum Refused {
     AddressTooLong,
     /// A node has joined since the members accepted the features.
     MemberJoined,
+    /// Only a learner can become a voter, and a voter can only become a learner.
+    RoleSkipped(MemberId),
 }
 
 impl fmt::Display for Refused {
@@ -110,7 +112,8 @@ impl fmt::Display for Refused {
             Refused::NotLeader { leader: None } => f.write_str("no leader is known"),
             Refused::ChangePending => f.write_str("another change of members is not finished"),
             Refused::NotMember(id) => write!(f, "there is no member {id}"),
-            Refused::NotVoter(id) => write!(f, "member {id} is still catching up and cannot lead"),
+            Refused::NotVoter(id) => write!(f, "member {id} cannot lead: it is still catching up, or stores no keys"),
+            Refused::RoleSkipped(id) => write!(f, "the role of member {id} has changed; try again"),
             Refused::NumberUsed(id) => write!(f, "number {id} belonged to a member before and is never used again"),
             Refused::LastVoter => f.write_str("the last voting member cannot be removed"),
             Refused::MemberJoined => f.write_str("a node has joined during the upgrade; try again"),

@@ -34,7 +34,7 @@ const HEAD_BYTES: usize = 112;
 const CRC_BYTES: usize = 4;
 /// See [`Frame::is_short`].
 const SHORT_BYTES_MAX: u64 = 64 << 10;
-/// Longest context: that of a vote in a transfer.
+/// Longest context other than a member list: that of a vote in a transfer.
 const CONTEXT_BYTES_MAX: usize = 64;
 
 const NOTHING: u8 = 0;
@@ -42,7 +42,7 @@ const BATCHES: u8 = 1;
 const CHANGE: u8 = 2;
 
 /// Numbers of the kinds that travel. Never used again.
-const KINDS: [(u8, MessageType); 9] = [
+const KINDS: [(u8, MessageType); 11] = [
     (1, MessageType::MsgAppend),
     (2, MessageType::MsgAppendResponse),
     (3, MessageType::MsgHeartbeat),
@@ -52,7 +52,15 @@ const KINDS: [(u8, MessageType); 9] = [
     (7, MessageType::MsgRequestPreVote),
     (8, MessageType::MsgRequestPreVoteResponse),
     (9, MessageType::MsgTimeoutNow),
+    (10, MEMBER_LIST),
+    (11, MEMBER_LIST_RESPONSE),
 ];
+
+/// The heartbeat for a member without a log, and its answer. They borrow two kinds that Raft never sends here. `index` is that
+/// of the sender's member list. In the heartbeat, `commit` is the last applied entry, `reject_hint` has the enabled features, and
+/// the context is the list, unless the receiver has it.
+pub(crate) const MEMBER_LIST: MessageType = MessageType::MsgSnapshot;
+pub(crate) const MEMBER_LIST_RESPONSE: MessageType = MessageType::MsgSnapStatus;
 
 /// Why bytes are no frame for this node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -259,7 +267,7 @@ fn read(bytes: &Bytes, covered: &[u8]) -> Result<(Message, Notes, Sender), Trunc
     let (is_full, lacks_pieces) = (is_full != 0, lacks_pieces != 0);
     let notes = Notes { last: reader.u64()?, sent_ns: reader.u64()?, is_full, lacks_pieces };
     let (context_bytes, entry_count) = (reader.u32()? as usize, reader.u32()?);
-    if CONTEXT_BYTES_MAX < context_bytes || message.from == 0 || message.term == 0 {
+    if (CONTEXT_BYTES_MAX < context_bytes && *kind != MEMBER_LIST) || message.from == 0 || message.term == 0 {
         return Err(Truncated);
     }
     message.context = bytes.slice_ref(reader.take(context_bytes)?);

@@ -155,7 +155,7 @@ impl Driver {
         self.leads_or_refuse()?;
         match self.members.get(to) {
             None => return Err(Refused::NotMember(to)),
-            Some(member) if member.role == Role::Learner => return Err(Refused::NotVoter(to)),
+            Some(member) if member.role != Role::Voter => return Err(Refused::NotVoter(to)),
             Some(_) if to == self.me || self.transfer.is_some() => return Ok(()),
             Some(_) => {}
         }

@@ -50,6 +50,7 @@
 //! | `archived` | reads and writes entries without a driver, for archives |
 //! | `frame` | messages between nodes as bytes |
 //! | `members`, `vote` | the files `MEMBERS` and `VOTE` |
+//! | `storage_members` | members without a log, and how they get or delete one |
 //! | `lease` | until when a leader may answer reads without asking the others |
 //! | `log_fault` | detects that this member has lost entries, or has diverged |
 //! | `logger` | passes the `raft` crate's warnings to the log |
@@ -62,7 +63,7 @@
 //!    the end of the last entry that was applied or, until then, at the end of the journal's effects when it last stopped
 //!    serving ([`Action::Hold`], [`Action::Stop`]). It takes effect at [`Action::TakeCheckpoint`], never earlier.
 //! 4. Files are given away without `VOTE` and `MANIFEST`, and taken only from a node whose [`Driver::last`] is at least
-//!    one's own.
+//!    one's own, and without a log only if [`Members::admits_files`].
 //! 5. An empty, rolled-back or damaged disk is a new member with a new number ([`Members::next_id`]).
 //!
 //! # Not done, and why
@@ -89,6 +90,7 @@ mod logger;
 mod members;
 mod payload;
 mod storage;
+mod storage_members;
 mod turn;
 mod vote;
 

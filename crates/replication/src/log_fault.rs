@@ -24,6 +24,8 @@ pub enum LogFault {
         /// The entry.
         index: u64,
     },
+    /// The member votes, but its directory is from a time when it was a storage member.
+    Missing,
 }
 
 impl fmt::Display for LogFault {
@@ -39,6 +41,9 @@ impl fmt::Display for LogFault {
                 "the leader's log differs from this node's at committed entry {index}: the cluster has lost acknowledged \
                  writes, probably because another member's data directory was rolled back"
             ),
+            LogFault::Missing => {
+                f.write_str("this node is a voter, but has no log: the data directory was rolled back")
+            }
         }
     }
 }

@@ -50,6 +50,8 @@ pub enum Role {
     Voter = 1,
     /// It gets everything and does not count: it is catching up.
     Learner = 2,
+    /// It has no log and does not count: it only stores blob files and forwards clients.
+    Storage = 3,
 }
 
 /// One node of the cluster.
@@ -139,6 +141,28 @@ impl Members {
     /// The member with this number.
     pub fn get(&self, id: MemberId) -> Option<&Member> {
         self.list.iter().find(|member| member.id == id)
+    }
+
+    /// The role of the member with this number.
+    pub fn role(&self, id: MemberId) -> Option<Role> {
+        self.get(id).map(|member| member.role)
+    }
+
+    /// The members that have a copy of the log, or are to get one.
+    pub fn replicas(&self) -> impl Iterator<Item = &Member> {
+        self.list.iter().filter(|member| member.role != Role::Storage)
+    }
+
+    /// Whether the member `me`, which has no log and this list, may take files with the list `theirs`.
+    pub fn admits_files(&self, me: MemberId, theirs: &Members) -> bool {
+        self.cluster == theirs.cluster && self.index <= theirs.index && theirs.role(me) == Some(Role::Learner)
+    }
+
+    /// This list, with another role for one member. See [`Role::Storage`].
+    #[must_use]
+    pub fn with_role(mut self, id: MemberId, role: Role) -> Members {
+        self.list.iter_mut().filter(|member| member.id == id).for_each(|member| member.role = role);
+        self
     }
 
     /// The number for the next new member: larger than any there ever was.
@@ -231,6 +255,7 @@ fn read_member(reader: &mut Reader<'_>) -> Option<Member> {
     let role = match reader.u8().ok()? {
         1 => Role::Voter,
         2 => Role::Learner,
+        3 => Role::Storage,
         _ => return None,
     };
     let address = String::from_utf8(reader.bytes().ok()?.to_vec()).ok()?;

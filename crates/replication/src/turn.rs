@@ -17,7 +17,7 @@ use crate::device::Device;
 use crate::driver::{Awaited, Driver, conf_change};
 use crate::entries::Entry;
 use crate::frame::{Frame, Notes};
-use crate::members::Change;
+use crate::members::{Change, Role};
 use crate::storage::Content;
 use bytes::Bytes;
 use journal::Position;
@@ -83,6 +83,7 @@ impl Driver {
         self.announce();
         self.follow();
         self.offer_files();
+        self.send_member_lists();
         self.check_draft();
         !self.queue.is_empty()
     }
@@ -201,7 +202,7 @@ impl Driver {
         }
     }
 
-    fn send(&mut self, message: &Message) {
+    pub(crate) fn send(&mut self, message: &Message) {
         let last = if self.leads() { self.everywhere() } else { self.entries().last() };
         let sent_ns = match message.get_msg_type() {
             MessageType::MsgHeartbeat | MessageType::MsgTimeoutNow => self.now_ns,
@@ -254,16 +255,20 @@ impl Driver {
         if let Change::Enable { features, .. } = change {
             // First, because the entry is not applied again once `MEMBERS` has its index.
             self.queue.push_back(Action::EnableFeatures(features));
+            self.features |= features;
         } else {
             self.raw.apply_conf_change(&conf_change(&change)).expect("one change at a time");
         }
         let was_member = self.members.get(self.me).is_some();
         self.members.apply(&change, index);
+        self.lists.due_ns = 0;
         self.queue.push_back(Action::SaveMembers(self.members.clone()));
         if was_member && self.members.get(self.me).is_none() {
             // The `raft` crate would let a leader lead on.
             self.resign();
             self.queue.push_back(Action::Removed);
+        } else if self.leads() && self.members.role(self.me) != Some(Role::Voter) {
+            self.resign();
         }
     }
 

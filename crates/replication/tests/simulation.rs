@@ -6,7 +6,7 @@
 mod cluster;
 
 use cluster::plant::Plant;
-use cluster::world::{Totals, run};
+use cluster::world::{Totals, run, run_moves};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 const STEPS: u64 = 2000;
@@ -35,6 +35,19 @@ fn clients_are_told_the_truth_whatever_fails_2() {
 }
 
 #[test]
+fn clients_are_told_the_truth_while_members_get_and_delete_the_log() {
+    let mut totals = Totals::default();
+    for seed in 0..std::env::var("LARDER_SEEDS").map_or(100, |count| count.parse().expect("a number")) {
+        if let Err(error) = run_moves(seed, STEPS, &mut totals) {
+            panic!("seed {seed}: {error}");
+        }
+    }
+    let seen = [totals.acknowledged, totals.copies, totals.deleted_logs, totals.destroyed, totals.power_cuts];
+    assert!(seen.iter().all(|count| 0 < *count), "everything that can happen happened: {totals:?}");
+    println!("{totals:?}");
+}
+
+#[test]
 fn a_member_that_is_removed_while_it_leads_keeps_files_until_its_last_writes_are_decided() {
     run(903_944, 3000, Plant::Nothing, &mut Totals::default()).expect("no file is lost");
 }
@@ -54,7 +67,7 @@ fn the_same_seed_gives_the_same_run() {
 }
 
 /// Each planted bug, and a seed in which it shows.
-const NOTICED: [(Plant, u64); 11] = [
+const NOTICED: [(Plant, u64); 12] = [
     (Plant::EarlyAck, 1),
     (Plant::KeepLoose, 4),
     (Plant::EarlyCheckpoint, 0),
@@ -66,6 +79,7 @@ const NOTICED: [(Plant, u64); 11] = [
     (Plant::RaiseAlike, 277),
     (Plant::NameEarly, 8),
     (Plant::BlindCheckpoint, 0),
+    (Plant::StaleSnapshot, 0),
 ];
 
 #[test]

@@ -97,9 +97,10 @@ impl Progress for ProgressLog {
 pub fn exit_of(error: &OpenError) -> Exit {
     match error {
         OpenError::Lock(env::LockError::Held { .. }) => Exit::DataDirLocked,
-        OpenError::Lock(env::LockError::Io { .. }) | OpenError::Io { .. } | OpenError::NoData { .. } => {
-            Exit::DataDirUnusable
-        }
+        OpenError::Lock(env::LockError::Io { .. })
+        | OpenError::Io { .. }
+        | OpenError::NoData { .. }
+        | OpenError::NoKeys => Exit::DataDirUnusable,
         OpenError::Corrupt { .. } | OpenError::DamagedBackup { .. } | OpenError::HasPeers { .. } => Exit::DataCorrupt,
         OpenError::Format { .. } | OpenError::Features { .. } => Exit::DataDirVersion,
         OpenError::Journal(error) => exit_of_journal(error),

@@ -36,6 +36,8 @@ pub struct MemberView {
     pub id: u64,
     /// Whether it counts for majorities. A new member does not vote until it has caught up.
     pub votes: bool,
+    /// It has no keys, and only stores blob files and forwards clients.
+    pub is_storage: bool,
     /// Name or address of its machine. Empty: this node does not know its own address yet.
     pub host: String,
     /// Its port for clients of the Redis protocol; 0 is none.
@@ -96,9 +98,9 @@ impl ClusterView {
         self.leader.and_then(|id| self.member(id))
     }
 
-    /// All members but the leader.
+    /// All members with keys but the leader.
     pub fn replicas(&self) -> impl Iterator<Item = &MemberView> {
-        self.members.iter().filter(|member| Some(member.id) != self.leader)
+        self.members.iter().filter(|member| Some(member.id) != self.leader && !member.is_storage)
     }
 
     /// The Redis name of a member. The number 0 gives the name of the whole cluster.

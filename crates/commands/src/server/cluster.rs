@@ -423,8 +423,9 @@ fn shards(call: &mut Call<'_>) -> Result<Flow, Error> {
     reply.integer(0);
     reply.integer(SLOT_LAST);
     reply.bulk(b"nodes");
-    reply.array(view.members.len());
-    for member in &view.members {
+    let is_listed = |member: &&MemberView| !member.is_storage || member.id == master(&view);
+    reply.array(view.members.iter().filter(is_listed).count());
+    for member in view.members.iter().filter(is_listed) {
         let role: &[u8] = if master(&view) == member.id { b"master" } else { b"replica" };
         let health: &[u8] = match member.state {
             MemberState::Dead => b"fail",
@@ -467,6 +468,7 @@ fn members(call: &mut Call<'_>) -> Result<Flow, Error> {
         let role: &[u8] = match member.votes {
             _ if view.leader == Some(member.id) => b"leader",
             true => b"follower",
+            false if member.is_storage => b"storage",
             false => b"joining",
         };
         reply.map(11);
@@ -486,7 +488,7 @@ fn members(call: &mut Call<'_>) -> Result<Flow, Error> {
         }
         reply.bulk(b"entries-behind");
         // A leader that has not heard from a member since its election does not know.
-        if view.leads() && (0 < member.stored || member.is_heard()) {
+        if view.leads() && !member.is_storage && (0 < member.stored || member.is_heard()) {
             reply.integer(view.last.saturating_sub(member.stored) as i64);
         } else {
             reply.null();

@@ -103,7 +103,7 @@ pub(super) const SETTINGS: &[Setting] = &[
         kind: Kind::Choice(SWITCH),
         default: "yes",
         reload: Shared,
-        summary: "Whether replicas and blob files move to balance the members (`on` and `off` are accepted, too); repair continues regardless",
+        summary: "Whether blob files move to balance the members (`on` and `off` are accepted, too); repair continues regardless",
         ..CLUSTER
     },
     Setting {

@@ -241,6 +241,7 @@ impl DriverThread<'_> {
             }
             Action::Removed => cluster.hooks().removed(),
             Action::Retire(fault) => cluster.hooks().retired(fault),
+            Action::DeleteLog(members) => cluster.hooks().delete_log(members),
         }
         Ok(())
     }

@@ -94,6 +94,9 @@ impl Node {
     }
 
     fn named_files(&self) -> io::Result<Vec<CopiedFile>> {
+        if !self.has_keys() {
+            return Err(io::Error::other(OpenError::NoKeys));
+        }
         let mut files = Vec::new();
         for id in self.keyspace.ids() {
             files.extend(self.copied(checkpoint_path(id), None)?);
@@ -141,9 +144,11 @@ impl Node {
     /// As [`Node::form_cluster`].
     pub fn become_first_member(&self, members: &Members, me: MemberId) -> Result<(), CheckpointError> {
         // What was journaled so far is in no entry: the checkpoints must have all of it.
-        self.checkpoint_all(true)?;
-        Append::founding().write(&self.journal, self.clock.wall_ms())?;
-        self.journal.sync()?;
+        if members.role(me) != Some(Role::Storage) {
+            self.checkpoint_all(true)?;
+            Append::founding().write(&self.journal, self.clock.wall_ms())?;
+            self.journal.sync()?;
+        }
         env::write_whole(&*self.disk, MEMBERS_PATH, &members.encode())?;
         env::write_whole(&*self.disk, VOTE_PATH, &Vote::new(members.cluster, me).encode())?;
         // A new cluster starts upgraded.
@@ -169,7 +174,11 @@ pub fn rescue(disk: &Arc<dyn Disk>, entropy: &dyn Entropy) -> Result<Option<(Mem
     if read_file(&**disk, MEMBERS_PATH)?.is_none() {
         return Ok(None);
     }
-    let OpenedMember { vote, members, .. } = read_member(&**disk)?;
+    let member = read_member(&**disk)?;
+    if member.is_storage() && read_file(&**disk, &checkpoint_path(base::PartitionId(0)))?.is_none() {
+        return Err(OpenError::NoKeys);
+    }
+    let OpenedMember { vote, members, .. } = member;
     let mut cluster = [0; 16];
     entropy.fill(&mut cluster).map_err(|error| io_error("read", "/dev/urandom", error))?;
     let cluster = ClusterId(cluster);

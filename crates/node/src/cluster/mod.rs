@@ -85,6 +85,8 @@ pub trait ClusterHooks: Send + Sync {
     fn removed(&self);
     /// This member's log cannot be trusted, and it no longer takes part. It must not start under its number again.
     fn retired(&self, fault: LogFault);
+    /// This member has become a storage member, and no longer takes part. It must start again with these members and no keys.
+    fn delete_log(&self, members: Members);
 }
 
 /// What is known of the cluster.
@@ -103,6 +105,7 @@ pub struct View {
 /// This node's membership in a cluster: its replication threads and the state that they share.
 pub struct Cluster {
     me: MemberId,
+    has_log: bool,
     pub(crate) gate: Gate,
     lease: Lease,
     messages: mpsc::Sender<Message>,
@@ -158,6 +161,7 @@ impl Cluster {
         let cached_view = View { leader: None, members: driver.status(), last: driver.last(), applied: 0 };
         Cluster {
             me,
+            has_log: driver.has_log(),
             gate: Gate::default(),
             lease: driver.lease(),
             messages,
@@ -408,6 +412,11 @@ impl Cluster {
 }
 
 impl Node {
+    /// False for a storage member of a cluster, whose keyspace is always empty.
+    pub fn has_keys(&self) -> bool {
+        self.cluster.as_ref().is_none_or(|cluster| cluster.has_log)
+    }
+
     /// Begins to take part in the cluster, if this node belongs to one.
     ///
     /// # Panics
@@ -445,10 +454,11 @@ impl Node {
 
 /// What a member begins with. No command runs before it leads. `seed` is random.
 pub(crate) fn open(member: OpenedMember, seed: u64, tail: Position, keyspace: &Keyspace) -> Result<Cluster, OpenError> {
-    let OpenedMember { vote, members, entries, .. } = member;
+    let OpenedMember { vote, members, entries, features } = member;
     keyspace.ids().for_each(|id| keyspace.lock(id).is_closed = true);
     let settings = Settings { election_ns: ELECTION.as_nanos() as u64, seed };
     let driver = Driver::open(settings, vote, members.clone(), entries, tail, env::monotonic_ns());
-    let driver = driver.map_err(|disorder| open::corrupt_log(&disorder))?;
+    let mut driver = driver.map_err(|disorder| open::corrupt_log(&disorder))?;
+    driver.set_features(features.bits());
     Ok(Cluster::new(driver, members, vote.member))
 }

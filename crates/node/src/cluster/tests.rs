@@ -26,6 +26,7 @@ impl ClusterHooks for NoPeers {
     fn end_serving(&self) {}
     fn removed(&self) {}
     fn retired(&self, _: LogFault) {}
+    fn delete_log(&self, _: Members) {}
 }
 
 fn open(disk: &SimDisk) -> Arc<Node> {

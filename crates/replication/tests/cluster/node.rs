@@ -110,6 +110,8 @@ pub struct Node {
     pub is_removed: bool,
     /// Why it has retired.
     pub fault: Option<replication::LogFault>,
+    /// It has become a storage member of these.
+    pub demoted: Option<Members>,
     pub features: u16,
     /// Its device hangs: entries for others cannot be read, and nothing is synced.
     pub hangs: bool,
@@ -245,6 +247,7 @@ impl Node {
             needy: Vec::new(),
             is_removed: false,
             fault: None,
+            demoted: None,
             features: 0,
             hangs: false,
             is_busy: false,
@@ -289,6 +292,13 @@ impl Node {
         self.disk = SimDisk::holding(files);
         self.restart(seed);
         self.counts.copies += 1;
+    }
+
+    /// Goes on with nothing but one's own vote.
+    pub fn delete_log(&mut self, members: &Members, seed: u64) {
+        let vote = file(&self.disk, VOTE_PATH).expect("there");
+        self.disk = SimDisk::holding([(VOTE_PATH.into(), vote), (MEMBERS_PATH.into(), members.encode())].into());
+        self.restart(seed);
     }
 
     pub fn pass_ms(&self, ms: u64) {
@@ -358,6 +368,7 @@ impl Node {
             Action::EnableFeatures(features) => self.features |= features,
             Action::Removed => self.is_removed = true,
             Action::Retire(fault) => self.fault = Some(fault),
+            Action::DeleteLog(members) => self.demoted = Some(members),
         }
     }
 

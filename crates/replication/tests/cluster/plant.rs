@@ -26,10 +26,12 @@ pub enum Plant {
     NameEarly,
     /// A checkpoint takes effect although nobody looked whether the files of blobs are there that it shows.
     BlindCheckpoint,
+    /// A member without a log takes a snapshot from before it deleted its log.
+    StaleSnapshot,
 }
 
 impl Plant {
-    pub const ALL: [Plant; 11] = [
+    pub const ALL: [Plant; 12] = [
         Plant::EarlyAck,
         Plant::KeepLoose,
         Plant::EarlyCheckpoint,
@@ -41,5 +43,6 @@ impl Plant {
         Plant::RaiseAlike,
         Plant::NameEarly,
         Plant::BlindCheckpoint,
+        Plant::StaleSnapshot,
     ];
 }

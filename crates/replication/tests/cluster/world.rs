@@ -3,6 +3,9 @@
 //! A step is 10 ms of real time. Three machines begin as members, or five; two others join with empty disks, each time as a
 //! new member, and members leave for good.
 
+#[path = "world_moves.rs"]
+mod moves;
+
 use super::dice::Dice;
 use super::judge::{Call, KEYS, Op, Verdict, judge};
 use super::net::Net;
@@ -48,6 +51,7 @@ pub struct Totals {
     pub fetched: u64,
     pub destroyed: u64,
     pub damaged: u64,
+    pub deleted_logs: u64,
 }
 
 struct Machine {
@@ -79,6 +83,9 @@ struct World {
     /// Elements that name files of blobs.
     namings: BTreeMap<u64, Naming>,
     next_change: u64,
+    /// The spare machines are storage members, and nobody uploads.
+    has_storage: bool,
+    snapshots: Vec<moves::Snapshot>,
     slow_disk: usize,
     is_healthy: bool,
     /// Mixes everything that was sent: equal for equal runs.
@@ -86,8 +93,9 @@ struct World {
     totals: Totals,
 }
 
-fn founders(count: u64) -> Members {
-    Members::new(CLUSTER, 0, (1..=count).map(|id| member(id, Role::Voter)).collect())
+fn founders(count: u64, storage_count: u64) -> Members {
+    let role = |id| if id <= count { Role::Voter } else { Role::Storage };
+    Members::new(CLUSTER, 0, (1..=count + storage_count).map(|id| member(id, role(id))).collect())
 }
 
 fn member(id: u64, role: Role) -> Member {
@@ -99,7 +107,18 @@ fn member(id: u64, role: Role) -> Member {
 /// # Errors
 /// What a client was told that is not true, or which replicas differ. Broken invariants panic.
 pub fn run(seed: u64, steps: u64, plant: Plant, totals: &mut Totals) -> Result<u64, String> {
-    let mut world = World::new(seed, plant);
+    run_world(World::new(seed, plant, plant == Plant::StaleSnapshot), steps, totals)
+}
+
+/// As [`run`], with storage members.
+///
+/// # Errors
+/// As [`run`].
+pub fn run_moves(seed: u64, steps: u64, totals: &mut Totals) -> Result<u64, String> {
+    run_world(World::new(seed, Plant::Nothing, true), steps, totals)
+}
+
+fn run_world(mut world: World, steps: u64, totals: &mut Totals) -> Result<u64, String> {
     while world.now < steps + HEALTHY_STEPS {
         world.is_healthy = steps <= world.now;
         world.step()?;
@@ -111,13 +130,14 @@ pub fn run(seed: u64, steps: u64, plant: Plant, totals: &mut Totals) -> Result<u
 }
 
 impl World {
-    fn new(seed: u64, plant: Plant) -> World {
+    fn new(seed: u64, plant: Plant, has_storage: bool) -> World {
         let mut dice = Dice(seed);
-        let count = if seed % 4 == 3 { 5 } else { 3 };
+        let count = if seed % 4 == 3 && !has_storage { 5 } else { 3 };
+        let members = founders(count, if has_storage { SPARE_MACHINES } else { 0 });
         let machine = |place: usize| {
             let vote = Vote::new(CLUSTER, MemberId(place as u64 + 1));
-            let is_founder = (place as u64) < count;
-            let node = is_founder.then(|| Node::create(vote, &founders(count), seed ^ place as u64, plant));
+            let is_founder = place < members.list().len();
+            let node = is_founder.then(|| Node::create(vote, &members, seed ^ place as u64, plant));
             Machine { node, down: 0, asleep: 0, clock: 0, speed: SPEEDS[(seed as usize + place) % SPEEDS.len()] }
         };
         let mut machines: Vec<Machine> = (0..(count + SPARE_MACHINES) as usize).map(machine).collect();
@@ -139,6 +159,8 @@ impl World {
             named: BTreeMap::new(),
             namings: BTreeMap::new(),
             next_change,
+            has_storage,
+            snapshots: Vec::new(),
             slow_disk: usize::MAX,
             is_healthy: false,
             trace: seed,
@@ -152,7 +174,7 @@ impl World {
         for place in 0..self.machines.len() {
             self.step_machine(place)?;
         }
-        for place in 0..self.machines.len() {
+        for place in (0..self.machines.len()).take(if self.has_storage { 0 } else { usize::MAX }) {
             self.carry_pieces(place)?;
         }
         Ok(())
@@ -345,13 +367,18 @@ impl World {
         for place in 0..self.machines.len() {
             let Some(node) = self.awake(place) else { continue };
             for id in std::mem::take(&mut node.needy) {
-                self.copy_files(place, id);
+                if self.has_storage { self.send_snapshot(place, id) } else { self.copy_files(place, id) }
             }
         }
+        self.deliver_snapshots();
         if let Some(leader) =
             (0..self.machines.len()).find(|place| self.awake(*place).is_some_and(|node| node.serves()))
         {
-            self.change_members(leader);
+            if self.has_storage {
+                self.move_replicas(leader)
+            } else {
+                self.change_members(leader)
+            }
             if !self.is_healthy && self.dice.chance(3) {
                 let to = MemberId(1 + self.dice.below(self.totals.joins + self.founders));
                 let told = self.awake(leader).map(|node| node.tell(Event::Transfer { to }));
@@ -502,6 +529,10 @@ impl World {
         if let Some(fault) = node.fault {
             return Err(format!("member {} retired although its disk is intact: {fault}", node.id));
         }
+        if let Some(members) = node.demoted.take() {
+            self.delete_log(place, &members);
+            return Ok(());
+        }
         if !clients_first {
             self.run_clients(place)?;
         }
@@ -630,14 +661,22 @@ impl World {
         let (dump, members) = (node.dump(), node.driver.members().clone());
         for member in members.list() {
             let place = self.place_of(member.id).ok_or_else(|| format!("member {} is nowhere", member.id))?;
-            let other = self.machines[place].node.as_ref().expect("it is there").dump();
+            let other = self.machines[place].node.as_ref().expect("it is there");
+            if member.role == Role::Storage {
+                let found = (other.driver.has_log(), other.driver.leader(), other.driver.members());
+                if found != (false, Some(node.id), &members) {
+                    return Err(format!("storage member {} is out of date: {found:?}", member.id));
+                }
+                continue;
+            }
+            let other = other.dump();
             if other != dump {
                 let lines = other.lines().zip(dump.lines()).find(|(one, other)| one != other);
                 return Err(format!("members {} and {} differ: {lines:?}", member.id, node.id));
             }
         }
         let finals: Vec<Vec<u64>> = KEYS.iter().map(|key| node.read(key).0).collect();
-        for member in members.list() {
+        for member in members.list().iter().filter(|_| !self.has_storage) {
             let place = self.place_of(member.id).expect("it was compared");
             self.judge_pieces(self.machines[place].node.as_ref().expect("it is there"), &finals)?;
         }
@@ -681,7 +720,7 @@ impl Totals {
         self.confirmed_reads += counts.confirmed_reads;
     }
 
-    fn numbers(&mut self) -> [&mut u64; 21] {
+    fn numbers(&mut self) -> [&mut u64; 22] {
         [
             &mut self.acknowledged,
             &mut self.reads,
@@ -704,6 +743,7 @@ impl Totals {
             &mut self.fetched,
             &mut self.destroyed,
             &mut self.damaged,
+            &mut self.deleted_logs,
         ]
     }
 

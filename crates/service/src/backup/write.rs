@@ -91,6 +91,9 @@ pub fn write(server: &Server, target: &Path) -> Result<Written, String> {
 pub(super) fn write_to(server: &Server, storage: &Storage) -> Result<Written, Error> {
     let (node, data_dir) = (&*server.node, server.settings.data_dir());
     let data_dir = std::path::absolute(&data_dir).at(&data_dir)?;
+    if !node.has_keys() {
+        return Err(Error::Refused(node::OpenError::NoKeys.to_string()));
+    }
     // A member that stores only its share of the blob files reads the rest from the others.
     let remote = node.blobs.store.is_placed().then(|| RemoteFiles::hold(&server.placer));
     let remote = remote.transpose().map_err(|error| Error::Refused(error.to_string()))?;

@@ -1,5 +1,4 @@
-//! Implements the node's [`ClusterHooks`] and maintains the membership: promotes learners to voters, sends snapshots to
-//! lagging members, and starts the other tasks of a member.
+//! Implements the node's [`ClusterHooks`], sends snapshots to lagging members, and starts the other tasks of a member.
 
 use super::address::Address;
 use super::copy;
@@ -20,8 +19,8 @@ use crate::Server;
 use crate::listener::{self, Unavailable};
 use commands::engine::cluster::{MemberState, MemberView};
 use node::Node;
-use node::cluster::{ClusterHooks, ELECTION, View};
-use replication::{Change, Frame, LogFault, Member, MemberId, Members, Role};
+use node::cluster::ClusterHooks;
+use replication::{Change, Frame, LogFault, Member, MemberId, Members};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -32,16 +31,12 @@ use tokio::sync::mpsc;
 
 /// Pause between two checks of the members.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
-/// A learner that lacks at most this many entries has caught up.
-const LAG_ENTRIES_MAX: u64 = 100;
 /// A script that has been running for this long may run on for much longer.
 const LONG_SCRIPT_MS: u64 = 100;
 /// A removed member forwards replies for this long before it stops. One may be the reply to its removal.
 const SHUTDOWN_DELAY: Duration = Duration::from_secs(1);
 /// How long a removed member keeps voting if the others do not acknowledge its removal.
 const REMOVAL_ACK_TIME_MAX: Duration = Duration::from_mins(1);
-/// With more voters, each write would wait for more disks without any gain.
-pub(super) const VOTERS_MAX: usize = 7;
 
 /// The state that the cluster tasks of a server share. Implements [`ClusterHooks`] for the node.
 pub(super) struct Coordinator {
@@ -49,8 +44,8 @@ pub(super) struct Coordinator {
     pub(super) node: Arc<Node>,
     pub(super) credentials: Credentials,
     pub(super) data_dir: PathBuf,
-    /// Locked while a new member or a copy is received.
-    pub(super) join_lock: tokio::sync::Mutex<()>,
+    /// Locked while the leader changes the replicas, and while another member receives a snapshot.
+    pub(super) join_lock: Arc<tokio::sync::Mutex<()>>,
     pub(super) identity: Arc<Identity>,
     pub(super) seeds: Seeds,
     /// This node formed its cluster from an empty directory.
@@ -82,7 +77,7 @@ pub fn start(server: &Arc<Server>, membership: Membership) -> Result<PeerRuntime
         piece_pools: PiecePools::default(),
         credentials,
         data_dir: server.settings.data_dir(),
-        join_lock: tokio::sync::Mutex::new(()),
+        join_lock: Arc::default(),
         is_founded: fencing::is_founded(&server.settings.data_dir(), identity.cluster),
         identity,
         seeds,
@@ -112,7 +107,8 @@ pub fn start(server: &Arc<Server>, membership: Membership) -> Result<PeerRuntime
     tokio::spawn(isolation::watch(Arc::clone(&coordinator)));
     tokio::spawn(replacement::watch(Arc::clone(&coordinator), damage_reports));
     tokio::spawn(send_snapshots(Arc::clone(&coordinator), requests));
-    tokio::spawn(async move { coordinator.maintain_members().await });
+    tokio::spawn(super::replicas::maintain(Arc::clone(&coordinator)));
+    tokio::spawn(async move { coordinator.watch_members().await });
     Ok(peer_runtime)
 }
 
@@ -167,6 +163,20 @@ impl ClusterHooks for Coordinator {
     fn retired(&self, fault: LogFault) {
         replacement::retire(self, &fault.to_string());
     }
+
+    fn delete_log(&self, members: Members) {
+        let (server, data_dir, join_lock) =
+            (Arc::clone(&self.server), self.data_dir.clone(), Arc::clone(&self.join_lock));
+        self.runtime.spawn(async move {
+            // No snapshot may take the place of the empty one before the restart.
+            std::mem::forget(join_lock.lock().await);
+            match tokio::task::block_in_place(|| copy::stage_empty(&data_dir, &members)) {
+                Ok(()) => tracing::info!("this member no longer stores keys; restarting to delete them"),
+                Err(error) => tracing::error!(%error, "cannot delete the keys of this storage member; restarting"),
+            }
+            server.restart();
+        });
+    }
 }
 
 /// Sends snapshots to members that are too far behind for the log, one after the other.
@@ -218,19 +228,11 @@ impl Coordinator {
         });
     }
 
-    async fn maintain_members(&self) {
+    async fn watch_members(&self) {
         let mut states = BTreeMap::new();
         loop {
             tokio::time::sleep(POLL_INTERVAL).await;
             self.log_states(&mut states);
-            let Some(cluster) = &self.node.cluster else { return };
-            let Some(view) = tokio::task::block_in_place(|| cluster.view()) else { return };
-            if let Some(member) = caught_up(&view).filter(|_| cluster.serves()) {
-                tracing::info!(member = member.id.0, "a new member has caught up; promoting it to voter");
-                if let Err(error) = copy::change(self, Change::Set(member)).await {
-                    tracing::warn!(%error, "cannot promote a member to voter");
-                }
-            }
         }
     }
 
@@ -263,18 +265,4 @@ impl Coordinator {
             }
         }
     }
-}
-
-/// A learner that has caught up and should become a voter.
-fn caught_up(view: &View) -> Option<Member> {
-    let voter_count = view.members.iter().filter(|one| one.member.role == Role::Voter).count();
-    let is_ready = |one: &&replication::MemberStatus| {
-        one.member.role == Role::Learner
-            && view.last.index <= one.stored + LAG_ENTRIES_MAX
-            && 0 < one.stored
-            && !one.lacks_pieces
-            && one.silent_ns.is_some_and(|silent| silent < ELECTION.as_nanos() as u64)
-    };
-    let learner = view.members.iter().find(is_ready).filter(|_| voter_count < VOTERS_MAX)?;
-    Some(Member { role: Role::Voter, ..learner.member.clone() })
 }

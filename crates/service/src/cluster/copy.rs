@@ -1,5 +1,5 @@
-//! Sends a snapshot, a copy of the data directory, to a new member (`join`), or to one that is so far behind that the
-//! log no longer has what it needs.
+//! Sends a snapshot, a copy of the data directory, to a new member (`join`), to a storage member that has become a
+//! learner, or to a member that is so far behind that the log no longer has what it needs.
 //!
 //! ```text
 //! files ─► (path_bytes:u16 path bytes:u64 content)* 0:u16   numbers are big-endian
@@ -15,14 +15,14 @@ use super::handshake::{self, Purpose};
 use super::replacement;
 use super::retirement::Retirement;
 use crate::socket::Stream;
-use env::ReadMode;
+use env::{ReadMode, RealDisk};
 use node::Node;
 use node::cluster::files::{COPIED_DIRS, CopiedFile};
 use node::manifest::Features;
-use replication::{Change, FEATURES_PATH, LogEnd, MEMBERS_PATH, Member, Members, VOTE_PATH};
+use replication::{Change, FEATURES_PATH, LogEnd, MEMBERS_PATH, Member, MemberId, Members, Role, VOTE_PATH};
 use std::fs;
 use std::io;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
@@ -60,9 +60,10 @@ pub(super) async fn read_text(stream: &mut Stream) -> io::Result<String> {
 }
 
 /// Sends this node's files, and waits until the receiver has them on disk. Fails at the first damaged file.
-pub(super) async fn send_files(coordinator: &Coordinator, stream: &mut Stream) -> io::Result<()> {
-    let mut piece = vec![0; PIECE_BYTES];
-    for copied in tokio::task::block_in_place(|| coordinator.node.copy_files())? {
+pub(super) async fn send_files(coordinator: &Coordinator, stream: &mut Stream, to: MemberId) -> io::Result<()> {
+    let (mut piece, files) = (vec![0; PIECE_BYTES], tokio::task::block_in_place(|| coordinator.node.copy_files())?);
+    let progress = coordinator.server.placer.replicas.track_copy(to, files.iter().map(|file| file.bytes).sum());
+    for copied in files {
         if let Some(damage) = tokio::task::block_in_place(|| coordinator.node.damage_in(&copied)) {
             replacement::report_damage(coordinator, &damage);
             return Err(io::Error::new(io::ErrorKind::InvalidData, damage));
@@ -82,8 +83,25 @@ pub(super) async fn send_files(coordinator: &Coordinator, stream: &mut Stream) -
             }
             with_stall_timeout(stream.write_all(&piece[..read])).await?;
             offset += read as u64;
+            progress.add(read as u64);
         }
     }
+    end_files(stream).await
+}
+
+/// As [`send_files`], for a new storage member. It gets no keys.
+pub(super) async fn send_member_files(coordinator: &Coordinator, stream: &mut Stream, to: MemberId) -> io::Result<()> {
+    let members = coordinator.cluster().members().with_role(to, Role::Storage).encode();
+    let features = replication::encode_features(coordinator.node.features.all().bits());
+    for (path, bytes) in [(MEMBERS_PATH, members), (FEATURES_PATH, features)] {
+        with_stall_timeout(write_text(stream, path)).await?;
+        with_stall_timeout(stream.write_u64(bytes.len() as u64)).await?;
+        with_stall_timeout(stream.write_all(&bytes)).await?;
+    }
+    end_files(stream).await
+}
+
+async fn end_files(stream: &mut Stream) -> io::Result<()> {
     with_stall_timeout(stream.write_u16(0)).await?;
     with_stall_timeout(stream.flush()).await?;
     // The receiver has everything on disk.
@@ -115,13 +133,30 @@ fn discard(incoming: &Path) -> io::Result<()> {
     found(fs::remove_dir_all(incoming)).map(drop)
 }
 
-/// Writes received files below `incoming`, which is emptied first.
-pub(super) async fn receive_files(stream: &mut Stream, data_dir: &Path) -> io::Result<()> {
+/// Begins a copy without any files, and returns its directory.
+fn begin_copy(data_dir: &Path) -> io::Result<PathBuf> {
     let incoming = data_dir.join(INCOMING);
     discard(&incoming)?;
     for dir in COPIED_DIRS {
         fs::create_dir_all(incoming.join(dir))?;
     }
+    Ok(incoming)
+}
+
+/// Prepares a copy without keys. Installing it makes the directory that of a storage member.
+pub(super) fn stage_empty(data_dir: &Path, members: &Members) -> io::Result<()> {
+    env::write_whole(&RealDisk::open(&begin_copy(data_dir)?)?, MEMBERS_PATH, &members.encode())?;
+    mark_complete(data_dir)
+}
+
+/// The members of the copy that was received.
+pub(super) fn received_members(data_dir: &Path) -> io::Result<Members> {
+    Members::decode(&fs::read(data_dir.join(INCOMING).join(MEMBERS_PATH))?).map_err(io::Error::other)
+}
+
+/// Writes received files below `incoming`, which is emptied first.
+pub(super) async fn receive_files(stream: &mut Stream, data_dir: &Path) -> io::Result<()> {
+    let incoming = begin_copy(data_dir)?;
     let (mut piece, mut total_bytes) = (vec![0; PIECE_BYTES], 0u64);
     loop {
         let path = with_stall_timeout(read_text(stream)).await?;
@@ -236,7 +271,7 @@ pub(super) async fn send_snapshot(coordinator: &Coordinator, to: &Member) -> io:
         return Ok(());
     }
     tracing::info!(member = to.id.0, "a member is too far behind for the log; sending it a snapshot");
-    send_files(coordinator, &mut stream).await
+    send_files(coordinator, &mut stream, to.id).await
 }
 
 /// Receives a copy from the leader, and restarts with it.
@@ -254,11 +289,14 @@ pub(super) async fn receive_snapshot(coordinator: &Coordinator, mut stream: Stre
     stream.write_u8(ACCEPTED).await?;
     receive_files(&mut stream, &coordinator.data_dir).await?;
     let own = tokio::task::block_in_place(|| cluster.withdraw()).ok_or(io::ErrorKind::Interrupted)?;
-    let marked = if own <= theirs {
-        mark_complete(&coordinator.data_dir)
-    } else {
-        Err(io::Error::other("this node's log is ahead of the snapshot"))
-    };
+    let marked = received_members(&coordinator.data_dir).and_then(|members| {
+        // A storage member may have had a log. Its member list shows how far that went.
+        if own <= theirs && (coordinator.node.has_keys() || cluster.members().admits_files(cluster.me(), &members)) {
+            mark_complete(&coordinator.data_dir)
+        } else {
+            Err(io::Error::other("this node's log is ahead of the snapshot"))
+        }
+    });
     let answer = match marked {
         Ok(()) => {
             tracing::info!("restarting to install the snapshot");

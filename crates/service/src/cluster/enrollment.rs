@@ -89,6 +89,8 @@ pub(super) struct Applicant {
     /// The member that its directory was; the default if it was none.
     pub(super) former: Retirement,
     pub(super) plan: Option<Plan>,
+    /// `shard-copies`, in case it forms a cluster.
+    pub(super) voter_count: usize,
 }
 
 /// One search.
@@ -102,6 +104,7 @@ pub(super) struct Enrollment<'a> {
     /// The cluster that the directory has belonged to. The node joins no other.
     cluster: Option<ClusterId>,
     plan: Option<Plan>,
+    voter_count: usize,
     listening: Arc<Mutex<Listening>>,
     /// Addresses that members gave in the last round.
     hints: BTreeSet<Endpoint>,
@@ -126,7 +129,7 @@ impl<'a> Enrollment<'a> {
         seeds: &'a Seeds,
         applicant: Applicant,
     ) -> Self {
-        let Applicant { state, address: own, is_host_configured, former, plan } = applicant;
+        let Applicant { state, address: own, is_host_configured, former, plan, voter_count } = applicant;
         let listening = Arc::new(Mutex::new(Listening { state, contacts: BTreeSet::new(), unidentified: None }));
         let (hints, begun) = (BTreeSet::new(), Instant::now());
         Enrollment {
@@ -138,6 +141,7 @@ impl<'a> Enrollment<'a> {
             cluster: former.cluster,
             former,
             plan,
+            voter_count,
             listening,
             hints,
             denial_count: 0,
@@ -224,16 +228,18 @@ impl<'a> Enrollment<'a> {
             (listening.state != State::Joining, listening.unidentified.clone())
         };
         if may_form && !self.seeds.peers.is_empty() {
-            return Ok(match formation::decide(&self.seeds.peers, answers, self.credentials.instance)? {
-                Step::Wait(reason) => Round::Wait(reason),
-                Step::Agree(plan) => {
-                    plan.write(self.data_dir)?;
-                    self.publish_plan(Some(plan));
-                    Round::Again
-                }
-                Step::Form => self.plan.clone().map_or(Round::Again, |plan| Round::Done(Outcome::Form(plan))),
-                Step::FormAlone => Round::Done(Outcome::Alone),
-            });
+            return Ok(
+                match formation::decide(&self.seeds.peers, answers, self.credentials.instance, self.voter_count)? {
+                    Step::Wait(reason) => Round::Wait(reason),
+                    Step::Agree(plan) => {
+                        plan.write(self.data_dir)?;
+                        self.publish_plan(Some(plan));
+                        Round::Again
+                    }
+                    Step::Form => self.plan.clone().map_or(Round::Again, |plan| Round::Done(Outcome::Form(plan))),
+                    Step::FormAlone => Round::Done(Outcome::Alone),
+                },
+            );
         }
         let mut others = answers.iter().filter(|(_, answer)| !discovery::is_own(answer, self.credentials)).peekable();
         if others.peek().is_none() {

@@ -84,10 +84,11 @@ pub(super) enum Step {
 }
 
 /// Decides from one round of answers, in which no node is a member. `peers` is sorted, and `answers` has each of them.
+/// The first `voter_count` peers get the keys.
 ///
 /// # Errors
 /// The system has no random numbers.
-pub(super) fn decide(peers: &[Endpoint], answers: &Answers, own: InstanceId) -> io::Result<Step> {
+pub(super) fn decide(peers: &[Endpoint], answers: &Answers, own: InstanceId, voter_count: usize) -> io::Result<Step> {
     let statuses = match complete(peers, answers) {
         Ok(statuses) => statuses,
         Err(reason) => return Ok(Step::Wait(reason)),
@@ -119,7 +120,7 @@ pub(super) fn decide(peers: &[Endpoint], answers: &Answers, own: InstanceId) -> 
             None => Step::FormAlone,
         });
     }
-    agree(&founders, position)
+    agree(&founders, position, voter_count)
 }
 
 /// The statuses of all peers, or the reason why they are not all known.
@@ -140,7 +141,7 @@ fn complete<'a>(peers: &[Endpoint], answers: &'a Answers) -> Result<Vec<&'a Stat
 }
 
 /// Decides among peers that are all empty. This node is the one at `position`.
-fn agree(founders: &[(&Endpoint, &Founder)], position: usize) -> io::Result<Step> {
+fn agree(founders: &[(&Endpoint, &Founder)], position: usize, voter_count: usize) -> io::Result<Step> {
     let ((first_peer, first), (_, own)) = (founders[0], founders[position]);
     for (peer, founder) in founders {
         if founder.settings != own.settings {
@@ -162,7 +163,7 @@ fn agree(founders: &[(&Endpoint, &Founder)], position: usize) -> io::Result<Step
         // If the first peer was wiped, the others may have its earlier plan.
         None => match founders.iter().find_map(|(_, founder)| founder.plan.clone()) {
             Some(members) => members,
-            None => propose(founders)?,
+            None => propose(founders, voter_count)?,
         },
     };
     if own.plan.as_ref() != Some(&members) {
@@ -174,12 +175,12 @@ fn agree(founders: &[(&Endpoint, &Founder)], position: usize) -> io::Result<Step
     })
 }
 
-fn propose(founders: &[(&Endpoint, &Founder)]) -> io::Result<Members> {
+fn propose(founders: &[(&Endpoint, &Founder)], voter_count: usize) -> io::Result<Members> {
     let member = |(index, (peer, founder)): (usize, &(&Endpoint, &Founder))| {
         let host = if founder.address.host.is_empty() { &peer.host } else { &founder.address.host };
         Member {
             id: MemberId(index as u64 + 1),
-            role: if index < super::coordinator::VOTERS_MAX { Role::Voter } else { Role::Learner },
+            role: if index < voter_count { Role::Voter } else { Role::Storage },
             address: Address { host: host.clone(), ..founder.address.clone() }.to_string(),
         }
     };
@@ -204,7 +205,7 @@ mod tests {
             Ok(Status { instance: InstanceId([number; 16]), uptime_ms: 0, state })
         };
         let answers = peers.iter().cloned().zip(states.iter().zip(0..).map(status)).collect();
-        decide(&peers, &answers, InstanceId([position; 16])).unwrap()
+        decide(&peers, &answers, InstanceId([position; 16]), 3).unwrap()
     }
 
     #[test]

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! new node ─► its address followed by ` features=N`, and the host it connected to
-//! member   ─► 0, its number, partitions, then a copy of the data (`copy`)
+//! member   ─► 0, its number, partitions, then a copy of the data (`copy`), which for a storage member has no keys
 //!             1, the leader's address: ask the leader instead
 //!             2, the reason for a refusal
 //!             3, why it cannot be now: ask again
@@ -18,8 +18,7 @@ use crate::socket::Stream;
 use env::{Disk, RealClock, RealDisk, RealEntropy};
 use node::cluster::files::write_member_identity;
 use node::manifest::Features;
-use replication::{Change, MEMBERS_PATH, Member, MemberId, Members, Role};
-use std::fs;
+use replication::{Change, Member, MemberId, Role};
 use std::io;
 use std::net::IpAddr;
 use std::path::Path;
@@ -91,8 +90,7 @@ async fn receive_initial_copy(stream: &mut Stream, data_dir: &Path) -> io::Resul
     let (me, partition_count) = (MemberId(stream.read_u64().await?), stream.read_u16().await?);
     tracing::info!(member = me.0, "joined the cluster; receiving a snapshot");
     copy::receive_files(stream, data_dir).await?;
-    let members = fs::read(data_dir.join(INCOMING).join(MEMBERS_PATH))?;
-    let members = Members::decode(&members).map_err(io::Error::other)?;
+    let members = copy::received_members(data_dir)?;
     let disk = RealDisk::open(data_dir)?;
     let now = env::Clock::wall_ms(&RealClock::new());
     write_member_identity(&disk as &dyn Disk, INCOMING, me, &members, partition_count, now, &RealEntropy)?;
@@ -121,27 +119,31 @@ pub(super) async fn serve(coordinator: &Coordinator, mut stream: Stream) -> io::
         return refuse(&mut stream, TOO_OLD).await;
     }
     coordinator.learn_host(&dialed).await;
-    let me = {
+    let (me, role) = {
         // Two nodes that join at the same time would get the same number.
         let _one = coordinator.join_lock.lock().await;
-        let member = Member { id: cluster.members().next_id(), role: Role::Learner, address: address.to_string() };
-        let id = member.id;
-        if let Err(why) = copy::change(coordinator, Change::Set(member)).await {
+        let (id, role) = (cluster.members().next_id(), super::replicas::initial_role(coordinator));
+        if let Err(why) =
+            copy::change(coordinator, Change::Set(Member { id, role, address: address.to_string() })).await
+        {
             return refuse(&mut stream, &why).await;
         }
-        id
+        (id, role)
     };
     // An upgrade may have been committed just before this member.
     if is_too_old() {
         drop(copy::change(coordinator, Change::Remove(me)).await);
         return refuse(&mut stream, TOO_OLD).await;
     }
-    tracing::info!(member = me.0, %address, "a node is joining; sending it a snapshot");
+    tracing::info!(member = me.0, %address, ?role, "a node is joining; sending it a snapshot");
     let copied = async {
         stream.write_u8(ACCEPTED).await?;
         stream.write_u64(me.0).await?;
         stream.write_u16(coordinator.node.manifest.partition_count).await?;
-        copy::send_files(coordinator, &mut stream).await
+        match role {
+            Role::Storage => copy::send_member_files(coordinator, &mut stream, me).await,
+            Role::Voter | Role::Learner => copy::send_files(coordinator, &mut stream, me).await,
+        }
     };
     if let Err(error) = copied.await {
         tracing::warn!(member = me.0, %error, "cannot send the snapshot to a joining node; removing it");

@@ -36,7 +36,8 @@
 //! | `catalog` | sends changes of users to the leader, and from there to all members |
 //! | `clock` | compares the clocks of the members |
 //! | `removal` | checks which members know of a removal |
-//! | `coordinator` | implements the node's hooks; promotes learners to voters |
+//! | `coordinator` | implements the node's hooks, and starts the other tasks |
+//! | `replicas` | keeps the keys on `shard-copies` voters |
 //! | `tasks` | waits for a set of tasks |
 //! | `upgrade` | enables the features of a new release once all members have them |
 //! | `verify` | compares the data of the members |
@@ -70,6 +71,7 @@ mod promotion;
 mod removal;
 mod repeats;
 mod replacement;
+mod replicas;
 mod retirement;
 mod runtime;
 mod startup;

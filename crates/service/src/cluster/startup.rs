@@ -29,6 +29,7 @@ use crate::open::{directory_refused, open_node};
 use crate::signals::StopSignals;
 use crate::stats::process;
 use crate::tls::{self, Tls};
+use base::PieceId;
 use config::exit::Exit;
 use config::{SettingId, Settings};
 use env::{Entropy, RealEntropy};
@@ -290,7 +291,8 @@ impl Startup<'_> {
     fn enroll(&mut self, state: State, former: Retirement, plan: Option<Plan>) -> Result<Outcome, Exit> {
         let _lock = data_dir::lock(&self.data_dir).map_err(|error| directory_refused(&error, self.settings))?;
         let is_host_configured = !self.settings.text(HOST).is_empty();
-        let applicant = Applicant { state, address: self.own.clone(), is_host_configured, former, plan };
+        let voter_count = super::replicas::shard_copies(self.settings);
+        let applicant = Applicant { state, address: self.own.clone(), is_host_configured, former, plan, voter_count };
         let enrollment = Enrollment::new(&self.data_dir, &self.credentials, &self.seeds, applicant);
         let outcome = self.runtime.block_on(async {
             let _listeners = enrollment.listen(&self.sockets).map_err(|error| failed(&error))?;
@@ -310,6 +312,13 @@ impl Startup<'_> {
     fn finish(self, node: Node) -> Result<OpenedNode, Exit> {
         let Startup { settings, seeds, sockets, credentials, .. } = self;
         let cluster = node.cluster.as_ref().expect("the directory is a member's by now");
+        if !node.has_keys() {
+            // It cannot learn from a journal which blob files exist.
+            let mut random = [0; 16];
+            let entered =
+                RealEntropy.fill(&mut random).and_then(|()| node.blobs.store.enter_placement(PieceId(random)));
+            entered.map_err(|error| failed(&error))?;
+        }
         let recorded = cluster.members().get(cluster.me()).and_then(|me| me.address.parse::<Address>().ok());
         let own = own_address(settings, &seeds, recorded.as_ref());
         let host = recorded.as_ref().filter(|_| own.host.is_empty()).map_or(&own.host, |recorded| &recorded.host);

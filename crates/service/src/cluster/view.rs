@@ -53,7 +53,7 @@ pub fn has_quorum(cluster: &Cluster) -> bool {
 pub fn is_joining(cluster: &Cluster) -> bool {
     let members = cluster.members();
     let voter_count = members.list().iter().filter(|member| member.role == Role::Voter).count();
-    voter_count < super::coordinator::VOTERS_MAX && members.get(cluster.me()).is_some_and(|me| me.role == Role::Learner)
+    voter_count < super::replicas::VOTERS_MAX && members.get(cluster.me()).is_some_and(|me| me.role == Role::Learner)
 }
 
 /// How long this node has not heard from a member, if it would hear from it. Does not wait.
@@ -94,6 +94,7 @@ fn member_view(member: &Member, seen: &[MemberStatus]) -> MemberView {
     MemberView {
         id: member.id.0,
         votes: member.role == Role::Voter,
+        is_storage: member.role == Role::Storage,
         host: address.host,
         port: address.resp,
         http_port: address.http,
@@ -276,6 +277,7 @@ mod tests {
         MemberView {
             id,
             votes,
+            is_storage: false,
             host,
             port: 0,
             http_port: 0,

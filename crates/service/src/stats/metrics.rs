@@ -67,6 +67,7 @@ pub enum Metric {
     BlobFilesUnderReplicated,
     BlobFilesUnavailable,
     BlobFilesMisplaced,
+    ClusterReplicaMoves,
     ClusterDiskBytes,
     ClusterDiskFreeBytes,
     QueueJobs,
@@ -194,6 +195,11 @@ pub static FAMILIES: &[Family] = &[
     gauge(Metric::BlobFilesUnderReplicated, "blob_files_under_replicated", "Blob files with too few reachable copies"),
     gauge(Metric::BlobFilesUnavailable, "blob_files_unavailable", "Blob files without a reachable copy"),
     gauge(Metric::BlobFilesMisplaced, "blob_files_misplaced", "Blob files that are yet to be moved between members"),
+    gauge(
+        Metric::ClusterReplicaMoves,
+        "cluster_replica_moves",
+        "Copies of the keys that must move to or from a member",
+    ),
     by("member", gauge(Metric::ClusterDiskBytes, "cluster_disk_bytes", "Size of a member's data file system")),
     by(
         "member",

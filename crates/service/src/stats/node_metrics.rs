@@ -225,6 +225,11 @@ impl MetricsSource for NodeMetrics {
             }
             Metric::BlobFilesUnderReplicated => self.read_placement(readings, |scan| scan.under_replicated_count),
             Metric::BlobFilesUnavailable => self.read_placement(readings, |scan| scan.unavailable_count),
+            Metric::ClusterReplicaMoves => {
+                if let Some(has_move) = self.placer.has_replica_move() {
+                    readings.number(f64::from(u8::from(has_move)));
+                }
+            }
             Metric::BlobFilesMisplaced => self.read_placement(readings, |scan| scan.misplaced_count),
             Metric::ClusterDiskBytes => self.read_disks(readings, |capacity_bytes, _| capacity_bytes),
             Metric::ClusterDiskFreeBytes => self.read_disks(readings, |_, free_bytes| free_bytes),

@@ -27,7 +27,12 @@ fn size(row: &Value, name: &str) -> String {
     format!("{size:.1} {}", units[0])
 }
 
-/// One line about the redundancy of the files, and one about an error.
+/// The move of the keys to or from a member, if there is one.
+fn replica_move(report: &Value) -> Option<&Value> {
+    field_value(report, "replica-move").filter(|found| !found.elements().is_empty())
+}
+
+/// One line each about the redundancy of the files, an error, and a move of the keys.
 fn redundancy(report: &Value) -> String {
     let [state, copies, error] = ["state", "copies", "error"].map(|name| field(report, name));
     let mut text = format!("Blob files: {state}, {copies} copies");
@@ -39,6 +44,14 @@ fn redundancy(report: &Value) -> String {
     text.push_str(".\n");
     if error != "-" {
         let _ = writeln!(text, "The last attempt to move them failed: {error}");
+    }
+    if let Some(found) = replica_move(report) {
+        let _ = writeln!(text, "Keys: {}.", field(found, "description"));
+        let [to, left] = ["to", "seconds-left"].map(|name| field(found, name));
+        if to != "-" {
+            let [done, total] = ["bytes-done", "bytes"].map(|name| size(found, name));
+            let _ = writeln!(text, "Member {to} has received {done} of {total}; seconds left: {left}.");
+        }
     }
     text
 }
@@ -79,7 +92,9 @@ pub(super) fn wait(server: &ConnectOptions, loaded: &Loaded, timeout: Option<Dur
     let (begun, mut shown) = (Instant::now(), None);
     loop {
         let state = match report(server, loaded) {
-            Ok(report) if field(&report, "state") == "balanced" => return Ok(redundancy(&report)),
+            Ok(report) if field(&report, "state") == "balanced" && replica_move(&report).is_none() => {
+                return Ok(redundancy(&report));
+            }
             Ok(report) => redundancy(&report).trim_end().to_owned(),
             Err(failure) if matches!(failure, Failure::Io(_)) || is_leaderless(&failure) => {
                 failure.message(&server.address(&loaded.settings))

@@ -9,6 +9,11 @@ const STATES = { ALIVE: ["good", "Alive"], SUSPECT: ["watch", "Suspect"], DEAD: 
 const BLOB_STATES = { balanced: ["good", "Balanced"], scanning: ["watch", "Scanning"], moving: ["watch", "Moving files"], degraded: ["bad", "Degraded"] };
 const DISK_STATES = { up: ["good", "Accepts files"], full: ["bad", "Full"], leaving: ["watch", "Leaving"], away: ["watch", "Away"], down: ["bad", "Down"] };
 
+function replicaMove({ description, to, bytes, "bytes-done": done, "seconds-left": seconds }) {
+  const copy = to === null ? "" : ` Node ${to} has received ${size(done)} of ${size(bytes)}. Time left: ${seconds === null ? "unknown" : time(seconds)}.`;
+  return `${description[0].toUpperCase()}${description.slice(1)}.${copy}`;
+}
+
 /** The section that shows CLUSTER BLOBS. `update(null)` hides it. */
 function blobFiles() {
   const [state, counts, error] = [h("span"), h("span"), h("p", { class: "state bad" })];
@@ -17,6 +22,8 @@ function blobFiles() {
     h("thead", {}, h("tr", {}, names.map((name) => h("th", {}, name)), numbers.map((name) => h("th", { class: "number" }, name)))), body));
   const moving = h("section", { hidden: true }, h("h2", {}, "Moves"), h("p", { class: "details" }, "These nodes are receiving blob files."), table("Moves", ["To", "Progress"], ["Files", "Copied", "Time left"], moves));
   const files = h("section", { hidden: true }, h("h2", {}, "Blob files"), h("p", {}, state, counts), error, table("Disks", ["Node", "Disk", "Zone"], ["Weight", "Used", "Capacity"], disks));
+  const keysText = h("p");
+  const keys = h("section", { hidden: true }, h("h2", {}, "Keys"), keysText);
   const number = (text) => h("td", { class: "number" }, text);
 
   /** A row whose cells are replaced only if its item has changed. */
@@ -43,7 +50,9 @@ function blobFiles() {
   function update(report) {
     files.hidden = !report;
     moving.hidden = !report?.moves.length;
+    keys.hidden = !report?.["replica-move"];
     if (!report) return;
+    if (!keys.hidden) setText(keysText, replicaMove(report["replica-move"]));
     const [kind, text] = BLOB_STATES[report.state] ?? ["watch", report.state];
     setText(state, `${text}. `);
     state.className = `state ${kind}`;
@@ -56,7 +65,7 @@ function blobFiles() {
     list(moves, report.moves, (move) => move.to, rowOf(moveCells));
   }
 
-  return { sections: [files, moving], update };
+  return { sections: [keys, files, moving], update };
 }
 
 export async function nodes(element, _, signal) {
@@ -113,7 +122,7 @@ export async function nodes(element, _, signal) {
   }
 
   function draw(found) {
-    const voters = found.filter((member) => member.role !== "joining");
+    const voters = found.filter((member) => member.role === "leader" || member.role === "follower");
     const alive = voters.filter((member) => member.state === "ALIVE").length;
     const spare = alive - (Math.floor(voters.length / 2) + 1);
     setText(summary, !found.some((member) => member.role === "leader") ? "The cluster has no leader. Commands wait until one is elected."

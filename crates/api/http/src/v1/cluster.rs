@@ -70,6 +70,13 @@ pub fn schema() -> Json {
         "bytes-done": { "type": "integer" },
         "seconds-left": optional("integer", "An estimate; null until a file has been copied."),
     });
+    let replica_move = json!({
+        "description": { "type": "string", "description": "Why the keys move, and the present step." },
+        "to": optional("integer", "The member that is receiving a snapshot."),
+        "bytes": optional("integer", "The size of that snapshot."),
+        "bytes-done": optional("integer", "How much of it has been sent."),
+        "seconds-left": optional("integer", "An estimate."),
+    });
     let blobs = json!({
         "state": { "type": "string", "description": "balanced, scanning, moving or degraded." },
         "copies": { "type": "string", "description": "The number of copies of each file, or all." },
@@ -78,10 +85,11 @@ pub fn schema() -> Json {
         "unavailable": optional("integer", "Files without a reachable copy."),
         "misplaced": optional("integer", "Files that are yet to be moved."),
         "error": optional("string", "Why the last attempt to move files failed."),
+        "replica-move": object("The move of the keys to or from a member; null if there is none.", replica_move),
     });
     let member = json!({
         "member": { "type": "integer" },
-        "role": { "type": "string" },
+        "role": { "type": "string", "description": "leader, follower, joining or storage." },
         "state": { "type": "string" },
         "host": { "type": "string" },
         "port": { "type": "integer" },
@@ -89,6 +97,7 @@ pub fn schema() -> Json {
         "cluster-port": { "type": "integer" },
         "entries-behind": optional("integer", "The replication lag."),
         "lacks-blobs": { "type": ["boolean", "null"] },
+        "old-catalog": optional("boolean", "Whether it may still have old users and cluster settings."),
         "silent-ms": optional("integer", "The time since its last message."),
         "storage": object("The member's disk.", storage),
         "move": object("The blob files that the member is receiving; null if there are none.", current_move),

@@ -1,9 +1,10 @@
-//! Before a member is removed, the other members copy its files.
+//! Before a member is removed, the other members copy its files, and a storage member takes over its vote.
 //!
 //! A member is leaving only while its removal is being requested. If the operator gives up, files move back.
 
 use super::report::Phase;
 use crate::Server;
+use crate::cluster::replicas;
 use placement::{NodeId, NodeState};
 use std::time::Duration;
 use tokio::time::Instant;
@@ -13,7 +14,7 @@ const WAIT_TIME_MAX: Duration = Duration::from_secs(10);
 const LEAVING_TIME: Duration = Duration::from_mins(1);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// Returns when the blob files no longer need this member. Returns false if this node has stopped leading.
+/// Returns when the cluster no longer needs this member. Returns false if this node has stopped leading.
 ///
 /// # Errors
 /// An error reply. After `TRYAGAIN`, the request must be repeated within a minute for the files to keep moving.
@@ -24,8 +25,10 @@ pub(in crate::cluster) async fn drain(server: &Server, member: NodeId) -> Result
         let (topology, progress) = (placer.placed(), placer.progress.lock().clone());
         let topology = topology.filter(|topology| topology.generation == progress.generation);
         let state = topology.and_then(|topology| topology.layout.states.get(&member).copied());
+        let awaits_successor =
+            placer.coordinator().is_ok_and(|coordinator| replicas::awaits_successor(&coordinator, member));
         match state {
-            Some(NodeState::Leaving) if progress.phase == Phase::Done => return Ok(true),
+            Some(NodeState::Leaving) if progress.phase == Phase::Done && !awaits_successor => return Ok(true),
             Some(NodeState::Down) if progress.phase == Phase::Done && progress.unavailable_count == 0 => {
                 return Ok(true);
             }
@@ -38,6 +41,9 @@ pub(in crate::cluster) async fn drain(server: &Server, member: NodeId) -> Result
                 ));
             }
             _ if begun.elapsed() < WAIT_TIME_MAX => tokio::time::sleep(POLL_INTERVAL).await,
+            Some(NodeState::Leaving) if progress.phase == Phase::Done => {
+                return Err(format!("TRYAGAIN the keys are being copied to the successor of member {member}"));
+            }
             _ => {
                 let reason = match progress.error {
                     Some(error) => error,

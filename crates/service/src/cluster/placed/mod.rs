@@ -39,6 +39,7 @@ pub(crate) use report::Progress;
 pub(super) use upload::PlacedCopies;
 
 use super::coordinator::Coordinator;
+use super::replicas::Replicas;
 use base::PieceId;
 use blobs::Held;
 use config::{SettingId, Settings};
@@ -46,6 +47,7 @@ use message::NodeStat;
 use node::cluster::LeaderEpoch;
 use parking_lot::Mutex;
 use placement::{Layout, NodeId};
+use replication::Members;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::{Arc, OnceLock, Weak};
@@ -91,6 +93,7 @@ pub(crate) struct Placer {
     holds: Mutex<BTreeMap<u64, (Held, Instant)>>,
     /// When `move-rate` allows the next bytes.
     next_move: Mutex<Option<Instant>>,
+    pub(super) replicas: Replicas,
 }
 
 /// Starts the tasks of a member.
@@ -105,7 +108,12 @@ pub(super) fn start(coordinator: &Arc<Coordinator>) {
 /// Whether the leader is about to tell this member to store only its share. It should fetch nothing by itself then.
 pub(super) async fn is_imminent(coordinator: &Coordinator) -> bool {
     coordinator.node.features.is_enabled(node::manifest::Features::BLOB_PLACEMENT)
-        && monitor::configured_copies(coordinator).await < coordinator.cluster().members().list().len()
+        && needs_placement(monitor::configured_copies(coordinator).await, &coordinator.cluster().members())
+}
+
+/// Whether the members cannot each fetch all files that their journal names.
+fn needs_placement(copies: usize, members: &Members) -> bool {
+    copies < members.list().len() || members.replicas().count() < members.list().len()
 }
 
 impl Placer {
@@ -116,6 +124,11 @@ impl Placer {
     /// The topology, if this node leads a cluster whose members store only their share.
     fn placed(&self) -> Option<Arc<Topology>> {
         self.topology.borrow().clone().filter(|topology| topology.is_placed)
+    }
+
+    /// The states of the members and their generation, if this node leads.
+    pub(super) fn layout(&self) -> Option<(u64, Layout)> {
+        self.topology.borrow().as_ref().map(|topology| (topology.generation, topology.layout.clone()))
     }
 
     /// Has the leader check soon that these files are where they belong.

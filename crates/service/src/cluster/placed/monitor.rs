@@ -1,6 +1,6 @@
 //! The leader polls the members for their disk space, weight and zone, and publishes the [`Topology`].
 //!
-//! It also starts placement: once there are more members than copies, or if any member already stores only its share.
+//! It also starts placement: once there are more members than copies or a member without keys, or if any member already stores only its share.
 
 use super::Topology;
 use super::message::{NodeStat, Request, call};
@@ -90,7 +90,8 @@ async fn lead(coordinator: &Arc<Coordinator>, epoch: LeaderEpoch, generation: &m
                 member.disconnected = now;
             }
             // This node first, so that it never relies on another member having every file.
-            let enters = is_placed || (*id == cluster.me().0 && (has_placed || copies < members.list().len()));
+            let enters =
+                is_placed || (*id == cluster.me().0 && (has_placed || super::needs_placement(copies, &members)));
             if member.next_poll.take_if(|at| *at <= now || (enters && !member.is_told)).is_some() {
                 member.is_told = enters;
                 let (coordinator, sender, id) = (Arc::clone(coordinator), sender.clone(), *id);
@@ -207,7 +208,9 @@ fn publish(
         Some(last) if last.layout.ring.nodes() == nodes => Arc::clone(&last.layout.ring),
         _ => Arc::new(Ring::new(nodes)),
     };
-    let mut topology = Topology { generation: 0, epoch, layout: Layout { ring, states, copies }, stats, is_placed };
+    let balances = coordinator.server.settings.number(const { SettingId::of("cluster-balance") }) == 1;
+    let layout = Layout { ring, states, copies, balances };
+    let mut topology = Topology { generation: 0, epoch, layout, stats, is_placed };
     *generation += u64::from(last.is_none_or(|last| !last.places_like(&topology)));
     topology.generation = *generation;
     placer.topology.send_replace(Some(Arc::new(topology)));
@@ -223,7 +226,8 @@ impl Topology {
             };
             topology.layout.states.iter().map(node).collect()
         };
-        (self.is_placed, self.layout.copies) == (other.is_placed, other.layout.copies)
+        (self.is_placed, self.layout.copies, self.layout.balances)
+            == (other.is_placed, other.layout.copies, other.layout.balances)
             && Arc::ptr_eq(&self.layout.ring, &other.layout.ring)
             && summary(self) == summary(other)
     }

@@ -1,14 +1,16 @@
-//! The state of the blob files, as CLUSTER BLOBS and the metrics show it.
+//! The state of the blob files and of the replicas, as CLUSTER BLOBS and the metrics show it.
 //!
 //! The counts of files are those of the last scan. Only the leader has them.
 
 use super::monitor::configured_copies;
 use super::{Placer, Topology};
 use crate::Server;
+use crate::cluster::replicas::{self, CopyProgress, ReplicaState};
 use crate::cluster::view::view;
 use commands::engine::cluster::MemberState;
 use node::manifest::Features;
 use placement::{NodeId, NodeState};
+use replication::MemberId;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use tokio::time::Instant;
@@ -66,6 +68,8 @@ pub(crate) struct Report {
     topology: Option<Arc<Topology>>,
     /// `None` if every member stores every file, or before the first scan.
     progress: Option<Progress>,
+    replicas: ReplicaState,
+    snapshot: Option<(MemberId, CopyProgress)>,
 }
 
 impl Placer {
@@ -73,6 +77,12 @@ impl Placer {
     pub(crate) fn progress(&self) -> Option<Progress> {
         self.placed()?;
         Some(self.progress.lock().clone()).filter(|progress| progress.generation != 0)
+    }
+
+    /// Whether the keys must move to or from a member, if this node leads.
+    pub(crate) fn has_replica_move(&self) -> Option<bool> {
+        self.topology.borrow().as_ref()?;
+        Some(matches!(replicas::state(&*self.coordinator().ok()?), ReplicaState::Changing(_)))
     }
 
     /// The size and the free space of each member's disk, if this node leads.
@@ -95,7 +105,9 @@ impl Placer {
             topology.layout.copies == copies
                 && topology.layout.states.keys().eq(members.iter().map(|member| &member.id))
         });
-        let is_placed = server.node.blobs.store.is_placed() || copies < members.len();
+        let is_placed = server.node.blobs.store.is_placed()
+            || copies < members.len()
+            || members.iter().any(|member| member.is_storage);
         let state = match (current, &progress) {
             _ if !is_placed && !is_whole => "degraded",
             _ if !is_placed && members.iter().any(|member| member.lacks_blobs) => "moving",
@@ -116,7 +128,8 @@ impl Placer {
             }
             _ => "scanning",
         };
-        Report { state, copies, topology, progress }
+        let replicas = self.coordinator().map_or(ReplicaState::Settled, |coordinator| replicas::state(&coordinator));
+        Report { state, copies, topology, progress, replicas, snapshot: self.replicas.copy() }
     }
 }
 
@@ -139,7 +152,7 @@ fn put_number(reply: &mut Reply<'_>, name: &str, number: Option<u64>) {
 impl Report {
     pub(crate) fn write(&self, reply: &mut Reply<'_>) {
         let progress = self.progress.as_ref();
-        reply.map(9);
+        reply.map(10);
         put_text(reply, "state", Some(self.state));
         put_text(
             reply,
@@ -155,6 +168,26 @@ impl Report {
         self.write_members(reply);
         reply.bulk(b"moves");
         self.write_moves(reply);
+        reply.bulk(b"replica-move");
+        self.write_replica_move(reply);
+    }
+
+    fn write_replica_move(&self, reply: &mut Reply<'_>) {
+        let description = match self.replicas {
+            ReplicaState::Settled => return reply.null(),
+            ReplicaState::Unplanned => "the leader is checking where they belong".to_owned(),
+            ReplicaState::Changing(decision) => decision.to_string(),
+        };
+        let copy = self.snapshot.map(|(_, copy)| copy);
+        let seconds = copy.filter(|copy| 0 < copy.done_bytes).map(|CopyProgress { begun, bytes, done_bytes }| {
+            begun.elapsed().as_secs_f64() * (bytes - done_bytes) as f64 / done_bytes as f64
+        });
+        reply.map(5);
+        put_text(reply, "description", Some(&description));
+        put_number(reply, "to", self.snapshot.map(|(to, _)| to.0));
+        put_number(reply, "bytes", copy.map(|copy| copy.bytes));
+        put_number(reply, "bytes-done", copy.map(|copy| copy.done_bytes));
+        put_number(reply, "seconds-left", seconds.map(|seconds| seconds.ceil() as u64));
     }
 
     fn write_members(&self, reply: &mut Reply<'_>) {

@@ -82,8 +82,8 @@ impl<'s> Comparison<'s> {
         if !node.features.is_enabled(Features::REPLICA_DIGESTS) {
             return Err("the feature replica-digests is not enabled; run `larder cluster upgrade`".to_owned());
         }
-        if members.list().len() < 2 {
-            return Err("the cluster has only one member".to_owned());
+        if members.replicas().count() < 2 {
+            return Err("the cluster has only one member with keys".to_owned());
         }
         if !epoch.leads() {
             return Err(DEPOSED.to_owned());
@@ -93,7 +93,7 @@ impl<'s> Comparison<'s> {
     }
 
     pub(super) async fn run(mut self, pace: Pace) -> Result<Report, String> {
-        for member in self.members.list().iter().filter(|member| member.id != self.cluster.me()) {
+        for member in self.members.replicas().filter(|member| member.id != self.cluster.me()) {
             match connect(member, self.credentials).await {
                 Ok(stream) => self.peers.push((member.id, stream)),
                 Err(error) => self.tally.exclude(member.id, unreachable(&error)),

@@ -51,7 +51,7 @@ struct MemberTally {
 impl Tally {
     pub(super) fn new(members: &Members) -> Tally {
         let tally = |role| MemberTally { votes: role == Role::Voter, ..MemberTally::default() };
-        Tally { members: members.list().iter().map(|one| (one.id, tally(one.role))).collect(), ..Tally::default() }
+        Tally { members: members.replicas().map(|one| (one.id, tally(one.role))).collect(), ..Tally::default() }
     }
 
     /// Notes that a member takes no further part.
