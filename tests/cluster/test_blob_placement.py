@@ -57,9 +57,9 @@ def test_a_cluster_grows_loses_a_node_and_shrinks(start_cluster):
     late = first.cli("wait", "--timeout", 0)
     assert late.returncode == 1 and "not healthy" in late.stderr, late
     check_readable(first, NAMES + later)
-    set_everywhere(cluster, "blob-repair-delay", 0)
+    set_everywhere(cluster, "cluster-repair-delay", 0)
     wait_for_copies(cluster, 80)
-    set_everywhere(cluster, "blob-repair-delay", 600)
+    set_everywhere(cluster, "cluster-repair-delay", 600)
 
     cluster.remove(lost)
     cluster.remove(cluster.leader())
@@ -254,7 +254,7 @@ def test_a_dead_member_with_the_only_copies_needs_lose_blobs(start_cluster):
 
 
 def test_a_member_that_cannot_list_its_files_counts_as_down(start_cluster):
-    cluster = start_cluster("--blob-repair-delay 0", size=4)
+    cluster = start_cluster("--cluster-repair-delay 0", size=4)
     upload(cluster.leader(), NAMES)
     wait_for_copies(cluster, 40)
     faulty = cluster.follower()

@@ -5,7 +5,7 @@ from tests.harness.catalog import accepts, change
 from tests.harness.cluster import Cluster, needs_stable_leader
 from tests.harness.features import OLD, is_upgraded, needs_old_release, start_pending_cluster, wait_until_upgraded
 
-DELAY, EVENTS = "blob-repair-delay", "notify-keyspace-events"
+DELAY, EVENTS = "cluster-repair-delay", "notify-keyspace-events"
 
 
 def value(node: Server, name: str) -> str:

@@ -61,7 +61,7 @@ def test_all_nodes_see_stopped_members_die_and_return_without_a_leader(start_clu
 @pytest.mark.netns
 def test_a_cut_between_two_nodes_moves_nothing():
     names = [f"blob-{number}" for number in range(12)]
-    with Cluster(REMOTE_METRICS, "--blob-repair-delay 0 --blob-free-min 0", size=4, disk_bytes=1 << 30) as cluster:
+    with Cluster(REMOTE_METRICS, "--cluster-repair-delay 0 --blob-free-min 0", size=4, disk_bytes=1 << 30) as cluster:
         upload(cluster.leader(), names)
         before = wait_for_copies(cluster, len(names))
 

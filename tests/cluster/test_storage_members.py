@@ -87,7 +87,7 @@ def test_three_of_six_nodes_have_the_keys_and_all_serve_every_protocol(start_clu
 
 
 def test_a_killed_voter_is_replaced_and_deletes_its_keys_when_it_returns(start_cluster):
-    cluster = start_cluster("--blob-repair-delay 0", size=4)
+    cluster = start_cluster("--cluster-repair-delay 0", size=4)
     fill(cluster)
     (spare,) = storage_members(cluster)
     lost = cluster.leader()

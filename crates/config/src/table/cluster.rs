@@ -115,11 +115,11 @@ pub(super) const SETTINGS: &[Setting] = &[
         ..CLUSTER
     },
     Setting {
-        name: "blob-repair-delay",
+        name: "cluster-repair-delay",
         kind: Kind::Integer { min: 0, max: INT_MAX },
         default: "600",
         reload: Shared,
-        summary: "Seconds for which the leader waits for a silent member before it restores that member's blob files elsewhere",
+        summary: "Seconds for which the leader waits for a dead member before it restores that member's keys and blob files elsewhere",
         ..CLUSTER
     },
     Setting {

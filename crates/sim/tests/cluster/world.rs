@@ -17,7 +17,7 @@ use std::sync::Arc;
 
 pub const GROUP_COUNT: usize = 256;
 pub const BLOB_COUNT: usize = 20_000;
-/// `blob-repair-delay`.
+/// `cluster-repair-delay`.
 pub const REPAIR_SECONDS: u64 = 30;
 const AWAY_SECONDS: u64 = 4;
 const COPY_SECONDS: u64 = 2;
@@ -109,7 +109,7 @@ impl World {
             let bytes = world.random.random_range(500..1500) << 20;
             world.groups.push(Group { id, leader: Some(voters[0]), voters, bytes, ..Group::default() });
         }
-        let layout = Layout { ring: Arc::clone(&world.blob_ring), states: states.clone(), copies: 3 };
+        let layout = Layout { ring: Arc::clone(&world.blob_ring), states: states.clone(), copies: 3, balances: true };
         let ids = std::iter::repeat_with(|| PieceId(world.random.random())).take(BLOB_COUNT);
         world.blobs = ids.map(|id| (id, layout.upload_targets(id, 1, &[], 0))).collect();
         world.scan.1 = states;
@@ -217,7 +217,7 @@ impl World {
         {
             self.groups[group as usize].caught_up.push(node);
         }
-        let layout = Layout { ring: Arc::clone(&self.replica_ring), states: states.clone(), copies: 3 };
+        let layout = Layout { ring: Arc::clone(&self.replica_ring), states: states.clone(), copies: 3, balances: true };
         let mut shown = self.groups.clone();
         if self.bug == Some(Bug::CopiesAreOverlooked) {
             shown.retain(|group| group.learners.len() == group.caught_up.len());
@@ -254,7 +254,7 @@ impl World {
     }
 
     fn move_blobs(&mut self, states: &BTreeMap<NodeId, NodeState>) {
-        let layout = Layout { ring: Arc::clone(&self.blob_ring), states: states.clone(), copies: 3 };
+        let layout = Layout { ring: Arc::clone(&self.blob_ring), states: states.clone(), copies: 3, balances: true };
         for (id, holders) in &mut self.blobs {
             let seen: Vec<NodeId> = holders.iter().copied().filter(|node| layout.is_up(*node)).collect();
             let plan = layout.plan(*id, 1, &seen);

@@ -161,7 +161,7 @@ pub(super) async fn configured_copies(coordinator: &Coordinator) -> usize {
 /// Whether a member that fails its polls is to be replaced: it has been dead for the repair delay, or has been connected for
 /// that long, so the fault is in its disk. A member that only this leader cannot reach is neither.
 fn is_lost(coordinator: &Coordinator, id: NodeId, member: &Observed) -> bool {
-    let delay = coordinator.server.settings.number(const { SettingId::of("blob-repair-delay") });
+    let delay = coordinator.server.settings.number(const { SettingId::of("cluster-repair-delay") });
     let delay = Duration::from_secs(delay.unsigned_abs());
     let is_dead = coordinator.dead_for(MemberId(id)).is_some_and(|time| delay <= time + DEAD_AFTER);
     delay <= member.heard.elapsed() && (is_dead || delay.max(DEAD_AFTER) <= member.disconnected.elapsed())
