@@ -8,8 +8,12 @@ import concurrent.futures
 import itertools
 import random
 import threading
+from collections.abc import Callable
 
+from tests.harness import LARDER
+from tests.harness.catalog import change
 from tests.harness.cluster import Cluster
+from tests.harness.features import upgrade
 from tests.harness.placement import body_of, check_readable, holders, request, retried, upload, wait_for_copies
 from tests.harness.waiting import wait_until
 
@@ -47,10 +51,42 @@ class Writer:
             self.acknowledged += status == 204
 
 
-def run(rounds: int, seed: int) -> str:
+def kill_members(cluster: Cluster, await_progress: Callable[[], None], rounds: int, dice: random.Random) -> None:
+    """Kills one or two members in each round, while files move."""
+    for number in range(rounds):
+        # Another weight moves many files.
+        dice.choice(cluster.nodes).try_call("CONFIG", "SET", "cluster-weight", dice.randint(2, 6))
+        await_progress()
+        victims = {cluster.leader() if number % 2 else dice.choice(cluster.nodes), dice.choice(cluster.nodes)}
+        for node in victims:
+            node.kill()
+        await_progress()
+        cluster.heal()
+
+
+def upgrade_members(cluster: Cluster, await_progress: Callable[[], None], old: str) -> None:
+    """Upgrades node by node, back, and again. Then enables the features, places the files and adds a storage member."""
+    for program in (LARDER, old, LARDER):
+        for node in cluster.nodes:
+            node.stop()
+            node.program = program
+            node.start()
+            await_progress()
+    upgrade(cluster.follower())
+    change(cluster.follower(), "CLUSTER", "BLOBCOPIES", 3)
+    cluster.add(program=LARDER)
+    await_progress()
+    for voter_count in (3, 5):
+        change(cluster.leader(), "CONFIG", "SET", "shard-copies", voter_count)
+        cluster.wait_for_voters(voter_count)
+        await_progress()
+
+
+def run(rounds: int, seed: int, old: str | None) -> str:
     """Returns a summary."""
     dice, stop = random.Random(seed), threading.Event()
-    with Cluster("--shard-copies 5", size=SIZE) as cluster, concurrent.futures.ThreadPoolExecutor() as pool:
+    cluster = Cluster(size=SIZE - 1, program=old) if old else Cluster("--shard-copies 5", size=SIZE)
+    with cluster, concurrent.futures.ThreadPoolExecutor() as pool:
         upload(cluster.leader(), [])
         writers = [Writer(cluster, number, seed) for number in range(WRITER_COUNT)]
         tasks = [pool.submit(writer.run, stop) for writer in writers]
@@ -66,15 +102,9 @@ def run(rounds: int, seed: int) -> str:
             wait_until(has_advanced, "requests are acknowledged")
 
         try:
-            for number in range(rounds):
-                # Another weight moves many files.
-                dice.choice(cluster.nodes).try_call("CONFIG", "SET", "cluster-weight", dice.randint(2, 6))
-                await_progress()
-                victims = {cluster.leader() if number % 2 else dice.choice(cluster.nodes), dice.choice(cluster.nodes)}
-                for node in victims:
-                    node.kill()
-                await_progress()
-                cluster.heal()
+            if old:
+                upgrade_members(cluster, await_progress, old)
+            kill_members(cluster, await_progress, rounds, dice)
         finally:
             stop.set()
         for task in tasks:
@@ -97,9 +127,12 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--rounds", type=int, default=20)
     parser.add_argument("--seed", type=int, default=random.getrandbits(32))
+    parser.add_argument(
+        "--old", help="a build of an earlier release, from which the cluster is first upgraded under load"
+    )
     arguments = parser.parse_args()
     print(f"seed {arguments.seed}", flush=True)
-    print(run(arguments.rounds, arguments.seed))
+    print(run(arguments.rounds, arguments.seed, arguments.old))
 
 
 if __name__ == "__main__":

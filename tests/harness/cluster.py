@@ -12,6 +12,7 @@ import signal
 import subprocess
 import sys
 from collections.abc import Callable
+from pathlib import Path
 from typing import Any, Self
 
 from tests.harness.disk import DISK_BYTES, Disk
@@ -259,14 +260,15 @@ class Cluster(NodeGroup):
         ignored = (OSError, EOFError, AssertionError)
         wait_until(lambda: all(map(is_whole, self.running())), "all nodes have joined", ignore=ignored)
 
-    def add(self) -> Node:
-        """Starts one more node and waits until it has joined."""
+    def add(self, program: Path | str | None = None) -> Node:
+        """Starts one more node, with the cluster's program or this one, and waits until it has joined."""
         flags = ""
         if self.nodes:
             member = max(self.running(), key=Node.last_term_led)
             secret = (member.dir / "CLUSTER-SECRET").read_text().strip()
             flags = f"--join {member.host}:{member.cluster_port} --cluster-secret {secret}"
         node = self.create_node(flags)
+        node.program = program or node.program
         node.start()
         self.wait_until_joined(node)
         return node
