@@ -64,6 +64,8 @@ def test_a_cut_between_two_nodes_moves_nothing():
     with Cluster(REMOTE_METRICS, "--cluster-repair-delay 0 --blob-free-min 0", size=4, disk_bytes=1 << 30) as cluster:
         upload(cluster.leader(), names)
         before = wait_for_copies(cluster, len(names))
+        # On a busy machine, a member can be DEAD while it joins.
+        deaths = [node.log().count(DEAD_IN_LOG) for node in cluster.nodes]
 
         def is_cut_off_for_long() -> bool:
             """If a busy machine causes an election, this moves the cut to the new leader."""
@@ -81,7 +83,7 @@ def test_a_cut_between_two_nodes_moves_nothing():
         wait_until(is_cut_off_for_long, "the leader has long not heard from a member", ignore=IGNORED)
         leader, target = cut["leader"], cut["target"]
         wait_for_counts(cluster.nodes, ALIVE=4)
-        assert not any(DEAD_IN_LOG in node.log() for node in cluster.nodes)
+        assert [node.log().count(DEAD_IN_LOG) for node in cluster.nodes] == deaths
         assert {row["member"]: row["state"] for row in report(leader)["members"]}[cut["number"]] == "away"
         assert holders(cluster.nodes) == before
         assert f"ip={target.host},port={target.port},state=online" not in leader.call("INFO", "replication").decode()
