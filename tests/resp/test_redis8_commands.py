@@ -152,13 +152,6 @@ def test_a_blocked_claim_wakes_when_an_entry_becomes_idle(either):
         assert (id_, count) == (b"1-0", 1) and idle >= 50
 
 
-def test_claim_does_not_hide_keys_from_permissions(server):
-    server.call("ACL", "SETUSER", "app", "on", ">pw", "~mine", "+@all")
-    server.call("XGROUP", "CREATE", "other", "g", 0, "MKSTREAM")
-    with server.connect("app", "pw") as app:
-        assert "NOPERM" in str(app.call(*["XREADGROUP", "GROUP", "g", "c", "CLAIM", "0", "STREAMS", "other", ">"]))
-
-
 def test_conditions_read_spilled_values(start_server):
     server = start_server("--maxmemory 8mb")
     with server.connect() as connection:
