@@ -3,8 +3,8 @@
 //!
 //! A parameter moves to `table.rs` when Larder implements it.
 //!
-//! Some parameters are omitted on purpose. If a client must notice that a feature is missing (TLS ciphers, modules,
-//! replication targets beyond an empty `replicaof`), its parameters return "unknown option".
+//! Some parameters are omitted on purpose. If a client must notice that a feature is missing (TLS ciphers, modules),
+//! its parameters return "unknown option".
 //!
 //! Source: the config table of Valkey 9's `config.c`, and which of its parameters redis-py, RedisInsight,
 //! redis-benchmark and the Tcl test suite read or set.
@@ -149,7 +149,6 @@ pub static ACCEPTED: &[Setting] = &[
     plain("enable-debug-command", Kind::Text, "yes", Start),
     plain("enable-module-command", Kind::Text, "no", Start),
     // Replication and cluster of Redis.
-    row("replicaof", &["slaveof"], Kind::Text, "", Start),
     row("replica-serve-stale-data", &["slave-serve-stale-data"], YES_NO, "yes", Live),
     row("replica-read-only", &["slave-read-only"], YES_NO, "yes", Live),
     row("replica-lazy-flush", &["slave-lazy-flush"], YES_NO, "yes", Live),
@@ -162,7 +161,6 @@ pub static ACCEPTED: &[Setting] = &[
     row("min-replicas-max-lag", &["min-slaves-max-lag"], INT, "10", Live),
     plain("repl-backlog-size", bytes_from(1), "10mb", Live),
     plain("repl-backlog-ttl", LONG, "3600", Live),
-    plain("repl-timeout", Kind::Integer { min: 1, max: i32::MAX as i64 }, "60", Live),
     row(
         "repl-ping-replica-period",
         &["repl-ping-slave-period"],

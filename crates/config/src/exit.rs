@@ -33,7 +33,7 @@ pub enum Exit {
     DataDirVersion = 9,
     /// An import, export or restore finished without parts of its source. The summary lists them.
     Incomplete = 10,
-    /// `larder cluster verify` found members whose data differs.
+    /// `larder verify` or `larder cluster verify` found data that differs.
     ReplicasDiffer = 11,
 }
 
@@ -75,7 +75,9 @@ impl Exit {
             Exit::DataDirUnusable => "the data directory cannot be created, read or written",
             Exit::DataDirVersion => "the data directory requires another release of larder",
             Exit::Incomplete => "incomplete import, export, backup or restore; the output lists what is missing",
-            Exit::ReplicasDiffer => "`larder cluster verify` found members whose data differs; the output names them",
+            Exit::ReplicasDiffer => {
+                "`larder verify` or `larder cluster verify` found data that differs; the output lists it"
+            }
         }
     }
 }

@@ -114,6 +114,8 @@ pub enum Group {
     Security,
     /// Logs, metrics and the slow log.
     Observability,
+    /// Following a Redis or Valkey primary.
+    Replication,
     /// Several nodes that keep the same data.
     Cluster,
     /// Parameters of Redis without an effect here.
@@ -122,12 +124,13 @@ pub enum Group {
 
 impl Group {
     /// Every group, in order.
-    pub const ALL: [Group; 7] = [
+    pub const ALL: [Group; 8] = [
         Group::Network,
         Group::Storage,
         Group::Memory,
         Group::Security,
         Group::Observability,
+        Group::Replication,
         Group::Cluster,
         Group::Compatibility,
     ];
@@ -140,6 +143,7 @@ impl Group {
             Group::Memory => "Memory",
             Group::Security => "Security",
             Group::Observability => "Observability",
+            Group::Replication => "Replication from Redis",
             Group::Cluster => "Cluster",
             Group::Compatibility => "Accepted for compatibility",
         }

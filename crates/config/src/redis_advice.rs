@@ -22,15 +22,11 @@ const ADVICE: &[(&str, &[&str])] = &[
     (
         "cluster nodes replicate automatically: start each additional node with `--join ADDRESS` (docs/cluster.md)",
         &[
-            "replicaof",
-            "slaveof",
             "repl-*",
             "replica-*",
             "slave-*",
             "min-replicas-*",
             "min-slaves-*",
-            "master*",
-            "primary*",
             "dual-channel-*",
             "sentinel",
             "propagation-error-behavior",

@@ -135,7 +135,6 @@ fn implied_value(name: &str) -> Option<&'static str> {
 fn missing_feature(directive: &Directive, is_member: bool) -> Option<&'static str> {
     let text = directive.text();
     let exceeds = |most: usize| text.parse::<usize>().is_ok_and(|number| most < number);
-    let is_setting = || SettingId::find(&directive.name).is_some_and(|(id, _)| id.row().is_real());
     match directive.name.as_str() {
         "loadmodule" => Some("modules are not supported"),
         "sentinel" => Some("Sentinel mode is not supported; a Larder cluster answers Sentinel clients itself"),
@@ -145,9 +144,6 @@ fn missing_feature(directive: &Directive, is_member: bool) -> Option<&'static st
         "databases" if exceeds(DB_COUNT) => Some("more than 16 databases are not supported"),
         "min-replicas-to-write" | "min-slaves-to-write" if exceeds(0) => {
             Some("Redis replicas of Larder are not supported; a Larder cluster commits each write on a majority")
-        }
-        "replicaof" | "slaveof" if !is_setting() && !text.eq_ignore_ascii_case("no one") => {
-            Some("replication from Redis is not supported")
         }
         "preload-file" if !text.is_empty() => Some("loading a file at startup is not supported; use `larder import`"),
         _ => None,

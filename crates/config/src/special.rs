@@ -151,6 +151,21 @@ pub fn domains(text: &str, _current: &str) -> Result<String, String> {
     }
 }
 
+/// The address of a primary, as `host port` or `host:port`. `no one` means none.
+pub fn primary(text: &str, _current: &str) -> Result<String, String> {
+    let address = match text.split_whitespace().collect::<Vec<_>>()[..] {
+        [] => return Ok(String::new()),
+        [no, one] if no.eq_ignore_ascii_case("no") && one.eq_ignore_ascii_case("one") => return Ok(String::new()),
+        [host, port] => Some((host, port)),
+        [joined] => joined.rsplit_once(':').map(|(host, port)| (host.trim_matches(['[', ']']), port)),
+        _ => None,
+    };
+    match address.map(|(host, port)| (host, port.parse::<u16>())) {
+        Some((host, Ok(port @ 1..))) if !host.is_empty() => Ok(format!("{host} {port}")),
+        _ => Err("expected a host and a port, such as `redis.internal 6379`".to_owned()),
+    }
+}
+
 /// One or more Sentinel master names, separated by commas or spaces.
 pub fn master_names(text: &str, _current: &str) -> Result<String, String> {
     let words = address_words(text);

@@ -32,6 +32,7 @@ use service::idle_uploads;
 use service::listener::{self, Reserved, Unavailable};
 use service::live_settings::follow_settings;
 use service::open::directory_refused;
+use service::replica;
 use service::signals::{self, StopSignals};
 use service::stats::history;
 use service::stats::metrics::{MetricsSource, Opening};
@@ -132,6 +133,8 @@ pub fn serve(loaded: Loaded) -> Exit {
     let _pid_file = loaded.redis_process.as_ref().and_then(PidFile::write);
     let unix_socket = bind_unix_socket(&settings, is_redis_style);
     backups.prepare(&node, &settings);
+    // The expiry timer starts now, and must leave the keys of a replica alone.
+    node.keyspace.set_keeps_expired(replica::follows_primary(&node));
     let running = Arc::clone(&node).start();
     let inputs = Inputs { reserved, unix_socket, is_redis_style, membership, signals: &mut signals, backups: &mut backups };
     let Stopped { exit, checkpoint, scripts, restarts } =
@@ -230,6 +233,10 @@ async fn serve_node(
     if signals.register().is_err() {
         return failed(Exit::Failed, true);
     }
+    if let Err(problem) = replica::restore(&server) {
+        tracing::error!("{problem}");
+        return failed(Exit::DataCorrupt, false);
+    }
     follow_settings(&server);
     server.serve_removed_keys();
     if let Err(problem) = catalog::begin(&server).await.and_then(|()| deleted_users::begin(&server)) {
@@ -262,6 +269,7 @@ async fn serve_node(
         return failed(Exit::AddressUnavailable, true);
     }
     backups.start(&server);
+    replica::start(&server);
     tokio::spawn(listener::sweep(Arc::clone(&server)));
     tokio::spawn(history::record(Arc::clone(&server)));
     if node.cluster.is_none() {
@@ -287,6 +295,7 @@ async fn serve_node(
         }
     }
     server.scripts().stop();
+    replica::stop(&server);
     server.unregister_protocols();
     server.clients.close_all().await;
     if let Some(cluster) = &node.cluster {

@@ -6,6 +6,7 @@ use crate::catalog::Catalog;
 use crate::clients::{self, ClientRegistry};
 use crate::cluster;
 use crate::deleted_users::UserRecord;
+use crate::replica::Replica;
 use crate::stats::distribution::cumulative_us;
 use crate::stats::history::History;
 use crate::stats::statistics::Statistics;
@@ -23,6 +24,7 @@ use commands::engine::host::{
 use commands::engine::hot_keys::HotKeys;
 use commands::messages::channels::{Channels, Receiver};
 use commands::messages::tracking::Tracking;
+use commands::server::replicaof::{LinkView, Role, RoleChange};
 use commands::{Scripts, Surroundings};
 use config::{SettingId, Settings, replace_file};
 use env::{Entropy, RealEntropy};
@@ -64,6 +66,7 @@ pub struct ServerHost {
     pub(crate) user_record: UserRecord,
     pub(crate) catalog: Catalog,
     pub(crate) gossip: Arc<cluster::gossip::GossipState>,
+    pub(crate) replica: Replica,
     hot_keys: HotKeys,
     pub(crate) run_id: String,
     pub(crate) rates: info::Rates,
@@ -99,6 +102,7 @@ impl ServerHost {
             user_record: UserRecord::default(),
             catalog: Catalog::default(),
             gossip: Arc::default(),
+            replica: Replica::default(),
             hot_keys: HotKeys::default(),
             run_id,
             rates: info::Rates::default(),
@@ -272,7 +276,11 @@ impl Host for ServerHost {
     }
 
     fn settings_matching(&self, patterns: &[&[u8]]) -> Vec<(String, String)> {
-        self.settings.get_matching(patterns)
+        let mut found = self.settings.get_matching(patterns);
+        // REPLICAOF changes the primary, but not the setting.
+        let is_primary = |name: &str| name.eq_ignore_ascii_case("replicaof") || name.eq_ignore_ascii_case("slaveof");
+        found.iter_mut().filter(|(name, _)| is_primary(name)).for_each(|(_, value)| *value = self.replica.primary());
+        found
     }
 
     fn set_settings(&self, pairs: &[(&[u8], &[u8])]) -> Result<(), String> {
@@ -403,6 +411,18 @@ impl Host for ServerHost {
 
     fn has_blob_placement(&self) -> bool {
         self.node.features.is_enabled(node::manifest::Features::BLOB_PLACEMENT)
+    }
+
+    fn role(&self) -> Role {
+        self.replica.role()
+    }
+
+    fn change_role(&self, tx: &mut keyspace::Tx<'_>, change: RoleChange<'_>) -> Result<&'static str, String> {
+        self.replica.change_role(&self.node, tx, change, None)
+    }
+
+    fn replication_link(&self) -> Option<LinkView> {
+        self.replica.view(&self.node)
     }
 
     fn cluster(&self) -> Option<ClusterView> {

@@ -9,6 +9,7 @@
 //! | users and TLS | [`users`], [`tls`], [`browser`] |
 //! | the port between nodes, and forwarding to the leader | [`cluster`] |
 //! | backups and point-in-time recovery | [`backup`] |
+//! | following a Redis primary (REPLICAOF) | [`replica`] |
 //! | INFO, metrics, the slow log | [`stats`] |
 //!
 //! Deliberately not here: data (`keyspace`), what commands do (`commands`), the node's own threads (`node`).
@@ -34,6 +35,7 @@ pub mod pem_file;
 pub mod program;
 pub mod protocol;
 pub mod redis_files;
+pub mod replica;
 mod resp;
 mod server;
 pub mod signals;

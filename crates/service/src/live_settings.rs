@@ -37,10 +37,12 @@ pub fn follow_settings(server: &Arc<Server>) {
         Ok(())
     });
     follow_pushes(server);
-    server.node.keyspace.set_keeps_expired(settings.import_mode() != 0);
-    let node = Arc::clone(&server.node);
+    server.server_host().replica.set_import_mode(&server.node, settings.import_mode() != 0);
+    let weak = Arc::downgrade(server);
     settings.on_change(SettingId::of("import-mode"), move |value| {
-        node.keyspace.set_keeps_expired(value.number != 0);
+        if let Some(server) = weak.upgrade() {
+            server.server_host().replica.set_import_mode(&server.node, value.number != 0);
+        }
         Ok(())
     });
     server.node.keyspace.set_stream_limits(stream_limits(settings));

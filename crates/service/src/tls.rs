@@ -33,8 +33,8 @@ use tokio_rustls::rustls::server::WebPkiClientVerifier;
 use tokio_rustls::rustls::server::danger::ClientCertVerifier;
 use tokio_rustls::rustls::version::{TLS12, TLS13};
 use tokio_rustls::rustls::{
-    CertificateError, ClientConfig, Error, InconsistentKeys, InvalidMessage, RootCertStore, ServerConfig,
-    SupportedProtocolVersion,
+    CertificateError, ClientConfig, ClientConnection, Error, InconsistentKeys, InvalidMessage, RootCertStore,
+    ServerConfig, SupportedProtocolVersion,
 };
 pub use tokio_rustls::server::TlsStream;
 use tokio_rustls::{TlsAcceptor, TlsConnector, client};
@@ -278,6 +278,33 @@ fn connector(settings: &Settings) -> Result<TlsConnector, TlsError> {
         .with_client_auth_cert(certificates.certificates()?, key.private_key()?)
         .map_err(|error| certificates.unusable(format!("cannot be used: {error}")))?;
     Ok(TlsConnector::from(Arc::new(config)))
+}
+
+/// Prepares a connection to the primary at `host`, whose certificate must name it. The error names the setting to correct.
+pub(crate) fn replica_client(settings: &Settings, host: &str) -> Result<ClientConnection, String> {
+    let config = replica_config(settings).map_err(|error| error.to_string())?;
+    let name = ServerName::try_from(host.to_owned()).map_err(|_| format!("`{host}` is not a valid server name"))?;
+    ClientConnection::new(Arc::new(config), name).map_err(|error| error.to_string())
+}
+
+fn replica_config(settings: &Settings) -> Result<ClientConfig, TlsError> {
+    let mut roots = RootCertStore::empty();
+    if settings.text(CA_FILE).is_empty() {
+        roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
+    } else {
+        roots = ca_certificates(settings, "`tls-replication` needs the CA of the primary's certificate")?;
+    }
+    let builder = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()))
+        .with_protocol_versions(&versions(settings))
+        .expect("every version has ciphers in this provider")
+        .with_root_certificates(roots);
+    if settings.text(CERT_FILE).is_empty() {
+        return Ok(builder.with_no_client_auth());
+    }
+    let (certificates, key) = certificate_and_key(settings)?;
+    builder
+        .with_client_auth_cert(certificates.certificates()?, key.private_key()?)
+        .map_err(|error| certificates.unusable(format!("cannot be used: {error}")))
 }
 
 fn certificate_and_key(settings: &Settings) -> Result<(NamedFile, NamedFile), TlsError> {

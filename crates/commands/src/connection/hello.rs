@@ -336,7 +336,8 @@ fn hello_reply(call: &mut Call<'_>) {
     });
     reply.bulk(b"id");
     reply.integer(call.session.id as i64);
-    for (name, value) in [("mode", "standalone"), ("role", "master")] {
+    let role = if call.host.replication_link().is_some() { "replica" } else { "master" };
+    for (name, value) in [("mode", "standalone"), ("role", role)] {
         reply.bulk(name.as_bytes());
         reply.bulk(value.as_bytes());
     }

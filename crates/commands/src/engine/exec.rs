@@ -19,6 +19,7 @@ use crate::engine::spec::{Flags, Scope};
 use crate::engine::transaction::{Transaction, selected_by};
 use crate::refuse;
 use crate::scripts::run::flags_of;
+use crate::server::replicaof::ensure_role_allows;
 use base::{DbId, PartitionId};
 use journal::Journal;
 use keyspace::{Barred, Begin, Keyspace, Tx};
@@ -61,7 +62,7 @@ pub fn in_transaction(
             "ERR '{name}' acts on the node that you connected to, but transactions run on the leader. Send it outside MULTI"
         ))
     } else {
-        allowed(spec.flags, session, moment)
+        allowed(spec.flags, session, moment).and_then(|()| ensure_role_allows(engine.host, session, spec))
     };
     let mut reply = Reply::new(out, session.protocol);
     let transaction = session.transaction.as_mut()?;

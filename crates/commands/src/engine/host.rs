@@ -10,6 +10,7 @@ use crate::engine::session::Session;
 use crate::messages::channels::{Channels, Receiver, SubscriptionCounts};
 use crate::messages::tracking::{Tracking, TrackingView};
 use crate::scripts::cache::Scripts;
+use crate::server::replicaof::{LinkView, Role, RoleChange};
 use base::Waits;
 use base::{DbId, PieceId, TimeMs};
 use keyspace::figures::Figures;
@@ -178,6 +179,21 @@ pub trait Host: Send + Sync {
     /// Whether the feature `blob-placement` is enabled.
     fn has_blob_placement(&self) -> bool {
         true
+    }
+
+    /// Whether the data follows a Redis primary. While it does, the keyspace keeps expired keys.
+    fn role(&self) -> Role {
+        Role::Primary
+    }
+
+    /// Changes the role in a transaction that has locked all partitions. Both results are the text of the reply.
+    fn change_role(&self, _tx: &mut keyspace::Tx<'_>, _change: RoleChange<'_>) -> Result<&'static str, String> {
+        Err("ERR this node cannot follow a primary".to_owned())
+    }
+
+    /// This node's link to a Redis primary. In a cluster, only the leader has one.
+    fn replication_link(&self) -> Option<LinkView> {
+        None
     }
 
     /// The cluster that this node belongs to; `None` for a single node.

@@ -92,6 +92,7 @@ impl<'c> Call<'c> {
         let changed_bytes = if spec.flags.has(Flags::WRITE) { self.tx.changed_bytes() } else { 0 };
         let outcome = ensure_args_fit(spec, &args, changed_bytes)
             .and_then(|()| self.permit(resolved, origin))
+            .and_then(|()| self.check_role(spec))
             .and_then(|()| self.protect_declared(resolved))
             .and_then(|()| (spec.handler)(self));
         let (flow, verdict) = match outcome {

@@ -63,6 +63,7 @@ impl Placement {
                 _,
             )
             | ("cluster", "blobs" | "forget" | "members" | "upgrade" | "verify")
+            | ("replicaof" | "slaveof", _)
             | (_, "help") => Placement::Anywhere,
             ("cluster", _) => Placement::NodeReport,
             _ => Placement::NodeChange,
@@ -101,7 +102,7 @@ mod tests {
         let expected = "acl|deluser acl|load acl|log acl|save acl|setuser auth backup bgrewriteaof bgsave client|kill \
                         client|pause client|unpause cluster|failover commandlog|reset config|resetstat config|rewrite \
                         config|set debug|set-active-expire hello hotkeys|reset hotkeys|start hotkeys|stop latency|reset \
-                        monitor replicaof reset save shutdown slaveof slowlog|reset";
+                        monitor reset save shutdown slowlog|reset";
         assert_eq!(changes.join(" "), expected);
     }
 }

@@ -317,7 +317,8 @@ pub fn run<'e>(
     if is_large && let Some(source) = source {
         call.tx.lend(source);
     }
-    let outcome = call.protect_declared(resolved).and_then(|()| (spec.handler)(&mut call));
+    let outcome =
+        call.check_role(spec).and_then(|()| call.protect_declared(resolved)).and_then(|()| (spec.handler)(&mut call));
     if moment.weighs {
         *grown_bytes += call.tx.weigh();
     }

@@ -130,6 +130,8 @@ pub struct Session {
     pub no_touch: bool,
     /// CLIENT IMPORT-SOURCE: it sees expired keys while `import-mode` keeps them.
     pub imports: bool,
+    /// The commands come from the primary that this server follows.
+    pub is_primary: bool,
     /// CLIENT CAPA REDIRECT.
     pub redirects: bool,
     /// READONLY.
@@ -191,6 +193,7 @@ impl Session {
             no_evict: false,
             no_touch: false,
             imports: false,
+            is_primary: false,
             redirects: false,
             readonly: false,
             is_replica: false,

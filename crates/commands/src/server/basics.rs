@@ -11,22 +11,12 @@ use crate::engine::error::Error;
 use crate::engine::spec::{ADMIN, Arity, Flags, ROW, Scope, Spec};
 use crate::engine::touches::Touches;
 use crate::server::cluster::for_leader;
+use crate::server::replicaof::REPLICAOF;
 use base::number::parse_i64;
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
 
 const SAVING: Flags = Flags::ADMIN.and(Flags::NOSCRIPT).and(Flags::DANGEROUS);
-
-const REPLICAOF: Spec = Spec {
-    name: "replicaof",
-    arity: Arity::Exactly(3),
-    flags: Flags::ADMIN.and(Flags::NOSCRIPT).and(Flags::DANGEROUS).and(Flags::STALE),
-    since: "5.0.0",
-    summary: "Is told by NO ONE to follow no other server, as is so. Other servers are refused.",
-    syntax: "NO ONE",
-    handler: replicaof,
-    ..ROW
-};
 
 /// The rows, sorted by name.
 pub static COMMANDS: &[Spec] = &[
@@ -195,17 +185,17 @@ fn monitor(call: &mut Call<'_>) -> Result<Flow, Error> {
     Ok(Flow::Done)
 }
 
-/// Programs that set up a server say this to a lone one.
-fn replicaof(call: &mut Call<'_>) -> Result<Flow, Error> {
-    if !(call.is_word(1, "NO") && call.is_word(2, "ONE")) {
-        return Err(Error::text("ERR this server cannot follow another one; only REPLICAOF NO ONE is understood"));
-    }
-    call.reply.ok();
-    Ok(Flow::Done)
-}
-
-/// Offsets are entries of the cluster's log.
+/// Offsets are entries of the cluster's log, except on a node that has a link to a Redis primary.
 fn role(call: &mut Call<'_>) -> Result<Flow, Error> {
+    if let Some(link) = call.host.replication_link() {
+        call.reply.array(5);
+        call.reply.bulk(b"slave");
+        call.reply.bulk(link.host.as_bytes());
+        call.reply.integer(i64::from(link.port));
+        call.reply.bulk(link.state.as_bytes());
+        call.reply.integer(link.offset);
+        return Ok(Flow::Done);
+    }
     let Some(view) = crate::server::cluster::known(call) else {
         call.reply.array(3);
         call.reply.bulk(b"master");

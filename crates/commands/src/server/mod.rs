@@ -14,6 +14,7 @@
 //! | `debug.rs`        | DEBUG                                                                   |
 //! | `sync.rs`         | SYNC, REPLCONF                                                          |
 //! | `cluster.rs`      | CLUSTER                                                                 |
+//! | `replicaof.rs`    | REPLICAOF                                                               |
 //! | `sentinel.rs`     | SENTINEL                                                                |
 
 pub mod basics;
@@ -26,6 +27,7 @@ pub mod debug;
 mod hotkeys;
 pub mod latency;
 pub mod memory;
+pub mod replicaof;
 mod sentinel;
 mod sync;
 mod syntax;

@@ -226,7 +226,9 @@ impl ServerHost {
     }
 
     fn stored_rows(&self, partition: &Partition) -> Result<Rows, String> {
-        keyspace::catalog::rows(partition, &self.node.journal).map_err(unreadable)
+        let mut rows = keyspace::catalog::rows(partition, &self.node.journal).map_err(unreadable)?;
+        rows.remove(crate::replica::row::NAME);
+        Ok(rows)
     }
 
     /// Enforces the rows in the journal. A member calls this before it serves as the leader.

@@ -128,6 +128,9 @@ impl ClusterHooks for Coordinator {
     fn begin_serving(&self) {
         self.server.read_libraries();
         self.server.server_host().enforce_stored_rows();
+        if let Err(error) = self.server.server_host().replica.refresh(&self.server.node) {
+            tracing::error!("{error}");
+        }
         let server = Arc::clone(&self.server);
         self.runtime.spawn(async move {
             if let Some(cluster) = &server.node.cluster

@@ -343,17 +343,19 @@ fn stats(ctx: &InfoContext<'_>, out: &mut String) {
 fn replication(ctx: &InfoContext<'_>, out: &mut String) {
     let node_id = u128::from_be_bytes(ctx.host.node.manifest.node_id);
     let view = ctx.host.cluster();
+    let followed = ctx.host.replica.write_role_info(&ctx.host.node, out);
     match &view {
+        _ if followed.is_some() => {}
         Some(view) if !view.leads() => replica(view, out),
         Some(view) => leader(view, out),
         None => {
             fields! { out, "role": "master", "connected_slaves": 0, }
         }
     }
-    let (id, offset) = match &view {
+    let (id, offset) = followed.unwrap_or_else(|| match &view {
         Some(view) => (view.name_of(0), view.last),
         None => (format!("{node_id:032x}{:08}", 0), 0),
-    };
+    });
     fields! { out,
         "master_failover_state": "no-failover",
         "master_replid": id,
@@ -365,6 +367,7 @@ fn replication(ctx: &InfoContext<'_>, out: &mut String) {
         "repl_backlog_first_byte_offset": 0,
         "repl_backlog_histlen": 0,
     }
+    ctx.host.replica.write_link_info(&ctx.host.node, out);
 }
 
 fn leader(view: &ClusterView, out: &mut String) {

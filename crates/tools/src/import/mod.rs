@@ -150,6 +150,10 @@ fn run(request: &ImportRequest, loaded: Loaded) -> Result<Summary, Failure> {
             settings.data_dir().display()
         )));
     }
+    if service::replica::follows_primary(&node) {
+        let dir = settings.data_dir();
+        return Err(Failure::Refused(format!("{} is a replica: run REPLICAOF NO ONE first", dir.display())));
+    }
     if request.target == Target::Empty && 0 < summary::key_count(&node) {
         return Err(Failure::Refused(format!(
             "{} already contains keys: use --merge to keep them, or --replace to remove them first",

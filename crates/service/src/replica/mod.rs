@@ -1,0 +1,236 @@
+//! REPLICAOF: follows a Redis or Valkey primary, for a migration without downtime (ADR 0039).
+//!
+//! ```text
+//! REPLICAOF ─► row in the journal ─► thread on the leader ─► PSYNC ─┬► snapshot ─► stream of commands
+//!                                                                   └────────────► stream of commands
+//! ```
+//!
+//! | file | contents |
+//! |---|---|
+//! | `row.rs` | the stored state |
+//! | `link.rs` | the thread, and how it writes to the node |
+//! | `connection.rs` | the socket and the handshake |
+//! | `snapshot.rs` | the full sync |
+//! | `stream.rs` | applies the primary's commands |
+//! | `report.rs` | INFO and ROLE |
+//!
+//! Invariants:
+//! - The role in memory follows the row, and changes only while the partition of the catalog is locked.
+//! - While the data follows a primary, nothing expires and nothing is evicted: the primary sends the deletions.
+//! - Locks are taken in the order partitions, `writing`, `state`.
+
+mod connection;
+mod link;
+mod report;
+pub(crate) mod row;
+mod snapshot;
+mod stream;
+
+use self::report::{Phase, Progress};
+use self::row::{Row, Upstream};
+use crate::Server;
+use crate::cluster::address::joined;
+use base::{DB_COUNT, DbId};
+use commands::engine::run::NO_SPACE;
+use commands::server::replicaof::{Role, RoleChange};
+use config::SettingId;
+use keyspace::databases::LIBRARY_DB;
+use keyspace::{CATALOG_PARTITION, Partition, Tx};
+use node::Node;
+use parking_lot::{Condvar, Mutex};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+
+/// Upper bound for a record with only the row.
+const ROW_BYTES_MAX: u32 = 2 << 10;
+
+const HAS_DATA: &str = "ERR this server has keys or functions, which a replica discards. To discard them, run \
+                        REPLICAOF host port REPLACE";
+const INCOMPLETE: &str = "LOADING only a part of the primary's keys has been loaded. To promote this server \
+                          nevertheless, run REPLICAOF NO ONE FORCE";
+
+/// A node's replication from Redis.
+#[derive(Default)]
+pub(crate) struct Replica {
+    state: Mutex<State>,
+    /// Wakes the thread.
+    changed: Condvar,
+    /// Copies of the role, which commands read without a lock.
+    follows: AtomicBool,
+    is_incomplete: AtomicBool,
+    /// Counts the changes of the role. A link may write only in the generation in which it began.
+    generation: AtomicU64,
+    is_stopped: AtomicBool,
+    /// Held while the thread has a transaction.
+    writing: Mutex<()>,
+}
+
+#[derive(Default)]
+struct State {
+    row: Row,
+    /// The setting `import-mode`, which keeps expired keys, too.
+    imports: bool,
+    progress: Progress,
+}
+
+/// Whether there are keys or function libraries. All partitions must be locked.
+fn has_data(tx: &Tx<'_>) -> bool {
+    let has_keys = |partition: &Partition| {
+        (0..DB_COUNT as u8).any(|db| 0 < partition.key_count(partition.physical(DbId(db)), tx.horizon()))
+    };
+    tx.partitions().any(|partition| has_keys(partition) || !partition.index(LIBRARY_DB).is_empty())
+}
+
+impl Replica {
+    /// The role of the data.
+    pub(crate) fn role(&self) -> Role {
+        match (self.follows.load(Ordering::Acquire), self.is_incomplete.load(Ordering::Acquire)) {
+            (false, _) => Role::Primary,
+            (true, false) => Role::Replica,
+            (true, true) => Role::Loading,
+        }
+    }
+
+    /// Applies the setting `import-mode`.
+    pub(crate) fn set_import_mode(&self, node: &Node, imports: bool) {
+        let mut state = self.state.lock();
+        state.imports = imports;
+        self.publish(node, &state);
+    }
+
+    /// Makes commands and the expiry timer follow `state`.
+    fn publish(&self, node: &Node, state: &State) {
+        let upstream = state.row.upstream.as_ref();
+        self.is_incomplete.store(upstream.is_some_and(|upstream| upstream.is_incomplete), Ordering::Release);
+        self.follows.store(upstream.is_some(), Ordering::Release);
+        node.keyspace.set_keeps_expired(state.imports || upstream.is_some());
+    }
+
+    /// Takes the role from the data, which another leader may have changed. A member calls this before it serves.
+    ///
+    /// # Errors
+    /// A sentence that says why the row cannot be read.
+    pub(crate) fn refresh(&self, node: &Node) -> Result<(), String> {
+        let partition = node.keyspace.lock(CATALOG_PARTITION);
+        let row = Row::read(&partition, &node.journal)?;
+        let mut state = self.state.lock();
+        state.row = row;
+        self.publish(node, &state);
+        Ok(())
+    }
+
+    /// Runs REPLICAOF in a transaction that has locked all partitions. `configured` is the value of the setting
+    /// `replicaof`, if that asks for the change. Both results are the text of the reply.
+    pub(crate) fn change_role(
+        &self,
+        node: &Node,
+        tx: &mut Tx<'_>,
+        change: RoleChange<'_>,
+        configured: Option<&str>,
+    ) -> Result<&'static str, String> {
+        let before = Row::read(tx.catalog_partition(), &node.journal).map_err(|error| format!("ERR {error}"))?;
+        let mut state = self.state.lock();
+        let has_failed = state.progress.phase == Phase::Failed;
+        let upstream = match (change, &before.upstream) {
+            (RoleChange::Promote { .. }, None) => return Ok("OK"),
+            (RoleChange::Promote { is_forced: false }, Some(Upstream { is_incomplete: true, .. })) => {
+                return Err(INCOMPLETE.to_owned());
+            }
+            (RoleChange::Promote { .. }, Some(_)) => None,
+            (RoleChange::Follow { host, port, replaces: false }, Some(present))
+                if present.host.eq_ignore_ascii_case(host) && present.port == port =>
+            {
+                if !has_failed && configured.is_none() {
+                    return Ok("OK Already connected to specified master");
+                }
+                Some(present.clone())
+            }
+            (RoleChange::Follow { host, port, replaces }, present) => {
+                // Another primary may continue the stream, as after a failover of Redis. A full sync needs REPLACE.
+                let position = present.as_ref().and_then(|present| present.position.clone()).filter(|_| !replaces);
+                let is_incomplete = present.as_ref().is_some_and(|present| present.is_incomplete);
+                let may_replace = replaces || is_incomplete || !has_data(tx);
+                if !may_replace && position.is_none() {
+                    return Err(HAS_DATA.to_owned());
+                }
+                Some(Upstream { host: host.to_owned(), port, may_replace, is_incomplete, position })
+            }
+        };
+        if !node.journal.has_reserve(ROW_BYTES_MAX) {
+            return Err(NO_SPACE.to_owned());
+        }
+        match (&upstream, &state.progress.error) {
+            (Some(upstream), _) => {
+                tracing::info!(primary = joined(&upstream.host, upstream.port), "following a primary")
+            }
+            (None, Some(error)) => tracing::warn!("promoted while the link to the primary was down: {error}"),
+            (None, None) => tracing::info!("promoted: no longer following a primary"),
+        }
+        state.row = Row { configured: configured.map_or(before.configured, str::to_owned), upstream };
+        state.row.write(tx);
+        state.progress = Progress::default();
+        self.generation.fetch_add(1, Ordering::AcqRel);
+        self.publish(node, &state);
+        self.changed.notify_all();
+        Ok("OK")
+    }
+
+    /// The present primary, as the setting `replicaof` spells it.
+    pub(crate) fn primary(&self) -> String {
+        let state = self.state.lock();
+        state.row.upstream.as_ref().map_or_else(String::new, |upstream| format!("{} {}", upstream.host, upstream.port))
+    }
+}
+
+/// Whether the data of a single node follows a primary.
+pub fn follows_primary(node: &Node) -> bool {
+    Row::read(&node.keyspace.lock(CATALOG_PARTITION), &node.journal).is_ok_and(|row| row.upstream.is_some())
+}
+
+/// Applies the setting `replicaof`, unless its value has taken effect before.
+fn apply_setting(server: &Server) {
+    let (node, replica) = (&*server.node, &server.server_host().replica);
+    let configured = server.settings.text(SettingId::of("replicaof"));
+    let Some((host, Ok(port))) = configured.split_once(' ').map(|(host, port)| (host, port.parse())) else { return };
+    if replica.state.lock().row.configured == configured {
+        return;
+    }
+    let mut spare = Vec::new();
+    let Some(mut write) = link::Write::begin(server, None, &mut spare) else { return };
+    let change = RoleChange::Follow { host, port, replaces: false };
+    if let Err(error) = replica.change_role(node, &mut write.tx, change, Some(&configured)) {
+        tracing::warn!("`replicaof {configured}` is not applied: {}", error.trim_start_matches("ERR "));
+    }
+    write.commit();
+}
+
+/// Takes the role from the data and the settings. Call it before anything else writes.
+///
+/// # Errors
+/// A sentence that says why the stored state cannot be read.
+pub fn restore(server: &Server) -> Result<(), String> {
+    server.server_host().replica.refresh(&server.node)?;
+    if server.node.cluster.is_none() {
+        apply_setting(server);
+    }
+    Ok(())
+}
+
+/// Starts the thread, which runs until [`stop`].
+///
+/// # Panics
+/// If the system cannot start a thread.
+pub fn start(server: &Arc<Server>) {
+    let (server, runtime) = (Arc::clone(server), tokio::runtime::Handle::current());
+    let thread = std::thread::Builder::new().name("replica".to_owned());
+    thread.spawn(move || link::run(&server, &runtime)).expect("a thread for replication");
+}
+
+/// Ends the link. On return, the thread writes nothing more.
+pub fn stop(server: &Server) {
+    let replica = &server.server_host().replica;
+    replica.is_stopped.store(true, Ordering::Release);
+    drop(replica.writing.lock());
+    let _state = replica.state.lock();
+    replica.changed.notify_all();
+}
