@@ -25,6 +25,7 @@ use tools::cluster::ClusterRequest;
 use tools::data_transfer::DataRequest;
 use tools::import::ImportRequest;
 use tools::inspect::RepairRequest;
+use tools::verify::VerifyRequest;
 
 /// The version of this release.
 pub const VERSION: &str = env!("CARGO_PKG_VERSION");
@@ -46,7 +47,12 @@ pub struct Actions {
     pub data_transfer: Option<DataAction>,
     /// Shows or changes access keys, and writes the result.
     pub keys: Option<KeysAction>,
+    /// Compares a Redis server with a Larder server, and writes the differences.
+    pub verify: Option<VerifyAction>,
 }
+
+/// Runs `larder verify` with these settings and writes the result.
+pub type VerifyAction = fn(&VerifyRequest, &Loaded, &mut dyn Write) -> Exit;
 
 /// Runs `larder keys` with these settings and writes the result.
 pub type KeysAction = fn(KeysRequest, Loaded, &mut dyn Write) -> Exit;
@@ -154,6 +160,7 @@ fn dispatch(name: &str, sub: &ArgMatches, loaded: Loaded, actions: Actions, out:
         "import" => actions.import.zip(ImportRequest::of(sub)).map(|(import, request)| import(request, loaded, out)),
         "cluster" => actions.cluster.zip(ClusterRequest::of(sub)).map(|(run, request)| run(request, loaded, out)),
         "keys" => actions.keys.zip(KeysRequest::of(sub)).map(|(run, request)| run(request, loaded, out)),
+        "verify" => actions.verify.zip(VerifyRequest::of(sub)).map(|(run, request)| run(&request, &loaded, out)),
         "backup" | "restore" | "export" => actions
             .data_transfer
             .zip(DataRequest::of(name, sub))
@@ -237,6 +244,9 @@ pub fn command(actions: &Actions) -> Command {
     }
     if actions.import.is_some() {
         root = root.subcommand(ImportRequest::command());
+    }
+    if actions.verify.is_some() {
+        root = root.subcommand(VerifyRequest::command());
     }
     if actions.cluster.is_some() {
         root = root.subcommand(ClusterRequest::command());
@@ -339,9 +349,18 @@ mod tests {
         cluster: Some(print_cluster_request),
         data_transfer: Some(print_data_request),
         keys: None,
+        verify: None,
     };
-    const SERVE_ONLY: Actions =
-        Actions { serve, check: None, repair: None, import: None, cluster: None, data_transfer: None, keys: None };
+    const SERVE_ONLY: Actions = Actions {
+        serve,
+        check: None,
+        repair: None,
+        import: None,
+        cluster: None,
+        data_transfer: None,
+        keys: None,
+        verify: None,
+    };
 
     #[test]
     fn the_definition_is_consistent() {

@@ -6,6 +6,7 @@
 //! | `check`, `repair` | [`inspect`] |
 //! | `backup`, `restore` | [`data_transfer`], [`backup`] |
 //! | `keys`, `cluster` | [`access_keys`], [`cluster`] |
+//! | `verify` | [`verify`] |
 //!
 //! [`remote`] connects to a running server. Offline tools open the data directory themselves.
 
@@ -17,3 +18,4 @@ pub mod export;
 pub mod import;
 pub mod inspect;
 pub mod remote;
+pub mod verify;

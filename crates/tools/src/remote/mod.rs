@@ -6,6 +6,7 @@ mod options;
 mod tls;
 
 pub use options::ConnectOptions;
+pub(crate) use tls::TlsOptions;
 
 use std::collections::VecDeque;
 use std::io::{self, Read, Write};

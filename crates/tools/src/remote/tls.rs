@@ -14,7 +14,7 @@ use tokio_rustls::rustls::{AlertDescription, CertificateError, ClientConfig, Cli
 
 /// The TLS options of the command line.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct TlsOptions {
+pub(crate) struct TlsOptions {
     /// The only CAs to trust.
     pub ca_file: Option<PathBuf>,
     /// The files of the client certificate and of its key.

@@ -1,0 +1,275 @@
+//! `larder verify`: compares all keys of a Redis or Valkey server with those of a running Larder.
+//!
+//! ```text
+//! SCAN the source ─► DUMP and expiry time on both sides ─► unequal ─► wait for replication, compare again
+//! SCAN Larder ─► EXISTS on the source ───────────────────► missing ─┘
+//! ```
+//! Both servers may be in use. A key differs only if it stays unequal while the source does not change it.
+//!
+//! Invariant: it changes nothing on either side.
+
+mod args;
+mod contents;
+
+pub use args::VerifyRequest;
+
+use self::contents::Contents;
+use crate::remote::{Connection, Failure};
+use config::exit::Exit;
+use config::{Loaded, Settings};
+use std::collections::{BTreeSet, VecDeque};
+use std::io::Write;
+use std::time::{Duration, Instant};
+use wire::value::Value;
+
+/// Keys that are read in one pipeline.
+const PAGE_KEYS: &[u8] = b"200";
+/// How often an unequal key is compared again.
+const RECHECK_COUNT: usize = 3;
+/// Longest wait for Larder to reach an offset of the source.
+const CATCH_UP_TIME_MAX: Duration = Duration::from_secs(30);
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
+const REPLY_TIME_MAX: Duration = Duration::from_mins(2);
+/// Most differences that are listed.
+const LISTED_MAX: u64 = 100;
+/// Allowed difference between expiry times if the source is older than Redis 7. It has no PEXPIRETIME, and sends
+/// relative times to its replicas.
+const TTL_TOLERANCE_MS: u64 = 2000;
+
+/// Compares the servers and prints the differences.
+pub fn run(request: &VerifyRequest, loaded: &Loaded, out: &mut dyn Write) -> Exit {
+    compare(request, &loaded.settings, out).unwrap_or_else(|error| {
+        eprintln!("larder: {error}");
+        Exit::Failed
+    })
+}
+
+fn compare(request: &VerifyRequest, settings: &Settings, out: &mut dyn Write) -> Result<Exit, String> {
+    let source = request.source.connect(settings, REPLY_TIME_MAX).map(Side)?;
+    let larder = request.server.connect(settings, Some(REPLY_TIME_MAX));
+    let larder = larder.map(Side).map_err(|failure| failure.message(&request.server.address(settings)))?;
+    let mut comparison = Comparison::new(source, larder, out);
+    let mut databases = comparison.source.databases()?;
+    databases.extend(comparison.larder.databases()?);
+    for db in request.source.db.map_or(databases, |db| BTreeSet::from([db])) {
+        comparison.compare_database(db)?;
+    }
+    if request.source.db.is_none() {
+        comparison.compare_functions()?;
+    }
+    comparison.finish()
+}
+
+/// One of the two servers. Errors name it.
+struct Side(Connection);
+
+impl Side {
+    fn pipeline(&mut self, commands: &[&[&[u8]]]) -> Result<VecDeque<Value>, String> {
+        self.0.execute_pipeline(commands).map_err(|failure| self.error(&failure))
+    }
+
+    fn call(&mut self, command: &[&[u8]]) -> Result<Value, String> {
+        self.0.execute(command).map_err(|failure| self.error(&failure))
+    }
+
+    fn error(&self, failure: &Failure) -> String {
+        match failure {
+            Failure::Io(error) => format!("{}: {error}", self.0.address),
+            Failure::Refused(why) => format!("{}: {why}", self.0.address),
+        }
+    }
+
+    /// The names and values of a section of INFO.
+    fn info(&mut self, section: &str) -> Result<Vec<(String, String)>, String> {
+        let text = String::from_utf8_lossy(&self.call(&[b"INFO", section.as_bytes()])?.to_bytes()).into_owned();
+        Ok(text
+            .lines()
+            .filter_map(|line| line.split_once(':'))
+            .map(|(name, text)| (name.into(), text.into()))
+            .collect())
+    }
+
+    fn databases(&mut self) -> Result<BTreeSet<u32>, String> {
+        Ok(self.info("keyspace")?.iter().filter_map(|(name, _)| name.strip_prefix("db")?.parse().ok()).collect())
+    }
+
+    /// The next keys of a scan. Sets `cursor` to `None` at the end.
+    fn scan(&mut self, cursor: &mut Option<Vec<u8>>) -> Result<Option<Vec<Vec<u8>>>, String> {
+        let Some(at) = cursor.take() else { return Ok(None) };
+        let page = self.call(&[b"SCAN", &at, b"COUNT", PAGE_KEYS])?;
+        let [next, keys] = page.elements() else { return Err(format!("{}: invalid reply to SCAN", self.0.address)) };
+        *cursor = Some(next.to_bytes()).filter(|next| next != b"0");
+        Ok(Some(keys.elements().iter().map(Value::to_bytes).collect()))
+    }
+
+    /// Reads keys. `expiry` is the command that returns the expiry time.
+    fn read(&mut self, keys: &[Vec<u8>], expiry: &[u8]) -> Result<Vec<Contents>, String> {
+        let commands: Vec<[&[u8]; 2]> = keys.iter().flat_map(|key| [[b"DUMP", &key[..]], [expiry, key]]).collect();
+        let mut replies = self.pipeline(&commands.iter().map(|command| &command[..]).collect::<Vec<_>>())?;
+        let pairs = std::iter::from_fn(|| replies.pop_front().zip(replies.pop_front()));
+        let contents = pairs.map(|(dump, time)| Contents::of(&dump, &time, expiry == b"PTTL"));
+        contents.collect::<Result<_, _>>().map_err(|why| self.error(&Failure::Refused(why)))
+    }
+
+    /// The code of all function libraries. Redis 6 has none.
+    fn libraries(&mut self) -> Result<BTreeSet<Vec<u8>>, String> {
+        match self.0.execute(&[b"FUNCTION", b"DUMP"]) {
+            Ok(payload) => rdb::decode_functions(&payload.to_bytes(), rdb::VALUE_BYTES_MAX)
+                .map(BTreeSet::from_iter)
+                .map_err(|why| format!("{}: cannot decode the function libraries: {why}", self.0.address)),
+            Err(Failure::Refused(why)) if why.starts_with("unknown command") => Ok(BTreeSet::new()),
+            Err(failure) => Err(self.error(&failure)),
+        }
+    }
+}
+
+fn field<'i>(info: &'i [(String, String)], name: &str) -> Option<&'i str> {
+    info.iter().find(|(other, _)| other == name).map(|(_, value)| value.as_str())
+}
+
+/// A comparison and its counts.
+struct Comparison<'o> {
+    source: Side,
+    larder: Side,
+    out: &'o mut dyn Write,
+    /// The command that returns a key's expiry time.
+    expiry: &'static [u8],
+    tolerance_ms: u64,
+    /// Whether to wait for replication. It is cleared if Larder does not catch up.
+    waits: bool,
+    compared_count: u64,
+    skipped_count: u64,
+    difference_count: u64,
+}
+
+impl<'o> Comparison<'o> {
+    fn new(mut source: Side, larder: Side, out: &'o mut dyn Write) -> Self {
+        let (expiry, tolerance_ms): (&[u8], _) = match source.0.execute(&[b"PEXPIRETIME", b""]) {
+            Err(Failure::Refused(why)) if why.starts_with("unknown command") => (b"PTTL", TTL_TOLERANCE_MS),
+            _ => (b"PEXPIRETIME", 0),
+        };
+        let (compared_count, skipped_count, difference_count) = (0, 0, 0);
+        Comparison {
+            source,
+            larder,
+            out,
+            expiry,
+            tolerance_ms,
+            waits: true,
+            compared_count,
+            skipped_count,
+            difference_count,
+        }
+    }
+
+    fn print(&mut self, line: &str) -> Result<(), String> {
+        writeln!(self.out, "{line}").map_err(|error| format!("cannot write the result: {error}"))
+    }
+
+    fn report(&mut self, difference: &str) -> Result<(), String> {
+        self.difference_count += 1;
+        if self.difference_count <= LISTED_MAX { self.print(difference) } else { Ok(()) }
+    }
+
+    fn compare_database(&mut self, db: u32) -> Result<(), String> {
+        if base::DB_COUNT <= db as usize {
+            return self.report(&format!("database {db}: Larder has only databases 0 to {}", base::DB_COUNT - 1));
+        }
+        let select: [&[u8]; 2] = [b"SELECT", &db.to_string().into_bytes()];
+        self.source.call(&select)?;
+        self.larder.call(&select)?;
+        let mut cursor = Some(b"0".to_vec());
+        while let Some(keys) = self.source.scan(&mut cursor)? {
+            self.compared_count += keys.len() as u64;
+            let (expected, found) = (self.source.read(&keys, self.expiry)?, self.larder.read(&keys, self.expiry)?);
+            let is_unequal = |(_, (expected, found)): &(_, (&Contents, &Contents))| {
+                expected.difference(found, self.tolerance_ms).is_some()
+            };
+            let unequal = keys.into_iter().zip(expected.iter().zip(&found)).filter(is_unequal);
+            self.recheck(db, unequal.map(|(key, _)| key).collect())?;
+        }
+        cursor = Some(b"0".to_vec());
+        while let Some(keys) = self.larder.scan(&mut cursor)? {
+            let commands: Vec<[&[u8]; 2]> = keys.iter().map(|key| [b"EXISTS", &key[..]]).collect();
+            let replies = self.source.pipeline(&commands.iter().map(|command| &command[..]).collect::<Vec<_>>())?;
+            let extra = keys.into_iter().zip(replies).filter(|(_, exists)| *exists != Value::Integer(1));
+            self.recheck(db, extra.map(|(key, _)| key).collect())?;
+        }
+        Ok(())
+    }
+
+    /// Compares unequal keys again, each time after Larder has caught up, and reports those that stay unequal.
+    fn recheck(&mut self, db: u32, mut keys: Vec<Vec<u8>>) -> Result<(), String> {
+        // For each key: its difference, or `None` once the source has changed it.
+        let mut differences = vec![Some(""); keys.len()];
+        for _ in 0..RECHECK_COUNT {
+            if keys.is_empty() {
+                break;
+            }
+            let before = self.source.read(&keys, self.expiry)?;
+            self.catch_up()?;
+            let (found, after) = (self.larder.read(&keys, self.expiry)?, self.source.read(&keys, self.expiry)?);
+            let mut unequal = (Vec::new(), Vec::new());
+            for (index, key) in keys.into_iter().enumerate() {
+                let [first, second] =
+                    [&before, &after].map(|read| read[index].difference(&found[index], self.tolerance_ms));
+                if first.is_some() && second.is_some() {
+                    let is_stable = before[index].is_unchanged(&after[index], self.tolerance_ms);
+                    unequal.0.push(key);
+                    unequal.1.push(differences[index].and(second).filter(|_| is_stable));
+                }
+            }
+            (keys, differences) = unequal;
+        }
+        for (key, difference) in keys.iter().zip(differences) {
+            match difference {
+                Some(what) => self.report(&format!("database {db}, key '{}': {what}", key.escape_ascii()))?,
+                None => self.skipped_count += 1,
+            }
+        }
+        Ok(())
+    }
+
+    /// If Larder follows a primary, waits until it has applied what the source has now.
+    fn catch_up(&mut self) -> Result<(), String> {
+        let offset = |info: &[(String, String)], name| field(info, name).and_then(|text| text.parse::<i64>().ok());
+        let (wanted, begun) = (offset(&self.source.info("replication")?, "master_repl_offset"), Instant::now());
+        while self.waits {
+            let info = self.larder.info("replication")?;
+            let Some(state) = field(&info, "replicaof_state") else { break };
+            if wanted <= offset(&info, "replicaof_offset") {
+                break;
+            }
+            if !matches!(state, "connected" | "on-leader") || CATCH_UP_TIME_MAX < begun.elapsed() {
+                self.waits = false;
+                self.print(&format!("Larder has not caught up with the source (replicaof_state: {state})."))?;
+            }
+            std::thread::sleep(POLL_INTERVAL);
+        }
+        Ok(())
+    }
+
+    fn compare_functions(&mut self) -> Result<(), String> {
+        let expected = self.source.libraries()?;
+        self.catch_up()?;
+        let found = self.larder.libraries()?;
+        for code in expected.symmetric_difference(&found) {
+            let header = code.split(|byte| *byte == b'\n').next().unwrap_or_default().escape_ascii();
+            let side = if expected.contains(code) { "on the source" } else { "in Larder" };
+            self.report(&format!("function library '{header}': this code exists only {side}"))?;
+        }
+        Ok(())
+    }
+
+    fn finish(mut self) -> Result<Exit, String> {
+        let Comparison { compared_count, skipped_count, difference_count, .. } = self;
+        if LISTED_MAX < difference_count {
+            self.print(&format!("{} more differences are not listed.", difference_count - LISTED_MAX))?;
+        }
+        self.print(&format!(
+            "Keys compared: {compared_count}. Keys skipped because they were being written: {skipped_count}. \
+             Differences: {difference_count}."
+        ))?;
+        Ok(if difference_count == 0 { Exit::Success } else { Exit::ReplicasDiffer })
+    }
+}
