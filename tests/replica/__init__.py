@@ -1,0 +1,1 @@
+"""Tests of REPLICAOF and `larder verify`."""

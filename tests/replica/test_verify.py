@@ -1,0 +1,71 @@
+"""`larder verify` compares a Redis server with Larder."""
+
+import pytest
+
+from tests.harness import run_larder
+from tests.harness.ports import free_port
+from tests.harness.primary import Primary, follow
+from tests.harness.random_writes import RandomWrites
+
+DIFFERS = 11
+
+
+def verify(url, server):
+    return run_larder("verify", url, "--port", server.port)
+
+
+def test_every_kind_of_difference_is_listed(start_server, server):
+    primary = start_server("--databases 20", kind=Primary, password="p@ss")
+    both = "SET same 1; SET value 1; SET ttl 1; SADD set a b; XADD stream 1-1 f v; XGROUP CREATE stream group 0"
+    theirs = "SET missing 1; SET type 1; SELECT 17; SET far 1"
+    ours = (
+        "SET value 2; EXPIRE ttl 1000; RPUSH type 1; XREADGROUP GROUP group me STREAMS stream >; SELECT 9; SET extra 1"
+    )
+    for side, commands in ((primary, theirs), (server, ours)):
+        with side.connect() as connection:
+            connection.pipeline([command.split() for command in f"{both}; {commands}".split("; ")])
+    server.call("ADDJOB", "queue", "body", 0)
+    server.call("FUNCTION", "LOAD", "#!lua name=lib\nredis.register_function('f', function() end)")
+    url = f"redis://:p%40ss@127.0.0.1:{primary.port}"
+    done = verify(url, server)
+    *differences, summary = done.stdout.splitlines()
+    assert sorted(differences) == [
+        "database 0, key 'missing': missing in Larder",
+        "database 0, key 'queue': exists only in Larder",
+        "database 0, key 'stream': the values differ",
+        "database 0, key 'ttl': the expiry times differ",
+        "database 0, key 'type': the values differ",
+        "database 0, key 'value': the values differ",
+        "database 17: Larder has only databases 0 to 15",
+        "database 9, key 'extra': exists only in Larder",
+        "function library '#!lua name=lib': this code exists only in Larder",
+    ]
+    assert (done.returncode, summary.split(".")[0]) == (DIFFERS, "Keys compared: 7")
+    assert (verify(f"{url}/1", server).returncode, verify(f"{url}/9", server).returncode) == (0, DIFFERS)
+
+
+def test_writes_during_the_comparison_are_no_difference(start_server, server):
+    primary = start_server(kind=Primary)
+    follow(server, primary)
+    with RandomWrites(primary, seed=1) as writes:
+        writes.wait_for_rounds(20)
+        done = verify(f"redis://127.0.0.1:{primary.port}", server)
+    assert done.returncode == 0, done.stdout + done.stderr
+
+
+@pytest.mark.parametrize(
+    ("url", "status", "error"),
+    [
+        ("http://:secret@127.0.0.1:{port}", 2, "must have the form"),
+        ("redis://:secret@127.0.0.1:{port}/x", 2, "must have the form"),
+        ("redis://:secret@127.0.0.1:{port}", 1, "WRONGPASS"),
+        ("redis://127.0.0.1:{port}", 1, "NOAUTH"),
+        ("redis://127.0.0.1:{closed}", 1, "cannot connect to the source"),
+    ],
+)
+def test_unusable_source_is_an_error_without_the_password(start_server, url, status, error):
+    source = start_server(kind=Primary, password="other")
+    done = verify(url.format(port=source.port, closed=free_port()), source)
+    assert (done.returncode, done.stdout) == (status, "")
+    assert error in done.stderr
+    assert "secret" not in done.stderr
