@@ -4,15 +4,17 @@ import contextlib
 import re
 import shutil
 import signal
+import struct
 
 import boto3
 import pika
+import pytest
 from botocore.config import Config
 
 from tests.harness import gearman, run_larder, wait_until
 from tests.harness.catalog import accepts, change
-from tests.harness.cluster import needs_stable_leader
-from tests.harness.features import start_pending_cluster, upgrade
+from tests.harness.cluster import Cluster, needs_stable_leader
+from tests.harness.features import start_pending_cluster, upgrade, with_checksum
 from tests.harness.http import Http
 from tests.harness.placement import check_readable, holders, report, upload, wait_for_copies, wait_for_report
 from tests.harness.s3_server import KEY, SECRET
@@ -156,6 +158,54 @@ def test_a_signal_ends_a_node_that_is_about_to_restart(start_cluster):
     assert demoted.stop() in (0, -signal.SIGTERM)
 
 
+def test_a_rescue_cancels_the_deletion_of_the_keys(start_cluster):
+    cluster = start_cluster(size=1)
+    (node,) = cluster.nodes
+    cluster.write("key")
+    node.stop()
+    # What a member leaves if it is stopped before it has deleted its keys.
+    for name in ("journal", "checkpoints"):
+        (node.dir / "incoming" / name).mkdir(parents=True)
+    shutil.copy(node.dir / "MEMBERS", node.dir / "incoming")
+    (node.dir / "incoming/WHOLE").touch()
+    run_larder("cluster", "rescue", "--data-dir", node.dir, check=True)
+    node.start()
+    assert node.call("GET", "key") == b"x"
+
+
+def test_a_storage_member_with_a_later_term_than_the_leader_serves_again(start_cluster):
+    """A voter that crashed as a candidate has such a term."""
+    cluster = start_cluster("--shard-copies 1", size=2)
+    (spare,) = storage_members(cluster)
+    spare.stop()
+    vote = bytearray((spare.dir / "VOTE").read_bytes()[:-4])
+    struct.pack_into("<Q", vote, 40, 1000)
+    (spare.dir / "VOTE").write_bytes(with_checksum(bytes(vote)))
+    spare.start()
+    cluster.wait_until_serving()
+    assert cluster.leader().last_term_led() > 1000
+
+
+@pytest.mark.netns
+def test_a_voter_whose_disk_is_frozen_is_replaced_and_waits_for_room_to_delete_its_keys():
+    with Cluster("--cluster-repair-delay 0", size=4) as cluster:
+        leader, frozen = cluster.leader(), cluster.follower()
+        if frozen.disk is None:
+            pytest.skip("loop devices are not available")
+        frozen.disk.freeze()
+        cluster.write("key")
+        roles = lambda: {row[b"port"]: row[b"role"] for row in leader.members().values()}
+        wait_until(lambda: roles()[frozen.port] == b"storage", "it is replaced", timeout=120, ignore=TRANSIENT)
+        frozen.kill()
+        frozen.disk.fill()
+        frozen.spawn()
+        # The file system may free a few blocks late.
+        wait_until(lambda: "cannot " in frozen.log().rpartition("data directory open")[2] or not frozen.has_keys())
+        frozen.disk.repair()
+        assert frozen not in cluster.wait_for_voters(3)
+        assert frozen.log().count("data directory open") <= 4
+
+
 def test_a_move_that_must_wait_says_why(start_cluster):
     cluster = start_cluster(size=4)
     (spare,) = storage_members(cluster)
@@ -194,6 +244,8 @@ def test_a_storage_member_refuses_to_stand_for_the_keys(start_cluster, tmp_path)
     (spare,) = storage_members(cluster)
     refusals = [run_larder("backup", tmp_path / "backups", "--port", spare.port)]
     assert "stores no keys" in cluster.leader().cli("transfer", cluster.member_id(spare)).stderr
+    run_larder("export", tmp_path / "live.json", "--format", "json", "--port", spare.port)
+    assert "key-499" in (tmp_path / "live.json").read_text()
     assert spare.call("SAVE") == b"OK"
     assert spare.stop() == 0
     refusals += [

@@ -109,8 +109,11 @@ impl Driver {
 
     /// Handles a member list at a member that has a log.
     pub(crate) fn receive_list(&mut self, message: &Message) -> Result<(), Refused> {
-        let is_applied =
-            self.raw.raft.term <= message.term && self.last() <= LogEnd { term: message.term, index: message.commit };
+        if message.term < self.raw.raft.term {
+            self.report_term(message.from);
+            return Ok(());
+        }
+        let is_applied = self.last() <= LogEnd { term: message.term, index: message.commit };
         if let Some(members) = self.newer_list(message)?
             && is_applied
             && members.role(self.me) == Some(Role::Storage)
@@ -123,7 +126,11 @@ impl Driver {
     /// Handles any message at a member that has no log.
     pub(crate) fn receive_without_log(&mut self, message: &Message) -> Result<(), Refused> {
         let (kind, raft) = (message.get_msg_type(), &mut self.raw.raft);
-        if message.term < raft.term || (kind != MEMBER_LIST && kind != MessageType::MsgHeartbeat) {
+        if kind != MEMBER_LIST && kind != MessageType::MsgHeartbeat {
+            return Ok(());
+        }
+        if message.term < raft.term {
+            self.report_term(message.from);
             return Ok(());
         }
         if (raft.term, raft.leader_id) != (message.term, message.from) {
@@ -149,6 +156,11 @@ impl Driver {
         }
         self.send(&self.message(MEMBER_LIST_RESPONSE, message.from));
         Ok(())
+    }
+
+    /// Makes the leader of an earlier term step down, as Raft does. Otherwise this member would ignore it forever.
+    fn report_term(&mut self, leader: u64) {
+        self.send(&Message { index: 0, ..self.message(MessageType::MsgAppendResponse, leader) });
     }
 
     /// The list in a message, unless it has none or this member knows a later one.

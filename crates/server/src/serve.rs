@@ -136,7 +136,8 @@ pub fn serve(loaded: Loaded) -> Exit {
     // The expiry timer starts now, and must leave the keys of a replica alone.
     node.keyspace.set_keeps_expired(replica::follows_primary(&node));
     let running = Arc::clone(&node).start();
-    let inputs = Inputs { reserved, unix_socket, is_redis_style, membership, signals: &mut signals, backups: &mut backups };
+    let inputs =
+        Inputs { reserved, unix_socket, is_redis_style, membership, signals: &mut signals, backups: &mut backups };
     let Stopped { exit, checkpoint, scripts, restarts } =
         runtime.block_on(serve_node(Arc::clone(&node), Arc::clone(&settings), users, tls, &opening, inputs));
     runtime.shutdown_timeout(DRAIN);

@@ -255,7 +255,8 @@ fn rescue(data_dir: &Path, out: &mut dyn Write) -> Exit {
         return failed(&format!("{dir}: {reason}"));
     }
     let rescued = service::backup::adopt(data_dir)
-        .and_then(|_| data_dir::existing(data_dir))
+        .and_then(|_| service::cluster::settle_incoming(data_dir))
+        .and_then(|()| data_dir::existing(data_dir))
         .and_then(|disk| node::cluster::files::rescue(&disk, &RealEntropy));
     match rescued {
         Ok(None) => failed(&format!("{dir} belongs to a single node, not to a member of a cluster")),

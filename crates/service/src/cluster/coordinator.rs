@@ -12,6 +12,7 @@ use super::peers::Peers;
 use super::pieces::{self, PiecePools, PieceReplicator};
 use super::port;
 use super::removal;
+use super::repeats::RepeatFilter;
 use super::replacement;
 use super::runtime::PeerRuntime;
 use super::startup::Membership;
@@ -173,10 +174,14 @@ impl ClusterHooks for Coordinator {
         self.runtime.spawn(async move {
             // No snapshot may take the place of the empty one before the restart.
             std::mem::forget(join_lock.lock().await);
-            match tokio::task::block_in_place(|| copy::stage_empty(&data_dir, &members)) {
-                Ok(()) => tracing::info!("this member no longer stores keys; restarting to delete them"),
-                Err(error) => tracing::error!(%error, "cannot delete the keys of this storage member; restarting"),
+            let logged = RepeatFilter::default();
+            while let Err(error) = tokio::task::block_in_place(|| copy::stage_empty(&data_dir, &members)) {
+                if logged.is_new(&error.to_string()) {
+                    tracing::error!(%error, "cannot prepare to delete the keys of this storage member; will retry");
+                }
+                tokio::time::sleep(POLL_INTERVAL).await;
             }
+            tracing::info!("this member no longer stores keys; restarting to delete them");
             server.restart();
         });
     }

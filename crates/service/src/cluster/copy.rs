@@ -16,9 +16,9 @@ use super::replacement;
 use super::retirement::Retirement;
 use crate::socket::Stream;
 use env::{ReadMode, RealDisk};
-use node::Node;
 use node::cluster::files::{COPIED_DIRS, CopiedFile};
 use node::manifest::Features;
+use node::{Node, OpenError};
 use replication::{Change, FEATURES_PATH, LogEnd, MEMBERS_PATH, Member, MemberId, Members, Role, VOTE_PATH};
 use std::fs;
 use std::io;
@@ -226,6 +226,22 @@ pub(super) fn install(data_dir: &Path) -> io::Result<bool> {
     fs::File::open(data_dir)?.sync_all()?;
     fs::remove_dir_all(&incoming)?;
     Ok(true)
+}
+
+/// Call this before a directory is rescued, because the next start would replace it with a copy that is waiting. A snapshot is
+/// installed now. The deletion of the keys is canceled, unless it has begun.
+///
+/// # Errors
+/// The directory is in use, or cannot be written.
+pub fn settle_incoming(data_dir: &Path) -> Result<(), OpenError> {
+    let incoming = data_dir.join(INCOMING);
+    if !incoming.exists() {
+        return Ok(());
+    }
+    let _lock = crate::data_dir::lock(data_dir)?;
+    let is_empty = |dir| fs::read_dir(incoming.join(dir)).is_ok_and(|mut entries| entries.next().is_none());
+    let settled = if COPIED_DIRS.into_iter().all(is_empty) { discard(&incoming) } else { install(data_dir).map(drop) };
+    settled.map_err(|source| OpenError::Io { op: "install", file: INCOMING.to_owned(), source })
 }
 
 /// Changes the members, and waits until the change is committed.

@@ -81,6 +81,7 @@ pub(crate) mod verify;
 mod view;
 
 pub use coordinator::start;
+pub use copy::settle_incoming;
 pub(crate) use forwarding::{Answer, Call};
 pub use forwarding::{ForwardResult, ForwardedClient, ForwardedStream, forward};
 pub use handshake::Credentials;

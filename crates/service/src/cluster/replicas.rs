@@ -7,11 +7,12 @@
 use super::coordinator::Coordinator;
 use super::copy;
 use super::repeats::RepeatFilter;
+use super::view::is_heard;
 use config::{SettingId, Settings};
 use node::cluster::{ELECTION, View};
 use node::manifest::Features;
 use parking_lot::Mutex;
-use placement::{Action, Decision, Group, NodeId, Obstacle, Policy, Reason, plan_replicas};
+use placement::{Action, Decision, Group, NodeId, NodeState, Obstacle, Policy, Reason, plan_replicas};
 use replication::{Change, Member, MemberId, MemberStatus, Members, Role};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -67,6 +68,10 @@ impl Replicas {
     pub(super) fn track_copy(&self, to: MemberId, bytes: u64) -> CopyTracker<'_> {
         self.copies.lock().insert(to, CopyProgress { begun: Instant::now(), bytes, done_bytes: 0 });
         CopyTracker(self, to)
+    }
+
+    pub(super) fn is_copying_to(&self, member: MemberId) -> bool {
+        self.copies.lock().contains_key(&member)
     }
 
     /// One of the snapshots that are being sent, and its receiver.
@@ -182,12 +187,18 @@ fn promotion(view: &View) -> Option<Decision> {
 
 fn plan(coordinator: &Coordinator, view: &View) -> Option<Decision> {
     let (server, members) = (&coordinator.server, coordinator.cluster().members());
-    let (generation, layout) = server.placer.layout()?;
+    let (generation, mut layout) = server.placer.layout()?;
     // The planner would take a member that the layout lacks for one that is down.
     if !layout.states.keys().eq(members.list().iter().map(|member| &member.id.0))
         || !view.members.iter().map(|one| &one.member).eq(members.list())
     {
         return None;
+    }
+    // A storage member that does not answer its heartbeats cannot become a learner.
+    for member in members.list().iter().filter(|member| member.role == Role::Storage) {
+        if layout.is_up(member.id.0) && !is_heard(coordinator.cluster(), member.id) {
+            layout.states.insert(member.id.0, NodeState::Away);
+        }
     }
     let bytes = coordinator.node.journal.segments().iter().map(|segment| segment.bytes).sum();
     let voter_count = shard_copies(&server.settings);
@@ -201,13 +212,13 @@ fn plan(coordinator: &Coordinator, view: &View) -> Option<Decision> {
 }
 
 async fn carry_out(coordinator: &Coordinator, decision: Decision) -> Result<(), String> {
-    let (cluster, copies) = (coordinator.cluster(), &coordinator.server.placer.replicas.copies);
+    let (cluster, replicas) = (coordinator.cluster(), &coordinator.server.placer.replicas);
     let (member, roles): (_, &[Role]) = match decision.action {
         Action::Wait(_) => return Ok(()),
         // The request for its removal does that. It would lose its connection if the node restarted.
         Action::Remove(member) if decision.reason == Reason::Leaving(member) => return Ok(()),
         // A joining node answers nothing until it has its snapshot.
-        Action::Remove(member) if copies.lock().contains_key(&MemberId(member)) => return Ok(()),
+        Action::Remove(member) if replicas.is_copying_to(MemberId(member)) => return Ok(()),
         Action::TransferLeadership(to) => {
             tracing::info!("{decision}");
             let transferred = cluster.hand_over(Some(MemberId(to)), TRANSFER_TIME_MAX).await;

@@ -383,6 +383,9 @@ fn leader(view: &ClusterView, out: &mut String) {
 fn replica(view: &ClusterView, out: &mut String) {
     let (host, port) = view.leading().map_or(("", 0), |leader| (leader.host.as_str(), leader.port));
     let silent_ms = view.leading().and_then(|leader| leader.silent_ms);
+    if view.member(view.me).is_some_and(|me| me.is_storage) {
+        fields! { out, "storage_member": 1, }
+    }
     fields! { out,
         "role": "slave",
         "master_host": host,

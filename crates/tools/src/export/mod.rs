@@ -89,7 +89,7 @@ fn run(request: &ExportRequest, loaded: &Loaded) -> Result<(String, bool), Strin
         child_server.as_ref().map_or_else(|| request.server.connect(&loaded.settings, None), ChildServer::connect);
     // The first command shows whether the server accepts the client's certificate and credentials.
     let (info, mut connection) = connected
-        .and_then(|mut connection| Ok((connection.execute(&[b"INFO", b"keyspace"])?, connection)))
+        .and_then(|mut connection| Ok((connection.keyspace_info()?, connection)))
         .map_err(|failure| failure.message(&request.server.address(&loaded.settings)))?;
     let info = String::from_utf8_lossy(info.as_bytes().unwrap_or_default());
 

@@ -121,6 +121,26 @@ impl Connection {
         }
     }
 
+    /// The reply to INFO KEYSPACE. A storage member has no keys, so the leader is asked instead.
+    ///
+    /// # Errors
+    /// See [`Failure`].
+    pub fn keyspace_info(&mut self) -> Result<Value, Failure> {
+        let replication = self.execute(&[b"INFO", b"replication"])?;
+        if !String::from_utf8_lossy(replication.as_bytes().unwrap_or_default()).contains("\nstorage_member:1") {
+            return self.execute(&[b"INFO", b"keyspace"]);
+        }
+        // A transaction runs on the leader.
+        self.execute(&[b"MULTI"])?;
+        self.execute(&[b"INFO", b"keyspace"])?;
+        let replies = self.execute(&[b"EXEC"])?;
+        replies
+            .elements()
+            .first()
+            .cloned()
+            .ok_or_else(|| Failure::Refused("the leader did not reply to INFO".to_owned()))
+    }
+
     /// Sends commands as a pipeline and returns their replies, including errors. All replies are held in memory.
     ///
     /// # Errors

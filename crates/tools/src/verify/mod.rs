@@ -90,7 +90,9 @@ impl Side {
     }
 
     fn databases(&mut self) -> Result<BTreeSet<u32>, String> {
-        Ok(self.info("keyspace")?.iter().filter_map(|(name, _)| name.strip_prefix("db")?.parse().ok()).collect())
+        let info = self.0.keyspace_info().map_err(|failure| self.error(&failure))?.to_bytes();
+        let number = |line: &str| line.strip_prefix("db")?.split_once(':')?.0.parse().ok();
+        Ok(String::from_utf8_lossy(&info).lines().filter_map(number).collect())
     }
 
     /// The next keys of a scan. Sets `cursor` to `None` at the end.

@@ -12,7 +12,7 @@ use gossip::DEAD_AFTER;
 use node::cluster::LeaderEpoch;
 use node::manifest::Features;
 use placement::{Layout, NodeId, NodeState, Ring, RingNode};
-use replication::MemberId;
+use replication::{MemberId, MemberStatus, Role};
 use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
@@ -28,6 +28,8 @@ const TURN_INTERVAL: Duration = Duration::from_millis(100);
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// After this much silence, a member is away.
 const AWAY_AFTER: Duration = Duration::from_secs(4);
+/// A member that stores no entry for less time may only be slow.
+const STALL_TIME_MIN: Duration = Duration::from_secs(20);
 const TRANSFER_TIME_MAX: Duration = Duration::from_secs(2);
 const TRANSFER_INTERVAL: Duration = Duration::from_secs(10);
 
@@ -38,6 +40,8 @@ struct Observed {
     heard: Instant,
     /// The last time at which no frames arrived from it.
     disconnected: Instant,
+    /// The last entry that it has stored, and the last time at which it stored one or needed none.
+    stored: (u64, Instant),
     /// `None` while a poll is in progress.
     next_poll: Option<Instant>,
     /// It has answered or failed to since this leader was elected.
@@ -78,11 +82,13 @@ async fn lead(coordinator: &Arc<Coordinator>, epoch: LeaderEpoch, generation: &m
                 stat: None,
                 heard: now,
                 disconnected: now,
+                stored: (0, now),
                 next_poll: Some(now),
                 is_known: false,
                 is_told: false,
             });
         }
+        note_stored(coordinator, &mut observed, now);
         let is_placed = node.blobs.store.is_placed();
         let has_placed = observed.values().any(|member| member.stat.as_ref().is_some_and(|stat| stat.seed.is_some()));
         for (id, member) in &mut observed {
@@ -118,9 +124,27 @@ async fn lead(coordinator: &Arc<Coordinator>, epoch: LeaderEpoch, generation: &m
         {
             member.next_poll = Some(Instant::now() + POLL_INTERVAL);
             member.is_known = true;
-            if stat.is_some() {
+            // A member whose disk hangs still answers polls.
+            if stat.is_some() && coordinator.dead_for(MemberId(id)).is_none() {
                 (member.stat, member.heard) = (stat, Instant::now());
             }
+        }
+    }
+}
+
+fn note_stored(coordinator: &Coordinator, observed: &mut BTreeMap<NodeId, Observed>, now: Instant) {
+    let view = coordinator.cluster().cached_view();
+    for (id, member) in observed {
+        let status = view.members.iter().find(|status| status.member.id.0 == *id);
+        let stored = status.map_or(0, |status| status.stored);
+        let is_waiting = |status: &MemberStatus| {
+            status.member.role != Role::Storage
+                && stored < view.last.index
+                && is_heard(coordinator.cluster(), status.member.id)
+                && !coordinator.server.placer.replicas.is_copying_to(status.member.id)
+        };
+        if stored != member.stored.0 || !status.is_some_and(is_waiting) {
+            member.stored = (stored, now);
         }
     }
 }
@@ -158,11 +182,16 @@ pub(super) async fn configured_copies(coordinator: &Coordinator) -> usize {
     }
 }
 
+fn repair_delay(coordinator: &Coordinator) -> Duration {
+    Duration::from_secs(
+        coordinator.server.settings.number(const { SettingId::of("cluster-repair-delay") }).unsigned_abs(),
+    )
+}
+
 /// Whether a member that fails its polls is to be replaced: it has been dead for the repair delay, or has been connected for
 /// that long, so the fault is in its disk. A member that only this leader cannot reach is neither.
 fn is_lost(coordinator: &Coordinator, id: NodeId, member: &Observed) -> bool {
-    let delay = coordinator.server.settings.number(const { SettingId::of("cluster-repair-delay") });
-    let delay = Duration::from_secs(delay.unsigned_abs());
+    let delay = repair_delay(coordinator);
     let is_dead = coordinator.dead_for(MemberId(id)).is_some_and(|time| delay <= time + DEAD_AFTER);
     delay <= member.heard.elapsed() && (is_dead || delay.max(DEAD_AFTER) <= member.disconnected.elapsed())
 }
@@ -190,6 +219,8 @@ fn publish(
         let silence = member.heard.elapsed();
         match member.stat.as_ref().filter(|stat| silence < AWAY_AFTER && (stat.seed.is_some() || !is_placed)) {
             Some(_) if leaving.contains_key(id) => NodeState::Leaving,
+            // It answers, but its disk hangs or is full.
+            Some(_) if repair_delay(coordinator).max(STALL_TIME_MIN) <= member.stored.1.elapsed() => NodeState::Down,
             Some(stat) => NodeState::Up { room_bytes: stat.room_bytes },
             None if silence < AWAY_AFTER => NodeState::Away,
             None if leaving.contains_key(id) || is_lost(coordinator, *id, member) => NodeState::Down,
