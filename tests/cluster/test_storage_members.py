@@ -188,7 +188,7 @@ def test_a_storage_member_with_a_later_term_than_the_leader_serves_again(start_c
 
 @pytest.mark.netns
 def test_a_voter_whose_disk_is_frozen_is_replaced_and_waits_for_room_to_delete_its_keys():
-    with Cluster("--cluster-repair-delay 0", size=4) as cluster:
+    with Cluster("--cluster-repair-delay 0 --blob-free-min 0 --segment-bytes 1mb", size=4) as cluster:
         leader, frozen = cluster.leader(), cluster.follower()
         if frozen.disk is None:
             pytest.skip("loop devices are not available")

@@ -95,8 +95,14 @@ impl Driver {
         message
     }
 
-    /// Handles the answer of a member that has no log.
+    /// Handles the answer of a member that has no log, or that has a later term.
     pub(crate) fn receive_list_response(&mut self, message: &Message) {
+        if self.raw.raft.term < message.term {
+            self.raw.raft.become_follower(message.term, 0);
+        }
+        if message.reject {
+            return;
+        }
         let Some(role) = self.members.role(MemberId(message.from)).filter(|_| self.knows_members()) else { return };
         self.lists.confirmed.insert(message.from, message.index);
         if role != Role::Storage && message.index < self.members.index {
@@ -160,7 +166,7 @@ impl Driver {
 
     /// Makes the leader of an earlier term step down, as Raft does. Otherwise this member would ignore it forever.
     fn report_term(&mut self, leader: u64) {
-        self.send(&Message { index: 0, ..self.message(MessageType::MsgAppendResponse, leader) });
+        self.send(&Message { reject: true, ..self.message(MEMBER_LIST_RESPONSE, leader) });
     }
 
     /// The list in a message, unless it has none or this member knows a later one.

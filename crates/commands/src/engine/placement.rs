@@ -58,12 +58,11 @@ impl Placement {
             | ("debug", "error" | "protocol" | "sleep" | "stringmatch-len") => Placement::NodeReport,
             ("client", "kill" | "pause" | "unpause") | ("cluster", "failover") => Placement::NodeChange,
             (
-                "asking" | "client" | "echo" | "level" | "ping" | "quit" | "readonly" | "readwrite" | "select" | "wait"
-                | "waitaof",
+                "asking" | "client" | "echo" | "level" | "ping" | "quit" | "readonly" | "readwrite" | "replicaof"
+                | "select" | "slaveof" | "wait" | "waitaof",
                 _,
             )
             | ("cluster", "blobs" | "forget" | "members" | "upgrade" | "verify")
-            | ("replicaof" | "slaveof", _)
             | (_, "help") => Placement::Anywhere,
             ("cluster", _) => Placement::NodeReport,
             _ => Placement::NodeChange,

@@ -375,9 +375,9 @@ impl World {
             (0..self.machines.len()).find(|place| self.awake(*place).is_some_and(|node| node.serves()))
         {
             if self.has_storage {
-                self.move_replicas(leader)
+                self.move_replicas(leader);
             } else {
-                self.change_members(leader)
+                self.change_members(leader);
             }
             if !self.is_healthy && self.dice.chance(3) {
                 let to = MemberId(1 + self.dice.below(self.totals.joins + self.founders));

@@ -147,7 +147,9 @@ impl<'c> Connection<'c> {
         let mut request = Vec::new();
         let mut writer = Reply::new(&mut request, Protocol::Resp2);
         writer.array(command.len());
-        command.iter().for_each(|arg| writer.bulk(arg));
+        for arg in command {
+            writer.bulk(arg);
+        }
         self.send_bytes(&request)
     }
 

@@ -161,7 +161,7 @@ impl Replica {
         }
         match (&upstream, &state.progress.error) {
             (Some(upstream), _) => {
-                tracing::info!(primary = joined(&upstream.host, upstream.port), "following a primary")
+                tracing::info!(primary = joined(&upstream.host, upstream.port), "following a primary");
             }
             (None, Some(error)) => tracing::warn!("promoted while the link to the primary was down: {error}"),
             (None, None) => tracing::info!("promoted: no longer following a primary"),

@@ -45,9 +45,10 @@ impl Progress {
     pub(super) fn set_error(&mut self, error: &str) {
         let error = error.replace(char::is_control, " ");
         if self.error.as_ref() != Some(&error) {
-            match self.phase {
-                Phase::Failed => tracing::error!("replication from the primary has stopped: {error}"),
-                _ => tracing::warn!("replication from the primary is interrupted: {error}"),
+            if self.phase == Phase::Failed {
+                tracing::error!("replication from the primary has stopped: {error}");
+            } else {
+                tracing::warn!("replication from the primary is interrupted: {error}");
             }
             self.error = Some(error);
         }
