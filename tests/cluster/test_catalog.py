@@ -1,5 +1,6 @@
 """Users and passwords are the same on all members, and survive restarts."""
 
+import contextlib
 import stat
 
 import pytest
@@ -8,6 +9,7 @@ from tests.harness import wait_until
 from tests.harness.catalog import accepts, change
 from tests.harness.cluster import Cluster, needs_stable_leader
 from tests.harness.features import start_pending_cluster, wait_until_upgraded
+from tests.harness.resp import encode
 
 ALL = ["~*", "&*", "+@all"]
 
@@ -81,6 +83,40 @@ def test_a_member_that_was_down_catches_up_and_a_changed_password_wins(start_clu
     absent.password = "rotated"
     change(absent, "ACL", "SETUSER", "bob")
     assert not any(accepts(node, "default", "other") for node in cluster.nodes)
+
+
+@pytest.mark.parametrize(
+    "revocations",
+    [
+        [("DELUSER", "ann")],
+        [("DELUSER", "ann"), ("SETUSER", "ann", "on", ">old", *ALL)],
+        [("SETUSER", "ann", "resetpass", ">new")],
+        [("SETUSER", "ann", "-@admin")],
+    ],
+    ids=["deleted", "recreated", "password", "permissions"],
+)
+def test_a_login_at_a_member_that_missed_its_revocation_changes_nothing(start_cluster, revocations):
+    cluster = start_cluster()
+    stale = cluster.follower()
+    others = [node for node in cluster.nodes if node is not stale]
+    for user in ("ann", "bob"):
+        change(stale, "ACL", "SETUSER", user, "on", ">old", *ALL)
+    stale.kill()
+    for revocation in revocations:
+        change(others[0], "ACL", *revocation)
+    for node in others:
+        node.pause()
+    stale.start()
+    editor, idle, unaffected = (stale.connect(user, "old") for user in ("ann", "ann", "bob"))
+    editor.send(encode("ACL", "SETUSER", "eve", "on", ">pw", *ALL))
+    for node in others:
+        node.resume()
+    with contextlib.suppress(OSError, EOFError):
+        assert editor.read() != b"OK"
+    change(stale, "ACL", "SETUSER", "last")
+    assert b"eve" not in stale.call("ACL", "USERS")
+    assert is_closed(idle) == ("-@admin" not in revocations[0])
+    assert not is_closed(unaffected)
 
 
 def test_the_upgrade_refuses_different_users_unless_a_member_is_chosen(start_cluster):

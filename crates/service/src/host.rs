@@ -124,7 +124,8 @@ impl ServerHost {
         if has_users && !self.follows_catalog() {
             self.user_record.update(&self.users, UsersChange::Saved);
         }
-        self.note_configured(has_users.then(|| users::configured_rows(&self.settings).ok()).flatten(), settings);
+        let read = || users::configured_rows(&self.settings, users::allows_all_channels(&self.settings)).ok();
+        self.note_written(has_users.then(read).flatten(), settings);
     }
 
     /// The counters since the last reset.
@@ -280,6 +281,9 @@ impl Host for ServerHost {
         // REPLICAOF changes the primary, but not the setting.
         let is_primary = |name: &str| name.eq_ignore_ascii_case("replicaof") || name.eq_ignore_ascii_case("slaveof");
         found.iter_mut().filter(|(name, _)| is_primary(name)).for_each(|(_, value)| *value = self.replica.primary());
+        for (_, value) in found.iter_mut().filter(|(name, _)| name.eq_ignore_ascii_case("requirepass")) {
+            *value = self.shown_password();
+        }
         found
     }
 
@@ -306,7 +310,8 @@ impl Host for ServerHost {
             self.settings.note(SettingId::of("users"), changed);
         }
         self.settings.rewrite().map_err(|refusal| refusal.to_string())?;
-        self.note_saved(stores_users, self.rewritten_rows());
+        let reads_users = stores_users && !self.settings.overrides_file(SettingId::of("users"));
+        self.note_saved(reads_users, self.rewritten_rows());
         Ok(())
     }
 

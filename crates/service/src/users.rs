@@ -49,12 +49,13 @@ pub fn load(settings: &Settings) -> Result<Users, String> {
 }
 
 /// The rows of the catalog that the configuration defines. The user `default` is among them only if it is listed.
+/// `all_channels` replaces the setting `acl-pubsub-default`.
 ///
 /// # Errors
 /// As [`load`].
-pub(crate) fn configured_rows(settings: &Settings) -> Result<Rows, String> {
+pub(crate) fn configured_rows(settings: &Settings, all_channels: bool) -> Result<Rows, String> {
     let password = settings.password().unwrap_or_default();
-    let named = named_users(settings)?.unwrap_or_default();
+    let named = parse_configured(settings, all_channels)?.unwrap_or_default();
     let lists_default = named.iter().any(|(name, _)| name == b"default");
     let users = Users::new(table(), password.as_bytes());
     users.begin_with(named, password.as_bytes());
@@ -109,9 +110,17 @@ fn add_amqp_default_user(users: &Users, settings: &Settings) -> Result<Option<St
     Ok(Some(notice))
 }
 
+/// Whether `acl-pubsub-default` gives new users every channel.
+pub(crate) fn allows_all_channels(settings: &Settings) -> bool {
+    settings.text(SettingId::of("acl-pubsub-default")) == "allchannels"
+}
+
 fn named_users(settings: &Settings) -> Result<Option<Vec<NamedUser>>, String> {
-    let defaults =
-        Defaults { table: table(), all_channels: settings.text(SettingId::of("acl-pubsub-default")) == "allchannels" };
+    parse_configured(settings, allows_all_channels(settings))
+}
+
+fn parse_configured(settings: &Settings, all_channels: bool) -> Result<Option<Vec<NamedUser>>, String> {
+    let defaults = Defaults { table: table(), all_channels };
     let (file, lines) = (settings.text(ACLFILE), settings.text(USERS));
     match (file.is_empty(), lines.is_empty()) {
         (true, true) => Ok(None),

@@ -7,7 +7,7 @@
 //! deleted/NAME, missing/NAME, replaced/NAME      Unix time in milliseconds; see `Cause`
 //! change/NAME           SHA-256 of the last ACL SETUSER and of its result; only in a cluster
 //! setting/NAME          the value of a cluster setting, unless it has never been set; only in a cluster
-//! applied/ROW           SHA-256 of the last change of ROW in a configuration, then the member that applied it (u64)
+//! applied/ROW           SHA-256 of the newest value of ROW in a configuration, then the member that recorded it (u64)
 //! ```
 //!
 //! Deliberately not here: storing and replicating the rows (`service::catalog`).
@@ -69,6 +69,8 @@ pub enum Edit {
         /// The previous values of the settings that this node has already changed. They are restored if the edit fails.
         previous: Vec<(String, String)>,
     },
+    /// ACL SAVE or CONFIG REWRITE has written these rows to a member's configuration.
+    Saved(Changes),
     /// The start of a node.
     Configure {
         /// What its configuration defined before, or `None` if that is unknown.
@@ -122,6 +124,12 @@ pub fn difference(before: &Rows, after: &Rows) -> Changes {
     removed.chain(set.map(|(name, value)| (name.clone(), Some(value.clone())))).collect()
 }
 
+/// All users in `after`, and the removal of those that are only in `before`.
+pub fn replaced_users(before: &Rows, after: &Rows) -> Changes {
+    let users = before.keys().chain(after.keys()).filter(|row| row.starts_with(USER));
+    users.map(|row| (row.clone(), after.get(row).cloned())).collect()
+}
+
 /// Applies changes to rows.
 pub fn apply(rows: &mut Rows, changes: &Changes) {
     for (name, value) in changes {
@@ -141,10 +149,21 @@ pub fn date_deletions(changes: &mut Changes, now: TimeMs) {
     }
 }
 
-/// Applies changes of rows to the users in memory. Returns the connections that must close.
+/// The connections whose users these changes disable, or take a password from. Call it before [`enforce`].
+pub fn revoked_logins(host: &dyn Host, changes: &Changes) -> Vec<u64> {
+    let revoked = changes.iter().filter_map(|(row, value)| {
+        let name = row.strip_prefix(USER)?;
+        let before = host.users().find(name)?.user();
+        decode_or_disable(value.as_ref()?).revokes_login_of(&before).then(|| name.to_vec())
+    });
+    affected_clients(host, &Affected { removed: revoked.collect(), ..Affected::default() })
+}
+
+/// Applies changes of rows to the users in memory. Returns the connections that must close. `is_first` says that the
+/// users did not come from a catalog before, so that a different time of a deletion is no new deletion.
 ///
 /// A user whose rules this release cannot parse is disabled.
-pub fn enforce(host: &dyn Host, changes: &Changes) -> Vec<u64> {
+pub fn enforce(host: &dyn Host, changes: &Changes, is_first: bool) -> Vec<u64> {
     let (users, mut affected) = (host.users(), Affected::default());
     let mut has_deletions = false;
     // Before the users change, so that a new user never has the access keys of an earlier one.
@@ -152,6 +171,16 @@ pub fn enforce(host: &dyn Host, changes: &Changes) -> Vec<u64> {
         if let Some((cause, name)) = parse_gone_row(row) {
             users.deletions().set(cause, name, value.as_deref().map(time));
             has_deletions |= cause == Cause::Deleted;
+            // The user may have been created again since. Connections of the deleted one must not become the new one.
+            let is_deleted = cause == Cause::Deleted && value.is_some() && !is_first;
+            if let Some(user) = users.find(name).filter(|_| is_deleted).map(|account| account.user())
+                && users.remove(name)
+            {
+                affected.removed.insert(name.to_vec());
+                if !changes.contains_key(&[USER, name].concat()) {
+                    users.put(name, User::clone(&user), &mut affected);
+                }
+            }
         }
     }
     for (name, value) in changes.iter().filter_map(|(row, value)| Some((row.strip_prefix(USER)?, value))) {
@@ -284,19 +313,36 @@ impl Editor<'_> {
         decode_or_disable(self.rows.get(DEFAULT_USER).map_or(&[][..], Vec::as_slice))
     }
 
-    /// Whether `row` has changed in this node's configuration, and no other member has applied the same change. If so,
+    /// Whether `row` has changed in this node's configuration, and no other member has recorded the new value. If so,
     /// records that this one applies it. So a node that reads a shared file late does not undo later commands.
     fn claim_change(&mut self, row: &[u8], before: &Rows, now: &Rows) -> bool {
         let (before, now) = (before.get(row), now.get(row));
         let Some(member) = self.member.filter(|_| before != now) else { return before != now };
-        let change = digest([before, now].map(|value| value.map_or(&[][..], Vec::as_slice)));
-        let (applied, member) = ([APPLIED, row].concat(), member.to_be_bytes());
-        let applied_by = self.rows.get(&applied).and_then(|value| value.strip_prefix(&change[..]));
-        if applied_by.is_some_and(|other| other != member) {
-            return false;
+        self.record(row, now, member) == member
+    }
+
+    /// Records that a member's configuration has this value. Returns the member that recorded the value first.
+    fn record(&mut self, row: &[u8], value: Option<&Vec<u8>>, member: u64) -> u64 {
+        let (applied, sum) = ([APPLIED, row].concat(), digest(value.map(Vec::as_slice)));
+        let first = self.rows.get(&applied).and_then(|recorded| recorded.strip_prefix(&sum[..])?.try_into().ok());
+        if first.is_none() {
+            self.set(&applied, Some(&[&sum[..], &member.to_be_bytes()].concat()));
         }
-        self.set(&applied, Some(&[&change[..], &member].concat()));
-        true
+        first.map_or(member, u64::from_be_bytes)
+    }
+
+    /// Records the contents of a file that a command has read or written. Rows that are unchanged for this member are
+    /// included, because another member may have read an earlier version of the file.
+    fn record_file(&mut self, contents: &Changes) {
+        let (Some(member), rows) = (self.member, self.rows) else { return };
+        let has_users = contents.keys().any(|row| row.starts_with(USER));
+        let recorded = rows.keys().filter_map(|row| row.strip_prefix(APPLIED));
+        for row in recorded.filter(|row| has_users && row.starts_with(USER) && !contents.contains_key(*row)) {
+            self.record(row, None, member);
+        }
+        for (row, value) in contents {
+            self.record(row, value.as_ref(), member);
+        }
     }
 
     fn configure(&mut self, before: Option<&Rows>, now: &Rows) {
@@ -385,9 +431,7 @@ impl Edit {
             }
             Edit::DeleteUsers(names) => names.iter().for_each(|name| editor.remove_user(name, Cause::Deleted)),
             Edit::Load(loaded) => {
-                for row in configured.keys().chain(loaded.keys()).filter(|row| row.starts_with(USER)) {
-                    editor.claim_change(row, configured, loaded);
-                }
+                editor.record_file(&replaced_users(configured, loaded));
                 users_in(loaded).for_each(|(name, value)| editor.load_user(name, value, Some(configured)));
                 let removed = users_in(rows).filter(|(name, _)| !loaded.contains_key(&[USER, name].concat()));
                 removed.for_each(|(name, _)| editor.remove_user(name, Cause::Deleted));
@@ -403,10 +447,24 @@ impl Edit {
                     editor.set(row, Some(value));
                 }
             }
+            Edit::Saved(contents) => editor.record_file(contents),
             Edit::Configure { before, now } => editor.configure(before.as_ref(), now),
         }
         editor.forget_oldest_deletions();
         Ok(editor.changes)
+    }
+
+    /// Whether `user` may run the command that makes this edit.
+    pub fn is_permitted(&self, user: &User) -> bool {
+        let command = match self {
+            Edit::SetUser { .. } => "acl|setuser",
+            Edit::DeleteUsers(_) => "acl|deluser",
+            Edit::Load(_) => "acl|load",
+            Edit::Settings { .. } => "config|set",
+            Edit::Saved(_) | Edit::Configure { .. } => return true,
+        };
+        let number = table().number_of_name(command.as_bytes());
+        number.is_some_and(|number| user.selectors().any(|one| one.commands.allow(number, None)))
     }
 }
 

@@ -14,6 +14,7 @@ use crate::engine::run::{self, Resolved};
 use crate::engine::session::Session;
 use crate::refuse;
 use base::DbId;
+use std::sync::Arc;
 use wire::args::Args;
 
 /// Default length of the log.
@@ -142,22 +143,23 @@ fn note(host: &dyn Host, session: &Session, reason: Reason, context: Context, ob
     host.users().log().lock().note(entry, count_max);
 }
 
-/// Whether a client that has not logged in sends `CONFIG SET requirepass` with the password that its cluster already has.
-/// A program that protects each node in turn does that. The reply reveals no more than that of AUTH.
+/// Treats `CONFIG SET requirepass` from a client that has not logged in as AUTH with that password. A program that
+/// protects each node of a cluster in turn sends it to nodes that already have the password.
 #[cold]
-pub(crate) fn repeats_password(host: &dyn Host, session: &Session, resolved: Resolved, args: &Args<'_>) -> bool {
+pub(crate) fn log_in_by_config_set(host: &dyn Host, session: &mut Session, resolved: Resolved, args: &Args<'_>) {
     let is_config_set = (resolved.row.spec.name, resolved.spec.name) == ("config", "set") && args.iter().count() == 4;
-    let is_attempt = !session.is_authenticated && is_config_set && args.at(2).eq_ignore_ascii_case(b"requirepass");
+    let is_attempt = is_config_set && args.at(2).eq_ignore_ascii_case(b"requirepass");
     if !is_attempt || !host.has_catalog() || host.cluster().is_none() {
-        return false;
+        return;
     }
     let account = host.users().default();
     let user = account.user();
     if user.is_open() || !user.may_log_in(args.at(3)) {
         note(host, session, Reason::Auth, Context::Toplevel, args.at(0).to_vec(), account.name());
-        return false;
+    } else if check(&user, resolved, args, session.db).is_ok() {
+        (session.user, session.is_authenticated) = (Arc::clone(account), true);
+        host.clients().update(session);
     }
-    check(&user, resolved, args, session.db).is_ok()
 }
 
 /// Counts and logs a failed login.

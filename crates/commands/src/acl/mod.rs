@@ -39,12 +39,12 @@ pub use check::{Denied, Reason};
 pub use deletions::{Cause, Deletions};
 pub use foreign::foreign_rules;
 pub(crate) use gate::{
-    Context, is_permitted, may_read_any_key, note_login, permit_again, permit_inner, repeats_password,
+    Context, is_permitted, log_in_by_config_set, may_read_any_key, note_login, permit_again, permit_inner,
 };
 pub use gate::{may_run, may_run_with_other_keys, permit};
 pub use log::{Entry, Log};
 pub use readable::ReadableKeys;
-pub(crate) use rows::{ACL, submit};
+pub(crate) use rows::{ACL, reply_saved, submit};
 pub use text::{NamedUser, parse_users, print_users};
 pub use user::{Defaults, RuleError, User};
 pub use users::{Account, DeniedCounts, Users};

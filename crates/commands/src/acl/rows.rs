@@ -3,7 +3,7 @@
 //! Invariant: if a command removes a user, or a channel to which a connection has subscribed, it closes these
 //! connections.
 
-use super::catalog::{Edit, user_row};
+use super::catalog::{Changes, Edit, user_row};
 use super::categories::Categories;
 use super::check::{Reason, check};
 use super::deletions::Cause;
@@ -250,6 +250,16 @@ pub(crate) fn submit(call: &mut Call<'_>, edit: Edit) -> Result<Flow, Error> {
     Ok(if edited.closes { Flow::Close } else { Flow::Done })
 }
 
+/// Replies to a command that has written the configuration. A member first lets its cluster record what it has written.
+pub(crate) fn reply_saved(call: &mut Call<'_>) -> Flow {
+    if call.may_wait && call.host.has_catalog() && call.host.cluster().is_some() {
+        // The host knows the rows.
+        return Flow::Await(Await::Catalog(Box::new(Edit::Saved(Changes::new()))));
+    }
+    call.reply.ok();
+    Flow::Done
+}
+
 fn deluser(call: &mut Call<'_>) -> Result<Flow, Error> {
     let names: Vec<&[u8]> = call.args.skip(2).iter().collect();
     if names.contains(&DEFAULT) {
@@ -468,6 +478,5 @@ fn save(call: &mut Call<'_>) -> Result<Flow, Error> {
     call.host.write_users_file(&text).map_err(|_| {
         Error::text("ERR There was an error trying to save the ACLs. Please check the server logs for more information")
     })?;
-    call.reply.ok();
-    Ok(Flow::Done)
+    Ok(reply_saved(call))
 }

@@ -150,6 +150,12 @@ impl User {
         self.passwords.clone_from(&source.passwords);
     }
 
+    /// Whether this user refuses a login that `before` accepted.
+    pub(super) fn revokes_login_of(&self, before: &User) -> bool {
+        let keeps_passwords = !before.is_open && before.passwords.iter().all(|hash| self.passwords.contains(hash));
+        before.is_enabled && !(self.is_enabled && (self.is_open || keeps_passwords))
+    }
+
     /// Whether everything is allowed.
     pub fn is_unlimited(&self) -> bool {
         self.selectors().any(Selector::is_unlimited)

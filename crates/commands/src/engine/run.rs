@@ -251,6 +251,9 @@ pub fn run<'e>(
     scratch: &'e mut Scratch,
 ) -> Ran {
     let spec = resolved.spec;
+    if !session.is_authenticated {
+        acl::log_in_by_config_set(engine.host, session, resolved, &args);
+    }
     if let Err(error) = acl::permit(engine.host, session, resolved, &args) {
         return not_permitted(session, spec, error, out);
     }
@@ -261,10 +264,6 @@ pub fn run<'e>(
     }
     let protocol = session.protocol;
     if let Err(error) = allowed(spec.flags, session, moment).and_then(|()| ensure_heard(resolved, session)) {
-        if acl::repeats_password(engine.host, session, resolved, &args) {
-            Reply::new(out, protocol).ok();
-            return Ran::Done { flow: Flow::Done, revealed: Position::ZERO, wrote: false, verdict: Verdict::Answered };
-        }
         Reply::new(out, protocol).error(error.reply());
         return Ran::refused();
     }

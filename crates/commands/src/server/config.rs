@@ -93,8 +93,7 @@ fn set(call: &mut Call<'_>) -> Result<Flow, Error> {
 
 fn rewrite(call: &mut Call<'_>) -> Result<Flow, Error> {
     call.host.rewrite_settings().map_err(|refusal| Error::Reply(refusal.into()))?;
-    call.reply.ok();
-    Ok(Flow::Done)
+    Ok(acl::reply_saved(call))
 }
 
 fn resetstat(call: &mut Call<'_>) -> Result<Flow, Error> {

@@ -72,7 +72,11 @@ pub(super) fn read(data_dir: &Path) -> Result<Option<Saved>, String> {
         Some(Saved { cluster, configured, committed: read_rows(&mut reader).ok()? })
     };
     decode().map(Some).ok_or_else(|| {
-        format!("{} is damaged; remove it, because the journal or the other members have the users", path.display())
+        format!(
+            "{} is damaged; remove it, because the journal or the other members have the users. A single node then \
+             reverts to its configured password, and its configured users lose the changes made by commands",
+            path.display()
+        )
     })
 }
 

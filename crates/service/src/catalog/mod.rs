@@ -18,11 +18,13 @@ pub(crate) mod file;
 pub(crate) mod settings;
 
 use crate::Server;
+use crate::clients::Client;
 use crate::cluster::catalog as members;
 use crate::host::ServerHost;
 use crate::users;
 use base::{DbId, TimeMs};
 use commands::Host;
+use commands::acl::Account;
 use commands::acl::catalog::{
     self as rows, Changes, Edit, Edited, Origin, REQUIREPASS, Rows, SETTING, USER, VERSION, version,
 };
@@ -43,6 +45,10 @@ const RETRY_AFTER: Duration = Duration::from_millis(500);
 const FIRST_COPY_WARN_AFTER: Duration = Duration::from_secs(3);
 /// A configured row with the name of the row of `amqp-default-user`. It is never part of the catalog.
 pub(crate) const AMQP_USER: &[u8] = b"amqp-default-user";
+/// A configured row that says whether the users were read with `acl-pubsub-default allchannels`: 1 or 0.
+const ALL_CHANNELS: &[u8] = b"all-channels";
+/// How long ACL SAVE and CONFIG REWRITE wait for the cluster to record what they have written.
+const RECORD_WAIT_MAX: Duration = Duration::from_secs(3);
 /// The client ID of changes that no client has asked for.
 pub(crate) const NO_CLIENT: u64 = 0;
 
@@ -73,8 +79,37 @@ struct State {
     pending: Option<Edit>,
     /// The file is older than this state.
     is_unsaved: bool,
-    /// Clients that wait for their own edit, and whether each must close afterwards.
-    editors: BTreeMap<u64, bool>,
+    /// What commands have written to a member's configuration, until the catalog records it.
+    unrecorded: Changes,
+    /// This node has compared its rows with a leader's, and has not been without a leader since.
+    is_in_contact: bool,
+    /// Clients that wait for their own edit.
+    editors: BTreeMap<u64, Login>,
+}
+
+impl State {
+    /// Whether `rows` may have changes that took effect elsewhere while this node still accepted logins without them.
+    fn catches_up_with(&self, rows: &Rows) -> bool {
+        !self.is_in_contact || version(&self.current) + 1 < version(rows)
+    }
+}
+
+/// What has become of the login of a client that waits for an edit.
+#[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+enum Login {
+    #[default]
+    Valid,
+    /// This node may have accepted it after it was revoked. If the edit is stored, this node was not behind.
+    Doubtful,
+    /// The connection must close.
+    Ended,
+}
+
+/// The client that asks for an edit.
+pub(crate) struct Caller {
+    pub(crate) id: u64,
+    pub(crate) account: Arc<Account>,
+    pub(crate) client: Arc<Client>,
 }
 
 /// Why changes were not stored.
@@ -94,15 +129,15 @@ impl<'h> EditorGuard<'h> {
         EditorGuard(host, client)
     }
 
-    /// Returns whether the caller must close the connection.
+    /// Ends the wait for an edit that was stored. Returns whether the caller must close the connection.
     pub(crate) fn finish(self) -> bool {
-        self.0.catalog.state.lock().editors.remove(&self.1) == Some(true)
+        self.0.catalog.state.lock().editors.remove(&self.1) == Some(Login::Ended)
     }
 }
 
 impl Drop for EditorGuard<'_> {
     fn drop(&mut self) {
-        if self.0.catalog.state.lock().editors.remove(&self.1) == Some(true) {
+        if self.0.catalog.state.lock().editors.remove(&self.1).is_some_and(|login| login != Login::Valid) {
             self.0.clients().kill(self.1);
         }
     }
@@ -150,18 +185,39 @@ impl ServerHost {
         edit.changes(rows, self.origin(&self.catalog.state.lock()), now)
     }
 
-    /// Makes the users and settings in memory follow `current`.
-    fn enforce(&self, state: &mut State, current: Arc<Rows>) {
+    /// Checks the caller against the users in memory, which may be newer than those that admitted its command.
+    pub(crate) fn recheck(&self, caller: Option<&Caller>, edit: &Edit) -> Result<(), String> {
+        let Some(caller) = caller else { return Ok(()) };
+        let state = self.catalog.state.lock();
+        let is_valid = state.editors.get(&caller.id).is_none_or(|login| *login == Login::Valid);
+        if is_valid && !caller.client.was_killed() && edit.is_permitted(&caller.account.user()) {
+            return Ok(());
+        }
+        Err("NOPERM the user of this connection was changed or deleted before the command could run".to_owned())
+    }
+
+    /// Records whether this node has the rows of the present leader.
+    pub(crate) fn set_in_contact(&self, is_in_contact: bool) {
+        self.catalog.state.lock().is_in_contact = is_in_contact;
+    }
+
+    /// Makes the users and settings in memory follow `current`. A node that `catches_up` also closes the connections of
+    /// users that were disabled or lost a password, because they may have logged in after that.
+    fn enforce(&self, state: &mut State, current: Arc<Rows>, catches_up: bool) {
         let mut wanted = Arc::clone(&current);
         if let Some(pending) = &state.pending {
             let changes = pending.changes(&current, self.origin(state), self.time()).unwrap_or_default();
             rows::apply(Arc::make_mut(&mut wanted), &changes);
         }
-        state.is_unsaved |= state.enforced.is_none();
+        let is_first = state.enforced.is_none();
+        state.is_unsaved |= is_first;
         let before = state.enforced.take().unwrap_or_else(|| Arc::new(self.own_rows()));
-        for client in rows::enforce(self, &rows::difference(&before, &wanted)) {
+        let changes = rows::difference(&before, &wanted);
+        let doubtful = if catches_up && !is_first { rows::revoked_logins(self, &changes) } else { Vec::new() };
+        let ended = rows::enforce(self, &changes, is_first).into_iter().map(|client| (client, Login::Ended));
+        for (client, login) in ended.chain(doubtful.into_iter().map(|client| (client, Login::Doubtful))) {
             match state.editors.get_mut(&client) {
-                Some(closes) => *closes = true,
+                Some(known) => *known = login.max(*known),
                 None => _ = self.clients().kill(client),
             }
         }
@@ -181,7 +237,8 @@ impl ServerHost {
         let is_outdated = follows || version(&state.current) <= version(&state.committed);
         if is_outdated && !state.committed.is_empty() && state.current != state.committed {
             let committed = Arc::clone(&state.committed);
-            self.enforce(&mut state, committed);
+            let catches_up = state.catches_up_with(&committed);
+            self.enforce(&mut state, committed, catches_up);
         }
         // A failure is retried by `maintain`.
         drop(self.save(&mut state));
@@ -208,12 +265,24 @@ impl ServerHost {
         self.node.cluster.as_ref().map_or([0; 16], |cluster| cluster.members().cluster.0)
     }
 
+    /// Records what a command has written to the configuration, which other members may read at their next start.
+    pub(crate) fn note_written(&self, users: Option<Rows>, settings: Rows) {
+        if self.node.cluster.is_some() && self.uses_catalog() {
+            let mut state = self.catalog.state.lock();
+            let written = users.as_ref().map(|users| rows::replaced_users(&state.configured, users));
+            state.unrecorded.extend(written.unwrap_or_default());
+            state.unrecorded.extend(settings.iter().map(|(row, value)| (row.clone(), Some(value.clone()))));
+        }
+        self.note_configured(users, settings);
+    }
+
     /// Records what a command has written to the configuration, or read from it. The next start then finds no change.
-    pub(crate) fn note_configured(&self, users: Option<Rows>, settings: Rows) {
+    fn note_configured(&self, users: Option<Rows>, settings: Rows) {
         let mut state = self.catalog.state.lock();
         if let Some(users) = users {
             state.configured.retain(|row, _| !row.starts_with(USER) && row != AMQP_USER);
             state.configured.extend(users.into_iter().filter(|(row, _)| row != REQUIREPASS));
+            state.configured.insert(ALL_CHANNELS.to_vec(), vec![u8::from(users::allows_all_channels(&self.settings))]);
         }
         state.configured.extend(settings);
         state.is_unsaved = true;
@@ -237,7 +306,11 @@ impl ServerHost {
         match self.stored_rows(&partition) {
             Ok(rows) if rows.is_empty() => {}
             Ok(rows) if !self.uses_catalog() => self.prepare_upgrade(&rows),
-            Ok(rows) => self.enforce(&mut self.catalog.state.lock(), Arc::new(rows)),
+            Ok(rows) => {
+                let mut state = self.catalog.state.lock();
+                let catches_up = state.catches_up_with(&rows);
+                self.enforce(&mut state, Arc::new(rows), catches_up);
+            }
             Err(error) => tracing::error!(%error, "cannot read the catalog"),
         }
     }
@@ -270,7 +343,7 @@ impl ServerHost {
         let rows = Arc::new(rows);
         // During an upgrade, the rows are written before the feature is enabled.
         if self.uses_catalog() {
-            self.enforce(&mut self.catalog.state.lock(), Arc::clone(&rows));
+            self.enforce(&mut self.catalog.state.lock(), Arc::clone(&rows), false);
         } else {
             self.prepare_upgrade(&rows);
         }
@@ -356,12 +429,27 @@ impl ServerHost {
     }
 }
 
-async fn submit(server: &Arc<Server>, client: u64, edit: &Edit) -> Result<Edited, String> {
+/// Has the catalog record what commands have written to the configuration. The caller holds `editing`.
+async fn commit_unrecorded(server: &Arc<Server>) -> Result<(), String> {
     let host = server.server_host();
-    let editor = EditorGuard::new(host, client);
-    let mut edited = members::submit(server, client, edit).await?;
-    edited.closes |= editor.finish();
-    Ok(edited)
+    let written = host.catalog.state.lock().unrecorded.clone();
+    if !written.is_empty() {
+        members::submit(server, None, &Edit::Saved(written.clone())).await?;
+        host.catalog.state.lock().unrecorded.retain(|row, value| written.get(row) != Some(value));
+    }
+    Ok(())
+}
+
+/// Commits all that this node's configuration has for the catalog. [`maintain`] retries after a failure.
+async fn commit_configuration(server: Arc<Server>) {
+    let _one_at_a_time = server.server_host().catalog.editing.lock().await;
+    let committed = async {
+        commit_pending(&server).await?;
+        commit_unrecorded(&server).await
+    };
+    if let Err(error) = committed.await {
+        tracing::debug!(%error, "cannot commit the configured users; will retry");
+    }
 }
 
 /// Commits the change of the configuration, if there is one. The caller holds `editing`.
@@ -370,12 +458,12 @@ async fn commit_pending(server: &Arc<Server>) -> Result<(), String> {
     let Some(pending) = host.catalog.state.lock().pending.clone() else { return Ok(()) };
     let current = Arc::clone(&host.catalog.state.lock().current);
     if !host.follows_catalog() || !host.changes_of(&pending, &current)?.is_empty() || has_changed(&pending) {
-        submit(server, NO_CLIENT, &pending).await?;
+        members::submit(server, None, &pending).await?;
     }
     let mut state = host.catalog.state.lock();
     (state.pending, state.is_unsaved) = (None, true);
     let current = Arc::clone(&state.current);
-    host.enforce(&mut state, current);
+    host.enforce(&mut state, current, false);
     warn_of_overridden(&state);
     drop(host.save(&mut state));
     Ok(())
@@ -389,14 +477,23 @@ fn has_changed(pending: &Edit) -> bool {
 ///
 /// # Errors
 /// An error reply.
-pub(crate) async fn edit(server: &Arc<Server>, client: u64, edit: &Edit) -> Result<Edited, String> {
+pub(crate) async fn edit(server: &Arc<Server>, caller: &Caller, edit: &Edit) -> Result<Edited, String> {
     let host = server.server_host();
+    if matches!(edit, Edit::Saved(_)) {
+        // The file is written, so the command succeeds even without a leader.
+        drop(tokio::time::timeout(RECORD_WAIT_MAX, tokio::spawn(commit_configuration(Arc::clone(server)))).await);
+        return Ok(Edited::default());
+    }
     let edited = async {
+        let editor = EditorGuard::new(host, caller.id);
         let _one_at_a_time = host.catalog.editing.lock().await;
         commit_pending(server).await?;
-        submit(server, client, edit).await
+        commit_unrecorded(server).await?;
+        let mut edited = members::submit(server, Some(caller), edit).await?;
+        edited.closes |= editor.finish();
+        Ok(edited)
     };
-    let edited = edited.await;
+    let edited: Result<Edited, String> = edited.await;
     host.conclude(edit, edited.is_ok());
     edited
 }
@@ -420,6 +517,28 @@ fn keep_omitted(host: &ServerHost, before: &Rows, now: &mut Rows) {
             now.insert(row.clone(), value.clone());
         }
     }
+}
+
+/// Reads what this node's configuration defines. A member reads the users with its cluster's `acl-pubsub-default`, and
+/// updates `before` so that a change of that setting alone is no change of a user.
+fn read_configuration(host: &ServerHost, stored: &Rows, before: Option<&mut Rows>) -> Result<Rows, String> {
+    let (own, row) = (host.own_settings(), settings::row_name(SettingId::of("acl-pubsub-default")));
+    let before = before.filter(|_| host.node.cluster.is_some() && !stored.is_empty());
+    let is_changed = own.contains_key(&row) && before.as_ref().is_some_and(|before| before.get(&row) != own.get(&row));
+    let shared = stored.get(&row).filter(|_| !is_changed);
+    let all_channels =
+        shared.map_or_else(|| users::allows_all_channels(&host.settings), |value| value == b"allchannels");
+    let mut now = users::configured_rows(&host.settings, all_channels)?;
+    if let Some(before) = before.filter(|before| before.get(ALL_CHANNELS) == Some(&vec![u8::from(!all_channels)])) {
+        for (row, earlier) in users::configured_rows(&host.settings, !all_channels)? {
+            if let Some(value) = now.get(&row).filter(|_| before.get(&row) == Some(&earlier)) {
+                before.insert(row, value.clone());
+            }
+        }
+    }
+    now.insert(ALL_CHANNELS.to_vec(), vec![u8::from(all_channels)]);
+    now.extend(own);
+    Ok(now)
 }
 
 /// Logs the configured users and settings that have no effect.
@@ -447,8 +566,6 @@ pub async fn begin(server: &Arc<Server>) -> Result<(), String> {
     let host = server.server_host();
     *host.catalog.own_password.lock() = host.settings.password().unwrap_or_default();
     let saved = file::read(&host.settings.data_dir())?;
-    let mut now = users::configured_rows(&host.settings)?;
-    now.extend(host.own_settings());
     let mut before = saved.as_ref().map(|saved| saved.configured.clone());
     let stored = match &host.node.cluster {
         None => host.stored_rows(&host.node.keyspace.lock(CATALOG_PARTITION))?,
@@ -456,9 +573,12 @@ pub async fn begin(server: &Arc<Server>) -> Result<(), String> {
             saved.filter(|saved| saved.cluster == host.cluster_id()).map_or_else(Rows::new, |saved| saved.committed)
         }
     };
+    let mut now = read_configuration(host, &stored, before.as_mut())?;
     if host.node.cluster.as_ref().is_some_and(|cluster| 1 < cluster.members().list().len()) {
         // The configuration of a new member is no change.
-        let before = before.get_or_insert_with(|| now.clone());
+        before.get_or_insert_with(|| now.clone());
+    }
+    if let Some(before) = before.as_ref().filter(|_| host.node.cluster.is_some()) {
         keep_omitted(host, before, &mut now);
     }
     {
@@ -470,7 +590,7 @@ pub async fn begin(server: &Arc<Server>) -> Result<(), String> {
         if !stored.is_empty() {
             state.committed = Arc::new(stored);
             let committed = Arc::clone(&state.committed);
-            host.enforce(&mut state, committed);
+            host.enforce(&mut state, committed, false);
         }
     }
     if host.node.cluster.is_none()
@@ -517,11 +637,9 @@ async fn maintain(server: Arc<Server>) {
     loop {
         let is_pending = host.catalog.state.lock().pending.is_some();
         let leads = host.node.cluster.as_ref().is_some_and(node::cluster::Cluster::serves);
-        if is_pending && (leads || host.follows_catalog()) {
-            let _one_at_a_time = host.catalog.editing.lock().await;
-            if let Err(error) = commit_pending(&server).await {
-                tracing::debug!(%error, "cannot commit the configured users; will retry");
-            }
+        let is_unrecorded = !host.catalog.state.lock().unrecorded.is_empty();
+        if (is_pending || is_unrecorded) && (leads || host.follows_catalog()) {
+            commit_configuration(Arc::clone(&server)).await;
         }
         if let Err(error) = host.save(&mut host.catalog.state.lock()) {
             tracing::debug!(%error, "cannot write the file CATALOG; will retry");

@@ -7,12 +7,14 @@
 
 use crate::host::ServerHost;
 use commands::Host;
-use commands::acl::catalog::{Edit, Rows, SETTING};
+use commands::acl::catalog::{Edit, Rows, SETTING, has_password};
 use config::{SettingId, Settings, Source};
 
 /// The number of members that store the keys.
 pub(crate) const SHARD_COPIES: SettingId = SettingId::of("shard-copies");
 const PASSWORD: SettingId = SettingId::of("requirepass");
+/// What CONFIG GET shows for a password of which this node has only the hash.
+const HIDDEN_PASSWORD: &str = "(set, not shown)";
 
 fn has_row(id: SettingId) -> bool {
     id.row().is_shared() && !id.row().is_secret()
@@ -67,9 +69,30 @@ impl ServerHost {
         }
     }
 
+    /// The value of `requirepass` for CONFIG GET. Sending it back with CONFIG SET keeps the stored password.
+    pub(crate) fn shown_password(&self) -> String {
+        let own = self.settings.text(PASSWORD);
+        let enforced = self.catalog.state.lock().enforced.clone();
+        match enforced {
+            Some(rows) if has_password(&rows, b"") => String::new(),
+            Some(rows) if !has_password(&rows, own.as_bytes()) => HIDDEN_PASSWORD.to_owned(),
+            _ => own,
+        }
+    }
+
     /// Checks all pairs of a CONFIG SET, and applies those that have no row. Returns the edit of the catalog, if the
     /// command needs one. The error is a reply.
     pub(crate) fn begin_config_set(&self, pairs: &[(&[u8], &[u8])]) -> Result<Option<Edit>, String> {
+        let is_placeholder = |(name, value): &(&[u8], &[u8])| {
+            name.eq_ignore_ascii_case(b"requirepass") && *value == HIDDEN_PASSWORD.as_bytes()
+        };
+        if pairs.iter().any(is_placeholder) && self.shown_password().is_empty() {
+            return Err(format!(
+                "ERR CONFIG SET failed (possibly related to argument 'requirepass') - '{HIDDEN_PASSWORD}' is a \
+                 placeholder, not a password"
+            ));
+        }
+        let pairs: &[_] = &pairs.iter().copied().filter(|pair| !is_placeholder(pair)).collect::<Vec<_>>();
         if !self.uses_catalog() {
             return self.set_settings(pairs).map(|()| None);
         }

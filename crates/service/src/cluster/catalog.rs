@@ -16,7 +16,7 @@ use super::view::{has_quorum, view};
 use crate::Server;
 use crate::catalog::file::{put_changes, put_rows, read_changes, read_rows};
 use crate::catalog::settings::{self, SHARD_COPIES};
-use crate::catalog::{EditorGuard, Failure};
+use crate::catalog::{Caller, EditorGuard, Failure, NO_CLIENT};
 use crate::executor::NO_LEADER;
 use crate::socket::Stream;
 use base::{Reader, Truncated};
@@ -50,8 +50,8 @@ const ANSWER_TIME_MAX: Duration = Duration::from_secs(4);
 const RETRY_AFTER: Duration = Duration::from_millis(50);
 /// Pause between two checks for members with an old catalog.
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
-/// Pause between two requests for a newer catalog while there is no leader.
-const FETCH_INTERVAL: Duration = Duration::from_secs(1);
+/// While there is no leader, a node that has a catalog asks for a newer one once in this many attempts.
+const FETCH_TURNS: usize = 20;
 /// Most differences that a refused upgrade lists.
 const LISTED_MAX: usize = 10;
 
@@ -92,11 +92,11 @@ async fn exchange(mut stream: Stream, message: &[u8], time_max: Duration) -> io:
 }
 
 /// Has the leader commit an edit, and returns when all ALIVE members enforce it. The error is a reply.
-pub(crate) async fn submit(server: &Arc<Server>, client: u64, edit: &Edit) -> Result<Edited, String> {
+pub(crate) async fn submit(server: &Arc<Server>, caller: Option<&Caller>, edit: &Edit) -> Result<Edited, String> {
     let (host, begun) = (server.server_host(), Instant::now());
-    let mut rows = host.committed_rows();
+    let (mut rows, client) = (host.committed_rows(), caller.map_or(NO_CLIENT, |caller| caller.id));
     while begun.elapsed() < LEADER_TIME_MAX {
-        match host.commit_rows(|rows| host.changes_of(edit, rows)).await {
+        match host.commit_rows(|rows| host.recheck(caller, edit).and_then(|()| host.changes_of(edit, rows))).await {
             Ok((rows, changes)) => return spread(server, &rows).await.map(|()| Edited::of(&changes, false)),
             Err(Failure::Refused(error)) => return Err(error),
             Err(Failure::NotLeader) => {}
@@ -105,6 +105,8 @@ pub(crate) async fn submit(server: &Arc<Server>, client: u64, edit: &Edit) -> Re
         if let Some(leader) = leader
             && let Ok(stream) = dial(server, leader).await
         {
+            // The users in memory are at least as new as `rows`, and the leader refuses older rows than its own.
+            host.recheck(caller, edit)?;
             // An edit that fails here may succeed on the leader's newer rows.
             let changes = host.changes_of(edit, &rows);
             let mut message = [&[PROPOSE][..], &version(&rows).to_be_bytes(), &client.to_be_bytes()].concat();
@@ -123,6 +125,7 @@ pub(crate) async fn submit(server: &Arc<Server>, client: u64, edit: &Edit) -> Re
                 }
                 (ROWS, newer) => {
                     rows = Arc::new(read_rows(&mut Reader::new(&newer)).map_err(malformed).map_err(unknown)?);
+                    host.accept_rows(Arc::clone(&rows));
                     continue;
                 }
                 (NOT_LEADER, _) => {}
@@ -250,10 +253,18 @@ async fn fetch_newer(server: Arc<Server>) {
     let mut asked_leader = None;
     for turn in 0_usize.. {
         let leader = cluster.leader().filter(|_| has_quorum(cluster));
+        if leader.is_none() || leader == Some(cluster.me()) {
+            asked_leader = None;
+            host.set_in_contact(cluster.serves());
+        }
         let members = cluster.members();
         let others: Vec<_> = members.list().iter().map(|member| member.id).filter(|id| *id != cluster.me()).collect();
         let source = match leader {
             Some(leader) => Some(leader).filter(|id| *id != cluster.me() && Some(*id) != asked_leader),
+            None if host.follows_catalog() => {
+                let index = (turn / FETCH_TURNS).checked_rem(others.len());
+                index.filter(|_| turn.is_multiple_of(FETCH_TURNS)).map(|index| others[index])
+            }
             None => turn.checked_rem(others.len()).map(|index| others[index]),
         };
         if let Some(source) = source.filter(|_| host.uses_catalog()) {
@@ -261,9 +272,10 @@ async fn fetch_newer(server: Arc<Server>) {
             if let Ok(rows) = ask_for_rows(&server, source, &request).await {
                 host.accept_rows(Arc::new(rows));
                 asked_leader = leader.filter(|_| host.follows_catalog());
+                host.set_in_contact(asked_leader.is_some());
             }
         }
-        sleep(if host.follows_catalog() { FETCH_INTERVAL } else { RETRY_AFTER }).await;
+        sleep(RETRY_AFTER).await;
     }
 }
 

@@ -9,6 +9,7 @@ use super::Executor;
 use super::{BoxFuture, Origin};
 use crate::Server;
 use crate::backup;
+use crate::catalog::Caller;
 use crate::cluster::{self, Changed, ForwardedClient, ForwardedStream};
 use crate::socket::{End, Socket};
 use commands::Debugging;
@@ -394,8 +395,10 @@ impl Executor {
     /// Changes the catalog and replies. Returns `Some` if the connection has lost its user or its channels.
     async fn edit_catalog(&mut self, edit: &Edit) -> Result<Option<End>, End> {
         // On a task of its own, so that the edit is completed if the client disconnects.
-        let (server, client, copy) = (Arc::clone(&self.server), self.session.id, edit.clone());
-        let edited = tokio::spawn(async move { crate::catalog::edit(&server, client, &copy).await });
+        let (server, copy) = (Arc::clone(&self.server), edit.clone());
+        let caller =
+            Caller { id: self.session.id, account: Arc::clone(&self.session.user), client: Arc::clone(&self.client) };
+        let edited = tokio::spawn(async move { crate::catalog::edit(&server, &caller, &copy).await });
         match edited.await.map_err(|_| End::Killed)? {
             Ok(edited) => {
                 edited.write(edit, &mut Reply::new(&mut self.out, self.session.protocol));
