@@ -58,7 +58,7 @@ REFUSED = {
     "redis-server --requirpass hunter2": "did you mean --requirepass?",
     "redis-server --tls-auth-client no": "unknown option --tls-auth-client",
     "redis-server --requirepass": "--requirepass needs a value",
-    "redis-server --requirepass --appendonly yes": "takes one value",
+    "redis-server --requirepass --appendonly yes": "takes one value; is a variable empty?",
     "redis-server --requirepass hunter2 more": "takes one value",
     "redis-server --protected-mode maybe": "'yes' or 'no'",
     "redis-server --unixsocketperm 999": "octal",

@@ -136,7 +136,11 @@ impl SettingsBuilder {
         };
         let kind = &id.row().kind;
         if !matches!(kind, Kind::Words(_) | Kind::Lines(_)) && directive.values.len() != 1 {
-            let hint = if *source == Source::Flag { "" } else { "; a comment needs a line of its own" };
+            let hint = match source {
+                Source::Flag if text.starts_with("--") => "; is a variable empty?",
+                Source::Flag => "",
+                _ => "; a comment needs a line of its own",
+            };
             let reason = format!("takes one value{hint}");
             return Err(ConfigError::ValueRefused { name: id.row().name, source: source.clone(), reason });
         }
