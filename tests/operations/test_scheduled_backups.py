@@ -1,9 +1,11 @@
 """`--backup-schedule` and the retention of backups."""
 
+from pathlib import Path
+
 import pytest
 
 from tests.harness import ServerDied, run_larder, wait_until
-from tests.operations.backups import SMALL, backups_in, take_backup, write_keys
+from tests.operations.backups import SMALL, backups_in, flip_bit, take_backup, write_keys
 from tests.operations.recovery import EVERY_SECOND, Target, assert_blobs, delete, metric, only_blob_file, put, restored
 
 
@@ -68,6 +70,45 @@ def test_a_failing_backup_is_visible_and_removes_nothing(start_server, target):
     assert backups_in(target.dir)
     target.repair()
     wait_until(lambda: server.info("persistence")["backup_schedule_status"] == "ok", "backups work again")
+
+
+def test_a_lost_blob_file_is_taken_from_the_previous_backup(start_server, target):
+    server = start_server(SMALL, *EVERY_SECOND, "--backup-keep 1 --backup-dir", target.dir, http=True)
+    put(server, "lost")
+    server.restart()
+    wait_until_replaced(target.dir)
+    for path in server.dir.rglob(only_blob_file(server)):
+        path.unlink()
+    wait_until_replaced(target.dir)
+    assert server.stop() == 0
+    with restored(target.dir) as copy:
+        assert_blobs(copy, {"lost": "lost"})
+
+
+@pytest.mark.parametrize("damage", [Path.unlink, flip_bit])
+def test_incomplete_backups_do_not_replace_complete_ones(start_server, target, damage):
+    server = start_server(SMALL, http=True)
+    complete = take_backup(server, target.dir)
+    put(server, "lost")
+    server.restart()
+    damage(next(server.dir.rglob(only_blob_file(server))))
+    assert run_larder("backup", target.dir, "--port", server.port).returncode == (0 if damage is flip_bit else 10)
+    server.flags += ["--backup-schedule", "* * * * * *", "--backup-keep", "2", "--backup-dir", str(target.dir)]
+    server.restart()
+    wait_until(lambda: len(backups_in(target.dir)) >= 4, "two scheduled backups")
+    assert (server.info("persistence")["backup_schedule_status"], complete.exists()) == ("err", True)
+    assert server.call("CONFIG", "SET", "backup-keep", 0) == b"OK"
+    delete(server, "lost")
+    wait_until(lambda: server.info("persistence")["backup_schedule_status"] == "ok", "a complete backup")
+    assert server.call("CONFIG", "SET", "backup-keep", 2) == b"OK"
+    wait_until_replaced(target.dir)
+
+
+def test_retention_settings_apply_to_the_whole_cluster(start_cluster):
+    cluster = start_cluster(size=2)
+    assert cluster.leader().call("CONFIG", "SET", "backup-keep", 30, "backup-keep-days", 9) == b"OK"
+    expected = [b"backup-keep", b"30", b"backup-keep-days", b"9"]
+    wait_until(lambda: cluster.follower().call("CONFIG", "GET", "backup-keep*") == expected, "the follower has them")
 
 
 def test_a_new_leader_does_not_repeat_the_backup(start_cluster, target):

@@ -3,7 +3,7 @@
 import pika
 import pytest
 
-from tests.harness import Refused, run_larder, wait_until
+from tests.harness import Refused, ServerDied, run_larder, wait_until
 from tests.harness.certificates import Authority
 from tests.harness.gearman import ERROR, SUBMIT_JOB_BG, Gearman
 from tests.harness.primary import Primary, catch_up, contents, follow, wait_for_error, wait_for_state
@@ -176,10 +176,32 @@ def test_setting_takes_effect_once_and_never_discards_keys(start_server, primary
     server.restart()
     assert server.call("SET", "mine", 1) == b"OK"
 
-    server.flags = ["--replicaof", "localhost", str(primary.port)]
-    server.restart()
+    assert server.stop() == 0
+    flags, server.flags = server.flags, ["--replicaof", "localhost", str(primary.port)]
+    with pytest.raises(ServerDied, match=r"(?s)exit status 2.*Start without `replicaof`"):
+        server.start()
+    (tmp_path / "redis.conf").write_text(f"replicaof localhost {primary.port}\n")
+    server.flags = flags
+    server.start()
     assert (server.call("ROLE")[0], server.call("KEYS", "*")) == (b"master", [b"mine"])
     assert "is not applied" in server.log()
+
+
+def test_promoted_server_starts_with_the_same_flag(start_server, primary):
+    server = start_server("--replicaof 127.0.0.1", primary.port)
+    catch_up(server, primary)
+    assert server.call("REPLICAOF", "NO", "ONE") == b"OK"
+    server.restart()
+    assert server.call("INCR", "theirs") == 2
+
+
+def test_export_does_not_contact_the_primary(server, primary, tmp_path):
+    follow(server, primary)
+    assert server.stop() == 0
+    primary.call("FLUSHALL")
+    assert run_larder("export", tmp_path / "dump.rdb", "--data-dir", server.dir).returncode == 0
+    assert b"theirs" in (tmp_path / "dump.rdb").read_bytes()
+    assert primary.sync_counts() == (1, 0)
 
 
 def test_users_are_independent_of_the_link(server, primary):

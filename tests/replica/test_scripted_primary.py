@@ -4,8 +4,8 @@ import struct
 
 import pytest
 
-from tests.harness import Refused, wait_until
 from tests.harness import rdb_writer as rdb
+from tests.harness import run_larder, wait_until
 from tests.harness.primary import REPLICATION_ID, ScriptedPrimary, wait_for_error, wait_for_state
 from tests.harness.resp import encode
 
@@ -126,7 +126,7 @@ def test_unusable_snapshot_stops_the_link_and_leaves_the_keys(server, primary, s
 def test_incomplete_snapshot_is_neither_read_nor_promoted(server, primary):
     follow(server, primary)
     primary.full_sync(SNAPSHOT, sent_bytes=12)
-    wait_until(lambda: isinstance(server.call("GET", "theirs"), Refused))
+    wait_until(lambda: server.info("replication").get("master_sync_read_bytes") == "12")
     info = server.info("replication")
     assert (info["master_sync_read_bytes"], info["master_sync_total_bytes"]) == ("12", str(len(SNAPSHOT)))
     assert server.call("ROLE")[3:] == [b"sync", -1]
@@ -135,6 +135,26 @@ def test_incomplete_snapshot_is_neither_read_nor_promoted(server, primary):
     assert str(server.call("GET", "theirs")).startswith("LOADING")
     assert "FORCE" in str(server.call("REPLICAOF", "NO", "ONE"))
     assert (server.call("REPLICAOF", "NO", "ONE", "FORCE"), server.call("SET", "mine", 1)) == (b"OK", b"OK")
+
+
+def test_empty_replica_is_loading_before_the_snapshot_begins(start_server, primary, tmp_path):
+    target = tmp_path / "backups"
+    server = start_server("--replicaof 127.0.0.1", primary.port, "--backup-schedule '* * * * * *' --backup-dir", target)
+    assert str(server.call("GET", "theirs")).startswith("LOADING")
+    assert "FORCE" in str(server.call("REPLICAOF", "NO", "ONE"))
+    assert str(server.call("SYNC")).startswith("LOADING")
+    assert "has not loaded" in str(server.call("BACKUP", str(target)))
+    wait_until(lambda: server.info("persistence")["backup_schedule_status"] == "err", "the schedule has run")
+    assert not list(target.glob("2*"))
+    primary.full_sync(SNAPSHOT)
+    wait_until(lambda: server.info("persistence")["backup_schedule_status"] == "ok", "backups begin")
+
+
+def test_incomplete_replica_is_not_exported(server, primary, tmp_path):
+    follow(server, primary)
+    assert server.stop() == 0
+    result = run_larder("export", tmp_path / "dump.rdb", "--data-dir", server.dir)
+    assert (result.returncode != 0, "has not loaded" in result.stderr) == (True, True), result
 
 
 def test_broken_transfer_leaves_the_keys_and_is_repeated(server, primary):

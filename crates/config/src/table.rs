@@ -512,7 +512,7 @@ const NODE_SETTINGS: &[Setting] = &[
         name: "backup-keep",
         kind: Kind::Integer { min: 0, max: INT_MAX },
         default: "7",
-        reload: Live,
+        reload: Shared,
         summary: "Number of backups that remain after a scheduled backup; 0 keeps all",
         ..BACKUP
     },
@@ -520,7 +520,7 @@ const NODE_SETTINGS: &[Setting] = &[
         name: "backup-keep-days",
         kind: Kind::Integer { min: 0, max: 36_500 },
         default: "0",
-        reload: Live,
+        reload: Shared,
         summary: "Also keep the backups that are needed to recover any time in this many past days",
         ..BACKUP
     },

@@ -238,6 +238,10 @@ async fn serve_node(
         tracing::error!("{problem}");
         return failed(Exit::DataCorrupt, false);
     }
+    if let Some(Err(problem)) = node.cluster.is_none().then(|| replica::apply_setting(&server)) {
+        tracing::error!("{problem}");
+        return failed(Exit::Usage, false);
+    }
     follow_settings(&server);
     server.serve_removed_keys();
     if let Err(problem) = catalog::begin(&server).await.and_then(|()| deleted_users::begin(&server)) {

@@ -37,7 +37,7 @@ fn print_result(out: &mut dyn Write, reply: &Value) -> Exit {
         writeln!(out, "{}: {} copied, {} shared with earlier files", text(1), bytes(3), bytes(5));
     if let Some(Value::Integer(count)) = parts.get(7) {
         eprintln!(
-            "larder: the backup lacks {count} blob files, which are on no member that answers; the server's log names them"
+            "larder: the backup lacks {count} blob files, which are lost or on no member that answers; the server's log names them"
         );
         return Exit::Incomplete;
     }

@@ -83,6 +83,7 @@ pub fn adopt_unverified(dir: &Path) -> Result<(), OpenError> {
 fn convert(dir: &Path) -> Result<(), Error> {
     write_manifest_of_new_node(read_manifest(dir)?, dir)?;
     super::remove_if_exists(&dir.join(super::log::POSITION_PATH))?;
+    super::remove_if_exists(&dir.join(super::file_list::INCOMPLETE_PATH))?;
     FileList::remove(dir)
 }
 

@@ -25,6 +25,8 @@ use std::{fs, io};
 pub const LIST_PATH: &str = "BACKUP_CHECKSUMS";
 /// The name of the label.
 pub const LABEL_PATH: &str = "BACKUP_LABEL";
+/// An empty file in a backup that lacks blob files, or keys of a replica's primary.
+pub const INCOMPLETE_PATH: &str = "BACKUP_INCOMPLETE";
 /// The content of the label.
 pub const LABEL: &str = "This directory is a backup or an archive of Larder. BACKUP_CHECKSUMS lists its files.\n";
 const FORMAT: u32 = 1;

@@ -10,6 +10,7 @@ use blobs::{Changes, Held, HeldPiece, ReadError, Store, places};
 use commands::blobs::record::files_of;
 use env::{Disk, RealDisk};
 use node::blob_files;
+use node::manifest::Features;
 use std::collections::BTreeSet;
 use std::fs;
 use std::io;
@@ -32,6 +33,31 @@ pub(super) fn copy(held: &Held, draft: &mut Draft<'_>) -> Result<(), Error> {
     added.at(draft.dir)?;
     dirs.insert(draft.dir.join("blobs"));
     dirs.iter().filter(|dir| dir.exists()).try_for_each(|dir| env::sync_dir(dir).map(drop).at(dir))
+}
+
+/// After [`copy`], takes the files that the data directory has lost from the previous backup, or notes them as missing.
+pub(super) fn add_lost(draft: &mut Draft<'_>) -> Result<(), Error> {
+    if !super::read_manifest(draft.dir)?.features.has(Features::BLOBS) {
+        return Ok(());
+    }
+    let disk: Arc<dyn Disk> = Arc::new(RealDisk::open(draft.dir).at(draft.dir)?.unhurried());
+    for id in blob_files::needed(&disk, files_of)? {
+        let places = places(id);
+        if places.iter().any(|path| draft.has(path)) {
+            continue;
+        }
+        let [home, ..] = &places;
+        let to = draft.dir.join(home);
+        let dir = to.parent().expect("a file is in a directory");
+        fs::create_dir_all(dir).at(dir)?;
+        if places.iter().any(|from| draft.link_previous(from, home, None)) {
+            tracing::error!(%id, "the data directory has lost a blob file; the backup takes it from the previous one");
+            [dir, &draft.dir.join("blobs")].into_iter().try_for_each(|dir| env::sync_dir(dir).map(drop).at(dir))?;
+        } else {
+            draft.note_missing(id);
+        }
+    }
+    Ok(())
 }
 
 /// Adds the files that the journal and the checkpoints in `draft` name. Those that this member lacks come from others.
@@ -97,6 +123,7 @@ fn add(piece: &HeldPiece, store: &Store, draft: &mut Draft<'_>) -> io::Result<()
     if let Err(error) = blob_files::read(store, piece.id, None) {
         // All other data can still be saved.
         tracing::error!(%error, "a blob file is damaged, in the data directory and in the backup");
+        draft.note_damaged();
     }
     draft.add(&piece.path, is_linked).map_err(io::Error::other)
 }

@@ -60,6 +60,10 @@ pub fn restore(source: &Path, until: Option<Until>, settings: &Settings, out: &m
         (Storage::Dir(_), Some(until)) => recover(&storage, until, data_dir),
         (Storage::Dir(_), None) => restore_backup(source, data_dir),
     });
+    let done = done.and_then(|restored| match until {
+        Some(Until::Millisecond(_)) => mark_recovered(data_dir).map(|()| restored),
+        Some(Until::Latest) | None => Ok(restored),
+    });
     let restored = match done {
         Ok(restored) => restored,
         Err(error) => {
@@ -87,6 +91,10 @@ pub fn restore(source: &Path, until: Option<Until>, settings: &Settings, out: &m
         Ok(()) => Exit::Incomplete,
         Err(_) => Exit::Failed,
     }
+}
+
+fn mark_recovered(data_dir: &Path) -> Result<(), Error> {
+    env::write_whole(&RealDisk::open(data_dir).at(data_dir)?, crate::replica::RECOVERED_PATH, b"").at(data_dir)
 }
 
 fn restore_from_bucket(storage: &Storage, until: Option<Until>, data_dir: &Path) -> Result<Restored, Error> {
@@ -263,7 +271,8 @@ pub(super) fn copy_backup(
     // The journal goes first: it keeps a server from taking an interrupted restore for a new directory.
     for (path, checksum) in files.into_iter().rev() {
         let from = backup.join(&path);
-        if path == Path::new(MANIFEST_PATH) || path == Path::new(POSITION_PATH) {
+        if [MANIFEST_PATH, POSITION_PATH, super::file_list::INCOMPLETE_PATH].iter().any(|name| path == Path::new(name))
+        {
             checksum.map_or(Ok(()), |checksum| checksum.verify(&from, Extent::Whole, None))?;
         } else if [LOCK_PATH, LIST_PATH, LABEL_PATH].iter().all(|name| path != Path::new(name)) {
             copy_file(&from, checksum, Extent::Whole, &destination.add_file(path)?)?;

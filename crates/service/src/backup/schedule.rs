@@ -3,6 +3,8 @@
 //! The next backup is due at the first time of the schedule after the newest backup. So there is no state besides the backups:
 //! a run that was missed is made up for, and a new leader neither repeats nor skips one.
 //!
+//! A backup that lacks data is neither the newest nor one of those to keep. It stays until it is older than all that are kept.
+//!
 //! Invariants: backups are removed only after a complete new one was written, and only those of this server or cluster. An
 //! archive is shortened only after the backups that needed it are gone.
 
@@ -22,8 +24,10 @@ use jiff::tz::TimeZone;
 use std::path::PathBuf;
 use std::sync::mpsc::{Receiver, RecvTimeoutError};
 
-/// The longest time until the next attempt after a backup has failed.
+/// The longest time until the next attempt after a backup has failed. It doubles with each incomplete backup in a row,
+/// because those use space.
 const RETRY_SECONDS: i64 = 60;
+const DOUBLINGS_MAX: u32 = 20;
 const SECONDS_PER_DAY: i64 = 86_400;
 
 /// When and where backups are written.
@@ -69,6 +73,7 @@ impl Schedule {
     /// Writes backups until `stop` disconnects. In a cluster, only the leader does.
     pub fn run(&self, server: &Server, stop: &Receiver<()>) {
         let (status, mut due) = (&server.backups().backup, i64::MIN);
+        let mut incomplete_count: u32 = 0;
         let now = || server.now().0.div_euclid(1000);
         while stop.recv_timeout(POLL_INTERVAL) == Err(RecvTimeoutError::Timeout) {
             if server.must_forward() {
@@ -76,30 +81,49 @@ impl Schedule {
                 status.lock().error = None;
                 due = i64::MIN;
             } else if due <= now() {
-                let done = self.write_if_due(server, now());
+                let done = self.write_if_due(server, now(), &mut incomplete_count);
                 status.lock().note(&done);
                 due = match done {
                     Ok(newest) => newest.map_or(now() + 1, |newest| self.next_after(newest)),
                     Err(error) => {
                         tracing::error!(%error, "the scheduled backup has failed");
-                        self.next_after(now()).min(now() + RETRY_SECONDS)
+                        let delay = RETRY_SECONDS << incomplete_count.saturating_sub(1).min(DOUBLINGS_MAX);
+                        self.next_after(now()).min(now() + delay)
                     }
                 };
             }
         }
     }
 
-    /// Returns the second of the newest backup.
-    fn write_if_due(&self, server: &Server, now: i64) -> Result<Option<i64>, Error> {
-        let newest = Backup::own(&self.storage, &server.node)?.pop().map(|backup| backup.taken);
-        if newest.map_or(self.has_archive, |newest| now < self.next_after(newest)) {
+    /// Those of `backups` that lack no data.
+    fn complete(&self, backups: &[Backup]) -> Result<Vec<Backup>, Error> {
+        let mut complete = Vec::new();
+        for backup in backups {
+            if !backup.lacks_data(&self.storage)? {
+                complete.push(backup.clone());
+            }
+        }
+        Ok(complete)
+    }
+
+    /// Returns the second of the newest complete backup. `incomplete_count` counts the incomplete backups in a row.
+    fn write_if_due(&self, server: &Server, now: i64, incomplete_count: &mut u32) -> Result<Option<i64>, Error> {
+        let backups = Backup::own(&self.storage, &server.node)?;
+        let newest = self.complete(&backups)?.pop().map(|backup| backup.taken);
+        if newest.map_or(self.has_archive && backups.is_empty(), |newest| now < self.next_after(newest)) {
+            *incomplete_count = 0;
             return Ok(newest);
         }
+        write::ensure_loaded(server)?;
         let written = write::write_to(server, &self.storage)?;
-        if 0 < written.missing_count {
-            let (dir, count) = (written.dir.display(), written.missing_count);
-            return Err(Error::Refused(format!("{dir} lacks {count} blob files, so no older backup was removed")));
+        if written.lacks_data() {
+            *incomplete_count = incomplete_count.saturating_add(1);
+            let (dir, count) = (written.dir.display(), written.missing_count + written.damaged_count);
+            let what =
+                if written.was_loading { "keys of the primary".to_owned() } else { format!("{count} blob files") };
+            return Err(Error::Refused(format!("{dir} lacks {what}, so no older backup was removed")));
         }
+        *incomplete_count = 0;
         tracing::info!(backup = %written.dir.display(), "wrote a scheduled backup");
         self.remove_expired(server, server.now().0.div_euclid(1000))?;
         Ok(Some(written.second))
@@ -111,7 +135,12 @@ impl Schedule {
         let backups = Backup::own(storage, &server.node)?;
         let count = settings.number(const { SettingId::of("backup-keep") }) as usize;
         let days = settings.number(const { SettingId::of("backup-keep-days") });
-        let (expired, kept) = backups.split_at(expired_count(&backups, count, now - days * SECONDS_PER_DAY));
+        let complete = self.complete(&backups)?;
+        let oldest = complete.get(expired_count(&complete, count, now - days * SECONDS_PER_DAY));
+        // With too few complete backups, an incomplete one may be the base of the recovery window.
+        let oldest = oldest.filter(|oldest| complete.first().is_some_and(|first| first.taken < oldest.taken));
+        let is_expired = |backup: &Backup| oldest.is_some_and(|oldest| backup.taken < oldest.taken);
+        let (expired, kept) = backups.split_at(backups.partition_point(is_expired));
         for backup in expired {
             self.remove(&backup.name)?;
             tracing::info!(backup = %storage.locate(&backup.name).display(), "removed an expired backup");

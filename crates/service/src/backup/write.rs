@@ -11,8 +11,7 @@ use super::blob_archive::BLOBS_DIR;
 use super::catalog::segment_number;
 use super::checksum::{Checksum, Extent};
 use super::error::{At, Error};
-use super::file_list::LIST_PATH;
-use super::file_list::{FileList, Kind};
+use super::file_list::{FileList, INCOMPLETE_PATH, Kind, LIST_PATH};
 use super::log::{self, Backup, POSITION_PATH};
 use super::s3::Bucket;
 use super::s3::upload::Upload;
@@ -22,6 +21,7 @@ use super::time::{name_of, second_of};
 use super::{DRAFT, LOCK_PATH, node_of, pieces};
 use crate::Server;
 use crate::cluster::placed::RemoteFiles;
+use crate::replica;
 use env::{DirLock, Disk, File, LockError, Pace, ReadMode, RealDisk};
 use journal::{Position, SegmentId};
 use node::{Node, inspect};
@@ -48,11 +48,20 @@ pub struct Written {
     pub copied_bytes: u64,
     /// Bytes that it shares with an earlier backup or with the data directory.
     pub linked_bytes: u64,
-    /// Blob files that no reachable member had.
+    /// Blob files that are lost, or that no reachable member had.
     pub missing_count: usize,
+    /// Blob files that it has only in a damaged state.
+    pub damaged_count: usize,
+    /// The server was a replica with only a part of its primary's keys.
+    pub was_loading: bool,
 }
 
 impl Written {
+    /// Whether it lacks data.
+    pub(super) fn lacks_data(&self) -> bool {
+        self.was_loading || 0 < self.missing_count + self.damaged_count
+    }
+
     /// Writes it as a reply.
     pub fn write_reply(&self, reply: &mut Reply<'_>) {
         reply.map(3 + usize::from(0 < self.missing_count));
@@ -83,11 +92,16 @@ pub fn write(server: &Server, target: &Path) -> Result<Written, String> {
     if !target.is_absolute() && as_url(target).is_none() {
         return Err("the directory must be a path from the root, since the server resolves it".to_owned());
     }
-    let written = Storage::open(target, &server.settings).and_then(|storage| write_to(server, &storage));
-    written.map_err(|error| error.to_string())
+    let storage = ensure_loaded(server).and_then(|()| Storage::open(target, &server.settings));
+    storage.and_then(|storage| write_to(server, &storage)).map_err(|error| error.to_string())
 }
 
-/// As [`write()`]. The path of a directory is absolute.
+/// Refuses a backup of a replica that has only a part of its primary's keys.
+pub(super) fn ensure_loaded(server: &Server) -> Result<(), Error> {
+    if replica::is_loading(server) { Err(Error::Refused(replica::NOT_LOADED.to_owned())) } else { Ok(()) }
+}
+
+/// As [`write()`], but also while a replica loads, because an archive needs a base. The path of a directory is absolute.
 pub(super) fn write_to(server: &Server, storage: &Storage) -> Result<Written, Error> {
     let (node, data_dir) = (&*server.node, server.settings.data_dir());
     let data_dir = std::path::absolute(&data_dir).at(&data_dir)?;
@@ -98,8 +112,8 @@ pub(super) fn write_to(server: &Server, storage: &Storage) -> Result<Written, Er
     let remote = node.blobs.store.is_placed().then(|| RemoteFiles::hold(&server.placer));
     let remote = remote.transpose().map_err(|error| Error::Refused(error.to_string()))?;
     match storage {
-        Storage::Dir(_) => write_dir(node, remote.as_ref(), &data_dir, storage),
-        Storage::Bucket(bucket) => write_bucket(node, remote.as_ref(), &data_dir, storage, bucket),
+        Storage::Dir(_) => write_dir(server, remote.as_ref(), &data_dir, storage),
+        Storage::Bucket(bucket) => write_bucket(server, remote.as_ref(), &data_dir, storage, bucket),
     }
 }
 
@@ -111,8 +125,13 @@ pub(super) fn lock(target: &Path) -> Result<DirLock, Error> {
     })
 }
 
-fn write_dir(node: &Node, remote: Option<&RemoteFiles>, data_dir: &Path, storage: &Storage) -> Result<Written, Error> {
-    let target = storage.root();
+fn write_dir(
+    server: &Server,
+    remote: Option<&RemoteFiles>,
+    data_dir: &Path,
+    storage: &Storage,
+) -> Result<Written, Error> {
+    let (node, target) = (&*server.node, storage.root());
     ensure_outside(data_dir, target)?;
     let _lock = lock(target)?;
     remove_drafts(target).at(target)?;
@@ -120,7 +139,7 @@ fn write_dir(node: &Node, remote: Option<&RemoteFiles>, data_dir: &Path, storage
     let (second, ()) = reserve_second(node, target, |name| Ok((!target.join(name).exists()).then_some(())))?;
     let draft_dir = target.join(name_of(second) + DRAFT);
     let mut draft = Draft { previous, ..Draft::new(node, &draft_dir, data_dir, target, second) };
-    draft.fill(node, remote).and_then(|()| draft.list.write(&draft_dir)).inspect_err(|_| {
+    draft.fill(server, remote).and_then(|()| draft.list.write(&draft_dir)).inspect_err(|_| {
         // What is left is removed before the next backup.
         let _ = fs::remove_dir_all(&draft_dir);
     })?;
@@ -130,16 +149,17 @@ fn write_dir(node: &Node, remote: Option<&RemoteFiles>, data_dir: &Path, storage
 }
 
 fn write_bucket(
-    node: &Node,
+    server: &Server,
     remote: Option<&RemoteFiles>,
     data_dir: &Path,
     storage: &Storage,
     bucket: &Bucket,
 ) -> Result<Written, Error> {
+    let node = &*server.node;
     let (staging, previous) = (Staging::new(data_dir)?, previous(storage, node));
     let (second, upload) = reserve_second(node, &bucket.url, |name| Upload::begin(bucket, name, previous.clone()))?;
     let mut draft = Draft { upload: Some(upload), ..Draft::new(node, &staging.0, data_dir, &bucket.url, second) };
-    draft.fill(node, remote)?;
+    draft.fill(server, remote)?;
     let Draft { list, written, upload, .. } = draft;
     let mut upload = upload.expect("the draft keeps its upload");
     upload.finish(&staging.0, &list)?;
@@ -192,14 +212,16 @@ fn reserve_second<T>(
     Err(Error::Refused(format!("{} has a backup of this second already", target.display())))
 }
 
-/// The name of the newest backup of this node or its cluster, if it has a valid file list.
+/// The name of the newest backup of this node or its cluster, if it has a valid file list. Backups that lack data do not
+/// count: their damaged files match their checksums.
 fn previous(storage: &Storage, node: &Node) -> Option<(String, FileList)> {
     let (stream, node_id) = (log::stream_of(node), u128::from_be_bytes(node.manifest.node_id));
     let is_own = |backup: &Backup| match (backup.head, storage) {
         (None, Storage::Dir(dir)) => node_of(&dir.join(&backup.name)) == Some(node_id),
         (head, _) => head.is_some_and(|head| head.stream == stream),
     };
-    let name = Backup::all(storage).ok()?.into_iter().rfind(is_own)?.name;
+    let is_usable = |backup: &Backup| is_own(backup) && backup.lacks_data(storage).is_ok_and(|lacks| !lacks);
+    let name = Backup::all(storage).ok()?.into_iter().rfind(is_usable)?.name;
     let path = format!("{name}/{LIST_PATH}");
     let list = storage.read(&path).and_then(|bytes| FileList::decode(&bytes, &storage.locate(&path)));
     Some((name, list.ok()?))
@@ -238,16 +260,25 @@ pub(super) struct Draft<'d> {
 impl<'d> Draft<'d> {
     fn new(node: &Node, dir: &'d Path, data_dir: &'d Path, target: &Path, second: i64) -> Draft<'d> {
         let list = FileList::new(Kind::Backup, u128::from_be_bytes(node.manifest.node_id));
-        let written =
-            Written { dir: target.join(name_of(second)), second, copied_bytes: 0, linked_bytes: 0, missing_count: 0 };
+        let written = Written {
+            dir: target.join(name_of(second)),
+            second,
+            copied_bytes: 0,
+            linked_bytes: 0,
+            missing_count: 0,
+            damaged_count: 0,
+            was_loading: false,
+        };
         Draft { dir, data_dir, pace: Pace::default(), previous: None, upload: None, list, written }
     }
 
-    fn fill(&mut self, node: &Node, remote: Option<&RemoteFiles>) -> Result<(), Error> {
+    fn fill(&mut self, server: &Server, remote: Option<&RemoteFiles>) -> Result<(), Error> {
+        let (node, was_loading) = (&*server.node, replica::is_loading(server));
         let dirs = node::cluster::files::COPIED_DIRS.map(|dir| self.dir.join(dir));
         dirs.iter().try_for_each(|dir| fs::create_dir_all(dir).at(dir))?;
         OWN_FILES.iter().try_for_each(|path| self.add_own_file(path))?;
         let (files, blobs) = node.copy_with_blobs().at(self.data_dir)?;
+        self.written.was_loading = was_loading || replica::is_loading(server);
         let copied_ms = node.clock.report().estimate().0;
         // After the journal, so that it names every feature in there, even during an upgrade.
         self.add_own_file(node::manifest::MANIFEST_PATH)?;
@@ -281,7 +312,14 @@ impl<'d> Draft<'d> {
         }
         drop(blobs);
         dirs.iter().try_for_each(|dir| env::sync_dir(dir).map(drop).at(dir))?;
-        env::in_background(|| read_back(self.dir, &verified)).at(self.dir)?
+        env::in_background(|| read_back(self.dir, &verified)).at(self.dir)??;
+        if remote.is_none() {
+            pieces::add_lost(self)?;
+        }
+        if self.written.lacks_data() {
+            self.add_bytes(INCOMPLETE_PATH, b"")?;
+        }
+        Ok(())
     }
 
     /// Whether it has this file already.
@@ -289,9 +327,14 @@ impl<'d> Draft<'d> {
         self.list.files.contains_key(path)
     }
 
+    /// Notes that a blob file of the backup is damaged.
+    pub fn note_damaged(&mut self) {
+        self.written.damaged_count += 1;
+    }
+
     /// Notes a blob file that the backup lacks.
     pub fn note_missing(&mut self, id: base::PieceId) {
-        tracing::error!(%id, "a blob file is on no member that answers, so the backup lacks it");
+        tracing::error!(%id, "a blob file is lost or on no member that answers, so the backup lacks it");
         self.written.missing_count += 1;
     }
 

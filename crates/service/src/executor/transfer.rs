@@ -33,6 +33,10 @@ impl Executor {
 
     /// Carries out SYNC. Returns `Some` after the file was sent, because the connection then ends.
     pub(super) async fn send_snapshot(&mut self, transport: &mut dyn Transport) -> Result<Option<End>, End> {
+        if crate::replica::is_loading(&self.server) {
+            self.reply_error(&format!("LOADING {}", crate::replica::NOT_LOADED));
+            return Ok(None);
+        }
         let client = Arc::clone(&self.client);
         let _waiting = client.transferring();
         let (_snapshot, mut file) =

@@ -8,7 +8,7 @@
 use super::connection::{Connection, Resync};
 use super::report::{Phase, Progress};
 use super::row::{StreamPosition, Upstream};
-use super::{Replica, apply_setting, snapshot, stream};
+use super::{Replica, apply_setting, promote_recovered, snapshot, stream};
 use crate::Server;
 use base::{DbId, PartitionId};
 use commands::engine::run::NO_SPACE;
@@ -102,7 +102,9 @@ pub(super) fn run(server: &Server, runtime: &Handle) {
             }
             if leads && node.features.is_enabled(Features::CATALOG) && configured_in.replace(epoch) != Some(epoch) {
                 replica.state.lock().progress = Progress::default();
-                apply_setting(server);
+                if let Err(problem) = apply_setting(server) {
+                    tracing::warn!("{problem}");
+                }
                 continue;
             }
         }
@@ -150,6 +152,9 @@ impl Link<'_> {
     }
 
     fn follow_once(&self) -> Result<Infallible, Stop> {
+        if !promote_recovered(self.server) {
+            return Err(Stop::Broken("the recovered replica cannot be promoted yet".to_owned()));
+        }
         self.ensure_current()?;
         let upstream = self.upstream()?;
         let mut connection = Connection::open(self, &upstream.host, upstream.port)?;

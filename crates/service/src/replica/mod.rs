@@ -33,7 +33,7 @@ use crate::cluster::address::joined;
 use base::{DB_COUNT, DbId};
 use commands::engine::run::NO_SPACE;
 use commands::server::replicaof::{Role, RoleChange};
-use config::SettingId;
+use config::{Entry, SettingId, Source};
 use keyspace::databases::LIBRARY_DB;
 use keyspace::{CATALOG_PARTITION, Partition, Tx};
 use node::Node;
@@ -41,13 +41,21 @@ use parking_lot::{Condvar, Mutex};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
+/// An empty file that marks a data directory until the first start after point-in-time recovery.
+pub(crate) const RECOVERED_PATH: &str = "RECOVERED";
+
+/// If this variable is set, the server never connects to a primary. `larder export` sets it to read a copy of the data.
+pub const OFFLINE_VARIABLE: &str = "_LARDER_OFFLINE";
+
 /// Upper bound for a record with only the row.
 const ROW_BYTES_MAX: u32 = 2 << 10;
 
 const HAS_DATA: &str = "ERR this server has keys or functions, which a replica discards. To discard them, run \
                         REPLICAOF host port REPLACE";
-const INCOMPLETE: &str = "LOADING only a part of the primary's keys has been loaded. To promote this server \
-                          nevertheless, run REPLICAOF NO ONE FORCE";
+const INCOMPLETE: &str = "LOADING the primary's keys have not all been loaded. To promote this server \
+                          nevertheless, run REPLICAOF NO ONE FORCE. To correct the address, run REPLICAOF host port";
+/// Why a backup or a snapshot is refused while [`is_loading`].
+pub(crate) const NOT_LOADED: &str = "this replica has not loaded all keys of its primary yet; see INFO REPLICATION";
 
 /// A node's replication from Redis.
 #[derive(Default)]
@@ -148,8 +156,10 @@ impl Replica {
             (RoleChange::Follow { host, port, replaces }, present) => {
                 // Another primary may continue the stream, as after a failover of Redis. A full sync needs REPLACE.
                 let position = present.as_ref().and_then(|present| present.position.clone()).filter(|_| !replaces);
-                let is_incomplete = present.as_ref().is_some_and(|present| present.is_incomplete);
-                let may_replace = replaces || is_incomplete || !has_data(tx);
+                let is_empty = !has_data(tx);
+                let is_incomplete =
+                    present.as_ref().is_some_and(|present| present.is_incomplete) || (is_empty && position.is_none());
+                let may_replace = replaces || is_incomplete || is_empty;
                 if !may_replace && position.is_none() {
                     return Err(HAS_DATA.to_owned());
                 }
@@ -187,33 +197,73 @@ pub fn follows_primary(node: &Node) -> bool {
     Row::read(&node.keyspace.lock(CATALOG_PARTITION), &node.journal).is_ok_and(|row| row.upstream.is_some())
 }
 
-/// Applies the setting `replicaof`, unless its value has taken effect before.
-fn apply_setting(server: &Server) {
-    let (node, replica) = (&*server.node, &server.server_host().replica);
-    let configured = server.settings.text(SettingId::of("replicaof"));
-    let Some((host, Ok(port))) = configured.split_once(' ').map(|(host, port)| (host, port.parse())) else { return };
-    if replica.state.lock().row.configured == configured {
-        return;
-    }
-    let mut spare = Vec::new();
-    let Some(mut write) = link::Write::begin(server, None, &mut spare) else { return };
-    let change = RoleChange::Follow { host, port, replaces: false };
-    if let Err(error) = replica.change_role(node, &mut write.tx, change, Some(&configured)) {
-        tracing::warn!("`replicaof {configured}` is not applied: {}", error.trim_start_matches("ERR "));
-    }
-    write.commit();
+/// Whether the server is a replica that lacks a part of its primary's snapshot.
+pub(crate) fn is_loading(server: &Server) -> bool {
+    server.server_host().replica.role() == Role::Loading
 }
 
-/// Takes the role from the data and the settings. Call it before anything else writes.
+/// Promotes a replica that point-in-time recovery has restored. Its primary would send the later writes again.
+/// Returns false if that is necessary, but not possible at the moment.
+fn promote_recovered(server: &Server) -> bool {
+    let (node, replica) = (&*server.node, &server.server_host().replica);
+    let (marker, mut spare) = (server.settings.data_dir().join(RECOVERED_PATH), Vec::new());
+    if !marker.exists() {
+        return true;
+    }
+    if replica.role() != Role::Primary {
+        let Some(mut write) = link::Write::begin(server, None, &mut spare) else { return false };
+        let promoted = replica.change_role(node, &mut write.tx, RoleChange::Promote { is_forced: true }, None);
+        write.commit();
+        if let Err(error) = promoted.and_then(|_| node.journal.sync().map_err(|error| error.to_string())) {
+            tracing::error!("cannot promote the recovered replica: {error}");
+            return false;
+        }
+    }
+    if let Err(error) = std::fs::remove_file(&marker) {
+        tracing::warn!(%error, "cannot remove {}", marker.display());
+    }
+    true
+}
+
+/// Applies the setting `replicaof`, unless its value has taken effect before.
+///
+/// # Errors
+/// A sentence that says why the server remains a primary, and what to do.
+pub fn apply_setting(server: &Server) -> Result<(), String> {
+    promote_recovered(server);
+    let (node, replica) = (&*server.node, &server.server_host().replica);
+    let Entry { value, source, .. } = server.settings.entry(SettingId::of("replicaof"));
+    let configured = value.text;
+    if configured.is_empty() && source != Source::Default && replica.role() != Role::Primary {
+        tracing::warn!("`replicaof` names no primary, but does not promote this replica; run REPLICAOF NO ONE");
+    }
+    let Some((host, Ok(port))) = configured.split_once(' ').map(|(host, port)| (host, port.parse())) else {
+        return Ok(());
+    };
+    if replica.state.lock().row.configured == configured {
+        return Ok(());
+    }
+    let mut spare = Vec::new();
+    let Some(mut write) = link::Write::begin(server, None, &mut spare) else { return Ok(()) };
+    let change = RoleChange::Follow { host, port, replaces: false };
+    let changed = replica.change_role(node, &mut write.tx, change, Some(&configured));
+    write.commit();
+    let Err(error) = changed else { return Ok(()) };
+    let problem = format!("`replicaof {configured}` is not applied: {}", error.trim_start_matches("ERR "));
+    // Earlier releases ignored the directive in a `redis.conf`, and their servers must still start.
+    if replica.role() == Role::Primary && !matches!(source, Source::File { .. }) {
+        return Err(format!("{problem}. Start without `replicaof` first, or with an empty data directory"));
+    }
+    tracing::warn!("{problem}");
+    Ok(())
+}
+
+/// Takes the role from the data. Call it before anything else writes, and then [`apply_setting`] on a single node.
 ///
 /// # Errors
 /// A sentence that says why the stored state cannot be read.
 pub fn restore(server: &Server) -> Result<(), String> {
-    server.server_host().replica.refresh(&server.node)?;
-    if server.node.cluster.is_none() {
-        apply_setting(server);
-    }
-    Ok(())
+    server.server_host().replica.refresh(&server.node)
 }
 
 /// Starts the thread, which runs until [`stop`].
@@ -221,6 +271,9 @@ pub fn restore(server: &Server) -> Result<(), String> {
 /// # Panics
 /// If the system cannot start a thread.
 pub fn start(server: &Arc<Server>) {
+    if std::env::var_os(OFFLINE_VARIABLE).is_some() {
+        return;
+    }
     let (server, runtime) = (Arc::clone(server), tokio::runtime::Handle::current());
     let thread = std::thread::Builder::new().name("replica".to_owned());
     thread.spawn(move || link::run(&server, &runtime)).expect("a thread for replication");

@@ -1,7 +1,7 @@
 //! Serves a backup or an unused data directory to this process alone, so that it can be exported like a running server.
 //!
 //! The server runs on a scratch copy (`scratch.rs`), so the source stays as it is. The copy of a cluster member becomes
-//! a cluster of its own, which contacts no other node.
+//! a cluster of its own, which contacts no other node. The copy of a replica does not contact its primary.
 
 use super::scratch::Scratch;
 use crate::remote::{Connection, Failure};
@@ -17,6 +17,8 @@ use std::process::{Child, Stdio};
 use std::time::Duration;
 
 const USER: &str = "larder-offline-export";
+/// A part of the error of a replica with an incomplete snapshot. Unlike other LOADING errors, it does not pass.
+const REPLICA_LOADING: &str = "has not loaded all keys of its primary";
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// A server in a child process. Dropping this value stops it.
@@ -53,7 +55,10 @@ impl ChildServer {
         let mut child_server =
             ChildServer::spawn(settings, scratch, rescued.is_some()).map_err(|error| error.to_string())?;
         // A member refuses commands until it has elected itself.
-        while child_server.connect().and_then(|mut connection| connection.execute(&[b"DBSIZE"])).is_err() {
+        while let Err(failure) = child_server.connect().and_then(|mut connection| connection.execute(&[b"DBSIZE"])) {
+            if matches!(failure, Failure::Refused(why) if why.contains(REPLICA_LOADING)) {
+                return Err(format!("{dir} is a replica that has not loaded all keys of its primary"));
+            }
             if let Ok(Some(status)) = child_server.process.try_wait() {
                 return Err(format!("{dir} could not be opened ({status})"));
             }
@@ -76,6 +81,7 @@ impl ChildServer {
         for (name, _) in std::env::vars_os().filter(|(name, _)| name.as_encoded_bytes().starts_with(b"LARDER_")) {
             command.env_remove(name);
         }
+        command.env(service::replica::OFFLINE_VARIABLE, "yes");
         // The users that are stored with the data may lack permissions, or be disabled.
         command.env("LARDER_USERS", format!("{USER} on >{password} ~* &* +@all"));
         command.env("LARDER_REQUIREPASS", &password).stdin(Stdio::null()).stdout(Stdio::null());

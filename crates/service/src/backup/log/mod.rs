@@ -34,7 +34,7 @@ pub use writer::LogArchive;
 use self::chunk::{Chunk, Head};
 use super::blob_archive::BLOBS_DIR;
 use super::error::{At, Error};
-use super::file_list::LIST_PATH;
+use super::file_list::{INCOMPLETE_PATH, LIST_PATH};
 use super::storage::Storage;
 use super::time::{end_of, name_of, second_of};
 use super::{node_of, second_in_name};
@@ -101,6 +101,11 @@ impl Backup {
             (None, Storage::Bucket(_)) => false,
         });
         Ok(backups)
+    }
+
+    /// Whether it was known to lack data when it was written.
+    pub fn lacks_data(&self, storage: &Storage) -> Result<bool, Error> {
+        storage.exists(&format!("{}/{INCOMPLETE_PATH}", self.name))
     }
 
     /// Where it ends, if a log archive can continue it.

@@ -7,7 +7,7 @@
 //! because the result is the only member of a new cluster.
 
 use super::chunk::{Batch, Head};
-use super::{Backup, Chain, POSITION_PATH};
+use super::{Backup, Chain, INCOMPLETE_PATH, POSITION_PATH};
 use crate::backup::blob_archive::{self, Named};
 use crate::backup::catalog::{describe_ranges, entries_of};
 use crate::backup::checksum::Checksum;
@@ -202,7 +202,11 @@ fn fetch_backup(
         decode_manifest(&storage.read(&in_backup(MANIFEST_PATH))?, &storage.locate(&in_backup(MANIFEST_PATH)))?;
     let mut destination = Destination::create(data_dir)?;
     // The journal goes first: it keeps a server from taking an interrupted restore for a new directory.
-    for (path, checksum) in list.files.iter().rev().filter(|(path, _)| *path != MANIFEST_PATH && *path != POSITION_PATH)
+    for (path, checksum) in list
+        .files
+        .iter()
+        .rev()
+        .filter(|(path, _)| ![MANIFEST_PATH, POSITION_PATH, INCOMPLETE_PATH].contains(&path.as_str()))
     {
         let (from, to) = (in_backup(path), destination.add_file(path)?);
         storage.download(&from, &to)?;
