@@ -40,6 +40,7 @@ use node::Node;
 use parking_lot::{Condvar, Mutex};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::{Duration, Instant};
 
 /// An empty file that marks a data directory until the first start after point-in-time recovery.
 pub(crate) const RECOVERED_PATH: &str = "RECOVERED";
@@ -49,6 +50,8 @@ pub const OFFLINE_VARIABLE: &str = "_LARDER_OFFLINE";
 
 /// Upper bound for a record with only the row.
 const ROW_BYTES_MAX: u32 = 2 << 10;
+/// Longest wait for the journal's next segment.
+const SEGMENT_WAIT_MAX: Duration = Duration::from_secs(10);
 
 const HAS_DATA: &str = "ERR this server has keys or functions, which a replica discards. To discard them, run \
                         REPLICAOF host port REPLACE";
@@ -202,6 +205,14 @@ pub(crate) fn is_loading(server: &Server) -> bool {
     server.server_host().replica.role() == Role::Loading
 }
 
+/// Waits until the journal has room for the row, or the disk is full. After a start, it may still be creating a segment.
+fn wait_for_journal(node: &Node) {
+    let begun = Instant::now();
+    while !node.journal.has_reserve(ROW_BYTES_MAX) && !node.journal.is_full() && begun.elapsed() < SEGMENT_WAIT_MAX {
+        std::thread::sleep(Duration::from_millis(1));
+    }
+}
+
 /// Promotes a replica that point-in-time recovery has restored. Its primary would send the later writes again.
 /// Returns false if that is necessary, but not possible at the moment.
 fn promote_recovered(server: &Server) -> bool {
@@ -211,6 +222,7 @@ fn promote_recovered(server: &Server) -> bool {
         return true;
     }
     if replica.role() != Role::Primary {
+        wait_for_journal(node);
         let Some(mut write) = link::Write::begin(server, None, &mut spare) else { return false };
         let promoted = replica.change_role(node, &mut write.tx, RoleChange::Promote { is_forced: true }, None);
         write.commit();
@@ -243,6 +255,7 @@ pub fn apply_setting(server: &Server) -> Result<(), String> {
     if replica.state.lock().row.configured == configured {
         return Ok(());
     }
+    wait_for_journal(node);
     let mut spare = Vec::new();
     let Some(mut write) = link::Write::begin(server, None, &mut spare) else { return Ok(()) };
     let change = RoleChange::Follow { host, port, replaces: false };
