@@ -1,8 +1,10 @@
 """Point-in-time recovery of a replica of Redis."""
 
-from tests.harness import run_larder
+from datetime import datetime, timedelta
+
+from tests.harness import run_larder, wait_until
 from tests.harness.primary import Primary, catch_up, follow
-from tests.operations.recovery import mark, restored, wait_for_base, wait_until_archived
+from tests.operations.recovery import mark, restored, server_time, wait_for_base, wait_until_archived
 
 
 def test_recovery_to_a_time_promotes_the_replica(start_server, tmp_path):
@@ -13,6 +15,9 @@ def test_recovery_to_a_time_promotes_the_replica(start_server, tmp_path):
     follow(server, primary)
     wait_for_base(server)
     time = mark(server)
+    # A replica journals the time only every 100 ms.
+    later = datetime.fromisoformat(time) + timedelta(milliseconds=200)
+    wait_until(lambda: later < server_time(server), "the next write gets a later time")
     primary.call("FLUSHALL")
     catch_up(server, primary)
     wait_until_archived(server)
