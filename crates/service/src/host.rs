@@ -22,9 +22,9 @@ use commands::engine::host::{
     UsersFileKept,
 };
 use commands::engine::hot_keys::HotKeys;
+use commands::engine::role::{LinkView, Role, RoleChange};
 use commands::messages::channels::{Channels, Receiver};
 use commands::messages::tracking::Tracking;
-use commands::server::replicaof::{LinkView, Role, RoleChange};
 use commands::{Scripts, Surroundings};
 use config::{SettingId, Settings, replace_file};
 use env::{Entropy, RealEntropy};

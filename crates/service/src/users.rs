@@ -66,7 +66,7 @@ pub(crate) fn configured_rows(settings: &Settings, all_channels: bool) -> Result
     let listed = users.all().into_iter().filter(|(name, _)| lists_default || name != b"default");
     Ok(listed
         .map(|(name, user)| user_row(&name, &user))
-        .chain([password_row(password.as_bytes())])
+        .chain([password_row(table(), password.as_bytes())])
         .chain(added)
         .collect())
 }

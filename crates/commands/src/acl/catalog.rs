@@ -19,7 +19,7 @@ use super::rows::{affected_clients, rule_refusal};
 use super::user::{Defaults, User};
 use super::users::{Affected, DEFAULT, Users};
 use crate::engine::host::Host;
-use crate::groups::table;
+use crate::engine::table::Table;
 use base::TimeMs;
 use base::number::{parse_i64, parse_u64};
 use sha2::{Digest, Sha256};
@@ -90,8 +90,8 @@ pub struct Origin<'n> {
 }
 
 /// Whether the catalog's `requirepass` is this password.
-pub fn has_password(rows: &Rows, password: &[u8]) -> bool {
-    rows.get(REQUIREPASS) == Some(&password_row(password).1)
+pub fn has_password(table: &'static Table, rows: &Rows, password: &[u8]) -> bool {
+    rows.get(REQUIREPASS) == Some(&password_row(table, password).1)
 }
 
 /// The version of a catalog; 0 if it is empty.
@@ -105,14 +105,14 @@ pub fn user_row(name: &[u8], user: &User) -> (Vec<u8>, Vec<u8>) {
 }
 
 /// The row of `requirepass`.
-pub fn password_row(password: &[u8]) -> (Vec<u8>, Vec<u8>) {
-    (REQUIREPASS.to_vec(), User::unlimited(table(), password).encode())
+pub fn password_row(table: &'static Table, password: &[u8]) -> (Vec<u8>, Vec<u8>) {
+    (REQUIREPASS.to_vec(), User::unlimited(table, password).encode())
 }
 
 /// The rows for the users that a node has in memory.
 pub fn rows_of(users: &Users, password: &[u8]) -> Rows {
     let mut rows: Rows = users.all().iter().map(|(name, user)| user_row(name, user)).collect();
-    rows.extend([password_row(password)]);
+    rows.extend([password_row(users.table(), password)]);
     rows.extend(users.deletions().all().iter().map(|(cause, name, at)| (gone_row(*cause, name), digits(*at))));
     rows
 }
@@ -154,7 +154,7 @@ pub fn revoked_logins(host: &dyn Host, changes: &Changes) -> Vec<u64> {
     let revoked = changes.iter().filter_map(|(row, value)| {
         let name = row.strip_prefix(USER)?;
         let before = host.users().find(name)?.user();
-        decode_or_disable(value.as_ref()?).revokes_login_of(&before).then(|| name.to_vec())
+        decode_or_disable(host.users().table(), value.as_ref()?).revokes_login_of(&before).then(|| name.to_vec())
     });
     affected_clients(host, &Affected { removed: revoked.collect(), ..Affected::default() })
 }
@@ -185,7 +185,7 @@ pub fn enforce(host: &dyn Host, changes: &Changes, is_first: bool) -> Vec<u64> {
     }
     for (name, value) in changes.iter().filter_map(|(row, value)| Some((row.strip_prefix(USER)?, value))) {
         match value {
-            Some(value) => users.put(name, decode_or_disable(value), &mut affected),
+            Some(value) => users.put(name, decode_or_disable(users.table(), value), &mut affected),
             None => affected.removed.extend(users.remove(name).then(|| name.to_vec())),
         }
     }
@@ -195,12 +195,12 @@ pub fn enforce(host: &dyn Host, changes: &Changes, is_first: bool) -> Vec<u64> {
     affected_clients(host, &affected)
 }
 
-fn decode_or_disable(value: &[u8]) -> User {
-    User::decode(value, table()).unwrap_or_else(|| User::new(Defaults { table: table(), all_channels: false }))
+fn decode_or_disable(table: &'static Table, value: &[u8]) -> User {
+    User::decode(value, table).unwrap_or_else(|| User::new(Defaults { table, all_channels: false }))
 }
 
-fn needs_no_password(value: &[u8]) -> bool {
-    let user = decode_or_disable(value);
+fn needs_no_password(table: &'static Table, value: &[u8]) -> bool {
+    let user = decode_or_disable(table, value);
     user.is_enabled() && user.is_open()
 }
 
@@ -234,6 +234,7 @@ fn digest<'p>(parts: impl IntoIterator<Item = &'p [u8]>) -> Vec<u8> {
 
 /// Collects the changes of one edit.
 struct Editor<'r> {
+    table: &'static Table,
     rows: &'r Rows,
     member: Option<u64>,
     changes: Changes,
@@ -279,15 +280,15 @@ impl Editor<'_> {
 
     fn set_user(&mut self, name: &[u8], rules: &[Vec<u8>], all_channels: bool, once: bool) -> Result<(), String> {
         let (row, last_change) = ([USER, name].concat(), [LAST_CHANGE, name].concat());
-        let defaults = Defaults { table: table(), all_channels };
+        let defaults = Defaults { table: self.table, all_channels };
         let digest = |result: &[u8]| digest(rules.iter().map(Vec::as_slice).chain([result]));
         let stored = self.rows.get(&row);
         if once && stored.is_some_and(|stored| self.rows.get(&last_change) == Some(&digest(stored))) {
             return Ok(());
         }
-        let before = stored.map_or_else(|| User::new(defaults), |stored| decode_or_disable(stored));
+        let before = stored.map_or_else(|| User::new(defaults), |stored| decode_or_disable(self.table, stored));
         let value = before.changed(rules, defaults).map_err(|error| rule_refusal(error).reply().to_string())?.encode();
-        if User::decode(&value, table()).is_none_or(|user| user.encode() != value) {
+        if User::decode(&value, self.table).is_none_or(|user| user.encode() != value) {
             return Err("ERR these rules cannot be stored; remove the white space inside them".to_owned());
         }
         if once && stored != Some(&value) {
@@ -299,7 +300,7 @@ impl Editor<'_> {
 
     /// Repeating the present password keeps the other passwords of `default`. Repeating an empty one removes none.
     fn set_password(&mut self, password: &[u8]) {
-        let (row, value) = password_row(password);
+        let (row, value) = password_row(self.table, password);
         let mut user = self.default_user();
         let is_in_force = password.is_empty() || (!user.is_open() && user.may_log_in(password));
         if self.rows.get(&row) != Some(&value) || !is_in_force {
@@ -310,7 +311,7 @@ impl Editor<'_> {
     }
 
     fn default_user(&self) -> User {
-        decode_or_disable(self.rows.get(DEFAULT_USER).map_or(&[][..], Vec::as_slice))
+        decode_or_disable(self.table, self.rows.get(DEFAULT_USER).map_or(&[][..], Vec::as_slice))
     }
 
     /// Whether `row` has changed in this node's configuration, and no other member has recorded the new value. If so,
@@ -379,20 +380,22 @@ impl Editor<'_> {
     fn configure_default(&mut self, before: Option<&Rows>, now: &Rows) {
         let (listed, password) = (now.get(DEFAULT_USER), now.get(REQUIREPASS));
         let Some(default) = listed.or(password) else { return };
-        let is_protected = !needs_no_password(default);
+        let is_protected = !needs_no_password(self.table, default);
         let [has_new_rules, has_new_password] = [DEFAULT_USER, REQUIREPASS]
             .map(|row| before.map_or(is_protected, |before| self.claim_change(row, before, now)));
         // A node that was started with a password must not serve without one.
-        let is_exposed = is_protected && self.rows.get(DEFAULT_USER).is_some_and(|value| needs_no_password(value));
+        let is_exposed =
+            is_protected && self.rows.get(DEFAULT_USER).is_some_and(|value| needs_no_password(self.table, value));
         if has_new_rules || is_exposed || (has_new_password && listed.is_none()) {
             self.set(DEFAULT_USER, Some(default));
             self.set(REQUIREPASS, password);
-        } else if let Some(password) = password.filter(|value| has_new_password && !needs_no_password(value))
+        } else if let Some(password) =
+            password.filter(|value| has_new_password && !needs_no_password(self.table, value))
             && is_protected
         {
             // ACL SAVE lists `default`, which must not prevent a change of its password. As in Redis, `nopass` does.
             let mut user = self.default_user();
-            user.copy_passwords(&decode_or_disable(password));
+            user.copy_passwords(&decode_or_disable(self.table, password));
             self.set(DEFAULT_USER, Some(&user.encode()));
             self.set(REQUIREPASS, Some(password));
         }
@@ -422,9 +425,15 @@ impl Edit {
     ///
     /// # Errors
     /// An error reply.
-    pub fn changes(&self, rows: &Rows, origin: Origin<'_>, now: TimeMs) -> Result<Changes, String> {
+    pub fn changes(
+        &self,
+        table: &'static Table,
+        rows: &Rows,
+        origin: Origin<'_>,
+        now: TimeMs,
+    ) -> Result<Changes, String> {
         let Origin { configured, member } = origin;
-        let mut editor = Editor { rows, member, changes: Changes::new(), now };
+        let mut editor = Editor { table, rows, member, changes: Changes::new(), now };
         match self {
             Edit::SetUser { name, rules, all_channels, ignores_repeat } => {
                 editor.set_user(name, rules, *all_channels, *ignores_repeat)?;
@@ -455,7 +464,7 @@ impl Edit {
     }
 
     /// Whether `user` may run the command that makes this edit.
-    pub fn is_permitted(&self, user: &User) -> bool {
+    pub fn is_permitted(&self, table: &'static Table, user: &User) -> bool {
         let command = match self {
             Edit::SetUser { .. } => "acl|setuser",
             Edit::DeleteUsers(_) => "acl|deluser",
@@ -463,7 +472,7 @@ impl Edit {
             Edit::Settings { .. } => "config|set",
             Edit::Saved(_) | Edit::Configure { .. } => return true,
         };
-        let number = table().number_of_name(command.as_bytes());
+        let number = table.number_of_name(command.as_bytes());
         number.is_some_and(|number| user.selectors().any(|one| one.commands.allow(number, None)))
     }
 }

@@ -204,7 +204,7 @@ fn readonly(call: &mut Call<'_>) -> Result<Flow, Error> {
 }
 
 fn asking(call: &mut Call<'_>) -> Result<Flow, Error> {
-    call.host.cluster().ok_or(crate::server::cluster::DISABLED)?;
+    call.host.cluster().ok_or(crate::engine::cluster::DISABLED)?;
     call.reply.ok();
     Ok(Flow::Done)
 }

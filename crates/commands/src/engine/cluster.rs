@@ -4,6 +4,11 @@
 //!
 //! Invariant: the Redis name of a member has 40 hexadecimal digits: 32 of the cluster's id and 8 of the member's number.
 
+use crate::engine::error::Error;
+
+/// The reply of a single node.
+pub(crate) const DISABLED: Error = Error::text("ERR This instance has cluster support disabled");
+
 /// Whether a member answers this node or, by gossip, any other.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum MemberState {

@@ -11,6 +11,8 @@
 //! | `session.rs`     | the state of one connection                             |
 //! | `host.rs`        | the server as commands see it                           |
 //! | `cluster.rs`     | the cluster as commands see it                          |
+//! | `role.rs`        | what a replica of Redis refuses                         |
+//! | `migration.rs`   | what MIGRATE asks the server to do                      |
 //! | `level.rs`       | what a reply promises in a cluster                      |
 //! | `placement.rs`   | which node of a cluster runs a command                  |
 //! | `transaction.rs` | what MULTI and WATCH collected                          |
@@ -34,11 +36,13 @@ pub mod help;
 pub mod host;
 pub mod hot_keys;
 pub mod level;
+pub mod migration;
 pub mod nested;
 pub mod placement;
 pub(crate) mod random;
 pub(crate) mod record_size;
 pub mod redact;
+pub mod role;
 pub mod run;
 pub mod session;
 pub mod slices;

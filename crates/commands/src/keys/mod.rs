@@ -15,7 +15,7 @@ pub mod basics;
 pub mod databases;
 pub mod dump;
 pub mod expire;
-pub mod migrate;
+mod migrate;
 pub mod object;
 pub mod scan;
 pub mod sort;

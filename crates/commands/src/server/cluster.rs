@@ -10,6 +10,7 @@
 //! recognize a single node by that error.
 
 use crate::engine::call::{Await, Call, Flow};
+use crate::engine::cluster::DISABLED;
 use crate::engine::cluster::{ClusterChange, ClusterView, MemberState, MemberView};
 use crate::engine::error::Error;
 use crate::engine::help::{HELP, help};
@@ -23,8 +24,6 @@ use std::fmt::Write;
 use std::ops::ControlFlow;
 use wire::reply::{Protocol, Reply};
 
-/// The reply of a single node.
-pub(crate) const DISABLED: Error = Error::text("ERR This instance has cluster support disabled");
 const SLOT_LAST: i64 = SLOT_COUNT as i64 - 1;
 
 const SUB: Spec = Spec { arity: Arity::Exactly(2), flags: Flags::STALE.and(Flags::NOSCRIPT), since: "3.0.0", ..ROW };

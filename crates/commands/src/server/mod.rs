@@ -27,7 +27,7 @@ pub mod debug;
 mod hotkeys;
 pub mod latency;
 pub mod memory;
-pub mod replicaof;
+mod replicaof;
 mod sentinel;
 mod sync;
 mod syntax;

@@ -29,6 +29,7 @@ use commands::acl::catalog::{
     self as rows, Changes, Edit, Edited, Origin, REQUIREPASS, Rows, SETTING, USER, VERSION, version,
 };
 use commands::engine::run::NO_SPACE;
+use commands::groups::table;
 use config::SettingId;
 use keyspace::{Barred, Begin, CATALOG_PARTITION, Needs, Partition, Tx};
 use node::manifest::Features;
@@ -182,7 +183,7 @@ impl ServerHost {
     /// The changes that `edit` makes to `rows`.
     pub(crate) fn changes_of(&self, edit: &Edit, rows: &Rows) -> Result<Changes, String> {
         let now = self.time();
-        edit.changes(rows, self.origin(&self.catalog.state.lock()), now)
+        edit.changes(table(), rows, self.origin(&self.catalog.state.lock()), now)
     }
 
     /// Checks the caller against the users in memory, which may be newer than those that admitted its command.
@@ -190,7 +191,7 @@ impl ServerHost {
         let Some(caller) = caller else { return Ok(()) };
         let state = self.catalog.state.lock();
         let is_valid = state.editors.get(&caller.id).is_none_or(|login| *login == Login::Valid);
-        if is_valid && !caller.client.was_killed() && edit.is_permitted(&caller.account.user()) {
+        if is_valid && !caller.client.was_killed() && edit.is_permitted(table(), &caller.account.user()) {
             return Ok(());
         }
         Err("NOPERM the user of this connection was changed or deleted before the command could run".to_owned())
@@ -206,7 +207,7 @@ impl ServerHost {
     fn enforce(&self, state: &mut State, current: Arc<Rows>, catches_up: bool) {
         let mut wanted = Arc::clone(&current);
         if let Some(pending) = &state.pending {
-            let changes = pending.changes(&current, self.origin(state), self.time()).unwrap_or_default();
+            let changes = pending.changes(table(), &current, self.origin(state), self.time()).unwrap_or_default();
             rows::apply(Arc::make_mut(&mut wanted), &changes);
         }
         let is_first = state.enforced.is_none();
@@ -363,7 +364,9 @@ impl ServerHost {
         match edit {
             Edit::Load(loaded) if is_stored => self.note_configured(Some(loaded.clone()), Rows::new()),
             Edit::Settings { password, previous, .. } if !is_stored => {
-                if !password.as_ref().is_some_and(|password| rows::has_password(&self.committed_rows(), password))
+                if !password
+                    .as_ref()
+                    .is_some_and(|password| rows::has_password(table(), &self.committed_rows(), password))
                     && let Err(error) = self.settings.set(previous)
                 {
                     tracing::warn!(%error, "cannot restore the settings after a failed CONFIG SET");

@@ -8,6 +8,7 @@
 use crate::host::ServerHost;
 use commands::Host;
 use commands::acl::catalog::{Edit, Rows, SETTING, has_password};
+use commands::groups::table;
 use config::{SettingId, Settings, Source};
 
 /// The number of members that store the keys.
@@ -74,8 +75,8 @@ impl ServerHost {
         let own = self.settings.text(PASSWORD);
         let enforced = self.catalog.state.lock().enforced.clone();
         match enforced {
-            Some(rows) if has_password(&rows, b"") => String::new(),
-            Some(rows) if !has_password(&rows, own.as_bytes()) => HIDDEN_PASSWORD.to_owned(),
+            Some(rows) if has_password(table(), &rows, b"") => String::new(),
+            Some(rows) if !has_password(table(), &rows, own.as_bytes()) => HIDDEN_PASSWORD.to_owned(),
             _ => own,
         }
     }
@@ -120,7 +121,7 @@ impl ServerHost {
                 && !self.settings.overrides_file(*id)
         };
         let settings = all().filter(|id| self.node.cluster.is_some() && is_written(id));
-        let password = commands::acl::catalog::password_row(self.settings.text(PASSWORD).as_bytes());
+        let password = commands::acl::catalog::password_row(table(), self.settings.text(PASSWORD).as_bytes());
         settings.map(|id| row(&self.settings, id)).chain(is_written(&PASSWORD).then_some(password)).collect()
     }
 }

@@ -6,7 +6,7 @@ use super::{Executor, Transport};
 use crate::migrate;
 use crate::snapshot::Snapshot;
 use crate::socket::End;
-use commands::keys::migrate::Migration;
+use commands::engine::migration::Migration;
 use std::io::Read;
 use std::sync::Arc;
 use wire::reply::Reply;

@@ -19,7 +19,7 @@ use crate::Server;
 use crate::executor::{CallError, Executor};
 use base::DbId;
 use commands::engine::host::Clients;
-use commands::keys::migrate::Migration;
+use commands::engine::migration::Migration;
 use env::{Entropy, RealEntropy};
 use journal::Position;
 use std::collections::VecDeque;

@@ -2,7 +2,7 @@
 
 use crate::Server;
 use crate::socket::Stream;
-use commands::keys::migrate::Migration;
+use commands::engine::migration::Migration;
 use config::SettingId;
 use std::io;
 use std::time::Duration;

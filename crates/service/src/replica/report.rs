@@ -5,7 +5,7 @@
 use super::Replica;
 use super::row::Upstream;
 use crate::cluster::address::joined;
-use commands::server::replicaof::LinkView;
+use commands::engine::role::LinkView;
 use node::Node;
 use std::fmt::{Display, Write};
 use std::time::Instant;
