@@ -26,6 +26,8 @@ use tokio::time::Instant;
 pub(super) const READ_BLOCKS_MAX: u64 = 8;
 /// Without `cluster-weight`, a disk of this size has the weight 1.
 const BYTES_PER_WEIGHT: u64 = 500_000_000_000;
+/// Longest time for which a fetch waits for the previous one.
+const TURN_WAIT_MAX: Duration = Duration::from_secs(1);
 const HOLD_SECONDS_MAX: u64 = 600;
 
 /// Reads one request from a connection, and answers it.
@@ -137,6 +139,8 @@ async fn fetch(coordinator: &Arc<Coordinator>, id: PieceId, sources: &[NodeId]) 
     if run_blocking(move || store.length(id)).await?.is_some() {
         return Ok(());
     }
+    // Concurrent syncs of small files delay those of the journal. A large file or a slow source must not block the others.
+    let _turn = tokio::time::timeout(TURN_WAIT_MAX, coordinator.server.placer.fetching.lock()).await;
     let mut last = io::Error::other("no member has the file");
     for source in sources.iter().filter_map(|source| members.get(MemberId(*source))) {
         match pieces::fetch_from(coordinator, source, id).await {

@@ -89,6 +89,8 @@ pub(crate) struct Placer {
     rescan: Notify,
     /// Locked while obsolete files are deleted, so that none of them is being copied at the same time.
     deleting: tokio::sync::Mutex<()>,
+    /// Locked while this node fetches a file.
+    fetching: tokio::sync::Mutex<()>,
     /// Backups on any member for which this node keeps deleted files, each with the end of its lease.
     holds: Mutex<BTreeMap<u64, (Held, Instant)>>,
     /// When `move-rate` allows the next bytes.
