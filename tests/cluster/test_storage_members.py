@@ -210,14 +210,17 @@ def test_a_move_that_must_wait_says_why(start_cluster):
     cluster = start_cluster(size=4)
     (spare,) = storage_members(cluster)
     assert spare.call("CONFIG", "SET", "blob-free-min", 1 << 60) == b"OK"
-    wait_until(lambda: report(spare)["members"][-1]["state"] == "full", "it is full", ignore=(*TRANSIENT, IndexError))
-    change(spare, "CONFIG", "SET", "shard-copies", 4)
+    spare.pause()
+    first = cluster.nodes[0]
+    wait_until(lambda: report(first)["members"][-1]["state"] == "away", "it is away", ignore=(*TRANSIENT, IndexError))
+    change(first, "CONFIG", "SET", "shard-copies", 4)
     reason = "Keys: there are too few voters: waiting, because no other node is available and has room."
-    wait_until(lambda: reason in spare.cli("moves").stdout, "the reason is shown")
+    wait_until(lambda: reason in first.cli("moves").stdout, "the reason is shown")
     metrics = lambda: Http(cluster.leader().admin_port).request("GET", "/metrics").body
     wait_until(lambda: re.search(rb"\nlarder_cluster_replica_moves 1\b", metrics()), "the move is counted")
-    assert spare.cli("wait", "--timeout", 0).returncode == 1
-    assert spare.call("CONFIG", "SET", "blob-free-min", 0) == b"OK"
+    assert first.cli("wait", "--timeout", 0).returncode == 1
+    # It has no room for blob files, but the keys may use the reserved space.
+    spare.resume()
     cluster.wait_for_voters(4)
 
 

@@ -113,7 +113,7 @@ pub(super) fn state(coordinator: &Coordinator) -> ReplicaState {
         return ReplicaState::Settled;
     }
     let (server, members) = (&coordinator.server, coordinator.cluster().members());
-    let generation = server.placer.layout().map(|(generation, _)| generation);
+    let generation = server.placer.generation();
     let is_current = |planned: &&Planned| {
         Some(planned.generation) == generation
             && planned.members == members
@@ -187,7 +187,7 @@ fn promotion(view: &View) -> Option<Decision> {
 
 fn plan(coordinator: &Coordinator, view: &View) -> Option<Decision> {
     let (server, members) = (&coordinator.server, coordinator.cluster().members());
-    let (generation, mut layout) = server.placer.layout()?;
+    let (generation, mut layout) = server.placer.replica_layout()?;
     // The planner would take a member that the layout lacks for one that is down.
     if !layout.states.keys().eq(members.list().iter().map(|member| &member.id.0))
         || !view.members.iter().map(|one| &one.member).eq(members.list())

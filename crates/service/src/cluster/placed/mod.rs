@@ -46,7 +46,7 @@ use config::{SettingId, Settings};
 use message::NodeStat;
 use node::cluster::LeaderEpoch;
 use parking_lot::Mutex;
-use placement::{Layout, NodeId};
+use placement::{Layout, NodeId, NodeState};
 use replication::Members;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -128,9 +128,21 @@ impl Placer {
         self.topology.borrow().clone().filter(|topology| topology.is_placed)
     }
 
-    /// The states of the members and their generation, if this node leads.
-    pub(super) fn layout(&self) -> Option<(u64, Layout)> {
-        self.topology.borrow().as_ref().map(|topology| (topology.generation, topology.layout.clone()))
+    /// The generation of the topology, if this node leads.
+    pub(super) fn generation(&self) -> Option<u64> {
+        self.topology.borrow().as_ref().map(|topology| topology.generation)
+    }
+
+    /// The layout for replicas and its generation, if this node leads. A journal may use the space that `blob-free-min` reserves.
+    pub(super) fn replica_layout(&self) -> Option<(u64, Layout)> {
+        let topology = self.topology.borrow().clone()?;
+        let mut layout = topology.layout.clone();
+        for (id, state) in &mut layout.states {
+            if let (NodeState::Up { room_bytes }, Some(stat)) = (state, topology.stats.get(id)) {
+                *room_bytes = stat.free_bytes;
+            }
+        }
+        Some((topology.generation, layout))
     }
 
     /// Has the leader check soon that these files are where they belong.
