@@ -12,7 +12,7 @@
 //! Invariants:
 //! - A leader enforces the rows in its journal. A follower enforces the newest committed rows that it knows.
 //! - Changes of the configuration are enforced from the start, before they are committed.
-//! - The partition of the catalog is locked before [`State`].
+//! - The partition of the catalog is locked before `State`.
 
 pub(crate) mod file;
 pub(crate) mod settings;
