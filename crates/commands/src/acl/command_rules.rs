@@ -141,18 +141,27 @@ impl CommandRules {
 
     /// A command and the selected ones of its subcommands.
     fn change_where(&mut self, number: u16, allowed: bool, is_selected: impl Fn(&Spec) -> bool) {
-        let subcommands = self.table.by_number(number).subcommands.iter().zip(number + 1..);
-        let selected = subcommands.filter(|(subcommand, _)| is_selected(subcommand)).map(|(_, number)| number);
-        for number in std::iter::once(number).chain(selected) {
-            let (word, bit) = (&mut self.bits[usize::from(number) / 64], 1 << (number % 64));
-            if allowed {
-                *word |= bit;
-            } else {
-                *word &= !bit;
+        self.set_bit(number, allowed);
+        let mut next = number;
+        for subcommand in self.table.by_number(number).subcommands {
+            next += 1;
+            if is_selected(subcommand) {
+                self.set_bit(next, allowed);
             }
         }
-        self.first_args.retain(|(of, _)| *of != number);
+        if !self.first_args.is_empty() {
+            self.first_args.retain(|(of, _)| *of != number);
+        }
         self.is_all &= allowed;
+    }
+
+    fn set_bit(&mut self, number: u16, allowed: bool) {
+        let (word, bit) = (&mut self.bits[usize::from(number) / 64], 1 << (number % 64));
+        if allowed {
+            *word |= bit;
+        } else {
+            *word &= !bit;
+        }
     }
 
     /// Adds a rule, and removes those that it replaces: the same one, and those about its subcommands.
