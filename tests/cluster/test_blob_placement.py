@@ -8,6 +8,7 @@ import shutil
 import statistics
 
 from tests.harness import Server, run_larder, wait_until
+from tests.harness.catalog import change
 from tests.harness.features import clear_features, upgrade
 from tests.harness.placement import (
     BUCKET,
@@ -27,7 +28,7 @@ NAMES = [f"blob-{number}" for number in range(40)]
 
 def set_everywhere(cluster, name, value):
     for node in cluster.running():
-        assert node.call("CONFIG", "SET", name, value) == b"OK"
+        change(node, "CONFIG", "SET", name, value)
 
 
 def test_a_cluster_grows_loses_a_node_and_shrinks(start_cluster):
@@ -75,8 +76,9 @@ def test_the_copies_of_a_file_are_in_different_zones(start_cluster):
     cluster = start_cluster(size=5)
     zones = dict(zip(cluster.nodes, "aaabc", strict=True))
     upload(cluster.leader(), NAMES)
+    # The voters begin to move after the first of these, so nodes may restart.
     for node, zone in zones.items():
-        assert node.call("CONFIG", "SET", "cluster-zone", zone) == b"OK"
+        change(node, "CONFIG", "SET", "cluster-zone", zone)
 
     def is_spread():
         return all(sorted(map(zones.get, nodes)) == list("abc") for nodes in wait_for_copies(cluster, 40).values())
@@ -109,7 +111,8 @@ def test_a_full_node_gets_no_files_and_too_many_refuse_uploads(start_cluster):
 
 
 def test_damaged_missing_and_orphaned_files_are_repaired(start_cluster):
-    cluster = start_cluster(size=4)
+    """All members vote, so that each holder of a file can lead and read its own copy."""
+    cluster = start_cluster("--shard-copies 4", size=4)
     upload(cluster.leader(), NAMES)
     wait_for_copies(cluster, 40)
     node = cluster.follower()

@@ -17,6 +17,8 @@ from tests.harness.waiting import WAIT_SECONDS
 SECRETS = {"cluster-secret": "5ec2e7" * 8, "password": "open sesame"}
 NAMESPACE = "shop"
 IMAGE = Image()
+# What `Engine.exec` raises before the container has its first process.
+NOT_STARTED = (subprocess.CalledProcessError, ValueError)
 COMPOSE = yaml.safe_load((ROOT / "packaging/compose.yaml").read_text())
 OBJECTS = {
     (one["kind"], one["metadata"]["name"]): one["spec"]
@@ -112,19 +114,23 @@ def wait_until_healthy(engine: Engine, container: Container) -> None:
     def is_healthy() -> bool:
         return engine.exec(container, *IMAGE.health_check).returncode == 0
 
-    wait_until(is_healthy, f"{container.name} is healthy", ignore=(subprocess.CalledProcessError, ValueError))
+    wait_until(is_healthy, f"{container.name} is healthy", ignore=NOT_STARTED)
 
 
 def wait_for_members(engine: Engine, containers: list[Container]) -> None:
-    """Waits until `larder cluster status`, run in a container, shows exactly these voting members, by their names."""
+    """Waits until `larder cluster status`, run in each container, shows exactly these voters, by name, and a leader.
 
-    def are_members() -> bool:
-        status = engine.exec(containers[0], "larder", "cluster", "status").stdout
+    One container's view is not enough: it shows a member as ALIVE for some seconds after that has stopped.
+    """
+
+    def sees_all(asked: Container) -> bool:
+        status = engine.exec(asked, "larder", "cluster", "status").stdout
         rows = re.findall(r"^\d+ +(\w+) +(\w+) +(\S+):\d+", status, re.MULTILINE)
         voters = sorted(host for role, state, host in rows if role in ("leader", "follower") and state == "ALIVE")
-        return len(rows) == len(containers) and voters == sorted(container.name for container in containers)
+        has_leader = any(role == "leader" for role, _, _ in rows)
+        return has_leader and len(rows) == len(containers) and voters == sorted(one.name for one in containers)
 
-    wait_until(are_members, "all containers are voting members")
+    wait_until(lambda: all(map(sees_all, containers)), "all containers are voting members", ignore=NOT_STARTED)
 
 
 def test_the_manifest_is_consistent():
@@ -208,6 +214,8 @@ def test_the_stateful_set_forms_a_cluster_and_replaces_pods(tmp_path):
         assert probe(pods[0], "livenessProbe") == 200
         engine.start(pods[1])
         engine.start(pods[2])
+        for one in pods:
+            wait_for_probe(one, "readinessProbe", 200)
         wait_for_members(engine, pods)
 
         # A pod loses its volume.
