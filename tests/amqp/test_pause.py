@@ -9,7 +9,7 @@ from tests.harness import amqp, wait_until
 from tests.harness.amqp import Wire, long, method, short
 from tests.harness.broker import Broker
 
-GET, ACK, REJECT = (60, 70), (60, 80), (60, 90)
+GET, ACK, REJECT, NACK = (60, 70), (60, 80), (60, 90), (60, 120)
 EXCHANGE_DECLARE, EXCHANGE_DECLARE_OK = (40, 10), (40, 11)
 DELETE, CHANNEL_CLOSE = (50, 40), (20, 40)
 
@@ -50,6 +50,30 @@ def test_an_acknowledgement_does_not_stall_the_connection(broker, wire):
     assert broker.call("JSCAN", 0, "QUEUE", "work")[1]
     broker.call("CLIENT", "UNPAUSE")
     wait_until(lambda: not broker.call("JSCAN", 0, "QUEUE", "work")[1], "the acknowledgement is applied")
+
+
+def test_a_pause_that_begins_during_deliveries_stalls_nothing_and_loses_nothing(broker, wire):
+    """Consumers that share a queue take one message at a time, so most of these pauses begin between two of them."""
+    count, everything = 200, bytes(8) + b"\x01"
+    wire.socket.sendall(amqp.message("work", b"body") * (count - 1))
+    for _ in range(4):
+        wire.consume("work")
+    with broker.connect() as operator:
+        for _ in range(20):
+            wait_until(lambda: operator.call("QLEN", "work") == 0, "all messages are taken")
+            wire.call(amqp.QOS, bytes(7), amqp.QOS_OK)
+            wire.socket.sendall(method(1, NACK, bytes(8) + b"\x03"))
+            wire.wait(amqp.DELIVER)
+            assert operator.call("CLIENT", "PAUSE", 600_000, "WRITE") == b"OK"
+            wire.call(amqp.QOS, bytes(7), amqp.QOS_OK)
+            operator.call("CLIENT", "UNPAUSE")
+        assert len(operator.call("JSCAN", 0, "COUNT", 1000, "QUEUE", "work")[1]) == count
+
+        def is_empty():
+            wire.socket.sendall(method(1, ACK, everything))
+            return not operator.call("JSCAN", 0, "QUEUE", "work")[1]
+
+        wait_until(is_empty, "all messages are delivered and acknowledged")
 
 
 def test_a_new_consumer_gets_messages_after_the_pause(broker, wire):

@@ -113,6 +113,8 @@ pub struct Executor {
     ignores_memory_limit: bool,
     /// This executor works for the one that has paused all clients.
     pub(crate) ignores_pause: bool,
+    /// A command that CLIENT PAUSE would delay fails instead.
+    fails_during_pause: bool,
     /// The user and password of the current request, for the client's first node to check.
     credentials: Option<Box<[Vec<u8>; 2]>>,
     /// The session may have changed since the client's first node last heard of it.
@@ -149,6 +151,7 @@ impl Executor {
             origin,
             ignores_memory_limit: false,
             ignores_pause: false,
+            fails_during_pause: false,
             credentials: None,
             has_unreported_modes: false,
             bounces_count: 0,
@@ -202,6 +205,12 @@ impl Executor {
     #[must_use]
     pub fn ignoring_memory_limit(self) -> Executor {
         Executor { ignores_memory_limit: true, ..self }
+    }
+
+    /// Sets whether a command that CLIENT PAUSE would delay fails with [`ErrorCode::TryAgain`] instead. A caller that must
+    /// not wait needs this, because a pause can begin after its own check.
+    pub fn set_fails_during_pause(&mut self, fails: bool) {
+        self.fails_during_pause = fails;
     }
 
     /// The state that all connections share.

@@ -271,10 +271,12 @@ impl AmqpConnection {
         }
         let has_frames = self.handle_frames(input).await?;
         // A background executor that waits would stop heartbeats, and would notice neither CLIENT KILL nor a disconnect.
-        self.is_deferring = self.stage == Stage::Ready && self.writes_wait();
-        if !self.is_deferring {
+        self.is_deferring = if self.stage == Stage::Ready {
+            self.flush_settled_unless_paused().await?
+        } else {
             self.flush_settled().await?;
-        }
+            false
+        };
         if self.stage == Stage::Ready {
             self.handle_woken_consumers().await?;
         }

@@ -287,7 +287,7 @@ impl AmqpConnection {
             }
         }
         // Flush now, because the next consumer may be this one. During a pause, a later turn does it.
-        if self.writes_wait() { Ok(()) } else { self.flush_settled().await }
+        self.flush_settled_unless_paused().await.map(drop)
     }
 
     /// Buffers messages for requeueing, except those that exceed the length limit of their queue.
@@ -320,12 +320,27 @@ impl AmqpConnection {
         Ok(())
     }
 
+    /// As [`AmqpConnection::flush_settled`], but does not wait for the end of CLIENT PAUSE. Returns whether the caller
+    /// must try again later.
+    pub(super) async fn flush_settled_unless_paused(&mut self) -> Result<bool, End> {
+        if self.writes_wait() {
+            return Ok(true);
+        }
+        self.run_settled(true).await
+    }
+
     /// Runs the buffered acknowledgements and requeues. They need no permission, because the user may have lost it
     /// since the delivery.
     pub(super) async fn flush_settled(&mut self) -> Result<(), End> {
+        self.run_settled(false).await.map(drop)
+    }
+
+    /// Returns whether a pause has kept some in the buffers.
+    async fn run_settled(&mut self, fails_during_pause: bool) -> Result<bool, End> {
         if self.done.is_empty() && self.returned.is_empty() {
-            return Ok(());
+            return Ok(false);
         }
+        let mut is_paused = false;
         let queues: BTreeSet<&[u8]> = self.returned.iter().filter_map(|id| queue_of_id(id)).collect();
         let queues: Vec<Name> = queues.into_iter().map(Name::from).collect();
         for (command, ids) in
@@ -335,9 +350,14 @@ impl AmqpConnection {
                 let mut args = vec![command];
                 args.extend(ids.iter().map(Vec::as_slice));
                 // These methods have no response, so there is no commit to wait for.
-                let Err(error) = self.background().system.call(&args).await.or_ended()? else { continue };
-                if error.code() == ErrorCode::Misconf {
-                    // The disk is full. Retry with the next batch.
+                let system = &mut self.background().system;
+                system.set_fails_during_pause(fails_during_pause);
+                let reply = system.call(&args).await.map(drop);
+                system.set_fails_during_pause(false);
+                let Err(error) = reply.or_ended()? else { continue };
+                is_paused |= error.code() == ErrorCode::TryAgain;
+                if matches!(error.code(), ErrorCode::Misconf | ErrorCode::TryAgain) {
+                    // The disk is full, or a pause has begun. Retry with the next batch.
                     let later = if command == b"FASTACK" { &mut self.done } else { &mut self.returned };
                     later.extend_from_slice(ids);
                 } else if 1 < ids.len() {
@@ -354,14 +374,14 @@ impl AmqpConnection {
         for queue in queues {
             let policy = vhost.topology.lock().queues.get(&queue).map(|queue| Arc::clone(&queue.policy));
             match policy {
-                Some(policy) if policy.drops() => {
+                Some(policy) if policy.drops() && !is_paused => {
                     Box::pin(dead_letters::cut_after_adding(&broker, &vhost, &queue, &policy)).await;
                 }
                 Some(_) => broker.schedule(&vhost, &queue, Instant::now()),
                 None => {}
             }
         }
-        Ok(())
+        Ok(is_paused)
     }
 
     /// Closes a channel: requeues its unacknowledged messages, and cancels its consumers.

@@ -15,7 +15,7 @@ use crate::connection::AmqpConnection;
 use crate::message::{MessageReader, QueuedMessage, visible_properties};
 use crate::refusal::Refusal;
 use crate::topology::{BATCH_MESSAGES_SHARED, ConsumerId};
-use service::executor::{Completed, Started};
+use service::executor::{Completed, ErrorCode, Started};
 use service::socket::End;
 use std::sync::Arc;
 use std::task::{Context, Poll};
@@ -65,7 +65,7 @@ impl AmqpConnection {
             let batch = BATCH_MESSAGES_SHARED as usize;
             let mut budget = self.channels.get(&number).map_or(0, |channel| channel.due_count() * batch);
             while budget != 0 {
-                if !is_paused && self.reads_slowly() {
+                if (!is_paused && self.reads_slowly()) || self.writes_wait() {
                     return Ok(true);
                 }
                 // A refusal may have closed the channel.
@@ -139,7 +139,12 @@ impl AmqpConnection {
         self.update_output_allowance();
         let executor = &mut self.background().consumer;
         executor.session().credit = Some(credit);
+        executor.set_fails_during_pause(true);
         let outcome = match executor.start_blocking(&args).await? {
+            Started::Done(Completed { reply: Err(error), .. }) if error.code() == ErrorCode::TryAgain => {
+                self.schedule(id);
+                return Ok(0);
+            }
             Started::Done(outcome) => outcome,
             Started::Waiting(pending) => {
                 let Poll::Ready(outcome) = pending.poll_completed(&Context::from_waker(&waker)) else {

@@ -119,7 +119,11 @@ impl Executor {
                 Scope::Script => commands::flags_of(scripts, keyspace, resolved.spec, args).is_held(),
                 _ => flags.is_held(),
             };
-            self.wait_for_unpause(is_held, transport).await?;
+            if !self.fails_during_pause {
+                self.wait_for_unpause(is_held, transport).await?;
+            } else if self.server.clients.is_paused(is_held) {
+                return Ok(Some(commands::Error::text("TRYAGAIN clients are paused")));
+            }
             self.refresh_clock(moment);
         }
         if is_write && self.server.node.is_crowded() {
