@@ -220,8 +220,9 @@ class Cluster(NodeGroup):
                     node.spawn()
                 self.wait_until_whole()
             else:
-                for _ in range(size):
-                    self.add()
+                # A node has its member ID when it has started, so the next one need not wait for its promotion.
+                for node in [self._start_next() for _ in range(size)]:
+                    self.wait_until_joined(node)
         except BaseException:
             self.print_logs()
             self.close()
@@ -262,6 +263,11 @@ class Cluster(NodeGroup):
 
     def add(self, program: Path | str | None = None) -> Node:
         """Starts one more node, with the cluster's program or this one, and waits until it has joined."""
+        node = self._start_next(program)
+        self.wait_until_joined(node)
+        return node
+
+    def _start_next(self, program: Path | str | None = None) -> Node:
         flags = ""
         if self.nodes:
             member = max(self.running(), key=Node.last_term_led)
@@ -270,7 +276,6 @@ class Cluster(NodeGroup):
         node = self.create_node(flags)
         node.program = program or node.program
         node.start()
-        self.wait_until_joined(node)
         return node
 
     def wait_until_joined(self, node: Node) -> None:
