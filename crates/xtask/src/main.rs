@@ -90,7 +90,7 @@ fn ci() -> Result<(), Failure> {
     let clippy = ["clippy", ALL, WITHOUT, "--all-targets", "--", "-D", "warnings"];
     step("lints", &mut cargo(&clippy))?;
     // What is shipped is built alone: with no features but those that it asks for itself.
-    step("server alone", &mut cargo(&["check", "--package", "server"]))?;
+    step("server alone", &mut cargo(&["check", "--package", "larder"]))?;
     check_fuzz_targets()?;
     tidy_step()?;
     let mut doc = cargo(&["doc", ALL, WITHOUT, "--no-deps", "--document-private-items"]);

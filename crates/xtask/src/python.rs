@@ -99,7 +99,8 @@ pub fn ci_tests() -> Result<(), Failure> {
     step("slow tests, NOT run", pytest(&larder, "slow").args(["--collect-only", "--quiet"]))?;
     let ignore = format!("--ignore-glob=tests/resp/{CLIENT_TESTS}");
     let options = [ignore.as_str(), "--durations=15"];
-    let workers = ["--numprocesses", WORKERS, "--dist", "loadfile"];
+    // By default, the files with the fewest tests run last. Those are the crash tests, and one worker would idle meanwhile.
+    let workers = ["--numprocesses", WORKERS, "--dist", "loadfile", "--no-loadscope-reorder"];
     // A failure in the first run does not prevent the second, so that one CI run shows all failures.
     let parallel = step("parallel tests", pytest(&larder, "not slow and not serial").args(options).args(workers));
     let serial = step("serial tests", pytest(&larder, "not slow and serial").args(options));
