@@ -7,6 +7,7 @@ import shutil
 import urllib.request
 
 from tests.harness import wait_until
+from tests.harness.catalog import change
 from tests.harness.placement import holders, upload, wait_for_copies, wait_for_report
 
 NAMES = [f"blob-{number}" for number in range(30)]
@@ -58,7 +59,7 @@ def test_a_move_is_shown_with_its_progress(start_cluster):
     upload(first, NAMES)
     wait_for_copies(cluster, len(NAMES))
     for node in cluster.nodes:
-        assert node.call("CONFIG", "SET", "move-rate", "64kb") == b"OK"
+        change(node, "CONFIG", "SET", "move-rate", "64kb")
     wait_until(lambda: first.try_call("CLUSTER", "BLOBCOPIES", 4) == b"OK", "a fourth copy is wanted")
 
     def estimated(found):
@@ -114,7 +115,7 @@ def test_members_are_listed_without_permission_for_blobs_and_without_a_leader(cl
         )
 
     for node in cluster.nodes:
-        assert node.call("ACL", "SETUSER", "watcher", "on", ">pw", "+cluster|members") == b"OK"
+        change(node, "ACL", "SETUSER", "watcher", "on", ">pw", "+cluster|members")
     survivor = cluster.follower()
     wait_for_rows(survivor, lambda found: all(row["storage"] for row in found.values()), "the disks are shown")
     found = wait_for_rows(survivor, lambda found: True, "members are listed", authorization="Bearer watcher:pw")

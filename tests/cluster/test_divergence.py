@@ -7,6 +7,7 @@ import threading
 from collections.abc import Iterator
 
 from tests.harness import Background, Cluster, Http, Node, Refused, run_larder, wait_until
+from tests.harness.catalog import change
 from tests.harness.features import clear_features, upgrade
 
 REPLICAS_DIFFER = 11
@@ -54,7 +55,7 @@ def write(cluster: Cluster, *command: object) -> None:
 
 def configure(cluster: Cluster, *settings: object) -> None:
     for node in cluster.nodes:
-        assert node.call("CONFIG", "SET", *settings) == b"OK"
+        change(node, "CONFIG", "SET", *settings)
 
 
 def as_dict(pairs: list) -> dict:

@@ -35,8 +35,9 @@ def wait_for_counts(nodes: list[Node], **wanted: int) -> None:
 def test_all_nodes_see_stopped_members_die_and_return_without_a_leader(start_cluster):
     cluster = start_cluster(size=4)
     wait_for_counts(cluster.nodes, ALIVE=4)
-    voters = [node for node in cluster.nodes[:3] if node is not cluster.leader()]
-    paused, killed = cluster.leader(), voters[0]
+    paused = cluster.leader()
+    voters = [node for node in cluster.wait_for_voters(3) if node is not paused]
+    killed = voters[0]
     numbers = [cluster.member_id(node) for node in (paused, killed)]
     others = [node for node in cluster.nodes if node not in (paused, killed)]
     paused.pause()

@@ -183,7 +183,7 @@ def test_a_storage_member_with_a_later_term_than_the_leader_serves_again(start_c
     (spare.dir / "VOTE").write_bytes(with_checksum(bytes(vote)))
     spare.start()
     cluster.wait_until_serving()
-    assert cluster.leader().last_term_led() > 1000
+    wait_until(lambda: cluster.leader().last_term_led() > 1000, "the leader has a later term")
 
 
 @pytest.mark.netns
@@ -274,6 +274,7 @@ def test_a_storage_member_enforces_the_users_without_a_leader(start_cluster):
     cluster.leader().kill()
     spare.start()
     wait_until(lambda: not accepts(spare, "ann", "pw"), "it learns of the deletion")
+    wait_until(lambda: b"user/ann" not in (spare.dir / "CATALOG").read_bytes(), "it has stored the deletion")
     for node in cluster.running():
         node.kill()
     spare.start()

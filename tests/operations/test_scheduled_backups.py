@@ -5,6 +5,7 @@ from pathlib import Path
 import pytest
 
 from tests.harness import ServerDied, run_larder, wait_until
+from tests.harness.catalog import change
 from tests.operations.backups import SMALL, backups_in, flip_bit, take_backup, write_keys
 from tests.operations.recovery import EVERY_SECOND, Target, assert_blobs, delete, metric, only_blob_file, put, restored
 
@@ -106,7 +107,7 @@ def test_incomplete_backups_do_not_replace_complete_ones(start_server, target, d
 
 def test_retention_settings_apply_to_the_whole_cluster(start_cluster):
     cluster = start_cluster(size=2)
-    assert cluster.leader().call("CONFIG", "SET", "backup-keep", 30, "backup-keep-days", 9) == b"OK"
+    change(cluster.leader(), "CONFIG", "SET", "backup-keep", 30, "backup-keep-days", 9)
     expected = [b"backup-keep", b"30", b"backup-keep-days", b"9"]
     wait_until(lambda: cluster.follower().call("CONFIG", "GET", "backup-keep*") == expected, "the follower has them")
 
