@@ -4,6 +4,8 @@
 //! stored under the id    user:bytes secret:bytes created_ms:varint
 //! ```
 //!
+//! A stored id needs an uppercase letter, which distinguishes it from a bucket. Other ids get [`LOWERCASE_PREFIX`].
+//!
 //! A signature of S3 is computed from the secret itself. So the secret is stored as it is, unlike a password.
 //!
 //! Invariant: a key whose user was deleted is revoked ([`Deletions`](crate::acl::Deletions)). Until PURGE removes it,
@@ -22,6 +24,8 @@ use base::{Reader, TimeMs, Truncated};
 use keyspace::names::is_access_key;
 
 const SECRET_BYTES: std::ops::RangeInclusive<usize> = 8..=128;
+/// Precedes a stored id that has no uppercase letter. Its CRC16 is 0, so the id keeps the slot that GET locks.
+const LOWERCASE_PREFIX: &[u8] = b"LOWERCASE-TAJT-";
 
 const ROW: Spec = Spec {
     name: "",
@@ -50,7 +54,7 @@ pub(super) static COMMANDS: &[Spec] = &[Spec {
             name: "add",
             arity: Arity::AtLeast(3),
             flags: ADMIN.and(Flags::WRITE).and(Flags::DENYOOM),
-            summary: "Creates an access key for a user; returns its ID and secret. An existing ID and secret can be imported if the ID contains an uppercase letter.",
+            summary: "Creates an access key for a user; returns its ID and secret. An existing ID and secret can be imported.",
             syntax: "user [key-id secret]",
             handler: add,
             touches: Touches::secrets(Secrets::From(4)),
@@ -97,6 +101,17 @@ pub(super) static COMMANDS: &[Spec] = &[Spec {
     ..ROW
 }];
 
+/// The name under which an id is stored. `None` if the id is invalid.
+fn stored_name(id: &[u8]) -> Option<Vec<u8>> {
+    let prefix = if id.iter().any(u8::is_ascii_uppercase) { b"" } else { LOWERCASE_PREFIX };
+    Some([prefix, id].concat()).filter(|name| 3 <= id.len() && is_access_key(name) && id_of(name) == id)
+}
+
+/// The id that is stored under a name.
+fn id_of(name: &[u8]) -> &[u8] {
+    name.strip_prefix(LOWERCASE_PREFIX).unwrap_or(name)
+}
+
 struct AccessKey {
     user: Vec<u8>,
     secret: Vec<u8>,
@@ -121,13 +136,13 @@ impl AccessKey {
         users.find(&self.user).is_some() && users.deletions().is_of_earlier_user(&self.user, self.created)
     }
 
-    /// The key with this id, unless it is revoked.
-    fn find(call: &mut Call<'_>, id: &[u8]) -> Result<Option<AccessKey>, Error> {
-        Ok(AccessKey::read(call, id)?.filter(|key| !key.is_revoked(call)))
+    /// The key with this stored name, unless it is revoked.
+    fn find(call: &mut Call<'_>, name: &[u8]) -> Result<Option<AccessKey>, Error> {
+        Ok(AccessKey::read(call, name)?.filter(|key| !key.is_revoked(call)))
     }
 
-    fn read(call: &mut Call<'_>, id: &[u8]) -> Result<Option<AccessKey>, Error> {
-        let stored = if is_access_key(id) { call.tx.access_key(id)? } else { None };
+    fn read(call: &mut Call<'_>, name: &[u8]) -> Result<Option<AccessKey>, Error> {
+        let stored = if is_access_key(name) { call.tx.access_key(name)? } else { None };
         let read = |reader: &mut Reader<'_>| -> Result<AccessKey, Truncated> {
             let (user, secret) = (reader.bytes()?.to_vec(), reader.bytes()?.to_vec());
             Ok(AccessKey { user, secret, created: TimeMs(reader.varint()? as i64) })
@@ -154,16 +169,17 @@ fn add(call: &mut Call<'_>) -> Result<Flow, Error> {
         5 => (call.arg(3).to_vec(), call.arg(4).to_vec()),
         _ => return Err(Error::Syntax),
     };
-    if !is_access_key(&id) || !SECRET_BYTES.contains(&secret.len()) || !secret.iter().all(u8::is_ascii_graphic) {
+    let is_secret = SECRET_BYTES.contains(&secret.len()) && secret.iter().all(u8::is_ascii_graphic);
+    let Some(name) = stored_name(&id).filter(|_| is_secret) else {
         return Err(Error::text(
-            "ERR an id has 3 to 128 letters, digits, - and _, with a capital letter among them; a secret has 8 to 128 characters",
+            "ERR an id has 3 to 128 letters, digits, - and _, or at most 113 without an uppercase letter; a secret has 8 to 128 characters",
         ));
-    }
-    if AccessKey::find(call, &id)?.is_some() {
+    };
+    if AccessKey::find(call, &name)?.is_some() {
         return Err(Error::text("ERR there is an access key with this id"));
     }
     let created = call.host.users().deletions().creation_time(&user, call.now());
-    call.tx.put_access_key(&id, &AccessKey { user, secret: secret.clone(), created }.encode());
+    call.tx.put_access_key(&name, &AccessKey { user, secret: secret.clone(), created }.encode());
     call.reply.array(2);
     call.reply.bulk(&id);
     call.reply.bulk(&secret);
@@ -171,17 +187,18 @@ fn add(call: &mut Call<'_>) -> Result<Flow, Error> {
 }
 
 fn delete(call: &mut Call<'_>) -> Result<Flow, Error> {
-    let id = call.arg(2);
-    let is_there = AccessKey::find(call, id)?.is_some();
+    let name = stored_name(call.arg(2)).unwrap_or_default();
+    let is_there = AccessKey::find(call, &name)?.is_some();
     if is_there {
-        call.tx.put_access_key(id, b"");
+        call.tx.put_access_key(&name, b"");
     }
     call.reply.integer(i64::from(is_there));
     Ok(Flow::Done)
 }
 
 fn get(call: &mut Call<'_>) -> Result<Flow, Error> {
-    match AccessKey::find(call, call.arg(2))?.filter(|key| !key.is_suspended(call)) {
+    let name = stored_name(call.arg(2)).unwrap_or_default();
+    match AccessKey::find(call, &name)?.filter(|key| !key.is_suspended(call)) {
         Some(key) => {
             call.reply.array(2);
             call.reply.bulk(&key.user);
@@ -208,9 +225,10 @@ fn purge(call: &mut Call<'_>) -> Result<Flow, Error> {
 
 fn list(call: &mut Call<'_>) -> Result<Flow, Error> {
     let mut keys = Vec::new();
-    for id in call.tx.access_key_names() {
-        keys.extend(AccessKey::find(call, &id)?.map(|key| (id, key)));
+    for name in call.tx.access_key_names() {
+        keys.extend(AccessKey::find(call, &name)?.map(|key| (id_of(&name).to_vec(), key)));
     }
+    keys.sort_by(|(one, _), (other, _)| one.cmp(other));
     call.reply.array(keys.len());
     for (id, key) in &keys {
         call.reply.array(3);
@@ -219,4 +237,21 @@ fn list(call: &mut Call<'_>) -> Result<Flow, Error> {
         call.reply.integer(key.created.0);
     }
     Ok(Flow::Done)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use base::slot::slot_of;
+
+    #[test]
+    fn a_lowercase_id_keeps_its_slot() {
+        for id in [&b"minioadmin"[..], b"123", b"MixedCase", &[b'a'; 113]] {
+            let name = stored_name(id).expect("a valid id");
+            assert_eq!((slot_of(&name), id_of(&name)), (slot_of(id), id));
+        }
+        for id in [&b"ab"[..], b"a b", b"LOWERCASE-TAJT-abc", &[b'a'; 114]] {
+            assert_eq!(stored_name(id), None);
+        }
+    }
 }
