@@ -1,6 +1,7 @@
 """Raw S3 requests, for what boto3 does not send. They always connect to the test server, whatever host they name."""
 
 import contextlib
+import hashlib
 from collections.abc import Callable, Mapping
 from typing import Any
 from urllib.parse import urlsplit
@@ -43,6 +44,34 @@ def send_signed(
     request = AWSRequest(method, url, headers, data=body)
     S3SigV4Auth(Credentials(KEY, SECRET), "s3", "us-east-1").add_auth(request)
     return send(server, method, url, body, {**request.headers, **(unsigned or {})})
+
+
+class _ChunkSigner(S3SigV4Auth):  # type: ignore[misc]
+    def payload(self, _request: object) -> str:
+        return "STREAMING-AWS4-HMAC-SHA256-PAYLOAD"
+
+
+def send_chunked(
+    server: S3Server,
+    path: str,
+    body: bytes,
+    headers: Headers | None = None,
+    region: str = "us-east-1",
+    sent: bytes | None = None,
+) -> Reply:
+    """Sends a PUT in signed chunks, as MinIO's clients do without TLS. `sent` replaces the body after it was signed."""
+    request = AWSRequest("PUT", url_of(server, path), {"x-amz-decoded-content-length": str(len(body)), **(headers or {})})
+    signer = _ChunkSigner(Credentials(KEY, SECRET), "s3", region)
+    signer.add_auth(request)
+    signature, encoded = request.headers["Authorization"].rpartition("=")[2], b""
+    for signed, data in [(body, sent or body), (b"", b"")] if body else [(b"", b"")]:
+        start = ["AWS4-HMAC-SHA256-PAYLOAD", request.context["timestamp"], signer.credential_scope(request), signature]
+        sums = [hashlib.sha256().hexdigest(), hashlib.sha256(signed).hexdigest()]
+        signature = signer.signature("\n".join(start + sums), request)
+        encoded += f"{len(data):x};chunk-signature={signature}\r\n".encode() + data + b"\r\n"
+    # `http.client` encodes headers as Latin-1.
+    in_utf8 = {name: value.encode().decode("latin-1") for name, value in request.headers.items()}
+    return send(server, "PUT", path, encoded, in_utf8)
 
 
 def presign(server: S3Server, method: str, path: str, headers: Headers | None = None) -> str:

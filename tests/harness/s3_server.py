@@ -28,11 +28,27 @@ class S3Server(Server):
     def client(self, key: str = KEY, secret: str = SECRET, config: dict[str, Any] | None = None, **options: Any) -> Any:
         """Returns a boto3 client that does not retry."""
         options.setdefault("endpoint_url", f"http://{self.host}:{self.s3_port}")
+        options.setdefault("region_name", "us-east-1")
         return boto3.client(
             "s3",
             aws_access_key_id=key,
             aws_secret_access_key=secret,
-            region_name="us-east-1",
             config=Config(retries={"total_max_attempts": 1}, s3={"addressing_style": "path"}, **(config or {})),
             **options,
         )
+
+
+class RootKeyServer(S3Server):
+    """Use `start_server(kind=RootKeyServer)`. `KEY` is not stored, but is the root key of MinIO's variables."""
+
+    def __init__(self, *flags: object, **options: Any) -> None:
+        super().__init__(*flags, **options)
+        self.env = {"MINIO_ROOT_USER": KEY, "MINIO_ROOT_PASSWORD": SECRET} | self.env
+        self._has_key = True
+
+
+def s3_client(port: int, key: str = KEY, secret: str = SECRET) -> Any:
+    """Returns a boto3 client for a port of this machine, such as that of a cluster member. It does not retry."""
+    config = Config(retries={"total_max_attempts": 1}, s3={"addressing_style": "path"})
+    session = boto3.Session(aws_access_key_id=key, aws_secret_access_key=secret, region_name="us-east-1")
+    return session.client("s3", endpoint_url=f"http://127.0.0.1:{port}", config=config)

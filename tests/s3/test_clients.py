@@ -48,7 +48,7 @@ def test_object_operations(server: S3Server):
     s3 = server.client()
     s3.create_bucket(Bucket="box")
     s3.create_bucket(Bucket="box")
-    assert_refused("BucketAlreadyExists", s3.create_bucket, Bucket="box", ACL="public-read")
+    assert_refused("BucketAlreadyOwnedByYou", s3.create_bucket, Bucket="box", ACL="public-read")
     for size in (0, 10, 200_000):
         body, key = random.Random(size).randbytes(size), f"dir/a b+ü{size}"
         put = s3.put_object(

@@ -32,6 +32,7 @@ mod redis_rewrite;
 mod redis_security;
 pub mod renamed_commands;
 mod rewrite;
+pub mod s3;
 mod secret_file;
 mod settings;
 mod shell;

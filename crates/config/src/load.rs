@@ -16,7 +16,7 @@ use crate::redis_conf::{self, RedisDataDir};
 use crate::redis_security::Deferred;
 use crate::rewrite::toml_line;
 use crate::settings::{Entry, HTTP_PORT, Settings, Source, exposed_address, is_tls_only, no_port, port_conflict};
-use crate::{SettingId, nearest_name, secret_file, text_file};
+use crate::{SettingId, nearest_name, s3, secret_file, text_file};
 use base::number::parse_i64;
 use std::ffi::OsString;
 use std::fmt;
@@ -49,7 +49,7 @@ pub struct ConfigFile {
 pub struct Inputs {
     /// Values from the command line, for settings that have a flag.
     pub flags: Vec<(SettingId, String)>,
-    /// Environment variables. Those without the prefix are ignored, except some of RabbitMQ's.
+    /// Environment variables. Those without the prefix are ignored, except some of RabbitMQ's and MinIO's.
     pub variables: Vec<(String, String)>,
     /// The configuration file, if one was named.
     pub file: Option<ConfigFile>,
@@ -196,7 +196,9 @@ pub fn variables_as_text(variables: Vec<(OsString, OsString)>) -> Result<Vec<(St
     let mut texts = Vec::with_capacity(variables.len());
     for (name, text) in variables {
         let name = name.to_string_lossy().into_owned();
-        let is_read = name.starts_with(VARIABLE_PREFIX) || RABBITMQ_VARIABLES.iter().any(|(known, _)| *known == name);
+        let is_read = name.starts_with(VARIABLE_PREFIX)
+            || RABBITMQ_VARIABLES.iter().any(|(known, _)| *known == name)
+            || s3::is_minio_variable(&name);
         match text.into_string() {
             Ok(text) => texts.push((name, text)),
             Err(_) if name == FILE_VARIABLE || !is_read => {}
@@ -232,6 +234,7 @@ pub fn load(inputs: Inputs) -> Result<Loaded, ConfigError> {
         builder.take(*id, text, Source::Flag)?;
     }
     builder.apply_rabbitmq_variables(&inputs.variables)?;
+    builder.apply_minio_variables(&inputs.variables)?;
     Ok(Loaded { redis_process, ..builder.finish(inputs.file.map(|file| file.path))? })
 }
 

@@ -43,7 +43,7 @@ pub(super) fn read_all(variables: &[(String, String)]) -> Result<Vec<(SettingId,
 }
 
 /// The text of the file, without its trailing line ends.
-fn read(path: &str) -> Result<String, String> {
+pub(super) fn read(path: &str) -> Result<String, String> {
     let mut bytes = Vec::new();
     File::open(path)
         .and_then(|file| file.take(BYTES_MAX + 1).read_to_end(&mut bytes))

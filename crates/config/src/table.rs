@@ -14,6 +14,7 @@ use crate::{Setting, special};
 
 mod cluster;
 mod replica;
+mod s3;
 
 const INT_MAX: i64 = i32::MAX as i64;
 const PORT_MAX: i64 = u16::MAX as i64;
@@ -38,11 +39,14 @@ const MONITORING: Setting = Setting {
 
 /// Every setting that has an effect.
 pub static SETTINGS: &[Setting] = &{
-    let mut all = [CLUSTER; NODE_SETTINGS.len() + replica::SETTINGS.len() + cluster::SETTINGS.len()];
+    let mut all =
+        [CLUSTER; NODE_SETTINGS.len() + s3::SETTINGS.len() + replica::SETTINGS.len() + cluster::SETTINGS.len()];
     let (first, rest) = all.split_at_mut(NODE_SETTINGS.len());
     first.copy_from_slice(NODE_SETTINGS);
-    let (second, rest) = rest.split_at_mut(replica::SETTINGS.len());
-    second.copy_from_slice(replica::SETTINGS);
+    let (second, rest) = rest.split_at_mut(s3::SETTINGS.len());
+    second.copy_from_slice(s3::SETTINGS);
+    let (third, rest) = rest.split_at_mut(replica::SETTINGS.len());
+    third.copy_from_slice(replica::SETTINGS);
     rest.copy_from_slice(cluster::SETTINGS);
     all
 };

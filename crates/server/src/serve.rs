@@ -321,7 +321,7 @@ fn register_protocols(server: &Arc<Server>) -> Result<(), String> {
     server.register(api_http::Http::start(server, Arc::clone(&broker))?);
     server.register(broker);
     server.register(Arc::new(api_gearman::Gearman::default()));
-    server.register(Arc::new(api_s3::S3Protocol));
+    server.register(api_s3::S3Protocol::new(server));
     Ok(())
 }
 

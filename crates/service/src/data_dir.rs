@@ -89,11 +89,18 @@ pub fn lock_holder(data_dir: &Path) -> Option<LockError> {
     inspect::holder(&*existing(data_dir).ok()?)
 }
 
-/// Why a server must not create a database in this directory: it holds no data of Larder, but files that Redis or
-/// Valkey have saved. The operator probably expects those to be served.
+/// Why a server must not create a database in this directory: it holds no data of Larder, but files that Redis,
+/// Valkey or MinIO have saved. The operator probably expects those to be served.
 pub fn foreign_data_warning(data_dir: &Path) -> Option<String> {
     if holds_data(data_dir) {
         return None;
+    }
+    if data_dir.join(".minio.sys").is_dir() {
+        return Some(format!(
+            "{} is a data directory of MinIO, which larder cannot serve directly. Use another directory, and copy the \
+             objects with `mc mirror --preserve` while both servers run",
+            shell_word(data_dir)
+        ));
     }
     let saved = redis_files::saved_in(data_dir);
     let (dir, beside) = (shell_word(data_dir), shell_word(Path::new(DEFAULT_NAME)));

@@ -207,6 +207,20 @@ impl Socket {
         Poll::Pending
     }
 
+    /// Waits for the first bytes of a connection, and copies some without consuming them. Returns how many.
+    ///
+    /// # Errors
+    /// The network failed, or the client was killed.
+    pub async fn peek(&mut self, start: &mut [u8]) -> Result<usize, End> {
+        let mut buffer = ReadBuf::new(start);
+        poll_fn(|ctx| match self.stream.poll_peek(ctx, &mut buffer) {
+            Poll::Pending if self.client.is_killed(ctx) => Poll::Ready(Err(End::Killed)),
+            peeked => peeked.map_err(End::from),
+        })
+        .await?;
+        Ok(buffer.filled().len())
+    }
+
     /// The stream, for a library that reads and writes it itself. Nothing must have been read from it before.
     pub fn into_stream(self) -> Stream {
         self.stream

@@ -9,10 +9,11 @@
 //! Deliberately not here: grants for single users, and policies. ACL SETUSER has rules for that.
 //!
 //! Invariant: an unsigned request can do what is public. It has the permissions of the user `default` only if that user needs
-//! no password.
+//! no password and there is no root key.
 
 use crate::address::Address;
 use crate::api::{Api, bad_request};
+use crate::root_key;
 use base::TimeMs;
 use commands::Session;
 use commands::acl::Account;
@@ -141,6 +142,15 @@ impl Api {
         Ok(creation_time(&stat).is_some_and(is_current))
     }
 
+    /// Whether an existing bucket counts as the requester's when it creates the bucket again. Every bucket is the root
+    /// key's, and one without an owner is that of every user who may change it.
+    pub(super) async fn is_own_bucket(&self, bucket: &str, settings: &Settings) -> S3Result<bool> {
+        let Some(account) = self.requester().account else { return Ok(false) };
+        let may_change = || self.may(&account, &[b"BLOB", b"SET", bucket.as_bytes(), b"acl", b""]);
+        let is_shared = !settings.contains_key("owner") && may_change();
+        Ok(Arc::ptr_eq(&account, root()) || is_shared || self.owns(bucket, settings).await?)
+    }
+
     /// Whether owning a bucket with these settings lets the requester run a command.
     async fn owner_may(&self, bucket: &str, settings: &Settings, args: &[&[u8]]) -> S3Result<bool> {
         let may = self.requester().account.is_some_and(|account| self.may_as_owner(&account, args));
@@ -205,8 +215,11 @@ impl Api {
     /// Creates a bucket, which the requester then owns.
     pub(super) async fn create_bucket(&self, bucket: &str, acl: &str, is_enforced: bool) -> S3Result<()> {
         let Some(account) = self.requester().account else { return Err(s3_error!(AccessDenied)) };
-        let mut args: Vec<&[u8]> =
-            vec![b"BLOB", b"CREATE", bucket.as_bytes(), b"owner", account.name(), b"acl", acl.as_bytes()];
+        let mut args: Vec<&[u8]> = vec![b"BLOB", b"CREATE", bucket.as_bytes(), b"acl", acl.as_bytes()];
+        // The root key is not a user, so its buckets have no owner.
+        if !Arc::ptr_eq(&account, root()) {
+            args.extend([b"owner", account.name()]);
+        }
         if is_enforced {
             args.extend([b"ownership", OWNER_ENFORCED.as_bytes()]);
         }
@@ -277,6 +290,11 @@ pub struct AccessKeys(pub Arc<Api>);
 #[async_trait::async_trait]
 impl S3Auth for AccessKeys {
     async fn get_secret_key(&self, id: &str) -> S3Result<SecretKey> {
+        if let Some(secret) = root_key::secret_of(&self.0.server.settings, id) {
+            *self.0.requester.lock() =
+                Requester { account: Some(Arc::clone(root())), is_signed: true, ..Requester::default() };
+            return Ok(SecretKey::from(secret));
+        }
         let found = self.0.call_as(root(), &[b"ACCESSKEY", b"GET", id.as_bytes()]).await?;
         let unknown = || {
             s3_error!(InvalidAccessKeyId, "this access key is unknown or suspended; `larder keys add USER` creates one")

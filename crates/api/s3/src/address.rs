@@ -7,9 +7,12 @@
 //! | any other | the first segment of the path (path style) |
 
 use crate::api::Api;
-use config::SettingId;
+use crate::region::ESCAPED_IN_PATHS;
+use config::{Port, SettingId};
+use hyper::HeaderMap;
 use hyper::header::HOST;
 use hyper::http::request::Parts;
+use percent_encoding::utf8_percent_encode;
 use s3s::host::{S3Host, VirtualHost};
 use s3s::path::check_bucket_name;
 use s3s::{S3ErrorCode, S3Result, s3_error};
@@ -29,6 +32,10 @@ pub struct Address {
     pub has_key: bool,
 }
 
+fn host_of(headers: &HeaderMap) -> &str {
+    headers.get(HOST).and_then(|host| host.to_str().ok()).unwrap_or_default()
+}
+
 /// The host name in lowercase, without its port and final dot. Empty for an IP address.
 fn name_of(host: &str) -> String {
     let name = host.split(':').next().unwrap_or_default().trim_end_matches('.');
@@ -46,10 +53,39 @@ impl Api {
         domains.split_whitespace().chain(["localhost"]).filter_map(within).min_by_key(|start| start.len())
     }
 
+    /// Whether the host name of a request contains its bucket.
+    pub(super) fn is_virtual_hosted(&self, headers: &HeaderMap) -> bool {
+        self.subdomain(&name_of(host_of(headers))).is_some_and(check_bucket_name)
+    }
+
+    /// Whether the client uses TLS, to this node or to a proxy.
+    fn uses_tls(&self, headers: &HeaderMap) -> bool {
+        if let Some(scheme) = headers.get("x-forwarded-proto") {
+            return scheme == "https";
+        }
+        self.port.map_or_else(
+            // A follower does not report it, so assume that its ports are those of this node.
+            || {
+                let [plain, tls] = [Port::S3, Port::S3Tls].map(|port| self.server.settings.number(port.setting()));
+                let port = host_of(headers).rsplit_once(':').and_then(|(_, port)| port.parse().ok());
+                tls != 0 && (plain == 0 || port.unwrap_or(443) == tls)
+            },
+            Port::is_tls,
+        )
+    }
+
+    /// The URL of an object, with the host and the addressing style of the current request.
+    pub(super) fn object_url(&self, headers: &HeaderMap, bucket: &str, key: &str) -> String {
+        let (host, key) = (host_of(headers), utf8_percent_encode(key, ESCAPED_IN_PATHS));
+        let path = if self.address.lock().is_virtual { format!("/{key}") } else { format!("/{bucket}/{key}") };
+        let scheme = if self.uses_tls(headers) { "https" } else { "http" };
+        if host.is_empty() { path } else { format!("{scheme}://{host}{path}") }
+    }
+
     /// # Errors
     /// The host name begins with the name of a bucket, but its domain is not configured.
     pub(super) async fn address_of(&self, parts: &Parts) -> S3Result<Address> {
-        let name = name_of(parts.headers.get(HOST).and_then(|host| host.to_str().ok()).unwrap_or_default());
+        let name = name_of(host_of(&parts.headers));
         let path = parts.uri.path().strip_prefix('/').unwrap_or_default();
         let subdomain = self.subdomain(&name);
         match subdomain {

@@ -8,6 +8,7 @@ use crate::objects::ensure_version;
 use crate::options;
 use crate::query::Query;
 use crate::signature::Signing;
+use crate::withheld::Withheld;
 use s3s::access::{S3Access, S3AccessContext};
 use s3s::{S3Result, s3_error};
 use std::sync::Arc;
@@ -20,14 +21,17 @@ pub struct Admission(pub Arc<Api>);
 impl Admission {
     async fn admit(&self, request: &mut S3AccessContext<'_>) -> S3Result<()> {
         let (api, form) = (&self.0, request.extensions_mut().get::<Form>().cloned());
+        let withheld = request.extensions_mut().get::<Withheld>().cloned();
         let (operation, headers, query) = (request.s3_op().name(), request.headers(), Query::of(request.uri())?);
         if (operation == "PostObject") != form.is_some() {
             return Err(s3_error!(MalformedPOSTRequest, "the Content-Type of the form cannot be read"));
         }
-        if request.credentials().is_none() {
+        if request.credentials().is_none() && withheld.as_ref().is_none_or(|withheld| withheld.credentials.is_none()) {
             api.check_page(operation, request.method(), headers).await?;
         }
-        options::check(operation, request.method(), headers, &query, Signing::of(headers, &query, form.is_some()))?;
+        let signing =
+            withheld.map_or_else(|| Signing::of(headers, &query, form.is_some()), |withheld| withheld.signing);
+        options::check(operation, request.method(), headers, &query, signing)?;
         ensure_version(query.get("versionId"))?;
         let expected = match &form {
             Some(form) => {

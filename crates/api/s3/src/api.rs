@@ -5,12 +5,14 @@
 use crate::access::Requester;
 use crate::address::Address;
 use commands::acl::Account;
+use config::Port;
 use parking_lot::Mutex;
 use s3s::{S3Error, S3ErrorCode, S3Result, s3_error};
 use service::Server;
 use service::executor::{ErrorCode, ErrorReply, Executor, OrEnded};
 use std::borrow::Cow;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use wire::value::Value;
 
 /// The state of one S3 connection, which handles one request at a time.
@@ -27,10 +29,14 @@ pub struct Api {
     pub(super) request_id: Mutex<String>,
     /// As [`commands::Session::needs_password`].
     pub(super) needs_password: bool,
+    /// The port that the client connected to. `None` if another node forwards the connection.
+    pub(super) port: Option<Port>,
+    /// Whether commands run within [`Api::pipelined`].
+    is_pipelined: AtomicBool,
 }
 
 impl Api {
-    pub(super) fn new(mut executor: Executor, is_loopback: bool) -> Api {
+    pub(super) fn new(mut executor: Executor, is_loopback: bool, port: Option<Port>) -> Api {
         let (server, needs_password) = (Arc::clone(executor.server()), executor.session().needs_password);
         Api {
             server,
@@ -40,6 +46,8 @@ impl Api {
             is_loopback,
             request_id: Mutex::default(),
             needs_password,
+            port,
+            is_pipelined: AtomicBool::new(false),
         }
     }
 
@@ -57,16 +65,34 @@ impl Api {
     /// Runs a command as this user, and waits until the writes that its reply reveals are committed.
     pub(super) async fn call_as(&self, account: &Arc<Account>, args: &[&[u8]]) -> S3Result<Value> {
         let mut executor = self.executor.lock().await;
-        executor.begin_turn();
-
+        let waits = !self.is_pipelined.load(Ordering::Relaxed);
+        if waits {
+            executor.begin_turn();
+        }
         let session = executor.session();
         (session.user, session.is_authenticated) = (Arc::clone(account), true);
         let ended = |_| s3_error!(ServiceUnavailable, "the connection or the server ends");
         let reply = executor.query(args).await.or_ended().map_err(ended)?;
-        let uncommitted = |_| s3_error!(InternalError, "the journal cannot be written");
-        executor.wait_committed().await.map_err(uncommitted)?;
+        if waits {
+            wait_committed(&mut executor).await?;
+        }
         reply.map_err(|error| map_error(&error))
     }
+
+    /// Runs the commands of `work` without waiting for each commit, and then waits once for all. They are not atomic.
+    pub(super) async fn pipelined<T>(&self, work: impl Future<Output = S3Result<T>>) -> S3Result<T> {
+        self.executor.lock().await.begin_turn();
+        self.is_pipelined.store(true, Ordering::Relaxed);
+        // A request is never cancelled, so the flag is always reset.
+        let result = work.await;
+        self.is_pipelined.store(false, Ordering::Relaxed);
+        wait_committed(&mut *self.executor.lock().await).await?;
+        result
+    }
+}
+
+async fn wait_committed(executor: &mut Executor) -> S3Result<()> {
+    executor.wait_committed().await.map_err(|_| s3_error!(InternalError, "the journal cannot be written"))
 }
 
 /// Maps the error reply of a command to an S3 error.

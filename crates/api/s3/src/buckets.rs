@@ -19,7 +19,7 @@ use s3s::dto::{
 use s3s::{S3ErrorCode, S3Request, S3Response, S3Result, s3_error};
 
 /// The region that the server reports for every bucket.
-const REGION: &str = "us-east-1";
+pub const REGION: &str = "us-east-1";
 const ALL_USERS: &str = "http://acs.amazonaws.com/groups/global/AllUsers";
 const AUTHENTICATED_USERS: &str = "http://acs.amazonaws.com/groups/global/AuthenticatedUsers";
 
@@ -123,8 +123,11 @@ pub async fn create(api: &Api, request: S3Request<CreateBucketInput>) -> S3Resul
         Err(error) if *error.code() == S3ErrorCode::BucketAlreadyExists => {
             // Creating one's own bucket again changes nothing.
             let settings = api.settings(&input.bucket).await?;
-            if !api.owns(&input.bucket, &settings).await? || settings.get("acl").map_or("", String::as_str) != acl {
+            if !api.is_own_bucket(&input.bucket, &settings).await? {
                 return Err(error);
+            }
+            if settings.get("acl").map_or("", String::as_str) != acl {
+                return Err(s3_error!(BucketAlreadyOwnedByYou, "you already own this bucket; it keeps its ACL"));
             }
         }
         Err(error) => return Err(error),

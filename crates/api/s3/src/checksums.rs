@@ -179,7 +179,9 @@ pub fn multipart_etag<'e>(etags: impl Iterator<Item = &'e str>) -> Option<String
         Digest::update(&mut md5, hex::decode(etag.as_bytes())?);
         count += 1;
     }
-    Some(format!("{}-{count}", hex::encode(&md5.finalize())))
+    // Without parts, it is the ETag of any empty object.
+    let sum = hex::encode(&md5.finalize());
+    Some(if count == 0 { sum } else { format!("{sum}-{count}") })
 }
 
 /// The checksum of an upload whose parts have these, each with its length. `None` if a part has none of this algorithm.

@@ -2,7 +2,7 @@
 //!
 //! Each request runs in its own task. If the client disconnects, the request still finishes and leaves no file behind.
 //!
-//! A follower forwards a new connection to the leader. When the leader changes, open connections end after the current
+//! A follower forwards a new connection to the leader, unless it is a health check. When the leader changes, open connections end after the current
 //! request, and clients reconnect.
 //!
 //! Limits: a request head has at most [`HEAD_BYTES_MAX`] and must arrive within [`HEAD_SECONDS_MAX`]; XML has at most
@@ -13,17 +13,21 @@ use crate::address::{Address, Hosts};
 use crate::admission::Admission;
 use crate::api::{Api, bad_request};
 use crate::cors::CorsRequest;
+use crate::forms::Form;
 use crate::guard::{self, Chunked};
+use crate::interim::Interim;
 use crate::query::Query;
 use crate::signature::{self, Signing};
+use crate::startup::StartupBuckets;
 use crate::table::Table;
-use crate::{browsers, forms, workarounds, xml_body};
+use crate::withheld::{self, SecondPass};
+use crate::{browsers, forms, minio_paths, region, root_key, workarounds, xml_body};
 use hyper::body::Incoming;
 use hyper::header::{CONNECTION, HeaderName, HeaderValue};
 use hyper::http::request::Parts;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
-use hyper::{Method, Request, Response, StatusCode};
+use hyper::{HeaderMap, Method, Request, Response, StatusCode};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use s3s::config::{S3Config, StaticConfigProvider};
 use s3s::service::{S3Service, S3ServiceBuilder};
@@ -31,14 +35,14 @@ use s3s::{Body, HttpError, S3Error, S3Result, s3_error};
 use service::clients::Client;
 use service::cluster::{ForwardResult, forward};
 use service::protocol::Accepted;
-use service::socket::{CLIENT_MIN_RATE, Stream};
+use service::socket::{CLIENT_MIN_RATE, Socket, Stream};
 use std::io;
 use std::pin::{Pin, pin};
 use std::sync::{Arc, LazyLock};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
-use tokio::time::{Sleep, sleep};
+use tokio::time::{Sleep, sleep, timeout};
 
 /// Maximum size of a request head.
 const HEAD_BYTES_MAX: usize = 64 << 10;
@@ -66,6 +70,7 @@ struct ClientStream {
     client: Arc<Client>,
     /// The write timeout, which runs while the client does not read.
     timeout: Option<Pin<Box<Sleep>>>,
+    interim: Arc<Interim>,
 }
 
 fn killed() -> io::Error {
@@ -107,6 +112,7 @@ impl AsyncWrite for ClientStream {
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, ctx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        ready!(Arc::clone(&self.interim).poll_send(&mut *self, ctx))?;
         Pin::new(&mut self.stream).poll_flush(ctx)
     }
 
@@ -115,32 +121,53 @@ impl AsyncWrite for ClientStream {
     }
 }
 
+/// Whether the first request of a connection is a health check. `None` if the client sends nothing.
+async fn is_health_check(socket: &mut Socket) -> Option<bool> {
+    let mut start = [0; minio_paths::START_BYTES];
+    let bytes = timeout(Duration::from_secs(HEAD_SECONDS_MAX), socket.peek(&mut start)).await.ok()?.ok()?;
+    (0 < bytes).then(|| minio_paths::begins_health_check(&start[..bytes]))
+}
+
 /// Serves a client until its connection ends.
-pub async fn serve(accepted: Accepted) {
+pub async fn serve(accepted: Accepted, buckets: Arc<StartupBuckets>) {
     let mut executor = accepted.executor("s3");
-    let Accepted { server, port, mut socket, .. } = accepted;
-    if server.must_forward()
-        && forward(&mut executor, &mut socket, port, &mut Vec::new()).await != ForwardResult::BecameLeader
-    {
-        return;
+    let Accepted { server, port, mut socket, forwarded } = accepted;
+    // Set before forwarding, so that it also applies on a leader without a root key.
+    executor.session().needs_password |= root_key::is_set(&server.settings);
+    let mut is_local_check = false;
+    if server.must_forward() {
+        let Some(is_check) = is_health_check(&mut socket).await else { return };
+        is_local_check = is_check;
+        if !is_check && forward(&mut executor, &mut socket, port, &mut Vec::new()).await != ForwardResult::BecameLeader
+        {
+            return;
+        }
     }
-    let api = Arc::new(Api::new(executor, socket.peer().is_some_and(|peer| peer.is_loopback())));
+    let is_loopback = socket.peer().is_some_and(|peer| peer.is_loopback());
+    let api = Arc::new(Api::new(executor, is_loopback, forwarded.is_none().then_some(port)));
     let (client, stream) = (Arc::clone(socket.client()), socket.into_stream());
-    let service = service_of(&api, &CONFIG);
+    let (service, interim) = (builder_of(&api, &CONFIG).build(), Arc::<Interim>::default());
+    let stream = TokioIo::new(ClientStream { stream, client, timeout: None, interim: Arc::clone(&interim) });
     let handler = service_fn(move |request| {
-        let task = tokio::spawn(respond(Arc::clone(&api), service.clone(), request));
-        async { task.await.expect("a request does not panic") }
+        let continued = interim.schedule(&request);
+        let task = tokio::spawn(respond(Arc::clone(&api), Arc::clone(&buckets), service.clone(), request));
+        async {
+            if let Some(continued) = continued {
+                _ = continued.await;
+            }
+            task.await.expect("a request does not panic")
+        }
     });
-    let stream = TokioIo::new(ClientStream { stream, client, timeout: None });
     let served = http1::Builder::new()
         .timer(TokioTimer::new())
         .header_read_timeout(Duration::from_secs(HEAD_SECONDS_MAX))
         .max_buf_size(HEAD_BYTES_MAX)
+        .keep_alive(!is_local_check)
         .serve_connection(stream, handler);
     let mut served = pin!(served);
     let ended = tokio::select! {
         ended = served.as_mut() => ended,
-        () = server.await_leadership_loss() => {
+        () = server.await_leadership_loss(), if !is_local_check => {
             served.as_mut().graceful_shutdown();
             served.await
         }
@@ -148,28 +175,38 @@ pub async fn serve(accepted: Accepted) {
     tracing::debug!(?ended, "S3 connection closed");
 }
 
-fn service_of(api: &Arc<Api>, config: &Arc<StaticConfigProvider>) -> S3Service {
+fn builder_of(api: &Arc<Api>, config: &Arc<StaticConfigProvider>) -> S3ServiceBuilder {
     let mut builder = S3ServiceBuilder::new(Table(Arc::clone(api)));
     builder.set_config(config.clone());
     builder.set_auth(AccessKeys(Arc::clone(api)));
     builder.set_access(Admission(Arc::clone(api)));
     builder.set_host(Hosts(Arc::clone(api)));
-    builder.build()
+    builder
 }
 
 fn error_response(error: S3Error) -> Result<Response<Body>, HttpError> {
-    error.to_http_response().map_err(|error| HttpError::new(Box::new(error)))
+    let mut response = error.to_http_response().map_err(|error| HttpError::new(Box::new(error)))?;
+    workarounds::region(&mut response);
+    Ok(response)
 }
 
-async fn respond(api: Arc<Api>, service: S3Service, request: Request<Incoming>) -> Result<Response<Body>, HttpError> {
+async fn respond(
+    api: Arc<Api>,
+    buckets: Arc<StartupBuckets>,
+    service: S3Service,
+    request: Request<Incoming>,
+) -> Result<Response<Body>, HttpError> {
     let (parts, body) = request.into_parts();
     api.begin_request();
     let cors_request = CorsRequest::of(&parts.method, &parts.headers);
-    let mut response = if api.server.must_forward() {
+    let mut response = if let Some(response) = minio_paths::respond(&api, &buckets, &parts).await {
+        response
+    } else if api.server.must_forward() {
         let mut response = error_response(s3_error!(ServiceUnavailable, "another node leads now; connect again"))?;
         response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
         response
     } else {
+        buckets.ensure(&api.server).await;
         match api.address_of(&parts).await {
             Err(error) => error_response(error)?,
             Ok(address) => {
@@ -183,24 +220,25 @@ async fn respond(api: Arc<Api>, service: S3Service, request: Request<Incoming>) 
         }
     };
     browsers::sandbox(&mut response);
+    let id = HeaderValue::try_from(api.request_id.lock().clone()).expect("it has letters and digits");
+    response.headers_mut().insert(HeaderName::from_static("x-amz-request-id"), id);
     let bucket = api.address.lock().bucket.clone();
     if let Some(cors_request) = &cors_request
-        && let Some(headers) = cors_request.response_headers(&api, &bucket).await
+        && let Some(headers) = cors_request.allowing_headers(&api, &bucket, response.headers()).await
     {
         response.headers_mut().extend(headers);
     }
-    let id = HeaderValue::try_from(api.request_id.lock().clone()).expect("it has letters and digits");
-    response.headers_mut().insert(HeaderName::from_static("x-amz-request-id"), id);
     Ok(response)
 }
 
 /// Checks the head of a request, and completes it for `s3s`.
-fn prepare(parts: &mut Parts, is_form: bool) -> S3Result<Query> {
+async fn prepare(api: &Arc<Api>, parts: &mut Parts, is_form: bool) -> S3Result<Query> {
     let query = Query::of(&parts.uri)?;
     let signing = Signing::of(&parts.headers, &query, is_form);
     signature::prepare(parts, &query, signing)?;
     guard::check(&parts.headers, signing)?;
     workarounds::request(parts);
+    region::normalize(api, parts, &query, signing).await?;
     Ok(query)
 }
 
@@ -213,16 +251,21 @@ async fn call(
     address: &Address,
 ) -> Result<Response<Body>, HttpError> {
     let boundary = forms::boundary_of(&parts);
-    let query = match prepare(&mut parts, boundary.is_some()) {
+    let query = match prepare(api, &mut parts, boundary.is_some()).await {
         Ok(query) => query,
         Err(error) => return error_response(api.annotate_error(error)),
     };
+    if boundary.is_none() && withheld::is_needed(&parts.method, &parts.headers, &query) {
+        let mut first_pass = builder_of(api, &CONFIG);
+        first_pass.set_route(SecondPass(service));
+        service = first_pass.build();
+    }
     let mut _permit = None;
     let body = if guard::is_chunked(&parts.headers) {
         Body::http_body(Chunked::new(body))
     } else if let Some(boundary) = boundary {
         _permit = Some(forms::acquire_permit().await);
-        service = service_of(api, &FORM_CONFIG);
+        service = builder_of(api, &FORM_CONFIG).build();
         match forms::receive(&mut parts, body, &boundary, &address.bucket).await {
             Ok(body) => body,
             Err(error) => return error_response(error),
@@ -231,7 +274,12 @@ async fn call(
         xml_body::record(&mut parts, body, address, &query)
     };
     let asks_for_attributes = parts.method == Method::GET && query.has("attributes");
+    let form = parts.extensions.get::<Form>();
+    let location = form.map(|form| api.object_url(&parts.headers, &address.bucket, form.field("key")));
     let mut response = service.call(Request::from_parts(parts, body)).await?;
+    if let Some(location) = location {
+        workarounds::form_location(&mut response, &location);
+    }
     if asks_for_attributes {
         workarounds::attributes(&mut response);
     }
@@ -244,8 +292,11 @@ async fn preflight(api: &Api, bucket: &str, cors_request: Option<&CorsRequest>) 
     let Some(cors_request) = cors_request else {
         return error_response(bad_request("BadRequest", "the request has no origin or no method"));
     };
-    if cors_request.response_headers(api, bucket).await.is_none() {
-        return error_response(s3_error!(AccessDenied, "no CORS rule of the bucket allows this"));
+    if cors_request.allowing_headers(api, bucket, &HeaderMap::new()).await.is_none() {
+        return error_response(s3_error!(
+            AccessDenied,
+            "no CORS rule of the bucket allows this; s3-cors-origins applies to buckets without rules"
+        ));
     }
     let mut response = Response::new(Body::empty());
     *response.status_mut() = StatusCode::OK;

@@ -146,7 +146,7 @@ pub async fn object(api: &Api, request: S3Request<CopyObjectInput>) -> S3Result<
     for _ in 0..ATTEMPTS_MAX {
         let blob = api.open(bucket, key).await?;
         conditions!(input).check_conditions(&blob)?;
-        let (stated, mut kept) = (properties!(input), Properties::of(&blob));
+        let (stated, mut kept) = (properties!(input, request.extensions), Properties::of(&blob));
         let tagging = if replaces_tags { stated.tagging.clone() } else { kept.tagging.take() };
         let properties = if replaces { stated } else { kept.for_copy(stated) };
         let mut options = ArgsBuilder::default();

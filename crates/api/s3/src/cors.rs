@@ -8,12 +8,15 @@
 //! age 3000
 //! (an empty line, then the next rule)
 //! ```
+//!
+//! A bucket without rules allows every request of the origins in `s3-cors-origins`, as MinIO does.
 
 use crate::api::Api;
+use config::SettingId;
 use hyper::header::{
-    ACCESS_CONTROL_ALLOW_HEADERS, ACCESS_CONTROL_ALLOW_METHODS, ACCESS_CONTROL_ALLOW_ORIGIN,
-    ACCESS_CONTROL_EXPOSE_HEADERS, ACCESS_CONTROL_MAX_AGE, ACCESS_CONTROL_REQUEST_HEADERS,
-    ACCESS_CONTROL_REQUEST_METHOD, HeaderMap, HeaderValue, ORIGIN, VARY,
+    ACCESS_CONTROL_ALLOW_CREDENTIALS, ACCESS_CONTROL_ALLOW_HEADERS, ACCESS_CONTROL_ALLOW_METHODS,
+    ACCESS_CONTROL_ALLOW_ORIGIN, ACCESS_CONTROL_EXPOSE_HEADERS, ACCESS_CONTROL_MAX_AGE, ACCESS_CONTROL_REQUEST_HEADERS,
+    ACCESS_CONTROL_REQUEST_METHOD, HeaderMap, HeaderName, HeaderValue, ORIGIN, VARY,
 };
 use s3s::dto::{
     CORSConfiguration, CORSRule, DeleteBucketCorsInput, DeleteBucketCorsOutput, GetBucketCorsInput,
@@ -141,6 +144,33 @@ impl CorsRequest {
     /// The CORS response headers. `None` if no rule of the bucket allows the request.
     pub async fn response_headers(&self, api: &Api, bucket: &str) -> Option<HeaderMap> {
         let rules = decode(api.settings(bucket).await.ok()?.get("cors")?);
+        self.headers_of(&rules)
+    }
+
+    /// As [`CorsRequest::response_headers`], but without rules `s3-cors-origins` decides. `sent` are the other headers of the
+    /// response.
+    pub async fn allowing_headers(&self, api: &Api, bucket: &str, sent: &HeaderMap) -> Option<HeaderMap> {
+        // A follower answers only health checks and errors, and must not wait for a leader.
+        let settings = if api.server.must_forward() { None } else { api.settings(bucket).await.ok() };
+        if let Some(rules) = settings.as_ref().and_then(|settings| settings.get("cors")) {
+            return self.headers_of(&decode(rules));
+        }
+        let origins = api.server.settings.text(const { SettingId::of("s3-cors-origins") });
+        origins.split_whitespace().find(|pattern| matches_pattern(pattern, &self.origin))?;
+        // Browsers take `*` literally if a request has credentials, so this rule names everything.
+        let mut headers = self.headers_of(&[CORSRule {
+            allowed_headers: Some(vec!["*".to_owned()]),
+            allowed_methods: METHODS.map(str::to_owned).to_vec(),
+            allowed_origins: vec![self.origin.clone()],
+            expose_headers: Some(sent.keys().map(HeaderName::to_string).collect()),
+            id: None,
+            max_age_seconds: None,
+        }])?;
+        headers.insert(ACCESS_CONTROL_ALLOW_CREDENTIALS, HeaderValue::from_static("true"));
+        Some(headers)
+    }
+
+    fn headers_of(&self, rules: &[CORSRule]) -> Option<HeaderMap> {
         let rule = rules.iter().find(|rule| self.is_allowed(rule))?;
         let is_any = rule.allowed_origins.iter().any(|origin| origin == "*");
         let mut headers = HeaderMap::new();

@@ -8,12 +8,15 @@
 //! | file | what it does |
 //! |---|---|
 //! | `connection.rs` | serves a connection |
+//! | `interim.rs` | `100 Continue` for an empty body |
+//! | `root_key.rs`, `startup.rs`, `minio_paths.rs` | the root key, buckets created at startup, and MinIO's health checks |
 //! | `address.rs`, `query.rs` | the bucket and the query parameters of a request |
 //! | `signature.rs` | what a signature must cover |
 //! | `guard.rs`, `xml_body.rs` | checks of request bodies that `s3s` omits |
 //! | `admission.rs`, `options.rs` | checks before each operation; the options that it accepts |
 //! | `browsers.rs` | refuses foreign web pages, and sandboxes stored content |
 //! | `workarounds.rs` | workarounds for small differences between `s3s` and S3 |
+//! | `region.rs`, `withheld.rs` | region names and header values that `s3s` refuses |
 //! | `api.rs` | runs commands, as the user whose access key has signed |
 //! | `access.rs` | access keys and permissions |
 //! | `table.rs` | the handler of each operation |
@@ -44,27 +47,48 @@ mod copy;
 mod cors;
 mod forms;
 mod guard;
+mod interim;
 mod listing;
+mod minio_paths;
 mod objects;
 mod options;
 mod properties;
 mod query;
 mod receive;
+mod region;
 mod remove;
+mod root_key;
 mod send;
 mod signature;
+mod startup;
 mod table;
 mod uploads;
+mod withheld;
 mod workarounds;
 mod xml_body;
 
 use config::Port;
+use service::Server;
 use service::executor::BoxFuture;
 use service::protocol::{Accepted, Protocol};
+use startup::StartupBuckets;
 use std::sync::Arc;
 
-/// The S3 API. Its connections share no state.
-pub struct S3Protocol;
+/// The S3 API.
+pub struct S3Protocol {
+    server: Arc<Server>,
+    buckets: Arc<StartupBuckets>,
+}
+
+impl S3Protocol {
+    /// The S3 API of a server that does not accept connections yet.
+    pub fn new(server: &Arc<Server>) -> Arc<S3Protocol> {
+        if root_key::is_set(&server.settings) && server.host().users().default_is_open() {
+            tracing::warn!("the root key protects only the S3 port; set `requirepass` to protect the other ports");
+        }
+        Arc::new(S3Protocol { server: Arc::clone(server), buckets: Arc::default() })
+    }
+}
 
 impl Protocol for S3Protocol {
     fn serves(&self, port: Port) -> bool {
@@ -72,6 +96,10 @@ impl Protocol for S3Protocol {
     }
 
     fn serve(self: Arc<Self>, accepted: Accepted) -> BoxFuture<'static, ()> {
-        Box::pin(connection::serve(accepted))
+        Box::pin(connection::serve(accepted, Arc::clone(&self.buckets)))
+    }
+
+    fn on_leader(self: Arc<Self>) -> BoxFuture<'static, ()> {
+        Box::pin(async move { _ = self.buckets.ensure(&self.server).await })
     }
 }

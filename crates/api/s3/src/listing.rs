@@ -1,21 +1,26 @@
 //! ListObjects, ListObjectsV2 and ListObjectVersions. The version of every object is `null`.
 //!
-//! The continuation token is the last name of the page.
+//! The continuation token is the last name of the page. A name that XML would change is percent-encoded, after [`ENCODED`].
 
 use crate::access::RequiredAccess;
 use crate::api::{Api, ArgsBuilder};
 use crate::objects::{strong_etag, timestamp};
-use percent_encoding::{AsciiSet, utf8_percent_encode};
+use crate::region::ESCAPED_IN_PATHS;
+use crate::workarounds::{echoed, is_forbidden_in_xml};
+use percent_encoding::{percent_decode_str, utf8_percent_encode};
 use s3s::dto::{
     CommonPrefix, EncodingType, ListObjectVersionsInput, ListObjectVersionsOutput, ListObjectsInput, ListObjectsOutput,
     ListObjectsV2Input, ListObjectsV2Output, Object, ObjectStorageClass, ObjectVersion, ObjectVersionStorageClass,
     Owner,
 };
 use s3s::{S3Request, S3Response, S3Result, s3_error};
+use std::borrow::Cow;
 use wire::http::ESCAPED;
 
 /// Maximum entries of a page, as in S3.
 pub const PAGE_COUNT_MAX: i32 = 1000;
+/// Begins a continuation token that is percent-encoded.
+const ENCODED: &str = "%%";
 
 /// A page of names, or of uploads, as BLOB LIST and BLOB UPLOADS return it.
 pub struct Page {
@@ -39,14 +44,29 @@ impl Encoding {
     }
 
     pub fn name(self, name: &str) -> String {
-        const ESCAPED_IN_NAMES: &AsciiSet = &ESCAPED.remove(b'/');
-        if self.0 { utf8_percent_encode(name, ESCAPED_IN_NAMES).to_string() } else { name.to_owned() }
+        if self.0 { utf8_percent_encode(name, ESCAPED_IN_PATHS).to_string() } else { name.to_owned() }
     }
 
     pub fn prefixes(self, prefixes: &[String]) -> Option<Vec<CommonPrefix>> {
         let prefixes = prefixes.iter().map(|prefix| CommonPrefix { prefix: Some(self.name(prefix)) });
         Some(prefixes.collect()).filter(|prefixes: &Vec<_>| !prefixes.is_empty())
     }
+}
+
+/// The continuation token of a page that ends with this name.
+fn token_of(name: String) -> String {
+    // Parsers also normalize line ends, and some trim spaces.
+    let is_changed = name.contains(|letter: char| letter.is_whitespace() || is_forbidden_in_xml(letter));
+    if is_changed || name.starts_with(ENCODED) {
+        format!("{ENCODED}{}", utf8_percent_encode(&name, ESCAPED))
+    } else {
+        name
+    }
+}
+
+/// The name after which a continuation token continues.
+fn name_of(token: &str) -> Cow<'_, str> {
+    token.strip_prefix(ENCODED).map_or(token.into(), |encoded| percent_decode_str(encoded).decode_utf8_lossy())
 }
 
 /// Treats an empty delimiter, which restic sends, as absent.
@@ -140,7 +160,7 @@ pub async fn list_objects(api: &Api, request: S3Request<ListObjectsInput>) -> S3
         delimiter: delimiter.map(|delimiter| encoding.name(delimiter)),
         marker: Some(encoding.name(input.marker.as_deref().unwrap_or_default())),
         // Clients do not decode this one.
-        prefix: Some(input.prefix.unwrap_or_default()),
+        prefix: Some(echoed(input.prefix.as_deref().unwrap_or_default())),
         max_keys: Some(count),
         name: Some(input.bucket),
         encoding_type: input.encoding_type,
@@ -155,8 +175,8 @@ pub async fn list_objects_v2(
     let input = request.input;
     let (encoding, count) = (Encoding::of(input.encoding_type.as_ref())?, count_of(input.max_keys)?);
     let delimiter = delimiter(input.delimiter.as_deref());
-    let token = input.continuation_token.as_deref().filter(|token| !token.is_empty());
-    let after = token.or(input.start_after.as_deref());
+    let token = input.continuation_token.as_deref().filter(|token| !token.is_empty()).map(name_of);
+    let after = token.as_deref().or(input.start_after.as_deref());
     let page = api.objects(&input.bucket, input.prefix.as_deref(), delimiter, after, count).await?;
     let owner = if input.fetch_owner == Some(true) { Some(api.owner_of(&input.bucket).await?) } else { None };
     Ok(S3Response::new(ListObjectsV2Output {
@@ -164,8 +184,8 @@ pub async fn list_objects_v2(
         contents: Some(objects_of(&page, encoding, owner.as_ref())),
         common_prefixes: encoding.prefixes(&page.prefixes),
         is_truncated: Some(page.next.is_some()),
-        next_continuation_token: page.next,
-        continuation_token: input.continuation_token,
+        next_continuation_token: page.next.map(token_of),
+        continuation_token: input.continuation_token.as_deref().map(echoed),
         delimiter: delimiter.map(|delimiter| encoding.name(delimiter)),
         prefix: Some(encoding.name(input.prefix.as_deref().unwrap_or_default())),
         start_after: input.start_after.map(|after| encoding.name(&after)),

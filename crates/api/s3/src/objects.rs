@@ -13,8 +13,9 @@ use crate::checksums::StoredChecksum;
 use crate::properties::{self, Properties, checksum_of, part_checksum_of, properties};
 use crate::receive::{IncomingBody, Received, Stored, algorithm_of_trailer, expected_checksums};
 use crate::send;
+use crate::withheld::{Withheld, is_date};
 use hyper::HeaderMap;
-use hyper::header::{ETAG, HeaderValue, IF_RANGE, LAST_MODIFIED};
+use hyper::header::{ETAG, EXPIRES, HeaderValue, IF_RANGE, LAST_MODIFIED};
 use s3s::dto::{
     Checksum, ETag, ETagCondition, GetObjectAttributesInput, GetObjectAttributesOutput, GetObjectAttributesParts,
     GetObjectInput, GetObjectOutput, HeadObjectInput, HeadObjectOutput, Metadata, ObjectAttributes, ObjectPart,
@@ -125,10 +126,10 @@ impl Api {
 }
 
 pub async fn put(api: &Api, request: S3Request<PutObjectInput>) -> S3Result<S3Response<PutObjectOutput>> {
-    let S3Request { input, headers, trailing_headers, .. } = request;
+    let S3Request { input, headers, trailing_headers, extensions, .. } = request;
     let mut options = ArgsBuilder::default();
     put_conditions(&mut options, input.if_match.as_ref(), input.if_none_match.as_ref());
-    properties!(input).put(&mut options)?;
+    properties!(input, extensions).put(&mut options)?;
     let (bucket, key) = (&input.bucket, &input.key);
     // Check permissions and conditions first, so that a refused client need not send the body.
     let mut check = ArgsBuilder::blob("CHECK", bucket, key);
@@ -283,6 +284,13 @@ fn metadata_of(blob: &BlobInfo) -> Metadata {
     Properties::of(blob).metadata.unwrap_or_default()
 }
 
+/// The header `Expires` if its value is not a date, which the outputs of `s3s` cannot hold.
+fn literal_expires(blob: &BlobInfo, is_overridden: bool, withheld: Option<&Withheld>) -> HeaderMap {
+    let stored = || blob.property("expires").filter(|expires| !is_overridden && !is_date(expires));
+    let text = withheld.and_then(|withheld| withheld.response_expires.clone()).or_else(stored);
+    text.and_then(|text| HeaderValue::try_from(text).ok()).map(|value| (EXPIRES, value)).into_iter().collect()
+}
+
 fn ensure_may_override(overrides: bool, is_signed: bool) -> S3Result<()> {
     if overrides && !is_signed {
         return Err(s3_error!(InvalidRequest, "only signed requests may change the headers of an answer"));
@@ -305,8 +313,9 @@ pub async fn head(api: &Api, request: S3Request<HeadObjectInput>) -> S3Result<S3
     output.content_encoding = input.response_content_encoding.or(output.content_encoding);
     output.content_language = input.response_content_language.or(output.content_language);
     output.content_type = input.response_content_type.or(output.content_type);
+    let expires = literal_expires(&blob, input.response_expires.is_some(), request.extensions.get());
     output.expires = input.response_expires.or(output.expires);
-    let mut response = S3Response::new(output);
+    let mut response = S3Response::with_headers(output, expires);
     if is_part {
         response.status = Some(hyper::StatusCode::PARTIAL_CONTENT);
     }
@@ -336,7 +345,8 @@ pub async fn get(api: &Api, request: S3Request<GetObjectInput>) -> S3Result<S3Re
                 None => continue,
             },
         };
-        return Ok(S3Response::new(output));
+        let expires = literal_expires(&blob, input.response_expires.is_some(), request.extensions.get());
+        return Ok(S3Response::with_headers(output, expires));
     }
     Err(s3_error!(InternalError, "the bytes of the object are missing; see the server's log"))
 }

@@ -5,6 +5,7 @@
 
 use crate::api::ArgsBuilder;
 use crate::checksums::StoredChecksum;
+use crate::withheld::Withheld;
 use percent_encoding::utf8_percent_encode;
 use s3s::dto::{Metadata, Tag, Tagging, Timestamp, TimestampFormat};
 use s3s::{S3Result, s3_error};
@@ -28,9 +29,9 @@ pub struct Properties {
     pub acl: Option<String>,
 }
 
-/// Reads [`Properties`] from the input of any request that creates an object.
+/// Reads [`Properties`] from the input and the extensions of any request that creates an object.
 macro_rules! properties {
-    ($input:expr) => {{
+    ($input:expr, $extensions:expr) => {{
         let expires = $input.expires.as_ref().map($crate::properties::http_date);
         let storage_class = $input.storage_class.as_ref().map(|class| class.as_str().to_owned());
         $crate::properties::Properties {
@@ -48,6 +49,7 @@ macro_rules! properties {
             tagging: $input.tagging.clone(),
             acl: $input.acl.as_ref().map(|acl| acl.as_str().to_owned()),
         }
+        .with($extensions.get())
     }};
 }
 pub(super) use properties;
@@ -66,6 +68,18 @@ pub fn http_date(time: &Timestamp) -> String {
 }
 
 impl Properties {
+    /// Adds the headers that `s3s` has not parsed.
+    pub fn with(mut self, withheld: Option<&Withheld>) -> Properties {
+        let Some(withheld) = withheld else { return self };
+        self.content_type = withheld.header("content-type").or(self.content_type);
+        for (name, value) in &mut self.headers {
+            let text = withheld.header(name);
+            let text = if *name == "content-encoding" { encoding(text.as_deref()) } else { text };
+            *value = text.or(value.take());
+        }
+        self
+    }
+
     /// Adds them to a command that stores an object.
     ///
     /// # Errors

@@ -3,8 +3,10 @@
 //! Invariant: each name occurs once. `s3s` routes by a repeated parameter, but leaves it out of a version 2 signature.
 
 use hyper::Uri;
+use percent_encoding::utf8_percent_encode;
 use s3s::{S3Result, s3_error};
 use std::collections::BTreeMap;
+use wire::http::ESCAPED;
 
 /// Query parameters by name.
 #[derive(Clone, Default)]
@@ -48,6 +50,31 @@ impl Query {
 
     pub fn has(&self, name: &str) -> bool {
         self.0.contains_key(name)
+    }
+
+    pub fn set(&mut self, name: &str, value: &str) {
+        self.0.insert(name.to_owned(), value.to_owned());
+    }
+
+    pub fn remove(&mut self, name: &str) {
+        self.0.remove(name);
+    }
+
+    /// The query string as a version 4 signature covers it: encoded, and sorted by name.
+    pub fn canonical(&self) -> String {
+        let encoded = |text| utf8_percent_encode(text, ESCAPED).to_string();
+        let mut pairs: Vec<[String; 2]> = self.pairs().map(|(name, value)| [encoded(name), encoded(value)]).collect();
+        pairs.sort_unstable();
+        pairs.iter().map(|pair| pair.join("=")).collect::<Vec<_>>().join("&")
+    }
+
+    /// The path of `uri` with these parameters.
+    ///
+    /// # Errors
+    /// The result is too long.
+    pub fn uri(&self, uri: &Uri) -> S3Result<Uri> {
+        let separator = if self.0.is_empty() { "" } else { "?" };
+        Uri::try_from([uri.path(), separator, &self.canonical()].concat()).map_err(|_| s3_error!(InvalidURI))
     }
 
     /// Names and values.

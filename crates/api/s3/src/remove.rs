@@ -4,6 +4,7 @@ use crate::access::RequiredAccess;
 use crate::api::{Api, ArgsBuilder};
 use crate::objects::{ensure_version, etag_matches, put_conditions, timestamp};
 use crate::properties::http_date;
+use crate::workarounds::echoed;
 use s3s::dto::{
     DeleteObjectInput, DeleteObjectOutput, DeleteObjectsInput, DeleteObjectsOutput, DeletedObject, ETagCondition,
     Error, Timestamp,
@@ -73,7 +74,11 @@ pub async fn delete_objects(
     api: &Api,
     request: S3Request<DeleteObjectsInput>,
 ) -> S3Result<S3Response<DeleteObjectsOutput>> {
-    let DeleteObjectsInput { bucket, delete, .. } = request.input;
+    api.pipelined(delete_each(api, request.input)).await
+}
+
+async fn delete_each(api: &Api, input: DeleteObjectsInput) -> S3Result<S3Response<DeleteObjectsOutput>> {
+    let DeleteObjectsInput { bucket, delete, .. } = input;
     if REMOVED_MAX < delete.objects.len() {
         return Err(s3_error!(MalformedXML, "a request removes at most {REMOVED_MAX} objects"));
     }
@@ -92,7 +97,7 @@ pub async fn delete_objects(
         match remove(api, &bucket, &object.key, &conditions).await {
             Ok(()) => {
                 deleted.push(DeletedObject {
-                    key: Some(object.key),
+                    key: Some(echoed(&object.key)),
                     version_id: object.version_id,
                     ..Default::default()
                 });
@@ -100,7 +105,7 @@ pub async fn delete_objects(
             Err(error) if *error.code() == S3ErrorCode::NoSuchBucket => return Err(error),
             Err(error) => errors.push(Error {
                 code: Some(error.code().as_str().to_owned()),
-                key: Some(object.key),
+                key: Some(echoed(&object.key)),
                 message: error.message().map(str::to_owned),
                 version_id: object.version_id,
             }),

@@ -126,7 +126,7 @@ pub fn prepare(parts: &mut Parts, query: &Query, signing: Signing) -> S3Result<(
 }
 
 /// The list in `AWS4-HMAC-SHA256 Credential=…/aws4_request, SignedHeaders=host;x-amz-date, Signature=…`.
-fn signed_headers(authorization: &str) -> Option<&str> {
+pub fn signed_headers(authorization: &str) -> Option<&str> {
     // The credential has four slashes, and may contain any other text.
     let rest = authorization.split_once("Credential=")?.1.splitn(5, '/').nth(4)?;
     rest.split_once("SignedHeaders=")?.1.split(',').next()

@@ -2,7 +2,7 @@
 
 use crate::api::Api;
 use crate::query::Query;
-use crate::{buckets, copy, cors, forms, listing, objects, remove, uploads, xml_body};
+use crate::{buckets, copy, cors, forms, listing, objects, remove, uploads, withheld, xml_body};
 use s3s::dto::{
     AbortMultipartUploadInput, AbortMultipartUploadOutput, CompleteMultipartUploadInput, CompleteMultipartUploadOutput,
     CopyObjectInput, CopyObjectOutput, CreateBucketInput, CreateBucketOutput, CreateMultipartUploadInput,
@@ -30,7 +30,8 @@ macro_rules! table {
     ($($name:ident: $input:ident -> $output:ident = $handler:path;)*) => {
         #[async_trait::async_trait]
         impl S3 for Table {
-            $(async fn $name(&self, request: S3Request<$input>) -> S3Result<S3Response<$output>> {
+            $(async fn $name(&self, mut request: S3Request<$input>) -> S3Result<S3Response<$output>> {
+                withheld::restore(&mut request);
                 let result = async {
                     xml_body::check(&request, &Query::of(&request.uri)?)?;
                     $handler(&self.0, request).await

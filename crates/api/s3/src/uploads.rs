@@ -15,6 +15,7 @@ use crate::listing::{Encoding, count_of, delimiter, owner_named, text};
 use crate::objects::{checksum_type, put_conditions, set_checksum, strong_etag, timestamp};
 use crate::properties::{checksum_of, properties};
 use crate::receive::{IncomingBody, Stored, algorithm_of_trailer, expected_checksums, requested_algorithm};
+use crate::workarounds::echoed;
 use s3s::dto::{
     AbortMultipartUploadInput, AbortMultipartUploadOutput, ChecksumAlgorithm, ChecksumType,
     CompleteMultipartUploadInput, CompleteMultipartUploadOutput, CompletedPart, CreateMultipartUploadInput,
@@ -40,7 +41,7 @@ pub async fn create(
 ) -> S3Result<S3Response<CreateMultipartUploadOutput>> {
     let input = request.input;
     let mut args = ArgsBuilder::blob("BEGIN", &input.bucket, &input.key);
-    properties!(input).put(&mut args)?;
+    properties!(input, request.extensions).put(&mut args)?;
     let algorithm = requested_algorithm(&request.headers);
     let kind = input.checksum_type.as_ref().map(ChecksumType::as_str);
     if kind.is_some() && algorithm.is_none() {
@@ -61,7 +62,7 @@ pub async fn create(
     let id = api.run(RequiredAccess::Write(&input.bucket), &args.slices()).await?;
     Ok(S3Response::new(CreateMultipartUploadOutput {
         bucket: Some(input.bucket),
-        key: Some(input.key),
+        key: Some(echoed(&input.key)),
         upload_id: Some(text(&id)),
         checksum_algorithm: algorithm.map(|algorithm| ChecksumAlgorithm::from_static(algorithm.name())),
         checksum_type: algorithm.map(|_| ChecksumType::from_static(kind)),
@@ -200,8 +201,9 @@ fn last_of_each(parts: &[CompletedPart]) -> impl Iterator<Item = &CompletedPart>
 
 /// The parts that the client names, in its order.
 fn chosen<'p>(parts: &'p [ListedPart], wanted: &[CompletedPart]) -> S3Result<Vec<&'p ListedPart>> {
-    if wanted.is_empty() {
-        return Err(s3_error!(MalformedXML, "an object has at least one part"));
+    // Docker's registry stores an empty blob as an upload without parts.
+    if wanted.is_empty() && !parts.is_empty() {
+        return Err(s3_error!(MalformedXML, "the request lists none of the uploaded parts"));
     }
     let number_of = |part: &CompletedPart| part.part_number.unwrap_or_default();
     if !wanted.is_sorted_by_key(number_of) {
@@ -221,7 +223,7 @@ fn chosen<'p>(parts: &'p [ListedPart], wanted: &[CompletedPart]) -> S3Result<Vec
         }
         chosen.push(found);
     }
-    if chosen[..chosen.len() - 1].iter().any(|part| part.bytes < PART_BYTES_MIN) {
+    if chosen.iter().rev().skip(1).any(|part| part.bytes < PART_BYTES_MIN) {
         return Err(s3_error!(EntityTooSmall, "only the last part may have less than 5 MiB"));
     }
     Ok(chosen)
@@ -245,23 +247,22 @@ fn object_checksum(
     if upload.sum.zip(stated_composite).is_some_and(|((_, is_composite), stated)| is_composite != stated) {
         return Err(s3_error!(InvalidRequest, "the upload was created with another checksum type"));
     }
-    // If the upload was created without an algorithm, its parts may still have the stated one.
-    let implied = stated.map(|(algorithm, value)| (algorithm, stated_composite.unwrap_or(value.contains('-'))));
-    let kind = upload.sum.or(implied).filter(|(algorithm, is_composite)| *is_composite || algorithm.is_combinable());
-    let sums = parts.iter().map(|part| (part.sum.as_ref(), part.bytes));
-    let sum = kind.and_then(|(algorithm, is_composite)| combine(algorithm, is_composite, sums));
-    let Some((algorithm, value)) = stated else { return Ok(sum) };
-    match sum.filter(|sum| sum.algorithm == algorithm) {
-        // Clients state a composite checksum with or without the number of parts.
-        Some(sum) if sum.value == value || sum.value.split('-').next() == Some(value) => Ok(Some(sum)),
-        Some(_) => Err(s3_error!(BadDigest, "the object has another checksum")),
-        None => Err(s3_error!(InvalidRequest, "this checksum cannot be computed from those of the parts")),
+    let compute = |(algorithm, is_composite): (Algorithm, bool)| {
+        let sums = parts.iter().map(|part| (part.sum.as_ref(), part.bytes));
+        (is_composite || algorithm.is_combinable()).then(|| combine(algorithm, is_composite, sums)).flatten()
+    };
+    let Some((algorithm, value)) = stated else { return Ok(upload.sum.and_then(compute)) };
+    // If the upload was created without an algorithm, its parts may still have the stated one, of either type.
+    let kinds = [(algorithm, false), (algorithm, true)].into_iter().filter(|kind| {
+        upload.sum.is_none_or(|created| created == *kind) && stated_composite.is_none_or(|stated| stated == kind.1)
+    });
+    let sums: Vec<StoredChecksum> = kinds.filter_map(compute).collect();
+    if sums.is_empty() {
+        return Err(s3_error!(InvalidRequest, "this checksum cannot be computed from those of the parts"));
     }
-}
-
-/// The path of an object, relative to the host that the request addresses.
-fn location(api: &Api, bucket: &str, key: &str) -> String {
-    if api.address.lock().is_virtual { format!("/{key}") } else { format!("/{bucket}/{key}") }
+    // Clients state a composite checksum with or without the number of parts.
+    let found = sums.into_iter().find(|sum| sum.value == value || sum.value.split('-').next() == Some(value));
+    found.map(Some).ok_or_else(|| s3_error!(BadDigest, "the object has another checksum"))
 }
 
 pub async fn complete(
@@ -270,14 +271,16 @@ pub async fn complete(
 ) -> S3Result<S3Response<CompleteMultipartUploadOutput>> {
     let input = request.input;
     let (bucket, key) = (&input.bucket, &input.key);
+    let location = api.object_url(&request.headers, bucket, key);
     let mut args = ArgsBuilder::blob("COMMIT", bucket, key);
     api.authorize(RequiredAccess::Write(bucket), &args.add(&input.upload_id).slices()).await?;
     let upload = match api.parts(bucket, key, &input.upload_id, None).await {
         Ok(upload) => upload,
-        Err(error) => return completed_before(api, &input).await.ok_or(error),
+        Err(error) => return completed_before(api, &input, location).await.ok_or(error),
     };
-    let wanted = input.multipart_upload.as_ref().and_then(|upload| upload.parts.as_deref()).unwrap_or_default();
-    let parts = chosen(&upload.parts, wanted)?;
+    let wanted =
+        input.multipart_upload.as_ref().ok_or_else(|| s3_error!(MalformedXML, "the request lists no parts"))?;
+    let parts = chosen(&upload.parts, wanted.parts.as_deref().unwrap_or_default())?;
     let etag = multipart_etag(parts.iter().map(|part| &*part.etag));
     let etag = etag.ok_or_else(|| s3_error!(InvalidPart, "a part was uploaded over another API"))?;
     let bytes: u64 = parts.iter().map(|part| part.bytes).sum();
@@ -300,13 +303,13 @@ pub async fn complete(
         stored => _ = stored?,
     }
     let mut output = CompleteMultipartUploadOutput {
-        location: Some(location(api, bucket, key)),
+        location: Some(location),
         e_tag: Some(strong_etag(&etag)),
         checksum_type: sum.as_ref().map(checksum_type),
         ..CompleteMultipartUploadOutput::default()
     };
     set_checksum!(output, &sum);
-    (output.bucket, output.key) = (Some(input.bucket), Some(input.key));
+    (output.bucket, output.key) = (Some(input.bucket), Some(echoed(&input.key)));
     Ok(S3Response::new(output))
 }
 
@@ -315,6 +318,7 @@ pub async fn complete(
 async fn completed_before(
     api: &Api,
     input: &CompleteMultipartUploadInput,
+    location: String,
 ) -> Option<S3Response<CompleteMultipartUploadOutput>> {
     let parts = input.multipart_upload.as_ref()?.parts.as_ref()?;
     let etags: Option<Vec<&str>> = last_of_each(parts).map(|part| part.e_tag.as_ref().map(ETag::value)).collect();
@@ -326,8 +330,8 @@ async fn completed_before(
     let sum = checksum_of(&found);
     let mut output = CompleteMultipartUploadOutput {
         bucket: Some(input.bucket.clone()),
-        key: Some(input.key.clone()),
-        location: Some(location(api, &input.bucket, &input.key)),
+        key: Some(echoed(&input.key)),
+        location: Some(location),
         e_tag: Some(strong_etag(&etag)),
         checksum_type: sum.as_ref().map(checksum_type),
         ..CompleteMultipartUploadOutput::default()
@@ -378,7 +382,7 @@ pub async fn list_parts(api: &Api, request: S3Request<ListPartsInput>) -> S3Resu
         storage_class: Some(upload.storage_class.map_or(StorageClass::from_static("STANDARD"), StorageClass::from)),
         checksum_algorithm: upload.sum.map(|(algorithm, _)| ChecksumAlgorithm::from_static(algorithm.name())),
         bucket: Some(input.bucket),
-        key: Some(input.key),
+        key: Some(echoed(&input.key)),
         upload_id: Some(input.upload_id),
         ..ListPartsOutput::default()
     }))
@@ -426,7 +430,7 @@ pub async fn list(
         next_upload_id_marker: last.filter(|_| page.next.is_some()),
         next_key_marker: page.next.map(|next| encoding.name(&next)),
         delimiter: delimiter.map(|delimiter| encoding.name(delimiter)),
-        key_marker: input.key_marker,
+        key_marker: input.key_marker.map(|marker| encoding.name(&marker)),
         upload_id_marker: input.upload_id_marker,
         prefix: input.prefix.map(|prefix| encoding.name(&prefix)),
         max_uploads: Some(count),

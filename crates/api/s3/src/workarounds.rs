@@ -2,11 +2,14 @@
 //!
 //! - A signed request may have its time in `Date` instead of `X-Amz-Date`.
 //! - GetObjectAttributes writes the ETag without quotes, unlike all other responses.
-//! - Every client error has a message.
+//! - Every client error has a message, and that for a wrong region names the right one.
+//! - The location of a form's object is a URL.
+//! - A name that a response only repeats has no characters that XML forbids.
 
-use hyper::Response;
+use crate::buckets::REGION;
 use hyper::header::{AUTHORIZATION, CONTENT_LENGTH, DATE, HeaderValue};
 use hyper::http::request::Parts;
+use hyper::{Response, StatusCode};
 use s3s::Body;
 use s3s::dto::{Timestamp, TimestampFormat};
 
@@ -50,6 +53,35 @@ pub fn attributes(response: &mut Response<Body>) {
         let xml = String::from_utf8_lossy(&xml).replace("<ETag>\"", "<ETag>").replace("\"</ETag>", "</ETag>");
         *response.body_mut() = Body::from(xml);
     }
+}
+
+/// Replaces the path in the response to a form, which `s3s` does not encode, by a URL.
+pub fn form_location(response: &mut Response<Body>, url: &str) {
+    let Some(xml) = response.body().bytes().filter(|_| response.status() == StatusCode::CREATED) else { return };
+    let xml = String::from_utf8_lossy(&xml);
+    if let (Some((before, _)), Some((_, after))) = (xml.split_once("<Location>"), xml.split_once("</Location>")) {
+        let url = quick_xml::escape::escape(url);
+        *response.body_mut() = Body::from(format!("{before}<Location>{url}</Location>{after}"));
+    }
+}
+
+/// Adds the region to the error for a wrong one. Clients repeat the request with it.
+pub fn region(response: &mut Response<Body>) {
+    const CODE: &str = "<Code>AuthorizationHeaderMalformed</Code>";
+    let Some(xml) = response.body().bytes() else { return };
+    if let Some((before, after)) = String::from_utf8_lossy(&xml).split_once(CODE) {
+        *response.body_mut() = Body::from(format!("{before}{CODE}<Region>{REGION}</Region>{after}"));
+    }
+}
+
+/// Whether XML 1.0 cannot contain a character, even escaped.
+pub fn is_forbidden_in_xml(letter: char) -> bool {
+    matches!(letter, '\0'..='\x08' | '\x0b' | '\x0c' | '\x0e'..='\x1f' | '\u{fffe}' | '\u{ffff}')
+}
+
+/// A name from the request, for its response. Forbidden characters would keep the client from parsing the response.
+pub fn echoed(name: &str) -> String {
+    name.replace(is_forbidden_in_xml, "\u{fffd}")
 }
 
 /// Adds a message to an error that has none.

@@ -6,7 +6,7 @@ use crate::cluster::ForwardedStream;
 use std::io;
 use std::pin::Pin;
 use std::task::{Context, Poll};
-use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::io::{AsyncBufRead, AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::{TcpStream, UnixStream};
 use tokio_rustls::TlsStream;
 
@@ -40,6 +40,17 @@ impl Stream {
         match self {
             Stream::Forwarded(stream) => Some(stream),
             Stream::Plain(_) | Stream::Tls(_) | Stream::Unix(_) => None,
+        }
+    }
+
+    /// Copies the bytes that the next read returns, without consuming them. Only a TCP client's stream has any.
+    pub(crate) fn poll_peek(&mut self, ctx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+        match self {
+            Stream::Plain(stream) => stream.poll_peek(ctx, buffer).map_ok(drop),
+            Stream::Tls(stream) => Pin::new(&mut **stream)
+                .poll_fill_buf(ctx)
+                .map_ok(|bytes| buffer.put_slice(&bytes[..bytes.len().min(buffer.remaining())])),
+            Stream::Unix(_) | Stream::Forwarded(_) => Poll::Ready(Ok(())),
         }
     }
 

@@ -1,0 +1,39 @@
+//! The settings that prepare the S3 API at startup. Its ports are among the other ports.
+
+use super::SECURITY;
+use crate::Effect::Secret;
+use crate::Group::{Network, Storage};
+use crate::Reload::Shared;
+use crate::kind::Kind;
+use crate::{Setting, s3, special};
+
+pub(super) const SETTINGS: &[Setting] = &[
+    Setting {
+        name: "s3-root-user",
+        kind: Kind::Words(s3::root_user),
+        summary: "ID of an S3 access key with all permissions, as `MINIO_ROOT_USER`. Unsigned S3 requests can then access only what is public",
+        ..SECURITY
+    },
+    Setting {
+        name: "s3-root-password",
+        kind: Kind::Words(s3::root_password),
+        effect: Secret,
+        summary: "Secret of `s3-root-user`, as `MINIO_ROOT_PASSWORD`; at least 8 characters",
+        ..SECURITY
+    },
+    Setting {
+        name: "s3-buckets",
+        kind: Kind::Words(s3::buckets),
+        group: Storage,
+        summary: "Buckets to create at startup if they do not exist. `name:download`, `name:upload` and `name:public` also allow anonymous access, as `mc anonymous set` does",
+        ..SECURITY
+    },
+    Setting {
+        name: "s3-cors-origins",
+        kind: Kind::Words(special::origins),
+        reload: Shared,
+        group: Network,
+        summary: "Origins whose pages may send S3 requests to buckets without CORS rules, such as `https://*.example.com`; `*` allows all. This grants no permissions",
+        ..SECURITY
+    },
+];
