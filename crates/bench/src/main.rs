@@ -6,6 +6,7 @@
 //! - `compare`, `memory`, `elements`, `restart`, `spill`, `pauses`, `http`: one measurement each, of a server
 //! - `cluster`: three nodes beside three members of etcd
 //! - `blobs`: a large file, beside nginx
+//! - `s3`: requests of the S3 API, compared with MinIO
 //! - `queues`: jobs, beside RabbitMQ and beanstalkd
 //! - `engine`: the engine without a server, in this process
 //! - `stats`, `report`, `svg`: from samples to pages
@@ -34,6 +35,7 @@ mod queues;
 mod report;
 mod resp;
 mod restart;
+mod s3;
 mod server;
 mod setup;
 mod spill;
@@ -142,6 +144,13 @@ enum Task {
         #[command(flatten)]
         flags: blobs::Flags,
     },
+    /// PUT, GET and LIST through the S3 API, compared with MinIO
+    S3 {
+        #[command(flatten)]
+        setup: Setup,
+        #[command(flatten)]
+        flags: s3::Flags,
+    },
     /// Jobs that are added, taken and acknowledged, beside RabbitMQ and beanstalkd, each synced to disk
     Queues {
         #[command(flatten)]
@@ -183,6 +192,7 @@ fn run(task: Task) -> Result<(), Error> {
         Task::Http { setup, flags } => http::run(&setup, &flags),
         Task::Cluster { setup, flags } => cluster::run(&setup, &flags),
         Task::Blobs { setup, flags } => blobs::run(&setup, &flags),
+        Task::S3 { setup, flags } => s3::run(&setup, &flags),
         Task::Queues { setup, flags } => queues::run(&setup, &flags),
         Task::Floor { port, value_bytes } => floor::serve(port, value_bytes),
     }
@@ -198,6 +208,7 @@ fn run_all(setup: &Setup) -> Result<(), Error> {
     engine::run(setup, &defaults())?;
     http::run(setup, &defaults())?;
     blobs::run(setup, &defaults())?;
+    s3::run(setup, &defaults())?;
     cluster::run(setup, &defaults())?;
     queues::run(setup, &defaults())
 }
@@ -223,6 +234,6 @@ mod tests {
         let _: (compare::Flags, memory::Flags) = (defaults(), defaults());
         let _: (restart::Flags, pauses::Flags, spill::Flags) = (defaults(), defaults(), defaults());
         let _: (engine::Flags, elements::Flags, http::Flags) = (defaults(), defaults(), defaults());
-        let _: (cluster::Flags, queues::Flags) = (defaults(), defaults());
+        let _: (cluster::Flags, queues::Flags, s3::Flags) = (defaults(), defaults(), defaults());
     }
 }

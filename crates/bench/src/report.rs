@@ -149,6 +149,7 @@ pub fn series_of(contestant: Contestant) -> Series {
         Contestant::Floor => "#a9b4bd",
         Contestant::Nginx => "#e0a030",
         Contestant::Etcd => "#4a6fa5",
+        Contestant::Minio => "#8d5a97",
     };
     Series { name: contestant.name().into(), colour }
 }
@@ -178,12 +179,13 @@ fn machine(setup: &Setup, (rival, rival_command): (&str, &str)) -> String {
 
 /// The flags that affect the measurement, without those for paths of programs and files.
 fn measuring_args() -> String {
-    const PLACES: [&str; 9] = [
+    const PLACES: [&str; 10] = [
         "--larder-command",
         "--redis-command",
         "--nginx-command",
         "--wrk-command",
         "--etcd-command",
+        "--minio-command",
         "--rabbitmq-command",
         "--beanstalkd-command",
         "--out-dir",
@@ -223,7 +225,7 @@ fn version(program: &str) -> String {
 }
 
 /// `YYYY-MM-DD` in UTC. Days to civil date as in Howard Hinnant, "chrono-Compatible Low-Level Date Algorithms".
-fn date(unix_s: u64) -> String {
+pub fn date(unix_s: u64) -> String {
     let days = unix_s / 86_400 + 719_468;
     let (era, day_of_era) = (days / 146_097, days % 146_097);
     let year_of_era = (day_of_era - day_of_era / 1460 + day_of_era / 36_524 - day_of_era / 146_096) / 365;

@@ -22,6 +22,10 @@ use crate::setup::Setup;
 const READY_WAIT_MAX: Duration = Duration::from_mins(10);
 /// Pause between two looks at a server that is not ready.
 const READY_WAIT_STEP: Duration = Duration::from_millis(2);
+/// The ID of the root key of an S3 server.
+pub const S3_KEY_ID: &str = "bench";
+/// Its secret.
+pub const S3_SECRET: &str = "bench-secret";
 
 /// The servers that are measured.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -36,6 +40,8 @@ pub enum Contestant {
     Nginx,
     /// `etcd`, one member of a cluster.
     Etcd,
+    /// `minio server`, with one drive.
+    Minio,
 }
 
 impl Contestant {
@@ -47,12 +53,13 @@ impl Contestant {
             Self::Floor => "echo floor",
             Self::Nginx => "nginx",
             Self::Etcd => "etcd",
+            Self::Minio => "minio",
         }
     }
 
     /// Whether it stores data.
     pub fn stores(self) -> bool {
-        matches!(self, Self::Redis | Self::Larder | Self::Etcd)
+        matches!(self, Self::Redis | Self::Larder | Self::Etcd | Self::Minio)
     }
 }
 
@@ -146,9 +153,17 @@ impl Launch {
             }
             Contestant::Nginx => (setup.nginx_command.clone(), nginx_args(dir, port)?),
             Contestant::Etcd => (setup.etcd_command.clone(), etcd_args(data_dir, port)),
+            Contestant::Minio => {
+                let args = vec!["server".into(), data_dir, "--address".into(), format!("127.0.0.1:{port}")];
+                (setup.minio_command.clone(), args)
+            }
         };
         let mut command = Command::new(program);
         command.args(args).args(&self.flags);
+        if self.contestant == Contestant::Minio {
+            command.envs([("MINIO_ROOT_USER", S3_KEY_ID), ("MINIO_ROOT_PASSWORD", S3_SECRET)]);
+            command.envs([("MINIO_BROWSER", "off"), ("MINIO_UPDATE", "off")]);
+        }
         Ok(command)
     }
 
@@ -278,7 +293,7 @@ impl Server {
     }
 
     /// Waits until PING is answered with PONG and DBSIZE is `keys`. The floor has no DBSIZE, nginx only has to accept a
-    /// connection, and etcd must be healthy, which means that its cluster has a leader.
+    /// connection, and etcd and MinIO must pass their health checks.
     pub fn wait_ready(&mut self, keys: u64) -> Result<(), Error> {
         let start = Instant::now();
         while start.elapsed() < READY_WAIT_MAX {
@@ -299,6 +314,10 @@ impl Server {
         }
         if self.contestant == Contestant::Etcd {
             return client::http_get(self.port, "/health").is_ok_and(|text| text.contains("\"health\":\"true\""));
+        }
+        if self.contestant == Contestant::Minio {
+            return client::http_get(self.port, "/minio/health/cluster")
+                .is_ok_and(|text| text.starts_with("HTTP/1.1 200"));
         }
         let Ok(mut client) = Client::connect(self.port) else { return false };
         let ponged = client.call("PING").is_ok_and(|reply| reply == Reply::Simple("PONG".into()));

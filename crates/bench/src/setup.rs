@@ -41,6 +41,9 @@ pub struct Setup {
     /// The etcd program, for `cluster`
     #[arg(long, default_value = "etcd", value_name = "PROGRAM")]
     pub etcd_command: String,
+    /// The MinIO server program, for `s3`
+    #[arg(long, default_value = "minio", value_name = "PROGRAM")]
+    pub minio_command: String,
     /// The RabbitMQ server without its wrapper, for `queues`
     #[arg(long, default_value = "/usr/lib/rabbitmq/bin/rabbitmq-server", value_name = "PROGRAM")]
     pub rabbitmq_command: String,
