@@ -20,6 +20,10 @@ def test_no_acknowledged_job_is_lost_when_leaders_are_killed():
     assert "5 rounds" in run_module("tests.crash.queue_rounds", "--cluster", "--rounds", 5, "--seed", 1)
 
 
+def test_every_object_has_exactly_one_event_when_leaders_are_killed():
+    assert "2 rounds" in run_module("tests.crash.event_rounds", "--cluster", "--rounds", 2)
+
+
 def test_the_cluster_recovers_from_each_fault_of_an_operator():
     assert "6 rounds" in run_module("tests.crash.operator_rounds", "--rounds", 6)
 

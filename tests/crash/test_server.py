@@ -17,3 +17,7 @@ def test_planted_losses_are_reported():
 
 def test_no_acknowledged_job_is_lost():
     assert "10 rounds" in run_module("tests.crash.queue_rounds", "--rounds", 10, "--seed", 1)
+
+
+def test_every_object_has_exactly_one_event():
+    assert "5 rounds" in run_module("tests.crash.event_rounds", "--rounds", 5)

@@ -41,6 +41,8 @@ ADDJOB queue {SECRET} 0 RESULT 9000; $done = GETJOB FROM queue; ACKJOB $done RES
 ADDJOB queue {SECRET} 0; $leased = GETJOB FROM queue; $job = ADDJOB queue {SECRET} 0 KEY unique
 QREPEAT queue yearly {SECRET} CRON 0_0_29_2_*
 BLOB CREATE files; BLOB PUT files a {SECRET}; $upload = BLOB BEGIN files b; BLOB CREATE empty
+BLOB SETCONFIG files POLICY {{"Id":"{SECRET}","Statement":[]}}
+BLOB SETCONFIG files LIFECYCLE {{"Rules":[{{"Prefix":"{SECRET}","Status":"Enabled","Expiration":{{"Days":9}}}}]}}
 SET {CANARY}:key {SECRET}; HSET {CANARY}:hash f {SECRET}; ADDJOB {CANARY}:queue {SECRET} 0
 BLOB CREATE {CANARY}; BLOB PUT files {CANARY} {SECRET}; BLOB BEGIN files {CANARY}
 """
@@ -142,6 +144,7 @@ class World:
         queries.append(("AMQP", "TOPOLOGY", "amqp:topology"))
         for bucket in buckets:
             queries += [("BLOB", "SETTINGS", bucket), ("BLOB", "LIST", bucket, ""), ("BLOB", "UPLOADS", bucket, "")]
+            queries += [("BLOB", "GETCONFIG", bucket, kind) for kind in ("POLICY", "LIFECYCLE", "NOTIFICATION")]
         queries += [("BLOB", "HEAD", "files", "a"), ("BLOB", "PARTS", "files", "b", self.values["upload"])]
         return dict(zip(queries, self.admin.pipeline(queries), strict=True))
 

@@ -82,6 +82,7 @@ TABLE = {
         HUSTMQ|STAT queue; HUSTMQ|SUB topic 1; HUSTMQ|WAIT queue -1 1
         BLOB|FILES files ''; BLOB|GET files a; BLOB|HEAD files a; BLOB|LIST files ''; BLOB|OPEN files a
         BLOB|PARTS files b $upload; BLOB|SETTINGS files; BLOB|STAT files; BLOB|UPLOADS files ''
+        BLOB|GETCONFIG files POLICY
         HUSTDB|ELEMENTS hash H 0 9 0 1024 VALUES; HUSTDB|GET str; HUSTDB|HGET hash f; HUSTDB|SGET set m
         HUSTDB|STAT hash; HUSTDB|ZGET zset m
     """,
@@ -127,6 +128,7 @@ TABLE = {
         HUSTMQ|SET queue MAX 9; HUSTMQ|ACK queue $token
         BLOB|ABORT files b $upload; BLOB|BEGIN files c; BLOB|COMMIT files b $upload; BLOB|CREATE new; BLOB|DEL files a
         BLOB|DROP empty; BLOB|FIELD files a x x; BLOB|PUT files a x; BLOB|SET files x x
+        BLOB|DELCONFIG files POLICY; BLOB|SETCONFIG files POLICY '{"Statement":[]}'
         HUSTDB|DEL str 0; HUSTDB|HDEL hash f 0; HUSTDB|HINCRBY hash n 1 0 0; HUSTDB|HSET hash f x 0 0
         HUSTDB|LOGGED others r 1 DEL str 0; HUSTDB|LOGGED log r 1 DEL other 0; HUSTDB|PUT str x 0 0
         HUSTDB|SADD set x 0 0; HUSTDB|SREM set m 0; HUSTDB|ZADD zset 9 m 0 0 0; HUSTDB|ZREM zset m 0
@@ -140,6 +142,7 @@ TABLE = {
         PUBLISH news x; SPUBLISH news x; SUBSCRIBE other news; SSUBSCRIBE news; PSUBSCRIBE *
         EVAL_RO "return redis.call('get', 'str')" 0; EVALSHA $sha 0; EVALSHA_RO $sha 0; FCALL get 0; FCALL_RO get 0
         QREPEAT queue; AMQP|RECOVER queue; HUSTDB|SENT log r 1; BLOB|CHECK files a; !BLOB|PART files b $upload 1 x
+        BLOB|EXPIRE files ''
         AMQP|DECLARE amqp:topology queue; AMQP|UNDECLARE amqp:topology queue
         ACCESSKEY|GET KEY; ACCESSKEY|LIST; ACCESSKEY|PURGE
         ACL|DRYRUN reader get str; ACL|GETUSER admin; ACL|LIST; ACL|LOAD; ACL|LOG; ACL|SAVE; ACL|USERS

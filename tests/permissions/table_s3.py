@@ -35,20 +35,29 @@ TAGS = {"Tagging": {"TagSet": [{"Key": "tag", "Value": SECRET}]}}
 NEW_TAGS = {"Tagging": {"TagSet": [{"Key": "tag", "Value": "x"}]}}
 CORS = {"CORSConfiguration": {"CORSRules": [{"AllowedOrigins": ["https://a.example"], "AllowedMethods": ["GET"]}]}}
 NEW_CORS = {"CORSConfiguration": {"CORSRules": [{"AllowedOrigins": ["*"], "AllowedMethods": ["PUT"]}]}}
+NEW_LIFECYCLE = {"LifecycleConfiguration": {"Rules": [{"Status": "Enabled", "Expiration": {"Days": 5}}]}}
+EVENTS = {"QueueConfigurations": [{"QueueArn": "arn:larder:sqs::0:otherq", "Events": ["s3:ObjectCreated:*"]}]}
+FOREIGN_EVENTS = {"QueueConfigurations": [{"QueueArn": "arn:larder:sqs::0:queue", "Events": ["s3:ObjectCreated:*"]}]}
 
 TABLE = [
     # Without a login, the list is empty.
     (PUBLIC, "list_buckets", {}),
     (READ, "head_bucket get_bucket_acl get_bucket_cors get_bucket_location get_bucket_tagging", BUCKET),
     (READ, "get_bucket_versioning list_objects list_objects_v2 list_object_versions list_multipart_uploads", BUCKET),
+    (READ, "get_bucket_lifecycle_configuration get_bucket_notification_configuration", BUCKET),
+    (READ, "get_bucket_policy get_bucket_policy_status", BUCKET),
     (READ, "get_object head_object get_object_acl get_object_tagging", OBJECT),
     (READ, "get_object_attributes", OBJECT | {"ObjectAttributes": ["ETag"]}),
     (READ, "list_parts", UPLOAD),
     (WRITE, "create_bucket", {"Bucket": "new"}),
     (WRITE, "delete_bucket", {"Bucket": "empty"}),
-    (WRITE, "delete_bucket_cors delete_bucket_tagging", BUCKET),
+    (WRITE, "delete_bucket_cors delete_bucket_lifecycle delete_bucket_policy delete_bucket_tagging", BUCKET),
     (WRITE, "put_bucket_acl", BUCKET | {"ACL": "public-read"}),
     (WRITE, "put_bucket_cors", BUCKET | NEW_CORS),
+    (WRITE, "put_bucket_lifecycle_configuration", BUCKET | NEW_LIFECYCLE),
+    (WRITE, "put_bucket_notification_configuration", BUCKET | {"NotificationConfiguration": EVENTS}),
+    (WRITE, "put_bucket_notification_configuration", {"Bucket": "others", "NotificationConfiguration": FOREIGN_EVENTS}),
+    (WRITE, "put_bucket_policy", BUCKET | {"Policy": '{"Statement": []}'}),
     (WRITE, "put_bucket_tagging", BUCKET | NEW_TAGS),
     (WRITE, "put_object", OBJECT | {"Body": "x"}),
     (WRITE, "put_object_acl", OBJECT | {"ACL": "public-read"}),

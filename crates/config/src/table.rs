@@ -590,6 +590,16 @@ const NODE_SETTINGS: &[Setting] = &[
         summary: "Minimum free disk space; blob uploads that would leave less are refused",
     },
     Setting {
+        name: "blob-lifecycle-day",
+        also: &[],
+        kind: Kind::Integer { min: 1, max: 86_400 },
+        default: "86400",
+        reload: Start,
+        effect: Real,
+        group: Storage,
+        summary: "Seconds that lifecycle rules count as one day; shorten it only to test rules",
+    },
+    Setting {
         name: "maxmemory",
         also: &[],
         kind: Kind::Bytes { min: 0, max: i64::MAX },

@@ -281,6 +281,7 @@ async fn serve_node(
         server.notify_leader();
     }
     tokio::spawn(idle_uploads::follow(Arc::downgrade(&server)));
+    tokio::spawn(service::lifecycle::follow(Arc::downgrade(&server)));
     tokio::spawn(Arc::clone(&server.tls).follow(Arc::clone(&server.settings)));
     opening.done(Arc::new(service::host::NodeMetrics::new(&server)));
     supervisor::notify(supervisor::State::Ready);

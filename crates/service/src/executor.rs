@@ -60,7 +60,7 @@ use crate::clients::Client;
 use crate::stats::statistics::Timer;
 use base::DbId;
 use commands::Session;
-use commands::acl::{Account, Users};
+use commands::acl::Account;
 use commands::engine::host::Clients;
 use commands::engine::level::Level;
 use commands::engine::run::{Moment, Scratch};
@@ -125,8 +125,8 @@ pub struct Executor {
 
 /// A user with all permissions, for commands that the server runs on its own authority.
 pub fn root() -> &'static Arc<Account> {
-    static ROOT: OnceLock<Users> = OnceLock::new();
-    ROOT.get_or_init(|| Users::new(table(), b"")).default()
+    static ROOT: OnceLock<Arc<Account>> = OnceLock::new();
+    ROOT.get_or_init(|| Account::of_server(table()))
 }
 
 impl Executor {

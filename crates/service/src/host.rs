@@ -410,6 +410,10 @@ impl Host for ServerHost {
         self.node.features.is_enabled(node::manifest::Features::AMQP_STORAGE)
     }
 
+    fn has_bucket_configs(&self) -> bool {
+        self.node.features.is_enabled(node::manifest::Features::CATALOG)
+    }
+
     fn has_shared_bodies(&self) -> bool {
         self.node.features.is_enabled(node::manifest::Features::SHARED_BODIES)
     }

@@ -26,6 +26,7 @@ pub mod executor;
 pub mod feed;
 pub mod host;
 pub mod idle_uploads;
+pub mod lifecycle;
 pub mod listener;
 pub mod live_settings;
 mod migrate;

@@ -1,12 +1,13 @@
 //! Permissions over S3.
 //!
 //! An access key stands for a user. Each operation runs BLOB commands, and the user's ACL rules must allow those commands.
-//! They must also allow the key `bucket/name`, except in two cases:
+//! They must also allow the key `bucket/name`, except in three cases:
 //!
+//! - The bucket's policy allows the request (`policy.rs`). If it denies the request, nothing else counts.
 //! - A canned ACL makes the bucket or object public.
 //! - The user owns the bucket. A user without any key pattern may also create buckets, like an S3 account.
 //!
-//! Deliberately not here: grants for single users, and policies. ACL SETUSER has rules for that.
+//! Deliberately not here: ACL grants for single users. Policies and ACL SETUSER replace them.
 //!
 //! Invariant: an unsigned request can do what is public. It has the permissions of the user `default` only if that user needs
 //! no password and there is no root key.
@@ -17,6 +18,7 @@ use crate::root_key;
 use base::TimeMs;
 use commands::Session;
 use commands::acl::Account;
+use commands::blobs::policy::Decision;
 use s3s::auth::{S3Auth, SecretKey};
 use s3s::{S3Error, S3ErrorCode, S3Result, s3_error};
 use service::blob_io::blob_info::BlobInfo;
@@ -40,6 +42,11 @@ impl Requester {
     /// Whether it has the permissions of a user.
     pub fn has_user(&self) -> bool {
         self.account.is_some()
+    }
+
+    /// Its user, if it has one.
+    pub fn account(&self) -> Option<&Arc<Account>> {
+        self.account.as_ref()
     }
 
     /// Removes the user's permissions. Refusals then give this reason.
@@ -68,11 +75,20 @@ pub enum RequiredAccess<'b> {
 /// Settings of a bucket by name.
 pub type Settings = HashMap<String, String>;
 
+/// Reads the reply to BLOB SETTINGS.
+pub fn settings_of(reply: Value) -> Settings {
+    let text = |value: &Value| String::from_utf8_lossy(&value.to_bytes()).into_owned();
+    match reply {
+        Value::Map(pairs) => pairs.iter().map(|(name, value)| (text(name), text(value))).collect(),
+        other => other.elements().chunks(2).map(|pair| (text(&pair[0]), text(&pair[1]))).collect(),
+    }
+}
+
 /// The value of the setting `ownership` that disables ACLs in a bucket.
 pub const OWNER_ENFORCED: &str = "BucketOwnerEnforced";
 
 /// Whether a bucket with these settings and its objects can be public.
-fn has_acls(settings: &Settings) -> bool {
+pub fn has_acls(settings: &Settings) -> bool {
     settings.get("ownership").is_none_or(|ownership| ownership != OWNER_ENFORCED)
 }
 
@@ -96,7 +112,7 @@ impl Api {
         self.requester.lock().clone()
     }
 
-    fn session_of(&self, account: &Arc<Account>) -> Session {
+    pub(super) fn session_of(&self, account: &Arc<Account>) -> Session {
         let mut session = Session::new(0, self.server.host().users());
         (session.user, session.is_authenticated) = (Arc::clone(account), true);
         session
@@ -119,12 +135,7 @@ impl Api {
 
     /// The settings of a bucket, without a permission check.
     pub(super) async fn settings(&self, bucket: &str) -> S3Result<Settings> {
-        let reply = self.call_as(root(), &[b"BLOB", b"SETTINGS", bucket.as_bytes()]).await?;
-        let text = |value: &Value| String::from_utf8_lossy(&value.to_bytes()).into_owned();
-        Ok(match reply {
-            Value::Map(pairs) => pairs.iter().map(|(name, value)| (text(name), text(value))).collect(),
-            other => other.elements().chunks(2).map(|pair| (text(&pair[0]), text(&pair[1]))).collect(),
-        })
+        self.call_as(root(), &[b"BLOB", b"SETTINGS", bucket.as_bytes()]).await.map(settings_of)
     }
 
     /// Whether the requester owns a bucket with these settings. An earlier user with its name does not count.
@@ -168,16 +179,18 @@ impl Api {
     /// Checks that the requester may run a command, and returns the user to run it as.
     pub(super) async fn authorize(&self, need: RequiredAccess<'_>, args: &[&[u8]]) -> S3Result<Arc<Account>> {
         let requester = self.requester();
+        let (RequiredAccess::Owner(bucket) | RequiredAccess::List(bucket) | RequiredAccess::Write(bucket)) = need;
         if let Some(account) = requester.account.as_ref().filter(|account| self.may(account, args)) {
+            self.ensure_not_denied(bucket, args).await?;
             return Ok(Arc::clone(account));
         }
         if !self.may_if_public(&requester, args) {
             return Err(self.denial(args).await);
         }
-        let (RequiredAccess::Owner(bucket) | RequiredAccess::List(bucket) | RequiredAccess::Write(bucket)) = need;
-        let settings = self.settings(bucket).await?;
+        let settings = self.current_settings(bucket).await?;
         let acl = settings.get("acl").map(String::as_str).filter(|_| has_acls(&settings));
-        let is_allowed = self.owner_may(bucket, &settings, args).await?
+        let is_allowed = self.is_granted(bucket, &settings, args).await?
+            || self.owner_may(bucket, &settings, args).await?
             || match need {
                 RequiredAccess::Owner(_) => false,
                 RequiredAccess::List(_) => is_public(acl, !requester.is_signed),
@@ -266,15 +279,21 @@ impl Api {
     pub(super) async fn open(&self, bucket: &str, key: &str) -> S3Result<BlobInfo> {
         let (requester, args) = (self.requester(), [&b"BLOB"[..], b"OPEN", bucket.as_bytes(), key.as_bytes()]);
         if let Some(account) = requester.account.as_ref().filter(|account| self.may(account, &args)) {
+            self.ensure_not_denied(bucket, &args).await?;
             return Ok(BlobInfo::of(&self.call_as(account, &args).await?));
         }
         if !self.may_if_public(&requester, &args) {
             return Err(self.denial(&args).await);
         }
-        let settings = self.settings(bucket).await?;
-        let is_owner = self.owner_may(bucket, &settings, &args).await?;
-        let is_open = |acl: Option<&str>| is_owner || (has_acls(&settings) && is_public(acl, !requester.is_signed));
-        let may_list = is_open(settings.get("acl").map(String::as_str));
+        let settings = self.current_settings(bucket).await?;
+        let is_granted =
+            self.is_granted(bucket, &settings, &args).await? || self.owner_may(bucket, &settings, &args).await?;
+        let is_open = |acl: Option<&str>| is_granted || (has_acls(&settings) && is_public(acl, !requester.is_signed));
+        let may_list = is_granted
+            || match self.decide(bucket, &settings, &[b"BLOB", b"LIST", bucket.as_bytes(), key.as_bytes()]).await? {
+                Decision::Neither => is_open(settings.get("acl").map(String::as_str)),
+                decision => decision == Decision::Allow,
+            };
         match self.call_as(root(), &args).await.map(|reply| BlobInfo::of(&reply)) {
             Ok(found) if is_open(found.property("acl").as_deref()) => Ok(found),
             // Only a client that may list the bucket learns that there is no such object.

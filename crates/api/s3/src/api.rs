@@ -4,6 +4,7 @@
 
 use crate::access::Requester;
 use crate::address::Address;
+use crate::policy::RequestState;
 use commands::acl::Account;
 use config::Port;
 use parking_lot::Mutex;
@@ -27,6 +28,8 @@ pub struct Api {
     pub(super) is_loopback: bool,
     /// The id of the current request, for `x-amz-request-id`.
     pub(super) request_id: Mutex<String>,
+    /// What the current request needs to evaluate policies.
+    pub(super) request_state: Mutex<RequestState>,
     /// As [`commands::Session::needs_password`].
     pub(super) needs_password: bool,
     /// The port that the client connected to. `None` if another node forwards the connection.
@@ -45,6 +48,7 @@ impl Api {
             address: Mutex::default(),
             is_loopback,
             request_id: Mutex::default(),
+            request_state: Mutex::default(),
             needs_password,
             port,
             is_pipelined: AtomicBool::new(false),
@@ -64,16 +68,21 @@ impl Api {
 
     /// Runs a command as this user, and waits until the writes that its reply reveals are committed.
     pub(super) async fn call_as(&self, account: &Arc<Account>, args: &[&[u8]]) -> S3Result<Value> {
+        self.query_as(account, args, true).await
+    }
+
+    /// As [`Api::call_as`]. Without `waits`, a successful reply must not be revealed before a later call has waited.
+    pub(super) async fn query_as(&self, account: &Arc<Account>, args: &[&[u8]], waits: bool) -> S3Result<Value> {
         let mut executor = self.executor.lock().await;
-        let waits = !self.is_pipelined.load(Ordering::Relaxed);
-        if waits {
+        let is_own_turn = !self.is_pipelined.load(Ordering::Relaxed);
+        if is_own_turn {
             executor.begin_turn();
         }
         let session = executor.session();
         (session.user, session.is_authenticated) = (Arc::clone(account), true);
         let ended = |_| s3_error!(ServiceUnavailable, "the connection or the server ends");
         let reply = executor.query(args).await.or_ended().map_err(ended)?;
-        if waits {
+        if is_own_turn && (waits || reply.is_err()) {
             wait_committed(&mut executor).await?;
         }
         reply.map_err(|error| map_error(&error))

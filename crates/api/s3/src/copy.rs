@@ -182,6 +182,7 @@ pub async fn object(api: &Api, request: S3Request<CopyObjectInput>) -> S3Result<
         set_checksum!(result, &sum);
         return Ok(S3Response::new(CopyObjectOutput {
             copy_object_result: Some(result),
+            expiration: api.expiration_of_stored(&input.bucket, &input.key).await,
             ..CopyObjectOutput::default()
         }));
     }

@@ -21,6 +21,7 @@
 //! | `access.rs` | access keys and permissions |
 //! | `table.rs` | the handler of each operation |
 //! | `buckets.rs`, `cors.rs` | buckets, their settings, and CORS |
+//! | `policy.rs`, `lifecycle.rs`, `notifications.rs`, `documents.rs` | the configuration of a bucket, and its JSON |
 //! | `listing.rs` | object listings |
 //! | `objects.rs`, `copy.rs`, `remove.rs` | storing, reading, copying and removing objects |
 //! | `forms.rs` | browser-based uploads |
@@ -30,7 +31,7 @@
 //!
 //! `s3s` is used only here, so that upgrading or replacing it changes only this crate.
 //!
-//! Not supported: versioning, object lock, policies, encryption, lifecycle rules and static websites. Requests for them
+//! Not supported: versioning, object lock, encryption and static websites. Requests for them
 //! get status 501, so that no client relies on them unknowingly.
 //!
 //! Invariant: no response is sent before the writes that it reveals are as durable as `--sync` promises.
@@ -45,13 +46,17 @@ mod checksums;
 mod connection;
 mod copy;
 mod cors;
+mod documents;
 mod forms;
 mod guard;
 mod interim;
+mod lifecycle;
 mod listing;
 mod minio_paths;
+mod notifications;
 mod objects;
 mod options;
+mod policy;
 mod properties;
 mod query;
 mod receive;

@@ -150,6 +150,7 @@ pub async fn put(api: &Api, request: S3Request<PutObjectInput>) -> S3Result<S3Re
     let etag = api.store(bucket, key, received, &options).await?;
     let mut output = PutObjectOutput { e_tag: Some(strong_etag(&etag)), ..PutObjectOutput::default() };
     output.checksum_type = sum.as_ref().map(checksum_type);
+    output.expiration = api.expiration_of_stored(bucket, key).await;
     set_checksum!(output, &sum);
     Ok(S3Response::new(output))
 }
@@ -307,6 +308,7 @@ pub async fn head(api: &Api, request: S3Request<HeadObjectInput>) -> S3Result<S3
     let (part, is_part) = read_options.part_of(&blob)?;
     let (mut output, wants_checksum) = (HeadObjectOutput::default(), input.checksum_mode.is_some());
     describe!(output, blob, part, is_part, read_options, wants_checksum);
+    output.expiration = api.expiration(&input.bucket, &input.key, &blob).await;
     // `s3s` applies these overrides only to GET.
     output.cache_control = input.response_cache_control.or(output.cache_control);
     output.content_disposition = input.response_content_disposition.or(output.content_disposition);
@@ -337,6 +339,7 @@ pub async fn get(api: &Api, request: S3Request<GetObjectInput>) -> S3Result<S3Re
         let (part, is_part) = read_options.part_of(&blob)?;
         let (mut output, wants_checksum) = (GetObjectOutput::default(), input.checksum_mode.is_some());
         describe!(output, blob, part, is_part, read_options, wants_checksum);
+        output.expiration = api.expiration(&input.bucket, &input.key, &blob).await;
         output.tag_count = blob.property("tags").map(|tags| properties::tags_of(&tags).len() as i32);
         output.body = match &blob.body {
             Some(body) => Some(send::from_memory(body[part.start as usize..part.end as usize].to_vec())),

@@ -62,12 +62,17 @@ fn accepted(operation: &str) -> Option<(&'static [&'static str], &'static str)> 
         "CreateMultipartUpload" => (&[ACL, ALGORITHM, CHECKSUM_TYPE, PROPERTIES], "uploads"),
         "DeleteBucket" | "HeadBucket" => (&[], ""),
         "DeleteBucketCors" | "GetBucketCors" => (&[], "cors"),
+        // With `withUpdatedAt`, MinIO's client asks for an extra header. It does without it, as it must with S3.
+        "DeleteBucketLifecycle" | "GetBucketLifecycleConfiguration" => (&[], "lifecycle withUpdatedAt"),
+        "DeleteBucketPolicy" | "GetBucketPolicy" => (&[], "policy"),
         "DeleteBucketTagging" | "GetBucketTagging" => (&[], "tagging"),
         "DeleteObject" => (&[DELETION, "if-match x-amz-if-match-last-modified-time x-amz-if-match-size"], "versionId"),
         "DeleteObjectTagging" | "GetObjectTagging" => (&[], "tagging versionId"),
         "DeleteObjects" => (&[ALGORITHM, CHECKSUM, DELETION], "delete"),
         "GetBucketAcl" => (&[], "acl"),
         "GetBucketLocation" => (&[], "location"),
+        "GetBucketNotificationConfiguration" => (&[], "notification"),
+        "GetBucketPolicyStatus" => (&[], "policyStatus"),
         "GetBucketVersioning" => (&[], "versioning"),
         "GetObject" | "HeadObject" => (
             &["x-amz-checksum-mode=ENABLED"],
@@ -95,6 +100,13 @@ fn accepted(operation: &str) -> Option<(&'static [&'static str], &'static str)> 
         "PostObject" => (&[ACL, ALGORITHM, CHECKSUM, FORM_SIGNATURE, PROPERTIES], ""),
         "PutBucketAcl" => (&[ACL, ALGORITHM, CHECKSUM], "acl"),
         "PutBucketCors" => (XML_BODY, "cors"),
+        "PutBucketLifecycleConfiguration" => {
+            (&[ALGORITHM, CHECKSUM, "x-amz-transition-default-minimum-object-size"], "lifecycle")
+        }
+        "PutBucketNotificationConfiguration" => {
+            (&[ALGORITHM, CHECKSUM, "x-amz-skip-destination-validation=false"], "notification")
+        }
+        "PutBucketPolicy" => (&[ALGORITHM, CHECKSUM, "x-amz-confirm-remove-self-bucket-access=false"], "policy"),
         "PutBucketTagging" => (XML_BODY, "tagging"),
         "PutObject" => {
             (&[ACL, ALGORITHM, CHECKSUM, CHUNKS, IF_ETAG, PROPERTIES, "x-amz-checksum-type=FULL_OBJECT"], "")
@@ -118,6 +130,12 @@ fn elements(root: &str) -> &'static str {
         // The server has one location, which answers to the name of every region.
         "CreateBucketConfiguration" => "LocationConstraint",
         "Delete" => "ETag Key LastModifiedTime Object Quiet Size VersionId",
+        "BucketLifecycleConfiguration" | "LifecycleConfiguration" => {
+            "AbortIncompleteMultipartUpload And Date Days DaysAfterInitiation Expiration ExpiredObjectDeleteMarker \
+             Filter ID Key NewerNoncurrentVersions NoncurrentDays NoncurrentVersionExpiration ObjectSizeGreaterThan \
+             ObjectSizeLessThan Prefix Rule Status Tag Value"
+        }
+        "NotificationConfiguration" => "Event Filter FilterRule Id Name Queue QueueConfiguration S3Key Value",
         "Tagging" => "Key Tag TagSet Value",
         _ => "",
     }

@@ -2,21 +2,29 @@
 
 use crate::api::Api;
 use crate::query::Query;
-use crate::{buckets, copy, cors, forms, listing, objects, remove, uploads, withheld, xml_body};
+use crate::{
+    buckets, copy, cors, forms, lifecycle, listing, notifications, objects, policy, remove, uploads, withheld, xml_body,
+};
 use s3s::dto::{
     AbortMultipartUploadInput, AbortMultipartUploadOutput, CompleteMultipartUploadInput, CompleteMultipartUploadOutput,
     CopyObjectInput, CopyObjectOutput, CreateBucketInput, CreateBucketOutput, CreateMultipartUploadInput,
-    CreateMultipartUploadOutput, DeleteBucketCorsInput, DeleteBucketCorsOutput, DeleteBucketInput, DeleteBucketOutput,
-    DeleteBucketTaggingInput, DeleteBucketTaggingOutput, DeleteObjectInput, DeleteObjectOutput,
-    DeleteObjectTaggingInput, DeleteObjectTaggingOutput, DeleteObjectsInput, DeleteObjectsOutput, GetBucketAclInput,
-    GetBucketAclOutput, GetBucketCorsInput, GetBucketCorsOutput, GetBucketLocationInput, GetBucketLocationOutput,
+    CreateMultipartUploadOutput, DeleteBucketCorsInput, DeleteBucketCorsOutput, DeleteBucketInput,
+    DeleteBucketLifecycleInput, DeleteBucketLifecycleOutput, DeleteBucketOutput, DeleteBucketPolicyInput,
+    DeleteBucketPolicyOutput, DeleteBucketTaggingInput, DeleteBucketTaggingOutput, DeleteObjectInput,
+    DeleteObjectOutput, DeleteObjectTaggingInput, DeleteObjectTaggingOutput, DeleteObjectsInput, DeleteObjectsOutput,
+    GetBucketAclInput, GetBucketAclOutput, GetBucketCorsInput, GetBucketCorsOutput,
+    GetBucketLifecycleConfigurationInput, GetBucketLifecycleConfigurationOutput, GetBucketLocationInput,
+    GetBucketLocationOutput, GetBucketNotificationConfigurationInput, GetBucketNotificationConfigurationOutput,
+    GetBucketPolicyInput, GetBucketPolicyOutput, GetBucketPolicyStatusInput, GetBucketPolicyStatusOutput,
     GetBucketTaggingInput, GetBucketTaggingOutput, GetBucketVersioningInput, GetBucketVersioningOutput,
     GetObjectAclInput, GetObjectAclOutput, GetObjectAttributesInput, GetObjectAttributesOutput, GetObjectInput,
     GetObjectOutput, GetObjectTaggingInput, GetObjectTaggingOutput, HeadBucketInput, HeadBucketOutput, HeadObjectInput,
     HeadObjectOutput, ListBucketsInput, ListBucketsOutput, ListMultipartUploadsInput, ListMultipartUploadsOutput,
     ListObjectVersionsInput, ListObjectVersionsOutput, ListObjectsInput, ListObjectsOutput, ListObjectsV2Input,
     ListObjectsV2Output, ListPartsInput, ListPartsOutput, PutBucketAclInput, PutBucketAclOutput, PutBucketCorsInput,
-    PutBucketCorsOutput, PutBucketTaggingInput, PutBucketTaggingOutput, PutObjectAclInput, PutObjectAclOutput,
+    PutBucketCorsOutput, PutBucketLifecycleConfigurationInput, PutBucketLifecycleConfigurationOutput,
+    PutBucketNotificationConfigurationInput, PutBucketNotificationConfigurationOutput, PutBucketPolicyInput,
+    PutBucketPolicyOutput, PutBucketTaggingInput, PutBucketTaggingOutput, PutObjectAclInput, PutObjectAclOutput,
     PutObjectInput, PutObjectOutput, PutObjectTaggingInput, PutObjectTaggingOutput, UploadPartCopyInput,
     UploadPartCopyOutput, UploadPartInput, UploadPartOutput,
 };
@@ -50,13 +58,19 @@ table! {
     create_multipart_upload: CreateMultipartUploadInput -> CreateMultipartUploadOutput = uploads::create;
     delete_bucket: DeleteBucketInput -> DeleteBucketOutput = buckets::delete;
     delete_bucket_cors: DeleteBucketCorsInput -> DeleteBucketCorsOutput = cors::delete;
+    delete_bucket_lifecycle: DeleteBucketLifecycleInput -> DeleteBucketLifecycleOutput = lifecycle::delete;
+    delete_bucket_policy: DeleteBucketPolicyInput -> DeleteBucketPolicyOutput = policy::delete;
     delete_bucket_tagging: DeleteBucketTaggingInput -> DeleteBucketTaggingOutput = buckets::delete_tags;
     delete_object: DeleteObjectInput -> DeleteObjectOutput = remove::delete_object;
     delete_object_tagging: DeleteObjectTaggingInput -> DeleteObjectTaggingOutput = buckets::delete_object_tags;
     delete_objects: DeleteObjectsInput -> DeleteObjectsOutput = remove::delete_objects;
     get_bucket_acl: GetBucketAclInput -> GetBucketAclOutput = buckets::acl;
     get_bucket_cors: GetBucketCorsInput -> GetBucketCorsOutput = cors::get;
+    get_bucket_lifecycle_configuration: GetBucketLifecycleConfigurationInput -> GetBucketLifecycleConfigurationOutput = lifecycle::get;
     get_bucket_location: GetBucketLocationInput -> GetBucketLocationOutput = buckets::location;
+    get_bucket_notification_configuration: GetBucketNotificationConfigurationInput -> GetBucketNotificationConfigurationOutput = notifications::get;
+    get_bucket_policy: GetBucketPolicyInput -> GetBucketPolicyOutput = policy::get;
+    get_bucket_policy_status: GetBucketPolicyStatusInput -> GetBucketPolicyStatusOutput = policy::status;
     get_bucket_tagging: GetBucketTaggingInput -> GetBucketTaggingOutput = buckets::tags;
     get_bucket_versioning: GetBucketVersioningInput -> GetBucketVersioningOutput = buckets::versioning;
     get_object: GetObjectInput -> GetObjectOutput = objects::get;
@@ -73,6 +87,9 @@ table! {
     list_parts: ListPartsInput -> ListPartsOutput = uploads::list_parts;
     put_bucket_acl: PutBucketAclInput -> PutBucketAclOutput = buckets::put_acl;
     put_bucket_cors: PutBucketCorsInput -> PutBucketCorsOutput = cors::put;
+    put_bucket_lifecycle_configuration: PutBucketLifecycleConfigurationInput -> PutBucketLifecycleConfigurationOutput = lifecycle::put;
+    put_bucket_notification_configuration: PutBucketNotificationConfigurationInput -> PutBucketNotificationConfigurationOutput = notifications::put;
+    put_bucket_policy: PutBucketPolicyInput -> PutBucketPolicyOutput = policy::put;
     put_bucket_tagging: PutBucketTaggingInput -> PutBucketTaggingOutput = buckets::put_tags;
     put_object: PutObjectInput -> PutObjectOutput = forms::put;
     put_object_acl: PutObjectAclInput -> PutObjectAclOutput = buckets::put_object_acl;

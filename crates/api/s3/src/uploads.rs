@@ -303,6 +303,7 @@ pub async fn complete(
         stored => _ = stored?,
     }
     let mut output = CompleteMultipartUploadOutput {
+        expiration: api.expiration_of_stored(bucket, key).await,
         location: Some(location),
         e_tag: Some(strong_etag(&etag)),
         checksum_type: sum.as_ref().map(checksum_type),

@@ -49,7 +49,8 @@ pub fn check<T>(request: &S3Request<T>, query: &Query) -> S3Result<()> {
     let mut sums = BodyHasher::new(&wanted);
     sums.update(&xml);
     sums.check(&wanted, None)?;
-    check_elements(&xml)
+    // A policy is JSON.
+    if query.has("policy") { Ok(()) } else { check_elements(&xml) }
 }
 
 fn wanted_of(headers: &HeaderMap, has_checksum: bool) -> ExpectedChecksums {

@@ -98,19 +98,21 @@ pub(super) fn check_selector(selector: &Selector, resolved: Resolved, args: &Arg
     if selector.allows_all_channels() { Ok(()) } else { check_channels(selector, spec, args) }
 }
 
+/// Stands for every name of a blob, because no name that a client writes ends like it.
+pub(crate) const ANY_BLOB_NAME: &[u8] = b"\xff\xff";
+
 /// The name that patterns are compared with, of the key at argument `at`. That of a blob is `bucket/name`. A listing needs a
-/// pattern that fits every name with its prefix: no name that a client writes ends like the one here.
+/// pattern that fits every name with its prefix.
 fn name_of<'a>(spec: &Spec, args: &Args<'a>, at: usize) -> Cow<'a, [u8]> {
-    const ANY_NAME: &[u8] = b"\xff\xff";
     let name = spec.keys.name_at(args, at);
     if spec.group != Group::Blob {
         return Cow::Borrowed(name);
     }
     let blob = args.nth(at + 1).unwrap_or_default();
     let (blob, end) = match spec.name {
-        "list" | "uploads" => (blob, ANY_NAME),
+        "list" | "uploads" => (blob, ANY_BLOB_NAME),
         // These concern the whole bucket, and their next argument is not a name.
-        "files" | "set" => (&b""[..], ANY_NAME),
+        "delconfig" | "expire" | "files" | "getconfig" | "set" | "setconfig" => (&b""[..], ANY_BLOB_NAME),
         "create" => (&b""[..], &b""[..]),
         _ => (blob, &b""[..]),
     };

@@ -6,6 +6,7 @@
 use super::check::{Denied, Reason, check, check_reading_all};
 use super::log::Entry;
 use super::users::Account;
+use crate::blobs;
 use crate::connection::client::line_of;
 use crate::engine::call::Call;
 use crate::engine::error::Error;
@@ -64,8 +65,36 @@ fn permit_limited(host: &dyn Host, session: &Session, resolved: Resolved, args: 
     if !session.is_authenticated {
         return Ok(()); // It will be refused, or it logs in.
     }
-    let denied = ensure(host, session, resolved, args, Context::of(session));
+    // A bucket's policy may replace a key pattern. Not inside MULTI, where a refusal must discard the transaction.
+    let context = Context::of(session);
+    if context == Context::Toplevel
+        && blobs::is_checked_by_handler(session, resolved)
+        && may_run_with_other_keys(session, resolved, args)
+    {
+        return Ok(());
+    }
+    let denied = ensure(host, session, resolved, args, context);
     denied.map_err(|denied| refuse!("NOPERM {}", refusal(&session.user, denied, resolved)))
+}
+
+/// Checks the key patterns for a running command for which [`permit`] has left that to the handler.
+pub(crate) fn permit_keys(call: &Call<'_>) -> Result<(), Error> {
+    if !call.session.user.is_limited() {
+        return Ok(());
+    }
+    let resolved = run::resolve_internal(call.table, &call.args)?;
+    let denied = ensure(call.host, call.session, resolved, &call.args, Context::Toplevel);
+    denied.map_err(|denied| refuse!("NOPERM {}", refusal(&call.session.user, denied, resolved)))
+}
+
+/// Counts and logs that the policy of a bucket has denied a request of the session's user.
+pub fn note_policy_denial(host: &dyn Host, session: &Session, bucket: &[u8]) {
+    note(host, session, Reason::Key, Context::Toplevel, bucket.to_vec(), session.user.name());
+}
+
+/// Why a user may not run a command in a database, or `None` if it may. Logs nothing.
+pub(crate) fn refusal_of(account: &Account, resolved: Resolved, args: &Args<'_>, db: DbId) -> Option<Reason> {
+    check(&account.user(), resolved, args, db).err().map(|denied| denied.reason)
 }
 
 /// As [`permit`], for a command that was permitted when it was queued, or that a script calls. Its keys and channels,

@@ -28,12 +28,24 @@ pub struct Account {
     /// Some things are not allowed, so its commands must be checked.
     is_limited: AtomicBool,
     user: RwLock<Arc<User>>,
+    is_server: bool,
 }
 
 impl Account {
     fn new(name: &[u8], user: User) -> Arc<Self> {
         let is_limited = AtomicBool::new(!user.is_unlimited());
-        Arc::new(Account { name: name.to_vec(), is_limited, user: RwLock::new(Arc::new(user)) })
+        Arc::new(Account { name: name.to_vec(), is_limited, user: RwLock::new(Arc::new(user)), is_server: false })
+    }
+
+    /// An account with all permissions, for commands that the server runs on its own authority.
+    pub fn of_server(table: &'static Table) -> Arc<Self> {
+        let user = RwLock::new(Arc::new(User::unlimited(table, b"")));
+        Arc::new(Account { name: DEFAULT.to_vec(), is_limited: AtomicBool::new(false), user, is_server: true })
+    }
+
+    /// Whether this is the server's own account, to which no bucket policy applies.
+    pub fn is_server(&self) -> bool {
+        self.is_server
     }
 
     /// Its name.

@@ -13,6 +13,10 @@
 //! | `record.rs`  | what is stored about a blob                                      |
 //! | `bucket.rs`  | what is stored about a bucket                                    |
 //! | `access_keys.rs` | access keys of the S3 API                                    |
+//! | `config.rs`, `document.rs` | BLOB GETCONFIG, SETCONFIG, DELCONFIG, and their JSON |
+//! | `policy/`, `access.rs` | bucket policies, and where they are enforced           |
+//! | `lifecycle.rs`, `expire.rs` | lifecycle rules, and BLOB EXPIRE                  |
+//! | `notifications.rs`, `events.rs` | notifications, and the jobs that they add     |
 //!
 //! A small body is an argument of BLOB PUT, and is in the journal. A larger one is uploaded over HTTP into files; BLOB
 //! COMMIT then names them, alone or between MULTI and EXEC. The commands never touch a file: they say which files have a
@@ -22,12 +26,20 @@
 //!
 //! Not done: versions. Only the HTTP API copies blobs, because that needs links to files.
 
+mod access;
 mod access_keys;
 mod bucket;
 mod buckets;
+pub mod config;
+mod document;
+mod events;
+mod expire;
 mod files;
+pub mod lifecycle;
 mod list;
+mod notifications;
 mod options;
+pub mod policy;
 mod read;
 pub mod record;
 mod settings;
@@ -46,6 +58,10 @@ use keyspace::names::{List, NAME_BYTES_MAX, is_bucket_name};
 use record::{Body, Fields, Record, read_pieces};
 use wire::args::Args;
 
+pub use access::S3Request;
+pub(crate) use access::is_checked_by_handler;
+pub(crate) use events::{lock_event_queues, may_add_events};
+pub use notifications::notified_databases;
 pub use write::INLINE_BYTES_MAX;
 
 /// The rows of this folder.
@@ -149,6 +165,17 @@ static COMMANDS: &[Spec] = &[Spec {
             ..WRITE
         },
         Spec {
+            name: "delconfig",
+            arity: Arity::Exactly(4),
+            flags: Flags::WRITE.and(Flags::FAST),
+            complexity: "O(N) for N bytes of settings",
+            summary: "Deletes the policy, lifecycle rules or notifications of a bucket; returns the number of documents deleted.",
+            syntax: "bucket <POLICY | LIFECYCLE | NOTIFICATION>",
+            handler: config::delete,
+            touches: Touches::keys(&[KeyUse::RW_ACCESS_DELETE]),
+            ..WRITE
+        },
+        Spec {
             name: "drop",
             arity: Arity::Exactly(3),
             flags: Flags::WRITE.and(Flags::FAST),
@@ -156,6 +183,17 @@ static COMMANDS: &[Spec] = &[Spec {
             syntax: "bucket",
             handler: buckets::drop_bucket,
             touches: Touches::keys(&[KeyUse::RM_DELETE]),
+            ..WRITE
+        },
+        Spec {
+            name: "expire",
+            arity: Arity::Exactly(4),
+            flags: Flags::WRITE,
+            complexity: "O(log(N)+M) for a bucket with N blobs and a step of at most M = 1000",
+            summary: "Applies the lifecycle rules to a part of a bucket; returns the numbers examined and removed, and the next cursor.",
+            syntax: "bucket cursor",
+            handler: expire::expire,
+            touches: Touches::keys(&[KeyUse::RW_ACCESS_DELETE]),
             ..WRITE
         },
         Spec {
@@ -181,6 +219,14 @@ static COMMANDS: &[Spec] = &[Spec {
             summary: "Returns the contents of a small blob.",
             syntax: "bucket name",
             handler: read::get,
+            ..READ
+        },
+        Spec {
+            name: "getconfig",
+            complexity: "O(N) for N bytes of settings",
+            summary: "Returns the policy, lifecycle rules or notifications of a bucket as JSON, or null.",
+            syntax: "bucket <POLICY | LIFECYCLE | NOTIFICATION>",
+            handler: config::get,
             ..READ
         },
         Spec {
@@ -242,6 +288,18 @@ static COMMANDS: &[Spec] = &[Spec {
             ..WRITE
         },
         Spec {
+            name: "setconfig",
+            arity: Arity::Exactly(5),
+            flags: Flags::WRITE.and(Flags::DENYOOM),
+            scope: Scope::Whole,
+            complexity: "O(N) for N bytes of settings",
+            summary: "Replaces the policy, lifecycle rules or notifications of a bucket.",
+            syntax: "bucket <POLICY | LIFECYCLE | NOTIFICATION> json",
+            handler: config::set,
+            touches: Touches::keys(&[KeyUse::RW_ACCESS_UPDATE]),
+            ..WRITE
+        },
+        Spec {
             name: "settings",
             arity: Arity::Exactly(3),
             summary: "Returns the settings of a bucket.",
@@ -289,11 +347,15 @@ const NO_BUCKET: Error = Error::text("NOBUCKET there is no such bucket");
 const NO_BLOB: Error = Error::text("NOBLOB there is no such blob");
 
 /// The bucket in the second argument, which must exist.
+///
+/// Every command on a bucket calls this before it reads anything else, because it completes the permission check.
 fn bucket_of<'c>(call: &mut Call<'c>) -> Result<(&'c [u8], Bucket), Error> {
     let name = call.arg(2);
     // Any other name is that of no bucket.
     let properties = if is_bucket_name(name) { call.tx.bucket(name)? } else { None };
-    Ok((name, Bucket::decode(&properties.ok_or(NO_BUCKET)?)))
+    let bucket = properties.map(|properties| Bucket::decode(&properties));
+    access::authorize(call, bucket.as_ref())?;
+    Ok((name, bucket.ok_or(NO_BUCKET)?))
 }
 
 /// The name in the third argument, if a blob may have it.

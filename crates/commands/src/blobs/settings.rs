@@ -4,6 +4,8 @@
 //! count:varint (name:bytes value:bytes)*
 //! ```
 //!
+//! The rows whose names begin with a capital letter belong to `config.rs`. BLOB SETTINGS shows them only to the server.
+//!
 //! Deliberately not beside the counts in `bucket.rs`: those are written with every blob.
 
 use super::bucket_of;
@@ -54,21 +56,37 @@ fn of(call: &mut Call<'_>, bucket: &[u8]) -> Result<Fields, Error> {
     Ok(read_fields(&mut Reader::new(&encoded)).expect("only commands write settings"))
 }
 
-/// Sets some, and removes those that are set to nothing.
-pub(super) fn set(call: &mut Call<'_>) -> Result<Flow, Error> {
-    let (bucket, _) = bucket_of(call)?;
-    let changed = read_pairs(call, 3)?;
+/// The value of a row in the encoded settings. If a name was given twice, the last value counts.
+pub(super) fn find<'s>(encoded: &'s [u8], name: &str) -> Option<&'s [u8]> {
+    let mut reader = Reader::new(encoded);
+    let rows = (0..reader.varint().ok()?).map_while(|_| Some((reader.bytes().ok()?, reader.bytes().ok()?)));
+    rows.filter(|(found, _)| *found == name.as_bytes()).last().map(|(_, value)| value)
+}
+
+/// Sets rows, and removes those whose value is empty.
+pub(super) fn change(call: &mut Call<'_>, bucket: &[u8], changed: Fields) -> Result<(), Error> {
     let mut settings = of(call, bucket)?;
     settings.retain(|(name, _)| changed.iter().all(|(changed, _)| changed != name));
     settings.extend(changed.into_iter().filter(|(_, value)| !value.is_empty()));
     put(call, bucket, &settings);
+    Ok(())
+}
+
+/// Sets some, and removes those that are set to nothing.
+pub(super) fn set(call: &mut Call<'_>) -> Result<Flow, Error> {
+    let (bucket, _) = bucket_of(call)?;
+    let changed = read_pairs(call, 3)?;
+    change(call, bucket, changed)?;
     call.reply.ok();
     Ok(Flow::Done)
 }
 
 pub(super) fn settings(call: &mut Call<'_>) -> Result<Flow, Error> {
     let (bucket, _) = bucket_of(call)?;
-    let settings = of(call, bucket)?;
+    let mut settings = of(call, bucket)?;
+    if !call.session.user.is_server() {
+        settings.retain(|(name, _)| !name.first().is_some_and(u8::is_ascii_uppercase));
+    }
     call.reply.map(settings.len());
     for (name, value) in &settings {
         call.reply.bulk(name);

@@ -17,7 +17,8 @@ use super::{bucket_of, name_of, put_fields};
 use crate::engine::call::{Call, Flow};
 use crate::engine::error::Error;
 use crate::refuse;
-use base::PieceId;
+use base::number::parse_i64;
+use base::{PieceId, TimeMs};
 use keyspace::names::List;
 use keyspace::tx::Walk;
 
@@ -63,6 +64,26 @@ impl Begun {
         let (bucket, entry) = (call.arg(2).to_vec(), entry_of(call.arg(3), id));
         let record = call.tx.blob(List::Uploads(&bucket), &entry)?;
         Ok(record.map(|record| Begun { bucket, id, entry, record: Record::decode(&record) }))
+    }
+
+    /// The upload with this entry in the list of uploads.
+    pub(super) fn of_entry(bucket: &[u8], entry: &[u8], record: Record) -> Begun {
+        let id = PieceId(split(entry).1.try_into().expect("an entry ends with its id"));
+        Begun { bucket: bucket.to_vec(), id, entry: entry.to_vec(), record }
+    }
+
+    /// When the upload with this record began. A client may have added a property of the same name before it.
+    pub(super) fn start_time(record: &Record) -> TimeMs {
+        let begun = record.fields.iter().rfind(|(name, _)| name == BEGUN);
+        begun.and_then(|(_, ms)| parse_i64(ms)).map_or(record.modified, TimeMs)
+    }
+
+    /// Removes the upload and its files.
+    pub(super) fn abort(&self, call: &mut Call<'_>) -> Result<(), Error> {
+        let files = files_of_parts(call, self.parts())?;
+        self.remove(call)?;
+        call.tx.change_pieces(&self.bucket, &[], &files);
+        Ok(())
     }
 
     fn parts(&self) -> List<'_> {
@@ -178,12 +199,10 @@ pub(super) fn part(call: &mut Call<'_>) -> Result<Flow, Error> {
 
 /// Removes an upload and its files.
 pub(super) fn abort(call: &mut Call<'_>) -> Result<Flow, Error> {
-    let (bucket, _) = bucket_of(call)?;
+    bucket_of(call)?;
     let begun = Begun::find(call)?;
     if let Some(begun) = &begun {
-        let files = files_of_parts(call, begun.parts())?;
-        begun.remove(call)?;
-        call.tx.change_pieces(bucket, &[], &files);
+        begun.abort(call)?;
     }
     call.reply.integer(i64::from(begun.is_some()));
     Ok(Flow::Done)

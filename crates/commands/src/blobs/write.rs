@@ -3,6 +3,8 @@
 //! Invariant: a command takes an upload only after it has checked everything, so nothing can fail between that and the
 //! name. From then on the journal decides about the files.
 
+use super::events::{Events, Reserved};
+use super::notifications::EventType;
 use super::options::{Options, ensure_short};
 use super::record::{Body, PIECES_MAX, Record, put_pieces};
 use super::uploads::{self, Begun};
@@ -19,7 +21,7 @@ use keyspace::names::List;
 pub const INLINE_BYTES_MAX: usize = 48 << 10;
 
 /// What [`store`] replaces.
-struct Place<'c> {
+pub(super) struct Place<'c> {
     bucket_name: &'c [u8],
     bucket: Bucket,
     name: &'c [u8],
@@ -29,7 +31,21 @@ struct Place<'c> {
 impl<'c> Place<'c> {
     fn find(call: &mut Call<'c>) -> Result<Place<'c>, Error> {
         let (bucket_name, bucket) = bucket_of(call)?;
-        let name = name_of(call)?;
+        Place::in_bucket(call, bucket_name, bucket, name_of(call)?)
+    }
+
+    /// The place of a name in a bucket that exists. Checks no permission.
+    pub(super) fn of(call: &mut Call<'_>, bucket_name: &'c [u8], name: &'c [u8]) -> Result<Place<'c>, Error> {
+        let bucket = Bucket::decode(&call.tx.bucket(bucket_name)?.ok_or(super::NO_BUCKET)?);
+        Place::in_bucket(call, bucket_name, bucket, name)
+    }
+
+    fn in_bucket(
+        call: &mut Call<'_>,
+        bucket_name: &'c [u8],
+        bucket: Bucket,
+        name: &'c [u8],
+    ) -> Result<Place<'c>, Error> {
         let old = call.tx.blob(List::Blobs(bucket_name), name)?.map(|record| Record::decode(&record));
         let old = match old {
             Some(old) => Some((files_of(call, bucket_name, &old)?, old)).map(|(files, old)| (old, files)),
@@ -43,7 +59,7 @@ impl<'c> Place<'c> {
     }
 
     /// Counts the old blob out of its bucket, and removes its body. Returns its files.
-    fn clear(&mut self, call: &mut Call<'c>) -> Vec<PieceId> {
+    fn clear(&mut self, call: &mut Call<'_>) -> Vec<PieceId> {
         let Some((old, files)) = &self.old else { return Vec::new() };
         self.bucket.blob_count -= 1;
         self.bucket.blob_bytes -= old.bytes;
@@ -51,6 +67,44 @@ impl<'c> Place<'c> {
             call.tx.remove_body(self.bucket_name, number);
         }
         files.iter().map(|(id, _)| *id).collect()
+    }
+
+    /// Removes the blob, which must exist.
+    pub(super) fn remove(mut self, call: &mut Call<'_>) -> Result<(), Error> {
+        call.tx.remove_blob(List::Blobs(self.bucket_name), self.name)?;
+        let dropped = self.clear(call);
+        call.tx.put_bucket(self.bucket_name, &self.bucket.encode());
+        call.tx.change_pieces(self.bucket_name, &[], &dropped);
+        Ok(())
+    }
+
+    /// Reserves the jobs for an event about the blob. Call it after all other checks, and before the first change.
+    fn reserve(&self, call: &mut Call<'_>, event: EventType) -> Result<Announcement<'c>, Error> {
+        let mut events = Events::of(call, self.bucket_name)?;
+        let reserved = events.reserve(call, event, self.name)?;
+        Ok(Announcement { events, reserved, name: self.name })
+    }
+}
+
+/// An event whose jobs are reserved.
+struct Announcement<'c> {
+    events: Events<'c>,
+    reserved: Reserved,
+    name: &'c [u8],
+}
+
+impl Announcement<'_> {
+    fn add(self, call: &mut Call<'_>, record: Option<&Record>) {
+        self.events.add(call, self.reserved, self.name, record);
+    }
+}
+
+/// The event for a blob that is stored in one piece. Only the S3 API tells copies and forms from other writes.
+fn creation_event(call: &Call<'_>) -> EventType {
+    match call.session.s3_request.as_ref().map(|request| &*request.operation) {
+        Some("CopyObject") => EventType::Copy,
+        Some("PostObject") => EventType::Post,
+        _ => EventType::Put,
     }
 }
 
@@ -62,6 +116,7 @@ fn store<'c>(
     record: &Record,
     kept: &[PieceId],
     unused: &[PieceId],
+    event: Announcement<'c>,
 ) -> Result<Flow, Error> {
     let Place { bucket_name, name, .. } = place;
     call.tx.put_blob(List::Blobs(bucket_name), name, &record.encode())?;
@@ -70,6 +125,7 @@ fn store<'c>(
     place.bucket.blob_bytes += record.bytes;
     call.tx.put_bucket(bucket_name, &place.bucket.encode());
     call.tx.change_pieces(bucket_name, kept, &dropped);
+    event.add(call, Some(record));
     call.reply.bulk(record.etag().as_bytes());
     Ok(Flow::Done)
 }
@@ -93,6 +149,7 @@ pub(super) fn put(call: &mut Call<'_>) -> Result<Flow, Error> {
         ));
     }
     options.ensure_fit(place.record())?;
+    let event = place.reserve(call, creation_event(call))?;
     let number = call.tx.put_body(place.bucket_name, body).ok_or(TOO_MANY_BODIES)?;
     let (sum, parts) = options.sum.unwrap_or_else(|| {
         let mut sum = Crc64::new();
@@ -108,7 +165,7 @@ pub(super) fn put(call: &mut Call<'_>) -> Result<Flow, Error> {
         fields: options.fields,
         body: Body::Small(number),
     };
-    store(call, place, &record, &[], &[])
+    store(call, place, &record, &[], &[], event)
 }
 
 /// Where the record of a blob with these files has them.
@@ -123,6 +180,7 @@ fn body_of(call: &mut Call<'_>, bucket: &[u8], files: Files) -> Result<Body, Err
 
 /// Names files that the node has received, or links to those of another blob.
 fn commit_received<'c>(call: &mut Call<'c>, place: Place<'c>, options: Options<'c>) -> Result<Flow, Error> {
+    let event = place.reserve(call, creation_event(call))?;
     let upload = call.host.take_upload(call.arg(4)).ok_or(uploads::NO_UPLOAD)?;
     let (sum, parts) = options.sum.unwrap_or((upload.crc64.to_be_bytes().to_vec(), upload.pieces.len() as u64));
     let kept: Vec<PieceId> = upload.pieces.iter().map(|(id, _)| *id).collect();
@@ -137,7 +195,7 @@ fn commit_received<'c>(call: &mut Call<'c>, place: Place<'c>, options: Options<'
         fields: options.fields,
         body,
     };
-    store(call, place, &record, &kept, &[])
+    store(call, place, &record, &kept, &[], event)
 }
 
 pub(super) fn commit(call: &mut Call<'_>) -> Result<Flow, Error> {
@@ -155,23 +213,23 @@ pub(super) fn commit(call: &mut Call<'_>) -> Result<Flow, Error> {
         files.extend(pieces);
     }
     let (sum, parts) = options.sum.unwrap_or((crc64.to_be_bytes().to_vec(), files.len() as u64));
+    let event = place.reserve(call, EventType::CompleteMultipartUpload)?;
     let body = body_of(call, place.bucket_name, files)?;
     begun.remove(call)?;
     let (media_type, fields) = (options.media_type.to_vec(), options.fields);
     let record = Record { bytes, modified: call.now(), sum, parts, media_type, fields, body };
     // The journal knows the files already: they were those of the parts.
-    store(call, place, &record, &[], &unused)
+    store(call, place, &record, &[], &unused, event)
 }
 
 pub(super) fn delete(call: &mut Call<'_>) -> Result<Flow, Error> {
-    let mut place = Place::find(call)?;
+    let place = Place::find(call)?;
     Options::read(call, 4)?.ensure_fit(place.record())?;
     let count = u64::from(place.old.is_some());
     if count > 0 {
-        call.tx.remove_blob(List::Blobs(place.bucket_name), place.name)?;
-        let dropped = place.clear(call);
-        call.tx.put_bucket(place.bucket_name, &place.bucket.encode());
-        call.tx.change_pieces(place.bucket_name, &[], &dropped);
+        let event = place.reserve(call, EventType::Delete)?;
+        place.remove(call)?;
+        event.add(call, None);
     }
     call.reply.integer(count as i64);
     Ok(Flow::Done)
@@ -179,15 +237,25 @@ pub(super) fn delete(call: &mut Call<'_>) -> Result<Flow, Error> {
 
 /// Sets a field of a blob, or removes it. Neither its time nor its ETag changes.
 pub(super) fn field(call: &mut Call<'_>) -> Result<Flow, Error> {
-    let place = Place::find(call)?;
-    let (mut record, _) = place.old.ok_or(super::NO_BLOB)?;
+    let mut place = Place::find(call)?;
+    let (mut record, _) = place.old.take().ok_or(super::NO_BLOB)?;
     let name = call.arg(4).to_ascii_lowercase();
+    let event = match &name[..] {
+        b":acl" => Some(EventType::AclPut),
+        b":tags" if call.arg(5).is_empty() => Some(EventType::TagsDeleted),
+        b":tags" => Some(EventType::TagsPut),
+        _ => None,
+    };
     record.fields.retain(|(found, _)| *found != name);
     if !call.arg(5).is_empty() {
         record.fields.push((name, call.arg(5).to_vec()));
     }
     ensure_short(&record.media_type, &record.fields)?;
+    let event = event.map(|event| place.reserve(call, event)).transpose()?;
     call.tx.put_blob(List::Blobs(place.bucket_name), place.name, &record.encode())?;
+    if let Some(event) = event {
+        event.add(call, Some(&record));
+    }
     call.reply.ok();
     Ok(Flow::Done)
 }

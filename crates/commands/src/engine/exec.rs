@@ -9,6 +9,7 @@
 //!
 //! Deliberately not here: how one command runs inside the transaction (`nested.rs`).
 
+use crate::blobs::lock_event_queues;
 use crate::engine::call::{Call, Flow};
 use crate::engine::error::Error;
 use crate::engine::nested::Origin;
@@ -118,7 +119,8 @@ fn exec<'e>(
         Reply::new(out, session.protocol).error(discarded(&Error::text(NO_SPACE)).reply());
         return Ran::refused();
     }
-    let ids = locks(engine.keyspace, &transaction);
+    let needs_all = std::mem::take(&mut session.needs_all_partitions);
+    let ids = if needs_all { engine.keyspace.ids().collect() } else { locks(engine.keyspace, &transaction) };
     let begin = Begin { db: session.db, now: moment.now, clock: moment.clock, no_touch: session.no_touch };
     let Scratch { effects, garbage, lookups, grown_bytes, ready, .. } = scratch;
     let needs = session.needs(transaction.flags());
@@ -150,6 +152,10 @@ fn exec<'e>(
             session.transaction = Some(transaction);
             return Ran::Spilled(tx.into_spilled());
         }
+    }
+    if !transaction.commands().all(|(resolved, args)| lock_event_queues(&mut tx, resolved.spec, &args)) {
+        (session.transaction, session.needs_all_partitions) = (Some(transaction), true);
+        return Ran::Spilled(tx.into_spilled());
     }
     reply.array(transaction.commands().len());
     let Engine { table, host, observer, .. } = engine;

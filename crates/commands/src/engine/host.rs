@@ -171,6 +171,11 @@ pub trait Host: Send + Sync {
         true
     }
 
+    /// Whether buckets may have policies, lifecycle rules and notifications, which the feature `catalog` covers.
+    fn has_bucket_configs(&self) -> bool {
+        true
+    }
+
     /// Whether the feature `shared-bodies` is enabled.
     fn has_shared_bodies(&self) -> bool {
         true

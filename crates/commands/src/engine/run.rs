@@ -15,7 +15,7 @@ use crate::engine::host::Host;
 use crate::engine::nested::Observer;
 use crate::engine::record_size;
 use crate::engine::session::{Caching, Session, Unfinished};
-use crate::engine::spec::{Flags, Keys, Scope, Spec};
+use crate::engine::spec::{Flags, Group, Keys, Scope, Spec};
 use crate::engine::table::{Row, Table, full_name};
 use crate::refuse;
 use crate::scripts::run::locks;
@@ -119,7 +119,7 @@ pub enum Ran {
     /// It was queued for EXEC, and the reply says so.
     Queued,
     /// Nothing was changed. The command can run again once these values have been read. The list is empty if a script
-    /// only needs more locks.
+    /// or a BLOB command only needs more locks.
     Spilled(Vec<Spilled>),
     /// Nothing was changed: another node of the cluster leads, or none does now.
     Elsewhere,
@@ -277,6 +277,9 @@ pub fn run<'e>(
         return Ran::refused();
     }
     let ids = match partitions(engine.keyspace, spec, &args) {
+        Some(_) if spec.group == Group::Blob && std::mem::take(&mut session.needs_all_partitions) => {
+            engine.keyspace.ids().collect()
+        }
         Some(ids) => ids,
         None if spec.scope == Scope::Script => locks(engine, session, spec, &args),
         None => SmallVec::new(),

@@ -3,6 +3,7 @@
 //! Deliberately not here: its socket, buffers and counters, which the server keeps.
 
 use crate::acl::{Account, Users};
+use crate::blobs::S3Request;
 use crate::engine::credit::Credit;
 use crate::engine::error::Error;
 use crate::engine::exec;
@@ -172,6 +173,10 @@ pub struct Session {
     pub waiter: Option<Arc<Waiter>>,
     /// The limits of the AMQP consumer for which AMQP TAKE runs.
     pub credit: Option<Arc<Credit>>,
+    /// Set by the S3 API, which evaluates bucket policies itself.
+    pub s3_request: Option<Box<S3Request>>,
+    /// The current BLOB command or EXEC starts again because it could not lock a queue for its events.
+    pub(crate) needs_all_partitions: bool,
     /// Whether the caller can finish replies that come in slices ([`Flow::Begun`](crate::Flow::Begun)). Otherwise
     /// replies are written whole.
     pub takes_slices: bool,
@@ -214,6 +219,8 @@ impl Session {
             unfinished: Unfinished::default(),
             waiter: None,
             credit: None,
+            s3_request: None,
+            needs_all_partitions: false,
             takes_slices: false,
         }
     }

@@ -595,7 +595,7 @@ impl Within<'_, '_> {
         let needs_all = match spec.scope {
             Scope::Nothing | Scope::Queued => return Ok(()),
             Scope::Each | Scope::Whole | Scope::Script => true,
-            Scope::Keys => false,
+            Scope::Keys => crate::blobs::may_add_events(&mut self.call.tx, spec, args),
         };
         if needs_all {
             self.strayed = true;

@@ -1,0 +1,134 @@
+//! Bucket policies over S3: the operations on them, and their evaluation for a request.
+//!
+//! A request reads the policy once to look for a Deny statement. A permission that the policy grants is looked up again for
+//! each command, because the bucket may have been replaced by another user's during a long upload.
+//!
+//! Deliberately not here: what a policy means ([`commands::blobs::policy`]).
+
+use crate::access::{Settings, has_acls, is_public, settings_of};
+use crate::api::Api;
+use base::TimeMs;
+use commands::acl::note_policy_denial;
+use commands::blobs::S3Request as RequestInfo;
+use commands::blobs::config::{ConfigKind, POLICY_SINCE_ROW};
+use commands::blobs::policy::{Decision, Policy, Principal};
+use s3s::dto::{
+    DeleteBucketPolicyInput, DeleteBucketPolicyOutput, GetBucketPolicyInput, GetBucketPolicyOutput,
+    GetBucketPolicyStatusInput, GetBucketPolicyStatusOutput, PolicyStatus, PutBucketPolicyInput, PutBucketPolicyOutput,
+};
+use s3s::{S3ErrorCode, S3Request, S3Response, S3Result, s3_error};
+use service::executor::root;
+use std::sync::Arc;
+
+/// What is known about the current request.
+#[derive(Default)]
+pub struct RequestState {
+    operation: String,
+    /// The bucket whose settings it has read last, and these settings.
+    settings: Option<(String, Arc<Settings>)>,
+}
+
+impl Api {
+    /// Tells the commands on whose behalf they run. Call it once the requester is final.
+    pub(super) async fn begin_operation(&self, operation: &str) {
+        *self.request_state.lock() = RequestState { operation: operation.to_owned(), settings: None };
+        let (user, id) = (self.requester().account().cloned(), self.request_id.lock().clone());
+        let request = RequestInfo { user, operation: operation.to_owned(), id };
+        self.executor.lock().await.session().s3_request = Some(Box::new(request));
+    }
+
+    fn remember(&self, bucket: &str, settings: Settings) -> Arc<Settings> {
+        let settings = Arc::new(settings);
+        self.request_state.lock().settings = Some((bucket.to_owned(), Arc::clone(&settings)));
+        settings
+    }
+
+    /// Reads the settings of a bucket, and keeps them for [`Api::known_settings`].
+    pub(super) async fn current_settings(&self, bucket: &str) -> S3Result<Arc<Settings>> {
+        Ok(self.remember(bucket, self.settings(bucket).await?))
+    }
+
+    /// The settings of a bucket as this request has read them. They may not be committed until another command has run.
+    pub(super) async fn known_settings(&self, bucket: &str) -> S3Result<Arc<Settings>> {
+        let known = self.request_state.lock().settings.clone();
+        if let Some((_, settings)) = known.filter(|(known, _)| known == bucket) {
+            return Ok(settings);
+        }
+        let reply = self.query_as(root(), &[b"BLOB", b"SETTINGS", bucket.as_bytes()], false).await?;
+        Ok(self.remember(bucket, settings_of(reply)))
+    }
+
+    /// What the policy among these settings says about a command of the requester.
+    pub(super) async fn decide(&self, bucket: &str, settings: &Settings, args: &[&[u8]]) -> S3Result<Decision> {
+        let Some(text) = settings.get(ConfigKind::Policy.row()) else { return Ok(Decision::Neither) };
+        let (requester, is_owner) = (self.requester(), self.owns(bucket, settings).await?);
+        let since = TimeMs(settings.get(POLICY_SINCE_ROW).and_then(|ms| ms.parse().ok()).unwrap_or(0));
+        let deletions = self.server.host().users().deletions();
+        let principal = Principal::new(requester.account().map(Arc::as_ref), is_owner, since, deletions);
+        Ok(Policy::stored(text.as_bytes()).decide(principal, args, &self.request_state.lock().operation))
+    }
+
+    /// Whether the policy among these committed settings allows a command.
+    ///
+    /// # Errors
+    /// It denies the command.
+    pub(super) async fn is_granted(&self, bucket: &str, settings: &Settings, args: &[&[u8]]) -> S3Result<bool> {
+        let decision = self.decide(bucket, settings, args).await?;
+        if decision != Decision::Deny {
+            return Ok(decision == Decision::Allow);
+        }
+        if let Some(account) = self.requester().account() {
+            note_policy_denial(self.server.host(), &self.session_of(account), bucket.as_bytes());
+        }
+        Err(s3_error!(AccessDenied, "the policy of the bucket denies this"))
+    }
+
+    /// Refuses a command that the policy of its bucket denies.
+    pub(super) async fn ensure_not_denied(&self, bucket: &str, args: &[&[u8]]) -> S3Result<()> {
+        let settings = self.known_settings(bucket).await?;
+        if self.decide(bucket, &settings, args).await? == Decision::Deny {
+            // A refusal reveals the policy, so it needs a committed one.
+            let settings = self.current_settings(bucket).await?;
+            self.is_granted(bucket, &settings, args).await?;
+        }
+        Ok(())
+    }
+}
+
+pub async fn get(api: &Api, request: S3Request<GetBucketPolicyInput>) -> S3Result<S3Response<GetBucketPolicyOutput>> {
+    match api.document(&request.input.bucket, ConfigKind::Policy).await? {
+        None => Err(s3_error!(NoSuchBucketPolicy, "the bucket has no policy")),
+        policy => Ok(S3Response::new(GetBucketPolicyOutput { policy })),
+    }
+}
+
+pub async fn status(
+    api: &Api,
+    request: S3Request<GetBucketPolicyStatusInput>,
+) -> S3Result<S3Response<GetBucketPolicyStatusOutput>> {
+    let bucket = request.input.bucket;
+    let (policy, settings) = (api.document(&bucket, ConfigKind::Policy).await?, api.settings(&bucket).await?);
+    let is_public = policy.is_some_and(|text| Policy::stored(text.as_bytes()).is_public())
+        || (has_acls(&settings) && is_public(settings.get("acl").map(String::as_str), false));
+    let policy_status = Some(PolicyStatus { is_public: Some(is_public) });
+    Ok(S3Response::new(GetBucketPolicyStatusOutput { policy_status }))
+}
+
+pub async fn put(api: &Api, request: S3Request<PutBucketPolicyInput>) -> S3Result<S3Response<PutBucketPolicyOutput>> {
+    let PutBucketPolicyInput { bucket, policy, .. } = request.input;
+    api.set_document(&bucket, ConfigKind::Policy, &policy).await.map_err(|mut error| {
+        if error.message().is_some_and(|message| message.starts_with(ConfigKind::Policy.error_prefix())) {
+            error.set_code(S3ErrorCode::MalformedPolicy);
+        }
+        error
+    })?;
+    Ok(S3Response::new(PutBucketPolicyOutput::default()))
+}
+
+pub async fn delete(
+    api: &Api,
+    request: S3Request<DeleteBucketPolicyInput>,
+) -> S3Result<S3Response<DeleteBucketPolicyOutput>> {
+    api.delete_document(&request.input.bucket, ConfigKind::Policy).await?;
+    Ok(S3Response::new(DeleteBucketPolicyOutput::default()))
+}

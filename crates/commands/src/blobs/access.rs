@@ -1,0 +1,108 @@
+//! Enforces the policy of a bucket. Every command on a bucket calls [`authorize`] first, under the bucket's lock, so the
+//! policy applies to every protocol.
+//!
+//! The ACL check runs before any lock is taken and cannot read a policy. If only a key pattern is missing, it leaves the
+//! decision to this file ([`is_checked_by_handler`]).
+//!
+//! The S3 API evaluates the policy itself, because it also has anonymous requests, and operations that are finer than
+//! commands. Its sessions have an [`S3Request`].
+
+use super::bucket::Bucket;
+use super::config::{ConfigKind, POLICY_SINCE_ROW};
+use super::policy::{Decision, Policy, Principal};
+use super::settings;
+use crate::acl::{self, Account, Reason};
+use crate::engine::call::Call;
+use crate::engine::error::Error;
+use crate::engine::run::{self, Resolved};
+use crate::engine::session::Session;
+use crate::engine::spec::Group;
+use crate::refuse;
+use base::number::parse_i64;
+use base::{DbId, TimeMs};
+use std::sync::Arc;
+use wire::args::Ranges;
+
+/// The S3 request for which a session runs commands.
+#[derive(Clone, Debug)]
+pub struct S3Request {
+    /// The user that sent it, or `None` if it is anonymous. The session's user may be the server.
+    pub user: Option<Arc<Account>>,
+    /// The name of the operation, such as `PutObject`.
+    pub operation: String,
+    /// Its `x-amz-request-id`.
+    pub id: String,
+}
+
+/// Whether the handler of a command checks the key patterns, so that a policy can replace them.
+pub(crate) fn is_checked_by_handler(session: &Session, resolved: Resolved) -> bool {
+    resolved.spec.group == Group::Blob && resolved.spec.name != "create" && session.s3_request.is_none()
+}
+
+/// The user on whose behalf the command runs. `None` for an anonymous request and for the server's own work.
+pub(super) fn sender(session: &Session) -> Option<&Arc<Account>> {
+    match &session.s3_request {
+        Some(request) => request.user.as_ref(),
+        None => Some(&session.user).filter(|user| !user.is_server()),
+    }
+}
+
+/// Refuses a command that the bucket's policy denies, or that neither the policy nor a key pattern allows. `bucket` is
+/// `None` if it does not exist.
+pub(super) fn authorize(call: &mut Call<'_>, bucket: Option<&Bucket>) -> Result<(), Error> {
+    if call.session.s3_request.is_some() || call.session.user.is_server() {
+        return Ok(());
+    }
+    match bucket.map_or(Ok(Decision::Neither), |bucket| decide(call, bucket))? {
+        Decision::Allow => Ok(()),
+        Decision::Neither => acl::permit_keys(call),
+        Decision::Deny => {
+            acl::note_policy_denial(call.host, call.session, call.arg(2));
+            Err(Error::text("NOPERM the policy of the bucket denies this"))
+        }
+    }
+}
+
+fn decide(call: &mut Call<'_>, bucket: &Bucket) -> Result<Decision, Error> {
+    let rows = call.tx.bucket_settings(call.arg(2))?;
+    let Some(text) = settings::find(&rows, ConfigKind::Policy.row()) else { return Ok(Decision::Neither) };
+    let time = |row| TimeMs(settings::find(&rows, row).and_then(parse_i64).unwrap_or(0));
+    let (account, deletions) = (&*call.session.user, call.host.users().deletions());
+    let is_owner = settings::find(&rows, "owner") == Some(account.name())
+        && !deletions.is_of_earlier_user(account.name(), time("owner-since").max(bucket.created));
+    let principal = Principal::new(Some(account), is_owner, time(POLICY_SINCE_ROW), deletions);
+    Ok(Policy::stored(text).decide(principal, &call.args.iter().collect::<Vec<_>>(), ""))
+}
+
+/// Why the ACL rules of the sender refuse a command in a database, if they do.
+pub(super) fn refusal_of_sender(call: &Call<'_>, args: &[&[u8]], db: DbId) -> Option<Reason> {
+    let Some(account) = sender(call.session) else {
+        return call.session.s3_request.is_some().then_some(Reason::Auth);
+    };
+    let mut ranges = Ranges::new();
+    ranges.begin_own();
+    for arg in args {
+        ranges.add(arg);
+    }
+    let args = ranges.args(&[]);
+    acl::refusal_of(
+        account,
+        run::resolve_internal(call.table, &args).expect("the caller composes a command"),
+        &args,
+        db,
+    )
+}
+
+/// Refuses a configuration whose author may not run this subcommand of BLOB on the whole bucket.
+pub(super) fn ensure_author_may(call: &Call<'_>, subcommand: &str, bucket: &[u8]) -> Result<(), Error> {
+    let blob = call.table.find(b"blob").expect("this is a BLOB command").spec;
+    let arity = blob.subcommand(subcommand.as_bytes()).expect("the caller names a subcommand").arity;
+    let mut args: Vec<&[u8]> = vec![b"blob", subcommand.as_bytes(), bucket];
+    args.resize(arity.as_redis().unsigned_abs() as usize, acl::ANY_BLOB_NAME);
+    match refusal_of_sender(call, &args, call.session.db) {
+        None => Ok(()),
+        // The S3 API runs the command as the server if the sender owns the bucket, which replaces a key pattern.
+        Some(Reason::Key) if call.session.user.is_server() => Ok(()),
+        Some(_) => Err(refuse!("NOPERM this configuration needs the permission for 'blob|{subcommand}' on the bucket")),
+    }
+}

@@ -1,0 +1,220 @@
+//! Adds the events of a bucket's notifications to their queues, in the transaction that changes the blob.
+//!
+//! ```text
+//! reserve: lock the queues, check that they take a job ─► the command changes the blob ─► add: cannot fail
+//! ```
+//!
+//! The queues are known only once the bucket is locked. If one of their partitions cannot be locked without risking a
+//! deadlock, the command or EXEC starts again with all partitions. Scripts lock all of them beforehand.
+//!
+//! Invariant: a change and its events are in one journal record. If a queue takes no job, the change is refused.
+//!
+//! Source: Amazon S3 User Guide, "Event message structure", version 2.1.
+
+use super::access;
+use super::notifications::{EventType, Notifications, Rule, Target};
+use super::record::Record;
+use super::settings;
+use crate::engine::call::Call;
+use crate::engine::error::Error;
+use crate::engine::host::JobEvent;
+use crate::engine::spec::{Flags, Group, Scope, Spec};
+use crate::refuse;
+use base::TimeMs;
+use keyspace::names::is_bucket_name;
+use keyspace::queue::{BATCH_JOBS_MAX, JobNumber, NewJob, Terms};
+use keyspace::{Stop, Tx};
+use serde_json::json;
+use std::sync::Arc;
+use wire::args::Args;
+
+/// The events of one command on one bucket.
+pub(super) struct Events<'b> {
+    bucket: &'b [u8],
+    notifications: Option<Arc<Notifications>>,
+    owner: String,
+    /// The index of the rule of each job that was reserved.
+    reserved_rules: Vec<usize>,
+}
+
+/// The jobs that are reserved for one event.
+#[must_use]
+pub(super) struct Reserved {
+    event: EventType,
+    /// The index of its rule, its number and its expiry, for each job.
+    jobs: Vec<(usize, JobNumber, Option<TimeMs>)>,
+}
+
+/// The notifications that a command may add events for. Its bucket must be locked.
+fn notifications_of(tx: &mut Tx<'_>, spec: &Spec, args: &Args<'_>) -> Option<Arc<Notifications>> {
+    let writes = spec.group == Group::Blob && spec.scope == Scope::Keys && spec.flags.has(Flags::WRITE);
+    let bucket = args.nth(2).filter(|bucket| writes && is_bucket_name(bucket) && tx.has_locked(bucket))?;
+    tx.read_in_place();
+    // The command itself reports an error.
+    Notifications::stored(&tx.bucket_settings(bucket).ok()?).ok()?
+}
+
+/// Whether a command that a script calls may add events, and therefore needs more partitions than that of its bucket.
+pub(crate) fn may_add_events(tx: &mut Tx<'_>, spec: &Spec, args: &Args<'_>) -> bool {
+    notifications_of(tx, spec, args).is_some()
+}
+
+/// Locks the queues to which a command of EXEC may add events. Returns false if that could deadlock.
+pub(crate) fn lock_event_queues(tx: &mut Tx<'_>, spec: &Spec, args: &Args<'_>) -> bool {
+    notifications_of(tx, spec, args).is_none_or(|found| found.rules.iter().all(|rule| lock(tx, &rule.target)))
+}
+
+fn lock(tx: &mut Tx<'_>, target: &Target) -> bool {
+    tx.lock_partition_also(tx.keyspace().partition_of(&target.queue))
+}
+
+/// Runs `work` with the database of a target selected.
+fn in_database<'c, T>(call: &mut Call<'c>, target: &Target, work: impl FnOnce(&mut Call<'c>) -> T) -> T {
+    let selected = call.tx.db();
+    call.tx.set_db(target.db);
+    let result = work(call);
+    call.tx.set_db(selected);
+    result
+}
+
+/// Checks that a queue takes a job after `earlier_count` others. Returns the job's number and expiry.
+fn reserve_job(call: &mut Call<'_>, queue: &[u8], earlier_count: usize) -> Result<(JobNumber, Option<TimeMs>), Error> {
+    let refused = |code: &str, state: &str| {
+        refuse!(
+            "{code} the queue {:?}, which receives the events of this bucket, {state}",
+            String::from_utf8_lossy(queue)
+        )
+    };
+    let (settings, length) = match call.tx.queue(queue) {
+        Err(Stop::WrongType) => return Err(refused("WRONGTYPE", "was replaced by a key of another type")),
+        found => found?.map(|found| (*found.settings(), found.len())).unwrap_or_default(),
+    };
+    if settings.refuses_jobs() {
+        return Err(refused("PAUSED", "is paused"));
+    }
+    if settings.length_max != 0 && settings.length_max <= (length + earlier_count) as u64 {
+        return Err(refused("MAXLEN", "is full"));
+    }
+    let number =
+        call.tx.next_job(queue).ok_or_else(|| refuse!("ERR a transaction may add at most {BATCH_JOBS_MAX} jobs"))?;
+    let expires = TimeMs(call.now().0.saturating_add_unsigned(settings.ttl_ms));
+    Ok((number, (settings.ttl_ms != 0).then_some(expires)))
+}
+
+impl<'b> Events<'b> {
+    /// Reads the notifications of a bucket.
+    pub(super) fn of(call: &mut Call<'_>, bucket: &'b [u8]) -> Result<Events<'b>, Error> {
+        let rows = call.tx.bucket_settings(bucket)?;
+        let notifications = Notifications::stored(&rows)?;
+        let owner = notifications.as_ref().map(|_| settings::find(&rows, "owner").unwrap_or(b"default"));
+        let owner = String::from_utf8_lossy(owner.unwrap_or_default()).into_owned();
+        Ok(Events { bucket, notifications, owner, reserved_rules: Vec::new() })
+    }
+
+    fn rules(&self) -> &[Rule] {
+        self.notifications.as_ref().map_or(&[], |notifications| &notifications.rules)
+    }
+
+    /// The most jobs that one event adds.
+    pub(super) fn rule_count(&self) -> usize {
+        self.rules().len()
+    }
+
+    /// Reserves one job in each queue that wants an event. The command must not have changed anything yet.
+    pub(super) fn reserve(&mut self, call: &mut Call<'_>, event: EventType, name: &[u8]) -> Result<Reserved, Error> {
+        let mut reserved = Reserved { event, jobs: Vec::new() };
+        let Some(notifications) = &self.notifications else { return Ok(reserved) };
+        let rules = &notifications.rules;
+        for (index, rule) in rules.iter().enumerate().filter(|(_, rule)| rule.matches(event, name)) {
+            let Rule { target, .. } = rule;
+            if reserved.jobs.iter().any(|(earlier, ..)| rules[*earlier].target == *target) {
+                continue;
+            }
+            if !lock(&mut call.tx, target) {
+                call.session.needs_all_partitions = call.may_wait;
+                let busy = Error::text("TRYAGAIN a queue that receives the events of this bucket is in use");
+                return Err(if call.may_wait { Error::Spilled } else { busy });
+            }
+            let earlier_count = self.reserved_rules.iter().filter(|earlier| rules[**earlier].target == *target).count();
+            let (number, expires) = in_database(call, target, |call| reserve_job(call, &target.queue, earlier_count))?;
+            self.reserved_rules.push(index);
+            reserved.jobs.push((index, number, expires));
+        }
+        Ok(reserved)
+    }
+
+    /// Adds the reserved jobs, in the order of their reservation. `record` is `None` if the blob was removed.
+    pub(super) fn add(&self, call: &mut Call<'_>, reserved: Reserved, name: &[u8], record: Option<&Record>) {
+        for (index, number, expires) in reserved.jobs {
+            let Rule { id, target, .. } = &self.rules()[index];
+            let body = self.message(call, reserved.event, id, self.object(call, number, name, record));
+            let terms = Terms { expires, ..Terms::default() };
+            let job = NewJob { number, priority: 0, added_at: call.now(), terms, body: body.as_bytes() };
+            in_database(call, target, |call| call.tx.queue_add(&target.queue, &job));
+            call.host.count_jobs(target.db, &target.queue, JobEvent::Added, 1);
+        }
+    }
+
+    fn object(&self, call: &Call<'_>, job: JobNumber, name: &[u8], record: Option<&Record>) -> serde_json::Value {
+        // The version of the bucket's partition orders transactions, and the end of a job's number orders their jobs.
+        let partition = call.tx.partition(call.tx.keyspace().partition_of(self.bucket)).expect("the bucket is locked");
+        let sequencer = format!("{:016X}{:04X}", partition.version().next().0, job.0 % BATCH_JOBS_MAX);
+        let mut object = json!({"key": encode_key(name), "sequencer": sequencer});
+        if let Some(record) = record {
+            object["size"] = record.bytes.into();
+            object["eTag"] = record.etag().into();
+            object["contentType"] = String::from_utf8_lossy(&record.media_type).into();
+        }
+        object
+    }
+
+    fn message(&self, call: &Call<'_>, event: EventType, rule_id: &str, object: serde_json::Value) -> String {
+        let (session, bucket) = (&*call.session, String::from_utf8_lossy(self.bucket));
+        let principal = match access::sender(session) {
+            _ if event == EventType::Expired => "lifecycle".into(),
+            Some(user) => String::from_utf8_lossy(user.name()),
+            None => "anonymous".into(),
+        };
+        let address = call.host.clients().view(session.id).and_then(|client| client.address.parse().ok());
+        let address = address.map(|address: std::net::SocketAddr| address.ip().to_string());
+        let time = jiff::Timestamp::from_millisecond(call.now().0).unwrap_or(jiff::Timestamp::MAX);
+        let record = json!({
+            "eventVersion": "2.1",
+            "eventSource": "aws:s3",
+            "awsRegion": "us-east-1",
+            "eventTime": format!("{time:.3}"),
+            "eventName": event.name(),
+            "userIdentity": {"principalId": principal},
+            "requestParameters": {"sourceIPAddress": address.unwrap_or_default()},
+            "responseElements": {
+                "x-amz-request-id": session.s3_request.as_ref().map_or("", |request| &request.id),
+                "x-amz-id-2": "",
+            },
+            "s3": {
+                "s3SchemaVersion": "1.0",
+                "configurationId": rule_id,
+                "bucket": {
+                    "name": bucket,
+                    "ownerIdentity": {"principalId": self.owner},
+                    "arn": format!("arn:aws:s3:::{bucket}"),
+                },
+                "object": object,
+            },
+        });
+        format!("{{\"Records\":[{record}]}}")
+    }
+}
+
+/// Encodes the name of a blob as S3 does in events: as a form value, but with its slashes.
+fn encode_key(name: &[u8]) -> String {
+    const DIGITS: &[u8; 16] = b"0123456789ABCDEF";
+    let mut encoded = String::with_capacity(name.len());
+    for &byte in name {
+        match byte {
+            b' ' => encoded.push('+'),
+            _ if byte.is_ascii_alphanumeric() || b"-_.*/".contains(&byte) => encoded.push(byte.into()),
+            _ => encoded.extend([b'%', DIGITS[usize::from(byte >> 4)], DIGITS[usize::from(byte & 15)]].map(char::from)),
+        }
+    }
+    encoded
+}

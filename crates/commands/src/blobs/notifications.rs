@@ -1,0 +1,210 @@
+//! The notification configuration of a bucket: which events go to which queue.
+//!
+//! ```text
+//! arn:larder:sqs::DATABASE:QUEUE
+//! ```
+//!
+//! The author of a configuration needs the permission to add jobs to its queues. Clients that cause events do not.
+//!
+//! Deliberately not here: adding the events (`events.rs`).
+//!
+//! Source: Amazon S3 API Reference, `PutBucketNotificationConfiguration`.
+
+use super::config::{Cache, ConfigKind, parse_cached};
+use super::document::{self, Invalid, Object};
+use super::{access, settings};
+use crate::acl::TOPOLOGY_KEY;
+use crate::engine::call::Call;
+use crate::engine::error::Error;
+use crate::refuse;
+use base::{DB_COUNT, DbId};
+use keyspace::{Kind, Tx};
+use std::cell::RefCell;
+use std::sync::Arc;
+
+/// The most rules of a bucket, as in S3.
+const RULES_MAX: usize = 100;
+const QUEUE_BYTES_MAX: usize = 1024;
+
+thread_local! {
+    static CACHE: RefCell<Cache<Notifications>> = RefCell::default();
+}
+
+/// What happened to a blob.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum EventType {
+    Put,
+    Post,
+    Copy,
+    CompleteMultipartUpload,
+    Delete,
+    Expired,
+    TagsPut,
+    TagsDeleted,
+    AclPut,
+}
+
+/// The names of the types, in their order, and then those of events that occur only with versioning.
+const EVENT_NAMES: [&str; 11] = [
+    "ObjectCreated:Put",
+    "ObjectCreated:Post",
+    "ObjectCreated:Copy",
+    "ObjectCreated:CompleteMultipartUpload",
+    "ObjectRemoved:Delete",
+    "LifecycleExpiration:Delete",
+    "ObjectTagging:Put",
+    "ObjectTagging:Delete",
+    "ObjectAcl:Put",
+    "ObjectRemoved:DeleteMarkerCreated",
+    "LifecycleExpiration:DeleteMarkerCreated",
+];
+
+impl EventType {
+    /// Its name in an event.
+    pub(super) fn name(self) -> &'static str {
+        EVENT_NAMES[self as usize]
+    }
+}
+
+/// A queue that receives events.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct Target {
+    pub(super) db: DbId,
+    pub(super) queue: Vec<u8>,
+}
+
+#[derive(Debug)]
+pub(super) struct Rule {
+    pub(super) id: String,
+    pub(super) target: Target,
+    /// One bit for each of [`EVENT_NAMES`].
+    events: u16,
+    prefix: Vec<u8>,
+    suffix: Vec<u8>,
+}
+
+/// A parsed configuration.
+#[derive(Debug)]
+pub(super) struct Notifications {
+    pub(super) rules: Vec<Rule>,
+}
+
+impl Target {
+    fn parse(arn: &str) -> Result<Target, Invalid> {
+        let invalid = || format!("{arn:?} is not arn:larder:sqs::DATABASE:QUEUE, such as arn:larder:sqs::0:uploads");
+        let ["arn", "larder", "sqs", _region, db, name] = arn.splitn(6, ':').collect::<Vec<_>>()[..] else {
+            return Err(invalid());
+        };
+        let db = db.parse::<u8>().ok().filter(|db| usize::from(*db) < DB_COUNT).ok_or_else(invalid)?;
+        let mut queue = Vec::new();
+        wire::http::percent_decode(name.as_bytes(), &mut queue).ok_or_else(invalid)?;
+        if !(1..=QUEUE_BYTES_MAX).contains(&queue.len()) || queue == TOPOLOGY_KEY {
+            return Err(format!("the name of a queue has 1 to {QUEUE_BYTES_MAX} bytes, and is not amqp:topology"));
+        }
+        Ok(Target { db: DbId(db), queue })
+    }
+
+    /// Checks the target of a new configuration. No other code restricts targets. All partitions must be locked.
+    fn validate(&self, call: &mut Call<'_>) -> Result<(), Error> {
+        let queue = String::from_utf8_lossy(&self.queue);
+        if access::refusal_of_sender(call, &[b"addjob", &self.queue, b"", b"0"], self.db).is_some() {
+            return Err(refuse!("NOPERM the user may not add jobs to the queue {queue:?} in database {}", self.db.0));
+        }
+        let selected = call.tx.db();
+        call.tx.set_db(self.db);
+        let kind = call.tx.peek(&self.queue).map(|found| call.tx.entry(found).kind());
+        call.tx.set_db(selected);
+        if kind.is_some_and(|kind| kind != Kind::Queue) {
+            return Err(ConfigKind::Notification.error(&format!("the key {queue:?} is not a queue")));
+        }
+        Ok(())
+    }
+}
+
+/// The bits of the events that a name such as `s3:ObjectCreated:*` stands for.
+fn parse_event(name: &str) -> Result<u16, Invalid> {
+    let wanted = name.strip_prefix("s3:").unwrap_or_default();
+    let group = wanted.strip_suffix('*').filter(|group| group.ends_with(':'));
+    let matches = |known: &str| known == wanted || group.is_some_and(|group| known.starts_with(group));
+    match EVENT_NAMES.iter().enumerate().filter(|(_, known)| matches(known)).map(|(index, _)| 1 << index).sum() {
+        0 if wanted.starts_with("ObjectAccessed:") => {
+            Err("reads cause no events; leave out s3:ObjectAccessed, with mc by --event put,delete".to_owned())
+        }
+        0 => Err(format!("the event {name:?} is not supported")),
+        bits => Ok(bits),
+    }
+}
+
+impl Rule {
+    fn parse(rule: Object<'_>) -> Result<Rule, Invalid> {
+        let names = document::texts(rule.member("Events").ok_or("Events is missing")?, "Events")?;
+        let events = names.into_iter().try_fold(0, |bits, name| parse_event(name).map(|more| bits | more))?;
+        let key = rule.object("Filter", &["Key"])?.map(|filter| filter.object("Key", &["FilterRules"])).transpose()?;
+        let filters = key.flatten().map(|key| key.objects("FilterRules", &["Name", "Value"])).transpose()?;
+        let (mut prefix, mut suffix) = (None, None);
+        for filter in filters.unwrap_or_default() {
+            let value = match &*filter.required_text("Name")?.to_ascii_lowercase() {
+                "prefix" if prefix.is_none() => &mut prefix,
+                "suffix" if suffix.is_none() => &mut suffix,
+                _ => return Err("a filter has at most one prefix and one suffix".to_owned()),
+            };
+            *value = Some(filter.required_text("Value")?);
+        }
+        Ok(Rule {
+            id: rule.text("Id")?.unwrap_or_default().to_owned(),
+            target: Target::parse(rule.required_text("QueueArn")?)?,
+            events,
+            prefix: prefix.unwrap_or_default().into(),
+            suffix: suffix.unwrap_or_default().into(),
+        })
+    }
+
+    pub(super) fn matches(&self, event: EventType, name: &[u8]) -> bool {
+        self.events >> event as u16 & 1 != 0 && name.starts_with(&self.prefix) && name.ends_with(&self.suffix)
+    }
+}
+
+impl Notifications {
+    pub(super) fn parse(text: &[u8]) -> Result<Notifications, Invalid> {
+        let value = document::parse(text)?;
+        let configuration = Object::of(&value, "the configuration", &["QueueConfigurations"])?;
+        let rules = configuration.objects("QueueConfigurations", &["Id", "QueueArn", "Events", "Filter"])?;
+        if !(1..=RULES_MAX).contains(&rules.len()) {
+            return Err(format!("it needs 1 to {RULES_MAX} QueueConfigurations"));
+        }
+        let rules = rules.into_iter().map(Rule::parse).collect::<Result<Vec<_>, _>>()?;
+        document::ensure_distinct(rules.iter().map(|rule| &*rule.id))?;
+        Ok(Notifications { rules })
+    }
+
+    /// The configuration in the encoded settings of a bucket, if there is one.
+    pub(super) fn stored(rows: &[u8]) -> Result<Option<Arc<Notifications>>, Error> {
+        let parse = |text| parse_cached(&CACHE, text, Notifications::parse);
+        let parsed = settings::find(rows, ConfigKind::Notification.row()).map(parse).transpose();
+        parsed.map_err(|reason| ConfigKind::Notification.error(&reason))
+    }
+
+    /// Checks the targets of a new configuration, and that its author could see what the events show.
+    pub(super) fn validate(&self, call: &mut Call<'_>, bucket: &[u8]) -> Result<(), Error> {
+        access::ensure_author_may(call, "list", bucket)?;
+        self.rules.iter().try_for_each(|rule| rule.target.validate(call))
+    }
+}
+
+/// The databases that notifications name, each with the bucket whose notification it is. Sorted, without repetitions.
+///
+/// All partitions must be locked, so no notification is added until the transaction ends. Spilled settings are read under
+/// the locks.
+pub fn notified_databases(tx: &mut Tx<'_>) -> Result<Vec<(DbId, Vec<u8>)>, Error> {
+    assert!(tx.has_locked_all(), "buckets are in all partitions");
+    tx.read_in_place();
+    let mut named = Vec::new();
+    for bucket in tx.bucket_names() {
+        if let Some(notifications) = Notifications::stored(&tx.bucket_settings(&bucket)?)? {
+            named.extend(notifications.rules.iter().map(|rule| (rule.target.db, bucket.clone())));
+        }
+    }
+    named.sort_unstable_by(|(db, bucket), (other_db, other_bucket)| (db.0, bucket).cmp(&(other_db.0, other_bucket)));
+    named.dedup();
+    Ok(named)
+}

@@ -1,0 +1,293 @@
+//! The actions that a policy can name, and the actions that each BLOB command performs.
+
+use super::pattern::{Pattern, Syntax};
+use crate::blobs::config::ConfigKind;
+use crate::blobs::document::Invalid;
+
+/// A set of actions.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Actions(u64);
+
+/// What an action applies to.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Class {
+    Object,
+    Bucket,
+    /// Changes who can access the bucket, or what happens to its objects. A policy can deny it, but not grant it.
+    Administration,
+}
+
+use Class::{Administration, Bucket, Object};
+
+/// Each action, its class, and the subcommand of BLOB that a user must have in order to grant it.
+const ACTIONS: &[(&str, Class, &str)] = &[
+    ("AbortMultipartUpload", Object, "abort"),
+    ("DeleteObject", Object, "del"),
+    ("DeleteObjectTagging", Object, "field"),
+    ("GetObject", Object, "open"),
+    ("GetObjectAcl", Object, "open"),
+    ("GetObjectAttributes", Object, "open"),
+    ("GetObjectTagging", Object, "open"),
+    ("ListMultipartUploadParts", Object, "parts"),
+    ("PutObject", Object, "put"),
+    ("PutObjectAcl", Object, "field"),
+    ("PutObjectTagging", Object, "field"),
+    // As in an S3 bucket that never had versioning, there is no earlier version that these could apply to.
+    ("DeleteObjectVersion", Object, "del"),
+    ("DeleteObjectVersionTagging", Object, "field"),
+    ("GetObjectVersion", Object, "open"),
+    ("GetObjectVersionAcl", Object, "open"),
+    ("GetObjectVersionAttributes", Object, "open"),
+    ("GetObjectVersionTagging", Object, "open"),
+    ("PutObjectVersionAcl", Object, "field"),
+    ("PutObjectVersionTagging", Object, "field"),
+    ("DeleteBucket", Bucket, "drop"),
+    ("GetBucketAcl", Bucket, "settings"),
+    ("GetBucketCORS", Bucket, "settings"),
+    ("GetBucketLocation", Bucket, "stat"),
+    ("GetBucketNotification", Bucket, "getconfig"),
+    ("GetBucketPolicy", Bucket, "getconfig"),
+    ("GetBucketPolicyStatus", Bucket, "getconfig"),
+    ("GetBucketTagging", Bucket, "settings"),
+    ("GetBucketVersioning", Bucket, "stat"),
+    ("GetLifecycleConfiguration", Bucket, "getconfig"),
+    ("ListBucket", Bucket, "list"),
+    ("ListBucketMultipartUploads", Bucket, "uploads"),
+    ("ListBucketVersions", Bucket, "list"),
+    ("PutBucketCORS", Bucket, "set"),
+    ("PutBucketTagging", Bucket, "set"),
+    ("DeleteBucketPolicy", Administration, ""),
+    ("PutBucketAcl", Administration, ""),
+    ("PutBucketNotification", Administration, ""),
+    ("PutBucketPolicy", Administration, ""),
+    ("PutLifecycleConfiguration", Administration, ""),
+];
+
+/// The set of the actions with these names, computed at compile time.
+macro_rules! actions {
+    ($($name:literal),+) => { const { Actions(0 $(| bit($name))+) } };
+}
+
+const fn bit(name: &str) -> u64 {
+    let mut index = 0;
+    while !ACTIONS[index].0.eq_ignore_ascii_case(name) {
+        index += 1;
+    }
+    1 << index
+}
+
+impl Actions {
+    pub(super) const NONE: Actions = Actions(0);
+    const ALL: Actions = Actions((1 << ACTIONS.len()) - 1);
+    pub(super) const OF_OBJECTS: Actions = Actions::of_class(Object);
+    pub(super) const ADMINISTRATION: Actions = Actions::of_class(Administration);
+    /// The actions that have a prefix and a delimiter.
+    pub(super) const LISTINGS: Actions = actions!("ListBucket", "ListBucketMultipartUploads", "ListBucketVersions");
+    /// What it takes to repair a policy.
+    pub(super) const ON_POLICY: Actions = actions!("DeleteBucketPolicy", "GetBucketPolicy", "PutBucketPolicy");
+
+    const fn of_class(class: Class) -> Actions {
+        let (mut bits, mut index) = (0, 0);
+        while index < ACTIONS.len() {
+            bits |= ((ACTIONS[index].1 as u8 == class as u8) as u64) << index;
+            index += 1;
+        }
+        Actions(bits)
+    }
+
+    /// The actions that a name such as `s3:Get*` matches, in any case.
+    pub(super) fn parse(name: &str) -> Result<Actions, Invalid> {
+        let syntax = Syntax { has_wildcards: true, has_variables: false };
+        let pattern = Pattern::parse(&name.to_ascii_lowercase(), syntax)?;
+        let matches = |action: &str| pattern.matches(format!("s3:{}", action.to_ascii_lowercase()).as_bytes(), None);
+        match ACTIONS.iter().enumerate().filter(|(_, row)| matches(row.0)).map(|(index, _)| 1 << index).sum() {
+            0 => Err(format!("the action {name:?} is not supported")),
+            bits => Ok(Actions(bits)),
+        }
+    }
+
+    pub(super) const fn with(self, other: Actions) -> Actions {
+        Actions(self.0 | other.0)
+    }
+
+    pub(super) const fn complement(self) -> Actions {
+        Actions::ALL.without(self)
+    }
+
+    pub(super) const fn without(self, other: Actions) -> Actions {
+        Actions(self.0 & !other.0)
+    }
+
+    pub(super) const fn overlaps(self, other: Actions) -> bool {
+        self.0 & other.0 != 0
+    }
+
+    /// The subcommands of BLOB that these actions stand for. The actions must not be administrative.
+    pub(super) fn subcommands(self) -> impl Iterator<Item = &'static str> {
+        ACTIONS.iter().enumerate().filter(move |(index, _)| self.0 >> index & 1 != 0).map(|(_, row)| row.2)
+    }
+
+    /// The actions of an S3 operation, if they differ from those of its commands.
+    fn of_operation(operation: &str) -> Option<Actions> {
+        Some(match operation {
+            "DeleteObjectTagging" => actions!("DeleteObjectTagging"),
+            "GetBucketAcl" => actions!("GetBucketAcl"),
+            "GetBucketCors" => actions!("GetBucketCORS"),
+            "GetBucketLocation" => actions!("GetBucketLocation"),
+            "GetBucketPolicyStatus" => actions!("GetBucketPolicyStatus"),
+            "GetBucketTagging" => actions!("GetBucketTagging"),
+            "GetBucketVersioning" => actions!("GetBucketVersioning"),
+            "GetObjectAcl" => actions!("GetObjectAcl"),
+            "GetObjectAttributes" => actions!("GetObject", "GetObjectAttributes"),
+            "GetObjectTagging" => actions!("GetObjectTagging"),
+            "ListObjectVersions" => actions!("ListBucket", "ListBucketVersions"),
+            "PutObjectTagging" => actions!("PutObjectTagging"),
+            // A policy does not hide its bucket from the list of buckets.
+            "ListBuckets" => Actions::NONE,
+            _ => return None,
+        })
+    }
+}
+
+/// What a command does, in the terms of a policy.
+pub(super) struct Access<'a> {
+    /// `bucket` or `bucket/name`.
+    pub(super) resource: Vec<u8>,
+    /// An Allow statement must match one action of each set. If there is no set, no policy can grant the command.
+    pub(super) required: Vec<Actions>,
+    /// A Deny statement for any of these refuses the command.
+    pub(super) performed: Actions,
+    /// The value of `s3:prefix`.
+    pub(super) prefix: Option<&'a [u8]>,
+    /// The value of `s3:delimiter`.
+    pub(super) delimiter: Option<&'a [u8]>,
+}
+
+impl<'a> Access<'a> {
+    /// Describes a BLOB command. `operation` is the S3 operation that runs it, or empty.
+    pub(super) fn of(args: &[&'a [u8]], operation: &str) -> Access<'a> {
+        let arg = |index: usize| args.get(index).copied().unwrap_or_default();
+        let options = |from: usize| args.get(from..).unwrap_or_default();
+        let mut access = Access {
+            resource: arg(2).to_vec(),
+            required: Vec::new(),
+            performed: Actions::NONE,
+            prefix: None,
+            delimiter: None,
+        };
+        match &arg(1).to_ascii_lowercase()[..] {
+            b"get" | b"head" | b"open" => access.require(actions!("GetObject")),
+            b"begin" | b"check" => access.store(options(4)),
+            b"commit" | b"put" => access.store(options(5)),
+            b"part" => access.require(actions!("PutObject")),
+            b"parts" => access.require(actions!("ListMultipartUploadParts")),
+            b"abort" => access.require(actions!("AbortMultipartUpload")),
+            b"del" => access.require(actions!("DeleteObject")),
+            b"field" => access.change_field(arg(4), arg(5)),
+            b"list" => access.list(actions!("ListBucket"), arg(3), options(4)),
+            b"uploads" => access.list(actions!("ListBucketMultipartUploads"), arg(3), options(4)),
+            b"stat" => access.list(actions!("ListBucket"), b"", &[]),
+            // Their cursors contain names.
+            b"expire" | b"files" => (access.performed, access.prefix) = (Actions::LISTINGS, Some(&[][..])),
+            b"drop" => access.require(actions!("DeleteBucket")),
+            b"settings" => {
+                access.require(actions!("GetBucketAcl"));
+                access.require(actions!("GetBucketCORS"));
+                access.require(actions!("GetBucketTagging"));
+            }
+            b"set" => options(3).iter().step_by(2).for_each(|name| access.require(action_of_setting(name))),
+            subcommand => access.require(action_of_config(subcommand, arg(3))),
+        }
+        if let Some(actions) = Actions::of_operation(operation) {
+            (access.required, access.performed) = (vec![actions], actions);
+        }
+        if access.performed.overlaps(Actions::OF_OBJECTS) {
+            access.resource.extend([b"/", arg(3)].concat());
+        }
+        access
+    }
+
+    fn require(&mut self, actions: Actions) {
+        if !self.required.contains(&actions) {
+            self.required.push(actions);
+        }
+        self.performed = self.performed.with(actions);
+    }
+
+    fn store(&mut self, mut options: &[&[u8]]) {
+        self.require(actions!("PutObject"));
+        while let [keyword, name, rest @ ..] = options {
+            options = rest;
+            let is_meta = keyword.eq_ignore_ascii_case(b"META");
+            if !is_meta && !keyword.eq_ignore_ascii_case(b"PART") {
+                continue;
+            }
+            let [value, rest @ ..] = rest else { return };
+            options = rest;
+            if is_meta && name.eq_ignore_ascii_case(b":acl") && !value.starts_with(b"bucket-owner-") {
+                self.require(actions!("PutObjectAcl"));
+            } else if is_meta && name.eq_ignore_ascii_case(b":tags") {
+                self.performed = self.performed.with(actions!("PutObjectTagging"));
+            }
+        }
+    }
+
+    fn change_field(&mut self, name: &[u8], value: &[u8]) {
+        if name.eq_ignore_ascii_case(b":acl") {
+            self.require(actions!("PutObjectAcl"));
+            // A user who makes an object public can read it afterwards.
+            self.require(actions!("GetObject"));
+        } else if !name.eq_ignore_ascii_case(b":tags") {
+            self.require(actions!("PutObject"));
+        } else if value.is_empty() {
+            self.require(actions!("DeleteObjectTagging"));
+        } else {
+            self.require(actions!("PutObjectTagging"));
+        }
+    }
+
+    fn list(&mut self, action: Actions, prefix: &'a [u8], options: &[&'a [u8]]) {
+        self.require(action);
+        self.prefix = Some(prefix);
+        let delimiter = options.chunks_exact(2).rfind(|pair| pair[0].eq_ignore_ascii_case(b"DELIMITER"));
+        self.delimiter = delimiter.map(|pair| pair[1]).filter(|delimiter| !delimiter.is_empty());
+    }
+}
+
+fn action_of_setting(name: &[u8]) -> Actions {
+    match &name.to_ascii_lowercase()[..] {
+        b"acl" | b"ownership" => actions!("PutBucketAcl"),
+        // The owner can always replace the policy.
+        b"owner" | b"owner-since" => actions!("PutBucketPolicy"),
+        b"cors" => actions!("PutBucketCORS"),
+        _ => actions!("PutBucketTagging"),
+    }
+}
+
+fn action_of_config(subcommand: &[u8], kind: &[u8]) -> Actions {
+    match (subcommand, ConfigKind::named(kind)) {
+        (b"getconfig", Some(ConfigKind::Lifecycle)) => actions!("GetLifecycleConfiguration"),
+        (b"getconfig", Some(ConfigKind::Notification)) => actions!("GetBucketNotification"),
+        (b"getconfig", _) => actions!("GetBucketPolicy"),
+        (b"delconfig" | b"setconfig", Some(ConfigKind::Lifecycle)) => actions!("PutLifecycleConfiguration"),
+        (b"delconfig" | b"setconfig", Some(ConfigKind::Notification)) => actions!("PutBucketNotification"),
+        (b"delconfig", _) => actions!("DeleteBucketPolicy"),
+        (b"setconfig", _) => actions!("PutBucketPolicy"),
+        // A subcommand that is missing above is never granted, and any Deny statement for the user refuses it.
+        _ => actions!("PutBucketAcl"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_subcommand_on_a_bucket_has_its_actions() {
+        let blob = crate::groups::table().find(b"blob").expect("it exists").spec;
+        for spec in blob.subcommands.iter().filter(|spec| !["buckets", "create", "help"].contains(&spec.name)) {
+            let access = Access::of(&[b"blob", spec.name.as_bytes(), b"box", b"x"], "");
+            assert!(![Actions::NONE, actions!("PutBucketAcl")].contains(&access.performed), "{}", spec.name);
+        }
+    }
+}
