@@ -10,14 +10,42 @@ use replication::{Event, MemberId, MemberStatus, Role};
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-/// Pause between two attempts to hand over. During each, clients wait.
+/// Attempts to hand over that follow each other at once. On a busy machine, a slow command or successor can defeat one.
+const PROMPT_ATTEMPTS_MAX: u32 = 3;
+/// Pause between later attempts. During each, clients wait.
 const RETRY_INTERVAL: Duration = Duration::from_secs(10);
+/// After this long without an attempt, the next one counts as the first.
+const FORGET_AFTER: Duration = Duration::from_mins(1);
 
 /// Watches for a full disk on the driver thread.
 #[derive(Default)]
 pub(super) struct DiskFullWatch {
     is_full: bool,
-    tried: Option<Instant>,
+    attempts: Attempts,
+}
+
+/// The recent attempts to hand over.
+#[derive(Default)]
+struct Attempts {
+    count: u32,
+    last: Option<Instant>,
+}
+
+impl Attempts {
+    fn is_due(&self, now: Instant) -> bool {
+        self.count < PROMPT_ATTEMPTS_MAX || self.last.is_none_or(|last| last + RETRY_INTERVAL <= now)
+    }
+
+    /// Whether another attempt follows at once if the last one fails.
+    fn will_repeat(&self) -> bool {
+        (1..PROMPT_ATTEMPTS_MAX).contains(&self.count)
+    }
+
+    fn record(&mut self, now: Instant) {
+        let is_recent = self.last.is_some_and(|last| now < last + FORGET_AFTER);
+        self.count = if is_recent { self.count.saturating_add(1) } else { 1 };
+        self.last = Some(now);
+    }
 }
 
 impl DiskFullWatch {
@@ -29,15 +57,18 @@ impl DiskFullWatch {
             return Some(Event::Room { is_full });
         }
         let cluster = node.cluster.as_ref()?;
-        let may_try = is_full && cluster.serves() && self.tried.is_none_or(|tried| RETRY_INTERVAL <= tried.elapsed());
+        let (serves, now) = (cluster.serves(), Instant::now());
+        let may_try = is_full && serves && self.attempts.is_due(now);
         let to = if may_try && !cluster.hooks().has_long_script() {
             view().successor_with_space(cluster.me())
         } else {
             None
         };
-        cluster.refuses_growth.store(is_full && to.is_none(), Ordering::Relaxed);
+        // If a transfer fails, the writes that have waited for it run before the next tick.
+        let is_transferring = !serves && cluster.leader() == Some(cluster.me()) && self.attempts.will_repeat();
+        cluster.refuses_growth.store(is_full && to.is_none() && !is_transferring, Ordering::Relaxed);
         let to = to?;
-        self.tried = Some(Instant::now());
+        self.attempts.record(now);
         tracing::warn!(member = to.0, "the disk is full; transferring leadership to a member with free space");
         Some(Event::Transfer { to })
     }
@@ -71,6 +102,23 @@ impl View {
 mod tests {
     use super::*;
     use replication::{LogEnd, Member};
+
+    #[test]
+    fn a_failed_transfer_is_repeated_at_once_and_then_after_pauses() {
+        let (mut attempts, now) = (Attempts::default(), Instant::now());
+        assert!(!attempts.will_repeat());
+        for will_repeat in [true, true, false] {
+            assert!(attempts.is_due(now));
+            attempts.record(now);
+            assert_eq!(attempts.will_repeat(), will_repeat);
+        }
+        assert!(!attempts.is_due(now + RETRY_INTERVAL / 2));
+        assert!(attempts.is_due(now + RETRY_INTERVAL));
+        attempts.record(now + RETRY_INTERVAL);
+        assert!(!attempts.is_due(now + RETRY_INTERVAL));
+        attempts.record(now + RETRY_INTERVAL + FORGET_AFTER);
+        assert!(attempts.will_repeat());
+    }
 
     #[test]
     fn a_member_with_room_leads_rather_than_one_that_has_more_entries() {
