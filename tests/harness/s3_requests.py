@@ -15,6 +15,7 @@ from tests.harness.http import Http, Reply
 from tests.harness.s3_server import KEY, SECRET, S3Server
 
 Headers = Mapping[str, str]
+CHUNK_BYTES = 1 << 20
 
 
 def url_of(server: S3Server, path: str, host: str | None = None) -> str:
@@ -60,11 +61,14 @@ def send_chunked(
     sent: bytes | None = None,
 ) -> Reply:
     """Sends a PUT in signed chunks, as MinIO's clients do without TLS. `sent` replaces the body after it was signed."""
-    request = AWSRequest("PUT", url_of(server, path), {"x-amz-decoded-content-length": str(len(body)), **(headers or {})})
+    request = AWSRequest(
+        "PUT", url_of(server, path), {"x-amz-decoded-content-length": str(len(body)), **(headers or {})}
+    )
     signer = _ChunkSigner(Credentials(KEY, SECRET), "s3", region)
     signer.add_auth(request)
     signature, encoded = request.headers["Authorization"].rpartition("=")[2], b""
-    for signed, data in [(body, sent or body), (b"", b"")] if body else [(b"", b"")]:
+    for at in [*range(0, len(body), CHUNK_BYTES), len(body)]:
+        signed, data = body[at : at + CHUNK_BYTES], (sent or body)[at : at + CHUNK_BYTES]
         start = ["AWS4-HMAC-SHA256-PAYLOAD", request.context["timestamp"], signer.credential_scope(request), signature]
         sums = [hashlib.sha256().hexdigest(), hashlib.sha256(signed).hexdigest()]
         signature = signer.signature("\n".join(start + sums), request)

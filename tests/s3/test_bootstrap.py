@@ -1,6 +1,7 @@
 """What the setup files of MinIO rely on: the root key, buckets at startup, health checks and server-wide CORS."""
 
 import contextlib
+import json
 import os
 import ssl
 
@@ -127,6 +128,32 @@ def test_buckets_are_created_at_startup_and_then_left_alone(start_server):
     assert b"<Key>a</Key>" in send(server, "GET", "/one").body
 
 
+def test_startup_buckets_can_allow_anonymous_access(start_server):
+    server = start_server("--s3-buckets down:download,upl:upload,pub:public,non:none", kind=RootKeyServer)
+    s3, steps = server.client(), (("GET", ""), ("GET", "/a"), ("PUT", "/b"), ("DELETE", "/b"), ("DELETE", "?policy"))
+    for bucket, statuses in (
+        ("down", [200, 200, 403, 403, 403]),
+        ("upl", [403, 403, 200, 204, 403]),
+        ("pub", [200, 200, 200, 204, 403]),
+        ("non", [403] * 5),
+    ):
+        s3.put_object(Bucket=bucket, Key="a", Body=b"x")
+        assert [send(server, method, f"/{bucket}{path}").status for method, path in steps] == statuses, bucket
+    s3.delete_bucket_policy(Bucket="pub")
+    server.restart()
+    assert [send(server, "GET", f"/{bucket}/a").status for bucket in ("down", "pub")] == [200, 403]
+
+
+def test_no_policy_restricts_the_root_key(shared):
+    s3, resources = shared.client(), ["arn:aws:s3:::denied", "arn:aws:s3:::denied/*"]
+    s3.create_bucket(Bucket="denied")
+    statement = {"Effect": "Deny", "Principal": "*", "Action": "s3:*", "Resource": resources}
+    s3.put_bucket_policy(Bucket="denied", Policy=json.dumps({"Version": "2012-10-17", "Statement": [statement]}))
+    s3.put_object(Bucket="denied", Key="a", Body=b"x")
+    assert contents(s3, "denied") == {"a": b"x"}
+    assert "NOPERM" in str(shared.call("BLOB", "GET", "denied", "a"))
+
+
 def test_the_data_directory_of_minio_is_refused(start_server):
     server = start_server(kind=RootKeyServer, start=False)
     (server.dir / ".minio.sys").mkdir()
@@ -192,12 +219,18 @@ def test_a_cluster_serves_the_root_key_and_reports_its_quorum(start_cluster, tmp
     authority = Authority(tmp_path / "ca", "ca")
     certificate, key = authority.sign("server")
     tls = ssl.create_default_context(cafile=authority.certificate)
-    flags = ["--s3-buckets box --tls-auth-clients no", "--tls-cert-file", certificate, "--tls-key-file", key]
+    flags = [
+        "--s3-buckets box,open:download --tls-auth-clients no",
+        "--tls-cert-file",
+        certificate,
+        "--tls-key-file",
+        key,
+    ]
     cluster = start_cluster(*flags, s3=True, ports=["s3-tls"], env=MINIOADMIN)
     for node in cluster.nodes:
         wait_until(lambda node=node: health(node.s3_port, "cluster") == 200, "the node reports a quorum")
         s3_client(node.s3_port, "minioadmin", "minioadmin").put_object(Bucket="box", Key=str(node.number), Body=b"x")
-        assert send(node, "GET", f"/box/{node.number}").status == 403
+        assert [send(node, "GET", path).status for path in (f"/box/{node.number}", "/open")] == [403, 200]
         with contextlib.closing(Http(node.ports["s3-tls"], tls)) as client:
             assert client.request("GET", f"/box/{node.number}").status == 403
     survivor, *others = cluster.nodes

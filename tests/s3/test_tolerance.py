@@ -87,7 +87,11 @@ def test_headers_that_are_not_ascii_or_not_dates_are_stored(server, box):
     parts = {"Parts": [{"PartNumber": 1, "ETag": part["ETag"]}]}
     s3.complete_multipart_upload(Bucket=box, Key="parts", UploadId=upload, MultipartUpload=parts)
     s3.copy_object(
-        Bucket=box, Key="replaced", CopySource=f"{box}/boto3", MetadataDirective="REPLACE", ContentDisposition=DISPOSITION
+        Bucket=box,
+        Key="replaced",
+        CopySource=f"{box}/boto3",
+        MetadataDirective="REPLACE",
+        ContentDisposition=DISPOSITION,
     )
     assert send_chunked(server, f"/{box}/chunks", b"x", headers).status == 200
     assert send(server, "PUT", presign(server, "PUT", f"/{box}/url"), b"x", encoded).status == 200
@@ -96,7 +100,9 @@ def test_headers_that_are_not_ascii_or_not_dates_are_stored(server, box):
     moved = f"/{box}/moved?Content-Disposition={quote(DISPOSITION, safe='')}&Expires=0"
     assert send(server, "PUT", presign(server, "PUT", moved), b"x").status == 200
     s3.copy_object(Bucket=box, Key="copy", CopySource=f"{box}/url")
-    expires = dict.fromkeys(("boto3", "parts", "replaced")) | dict.fromkeys(("chunks", "url", "latin", "moved", "copy"), "0")
+    expires = dict.fromkeys(("boto3", "parts", "replaced")) | dict.fromkeys(
+        ("chunks", "url", "latin", "moved", "copy"), "0"
+    )
     for key, method in itertools.product(expires, ("GET", "HEAD")):
         reply = send_signed(server, method, f"/{box}/{key}")
         assert (as_sent(reply.headers["content-disposition"]), reply.headers["expires"]) == (DISPOSITION, expires[key])
@@ -181,7 +187,10 @@ def test_a_location_is_an_encoded_url(server, box):
 
 
 def test_names_with_control_characters_can_be_listed_uploaded_and_deleted(server, box):
-    s3, keys = server.client(), sorted(["a", "%%41", "%41", "b\x01", "b\x01c", "c\r", "c\rd", "d ", "d e", "e\uffff", "f"])
+    s3, keys = (
+        server.client(),
+        sorted(["a", "%%41", "%41", "b\x01", "b\x01c", "c\r", "c\rd", "d ", "d e", "e\uffff", "f"]),
+    )
     for key in keys:
         s3.put_object(Bucket=box, Key=key)
     for operation in ("list_objects_v2", "list_objects"):
@@ -208,7 +217,9 @@ def test_creating_an_own_bucket_again(server, box):
     assert error_of(s3.create_bucket, Bucket="without-owner") is None
     assert server.call("ACL", "SETUSER", "other", "on", "+@blob") == b"OK"
     other = server.client(*map(bytes.decode, server.call("ACCESSKEY", "ADD", "other")))
-    assert [error_of(other.create_bucket, Bucket=name) for name in (box, "without-owner")] == ["BucketAlreadyExists"] * 2
+    assert [error_of(other.create_bucket, Bucket=name) for name in (box, "without-owner")] == [
+        "BucketAlreadyExists"
+    ] * 2
 
 
 def test_an_empty_body_gets_100_continue(server, box):

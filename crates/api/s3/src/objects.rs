@@ -15,7 +15,7 @@ use crate::receive::{IncomingBody, Received, Stored, algorithm_of_trailer, expec
 use crate::send;
 use crate::withheld::{Withheld, is_date};
 use hyper::HeaderMap;
-use hyper::header::{ETAG, EXPIRES, HeaderValue, IF_RANGE, LAST_MODIFIED};
+use hyper::header::{ETAG, EXPIRES, HeaderName, HeaderValue, IF_RANGE, LAST_MODIFIED};
 use s3s::dto::{
     Checksum, ETag, ETagCondition, GetObjectAttributesInput, GetObjectAttributesOutput, GetObjectAttributesParts,
     GetObjectInput, GetObjectOutput, HeadObjectInput, HeadObjectOutput, Metadata, ObjectAttributes, ObjectPart,
@@ -292,6 +292,26 @@ fn literal_expires(blob: &BlobInfo, is_overridden: bool, withheld: Option<&Withh
     text.and_then(|text| HeaderValue::try_from(text).ok()).map(|value| (EXPIRES, value)).into_iter().collect()
 }
 
+/// Whether a read asks for the object's tags, as MinIO allows.
+///
+/// # Errors
+/// The requester may not read them.
+async fn asks_for_tags(api: &Api, operation: &str, headers: &HeaderMap, bucket: &str, key: &str) -> S3Result<bool> {
+    if headers.get("x-amz-tagging-directive").is_none_or(HeaderValue::is_empty) {
+        return Ok(false);
+    }
+    api.begin_operation("GetObjectTagging").await;
+    api.open(bucket, key).await?;
+    api.begin_operation(operation).await;
+    Ok(true)
+}
+
+/// The header `x-amz-tagging`, if it is wanted and the object has tags.
+fn tags_header(blob: &BlobInfo, is_wanted: bool) -> Option<(HeaderName, HeaderValue)> {
+    let tags = blob.property("tags").filter(|_| is_wanted)?;
+    Some((HeaderName::from_static("x-amz-tagging"), HeaderValue::try_from(tags).ok()?))
+}
+
 fn ensure_may_override(overrides: bool, is_signed: bool) -> S3Result<()> {
     if overrides && !is_signed {
         return Err(s3_error!(InvalidRequest, "only signed requests may change the headers of an answer"));
@@ -303,6 +323,7 @@ pub async fn head(api: &Api, request: S3Request<HeadObjectInput>) -> S3Result<S3
     let input = request.input;
     let overrides = input.response_content_type.is_some() || input.response_content_disposition.is_some();
     ensure_may_override(overrides, request.credentials.is_some())?;
+    let wants_tags = asks_for_tags(api, "HeadObject", &request.headers, &input.bucket, &input.key).await?;
     let (blob, read_options) = (api.open(&input.bucket, &input.key).await?, read_options!(input, request.headers));
     read_options.check_conditions(&blob)?;
     let (part, is_part) = read_options.part_of(&blob)?;
@@ -318,6 +339,7 @@ pub async fn head(api: &Api, request: S3Request<HeadObjectInput>) -> S3Result<S3
     let expires = literal_expires(&blob, input.response_expires.is_some(), request.extensions.get());
     output.expires = input.response_expires.or(output.expires);
     let mut response = S3Response::with_headers(output, expires);
+    response.headers.extend(tags_header(&blob, wants_tags));
     if is_part {
         response.status = Some(hyper::StatusCode::PARTIAL_CONTENT);
     }
@@ -333,6 +355,7 @@ pub async fn get(api: &Api, request: S3Request<GetObjectInput>) -> S3Result<S3Re
     let overrides = input.response_content_type.is_some() || input.response_content_disposition.is_some();
     ensure_may_override(overrides, request.credentials.is_some())?;
     let read_options = read_options!(input, request.headers);
+    let wants_tags = asks_for_tags(api, "GetObject", &request.headers, &input.bucket, &input.key).await?;
     for _ in 0..ATTEMPTS_MAX {
         let blob = api.open(&input.bucket, &input.key).await?;
         read_options.check_conditions(&blob)?;
@@ -348,8 +371,9 @@ pub async fn get(api: &Api, request: S3Request<GetObjectInput>) -> S3Result<S3Re
                 None => continue,
             },
         };
-        let expires = literal_expires(&blob, input.response_expires.is_some(), request.extensions.get());
-        return Ok(S3Response::with_headers(output, expires));
+        let mut headers = literal_expires(&blob, input.response_expires.is_some(), request.extensions.get());
+        headers.extend(tags_header(&blob, wants_tags));
+        return Ok(S3Response::with_headers(output, headers));
     }
     Err(s3_error!(InternalError, "the bytes of the object are missing; see the server's log"))
 }

@@ -74,8 +74,9 @@ fn accepted(operation: &str) -> Option<(&'static [&'static str], &'static str)> 
         "GetBucketNotificationConfiguration" => (&[], "notification"),
         "GetBucketPolicyStatus" => (&[], "policyStatus"),
         "GetBucketVersioning" => (&[], "versioning"),
+        // With the directive, `mc --preserve` asks for the tags, too.
         "GetObject" | "HeadObject" => (
-            &["x-amz-checksum-mode=ENABLED"],
+            &["x-amz-checksum-mode=ENABLED x-amz-tagging-directive=ACCESS"],
             "partNumber versionId response-cache-control response-content-disposition response-content-encoding \
              response-content-language response-content-type response-expires",
         ),

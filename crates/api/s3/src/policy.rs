@@ -62,6 +62,10 @@ impl Api {
     pub(super) async fn decide(&self, bucket: &str, settings: &Settings, args: &[&[u8]]) -> S3Result<Decision> {
         let Some(text) = settings.get(ConfigKind::Policy.row()) else { return Ok(Decision::Neither) };
         let (requester, is_owner) = (self.requester(), self.owns(bucket, settings).await?);
+        // As in MinIO, no policy applies to the root key.
+        if requester.account().is_some_and(|account| Arc::ptr_eq(account, root())) {
+            return Ok(Decision::Neither);
+        }
         let since = TimeMs(settings.get(POLICY_SINCE_ROW).and_then(|ms| ms.parse().ok()).unwrap_or(0));
         let deletions = self.server.host().users().deletions();
         let principal = Principal::new(requester.account().map(Arc::as_ref), is_owner, since, deletions);

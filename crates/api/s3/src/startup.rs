@@ -12,6 +12,7 @@ use service::executor::{CallError, ErrorCode, Executor};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use tokio::sync::OnceCell;
+use wire::value::Value;
 
 /// The progress of creating the buckets.
 #[derive(Default)]
@@ -31,25 +32,40 @@ impl StartupBuckets {
     }
 }
 
+/// Tries every bucket, and returns the first problem.
 async fn create_all(server: &Arc<Server>) -> Result<(), String> {
     let listed = server.settings.text(const { SettingId::of("s3-buckets") });
-    let mut executor = Executor::maintenance(server, DbId(0)).ignoring_memory_limit();
+    let mut result = Ok(());
     for (bucket, access) in startup_buckets(&listed) {
-        match create(&mut executor, bucket, access).await {
-            Ok(()) => {}
-            Err(CallError::Reply(error)) if error.code() == ErrorCode::BucketExists => {}
-            Err(error) => return Err(format!("{bucket}: {error}")),
-        }
-        executor.wait_committed().await.map_err(|_| format!("{bucket}: the write was not committed"))?;
+        let mut executor = Executor::maintenance(server, DbId(0)).ignoring_memory_limit();
+        let created = create(&mut executor, bucket, access).await;
+        let committed = executor.wait_committed().await.map_err(|_| "the write was not committed".to_owned());
+        result = result.and(created.and(committed).map_err(|problem| format!("{bucket}: {problem}")));
     }
-    Ok(())
+    result
 }
 
-async fn create(executor: &mut Executor, bucket: &str, access: AnonymousAccess) -> Result<(), CallError> {
-    let mut args: Vec<&[u8]> = vec![b"BLOB", b"CREATE", bucket.as_bytes()];
+/// Creates a bucket and its policy in one transaction, unless the bucket exists.
+async fn create(executor: &mut Executor, bucket: &str, access: AnonymousAccess) -> Result<(), String> {
+    match executor.call(&[b"BLOB", b"STAT", bucket.as_bytes()]).await {
+        Err(CallError::Reply(error)) if error.code() == ErrorCode::NoBucket => {}
+        found => return found.map(drop).map_err(|error| error.to_string()),
+    }
     let policy = policy_of(bucket, access);
-    args.extend(policy.iter().flat_map(|policy| [b"policy", policy.as_bytes()]));
-    executor.call(&args).await?;
+    if policy.is_some() && !executor.server().host().has_bucket_configs() {
+        return Err("anonymous access is available after `larder cluster upgrade`".to_owned());
+    }
+    let mut commands = vec![vec!["MULTI"], vec!["BLOB", "CREATE", bucket]];
+    commands.extend(policy.as_deref().map(|policy| vec!["BLOB", "SETCONFIG", bucket, "POLICY", policy]));
+    commands.push(vec!["EXEC"]);
+    for command in commands {
+        let args: Vec<&[u8]> = command.into_iter().map(str::as_bytes).collect();
+        for reply in executor.query(&args).await.map_err(|error| error.to_string())?.elements() {
+            if let Value::Error(error) = reply {
+                return Err(String::from_utf8_lossy(error).into_owned());
+            }
+        }
+    }
     tracing::info!(bucket, "created a bucket of `s3-buckets`");
     Ok(())
 }
