@@ -1,13 +1,39 @@
-//! The settings that prepare the S3 API at startup. Its ports are among the other ports.
+//! The settings of the S3 API.
 
-use super::SECURITY;
+use super::{PORT_MAX, SECURITY};
 use crate::Effect::Secret;
 use crate::Group::{Network, Storage};
-use crate::Reload::Shared;
+use crate::Reload::{Live, Shared};
 use crate::kind::Kind;
 use crate::{Setting, s3, special};
 
 pub(super) const SETTINGS: &[Setting] = &[
+    Setting {
+        name: "s3-domain",
+        kind: Kind::Words(special::domains),
+        reload: Shared,
+        group: Network,
+        summary: "Domains for virtual-hosted-style S3 requests, in which the bucket is a subdomain; `localhost` is always included",
+        ..SECURITY
+    },
+    Setting {
+        name: "s3-port",
+        kind: Kind::Integer { min: 0, max: PORT_MAX },
+        default: "0",
+        reload: Live,
+        group: Network,
+        summary: "TCP port for the S3 API; 0 disables it. Create access keys with `larder keys add`",
+        ..SECURITY
+    },
+    Setting {
+        name: "s3-tls-port",
+        kind: Kind::Integer { min: 0, max: PORT_MAX },
+        default: "0",
+        reload: Live,
+        group: Network,
+        summary: "TCP port for the S3 API over TLS, with the certificate of `tls-port`; 0 disables it",
+        ..SECURITY
+    },
     Setting {
         name: "s3-root-user",
         kind: Kind::Words(s3::root_user),
