@@ -9,8 +9,9 @@ from tests.harness.cluster import Cluster, Node, StartCluster
 from tests.harness.server import Server
 from tests.harness.waiting import wait_until
 
-BLOB_PLACEMENT, CATALOG, PEER_IDENTITY = 32, 64, 256
+SHARDS, BLOB_PLACEMENT, CATALOG, PEER_IDENTITY = 8, 32, 64, 256
 NAMES = [
+    b"shards",
     b"blob-placement",
     b"catalog",
     b"peer-identity",
@@ -45,7 +46,7 @@ def has_accepted(server: Server) -> bool:
 def clear_features(server: Server) -> None:
     """Turns a directory that has never seen an upgrade command into one of release 2f690ea."""
     manifest = bytearray((server.dir / "MANIFEST").read_bytes()[:-4])
-    manifest[14] &= ~(BLOB_PLACEMENT | CATALOG)
+    manifest[14] &= ~(SHARDS | BLOB_PLACEMENT | CATALOG)
     manifest[15] = 0
     (server.dir / "MANIFEST").write_bytes(with_checksum(bytes(manifest)))
     (server.dir / "FEATURES").unlink(missing_ok=True)

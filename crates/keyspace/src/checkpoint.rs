@@ -532,7 +532,9 @@ impl Loader<'_> {
                 kind => Payload::Boxed { value: Box::new(Value::decode_image(kind, image)?), image_bytes: 0 },
             }
         };
-        self.partition.restore(db, key, payload, &meta);
+        if self.partition.loaded_dbs >> db & 1 == 1 {
+            self.partition.restore(db, key, payload, &meta);
+        }
         self.entry_count += 1;
         Ok(())
     }
@@ -553,7 +555,9 @@ impl Loader<'_> {
         if Version::MAX < until {
             return Err(Truncated);
         }
-        self.partition.restore_pieces(db, key, row.value.finish(), &meta, until);
+        if self.partition.loaded_dbs >> db & 1 == 1 {
+            self.partition.restore_pieces(db, key, row.value.finish(), &meta, until);
+        }
         self.entry_count += 1;
         Ok(())
     }

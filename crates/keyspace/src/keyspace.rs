@@ -3,6 +3,7 @@
 use crate::events::{Interests, Listener};
 use crate::names::Pieces;
 use crate::partition::Partition;
+use crate::share::ShareState;
 use crate::stream::BlockLimits;
 use base::PartitionId;
 use base::Wait;
@@ -29,6 +30,7 @@ struct Padded(Mutex<Partition>);
 pub struct Keyspace {
     partitions: Vec<Padded>,
     slot_shift: u32,
+    pub(crate) share: ShareState,
     /// See [`Keyspace::set_keeps_expired`].
     keeps_expired: AtomicBool,
     /// See [`Keyspace::set_turns_away`].
@@ -56,6 +58,7 @@ impl Keyspace {
         Keyspace {
             partitions: (0..partition_count).map(|id| Padded(Mutex::new(Partition::new(PartitionId(id))))).collect(),
             slot_shift: (SLOT_COUNT / partition_count).trailing_zeros(),
+            share: ShareState::default(),
             keeps_expired: AtomicBool::new(false),
             turns_away: AtomicBool::new(false),
             long_wait: OnceLock::new(),

@@ -10,6 +10,7 @@
 //! | how a record becomes state again | `replay` |
 //! | how a data type is kept in memory | `string`, `hash`, `list`, `set`, `sorted_set`, `stream`, `queue` |
 //! | how blobs have their names | `names`, `run` |
+//! | which keys a shard serves | `share` |
 //! | how replicas are compared | `checksums` |
 //! | how a key is found | `index`, `table`, `entry` |
 
@@ -48,6 +49,7 @@ mod random;
 pub mod replay;
 pub mod run;
 pub mod set;
+pub mod share;
 mod slab;
 pub mod sorted_set;
 pub mod stream;
@@ -67,6 +69,7 @@ pub use keyspace::Keyspace;
 pub use limits::{SHARED_BYTES_MIN, STRING_BYTES_MAX};
 pub use moment::Moment;
 pub use partition::{Expiring, Garbage, Partition};
+pub use share::Share;
 pub use string::Str;
 pub use tx::{Barred, Begin, Bodies, Committed, FoundKey, KeyState, Lookups, Needs, ReplyString, Stop, Tx};
 pub use value::{Kind, Value};

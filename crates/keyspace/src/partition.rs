@@ -137,6 +137,8 @@ pub struct Partition {
     /// This node does not lead its cluster, so commands run elsewhere. Set under the partition's lock: a transaction
     /// that began before is over by then.
     pub is_closed: bool,
+    /// One bit for each physical database that loading and replay fill. Only a split leaves some out.
+    pub loaded_dbs: u64,
     /// Whether there has been a queue here.
     pub has_queues: bool,
     /// Where the journal has the last jobs.
@@ -213,6 +215,7 @@ impl Partition {
             waiting: Waiting::default(),
             weighed_bytes: 0,
             is_closed: false,
+            loaded_dbs: u64::MAX,
             has_queues: false,
             added: Added::default(),
             unneeded: Vec::new(),

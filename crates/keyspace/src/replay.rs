@@ -28,7 +28,7 @@
 //!   partitions [has annotations](Partition::has_annotations), as [`finish_restart`] does.
 
 use crate::batch::{self, Batch, Image};
-use crate::databases::PHYSICAL_DB_COUNT;
+use crate::databases::{CATALOG_PARTITION, PHYSICAL_DB_COUNT};
 use crate::effect::Effect;
 use crate::entry::{ACCESS_BITS, Home, Stored};
 use crate::fetch::{Fetch, ReadError, Spilled};
@@ -36,8 +36,9 @@ use crate::hasher::hash_bytes;
 use crate::keyspace::Keyspace;
 use crate::names::Pieces;
 use crate::partition::{Garbage, Partition, Stamp};
+use crate::share::is_selected;
 use base::{PartitionId, Reader, Truncated, Version};
-use journal::{Position, Record, RecordKind, record_bytes};
+use journal::{Journal, Position, Record, RecordHead, RecordKind, Reserve, record_bytes};
 use parking_lot::MutexGuard;
 use smallvec::SmallVec;
 
@@ -145,8 +146,53 @@ pub fn replay_record(
     }
     let batches = batch::batches(&record.head, record.body).map_err(|_| ReplayError::Record)?;
     let mut locked = lock_all(keyspace, &batches)?;
+    replay_locked(keyspace, &mut locked, &batches, (at, record), order, fetch, garbage)
+}
+
+/// Journals and replays a `MultiBatch` that another shard has made, with its versions. Returns false, and changes nothing, if a
+/// partition is closed or already has the version of its batch.
+///
+/// # Errors
+/// As [`replay_record`].
+///
+/// # Panics
+/// If the journal has stopped.
+pub fn import_batches(
+    keyspace: &Keyspace,
+    journal: &Journal,
+    (time, body): (base::TimeMs, &[u8]),
+    fetch: &mut Fetch<'_>,
+    garbage: &mut Vec<Garbage>,
+) -> Result<bool, ReplayError> {
+    let (kind, term) = (RecordKind::MultiBatch, journal.term());
+    let head = RecordHead { kind, partition: PartitionId(0), version: Version(0), time, term };
+    let batches = batch::batches(&head, body).map_err(|_| ReplayError::Record)?;
+    let first = batches.first().ok_or(ReplayError::Record)?;
+    let mut locked = lock_all(keyspace, &batches)?;
+    let is_refused = |(partition, batch): (&MutexGuard<'_, Partition>, &Batch<'_>)| {
+        partition.is_closed || batch.version <= partition.version()
+    };
+    if locked.iter().zip(&batches).any(is_refused) || journal.term() != term {
+        return Ok(false);
+    }
+    let (kind, body) = if batches.len() == 1 { (RecordKind::Batch, first.effects) } else { (kind, body) };
+    let head = RecordHead { kind, partition: first.partition, version: first.version, ..head };
+    let at = journal.append(&head, body, Reserve::Applied).expect("the journal of an open partition runs").start;
+    let record = Record { head, frontier: Position::ZERO, body };
+    replay_locked(keyspace, &mut locked, &batches, (at, &record), Order::Replicated, fetch, garbage).map(|()| true)
+}
+
+fn replay_locked(
+    keyspace: &Keyspace,
+    locked: &mut [MutexGuard<'_, Partition>],
+    batches: &[Batch<'_>],
+    (at, record): (Position, &Record<'_>),
+    order: Order<'_>,
+    fetch: &mut Fetch<'_>,
+    garbage: &mut Vec<Garbage>,
+) -> Result<(), ReplayError> {
     let mut admitted: SmallVec<[bool; 1]> = SmallVec::new();
-    for (partition, batch) in locked.iter().zip(&batches) {
+    for (partition, batch) in locked.iter().zip(batches) {
         admitted.push(order.admits(partition, batch)?);
     }
     // How many effects there were is not known before they are read. Only a large record's home depends on it, and such
@@ -154,7 +200,7 @@ pub fn replay_record(
     let home = batch::home_in(Home(at.pack()), record.body.len(), 2);
     let access = (record.head.time.0 / 1000) as u32 & ((1 << ACCESS_BITS) - 1);
     let end = Position { offset: at.offset + record_bytes(record.body.len() as u32), ..at };
-    for ((partition, batch), is_admitted) in locked.iter_mut().zip(&batches).zip(admitted) {
+    for ((partition, batch), is_admitted) in locked.iter_mut().zip(batches).zip(admitted) {
         if !is_admitted {
             // A checkpoint shows what this batch did to keys, but not what it did to files.
             keyspace.note_pieces(end, pieces_of(batch.effects)?);
@@ -162,6 +208,9 @@ pub fn replay_record(
         }
         let stamp = Stamp { version: batch.version, time: record.head.time, home, access };
         partition.replay(batch.effects, &stamp, fetch)?;
+        if batch.partition == CATALOG_PARTITION {
+            keyspace.restore_share(partition);
+        }
         partition.revealed = partition.revealed.max(end);
         partition.note_jobs();
         keyspace.note_pieces(end, partition.take_pieces());
@@ -227,6 +276,9 @@ pub fn finish_restart(keyspace: &Keyspace, tail: Position, is_salvaged: bool) {
         if partition.has_annotations() {
             keyspace.follow_annotations();
         }
+        if id == CATALOG_PARTITION {
+            keyspace.restore_share(&partition);
+        }
         partition.revealed = tail;
         partition.note_jobs();
         let settled_at = partition.settle();
@@ -285,6 +337,9 @@ impl Partition {
         let mut touched: hashbrown::HashSet<(u8, u64), foldhash::fast::FixedState> = hashbrown::HashSet::default();
         while !reader.is_empty() {
             let (db, effect) = Effect::decode(&mut reader)?;
+            if !is_selected(self.loaded_dbs, db, &effect) {
+                continue;
+            }
             let is_only = reader.is_empty() && touched.is_empty();
             if let Some(key) = effect.key() {
                 let id = (db, hash_bytes(key));

@@ -18,6 +18,7 @@
 //! | `commit` | from the changes to one record of the journal |
 //! | `flush`, `amqp` | emptying a database; the AMQP topology, which stays |
 //! | `shared_bodies` | bodies that several jobs share, and their reference counts |
+//! | `share` | the part of the keys that a shard serves |
 //! | `several` | what MULTI and scripts need beyond one command |
 //! | `waiting`, `events`, `annotations`, `expired` | what follows from changes |
 //!
@@ -39,6 +40,7 @@ mod parts;
 mod queue;
 mod set;
 mod several;
+mod share;
 mod shared_bodies;
 mod sorted_set;
 mod stream;

@@ -557,7 +557,8 @@ impl Node {
         for segment in self.journal.segments() {
             let before_all = first_needed.is_some_and(|first| segment.id < first)
                 && log_start.is_none_or(|start| segment.id < start)
-                && segment.id.0 < self.kept_from.load(Ordering::Relaxed);
+                && segment.id.0 < self.kept_from.load(Ordering::Relaxed)
+                && segment.id.0 < self.split_from.load(Ordering::Relaxed);
             if before_all && segment.sealed && !needed.contains(&segment.id.0) {
                 self.journal.remove_segment(segment.id)?;
                 self.counters.segments_removed.fetch_add(1, Ordering::Relaxed);

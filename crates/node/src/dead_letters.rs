@@ -7,6 +7,7 @@
 
 use crate::expiry::ENDED_BATCH_MAX;
 use crate::node::Node;
+use base::slot::slot_of;
 use base::{DbId, PartitionId};
 use journal::ReadMode;
 use keyspace::entry::Stored;
@@ -58,7 +59,18 @@ impl Node {
             let begin = Begin { db: job.db, now: moment.now, clock: moment.clock, no_touch: true };
             let tx = Tx::begin_command(&self.keyspace, &self.journal, &ids, || Needs::Leader, begin, &mut spare);
             let Ok(mut tx) = tx else { return false };
-            let moved = if is_readable { tx.queue_forward(&job.queue, job.number) } else { Err(Stop::Unreadable) };
+            let share = self.keyspace.share();
+            if !share.has_db(job.db) || !share.has_slot(slot_of(&job.queue)) {
+                return false; // The queue is moving to another shard.
+            }
+            let moved = if !share.has_slot(slot_of(&job.target)) {
+                tx.queue_keep_dead(&job.queue, job.number, &job.target, "it is in another shard");
+                Ok(())
+            } else if is_readable {
+                tx.queue_forward(&job.queue, job.number)
+            } else {
+                Err(Stop::Unreadable)
+            };
             match moved {
                 Ok(()) => {}
                 Err(Stop::Spilled) => {

@@ -29,7 +29,7 @@ const _: () = assert!(
 impl Node {
     /// Removes everything that has expired. Returns the time until the next known deadline.
     pub fn expire_turn(&self) -> Duration {
-        if !self.expiry_enabled.load(Ordering::Relaxed) || self.keyspace.keeps_expired() {
+        if !self.expiry_enabled.load(Ordering::Relaxed) || self.keyspace.keeps_expired() || self.is_being_filled() {
             return SLEEP_MAX;
         }
         if self.keeps_keys() {

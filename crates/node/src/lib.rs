@@ -40,9 +40,10 @@ pub mod merge;
 pub mod node;
 pub mod open;
 pub mod scrub;
+pub mod split;
 mod sweep;
 pub mod writers;
 
 pub use memory::{MemoryLimit, MemoryPolicy};
-pub use node::{Node, Options, Running};
+pub use node::{Node, Options, Running, ShardOptions};
 pub use open::{OpenError, Opened, Progress};

@@ -38,6 +38,8 @@ macro_rules! negotiated_features {
 
 // Each change of a journal or wire format adds a row.
 negotiated_features! {
+    /// Databases may have shards of their own.
+    SHARDS = 8, "shards";
     /// Members may store only their share of the blob files.
     BLOB_PLACEMENT = 32, "blob-placement";
     /// The journal may contain the catalog, which has the users of all nodes.
@@ -246,6 +248,6 @@ mod tests {
     #[test]
     fn what_a_later_release_wrote_is_newer_and_not_damaged() {
         assert_eq!(Manifest::decode(&with_words(3, 0)), Err(Refusal::Format(3)));
-        assert_eq!(Manifest::decode(&with_words(2, 0b1111)), Err(Refusal::Features(0b1000)));
+        assert_eq!(Manifest::decode(&with_words(2, 0b1_0111)), Err(Refusal::Features(0b1_0000)));
     }
 }

@@ -51,7 +51,7 @@ pub enum MemoryPolicy {
 }
 
 /// The limit and its parameters.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct MemoryLimit {
     /// Bytes; 0 is no limit.
     pub bytes_max: u64,
@@ -198,6 +198,11 @@ impl Node {
         self.note_used_bytes(self.keyspace.weighed_bytes() as u64);
     }
 
+    /// The memory limit as it was set.
+    pub fn configured_memory_limit(&self) -> MemoryLimit {
+        *self.memory.limit.read()
+    }
+
     /// The memory limit in force. During an import nothing is evicted, because the source decides what to delete.
     pub fn memory_limit(&self) -> MemoryLimit {
         let limit = *self.memory.limit.read();
@@ -302,7 +307,7 @@ impl Node {
     fn relieve(&self, limit: &MemoryLimit, used: u64) {
         let excess = used - limit.bytes_max;
         if limit.policy != MemoryPolicy::Spill {
-            if self.journal.is_full() || self.keeps_keys() {
+            if self.journal.is_full() || self.keeps_keys() || self.is_being_filled() {
                 return;
             }
             self.relieve_by_samples(limit, excess);
@@ -394,6 +399,9 @@ impl Node {
 
     /// Spills the bodies of some jobs of a queue. Returns the bytes freed.
     fn spill_bodies(&self, id: PartitionId, db: u8, key: &[u8]) -> u64 {
+        if self.is_being_filled() {
+            return 0;
+        }
         if self.journal.is_full() {
             return 0;
         }

@@ -16,7 +16,7 @@ use crate::cluster::{self, Cluster};
 use crate::features::EnabledFeatures;
 use crate::manifest::Features;
 use crate::memory::{Memory, MemoryLimit};
-use crate::open::{self, OpenError, Opened, Progress};
+use crate::open::{self, Loading, OpenError, Opened, Progress};
 use base::{Reader, TimeMs};
 use env::{Clock, DirLock, Disk, Entropy};
 use journal::{Journal, SegmentId, SyncMode};
@@ -51,6 +51,15 @@ pub struct Options {
     pub pieces: PieceLimits,
     /// Called once when the journal's device fails; must not return.
     pub fatal: Box<dyn Fn(&journal::Error) + Send + Sync>,
+}
+
+/// Further options for a replica of a shard other than 0.
+#[derive(Clone, Copy)]
+pub struct ShardOptions<'n> {
+    /// The node of shard 0 in this process. The replica shares its clock and its features.
+    pub main: &'n Node,
+    /// The directory is a copy of the parent's, from which only this is loaded.
+    pub selection: Option<&'n keyspace::share::Selection>,
 }
 
 /// Counters of a node.
@@ -101,6 +110,10 @@ pub struct Node {
     pub cluster: Option<Cluster>,
     /// The first segment that must stay, even if no checkpoint needs it; see [`Node::keep_segments_from`].
     pub(crate) kept_from: AtomicU32,
+    /// As `kept_from`, for a split that has yet to read these segments.
+    pub(crate) split_from: AtomicU32,
+    /// False if the clock is that of shard 0, which alone sets it.
+    pub(crate) owns_clock: bool,
     /// Held while checkpoints take effect or segments are removed, and by who wants neither.
     pub(crate) names: Mutex<()>,
     /// What names are hashed with.
@@ -121,7 +134,7 @@ pub struct Node {
     graves_count: AtomicUsize,
     serve: OnceLock<Serve>,
     still: OnceLock<Box<dyn Fn() -> bool + Send + Sync>>,
-    _lock: DirLock,
+    lock: Mutex<Option<DirLock>>,
 }
 
 /// Requests to the housekeeper, and what it has done.
@@ -162,6 +175,21 @@ impl Node {
         options: Options,
         progress: &dyn Progress,
     ) -> Result<Node, OpenError> {
+        Node::open_as(disk, system_clock, entropy, options, progress, None)
+    }
+
+    /// As [`Node::open`], also for a replica of a shard other than 0.
+    ///
+    /// # Errors
+    /// See [`OpenError`].
+    pub fn open_as(
+        disk: Arc<dyn Disk>,
+        system_clock: Arc<dyn Clock>,
+        entropy: &dyn Entropy,
+        options: Options,
+        progress: &dyn Progress,
+        shard: Option<ShardOptions<'_>>,
+    ) -> Result<Node, OpenError> {
         let mut seed = [0; 24];
         entropy.fill(&mut seed).map_err(|source| OpenError::Io { op: "seed", file: String::new(), source })?;
         let mut words = Reader::new(&seed);
@@ -169,7 +197,8 @@ impl Node {
         // A SCAN cursor outlives a change of leaders because all members hash alike.
         let shared_seed = open::shared_hash_seed(&*disk);
         let hash_seed = keyspace::hasher::seed_once(shared_seed.unwrap_or_else(&mut word));
-        let clock = Arc::new(ServerClock::new(Arc::clone(&system_clock)));
+        let own_clock = || Arc::new(ServerClock::new(Arc::clone(&system_clock)));
+        let clock = shard.map_or_else(own_clock, |shard| Arc::clone(&shard.main.clock));
         let journal_options = journal::Options {
             segment_bytes: options.segment_bytes,
             sync: options.sync,
@@ -177,9 +206,10 @@ impl Node {
             clock: Arc::clone(&clock) as Arc<dyn Clock>,
             fatal: options.fatal,
         };
-        let spill_above_bytes = options.memory.spill_above_bytes();
+        let selection = shard.and_then(|shard| shard.selection);
+        let loading = Loading { spill_above_bytes: options.memory.spill_above_bytes(), selection };
         let count = options.partition_count;
-        let opened = open::open(&disk, &*system_clock, entropy, count, journal_options, spill_above_bytes, progress)?;
+        let opened = open::open(&disk, &*system_clock, entropy, count, journal_options, loading, progress)?;
         let Opened { is_salvaged, lock, manifest, keyspace, journal, recovered, .. } = opened;
         let Opened { headers, pinned, checkpoint_entries, member, blobs, .. } = opened;
         let features = member.as_ref().map_or(Features::NONE, |member| member.features);
@@ -198,7 +228,9 @@ impl Node {
             recovered,
             manifest,
             noted_features: Mutex::new(Features::NONE),
-            features: EnabledFeatures::new(features),
+            features: shard.map_or_else(|| EnabledFeatures::new(features), |shard| shard.main.features.clone()),
+            owns_clock: shard.is_none(),
+            split_from: AtomicU32::new(u32::MAX),
             blobs: Blobs::new(blobs),
             memory: Memory::new(options.memory),
             checkpoints: Checkpoints::new(
@@ -225,7 +257,7 @@ impl Node {
             hash_seed,
             clock,
             disk,
-            _lock: lock,
+            lock: Mutex::new(Some(lock)),
         };
         // A node that is about to become a first member must not journal its own clock: the others may overrule it.
         if node.cluster.is_some() || shared_seed.is_none() {
@@ -234,15 +266,17 @@ impl Node {
         Ok(node)
     }
 
+    /// Lets the directory be opened again while this value still exists. Call it after [`Running::stop`].
+    pub fn unlock_directory(&self) {
+        drop(self.lock.lock().take());
+    }
+
     /// Starts the node's threads.
     ///
     /// # Panics
     /// When called twice, or when the system cannot start a thread.
     pub fn start(self: Arc<Self>) -> Running {
         let graves = self.graves.lock().take().expect("a node is started once");
-        let spawn = |name: &str, work: Box<dyn FnOnce() + Send>| {
-            std::thread::Builder::new().name(name.to_owned()).spawn(work).expect("a thread for each duty")
-        };
         let [one, two, three, four] = [(); 4].map(|()| Arc::clone(&self));
         let flusher = spawn("flusher", Box::new(move || one.journal.run_flusher()));
         let threads = vec![
@@ -357,7 +391,35 @@ impl Node {
     }
 }
 
+/// Starts a thread. It logs in the caller's span, which names the shard.
+pub(crate) fn spawn(name: &str, work: Box<dyn FnOnce() + Send>) -> JoinHandle<()> {
+    let span = tracing::Span::current();
+    std::thread::Builder::new()
+        .name(name.to_owned())
+        .spawn(move || span.in_scope(work))
+        .expect("a thread for each duty")
+}
+
 impl Running {
+    fn end_threads(&mut self) {
+        let node = &self.node;
+        node.house.state.lock().stopping = true;
+        node.house.changed.notify_all();
+        *node.reaper.lock() = mpsc::channel().0;
+        for thread in self.threads.drain(..) {
+            thread.join().expect("the node's threads do not panic");
+        }
+    }
+
+    /// Ends the background work and writes a checkpoint. A member keeps taking part in its cluster until [`Running::stop`].
+    ///
+    /// # Errors
+    /// As [`Node::checkpoint_all`].
+    pub fn final_checkpoint(&mut self) -> Result<(), crate::checkpointer::CheckpointError> {
+        self.end_threads();
+        self.node.checkpoint_all(true)
+    }
+
     /// Stops the threads and closes the journal, after a last checkpoint if asked for. No command may run any more.
     ///
     /// # Durability
@@ -366,15 +428,10 @@ impl Running {
     /// # Errors
     /// The last checkpoint could not be written (nothing is lost, but the next start takes longer), or the journal
     /// could not be closed.
-    pub fn stop(self, checkpoint: bool) -> Result<(), crate::checkpointer::CheckpointError> {
+    pub fn stop(mut self, checkpoint: bool) -> Result<(), crate::checkpointer::CheckpointError> {
+        self.end_threads();
+        let written = if checkpoint { self.final_checkpoint() } else { Ok(()) };
         let node = &self.node;
-        node.house.state.lock().stopping = true;
-        node.house.changed.notify_all();
-        *node.reaper.lock() = mpsc::channel().0;
-        for thread in self.threads {
-            thread.join().expect("the node's threads do not panic");
-        }
-        let written = if checkpoint { node.checkpoint_all(true) } else { Ok(()) };
         if let Some(cluster) = &node.cluster {
             cluster.stop();
         }

@@ -25,6 +25,7 @@ use env::{Clock, DirLock, Disk, Entropy, LockError, ReadMode};
 use journal::{Journal, Offline, Position, Record, Replay, SegmentId};
 use keyspace::checkpoint::{self, Header, Loaded};
 use keyspace::replay::{Order, finish_restart, replay_record, spill_record};
+use keyspace::share::Selection;
 use keyspace::{Garbage, Keyspace, Partition, Spilled, fetch};
 use replication::{Damaged, Disorder, Entries, MEMBERS_PATH, Members, Role, VOTE_PATH, Vote};
 use std::fmt;
@@ -215,10 +216,18 @@ pub(crate) fn io_error(op: &'static str, file: &str, source: std::io::Error) -> 
     OpenError::Io { op, file: file.to_owned(), source }
 }
 
+/// What is loaded into memory.
+#[derive(Clone, Copy)]
+pub struct Loading<'s> {
+    /// Once memory has more, values that the journal has are left there.
+    pub spill_above_bytes: u64,
+    /// Only these databases, for a split.
+    pub selection: Option<&'s Selection>,
+}
+
 /// Opens the data directory, creating it when it is new.
 ///
-/// `partition_count` is for a new directory. An existing one keeps its own. Once memory has more than `spill_above_bytes`,
-/// values that the journal has are left there.
+/// `partition_count` is for a new directory. An existing one keeps its own.
 ///
 /// # Durability
 /// Everything replayed is durable on return.
@@ -231,13 +240,17 @@ pub fn open(
     entropy: &dyn Entropy,
     partition_count: u16,
     journal_options: journal::Options,
-    spill_above_bytes: u64,
+    Loading { spill_above_bytes, selection }: Loading<'_>,
     progress: &dyn Progress,
 ) -> Result<Opened, OpenError> {
     let lock = disk.lock(LOCK_PATH).map_err(OpenError::Lock)?;
     let manifest = read_or_create_manifest(&**disk, clock, entropy, partition_count)?;
     let keyspace = Keyspace::new(manifest.partition_count);
+    if let Some(selection) = selection {
+        keyspace.ids().for_each(|id| keyspace.lock(id).loaded_dbs = selection.copied(id));
+    }
     let loaded = load_checkpoints(disk, &keyspace, progress)?;
+    keyspace.restore_share(&keyspace.lock(keyspace::CATALOG_PARTITION));
     let headers: Vec<Option<Header>> = loaded.iter().map(|loaded| loaded.map(|loaded| loaded.header)).collect();
     let checkpoint_entries = loaded.iter().flatten().map(|loaded| loaded.entry_count).sum();
     verify_checkpoints(&**disk, &headers)?;
@@ -271,7 +284,8 @@ pub fn open(
     }
     verify_homes(&keyspace, &journal)?;
     let blobs = Store::new(Arc::clone(disk));
-    let changes = crate::blobs::replayed(keyspace.take_pieces());
+    let pieces = keyspace.take_pieces();
+    let changes = crate::blobs::replayed(if selection.is_some() { Vec::new() } else { pieces });
     let started = if member.is_some() { blobs.resume() } else { blobs.start(&changes, !is_salvaged) };
     started.map_err(|error| io_error("clean up", "blobs", error))?;
     Ok(Opened {

@@ -17,9 +17,11 @@
 //! Not done: a promotion and a removal in one step (joint consensus). Between the two, a zone can have two of four voters.
 
 mod decision;
+mod leaders;
 mod loads;
 
 pub use decision::{Action, Decision, Obstacle, Reason};
+pub use leaders::plan_leaders;
 
 use crate::layout::{Layout, NodeState};
 use crate::ring::NodeId;
@@ -41,6 +43,8 @@ pub struct Group {
     pub leader: Option<NodeId>,
     /// The size of one replica.
     pub bytes: u64,
+    /// Its replicas count as load, but do not move for balance.
+    pub is_pinned: bool,
 }
 
 impl Group {
@@ -287,7 +291,8 @@ impl<'a> Planner<'a> {
 
     /// Begins at most one move off each node, the fullest first, to the emptiest node that can take one of its replicas.
     fn balance(&mut self, groups: &[&Group]) {
-        let mut movable: Vec<&Group> = groups.iter().copied().filter(|group| self.is_healthy(group)).collect();
+        let mut movable: Vec<&Group> =
+            groups.iter().copied().filter(|group| !group.is_pinned && self.is_healthy(group)).collect();
         movable.sort_by_key(|group| std::cmp::Reverse(group.bytes));
         let mut targets = self.nodes_by_load();
         for (source, _) in targets.clone().into_iter().rev() {

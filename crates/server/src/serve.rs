@@ -242,6 +242,10 @@ async fn serve_node(
         tracing::error!("{problem}");
         return failed(Exit::Usage, false);
     }
+    if let Err(problem) = cluster::shards::check_settings(&server.settings, node.cluster.is_some()) {
+        tracing::error!("{problem}");
+        return failed(Exit::Usage, false);
+    }
     follow_settings(&server);
     server.serve_removed_keys();
     if let Err(problem) = catalog::begin(&server).await.and_then(|()| deleted_users::begin(&server)) {
@@ -296,7 +300,7 @@ async fn serve_node(
         };
         tokio::select! {
             // If no other member takes over, the others elect a leader later.
-            _ = cluster.hand_over(None, HANDOVER_MAX) => {}
+            _ = async { tokio::join!(cluster.hand_over(None, HANDOVER_MAX), cluster::shards::hand_over(&server)) } => {}
             () = end_scripts => {}
         }
     }
@@ -307,6 +311,7 @@ async fn serve_node(
     if let Some(cluster) = &node.cluster {
         // The last checkpoint needs that, and is written after the connections to the other members have ended.
         cluster.await_commits(COMMITS_TIME_MAX).await;
+        cluster::shards::stop(&server, server.wants_checkpoint()).await;
         // While blob files can still be read from the other members. No task runs on this thread.
         backups.finish(ARCHIVE_TIME_MAX);
     }

@@ -31,7 +31,7 @@ use journal::Position;
 use parking_lot::Mutex;
 use std::fmt::Display;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU16, AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU16, AtomicU32, AtomicU64, AtomicUsize, Ordering};
 use std::task::{Context, Poll, Waker};
 use std::time::{SystemTime, UNIX_EPOCH};
 use wire::reply::Protocol;
@@ -149,6 +149,8 @@ pub struct Client {
     is_own: AtomicBool,
     /// Another node serves the client, and closes the connection if it is idle.
     is_forwarded: AtomicBool,
+    /// The shard whose leadership its waits depend on.
+    shard: AtomicU32,
     is_closing: AtomicBool,
     /// When [`Client::drain`] was called; 0 if it was not, or if the connection was killed since.
     draining_since_ns: AtomicU64,
@@ -200,6 +202,7 @@ impl Client {
             is_subscriber: AtomicBool::new(false),
             is_own: AtomicBool::new(false),
             is_forwarded: AtomicBool::new(false),
+            shard: AtomicU32::new(0),
             is_closing: AtomicBool::new(false),
             draining_since_ns: AtomicU64::new(0),
             feed: Feed::default(),
@@ -313,6 +316,11 @@ impl Client {
     pub(crate) fn set_forwarded(&self, is_forwarded: bool) {
         self.last_ns.store(env::monotonic_ns(), Ordering::Relaxed);
         self.is_forwarded.store(is_forwarded, Ordering::Release);
+    }
+
+    /// Sets the shard whose loss of leadership closes this connection while it waits.
+    pub(crate) fn set_shard(&self, shard: u32) {
+        self.shard.store(shard, Ordering::Release);
     }
 
     /// Closes the connection. Returns false if it was closing already.

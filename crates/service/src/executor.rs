@@ -23,6 +23,8 @@
 //! | `executor/transfer.rs` | MIGRATE and SYNC |
 //! | `executor/level.rs` | consistency levels |
 //! | `executor/first_node.rs` | commands about a node, on a forwarded connection |
+//! | `executor/route.rs` | sends commands to other shards |
+//! | `executor/callee.rs` | runs the commands that arrive there |
 //! | `executor/redirect.rs` | MOVED and REDIRECT |
 //! | `executor/observe.rs` | MONITOR, and statistics of nested commands |
 //! | `executor/pushes.rs` | pub/sub messages for protocols other than RESP |
@@ -32,6 +34,7 @@
 //! Invariant: a protocol sends nothing that depends on a reply before [`Executor::wait_committed`] has returned.
 
 mod blocking;
+mod callee;
 mod calls;
 mod commit;
 mod error;
@@ -42,11 +45,13 @@ mod permissions;
 mod pushes;
 mod redirect;
 mod resolve;
+mod route;
 mod run;
 mod transfer;
 mod waits;
 
 pub use self::blocking::{Completed, Pending, Started};
+pub(crate) use self::callee::run_call;
 pub use self::commit::{CommitError, CommitToken};
 pub use self::error::{CallError, ErrorCode, ErrorReply, OrEnded};
 pub(crate) use self::observe::NestedObserver;
@@ -88,6 +93,8 @@ enum Origin {
     Detached,
     /// The server itself. As `Detached`, but statistics and MONITOR leave its commands out.
     Maintenance,
+    /// A client of any node, whose executor has sent commands to this shard. That executor watches the connection.
+    Call,
 }
 
 /// Runs commands in one session, and collects their replies.
@@ -121,6 +128,12 @@ pub struct Executor {
     has_unreported_modes: bool,
     /// How many times in a row another node has handed the connection back without a reply.
     pub(crate) bounces_count: u32,
+    /// Created when the first command is sent to another shard.
+    routing: Option<Box<route::Routing>>,
+    /// All replies in `out` have passed a gate already.
+    is_settled: bool,
+    /// Another shard has kept the promise of the level for the current command.
+    has_reached_level: bool,
 }
 
 /// A user with all permissions, for commands that the server runs on its own authority.
@@ -155,6 +168,9 @@ impl Executor {
             credentials: None,
             has_unreported_modes: false,
             bounces_count: 0,
+            routing: None,
+            is_settled: false,
+            has_reached_level: false,
         }
     }
 
@@ -247,7 +263,7 @@ impl Executor {
 
     /// Whether no connection depends on this executor, so that nothing else notices a change of leader for it.
     fn is_detached(&self) -> bool {
-        matches!(self.origin, Origin::Detached | Origin::Maintenance)
+        matches!(self.origin, Origin::Detached | Origin::Maintenance | Origin::Call)
     }
 
     /// The time and the limits for the next command.

@@ -5,6 +5,7 @@
 use crate::catalog::Catalog;
 use crate::clients::{self, ClientRegistry};
 use crate::cluster;
+use crate::cluster::shards::Shards;
 use crate::deleted_users::UserRecord;
 use crate::replica::Replica;
 use crate::stats::distribution::cumulative_us;
@@ -67,7 +68,10 @@ pub struct ServerHost {
     pub(crate) catalog: Catalog,
     pub(crate) gossip: Arc<cluster::gossip::GossipState>,
     pub(crate) replica: Replica,
-    hot_keys: HotKeys,
+    /// The shard of `node`.
+    pub(crate) shard: u32,
+    pub(crate) shards: Arc<Shards>,
+    hot_keys: Arc<HotKeys>,
     pub(crate) run_id: String,
     pub(crate) rates: info::Rates,
     pub(crate) history: History,
@@ -82,7 +86,7 @@ impl ServerHost {
         settings: Arc<Settings>,
         clients: Arc<ClientRegistry>,
         statistics: Arc<Statistics>,
-        users: Users,
+        users: impl Into<Arc<Users>>,
     ) -> Self {
         let run_id = format!("{:016x}{:016x}{:08x}", node.random(), node.random(), node.random() as u32);
         // Opening the data directory counts keys that expired during the replay. They do not belong to this run.
@@ -91,7 +95,7 @@ impl ServerHost {
         scripts.surround(Box::new(Process { node: Arc::clone(&node), settings: Arc::clone(&settings) }));
         node.keyspace.set_long_wait(wait_aside);
         clients.monitors().want_sample();
-        let users = Arc::new(users);
+        let users = users.into();
         ServerHost {
             node,
             settings,
@@ -103,7 +107,9 @@ impl ServerHost {
             catalog: Catalog::default(),
             gossip: Arc::default(),
             replica: Replica::default(),
-            hot_keys: HotKeys::default(),
+            shard: 0,
+            shards: Arc::default(),
+            hot_keys: Arc::default(),
             run_id,
             rates: info::Rates::default(),
             history: History::default(),
@@ -112,10 +118,19 @@ impl ServerHost {
         }
     }
 
+    /// A host for a replica of another shard, in the process of `main`.
+    pub(crate) fn for_shard(main: &ServerHost, node: Arc<Node>, shard: u32) -> Self {
+        let (settings, clients) = (Arc::clone(&main.settings), Arc::clone(&main.clients));
+        let host = ServerHost::new(node, settings, clients, Arc::clone(&main.statistics), Arc::clone(&main.users));
+        let (shards, hot_keys) = (Arc::clone(&main.shards), Arc::clone(&main.hot_keys));
+        ServerHost { shard, shards, hot_keys, run_id: main.run_id.clone(), ..host }
+    }
+
     /// Applies a changed setting that has no hook.
     pub(crate) fn setting_changed(&self, name: &str) {
         if name == "lua-enable-insecure-api" {
             self.scripts.renew();
+            self.shards.replicas().iter().for_each(|replica| replica.server.scripts().renew());
         }
     }
 
@@ -427,6 +442,12 @@ impl Host for ServerHost {
     }
 
     fn change_role(&self, tx: &mut keyspace::Tx<'_>, change: RoleChange<'_>) -> Result<&'static str, String> {
+        let map = self.shards.map();
+        if matches!(change, RoleChange::Follow { .. })
+            && (self.shards.is_sharded() || !map.goals.is_empty() || !map.pending.is_empty())
+        {
+            return Err("ERR a cluster with several shards cannot follow a primary".to_owned());
+        }
         self.replica.change_role(&self.node, tx, change, None)
     }
 
@@ -434,7 +455,18 @@ impl Host for ServerHost {
         self.replica.view(&self.node)
     }
 
+    fn shards(&self) -> Option<commands::engine::shards::ShardsView> {
+        self.shards.view()
+    }
+
+    fn count_refusal(&self, db: DbId, error: &commands::Error) {
+        self.shards.count_refusal(db, error);
+    }
+
     fn cluster(&self) -> Option<ClusterView> {
+        if self.shard != 0 {
+            return self.shards.main()?.host().cluster();
+        }
         self.gossip.view(&self.node, &self.settings)
     }
 

@@ -10,6 +10,7 @@ use keyspace::events::{CommitReport, Interests, Listener};
 use keyspace::stream::BlockLimits;
 use node::{MemoryLimit, MemoryPolicy};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 /// Settings that take effect while the server runs.
 pub fn follow_settings(server: &Arc<Server>) {
@@ -63,6 +64,19 @@ pub fn follow_settings(server: &Arc<Server>) {
         Ok(())
     });
     follow_ports(server);
+}
+
+/// Gives a replica of a shard other than 0 the present settings of `main`, except for the memory limit.
+pub(crate) fn configure_replica(replica: &Server, main: &Server) {
+    let (settings, node) = (&main.settings, &replica.node);
+    if node.journal.sync_mode() != settings.sync() {
+        node.journal.set_sync_mode(settings.sync());
+    }
+    node.keyspace
+        .set_interests(Interests::of_letters(&settings.text(const { SettingId::of("notify-keyspace-events") })));
+    node.keyspace.set_keeps_expired(settings.import_mode() != 0);
+    node.keyspace.set_stream_limits(stream_limits(settings));
+    node.expiry_enabled.store(main.node.expiry_enabled.load(Ordering::Relaxed), Ordering::Relaxed);
 }
 
 /// Settings about ports and TLS.

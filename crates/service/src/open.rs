@@ -14,6 +14,24 @@ use std::time::{Duration, Instant};
 /// much a restart replays.
 const CHECKPOINT_BYTES: u64 = 256 << 20;
 
+/// The options of a node that stops the process if its journal fails.
+pub(crate) fn options(settings: &Settings, memory: MemoryLimit) -> Options {
+    Options {
+        partition_count: settings.partition_count(),
+        segment_bytes: settings.segment_bytes(),
+        sync: settings.sync(),
+        memory,
+        checkpoint_bytes: CHECKPOINT_BYTES,
+        pieces: keyspace::pieces::PieceLimits::STANDARD,
+        fatal: Box::new(stop_for),
+    }
+}
+
+/// Stops the process, because its journal has failed.
+pub(crate) fn stop_for(error: &journal::Error) {
+    exit::stop(exit_of_journal(error), &error.to_string());
+}
+
 /// Opens the data directory that `settings` name.
 pub fn open_node(settings: &Settings, memory: MemoryLimit) -> Result<Node, OpenError> {
     let data_dir = settings.data_dir();
@@ -32,21 +50,14 @@ pub fn open_node(settings: &Settings, memory: MemoryLimit) -> Result<Node, OpenE
              acknowledged writes"
         );
     }
-    let options = Options {
-        partition_count: settings.partition_count(),
-        segment_bytes: settings.segment_bytes(),
-        sync: settings.sync(),
-        memory,
-        checkpoint_bytes: CHECKPOINT_BYTES,
-        pieces: keyspace::pieces::PieceLimits::STANDARD,
-        fatal: Box::new({
-            let data_dir = data_dir.clone();
-            move |error| {
-                crate::cluster::restart_if_replaceable(&data_dir, error);
-                exit::stop(exit_of_journal(error), &error.to_string())
-            }
-        }),
-    };
+    let fatal = Box::new({
+        let data_dir = data_dir.clone();
+        move |error: &journal::Error| {
+            crate::cluster::restart_if_replaceable(&data_dir, error);
+            stop_for(error);
+        }
+    });
+    let options = Options { fatal, ..options(settings, memory) };
     let started = Instant::now();
     let log = ProgressLog { last: Mutex::new(started) };
     let node = Node::open(disk, Arc::new(RealClock::new()), &RealEntropy, options, &log)?;

@@ -9,6 +9,8 @@ use crate::cluster::ForwardedClient;
 use crate::executor::{BoxFuture, Executor};
 use crate::resp;
 use crate::socket::Socket;
+use base::DbId;
+use commands::engine::shards::Goal;
 use config::Port;
 use std::sync::Arc;
 
@@ -25,6 +27,11 @@ pub trait Protocol: Send + Sync {
     /// Called when this node begins to serve writes: at startup on a single node, and after each election that it wins.
     fn on_leader(self: Arc<Self>) -> BoxFuture<'static, ()> {
         Box::pin(std::future::ready(()))
+    }
+
+    /// Called on the leader of shard 0 before a database is detached or spread. The error is the reply that refuses it.
+    fn check_goal(self: Arc<Self>, _db: DbId, _goal: Goal) -> BoxFuture<'static, Result<(), String>> {
+        Box::pin(std::future::ready(Ok(())))
     }
 }
 

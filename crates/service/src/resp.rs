@@ -179,6 +179,7 @@ impl Connection {
                     }
                 }
                 if REPLIES_BYTES_MAX <= self.executor.out.len() + self.executor.scratch.apart.bytes() {
+                    debug_assert!(!self.executor.has_pipelined(), "a command with a reply has ended the pipeline");
                     // The commands behind this one are parsed again after the flush.
                     self.parser = RequestParser::new();
                     batch.unfinished = 0;
@@ -186,6 +187,9 @@ impl Connection {
                 }
             }
             self.done = batch.end;
+            if stopped_by.is_some() && self.executor.has_pipelined() {
+                Box::pin(self.executor.run_pipelined(&mut self.link)).await?;
+            }
             match stopped_by {
                 None => {}
                 Some(Ok(Parsed::Incomplete { bytes_missing })) => return Ok(Next::NeedsInput { bytes_missing }),

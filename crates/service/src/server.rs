@@ -3,6 +3,7 @@
 use crate::clients::ClientRegistry;
 use crate::cluster::Credentials;
 use crate::cluster::placed::Placer;
+use crate::cluster::shards::Shards;
 use crate::cluster::verify::Verifier;
 use crate::deleted_users::UserRecord;
 use crate::host::ServerHost;
@@ -18,12 +19,18 @@ use commands::engine::waiting;
 use commands::groups::table;
 use config::Port;
 use config::{ClientClass, Settings};
+use keyspace::Share;
 use node::Node;
 use node::cluster::LeaderEpoch;
 use parking_lot::Mutex;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering, fence};
-use tokio::sync::Notify;
+use tokio::sync::{Notify, watch};
+
+/// A script that has been running for this long may run on for much longer.
+const LONG_SCRIPT_MS: u64 = 100;
+/// After a tracking client has read from a shard, the shard reports changes for this long, until a report asks for them.
+const TRACKED_NS: u64 = 10_000_000_000;
 
 /// The state that all connections share.
 pub struct Server {
@@ -42,6 +49,10 @@ pub struct Server {
     stop_checkpoint: Mutex<Option<bool>>,
     restarts: AtomicBool,
     cluster_credentials: Option<Credentials>,
+    /// Changes with the share. True once the replica is closed.
+    share_changes: watch::Sender<bool>,
+    /// When a tracking client last read from this shard, by [`env::monotonic_ns`].
+    tracked_ns: AtomicU64,
     pub(crate) verifier: Arc<Verifier>,
     pub(crate) placer: Arc<Placer>,
     /// Certificates and keys.
@@ -70,7 +81,7 @@ impl CachedSetting {
 impl Server {
     /// The state of a server that has just opened its data directory.
     pub fn new(host: ServerHost, tls: Arc<Tls>, cluster_credentials: Option<Credentials>) -> Server {
-        if let Some(cluster) = &host.node.cluster {
+        if let Some(cluster) = host.node.cluster.as_ref().filter(|_| host.shard == 0) {
             host.clients.number_as_member(cluster.me());
         }
         Server {
@@ -85,6 +96,8 @@ impl Server {
             stop_checkpoint: Mutex::new(None),
             restarts: AtomicBool::new(false),
             cluster_credentials,
+            share_changes: watch::Sender::new(false),
+            tracked_ns: AtomicU64::new(0),
             verifier: Arc::default(),
             placer: Arc::default(),
             tls,
@@ -100,6 +113,59 @@ impl Server {
     /// Removes all protocols. They refer to the server, so neither would be dropped otherwise.
     pub fn unregister_protocols(&self) {
         self.protocols.lock().clear();
+    }
+
+    pub(crate) fn protocols(&self) -> Vec<Arc<dyn Protocol>> {
+        self.protocols.lock().clone()
+    }
+
+    /// The shard whose replica this server has. Clients connect to the server of shard 0.
+    #[inline]
+    pub fn shard(&self) -> u32 {
+        self.host.shard
+    }
+
+    #[inline]
+    pub(crate) fn shards(&self) -> &Arc<Shards> {
+        &self.host.shards
+    }
+
+    /// The databases and slots that this server's shard has.
+    pub fn share(&self) -> Share {
+        self.node.keyspace.share()
+    }
+
+    /// Wakes those who wait in [`Server::await_departure`].
+    pub(crate) fn note_share_change(&self, is_closed: bool) {
+        self.share_changes.send_modify(|was_closed| *was_closed |= is_closed);
+    }
+
+    /// Waits until a split has left a share for which `is_needed` fails, or until this replica is closed.
+    pub async fn await_departure(&self, is_needed: impl Fn(Share) -> bool) {
+        let mut changes = self.share_changes.subscribe();
+        // The sender lives as long as `self`.
+        drop(changes.wait_for(|is_closed| *is_closed || !is_needed(self.share())).await);
+    }
+
+    /// Waits until this replica is closed. For shard 0, it waits forever.
+    pub async fn await_closed(&self) {
+        self.await_departure(|_| true).await;
+    }
+
+    /// Has this shard relay the names of changed keys, because a tracking client is about to read.
+    pub(crate) fn note_tracked(&self) {
+        self.tracked_ns.store(env::monotonic_ns().max(1), Ordering::SeqCst);
+        self.node.keyspace.report_changes(true);
+    }
+
+    pub(crate) fn was_tracked(&self) -> bool {
+        let tracked_ns = self.tracked_ns.load(Ordering::SeqCst);
+        tracked_ns != 0 && env::monotonic_ns() < tracked_ns + TRACKED_NS
+    }
+
+    /// Whether a script holds partitions, and has done so for a while.
+    pub(crate) fn has_long_script(&self) -> bool {
+        self.scripts().running().iter().any(|running| LONG_SCRIPT_MS <= running.duration_ms())
     }
 
     pub(crate) fn protocol_of(&self, port: Port) -> Option<Arc<dyn Protocol>> {

@@ -144,6 +144,8 @@ pub enum ClusterChange {
     },
     /// Makes this member the leader, or the follower with the longest log.
     HandOver(Option<u64>),
+    /// Detaches or spreads a database.
+    Shard(crate::engine::shards::ShardRequest),
     /// Enables the features of this release, if every member has them.
     Upgrade {
         /// The member whose users and settings the cluster keeps if they differ.

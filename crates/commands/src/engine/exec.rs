@@ -12,6 +12,7 @@
 use crate::blobs::lock_event_queues;
 use crate::engine::call::{Call, Flow};
 use crate::engine::error::Error;
+use crate::engine::footprint::admits_transaction;
 use crate::engine::nested::Origin;
 use crate::engine::placement::Placement;
 use crate::engine::role::ensure_role_allows;
@@ -136,6 +137,10 @@ fn exec<'e>(
             return Ran::refused();
         }
     };
+    if engine.keyspace.checks_share() && !admits_transaction(engine.host, engine.keyspace, session, &transaction) {
+        session.transaction = Some(transaction);
+        return Ran::Elsewhere;
+    }
     tx.set_origin(session.id);
     if session.imports && tx.keeps_expired() {
         tx.see_expired();

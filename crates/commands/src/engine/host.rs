@@ -201,6 +201,14 @@ pub trait Host: Send + Sync {
         None
     }
 
+    /// The shards of the cluster; `None` for a single node.
+    fn shards(&self) -> Option<crate::engine::shards::ShardsView> {
+        None
+    }
+
+    /// Counts a command that would get `error` if the trial of `db` were real.
+    fn count_refusal(&self, _db: DbId, _error: &crate::Error) {}
+
     /// The cluster that this node belongs to; `None` for a single node.
     fn cluster(&self) -> Option<ClusterView> {
         None

@@ -15,6 +15,8 @@
 //! | `migration.rs`   | what MIGRATE asks the server to do                      |
 //! | `level.rs`       | what a reply promises in a cluster                      |
 //! | `placement.rs`   | which node of a cluster runs a command                  |
+//! | `footprint.rs`   | which shard can run a command                           |
+//! | `shards.rs`      | the shards, as commands see them                        |
 //! | `transaction.rs` | what MULTI and WATCH collected                          |
 //! | `exec.rs`        | runs what MULTI collected                               |
 //! | `nested.rs`      | runs one command inside another one's transaction       |
@@ -32,6 +34,7 @@ pub mod cluster;
 pub mod credit;
 pub mod error;
 mod exec;
+pub mod footprint;
 pub mod help;
 pub mod host;
 pub mod hot_keys;
@@ -45,6 +48,7 @@ pub mod redact;
 pub mod role;
 pub mod run;
 pub mod session;
+pub mod shards;
 pub mod slices;
 pub mod spec;
 pub mod table;

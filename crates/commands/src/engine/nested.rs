@@ -93,6 +93,7 @@ impl<'c> Call<'c> {
         let outcome = ensure_args_fit(spec, &args, changed_bytes)
             .and_then(|()| self.permit(resolved, origin))
             .and_then(|()| self.check_role(spec))
+            .and_then(|()| self.check_share(&resolved, origin))
             .and_then(|()| self.protect_declared(resolved))
             .and_then(|()| (spec.handler)(self));
         let (flow, verdict) = match outcome {

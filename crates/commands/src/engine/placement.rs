@@ -62,7 +62,7 @@ impl Placement {
                 | "select" | "slaveof" | "wait" | "waitaof",
                 _,
             )
-            | ("cluster", "blobs" | "forget" | "members" | "upgrade" | "verify")
+            | ("cluster", "blobs" | "detach" | "forget" | "members" | "spread" | "upgrade" | "verify")
             | (_, "help") => Placement::Anywhere,
             ("cluster", _) => Placement::NodeReport,
             _ => Placement::NodeChange,

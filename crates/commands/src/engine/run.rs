@@ -11,6 +11,7 @@ use crate::acl;
 use crate::engine::call::{Await, Call, Flow};
 use crate::engine::error::Error;
 use crate::engine::exec;
+use crate::engine::footprint::{self, Footprint};
 use crate::engine::host::Host;
 use crate::engine::nested::Observer;
 use crate::engine::record_size;
@@ -121,7 +122,7 @@ pub enum Ran {
     /// Nothing was changed. The command can run again once these values have been read. The list is empty if a script
     /// or a BLOB command only needs more locks.
     Spilled(Vec<Spilled>),
-    /// Nothing was changed: another node of the cluster leads, or none does now.
+    /// Nothing was changed: another node of the cluster leads, or none does now, or the keys belong to another shard.
     Elsewhere,
 }
 
@@ -295,6 +296,9 @@ pub fn run<'e>(
             return Ran::refused();
         }
     };
+    if engine.keyspace.checks_share() && !footprint::admits(engine.host, engine.keyspace, session, &resolved, &args) {
+        return Ran::Elsewhere;
+    }
     let reply = Reply::with_apart(out, protocol, apart);
     let start = reply.mark();
     let Engine { table, host, observer, .. } = engine;
@@ -321,6 +325,10 @@ pub fn run<'e>(
     }
     let outcome =
         call.check_role(spec).and_then(|()| call.protect_declared(resolved)).and_then(|()| (spec.handler)(&mut call));
+    if ids.is_empty() && has_lost_keys(&call, resolved) {
+        call.reply.rewind(start);
+        return Ran::Elsewhere;
+    }
     if moment.weighs {
         *grown_bytes += call.tx.weigh();
     }
@@ -356,6 +364,15 @@ pub fn run<'e>(
     }
     let revealed = call.reveals.unwrap_or(committed.revealed);
     Ran::Done { flow, revealed, wrote: committed.wrote, verdict }
+}
+
+/// Whether a command that locks one partition after another has missed keys, because a split took them meanwhile.
+fn has_lost_keys(call: &Call<'_>, resolved: Resolved) -> bool {
+    let keyspace = call.tx.keyspace();
+    keyspace.checks_share()
+        && resolved.spec.scope == Scope::Each
+        && !Footprint::of(&resolved, &call.args, call.session.db)
+            .is_within(keyspace.share(), call.session.expected_share)
 }
 
 /// Refuses a command that the session's user may not run. EXEC will then run nothing of an open transaction.
@@ -442,7 +459,7 @@ pub(crate) fn is_remembered(session: &Session, spec: &Spec) -> bool {
 /// Remembers the keys that a command has read, while their partitions are still locked. Commands that run other
 /// commands are left out: those remember their own keys.
 #[cold]
-pub(crate) fn remember(host: &dyn Host, session: &Session, spec: &Spec, args: &Args<'_>) {
+pub fn remember(host: &dyn Host, session: &Session, spec: &Spec, args: &Args<'_>) {
     if !is_remembered(session, spec) {
         return;
     }

@@ -7,6 +7,7 @@ use crate::blobs::S3Request;
 use crate::engine::credit::Credit;
 use crate::engine::error::Error;
 use crate::engine::exec;
+use crate::engine::footprint::Footprint;
 use crate::engine::level::Level;
 use crate::engine::spec::{Flags, Scope, Spec};
 use crate::engine::transaction::Transaction;
@@ -177,6 +178,10 @@ pub struct Session {
     pub s3_request: Option<Box<S3Request>>,
     /// The current BLOB command or EXEC starts again because it could not lock a queue for its events.
     pub(crate) needs_all_partitions: bool,
+    /// The share that a command for many shards is meant for.
+    pub expected_share: Option<keyspace::Share>,
+    /// What the current command or transaction has declared. It is set only while the keyspace checks its share.
+    pub(crate) footprint: Footprint,
     /// Whether the caller can finish replies that come in slices ([`Flow::Begun`](crate::Flow::Begun)). Otherwise
     /// replies are written whole.
     pub takes_slices: bool,
@@ -221,6 +226,8 @@ impl Session {
             credit: None,
             s3_request: None,
             needs_all_partitions: false,
+            expected_share: None,
+            footprint: Footprint::default(),
             takes_slices: false,
         }
     }

@@ -125,7 +125,7 @@ impl Transaction {
     }
 
     /// The queued commands.
-    pub(crate) fn commands(&self) -> impl ExactSizeIterator<Item = (Resolved, Args<'_>)> {
+    pub fn commands(&self) -> impl ExactSizeIterator<Item = (Resolved, Args<'_>)> {
         self.commands.iter().enumerate().map(|(index, resolved)| (*resolved, self.args.args(index)))
     }
 
@@ -134,13 +134,18 @@ impl Transaction {
         self.watched.iter().map(|((db, key), watched)| (*db, &key[..], watched))
     }
 
+    /// The watched keys, with their databases.
+    pub fn watched_keys(&self) -> impl Iterator<Item = (DbId, &[u8])> {
+        self.watched.keys().map(|(db, key)| (*db, &key[..]))
+    }
+
     /// The database in which the next queued command will run; `None` for the one selected now.
     pub(crate) fn selected(&self) -> Option<DbId> {
         self.selected
     }
 
     /// The flags of all queued commands together.
-    pub(crate) fn flags(&self) -> Flags {
+    pub fn flags(&self) -> Flags {
         self.flags
     }
 

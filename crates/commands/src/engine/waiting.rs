@@ -102,6 +102,11 @@ impl Waiter {
         self.timeout_ms
     }
 
+    /// Whether a shard with this share has its keys.
+    pub fn is_within(&self, share: keyspace::Share) -> bool {
+        share.has_db(self.db) && self.keys.iter().all(|key| share.has_slot(base::slot::slot_of(key)))
+    }
+
     /// Asks for the command to run again after this many milliseconds, even if none of its keys changes.
     pub(crate) fn retry_after(&self, retry_ms: u64) {
         self.state.lock().retry_ms = Some(retry_ms);

@@ -262,29 +262,28 @@ impl Channels {
     /// Publishes the results of a committed transaction: its messages, and the events that `notify-keyspace-events`
     /// selects. `__keyspace@db__:key` comes before `__keyevent@db__:event`.
     pub fn announce(&self, report: &CommitReport<'_>) {
-        for notice in report.notices {
-            match notice {
-                Notice::Event(event) => self.announce_event(event, report),
-                Notice::Message(Message { is_shard, channel, message }) => {
-                    let kind = if *is_shard { ChannelKind::Shard } else { ChannelKind::Channel };
-                    self.publish(kind, channel, message, report.revealed);
-                }
-            }
+        if !report.notices.is_empty() && self.subscriber_count() != 0 {
+            each_message(report, |kind, channel, message| self.publish(kind, channel, message, report.revealed));
         }
     }
+}
 
-    fn announce_event(&self, event: &KeyEvent, report: &CommitReport<'_>) {
-        let KeyEvent { name, db, key, .. } = event;
-        if self.subscriber_count() == 0 {
-            return;
-        }
-        if report.interests.by_key() {
-            let channel = [format!("__keyspace@{}__:", db.0).as_bytes(), key].concat();
-            self.publish(ChannelKind::Channel, &channel, name.as_bytes(), report.revealed);
-        }
-        if report.interests.by_event() {
-            let channel = format!("__keyevent@{}__:{name}", db.0);
-            self.publish(ChannelKind::Channel, channel.as_bytes(), key, report.revealed);
+/// Calls `each` with the channel and the message of every event and message of a transaction.
+pub fn each_message(report: &CommitReport<'_>, mut each: impl FnMut(ChannelKind, &[u8], &[u8])) {
+    for notice in report.notices {
+        match notice {
+            Notice::Message(Message { is_shard, channel, message }) => {
+                each(if *is_shard { ChannelKind::Shard } else { ChannelKind::Channel }, channel, message);
+            }
+            Notice::Event(KeyEvent { name, db, key, .. }) => {
+                if report.interests.by_key() {
+                    let channel = [format!("__keyspace@{}__:", db.0).as_bytes(), key].concat();
+                    each(ChannelKind::Channel, &channel, name.as_bytes());
+                }
+                if report.interests.by_event() {
+                    each(ChannelKind::Channel, format!("__keyevent@{}__:{name}", db.0).as_bytes(), key);
+                }
+            }
         }
     }
 }

@@ -257,7 +257,8 @@ fn spublish(call: &mut Call<'_>) -> Result<Flow, Error> {
 fn publish_to(call: &mut Call<'_>, kind: ChannelKind) -> Result<Flow, Error> {
     let (channel, message) = (call.arg(1), call.arg(2));
     let receiver_count = call.host.channels().receiver_count(kind, channel);
-    if receiver_count > 0 {
+    // Subscribers are at the leader of shard 0, to which other shards relay their messages.
+    if receiver_count > 0 || !call.tx.keyspace().share().is_main {
         // The message may depend on everything that this connection has read.
         call.tx.reveal(call.session.revealed);
         call.tx.publish(Message {

@@ -88,6 +88,15 @@ const SUBCOMMANDS: &[Spec] = &[
     Spec { name: "delslots", ..FOREIGN },
     Spec { name: "delslotsrange", since: "7.0.0", ..FOREIGN },
     Spec {
+        name: "detach",
+        since: "larder 0.1",
+        arity: Arity::AtLeast(3),
+        summary: "Moves a database to a shard of its own, in the background. TRY only counts the commands that would be refused afterwards.",
+        syntax: "database [TRY | FORCE | CANCEL]",
+        handler: super::shards::detach,
+        ..CHANGE
+    },
+    Spec {
         name: "failover",
         arity: Arity::AtLeast(2),
         summary: "Makes this follower the leader. On the leader, promotes the follower with the longest log. No write is lost. With FORCE or TAKEOVER, a follower also does so if the leader has failed, but still needs a majority.",
@@ -121,6 +130,14 @@ const SUBCOMMANDS: &[Spec] = &[
         summary: "Returns names of keys in a slot.",
         syntax: "slot count",
         handler: getkeysinslot,
+        ..SUB
+    },
+    Spec {
+        name: "groups",
+        since: "larder 0.1",
+        complexity: "O(N) for N shards",
+        summary: "Returns every shard with its keys, its replicas, its leader and its moves, and the goals and trials of databases.",
+        handler: super::shards::groups,
         ..SUB
     },
     HELP,
@@ -205,6 +222,15 @@ const SUBCOMMANDS: &[Spec] = &[
         ..SUB
     },
     Spec {
+        name: "spread",
+        since: "larder 0.1",
+        arity: Arity::AtLeast(3),
+        summary: "Spreads a database over many shards, in the background. TRY only counts the commands that would be refused afterwards.",
+        syntax: "database [SHARDS count] [TRY | FORCE | CANCEL]",
+        handler: super::shards::spread,
+        ..CHANGE
+    },
+    Spec {
         name: "upgrade",
         since: "larder 0.1",
         complexity: "O(N) for N members",
@@ -224,7 +250,7 @@ const SUBCOMMANDS: &[Spec] = &[
     },
 ];
 
-fn view(call: &Call<'_>) -> Result<ClusterView, Error> {
+pub(super) fn view(call: &Call<'_>) -> Result<ClusterView, Error> {
     known(call).ok_or(DISABLED)
 }
 
@@ -519,7 +545,7 @@ fn member(call: &Call<'_>, view: &ClusterView, index: usize) -> Result<u64, Erro
 }
 
 /// Only the leader makes changes.
-fn change(call: &Call<'_>, view: &ClusterView, change: ClusterChange) -> Result<Flow, Error> {
+pub(super) fn change(call: &Call<'_>, view: &ClusterView, change: ClusterChange) -> Result<Flow, Error> {
     match view.leader {
         None => Err(Error::text(
             "CLUSTERDOWN no member leads: a majority of the voting members must run and reach each other",

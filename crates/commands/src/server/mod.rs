@@ -29,6 +29,7 @@ pub mod latency;
 pub mod memory;
 mod replicaof;
 mod sentinel;
+mod shards;
 mod sync;
 mod syntax;
 

@@ -99,11 +99,16 @@ pub(super) const SETTINGS: &[Setting] = &[
         ..CLUSTER
     },
     Setting {
+        name: "spread",
+        summary: "Comma-separated numbers of databases that a cluster spreads over many shards while they are still empty",
+        ..CLUSTER
+    },
+    Setting {
         name: "cluster-balance",
         kind: Kind::Choice(SWITCH),
         default: "yes",
         reload: Shared,
-        summary: "Whether blob files move to balance the members (`on` and `off` are accepted, too); repair continues regardless",
+        summary: "Whether blob files, replicas and leaders move to balance the members (`on` and `off` are accepted, too); repair continues regardless",
         ..CLUSTER
     },
     Setting {

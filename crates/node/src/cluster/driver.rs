@@ -36,6 +36,8 @@ pub(super) enum Message {
     AwaitCopies(CopiesRequest),
     /// This node takes no further part until it is opened again. The answer is the end of its log.
     Withdraw(mpsc::SyncSender<LogEnd>),
+    /// As `Withdraw`, and commands no longer run here.
+    Close(mpsc::SyncSender<LogEnd>),
     Stop,
 }
 
@@ -112,6 +114,14 @@ pub(super) fn run(
             }
             Ok(Message::Withdraw(reply)) => {
                 // What was synced since is not acknowledged any more.
+                let _ = reply.send(driver.last()); // The requester waits for it.
+                return;
+            }
+            Ok(Message::Close(reply)) => {
+                if cluster.gate.leader_epoch().leads() {
+                    thread.stop_serving();
+                }
+                cluster.follow(None);
                 let _ = reply.send(driver.last()); // The requester waits for it.
                 return;
             }
@@ -213,15 +223,7 @@ impl DriverThread<'_> {
                 driver.stopped(node.journal.effects_end());
             }
             Action::Stop => {
-                cluster.hooks().end_scripts(true);
-                self.set_closed(true);
-                cluster.hooks().end_scripts(false);
-                // What is not committed yet may never be. An entry behind it decides it, or the state is loaded.
-                cluster.uncommitted_tail.begin(cluster.gate.committed(), node.journal.effects_end());
-                node.blobs.store.end_era();
-                cluster.gate.end_epoch();
-                cluster.hooks().end_serving();
-                tracing::info!("this node is no longer the leader");
+                self.stop_serving();
                 driver.stopped(node.journal.effects_end());
             }
             Action::Follow { leader } => cluster.follow(leader),
@@ -244,6 +246,19 @@ impl DriverThread<'_> {
             Action::DeleteLog(members) => cluster.hooks().delete_log(members),
         }
         Ok(())
+    }
+
+    fn stop_serving(&self) {
+        let (node, cluster) = (self.node, self.cluster);
+        cluster.hooks().end_scripts(true);
+        self.set_closed(true);
+        cluster.hooks().end_scripts(false);
+        // What is not committed yet may never be. An entry behind it decides it, or the state is loaded.
+        cluster.uncommitted_tail.begin(cluster.gate.committed(), node.journal.effects_end());
+        node.blobs.store.end_era();
+        cluster.gate.end_epoch();
+        cluster.hooks().end_serving();
+        tracing::info!("this node is no longer the leader");
     }
 
     /// Notes whether the lease will hold for as long as commands may run after a transfer has begun, which ends it.
@@ -318,7 +333,8 @@ impl DriverThread<'_> {
         let (node, cluster) = (self.node, self.cluster);
         node.clock.begin_leading();
         node.journal.set_term(term);
-        if 0 < raise {
+        // No client has seen a version of a shard that is being filled, and its versions must follow the parent's.
+        if 0 < raise && !node.is_being_filled() {
             self.raise_versions(term, raise)?;
         }
         if node.keyspace.ids().any(|id| node.keyspace.lock(id).has_annotations()) {

@@ -93,7 +93,7 @@ impl Node {
         Err(io::Error::other("this member still fetches files of blobs; try again later, or ask another member"))
     }
 
-    fn named_files(&self) -> io::Result<Vec<CopiedFile>> {
+    pub(crate) fn named_files(&self) -> io::Result<Vec<CopiedFile>> {
         if !self.has_keys() {
             return Err(io::Error::other(OpenError::NoKeys));
         }

@@ -38,7 +38,7 @@ mod tests;
 mod uncommitted_tail;
 
 use crate::cluster::gate::Gate;
-use crate::node::Node;
+use crate::node::{Node, spawn};
 use crate::open::{self, OpenError, OpenedMember};
 use applier::Job;
 use bytes::Bytes;
@@ -316,6 +316,13 @@ impl Cluster {
         reply.recv().ok()
     }
 
+    /// As [`Cluster::withdraw`], and returns when no command runs here any more.
+    pub fn close(&self) -> Option<LogEnd> {
+        let (sender, reply) = mpsc::sync_channel(1);
+        self.send(Message::Close(sender));
+        reply.recv().ok()
+    }
+
     fn request(&self, event: Event) -> Result<(), Option<Refused>> {
         let (sender, reply) = mpsc::sync_channel(1);
         self.send(Message::Request(event, sender));
@@ -428,9 +435,6 @@ impl Node {
         assert!(cluster.hooks.set(hooks).is_ok(), "a member begins once");
         let (syncs, synced) = mpsc::channel();
         let [one, two, three] = [(); 3].map(|()| Arc::clone(self));
-        let spawn = |name: &str, work: Box<dyn FnOnce() + Send>| {
-            std::thread::Builder::new().name(name.to_owned()).spawn(work).expect("a thread for each duty")
-        };
         cluster.threads.lock().extend([
             spawn("driver", Box::new(move || driver::run(&one, driver, &messages, syncs))),
             spawn("applier", Box::new(move || applier::run(&two, &jobs))),

@@ -48,6 +48,10 @@ pub enum Reason {
     SharedZone(NodeId),
     /// This node has more than its share of the replicas.
     Overloaded(NodeId),
+    /// This node leads more groups than others.
+    TooManyLeaders(NodeId),
+    /// This node is running, but has lost its replica.
+    Lost(NodeId),
 }
 
 /// Why a group cannot change yet.
@@ -95,6 +99,8 @@ impl fmt::Display for Reason {
             Reason::Down(node) => write!(out, "node {node} is down"),
             Reason::Leaving(node) => write!(out, "node {node} is leaving"),
             Reason::SharedZone(node) => write!(out, "node {node} shares its zone with another voter"),
+            Reason::TooManyLeaders(node) => write!(out, "node {node} leads more than its share of the shards"),
+            Reason::Lost(node) => write!(out, "the replica on node {node} is missing or damaged"),
             Reason::Overloaded(node) => write!(out, "node {node} has more than its share of the keys"),
         }
     }

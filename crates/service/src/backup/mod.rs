@@ -60,6 +60,7 @@ pub use status::{JobStatus, Status};
 pub use storage::as_url;
 pub use time::Until;
 pub(crate) use write::copy_keys;
+pub(crate) use write::link_or_copy;
 pub use write::{Written, write};
 
 use self::error::At;
@@ -142,7 +143,7 @@ fn write_atomically(dir: &Path, name: &str, bytes: &[u8]) -> Result<(), Error> {
     RealDisk::open(dir).and_then(|disk| env::write_whole(&disk, name, bytes)).at(&dir.join(name))
 }
 
-fn remove_if_exists(path: &Path) -> Result<(), Error> {
+pub(crate) fn remove_if_exists(path: &Path) -> Result<(), Error> {
     match std::fs::remove_file(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
         removed => removed.at(path),

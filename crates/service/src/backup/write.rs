@@ -176,6 +176,11 @@ pub(crate) fn copy_keys(node: &Node, data_dir: &Path, dir: &Path) -> io::Result<
     {
         fs::copy(data_dir.join(path), dir.join(path))?;
     }
+    link_or_copy(&files, data_dir, dir)
+}
+
+/// Puts files of `data_dir` into `dir`, without syncing them. Sealed segments are linked, if possible.
+pub(crate) fn link_or_copy(files: &[node::cluster::files::CopiedFile], data_dir: &Path, dir: &Path) -> io::Result<()> {
     let active = files.iter().filter_map(|file| segment_number(&file.path)).max();
     for file in files {
         let (from, to) = (data_dir.join(&file.path), dir.join(&file.path));

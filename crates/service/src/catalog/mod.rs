@@ -230,6 +230,7 @@ impl ServerHost {
     pub(crate) fn accept_rows(&self, committed: Arc<Rows>) {
         let mut state = self.catalog.state.lock();
         if version(&state.committed) < version(&committed) {
+            self.shards.follow_catalog(&committed);
             state.committed = committed;
             state.is_unsaved |= self.node.cluster.is_some();
         }
@@ -297,7 +298,7 @@ impl ServerHost {
 
     fn stored_rows(&self, partition: &Partition) -> Result<Rows, String> {
         let mut rows = keyspace::catalog::rows(partition, &self.node.journal).map_err(unreadable)?;
-        rows.remove(crate::replica::row::NAME);
+        rows.retain(|name, _| name != crate::replica::row::NAME && !crate::cluster::shards::is_own_row(name));
         Ok(rows)
     }
 
@@ -591,6 +592,9 @@ pub async fn begin(server: &Arc<Server>) -> Result<(), String> {
         state.pending = may_exist.then(|| Edit::Configure { before, now: now.clone() });
         (state.has_begun, state.configured) = (true, now);
         if !stored.is_empty() {
+            if host.node.cluster.is_some() {
+                host.shards.follow_catalog(&stored);
+            }
             state.committed = Arc::new(stored);
             let committed = Arc::clone(&state.committed);
             host.enforce(&mut state, committed, false);

@@ -169,6 +169,11 @@ impl ClientRegistry {
         Arc::new(Client::accepted(id, nowhere, nowhere, -1, &self.limits))
     }
 
+    /// As [`ClientRegistry::unregistered`], for a client of any node that has a shard run its commands.
+    pub(crate) fn unregistered_at(&self, id: u64, address: &str) -> Arc<Client> {
+        Arc::new(Client::accepted(id, address, "", -1, &self.limits))
+    }
+
     /// Removes a connection that has ended.
     pub fn unregister(&self, id: u64) {
         let mut connected = self.connected.lock();
@@ -271,11 +276,12 @@ impl ClientRegistry {
 
     /// Closes connections that wait here for events which happen on another node from now on: blocked, subscribed and
     /// tracking ones. A blocked command that was served just before still gets its reply.
-    pub fn close_waiting(&self) {
+    pub fn close_waiting(&self, shard: u32) {
         // Those that are marked from now on see that this node does not lead.
         fence(Ordering::SeqCst);
         for client in self.connected.lock().clients.values() {
-            if self.receives_pushes(client) || !client.is(Waiting::Not) {
+            let waits = !client.is(Waiting::Not) && client.shard.load(Ordering::Acquire) == shard;
+            if waits || (shard == 0 && self.receives_pushes(client)) {
                 client.drain();
             }
         }

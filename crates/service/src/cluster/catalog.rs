@@ -195,7 +195,7 @@ fn lagging(server: &Server, wanted: u64) -> Vec<(u64, MemberState)> {
 }
 
 /// Sends committed rows to the members, and waits until each has confirmed them or is no longer ALIVE.
-async fn spread(server: &Arc<Server>, rows: &Rows) -> Result<(), String> {
+pub(super) async fn spread(server: &Arc<Server>, rows: &Rows) -> Result<(), String> {
     let (wanted, begun) = (version(rows), Instant::now());
     let (mut pushes, mut asked) = (JoinSet::new(), Vec::new());
     loop {

@@ -4,11 +4,11 @@ use super::address::Address;
 use super::copy;
 use super::enrollment::Seeds;
 use super::fencing;
-use super::handshake::Credentials;
+use super::handshake::{self, Credentials};
 use super::identity::Identity;
 use super::isolation;
 use super::own_address;
-use super::peers::Peers;
+use super::peers::{Dial, Peers};
 use super::pieces::{self, PiecePools, PieceReplicator};
 use super::port;
 use super::removal;
@@ -32,8 +32,6 @@ use tokio::sync::mpsc;
 
 /// Pause between two checks of the members.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
-/// A script that has been running for this long may run on for much longer.
-const LONG_SCRIPT_MS: u64 = 100;
 /// A removed member forwards replies for this long before it stops. One may be the reply to its removal.
 const SHUTDOWN_DELAY: Duration = Duration::from_secs(1);
 /// How long a removed member keeps voting if the others do not acknowledge its removal.
@@ -58,6 +56,8 @@ pub(super) struct Coordinator {
     lagging: mpsc::UnboundedSender<MemberId>,
     /// The runtime that serves clients.
     pub(super) runtime: Handle,
+    /// The runtime for frames.
+    pub(super) peer_runtime: Handle,
     /// This member is about to stop for good: it was removed, retired or fenced.
     is_leaving: AtomicBool,
 }
@@ -74,7 +74,12 @@ pub fn start(server: &Arc<Server>, membership: Membership) -> Result<PeerRuntime
     let coordinator = Arc::new(Coordinator {
         server: Arc::clone(server),
         node: Arc::clone(&server.node),
-        peers: Peers::new(cluster.me(), credentials.clone(), Arc::clone(&server.node), peer_runtime.handle().clone()),
+        peers: Peers::new(
+            cluster.me(),
+            dialer(credentials.clone()),
+            Arc::clone(&server.node),
+            peer_runtime.handle().clone(),
+        ),
         piece_pools: PiecePools::default(),
         credentials,
         data_dir: server.settings.data_dir(),
@@ -85,6 +90,7 @@ pub fn start(server: &Arc<Server>, membership: Membership) -> Result<PeerRuntime
         damage,
         lagging,
         runtime: Handle::current(),
+        peer_runtime: peer_runtime.handle().clone(),
         is_leaving: AtomicBool::new(false),
     });
     for (address, socket) in sockets {
@@ -104,6 +110,7 @@ pub fn start(server: &Arc<Server>, membership: Membership) -> Result<PeerRuntime
     tokio::spawn(super::clock::maintain(Arc::clone(&coordinator)));
     tokio::spawn(pieces::maintain(Arc::clone(&coordinator)));
     super::placed::start(&coordinator);
+    super::shards::start(&coordinator);
     tokio::spawn(own_address::maintain(Arc::clone(&coordinator)));
     tokio::spawn(isolation::watch(Arc::clone(&coordinator)));
     tokio::spawn(replacement::watch(Arc::clone(&coordinator), damage_reports));
@@ -111,6 +118,13 @@ pub fn start(server: &Arc<Server>, membership: Membership) -> Result<PeerRuntime
     tokio::spawn(super::replicas::maintain(Arc::clone(&coordinator)));
     tokio::spawn(async move { coordinator.watch_members().await });
     Ok(peer_runtime)
+}
+
+fn dialer(credentials: Credentials) -> Dial {
+    Arc::new(move |member, purpose| {
+        let credentials = credentials.clone();
+        Box::pin(async move { handshake::dial_member(&member, &credentials, purpose).await })
+    })
 }
 
 impl ClusterHooks for Coordinator {
@@ -129,6 +143,7 @@ impl ClusterHooks for Coordinator {
     fn begin_serving(&self) {
         self.server.read_libraries();
         self.server.server_host().enforce_stored_rows();
+        self.server.note_empty_databases();
         if let Err(error) = self.server.server_host().replica.refresh(&self.server.node) {
             tracing::error!("{error}");
         }
@@ -143,7 +158,7 @@ impl ClusterHooks for Coordinator {
     }
 
     fn has_long_script(&self) -> bool {
-        self.server.scripts().running().iter().any(|running| LONG_SCRIPT_MS <= running.duration_ms())
+        self.server.has_long_script()
     }
 
     fn end_scripts(&self, must_end: bool) {
@@ -151,7 +166,7 @@ impl ClusterHooks for Coordinator {
     }
 
     fn end_serving(&self) {
-        self.server.clients.close_waiting();
+        self.server.clients.close_waiting(0);
     }
 
     fn removed(&self) {

@@ -61,11 +61,24 @@ pub(super) async fn read_text(stream: &mut Stream) -> io::Result<String> {
 
 /// Sends this node's files, and waits until the receiver has them on disk. Fails at the first damaged file.
 pub(super) async fn send_files(coordinator: &Coordinator, stream: &mut Stream, to: MemberId) -> io::Result<()> {
-    let (mut piece, files) = (vec![0; PIECE_BYTES], tokio::task::block_in_place(|| coordinator.node.copy_files())?);
+    let files = tokio::task::block_in_place(|| coordinator.node.copy_files())?;
     let progress = coordinator.server.placer.replicas.track_copy(to, files.iter().map(|file| file.bytes).sum());
+    let report = |damage: &str| replacement::report_damage(coordinator, damage);
+    send_copied(&coordinator.node, files, stream, &report, &|bytes| progress.add(bytes)).await
+}
+
+/// Sends these files of `node`. Calls `report` for a damaged one, and `count` for the bytes that were sent.
+pub(super) async fn send_copied(
+    node: &Node,
+    files: Vec<CopiedFile>,
+    stream: &mut Stream,
+    report: &(dyn Fn(&str) + Sync),
+    count: &(dyn Fn(u64) + Sync),
+) -> io::Result<()> {
+    let mut piece = vec![0; PIECE_BYTES];
     for copied in files {
-        if let Some(damage) = tokio::task::block_in_place(|| coordinator.node.damage_in(&copied)) {
-            replacement::report_damage(coordinator, &damage);
+        if let Some(damage) = tokio::task::block_in_place(|| node.damage_in(&copied)) {
+            report(&damage);
             return Err(io::Error::new(io::ErrorKind::InvalidData, damage));
         }
         let CopiedFile { path, bytes, file } = copied;
@@ -83,7 +96,7 @@ pub(super) async fn send_files(coordinator: &Coordinator, stream: &mut Stream, t
             }
             with_stall_timeout(stream.write_all(&piece[..read])).await?;
             offset += read as u64;
-            progress.add(read as u64);
+            count(read as u64);
         }
     }
     end_files(stream).await
@@ -185,6 +198,11 @@ pub(super) async fn receive_files(stream: &mut Stream, data_dir: &Path) -> io::R
     }
     tracing::info!(bytes = total_bytes, "received a snapshot");
     Ok(())
+}
+
+/// Whether a complete copy waits to be installed.
+pub(super) fn is_complete(data_dir: &Path) -> bool {
+    data_dir.join(INCOMING).join(WHOLE).exists()
 }
 
 pub(super) fn mark_complete(data_dir: &Path) -> io::Result<()> {

@@ -35,7 +35,7 @@ use tokio::time::timeout;
 const GREETING: &[u8; 5] = b"LRDR1";
 const NONCE_BYTES: usize = 32;
 const PROOF_BYTES: usize = 32;
-/// Takes the place of the purpose if an identity follows. Numbers 12 to 14 are reserved.
+/// Takes the place of the purpose if an identity follows.
 const IDENTIFIED: u8 = 15;
 /// Longest handshake.
 const TIME_MAX: Duration = Duration::from_secs(5);
@@ -75,6 +75,12 @@ pub(super) enum Purpose {
     Catalog = 10,
     /// Packets of the failure detector.
     Gossip = 11,
+    /// Frames of a shard other than 0.
+    ShardFrames = 12,
+    /// A snapshot of a shard other than 0.
+    ShardCopy = 13,
+    /// Calls, reports and other requests about shards.
+    Requests = 14,
     /// Asks a voter for its clocks.
     Clock = 16,
     /// A client that another node accepted, in frames.
@@ -99,6 +105,9 @@ impl Purpose {
             9 => Some(Purpose::Features),
             10 => Some(Purpose::Catalog),
             11 => Some(Purpose::Gossip),
+            12 => Some(Purpose::ShardFrames),
+            13 => Some(Purpose::ShardCopy),
+            14 => Some(Purpose::Requests),
             16 => Some(Purpose::Clock),
             17 => Some(Purpose::FramedClient),
             18 => Some(Purpose::Digests),
@@ -114,7 +123,7 @@ impl Purpose {
 
     /// Whether the connection runs on the thread for frames, and fails within seconds if nothing arrives.
     pub(super) fn is_timely(self) -> bool {
-        self.has_frames() || self == Purpose::Gossip
+        self.has_frames() || matches!(self, Purpose::Gossip | Purpose::ShardFrames)
     }
 
     /// Whether only the handshake can tell that the other node belongs to this cluster.
@@ -130,6 +139,9 @@ impl Purpose {
                 | Purpose::Address
                 | Purpose::Catalog
                 | Purpose::Gossip
+                | Purpose::ShardFrames
+                | Purpose::ShardCopy
+                | Purpose::Requests
         )
     }
 }
@@ -221,11 +233,15 @@ fn refused(why: &str) -> io::Error {
 /// disk, and there may be many: they fail within a minute, and only if the machine does not answer.
 fn set_keepalive(stream: &TcpStream, purpose: Purpose) -> io::Result<()> {
     let socket = SockRef::from(stream);
-    let pause = Duration::from_secs(if purpose.has_frames() { 1 } else { 15 });
+    let is_urgent = purpose.has_frames() || matches!(purpose, Purpose::ShardFrames | Purpose::Requests);
+    let pause = Duration::from_secs(if is_urgent { 1 } else { 15 });
     socket.set_tcp_keepalive(&TcpKeepalive::new().with_time(pause).with_interval(pause).with_retries(3))?;
     #[cfg(target_os = "linux")]
     if purpose.is_timely() {
         socket.set_tcp_user_timeout(Some(SILENCE_MAX))?;
+    } else if purpose == Purpose::Requests {
+        // Many clients share this connection, so it must work again soon after a partition.
+        socket.set_tcp_user_timeout(Some(3 * SILENCE_MAX))?;
     }
     Ok(())
 }
@@ -520,7 +536,7 @@ mod tests {
         for byte in 0..=u8::MAX {
             assert_eq!(
                 Purpose::decode(byte).map(|purpose| purpose as u8),
-                matches!(byte, 1..=11 | 16..=19).then_some(byte)
+                matches!(byte, 1..=14 | 16..=19).then_some(byte)
             );
         }
     }

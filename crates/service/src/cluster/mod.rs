@@ -38,6 +38,7 @@
 //! | `removal` | checks which members know of a removal |
 //! | `coordinator` | implements the node's hooks, and starts the other tasks |
 //! | `replicas` | keeps the keys on `shard-copies` voters |
+//! | `shards` | further Raft groups, for databases that are detached or spread |
 //! | `tasks` | waits for a set of tasks |
 //! | `upgrade` | enables the features of a new release once all members have them |
 //! | `verify` | compares the data of the members |
@@ -74,6 +75,7 @@ mod replacement;
 mod replicas;
 mod retirement;
 mod runtime;
+pub mod shards;
 mod startup;
 mod tasks;
 pub(crate) mod upgrade;

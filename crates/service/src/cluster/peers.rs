@@ -4,7 +4,8 @@
 //! A frame that cannot be sent at once is dropped: Raft repeats what matters. So a slow member delays nobody, and its
 //! memory use is limited.
 
-use super::handshake::{self, Credentials, Purpose};
+use super::handshake::Purpose;
+use crate::executor::BoxFuture;
 use crate::socket::Stream;
 use journal::Journal;
 use node::Node;
@@ -30,10 +31,13 @@ const SILENT_TIME_MAX: Duration = Duration::from_secs(2);
 /// Memory that a connection keeps for its next frame.
 const BUFFER_KEPT_BYTES_MAX: usize = 1 << 20;
 
+/// Opens the urgent or the bulk connection to a member.
+pub(super) type Dial = Arc<dyn Fn(Member, Purpose) -> BoxFuture<'static, io::Result<Stream>> + Send + Sync>;
+
 /// The outgoing connections for frames to all other members.
 pub(super) struct Peers {
     me: MemberId,
-    credentials: Credentials,
+    dial: Dial,
     node: Arc<Node>,
     runtime: Handle,
     connections: Mutex<BTreeMap<MemberId, PeerConnections>>,
@@ -48,8 +52,8 @@ struct PeerConnections {
 
 impl Peers {
     /// The connections run on `runtime`.
-    pub(super) fn new(me: MemberId, credentials: Credentials, node: Arc<Node>, runtime: Handle) -> Peers {
-        Peers { me, credentials, node, runtime, connections: Mutex::default() }
+    pub(super) fn new(me: MemberId, dial: Dial, node: Arc<Node>, runtime: Handle) -> Peers {
+        Peers { me, dial, node, runtime, connections: Mutex::default() }
     }
 
     /// Sends a frame, or drops it if the connection is busy.
@@ -71,31 +75,30 @@ impl Peers {
         }
     }
 
+    /// Closes all connections.
+    pub(super) fn disconnect(&self) {
+        self.connections.lock().clear();
+    }
+
     fn connect(&self, member: &Member) -> PeerConnections {
         let open = |purpose| {
             let (sender, frames) = mpsc::channel(WAITING_MAX);
-            let (credentials, node) = (self.credentials.clone(), Arc::clone(&self.node));
-            self.runtime.spawn(run(member.clone(), credentials, purpose, node, frames));
+            let (dial, node) = (Arc::clone(&self.dial), Arc::clone(&self.node));
+            self.runtime.spawn(run(member.clone(), dial, purpose, node, frames));
             sender
         };
         PeerConnections { address: member.address.clone(), urgent: open(Purpose::Urgent), bulk: open(Purpose::Bulk) }
     }
 }
 
-async fn run(
-    member: Member,
-    credentials: Credentials,
-    purpose: Purpose,
-    node: Arc<Node>,
-    mut frames: mpsc::Receiver<Frame>,
-) {
+async fn run(member: Member, dial: Dial, purpose: Purpose, node: Arc<Node>, mut frames: mpsc::Receiver<Frame>) {
     // The other connection to this member fails for the same reasons.
     let is_logged = purpose == Purpose::Urgent;
     let address = &member.address;
     let (mut down_since, mut was_logged) = (None, false);
     loop {
         let begun = Instant::now();
-        match handshake::dial_member(&member, &credentials, purpose).await {
+        match dial(member.clone(), purpose).await {
             Ok(mut stream) => {
                 down_since = None;
                 if std::mem::take(&mut was_logged) {

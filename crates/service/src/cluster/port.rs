@@ -14,6 +14,7 @@ use super::pieces;
 use super::removal;
 use super::repeats::RepeatFilter;
 use super::replacement;
+use super::shards;
 use super::upgrade;
 use crate::socket::Stream;
 use bytes::Bytes;
@@ -136,7 +137,16 @@ async fn serve(coordinator: Arc<Coordinator>, stream: Stream, peer: SocketAddr, 
     let served = async {
         let stream = stream.move_to_current_runtime()?;
         match purpose {
-            Purpose::Urgent | Purpose::Bulk => receive(&coordinator, stream).await,
+            Purpose::Urgent | Purpose::Bulk => {
+                let deliver = |frame| {
+                    coordinator.cluster().receive(frame);
+                    true
+                };
+                receive_frames(stream, deliver).await
+            }
+            Purpose::ShardFrames => shards::receive_frames(&coordinator, stream).await,
+            Purpose::ShardCopy => shards::receive_snapshot(&coordinator, stream).await,
+            Purpose::Requests => shards::serve_link(&coordinator, stream).await,
             Purpose::Join => join::serve(&coordinator, stream).await,
             Purpose::Copy => copy::receive_snapshot(&coordinator, stream).await,
             Purpose::Client => forwarding::serve(&coordinator, stream).await,
@@ -157,9 +167,8 @@ async fn serve(coordinator: Arc<Coordinator>, stream: Stream, peer: SocketAddr, 
     }
 }
 
-/// Passes frames to the driver until the other node disconnects.
-async fn receive(coordinator: &Coordinator, mut stream: Stream) -> io::Result<()> {
-    let Some(cluster) = &coordinator.node.cluster else { return Ok(()) };
+/// Passes frames to `deliver`, until that returns false or the other node disconnects.
+pub(super) async fn receive_frames(mut stream: Stream, deliver: impl Fn(Bytes) -> bool) -> io::Result<()> {
     loop {
         let bytes = stream.read_u32_le().await?;
         if FRAME_BYTES_MAX < bytes {
@@ -167,10 +176,9 @@ async fn receive(coordinator: &Coordinator, mut stream: Stream) -> io::Result<()
         }
         let mut frame = Vec::with_capacity((bytes as usize).min(AHEAD_BYTES_MAX));
         let read = (&mut stream).take(u64::from(bytes)).read_to_end(&mut frame).await?;
-        if read < bytes as usize {
+        if read < bytes as usize || !deliver(Bytes::from(frame)) {
             return Ok(());
         }
-        cluster.receive(Bytes::from(frame));
     }
 }
 

@@ -158,24 +158,30 @@ pub(super) async fn maintain(coordinator: Arc<Coordinator>) {
     }
 }
 
-fn group(view: &View, bytes: u64) -> Group {
-    let ids = |matches: &dyn Fn(&MemberStatus) -> bool| {
-        view.members.iter().filter(|one| matches(one)).map(|one| one.member.id.0).collect()
-    };
-    let has_caught_up = |one: &MemberStatus| {
+/// The learners that may become voters.
+pub(super) fn caught_up(view: &View) -> impl Iterator<Item = MemberId> {
+    let has_caught_up = |one: &&MemberStatus| {
         one.member.role == Role::Learner
             && view.last.index <= one.stored + LAG_ENTRIES_MAX
             && 0 < one.stored
             && !one.lacks_pieces
             && one.silent_ns.is_some_and(|silent| silent < ELECTION.as_nanos() as u64)
     };
+    view.members.iter().filter(has_caught_up).map(|one| one.member.id)
+}
+
+fn group(view: &View, bytes: u64) -> Group {
+    let ids = |matches: &dyn Fn(&MemberStatus) -> bool| {
+        view.members.iter().filter(|one| matches(one)).map(|one| one.member.id.0).collect()
+    };
     Group {
         id: 0,
         voters: ids(&|one| one.member.role == Role::Voter),
         learners: ids(&|one| one.member.role == Role::Learner),
-        caught_up: ids(&has_caught_up),
+        caught_up: caught_up(view).map(|id| id.0).collect(),
         leader: view.leader.map(|leader| leader.0),
         bytes,
+        is_pinned: true,
     }
 }
 

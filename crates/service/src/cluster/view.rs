@@ -162,6 +162,11 @@ pub async fn change(server: &Arc<Server>, change: ClusterChange) -> Result<Chang
                 hand_over(cluster, None).await?;
                 return Ok(Changed::Elsewhere);
             }
+            if has_heirs {
+                super::shards::drain(server, id)
+                    .await
+                    .or_else(|error| if may_lose_blobs { Ok(()) } else { Err(error) })?;
+            }
             if !may_lose_blobs && is_placed && has_heirs {
                 if !placed::drain(server, id).await? {
                     return Ok(Changed::Elsewhere);
@@ -181,6 +186,7 @@ pub async fn change(server: &Arc<Server>, change: ClusterChange) -> Result<Chang
                 )
             })?;
         }
+        ClusterChange::Shard(request) => super::shards::request(server, request).await?,
         ClusterChange::HandOver(to) => hand_over(cluster, to.map(MemberId)).await?,
     }
     Ok(Changed::Done)

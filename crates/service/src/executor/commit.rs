@@ -59,6 +59,7 @@ impl Executor {
 
     /// Makes [`Executor::wait_committed`] wait for `token`, too.
     pub fn depend_on(&mut self, token: CommitToken) {
+        self.is_settled = false;
         self.session.revealed = self.session.revealed.max(token.revealed);
         self.written_first = self.written_first.max(token.written);
     }
@@ -74,6 +75,9 @@ impl Executor {
     /// The journal cannot be written, or another node leads by now. No reply may be sent, and the outcome of the writes is
     /// unknown.
     pub async fn wait_committed(&mut self) -> Result<(), CommitError> {
+        if self.is_settled {
+            return Ok(());
+        }
         let held_ns = self.server.node.settle(self.epoch, self.session.revealed).await?;
         if held_ns != 0 {
             let wait = if self.server.node.cluster.is_some() { Wait::Network } else { Wait::Sync };
@@ -90,8 +94,8 @@ impl Executor {
 
     /// Identifies this executor's last write. It changes with every write.
     #[inline]
-    pub fn last_write(&self) -> CommitToken {
-        CommitToken { revealed: self.session.written, written: Position::ZERO }
+    pub fn last_write(&self) -> impl PartialEq + use<> {
+        (self.session.written, self.routing.as_ref().map_or(0, |routing| routing.write_count))
     }
 
     /// Waits until everything that this executor wrote is on disk, whatever the sync mode.

@@ -33,6 +33,7 @@ impl Executor {
     /// Whether the session has state that cannot move to another node.
     pub(crate) fn is_pinned(&self) -> bool {
         self.session.transaction.is_some()
+            || self.watches_remotely()
             || self.session.debugs.is_some()
             || self.server.clients.receives_pushes(&self.client)
     }

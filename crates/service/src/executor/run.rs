@@ -63,6 +63,11 @@ impl Executor {
         moment: &mut Moment,
     ) -> Progress {
         let Ok(resolved) = resolved else { return Progress::NotBegun };
+        if self.routes()
+            && let Some(progress) = self.try_route(resolved, args)
+        {
+            return progress;
+        }
         if self.may_have_to_wait() || self.server.scripts().is_busy() || !self.session.is_replied_to() {
             return Progress::NotBegun;
         }
@@ -194,7 +199,7 @@ impl Executor {
             }
             Flow::Begun(_) => unreachable!("a reply in slices was completed above"),
         };
-        if self.session.level != Level::Quorum {
+        if !std::mem::take(&mut self.has_reached_level) && self.session.level != Level::Quorum {
             Box::pin(self.reach_level(start, revealed)).await?;
         }
         if !self.session.end_reply() && !is_push {
@@ -218,14 +223,29 @@ impl Executor {
         moment: &mut Moment,
         transport: &mut dyn Transport,
     ) -> Result<(usize, Position, Flow), End> {
+        if self.has_pipelined() {
+            Box::pin(self.run_pipelined(transport)).await?;
+            self.refresh_clock(moment);
+        }
         if let Ok(resolved) = resolved
             && self.session.has_first_node
             && let Some(ran) = self.try_on_first_node(resolved, args, moment, transport).await?
         {
             return Ok(ran);
         }
+        if let Ok(resolved) = resolved
+            && self.routes()
+        {
+            let (mode, start, revealed) = (self.session.reply_mode, self.out.len(), self.session.revealed);
+            self.session.begin_reply();
+            if let Some(flow) = Box::pin(self.route(resolved, args, moment, transport)).await? {
+                // Earlier replies may have been sent meanwhile.
+                return Ok((start.min(self.out.len()), revealed, flow));
+            }
+            self.session.reply_mode = mode;
+        }
         // No client could retry after BUSY, so the command waits for the script.
-        while self.is_detached() && self.server.scripts().is_busy() {
+        while self.waits_for_scripts() && self.server.scripts().is_busy() {
             tokio::time::sleep(BUSY_POLL_INTERVAL).await;
             self.refresh_clock(moment);
         }
@@ -263,6 +283,7 @@ impl Executor {
     #[cold]
     pub(crate) fn take_feed(&mut self) {
         let revealed = self.client.feed.take_into(&mut self.out);
+        self.is_settled = false;
         self.session.revealed = self.session.revealed.max(revealed);
         self.has_pushes = true;
     }
@@ -275,10 +296,14 @@ impl Executor {
         self.out.extend_from_slice(&replies);
     }
 
+    fn waits_for_scripts(&self) -> bool {
+        matches!(self.origin, Origin::Detached | Origin::Maintenance)
+    }
+
     /// The error reply while a slow script blocks other commands.
     fn busy_error(&self, resolved: &Resolved) -> Option<commands::Error> {
         let scripts = self.server.scripts();
-        if !scripts.is_busy() || self.is_detached() || resolved.spec.flags.has(Flags::RUNS_WHEN_BUSY) {
+        if !scripts.is_busy() || self.waits_for_scripts() || resolved.spec.flags.has(Flags::RUNS_WHEN_BUSY) {
             return None;
         }
         scripts.busy_error()
@@ -348,7 +373,7 @@ impl Executor {
         moment: &mut Moment,
         transport: &mut dyn Transport,
     ) -> Result<Flow, End> {
-        let mut waits = Waits::default();
+        let (mut waits, mut held_since) = (Waits::default(), None);
         loop {
             let begun_ns = env::monotonic_ns();
             let again = match ran {
@@ -365,6 +390,15 @@ impl Executor {
                     None
                 }
                 Ran::Elsewhere => {
+                    if self.routes()
+                        && let Some(flow) = Box::pin(self.route(resolved, args, moment, transport)).await?
+                    {
+                        return Ok(flow);
+                    }
+                    if let Some(error) = self.wait_for_split(*held_since.get_or_insert(begun_ns)).await? {
+                        let error = self.session.turn_away(resolved.spec, error);
+                        return Ok(self.fail(&error));
+                    }
                     if let Some(error) = self.wait_for_leader(resolved, args, transport).await? {
                         return Ok(self.fail(&error));
                     }
@@ -484,6 +518,7 @@ impl Executor {
     #[inline]
     fn run_once(&mut self, resolved: Resolved, args: Args<'_>, moment: &Moment) -> (usize, Ran) {
         self.client.begin_command(resolved.number());
+        self.is_settled = false;
         let start = self.out.len();
         let ran = self.with_engine(|engine, session, out, scratch| {
             run::run(engine, resolved, session, args, moment, out, scratch)

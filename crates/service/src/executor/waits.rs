@@ -38,6 +38,10 @@ const LEADER_WAIT_MAX: Duration = Duration::from_secs(10);
 pub const NO_LEADER: &str =
     "CLUSTERDOWN no member leads: a majority of the voting members must run and reach each other";
 
+/// How often a command is tried while a split holds its keys.
+const SPLIT_POLL_NS: u64 = 5_000_000;
+pub(super) const UNBLOCKED: &str = "UNBLOCKED client unblocked via CLIENT UNBLOCK";
+
 const MONITOR_NOT_FORWARDED: &str =
     "ERR this command runs on the leader, and this connection monitors a follower. Send RESET first";
 
@@ -174,7 +178,35 @@ impl Executor {
         }
     }
 
-    async fn wait_for_unpause(&mut self, is_write: bool, transport: &mut dyn Transport) -> Result<(), End> {
+    /// Pauses a command that this leader has refused because a split is moving its keys, until the map shows their shard. Returns
+    /// the reply if that has not happened long after `since_ns`.
+    ///
+    /// # Errors
+    /// `Forwarded`: this executor cannot send the command to another shard.
+    #[cold]
+    pub(super) async fn wait_for_split(&mut self, since_ns: u64) -> Result<Option<commands::Error>, End> {
+        if self.server.must_forward() || !self.server.node.keyspace.checks_share() {
+            return Ok(None);
+        }
+        let has_split = || {
+            let keyspace = &self.server.node.keyspace;
+            keyspace.lock(keyspace::CATALOG_PARTITION).stored_share() == keyspace.share()
+        };
+        if self.origin == Origin::Call
+            || (self.server.shard() != 0 && has_split() && SPLIT_POLL_NS < env::monotonic_ns() - since_ns)
+        {
+            return Err(End::Forwarded);
+        }
+        if LEADER_WAIT_MAX < Duration::from_nanos(env::monotonic_ns() - since_ns) {
+            return Ok(Some(commands::Error::text(
+                "CLUSTERDOWN the keys have moved to a new shard, which has no leader yet",
+            )));
+        }
+        tokio::time::sleep(Duration::from_nanos(SPLIT_POLL_NS)).await;
+        if self.client.was_killed() { Err(End::Killed) } else { Ok(None) }
+    }
+
+    pub(super) async fn wait_for_unpause(&mut self, is_write: bool, transport: &mut dyn Transport) -> Result<(), End> {
         if !self.server.clients.is_paused(is_write) {
             return Ok(());
         }
@@ -274,7 +306,7 @@ impl Executor {
     /// Ends a blocking command with the error of CLIENT UNBLOCK, and counts it as failed.
     fn reply_unblocked(&mut self) {
         let start = self.out.len();
-        self.reply_error("UNBLOCKED client unblocked via CLIENT UNBLOCK");
+        self.reply_error(UNBLOCKED);
         if let Some(number) = self.client.command() {
             self.server.statistics.failed_late(number, &self.out[start..]);
         }
@@ -438,6 +470,8 @@ impl Executor {
                 outcome = within(waiter.timeout_ms(), served(&server, waiter)) => Ok(outcome),
                 // Registered connections are closed instead.
                 () = server.await_leadership_loss(), if is_detached => Err(End::Forwarded),
+                // The command runs again, in the shard that has its keys now.
+                () = server.await_departure(|share| waiter.is_within(share)), if server.is_cluster_member() => Err(End::Forwarded),
             }
         };
         let ended = match self.unless_killed(transport, client.blocked(waited)).await {

@@ -14,13 +14,25 @@ const WAIT_TIME_MAX: Duration = Duration::from_secs(10);
 const LEAVING_TIME: Duration = Duration::from_mins(1);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
+impl super::Placer {
+    /// Notes a request for the removal of a member.
+    pub(in crate::cluster) fn mark_leaving(&self, member: NodeId) {
+        self.leaving.lock().insert(member, Instant::now() + WAIT_TIME_MAX + LEAVING_TIME);
+    }
+
+    /// Whether the removal of a member is being requested.
+    pub(in crate::cluster) fn is_leaving(&self, member: NodeId) -> bool {
+        self.leaving.lock().contains_key(&member)
+    }
+}
+
 /// Returns when the cluster no longer needs this member. Returns false if this node has stopped leading.
 ///
 /// # Errors
 /// An error reply. After `TRYAGAIN`, the request must be repeated within a minute for the files to keep moving.
 pub(in crate::cluster) async fn drain(server: &Server, member: NodeId) -> Result<bool, String> {
     let (placer, begun, epoch) = (&server.placer, Instant::now(), server.node.leader_epoch());
-    placer.leaving.lock().insert(member, begun + WAIT_TIME_MAX + LEAVING_TIME);
+    placer.mark_leaving(member);
     while server.node.leader_epoch() == epoch {
         let (topology, progress) = (placer.placed(), placer.progress.lock().clone());
         let topology = topology.filter(|topology| topology.generation == progress.generation);

@@ -1,0 +1,108 @@
+//! The shards of a cluster as commands see them, and the changes that operators ask for.
+//!
+//! Deliberately not here: replies (`server/shards.rs`), and splits and moves (`service::cluster::shards`).
+
+use base::DbId;
+use keyspace::Share;
+
+/// One replica of a shard.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ReplicaView {
+    /// The member of the cluster that stores it.
+    pub node: u64,
+    /// Whether it counts for majorities.
+    pub votes: bool,
+    /// Whether its node has reported it in the last seconds.
+    pub is_running: bool,
+}
+
+/// One shard.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ShardView {
+    /// Its number.
+    pub number: u32,
+    /// What it serves, or will serve.
+    pub share: Share,
+    /// The shard from which it is being split off.
+    pub parent: Option<u32>,
+    /// The member that leads it, if one does.
+    pub leader: Option<u64>,
+    /// The term of that leader.
+    pub term: u64,
+    /// Its replicas, ascending by node.
+    pub replicas: Vec<ReplicaView>,
+    /// Its keys, as of its leader's last report.
+    pub key_count: u64,
+    /// Those of them that expire.
+    pub expiring_count: u64,
+    /// The memory of its leader's replica.
+    pub used_bytes: u64,
+    /// The move in progress, or why it waits.
+    pub activity: Option<String>,
+}
+
+/// What an operator wants for a database.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Goal {
+    /// A shard of its own.
+    Detached,
+    /// At least so many shards. With 0, the number follows the nodes.
+    Spread(u16),
+}
+
+/// The commands that would have been refused during a trial.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct TrialCount {
+    /// For how long the present leader has counted.
+    pub seconds: u64,
+    /// Their number.
+    pub refused_count: u64,
+    /// The error that the last one would have got.
+    pub last_error: String,
+}
+
+/// A database that has a goal or a trial.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct DatabaseView {
+    /// Its number.
+    pub db: DbId,
+    /// What it is to become.
+    pub goal: Option<Goal>,
+    /// What is being tried, and the count if its leader has reported one.
+    pub trial: Option<(Goal, Option<TrialCount>)>,
+}
+
+/// All shards, as one node knows them.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ShardsView {
+    /// Shard 0 first, then ascending by database and slot.
+    pub shards: Vec<ShardView>,
+    /// Ascending by number.
+    pub databases: Vec<DatabaseView>,
+    /// Every shard has a leader and its replicas, and no split or move is due.
+    pub is_settled: bool,
+}
+
+/// How CLUSTER DETACH or CLUSTER SPREAD acts.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Mode {
+    /// Only if the database is empty, or a trial has counted no refusal.
+    Checked,
+    /// Without that condition.
+    Forced,
+    /// Begins a trial.
+    Trial,
+    /// Ends a trial, and withdraws what is not done yet.
+    Cancel,
+}
+
+/// CLUSTER DETACH or CLUSTER SPREAD.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ShardRequest {
+    /// The database.
+    pub db: DbId,
+    /// What it is to become.
+    pub goal: Goal,
+    /// How.
+    pub mode: Mode,
+}

@@ -1,0 +1,317 @@
+//! Calls: commands that a client's node has the leader of a shard run.
+//!
+//! ```text
+//! call     shard client address user db level flags share watch token commands
+//! command  count (argument)*
+//! answer   outcome db version count (end)* replies
+//! ```
+//! Numbers are varints, and strings have their length in front. `commands` and `replies` take the rest.
+//!
+//! Deliberately not here: which commands go where (`executor/route.rs`), and running them (`executor/callee.rs`).
+//!
+//! Invariant: a shard runs the commands of a call in order, and none after one that it has refused.
+
+use super::Shards;
+use super::link::Kind;
+use crate::Server;
+use crate::executor::{self, BoxFuture};
+use base::codec::{put_bytes, put_varint};
+use base::{DB_COUNT, DbId, Reader, Truncated, Version};
+use commands::engine::level::Level;
+use commands::engine::transaction::Transaction;
+use keyspace::Share;
+use node::cluster::LeaderEpoch;
+use placement::NodeId;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+use tokio::sync::oneshot;
+use tokio::time::{sleep, timeout};
+use wire::args::Ranges;
+
+/// How often a caller checks whether the node that it waits for still leads.
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// A call is given up if its node has not reported for this long.
+const SILENCE_MAX: Duration = Duration::from_secs(10);
+/// The link of watches that were begun on this node.
+const OWN_LINK: u64 = 0;
+
+/// What a call does with the keys that its client watches.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum Watch {
+    #[default]
+    None,
+    /// It begins to watch keys, under this token.
+    Begin(u64),
+    /// It watches further keys, or is the transaction that depends on them.
+    Continue(u64),
+}
+
+/// The keys that a client of any node watches in a shard that this node leads.
+pub(crate) struct Watched {
+    pub(crate) transaction: Box<Transaction>,
+    /// Changes are seen only by this replica, and only in this epoch.
+    pub(crate) server: Weak<Server>,
+    pub(crate) epoch: LeaderEpoch,
+    pub(crate) link: u64,
+}
+
+/// Commands of one client for one shard.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Call {
+    pub(crate) shard: u32,
+    pub(crate) client: u64,
+    pub(crate) address: String,
+    /// Empty for the server itself. The client's node has authenticated the user.
+    pub(crate) user: Vec<u8>,
+    pub(crate) db: DbId,
+    pub(crate) level: Level,
+    pub(crate) is_resp3: bool,
+    pub(crate) no_touch: bool,
+    pub(crate) imports: bool,
+    pub(crate) ignores_memory_limit: bool,
+    /// All commands are reads that any replica may serve.
+    pub(crate) reads_anywhere: bool,
+    /// The client needs invalidations for what it reads.
+    pub(crate) is_tracked: bool,
+    /// The commands begin with MULTI and end with EXEC.
+    pub(crate) is_transaction: bool,
+    pub(crate) expected_share: Option<Share>,
+    pub(crate) watch: Watch,
+    pub(crate) commands: Vec<u8>,
+}
+
+/// How a call ended. The numbers are sent between nodes: never reuse one.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[repr(u8)]
+pub(crate) enum Outcome {
+    /// All commands have run, or as many as fit an answer.
+    Ran = 1,
+    /// The command after the last reply did not run: this node does not lead, or the shard does not have the keys.
+    #[default]
+    Refused = 2,
+    /// The blocking command stopped waiting, and took nothing.
+    Canceled = 3,
+    /// Nothing ran, because the watched keys are not known here.
+    WatchLost = 4,
+    /// The leader changed before the commands were committed.
+    Unknown = 5,
+}
+
+/// The replies to a call.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Answer {
+    pub(crate) outcome: Outcome,
+    /// The database that is selected afterwards.
+    pub(crate) db: DbId,
+    /// The version of the last write, if there was any.
+    pub(crate) version: Option<Version>,
+    /// Where each reply ends.
+    pub(crate) ends: Vec<usize>,
+    pub(crate) replies: Vec<u8>,
+}
+
+/// Why a call has no answer.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Failure {
+    /// Nothing ran. It may be sent again.
+    NotSent,
+    /// The commands may have run.
+    Unknown,
+}
+
+fn read_db(reader: &mut Reader<'_>) -> Result<DbId, Truncated> {
+    Some(reader.u8()?).filter(|db| usize::from(*db) < DB_COUNT).map(DbId).ok_or(Truncated)
+}
+
+impl Call {
+    /// Appends a command to `commands`.
+    pub(crate) fn put_command<'a>(commands: &mut Vec<u8>, name: &str, args: impl ExactSizeIterator<Item = &'a [u8]>) {
+        put_varint(commands, args.len() as u64 + 1);
+        put_bytes(commands, name.as_bytes());
+        args.for_each(|arg| put_bytes(commands, arg));
+    }
+
+    /// Reads the next command into `ranges`. Returns its bytes, to which the ranges refer.
+    pub(crate) fn read_command<'c>(reader: &mut Reader<'c>, ranges: &mut Ranges) -> Result<&'c [u8], Truncated> {
+        let command = reader.rest();
+        ranges.begin_placed();
+        for _ in 0..reader.varint()?.max(1) {
+            let bytes = reader.bytes()?.len();
+            ranges.place(command.len() - reader.rest().len() - bytes, bytes);
+        }
+        Ok(&command[..command.len() - reader.rest().len()])
+    }
+
+    fn encode(&self) -> Vec<u8> {
+        let mut out = Vec::with_capacity(self.commands.len() + 96);
+        put_varint(&mut out, self.shard.into());
+        put_varint(&mut out, self.client);
+        put_bytes(&mut out, self.address.as_bytes());
+        put_bytes(&mut out, &self.user);
+        let Call {
+            is_resp3, no_touch, imports, ignores_memory_limit, reads_anywhere, is_tracked, is_transaction, ..
+        } = *self;
+        let flags = [is_resp3, no_touch, imports, ignores_memory_limit, reads_anywhere, is_tracked, is_transaction];
+        out.extend([self.db.0, self.level as u8]);
+        put_varint(&mut out, flags.into_iter().rev().fold(0, |bits, flag| bits << 1 | u64::from(flag)));
+        let (watch, token) = match self.watch {
+            Watch::None => (0, 0),
+            Watch::Begin(token) => (1, token),
+            Watch::Continue(token) => (2, token),
+        };
+        [self.expected_share.map_or(0, Share::bits), watch, token]
+            .into_iter()
+            .for_each(|number| put_varint(&mut out, number));
+        out.extend_from_slice(&self.commands);
+        out
+    }
+
+    fn decode(mut bytes: Vec<u8>) -> Result<Call, Truncated> {
+        let mut reader = Reader::new(&bytes);
+        let (shard, client) = (u32::try_from(reader.varint()?).map_err(|_| Truncated)?, reader.varint()?);
+        let (address, user) = (String::from_utf8_lossy(reader.bytes()?).into_owned(), reader.bytes()?.to_vec());
+        let (db, level) = (read_db(&mut reader)?, *Level::EVERY.get(usize::from(reader.u8()?)).ok_or(Truncated)?);
+        let flags = reader.varint()?;
+        let [is_resp3, no_touch, imports, ignores_memory_limit, reads_anywhere, is_tracked, is_transaction] =
+            std::array::from_fn(|bit| flags >> bit & 1 == 1);
+        let expected_share = Some(reader.varint()?).filter(|bits| *bits != 0).map(Share::from_bits);
+        let watch = match (reader.varint()?, reader.varint()?) {
+            (0, _) => Watch::None,
+            (1, token) => Watch::Begin(token),
+            (2, token) => Watch::Continue(token),
+            _ => return Err(Truncated),
+        };
+        let head_bytes = bytes.len() - reader.rest().len();
+        bytes.drain(..head_bytes);
+        Ok(Call {
+            shard,
+            client,
+            address,
+            user,
+            db,
+            level,
+            is_resp3,
+            no_touch,
+            imports,
+            ignores_memory_limit,
+            reads_anywhere,
+            is_tracked,
+            is_transaction,
+            expected_share,
+            watch,
+            commands: bytes,
+        })
+    }
+}
+
+impl Answer {
+    /// The last reply.
+    pub(crate) fn last(&self) -> Option<&[u8]> {
+        let (end, before) = self.ends.split_last()?;
+        Some(&self.replies[before.last().copied().unwrap_or(0)..*end])
+    }
+
+    fn encode(&self) -> Vec<u8> {
+        let mut out = Vec::with_capacity(self.replies.len() + 2 * self.ends.len() + 16);
+        out.extend([self.outcome as u8, self.db.0]);
+        put_varint(&mut out, self.version.map_or(0, |version| version.0 + 1));
+        put_varint(&mut out, self.ends.len() as u64);
+        self.ends.iter().for_each(|end| put_varint(&mut out, *end as u64));
+        out.extend_from_slice(&self.replies);
+        out
+    }
+
+    fn decode(mut bytes: Vec<u8>) -> Result<Answer, Truncated> {
+        use Outcome::{Canceled, Ran, Refused, Unknown, WatchLost};
+        let mut reader = Reader::new(&bytes);
+        let number = reader.u8()?;
+        let outcome = [Ran, Refused, Canceled, WatchLost, Unknown].into_iter().find(|outcome| *outcome as u8 == number);
+        let (db, version) = (read_db(&mut reader)?, reader.varint()?.checked_sub(1).map(Version));
+        let ends: Vec<usize> =
+            (0..reader.varint()?).map(|_| Ok(reader.varint()? as usize)).collect::<Result<_, Truncated>>()?;
+        let head_bytes = bytes.len() - reader.rest().len();
+        bytes.drain(..head_bytes);
+        if !ends.is_sorted() || ends.last().is_some_and(|end| bytes.len() < *end) {
+            return Err(Truncated);
+        }
+        Ok(Answer { outcome: outcome.ok_or(Truncated)?, db, version, ends, replies: bytes })
+    }
+}
+
+/// Runs a call that has arrived on a link.
+pub(super) async fn answer_remote(main: &Server, body: Vec<u8>, link: u64, canceled: oneshot::Receiver<()>) -> Vec<u8> {
+    let Ok(call) = Call::decode(body) else { return Vec::new() };
+    match main.shards().server_of(call.shard) {
+        Some(server) => executor::run_call(server, &call, link, Box::pin(async { _ = canceled.await })).await.encode(),
+        None => Answer::default().encode(),
+    }
+}
+
+impl Shards {
+    /// Has a shard run commands: on this node if it can, or else on its leader. Returns that node, too. A blocking command stops
+    /// waiting when `cancel` is ready.
+    pub(crate) async fn call(&self, call: &Call, mut cancel: BoxFuture<'_, ()>) -> Result<(NodeId, Answer), Failure> {
+        let coordinator = self.coordinator().map_err(|_| Failure::NotSent)?;
+        let me = coordinator.cluster().me().0;
+        let may_run = |server: &Arc<Server>| {
+            !server.must_forward()
+                || (call.reads_anywhere
+                    && server.is_readable()
+                    && self.map().share_of(call.shard) == Some(server.node.keyspace.share()))
+        };
+        if let Some(server) = self.server_of(call.shard).filter(may_run) {
+            return Ok((me, executor::run_call(server, call, OWN_LINK, cancel).await));
+        }
+        let node = self.leader_of(call.shard).filter(|node| *node != me).ok_or(Failure::NotSent)?;
+        let sent = timeout(CHECK_INTERVAL * 2, self.send(node, Kind::Call, call.encode())).await;
+        let Ok(Ok(mut request)) = sent else { return Err(Failure::NotSent) };
+        let (mut is_canceled, mut was_replaced) = (false, false);
+        loop {
+            tokio::select! {
+                biased;
+                answer = request.answer() => {
+                    return answer.ok().and_then(|bytes| Some((node, Answer::decode(bytes).ok()?))).ok_or(Failure::Unknown);
+                }
+                () = &mut cancel, if !is_canceled => {
+                    is_canceled = true;
+                    request.cancel();
+                }
+                // A former leader that still runs answers at once.
+                () = sleep(CHECK_INTERVAL) => {
+                    let is_replaced = self.leader_of(call.shard).is_some_and(|leader| leader != node);
+                    if (std::mem::replace(&mut was_replaced, is_replaced) && is_replaced) || SILENCE_MAX < self.silence_of(node) {
+                        return Err(Failure::Unknown);
+                    }
+                }
+            }
+        }
+    }
+
+    /// Has `node` forget the keys that a client watches there.
+    pub(crate) fn unwatch(&self, node: NodeId, token: u64) {
+        if self.watches.lock().remove(&token).is_none() {
+            self.send_unwatch(node, token);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn calls_and_answers_read_back_and_a_cut_answer_is_refused() {
+        let mut call = Call { shard: 7, user: b"ann".to_vec(), db: DbId(3), is_tracked: true, ..Call::default() };
+        (call.expected_share, call.watch) = (Some(Share::WHOLE), Watch::Continue(u64::MAX));
+        Call::put_command(&mut call.commands, "set", [&b"key"[..], b""].into_iter());
+        let read = Call::decode(call.encode()).unwrap();
+        assert_eq!(format!("{read:?}"), format!("{call:?}"));
+        let mut ranges = Ranges::new();
+        let command = Call::read_command(&mut Reader::new(&read.commands), &mut ranges).unwrap();
+        assert_eq!(Vec::from_iter(ranges.args(command).iter()), [&b"set"[..], b"key", b""]);
+        let (ends, replies) = (vec![5, 9], b"+OK\r\n:1\r\n".to_vec());
+        let bytes = Answer { outcome: Outcome::Ran, db: DbId(3), version: Some(Version(0)), ends, replies }.encode();
+        assert_eq!(Answer::decode(bytes.clone()).unwrap().last(), Some(&b":1\r\n"[..]));
+        assert!((0..bytes.len()).all(|cut| Answer::decode(bytes[..cut].to_vec()).is_err()));
+    }
+}

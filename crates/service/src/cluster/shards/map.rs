@@ -1,0 +1,233 @@
+//! The shards as rows of the catalog.
+//!
+//! ```text
+//! shard/N        share            its share, as a decimal number (`Share::bits`)
+//! shard/N        share parent term   while it is being split off by the leader of that term
+//! last-shard     N                numbers are never used again
+//! database/D     detached | spread COUNT     what the operator wants; COUNT 0 follows the number of nodes
+//! trial/D        detached | spread 0
+//! ```
+//! Shard 0 has no row: it has all databases that no other shard has.
+//!
+//! Invariant: the shares of the active shards have each slot of each database exactly once.
+
+use base::{DB_COUNT, DbId};
+use commands::acl::catalog::{Changes, Rows};
+use commands::engine::footprint::{Footprint, Kinds};
+use commands::engine::shards::Goal;
+use keyspace::Share;
+use keyspace::share::{SHARE_ROW, SPLIT_ROW, Trials};
+use std::collections::BTreeMap;
+
+const SHARD: &str = "shard/";
+const LAST: &str = "last-shard";
+const GOAL: &str = "database/";
+const TRIAL: &str = "trial/";
+
+/// A shard that is being split off.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct PendingShard {
+    pub(crate) share: Share,
+    pub(crate) parent: u32,
+    /// Only the parent's leader in this term may carry the split out, and only once.
+    pub(crate) term: u64,
+}
+
+/// Which shard has which keys.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct ShardMap {
+    /// The shards that serve, other than 0, ascending by database and slot.
+    active: Vec<(u32, Share)>,
+    pub(crate) pending: BTreeMap<u32, PendingShard>,
+    last: u32,
+    pub(crate) goals: BTreeMap<DbId, Goal>,
+    pub(crate) trials: BTreeMap<DbId, Goal>,
+}
+
+/// Whether a row of the catalog's database is about the shard itself, and not part of the catalog.
+pub(crate) fn is_own_row(name: &[u8]) -> bool {
+    name == SHARE_ROW || name == SPLIT_ROW
+}
+
+fn with_prefix<'r>(rows: &'r Rows, prefix: &'static str) -> impl Iterator<Item = (u32, Vec<&'r str>)> {
+    let named = rows
+        .range(prefix.as_bytes().to_vec()..)
+        .map_while(|(name, value)| Some((name.strip_prefix(prefix.as_bytes())?, value)));
+    named.filter_map(|(number, value)| {
+        Some((str::from_utf8(number).ok()?.parse().ok()?, str::from_utf8(value).ok()?.split(' ').collect()))
+    })
+}
+
+fn goals(rows: &Rows, prefix: &'static str) -> BTreeMap<DbId, Goal> {
+    let goal = |(db, words): (u32, Vec<&str>)| {
+        let goal = match words[..] {
+            ["detached", ..] => Goal::Detached,
+            ["spread", count, ..] => Goal::Spread(count.parse().ok()?),
+            _ => return None,
+        };
+        (db < DB_COUNT as u32).then_some((DbId(db as u8), goal))
+    };
+    with_prefix(rows, prefix).filter_map(goal).collect()
+}
+
+fn goal_text(goal: Goal) -> String {
+    match goal {
+        Goal::Detached => "detached".to_owned(),
+        Goal::Spread(count) => format!("spread {count}"),
+    }
+}
+
+impl ShardMap {
+    pub(crate) fn of_rows(rows: &Rows) -> ShardMap {
+        let mut map = ShardMap { goals: goals(rows, GOAL), trials: goals(rows, TRIAL), ..ShardMap::default() };
+        map.last = rows.get(LAST.as_bytes()).and_then(|last| str::from_utf8(last).ok()?.parse().ok()).unwrap_or(0);
+        for (number, words) in with_prefix(rows, SHARD) {
+            match words.iter().map_while(|word| word.parse().ok()).collect::<Vec<u64>>()[..] {
+                [share] => map.active.push((number, Share::from_bits(share))),
+                [share, parent, term] => {
+                    map.pending
+                        .insert(number, PendingShard { share: Share::from_bits(share), parent: parent as u32, term });
+                }
+                _ => {}
+            }
+        }
+        map.active.sort_by_key(|(_, share)| (share.db(), share.first));
+        map
+    }
+
+    fn rows(&self) -> Rows {
+        let active = self.active.iter().map(|(number, share)| (format!("{SHARD}{number}"), share.bits().to_string()));
+        let pending = self.pending.iter().map(|(number, PendingShard { share, parent, term })| {
+            (format!("{SHARD}{number}"), format!("{} {parent} {term}", share.bits()))
+        });
+        let goals = self.goals.iter().map(|(db, goal)| (format!("{GOAL}{}", db.0), goal_text(*goal)));
+        let trials = self.trials.iter().map(|(db, goal)| (format!("{TRIAL}{}", db.0), goal_text(*goal)));
+        let last = (self.last != 0).then(|| (LAST.to_owned(), self.last.to_string()));
+        let rows = active.chain(pending).chain(goals).chain(trials).chain(last);
+        rows.map(|(name, value)| (name.into_bytes(), value.into_bytes())).collect()
+    }
+
+    /// The changes that `edit` makes to the map in `rows`.
+    pub(super) fn changes(rows: &Rows, edit: impl FnOnce(&mut ShardMap)) -> Changes {
+        let mut map = ShardMap::of_rows(rows);
+        let before = map.rows();
+        edit(&mut map);
+        commands::acl::catalog::difference(&before, &map.rows())
+    }
+
+    /// Whether the cluster has only shard 0, and no other is wanted or tried.
+    pub(crate) fn is_empty(&self) -> bool {
+        self.last == 0 && self.goals.is_empty() && self.trials.is_empty()
+    }
+
+    pub(crate) fn kinds(&self) -> Kinds {
+        let add = |kinds: Kinds, (_, share): &(u32, Share)| Kinds {
+            detached: kinds.detached | share.dbs,
+            spread: kinds.spread | if share.is_spread { share.dbs } else { 0 },
+        };
+        self.active.iter().fold(Kinds::default(), add)
+    }
+
+    pub(super) fn trial_bits(&self) -> Trials {
+        let bits = |is_spread| {
+            let tried = self.trials.iter().filter(|(_, goal)| matches!(goal, Goal::Spread(_)) == is_spread);
+            tried.map(|(db, _)| 1 << db.0).sum()
+        };
+        Trials { detached: bits(false), spread: bits(true) }
+    }
+
+    fn main(&self) -> (u32, Share) {
+        (0, Share { dbs: !self.kinds().detached, ..Share::WHOLE })
+    }
+
+    /// The shards that serve: shard 0, then the others by database and slot.
+    pub(crate) fn active(&self) -> impl Iterator<Item = (u32, Share)> {
+        [self.main()].into_iter().chain(self.active.iter().copied())
+    }
+
+    /// The shards that have a part of a database, by slot.
+    pub(crate) fn of_database(&self, db: DbId) -> impl Iterator<Item = (u32, Share)> {
+        self.active().filter(move |(_, share)| share.has_db(db))
+    }
+
+    /// The shard that has a slot of a database.
+    pub(crate) fn locate(&self, db: DbId, slot: u16) -> u32 {
+        let after = self.active.partition_point(|(_, share)| (share.db(), share.first) <= (db, slot));
+        self.active[..after].last().filter(|(_, share)| share.has_db(db)).map_or(0, |(number, _)| *number)
+    }
+
+    /// The shard for commands without a conflict. Those that use no data run with the `selected` database.
+    pub(crate) fn shard_of(&self, footprint: &Footprint, selected: DbId) -> u32 {
+        let slot = footprint.slots.map_or(0, |(low, _)| low);
+        if footprint.needs_main { 0 } else { self.locate(footprint.db().unwrap_or(selected), slot) }
+    }
+
+    /// The share of a shard that serves.
+    pub(crate) fn share_of(&self, shard: u32) -> Option<Share> {
+        self.active().find(|(number, _)| *number == shard).map(|(_, share)| share)
+    }
+
+    /// Whether the split that was to create this shard was canceled.
+    pub(super) fn is_canceled(&self, shard: u32) -> bool {
+        shard <= self.last && !self.pending.contains_key(&shard) && self.share_of(shard).is_none()
+    }
+
+    /// Whether a shard is being split.
+    pub(super) fn is_parent(&self, shard: u32) -> bool {
+        self.pending.values().any(|pending| pending.parent == shard)
+    }
+
+    /// Adds a pending shard, unless its parent is being split already or does not have the share.
+    pub(super) fn begin_split(&mut self, pending: PendingShard) {
+        if !self.is_parent(pending.parent)
+            && self.share_of(pending.parent).is_some_and(|had| had.contains(pending.share))
+        {
+            self.last += 1;
+            self.pending.insert(self.last, pending);
+        }
+    }
+
+    /// Activates or removes a pending shard.
+    pub(super) fn end_split(&mut self, shard: u32, is_done: bool) {
+        let Some(PendingShard { share, parent, .. }) = self.pending.remove(&shard).filter(|_| is_done) else { return };
+        self.active.iter_mut().filter(|(number, _)| *number == parent).for_each(|(_, had)| *had = had.without(share));
+        self.active.push((shard, share));
+        self.active.sort_by_key(|(_, share)| (share.db(), share.first));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use base::slot::SLOT_COUNT;
+
+    #[test]
+    fn every_slot_has_one_shard_after_each_step_and_the_rows_read_back() {
+        let (mut rows, db) = (Rows::new(), DbId(3));
+        let mut edit = |edit: &dyn Fn(&mut ShardMap)| {
+            let changes = ShardMap::changes(&rows, edit);
+            commands::acl::catalog::apply(&mut rows, &changes);
+            let map = ShardMap::of_rows(&rows);
+            for (db, slot) in
+                [2, 3, 4].into_iter().flat_map(|db| (0..SLOT_COUNT).step_by(511).map(move |slot| (DbId(db), slot)))
+            {
+                let owners: Vec<u32> =
+                    map.of_database(db).filter(|(_, share)| share.has_slot(slot)).map(|(number, _)| number).collect();
+                assert_eq!(owners, [map.locate(db, slot)]);
+            }
+            map
+        };
+        let whole = Share::of_database(db, false);
+        edit(&|map| _ = map.goals.insert(db, Goal::Spread(4)));
+        edit(&|map| map.begin_split(PendingShard { share: whole, parent: 0, term: 2 }));
+        assert!(edit(&|map| map.end_split(1, false)).is_canceled(1));
+        edit(&|map| map.begin_split(PendingShard { share: whole, parent: 0, term: 2 }));
+        assert_eq!(edit(&|map| map.end_split(2, true)).kinds(), Kinds { detached: 8, spread: 0 });
+        let half = PendingShard { share: whole.upper_half(), parent: 2, term: 2 };
+        edit(&|map| map.begin_split(half));
+        assert_eq!(edit(&|map| map.begin_split(half)).pending.len(), 1, "one split of a parent at a time");
+        let map = edit(&|map| map.end_split(3, true));
+        assert_eq!((map.locate(db, 8191), map.locate(db, 8192), map.kinds().spread), (2, 3, 8));
+        assert!(!map.is_canceled(2) && !map.is_canceled(4) && map.goals[&db] == Goal::Spread(4));
+    }
+}

@@ -1,0 +1,67 @@
+//! The shards as commands, INFO and the metrics show them: the map, with the last report of each leader.
+
+use super::{Shards, node_of};
+use commands::acl::catalog::version;
+use commands::engine::shards::{DatabaseView, ReplicaView, ShardView, ShardsView};
+use keyspace::Share;
+use replication::Role;
+use std::collections::BTreeSet;
+
+impl Shards {
+    /// All shards as this node knows them; `None` on a single node. Does not wait.
+    pub(crate) fn view(&self) -> Option<ShardsView> {
+        let coordinator = self.coordinator().ok()?;
+        let (map, cluster, host) = (self.map(), coordinator.cluster(), coordinator.server.server_host());
+        let members = host.gossip.view(&coordinator.node, &coordinator.server.settings)?;
+        let database = |db| DatabaseView {
+            db,
+            goal: map.goals.get(&db).copied(),
+            trial: map.trials.get(&db).map(|goal| (*goal, self.trial_count(db))),
+        };
+        let named: BTreeSet<_> = map.goals.keys().chain(map.trials.keys()).copied().collect();
+        let (databases, catalog_version) = (named.into_iter().map(database).collect(), version(&host.committed_rows()));
+        let reports = self.reports.read();
+        let plan = cluster.leader().and_then(|leader| reports.of(leader.0)?.plan.as_ref());
+        let shard = |number: u32, share: Share, parent: Option<u32>| {
+            let lead = reports.groups.get(&number).map(|led| led.lead.clone()).unwrap_or_default();
+            let replica = |(member, votes)| ReplicaView {
+                node: node_of(member),
+                votes,
+                is_running: reports.replica(number, member).is_some(),
+            };
+            let mut replicas: Vec<ReplicaView> = lead.members.list.into_iter().map(replica).collect();
+            replicas.sort_by_key(|replica| replica.node);
+            let activity = plan.and_then(|plan| plan.activities.iter().find(|(shard, _)| *shard == number));
+            ShardView {
+                number,
+                share,
+                parent,
+                leader: reports.led(number).map(|led| led.node),
+                term: lead.term,
+                replicas,
+                key_count: lead.sizes.key_count,
+                expiring_count: lead.sizes.expiring_count,
+                used_bytes: lead.sizes.used_bytes,
+                activity: activity.map(|(_, text)| text.clone()),
+            }
+        };
+        let pending = map.pending.iter().map(|(number, pending)| shard(*number, pending.share, Some(pending.parent)));
+        let mut shards: Vec<ShardView> =
+            map.active().map(|(number, share)| shard(number, share, None)).chain(pending).collect();
+        // Every node knows the members of shard 0 without reports, and a cluster with one shard sends none.
+        let replica = |member: &replication::Member| {
+            let is_running = members
+                .member(member.id.0)
+                .is_some_and(|view| view.state == commands::engine::cluster::MemberState::Alive);
+            ReplicaView { node: member.id.0, votes: member.role == Role::Voter, is_running }
+        };
+        (shards[0].leader, shards[0].term) = (members.leader, members.term);
+        shards[0].replicas = cluster.members().replicas().map(replica).collect();
+        if map.is_empty() {
+            shards[0].used_bytes = coordinator.node.memory_used_bytes().0;
+        }
+        let is_planned = plan.is_some_and(|plan| plan.is_settled && catalog_version <= plan.version);
+        let is_settled = shards.iter().all(|shard| shard.leader.is_some()) && (map.is_empty() || is_planned);
+        Some(ShardsView { shards, databases, is_settled })
+    }
+}

@@ -1,0 +1,128 @@
+//! Runs a call: commands that a client's node has sent to this replica of a shard.
+//!
+//! Invariants: the commands run as the client's user, with the permissions that this node knows. No reply is returned before it
+//! has passed this shard's gate.
+
+use super::{BoxFuture, Executor, Origin, Progress, Transport, root};
+use crate::Server;
+use crate::cluster::shards::{Answer, Call, Outcome, Watch, Watched};
+use crate::socket::End;
+use base::Reader;
+use commands::Session;
+use commands::engine::run::resolve_internal;
+use commands::groups::table;
+use journal::Position;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+use wire::args::Ranges;
+use wire::reply::Protocol;
+
+/// Once the replies have this many bytes, the remaining commands are left for another call.
+const REPLIES_BYTES_MAX: usize = 256 << 10;
+const UNKNOWN_USER: &str = "NOPERM the user of this connection is not known on the node that has the keys";
+
+/// Ends a blocking command when its caller cancels it.
+struct Cancellation<'c>(Option<BoxFuture<'c, ()>>);
+
+impl Transport for Cancellation<'_> {
+    fn poll_disconnect(&mut self, ctx: &mut Context<'_>) -> Poll<End> {
+        self.0.take_if(|canceled| canceled.as_mut().poll(ctx).is_ready());
+        if self.0.is_none() { Poll::Ready(End::Closed) } else { Poll::Pending }
+    }
+}
+
+/// Runs a call that has arrived on `link`. A blocking command stops waiting when `cancel` is ready.
+pub(crate) fn run_call<'c>(
+    server: Arc<Server>,
+    call: &'c Call,
+    link: u64,
+    cancel: BoxFuture<'c, ()>,
+) -> BoxFuture<'c, Answer> {
+    Box::pin(async move {
+        let users = server.host().users();
+        let user = if call.user.is_empty() { Some(Arc::clone(root())) } else { users.find(&call.user) };
+        let (session, client) =
+            (Session::new(call.client, users), server.clients.unregistered_at(call.client, &call.address));
+        let mut executor = Executor::with(server, client, session, Origin::Call);
+        let Some(user) = user else {
+            executor.reply_error(UNKNOWN_USER);
+            return Answer {
+                outcome: Outcome::Ran,
+                db: call.db,
+                version: None,
+                ends: vec![executor.out.len()],
+                replies: executor.out,
+            };
+        };
+        (executor.session.user, executor.session.is_authenticated) = (user, true);
+        executor.serve_call(call, link, Cancellation(Some(cancel))).await
+    })
+}
+
+impl Executor {
+    async fn serve_call(mut self, call: &Call, link: u64, mut cancellation: Cancellation<'_>) -> Answer {
+        let (server, session) = (Arc::clone(&self.server), &mut self.session);
+        (session.db, session.level, session.readonly) = (call.db, call.level, call.reads_anywhere);
+        (session.no_touch, session.imports, session.expected_share) =
+            (call.no_touch, call.imports, call.expected_share);
+        session.protocol = if call.is_resp3 { Protocol::Resp3 } else { Protocol::Resp2 };
+        // The client's earlier writes are committed before this position. WAIT counts the copies of that.
+        let written = server.node.cluster.as_ref().map_or(Position::ZERO, node::cluster::Cluster::committed_end);
+        (session.written, self.ignores_memory_limit) = (written, call.ignores_memory_limit);
+        if call.is_tracked {
+            server.note_tracked();
+        }
+        if let Watch::Continue(token) = call.watch {
+            let is_current =
+                |watched: &Watched| watched.epoch == self.epoch && watched.server.as_ptr() == Arc::as_ptr(&server);
+            let Some(watched) = server.shards().watches.lock().remove(&token).filter(is_current) else {
+                return Answer { outcome: Outcome::WatchLost, db: call.db, ..Answer::default() };
+            };
+            self.session.transaction = Some(watched.transaction);
+        }
+        let mut ends = Vec::new();
+        let mut outcome = self.run_commands(call, &mut ends, &mut cancellation).await;
+        if let (Watch::Begin(token) | Watch::Continue(token), Some(transaction)) =
+            (call.watch, self.session.transaction.take())
+            && !transaction.is_open()
+        {
+            let watched = Watched { transaction, server: Arc::downgrade(&server), epoch: self.epoch, link };
+            server.shards().watches.lock().insert(token, watched);
+        }
+        if !ends.is_empty() && self.wait_committed().await.is_err() {
+            outcome = Outcome::Unknown;
+        }
+        if outcome == Outcome::Unknown {
+            ends.clear();
+        }
+        self.out.truncate(ends.last().copied().unwrap_or(0));
+        let version = (self.session.written != written).then_some(self.session.written_version);
+        Answer { outcome, db: self.session.db, version, ends, replies: self.out }
+    }
+
+    async fn run_commands(&mut self, call: &Call, ends: &mut Vec<usize>, transport: &mut dyn Transport) -> Outcome {
+        let (mut reader, mut ranges, mut moment) = (Reader::new(&call.commands), Ranges::new(), self.moment());
+        while !reader.is_empty() && (call.is_transaction || self.out.len() < REPLIES_BYTES_MAX) {
+            let Ok(command) = Call::read_command(&mut reader, &mut ranges) else { return Outcome::Unknown };
+            let args = ranges.args(command);
+            let resolved = resolve_internal(table(), &args);
+            let progress = self.try_execute(&args, &resolved, &mut moment);
+            if !matches!(progress, Progress::Finished) {
+                match self.finish_boxed(progress, args, &resolved, &mut moment, transport).await {
+                    Ok(None) => {}
+                    Err(End::Forwarded) => return Outcome::Refused,
+                    Err(End::Closed) => return Outcome::Canceled,
+                    Ok(Some(_)) | Err(_) => return Outcome::Unknown,
+                }
+            }
+            ends.push(self.out.len());
+            // If MULTI was refused, the following commands would run one by one.
+            if call.is_transaction
+                && !self.session.transaction.as_ref().is_some_and(|transaction| transaction.is_open())
+            {
+                break;
+            }
+        }
+        Outcome::Ran
+    }
+}

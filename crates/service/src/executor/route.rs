@@ -1,0 +1,267 @@
+//! Routes the commands of a client to the shards that have their keys (ADR 0042). The connection stays on this node.
+//!
+//! ```text
+//! command ─► footprint ─► shard 0            as in a cluster with one shard
+//!                      ├► one other shard    a call to its leader, on this node or another
+//!                      ├► several shards     divided, or sent to each, and the replies merged
+//!                      └► a conflict         CROSSSLOT or CROSSSHARD
+//! ```
+//!
+//! | file | contents |
+//! |---|---|
+//! | `route/calls.rs` | makes calls, and repeats those that were refused |
+//! | `route/pipeline.rs` | sends the commands of a pipeline together |
+//! | `route/several.rs` | commands for several shards |
+//! | `route/transaction.rs` | WATCH and EXEC |
+//!
+//! # Invariants
+//! - A command is sent again only if it certainly did not run, or only reads. If its outcome is unknown, the connection ends.
+//! - Replies keep the order of their commands. Commands for one slot run in that order, too.
+
+mod calls;
+mod pipeline;
+mod several;
+mod transaction;
+
+use self::calls::{Attempt, Retries};
+use self::pipeline::Pipeline;
+use self::several::Merge;
+use self::transaction::RemoteWatch;
+use super::{Executor, Origin, Progress, Transport};
+use crate::cluster;
+use crate::cluster::shards::ShardMap;
+use crate::socket::End;
+use base::DbId;
+use commands::engine::footprint::{Conflict, Footprint, is_divisible, keys_of};
+use commands::engine::run::{self, Moment, Resolved};
+use commands::engine::session::ReplyMode;
+use commands::{Error, Flags, Flow, Group, Scope};
+use wire::args::Args;
+use wire::reply::Reply;
+
+const NOT_DEBUGGED: Error = Error::text("ERR scripts can be debugged only in databases of shard 0");
+
+/// What an executor keeps between routed commands.
+#[derive(Default)]
+pub(super) struct Routing {
+    pipeline: Pipeline,
+    watch: Option<RemoteWatch>,
+    /// How many calls have written.
+    pub(super) write_count: u64,
+}
+
+/// How a command runs.
+enum Plan {
+    /// As in a cluster with one shard.
+    Main,
+    One(u32),
+    /// Its keys are divided among the shards of this database.
+    Divided(DbId),
+    /// On each shard of a database, or of the cluster.
+    Each(Option<DbId>, Merge),
+    /// On the shard that its cursor names.
+    Scan(DbId),
+    Refused(Error),
+}
+
+impl Executor {
+    /// Whether this executor may have to send commands to other shards.
+    #[inline]
+    pub(super) fn routes(&self) -> bool {
+        self.server.shards().is_sharded() && self.origin != Origin::Call && self.server.shard() == 0
+    }
+
+    /// Whether the connection watches keys in another shard.
+    pub(super) fn watches_remotely(&self) -> bool {
+        self.routing.as_ref().is_some_and(|routing| routing.watch.is_some())
+    }
+
+    /// Whether all data commands of this connection are routed, wherever shard 0 is.
+    fn is_away(&self) -> bool {
+        self.server.shards().kinds().is_detached(self.session.db) || self.watches_remotely()
+    }
+
+    /// The first look at a command in a cluster with several shards. Returns `None` if it can be tried in shard 0.
+    pub(super) fn try_route(&mut self, resolved: &Resolved, args: &Args<'_>) -> Option<Progress> {
+        if !self.is_away() {
+            return (resolved.spec.group == Group::Scripting && resolved.spec.scope != Scope::Script)
+                .then_some(Progress::NotBegun);
+        }
+        Some(if self.try_pipeline(resolved, args) { Progress::Finished } else { Progress::NotBegun })
+    }
+
+    /// Runs a command that is not only for shard 0, and appends its reply. Returns `None` if it is only for shard 0 after all.
+    pub(super) async fn route(
+        &mut self,
+        resolved: &Resolved,
+        args: &Args<'_>,
+        moment: &mut Moment,
+        transport: &mut dyn Transport,
+    ) -> Result<Option<Flow>, End> {
+        let (spec, is_away) = (resolved.spec, self.is_away());
+        let is_open = self.session.transaction.as_ref().is_some_and(|transaction| transaction.is_open());
+        let is_exec = is_open && spec.scope == Scope::Queued;
+        let is_refused = !commands::acl::may_run(&self.session, *resolved, args)
+            || !self.session.is_authenticated
+            || self.session.monitors
+            || self.session.only_listens();
+        let name = resolved.row.spec.name;
+        if is_refused
+            || (is_open && !is_exec)
+            || matches!(name, "multi" | "discard" | "unwatch" | "reset")
+            || (name == "exec" && !is_exec)
+        {
+            let uses_data = Footprint::of(resolved, args, self.session.db) != Footprint::default();
+            let is_local = is_away && (!is_refused || is_open || uses_data);
+            return Ok(if is_local { self.run_without_data(resolved, args, moment) } else { None });
+        }
+        let is_held = self.session.flags_of(spec).is_held();
+        if self.server.clients.is_pausing()
+            && !self.ignores_pause
+            && !spec.flags.has(Flags::UNPAUSED)
+            && (is_away || is_exec)
+        {
+            self.wait_for_unpause(is_held, transport).await?;
+        }
+        let reply = if is_exec {
+            self.route_exec(resolved, transport).await?
+        } else {
+            self.dispatch(resolved, args, transport).await?
+        };
+        let Some(reply) = reply else { return Ok(None) };
+        if self.session.caching.is_some() {
+            self.session.forget_caching();
+        }
+        self.client.begin_command(resolved.number());
+        self.client.end_command(env::monotonic_ns());
+        if matches!(self.session.reply_mode, ReplyMode::On) {
+            self.out.extend_from_slice(&reply);
+        }
+        self.has_reached_level = true;
+        self.refresh_clock(moment);
+        Ok(Some(Flow::Done))
+    }
+
+    /// Runs a command that is queued or refused, or that only changes the connection. It needs no leader.
+    fn run_without_data(&mut self, resolved: &Resolved, args: &Args<'_>, moment: &Moment) -> Option<Flow> {
+        let was_open = self.session.transaction.as_ref().is_some_and(|transaction| transaction.is_open());
+        // The shard that runs the transaction checks its own memory and disk.
+        let flow = self.try_run(resolved, args, &Moment { refuse_growth: None, ..*moment }).ok();
+        let is_open = self.session.transaction.as_ref().is_some_and(|transaction| transaction.is_open());
+        let may_run = commands::acl::may_run(&self.session, *resolved, args);
+        if !is_open && (was_open || (may_run && matches!(resolved.row.spec.name, "unwatch" | "reset"))) {
+            self.routing.iter_mut().for_each(|routing| routing.watch = None);
+        }
+        flow
+    }
+
+    /// The reply to a command outside a transaction. `None` if it is only for shard 0.
+    async fn dispatch(
+        &mut self,
+        resolved: &Resolved,
+        args: &Args<'_>,
+        transport: &mut dyn Transport,
+    ) -> Result<Option<Vec<u8>>, End> {
+        let (footprint, mut retries) = (Footprint::of(resolved, args, self.session.db), Retries::new(self));
+        if footprint.is_broker
+            && footprint.dbs & self.server.shards().kinds().detached != 0
+            && self.origin != Origin::Resp
+        {
+            // AMQP and gearman connect their clients to the shard.
+            return Err(End::Forwarded);
+        }
+        loop {
+            let (map, attempt);
+            map = self.server.shards().map();
+            let shard = match self.plan(&map, &footprint, resolved, args) {
+                Plan::Main => return Ok(None),
+                Plan::Refused(error) => return Ok(Some(self.error_reply(args, &error))),
+                Plan::Divided(db) => return self.divide(db, resolved, args, transport).await.map(Some),
+                Plan::Each(db, merge) => return self.ask_each(db, merge, resolved, args, transport).await.map(Some),
+                Plan::Scan(db) => return self.scan(db, resolved, args, transport).await.map(Some),
+                Plan::One(shard) => shard,
+            };
+            if let Some(moved) = self.moved(shard, &footprint) {
+                return Ok(Some(self.error_reply(args, &moved)));
+            }
+            attempt = if resolved.row.spec.name == "watch" {
+                self.watch(shard, &footprint, resolved, args, transport).await?
+            } else {
+                self.remember_reads(resolved, args);
+                let call = self.call_with(shard, resolved, args.iter().skip(1));
+                self.attempt(&call, resolved.spec.flags, transport).await?
+            };
+            match attempt {
+                Attempt::Replied(reply) => return Ok(Some(reply)),
+                Attempt::Again => {}
+            }
+            if let Err(error) = retries.wait(self, shard).await? {
+                return Ok(Some(self.error_reply(args, &error)));
+            }
+        }
+    }
+
+    fn plan(&self, map: &ShardMap, footprint: &Footprint, resolved: &Resolved, args: &Args<'_>) -> Plan {
+        let (kinds, selected, spec) = (map.kinds(), self.session.db, resolved.spec);
+        let is_away = kinds.is_detached(selected) || self.watches_remotely();
+        match (resolved.row.spec.name, spec.name) {
+            _ if footprint.is_everywhere => return Plan::Each(None, Merge::Same),
+            ("script", "load" | "flush") => return Plan::Each(None, Merge::Reachable),
+            ("script", "kill" | "show") | ("function", "kill") => return Plan::Each(None, Merge::Any),
+            ("script", "exists") if is_away => return Plan::Each(Some(selected), Merge::Least),
+            ("wait" | "waitaof", _) if is_away => return Plan::Each(Some(selected), Merge::Least),
+            ("publish" | "spublish" | "pubsub", _) if is_away => return Plan::One(0),
+            _ => {}
+        }
+        let Some(conflict) = footprint.conflict(kinds) else {
+            return match map.shard_of(footprint, selected) {
+                _ if *footprint == Footprint::default() => Plan::Main,
+                0 if !self.watches_remotely() => Plan::Main,
+                _ if spec.scope == Scope::Script && self.session.debugs.is_some() => Plan::Refused(NOT_DEBUGGED),
+                shard => Plan::One(shard),
+            };
+        };
+        match (conflict, resolved.row.spec.name, spec.name) {
+            (Conflict::Slots(db), ..) if is_divisible(resolved) && !self.redirects_to_slots() => Plan::Divided(db),
+            (Conflict::WholeDatabase(db), "scan" | "qscan", _) => Plan::Scan(db),
+            (Conflict::WholeDatabase(db), name, subcommand) if let Some(merge) = Merge::of(name, subcommand) => {
+                Plan::Each(Some(db), merge)
+            }
+            _ => Plan::Refused(conflict.error(&keys_of(resolved, args))),
+        }
+    }
+
+    /// Whether the client finds the leader of each slot itself. CLUSTER SLOTS shows only database 0.
+    fn redirects_to_slots(&self) -> bool {
+        self.origin == Origin::Resp && self.session.db == DbId(0) && cluster::has_cluster_mode(&self.server.settings)
+    }
+
+    /// The MOVED error for a cluster client that has asked the wrong node.
+    fn moved(&self, shard: u32, footprint: &Footprint) -> Option<Error> {
+        let (slot, _) = footprint.slots.filter(|_| self.redirects_to_slots() && !self.watches_remotely())?;
+        let shards = self.server.shards();
+        if shards.server_of(shard).is_some_and(|server| !server.must_forward() || self.session.readonly) {
+            return None;
+        }
+        let (leader, view) = (shards.leader_of(shard)?, self.server.host().cluster()?);
+        let leader = view.member(leader).filter(|leader| leader.port != 0 && leader.id != view.me)?;
+        Some(commands::refuse!("MOVED {slot} {}:{}", leader.host, leader.port))
+    }
+
+    /// Notes the keys that a tracking client is about to read. An invalidation that comes too early does no harm.
+    fn remember_reads(&self, resolved: &Resolved, args: &Args<'_>) {
+        let Some(caching) = self.session.caching else { return };
+        if resolved.spec.scope == Scope::Script && caching.caches() {
+            self.server.clients.tracking().remember(self.session.id, keys_of(resolved, args).into_iter());
+        }
+        run::remember(self.server.host(), &self.session, resolved.spec, args);
+    }
+
+    /// Counts an error of the routing itself, and returns it as a reply.
+    fn error_reply(&self, args: &Args<'_>, error: &Error) -> Vec<u8> {
+        self.server.statistics.refused(args, error.reply());
+        let mut reply = Vec::new();
+        Reply::new(&mut reply, self.session.protocol).error(error.reply());
+        reply
+    }
+}

@@ -1,0 +1,238 @@
+//! Makes the calls of a client, and decides how long those that were refused are repeated.
+
+use crate::cluster::shards::{Answer, Call, Failure, Outcome};
+use crate::executor::{Executor, Origin, Transport, root};
+use crate::socket::End;
+use commands::engine::host::Unblock;
+use commands::engine::run::Resolved;
+use commands::{Error, Flags};
+use futures_util::future::join_all;
+use keyspace::Needs;
+use placement::NodeId;
+use std::future::pending;
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::watch;
+use tokio::time::{Instant, timeout};
+use wire::reply::{Protocol, Reply};
+
+/// A command waits this long for the leader of a shard, or less if that has been without one for as long.
+const LEADER_WAIT_MAX: Duration = Duration::from_secs(10);
+const DOWN_WAIT_MAX: Duration = Duration::from_millis(500);
+/// Longest pause before a refused call is repeated. A new map or leader ends it earlier.
+const RETRY_AFTER: Duration = Duration::from_millis(20);
+/// A call that was refused after this long has been blocked. Its wait for a leader begins anew.
+const BLOCKED_AFTER: Duration = Duration::from_secs(3);
+/// The shard of a client that waits for a call. No loss of leadership on this node closes it.
+const NO_SHARD: u32 = u32::MAX;
+
+/// The result of one call.
+pub(super) type Called = Result<(NodeId, Answer), Failure>;
+
+/// The result of a call with one command or transaction.
+pub(super) enum Attempt {
+    Replied(Vec<u8>),
+    /// It did not run, or only reads.
+    Again,
+}
+
+/// The repetitions of one command.
+pub(super) struct Retries {
+    changes: watch::Receiver<()>,
+    /// The first and the last failure.
+    failed: Option<(Instant, Instant)>,
+}
+
+impl Retries {
+    /// Call this before the first attempt, so that no change is missed.
+    pub(super) fn new(executor: &Executor) -> Retries {
+        Retries { changes: executor.server.shards().subscribe(), failed: None }
+    }
+
+    /// Whether the attempts have failed for at least this long.
+    pub(super) fn has_failed_for(&self, time: Duration) -> bool {
+        self.failed.is_some_and(|(first, _)| time <= first.elapsed())
+    }
+
+    /// The error for a shard for which no more attempts are made.
+    pub(super) fn exhausted(&self, executor: &Executor, shard: u32) -> Option<Error> {
+        let shards = executor.server.shards();
+        if !self.has_failed_for(if shards.is_down(shard) { DOWN_WAIT_MAX } else { LEADER_WAIT_MAX }) {
+            return None;
+        }
+        let keys = match shards.map().share_of(shard).filter(|share| !share.is_main) {
+            Some(share) if share.is_spread => {
+                format!(" (slots {} to {} of database {})", share.first, share.end - 1, share.db().0)
+            }
+            Some(share) => format!(" (database {})", share.db().0),
+            None => String::new(),
+        };
+        Some(commands::refuse!(
+            "CLUSTERDOWN shard {shard}{keys} has no leader: a majority of its replicas must run and reach each other"
+        ))
+    }
+
+    /// Waits before the next attempt.
+    pub(super) async fn pause(&mut self, executor: &mut Executor) -> Result<(), End> {
+        let now = Instant::now();
+        let first = self.failed.filter(|(_, last)| last.elapsed() < BLOCKED_AFTER).map_or(now, |(first, _)| first);
+        self.failed = Some((first, now));
+        let _ = timeout(RETRY_AFTER, self.changes.changed()).await; // Either ends the pause.
+        if executor.client.was_killed() { Err(End::Killed) } else { Ok(()) }
+    }
+
+    /// As [`Retries::pause`]. The inner error is the reply if no more attempts are made.
+    pub(super) async fn wait(&mut self, executor: &mut Executor, shard: u32) -> Result<Result<(), Error>, End> {
+        self.pause(executor).await?;
+        Ok(self.exhausted(executor, shard).map_or(Ok(()), Err))
+    }
+}
+
+/// Whether a command with these flags may run twice.
+pub(super) fn only_reads(flags: Flags) -> bool {
+    flags.has(Flags::READONLY) && !flags.is_held()
+}
+
+impl Executor {
+    /// A call of this session without commands. All of them will have these flags.
+    pub(super) fn new_call(&self, shard: u32, flags: Flags) -> Call {
+        let session = &self.session;
+        Call {
+            shard,
+            client: session.id,
+            address: self.client.address().to_owned(),
+            user: if Arc::ptr_eq(&session.user, root()) { Vec::new() } else { session.user.name().to_vec() },
+            db: session.db,
+            level: session.level,
+            is_resp3: session.protocol == Protocol::Resp3,
+            no_touch: session.no_touch,
+            imports: session.imports,
+            ignores_memory_limit: self.ignores_memory_limit,
+            // Only leaders report changes.
+            reads_anywhere: session.needs(flags) == Needs::AnyNode && session.caching.is_none(),
+            is_tracked: session.caching.is_some(),
+            ..Call::default()
+        }
+    }
+
+    /// A call with one command. `args` are those after its name.
+    pub(super) fn call_with<'a>(
+        &self,
+        shard: u32,
+        resolved: &Resolved,
+        args: impl ExactSizeIterator<Item = &'a [u8]>,
+    ) -> Call {
+        let mut call = self.new_call(shard, resolved.spec.flags);
+        Call::put_command(&mut call.commands, resolved.row.spec.name, args);
+        call
+    }
+
+    /// Makes calls at the same time, and waits for all of them. If they may block, the client is watched meanwhile. The result is
+    /// then `Err` if CLIENT UNBLOCK has ended the wait before any had replied.
+    pub(super) async fn call_all(
+        &mut self,
+        calls: &[Call],
+        may_block: bool,
+        transport: &mut dyn Transport,
+    ) -> Result<Result<Vec<Called>, Unblock>, End> {
+        if may_block {
+            transport.flush(self).await?;
+        }
+        // The replies so far must pass the gate of shard 0 in the epoch in which they were made.
+        if !self.out.is_empty() || self.origin != Origin::Resp {
+            self.wait_committed().await.map_err(|_| End::Io)?;
+        }
+        let (server, client) = (Arc::clone(&self.server), Arc::clone(&self.client));
+        let called = if may_block {
+            let cancel = watch::Sender::new(false);
+            let with_cancel = |call| {
+                let mut canceled = cancel.subscribe();
+                server
+                    .shards()
+                    .call(call, Box::pin(async move { drop(canceled.wait_for(|is_canceled| *is_canceled).await) }))
+            };
+            let mut called = pin!(join_all(calls.iter().map(with_cancel)));
+            client.set_shard(NO_SHARD);
+            let waited = self.unless_killed(transport, client.blocked(&mut called)).await;
+            client.set_shard(0);
+            match waited {
+                Ok(Ok(called)) => called,
+                Ok(Err(_)) | Err(End::Killed | End::Closed) => {
+                    // A command may have been served before the wait was interrupted.
+                    cancel.send_replace(true);
+                    let called = client.unless_aborted(called).await.ok_or(End::Killed)?;
+                    if !called.iter().all(|one| one.as_ref().is_ok_and(|(_, answer)| answer.outcome == Outcome::Ran)) {
+                        self.mark_settled();
+                        return waited.map(|unblocked| unblocked.map(|_| called));
+                    }
+                    called
+                }
+                Err(end) => return Err(end),
+            }
+        } else {
+            let called = join_all(calls.iter().map(|call| server.shards().call(call, Box::pin(pending()))));
+            client.unless_aborted(called).await.ok_or(End::Killed)?
+        };
+        for version in called.iter().flatten().filter_map(|(_, answer)| answer.version) {
+            self.session.written_version = version;
+            self.routing.get_or_insert_default().write_count += 1;
+        }
+        self.mark_settled();
+        Ok(Ok(called))
+    }
+
+    /// As [`Executor::call_all`], for calls that do not block.
+    pub(super) async fn call_each(
+        &mut self,
+        calls: &[Call],
+        transport: &mut dyn Transport,
+    ) -> Result<Vec<Called>, End> {
+        Ok(self.call_all(calls, false, transport).await?.unwrap_or_default())
+    }
+
+    /// All replies in the buffer have passed their gates. So they do not depend on the leader of shard 0.
+    fn mark_settled(&mut self) {
+        self.begin_turn();
+        self.is_settled = self.session.caching.is_none() && !self.has_pushes;
+    }
+
+    /// Makes a call with one command or transaction, which has these flags.
+    pub(super) async fn attempt(
+        &mut self,
+        call: &Call,
+        flags: Flags,
+        transport: &mut dyn Transport,
+    ) -> Result<Attempt, End> {
+        match self.call_all(std::slice::from_ref(call), flags.has(Flags::BLOCKING), transport).await? {
+            Ok(mut called) => attempt_of(called.swap_remove(0), flags),
+            Err(how) => Ok(Attempt::Replied(self.unblocked_reply(how))),
+        }
+    }
+
+    pub(super) fn unblocked_reply(&self, how: Unblock) -> Vec<u8> {
+        let mut out = Vec::new();
+        let mut reply = Reply::new(&mut out, self.session.protocol);
+        match how {
+            Unblock::Timeout => reply.null_array(),
+            Unblock::Error => reply.error(crate::executor::waits::UNBLOCKED),
+        }
+        out
+    }
+}
+
+/// Interprets the result of a call with one command or transaction.
+///
+/// # Errors
+/// The outcome of a write is unknown. Clients retry when a connection ends, but treat an error reply as final.
+pub(super) fn attempt_of(called: Called, flags: Flags) -> Result<Attempt, End> {
+    match called.map(|(_, answer)| answer) {
+        Ok(Answer { outcome: Outcome::Ran, ends, replies, .. }) if ends.len() == 1 => Ok(Attempt::Replied(replies)),
+        Ok(answer @ Answer { outcome: Outcome::Ran, .. }) => {
+            answer.last().map(|reply| Attempt::Replied(reply.to_vec())).ok_or(End::Io)
+        }
+        Ok(Answer { outcome: Outcome::Refused | Outcome::WatchLost, .. }) | Err(Failure::NotSent) => Ok(Attempt::Again),
+        _ if only_reads(flags) => Ok(Attempt::Again),
+        _ => Err(End::Io),
+    }
+}
