@@ -1,5 +1,6 @@
 """Bucket notifications: their events, their consumers, their atomicity, and who may configure them."""
 
+import binascii
 import hashlib
 import itertools
 import json
@@ -8,7 +9,7 @@ import re
 import pika
 import pytest
 
-from tests.harness import Refused, run_threads, wait_until
+from tests.harness import Refused, encode, run_threads, wait_until
 from tests.harness.buckets import configure, notification, policy, statement, summary, take_events
 from tests.harness.s3_requests import contents, error_of, send, send_form
 from tests.harness.s3_server import S3Server
@@ -111,6 +112,24 @@ def test_each_change_on_each_protocol_has_one_event_in_order(server, s3, box):
     assert sequencers == sorted(set(sequencers))
 
 
+def test_reads_over_s3_have_events_if_a_rule_names_them_and_never_fail_for_them(server, s3, box):
+    s3.put_object(Bucket=box, Key="a")
+    s3.get_object(Bucket=box, Key="a")
+    assert len(take_events(server, f"{box}q")) == 1
+    notify(s3, box, notification(f"{box}q", "s3:ObjectAccessed:*"))
+    server.call("QSET", f"{box}q", "MAXLEN", 2)
+    assert send(server, "GET", f"/{box}/a").status == 403
+    for read in (s3.head_object, s3.get_object, s3.get_object):
+        read(Bucket=box, Key="a")
+    assert summary(take_events(server, f"{box}q")) == [("ObjectAccessed:Head", "a"), ("ObjectAccessed:Get", "a")]
+
+
+def test_adding_a_rule_again_changes_nothing(s3, box):
+    rules = s3.get_bucket_notification_configuration(Bucket=box)["QueueConfigurations"]
+    notify(s3, box, *rules, notification(f"{box}q", Filter={"Key": {}}))
+    assert s3.get_bucket_notification_configuration(Bucket=box)["QueueConfigurations"] == rules
+
+
 def test_filters_choose_the_queues_and_each_gets_an_event_once(server, s3, box):
     images = {"Key": {"FilterRules": [{"Name": "prefix", "Value": "in/"}, {"Name": "suffix", "Value": ".jpg"}]}}
     rules = [
@@ -196,6 +215,21 @@ def test_commands_transactions_and_scripts_lock_their_queues_under_contention(se
         assert sorted(key for _, key in summary(take_events(server, queue))) == expected
 
 
+def test_a_slow_script_on_the_queue_causes_busy_and_can_be_killed(start_server):
+    server = start_server("--busy-reply-threshold 20")
+    # The queue's partition comes after the bucket's, so waiting for it could not deadlock.
+    assert binascii.crc_hqx(b"photos", 0) % 16384 + 256 < binascii.crc_hqx(b"queue", 0) % 16384
+    server.call("BLOB", "CREATE", "photos")
+    configure(server, "photos", "NOTIFICATION", {"QueueConfigurations": [notification("queue")]})
+    script = "repeat redis.call('exists', KEYS[1]) until ARGV[1] == 'once'"
+    with server.connect() as slow, server.connect() as writer:
+        # After this run, the script locks only the partition of its key.
+        assert slow.call("EVAL", script, 1, "queue", "once") is None
+        slow.send(encode("EVAL", script, 1, "queue", "forever"))
+        wait_until(lambda: str(writer.call("BLOB", "PUT", "photos", "a", "x")).startswith("BUSY"))
+        assert writer.call("SCRIPT", "KILL") == b"OK" and isinstance(slow.read(), Refused)
+
+
 def test_the_author_needs_the_queue_and_the_bucket_but_a_writer_only_the_bucket(server, box):
     def client(name, rules):
         assert server.call("ACL", "SETUSER", name, "on", *rules.split()) == b"OK"
@@ -234,11 +268,10 @@ def test_an_invalid_configuration_changes_nothing(server, s3, box):
         *([notification("q") | {"QueueArn": arn}] for arn in arns),
         [notification("string")],
         [notification("amqp:topology")],
-        [notification("q", "s3:ObjectAccessed:*")],
         [notification("q", "s3:ObjectRestore:Post")],
         [notification("q", Filter=twice)],
         [notification("q", Id="same"), notification("r", Id="same")],
-        [notification("q")] * 101,
+        [notification(f"q{number}") for number in range(101)],
     ):
         assert error_of(lambda rules=rules: notify(s3, box, *rules)) == "InvalidArgument", rules[0]
     topic = {"TopicConfigurations": [{"TopicArn": "arn:aws:sns:::t", "Events": ["s3:ObjectCreated:*"]}]}

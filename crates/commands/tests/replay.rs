@@ -61,7 +61,7 @@ const TEMPLATES: &[(&str, &str)] = &[
         "PUT bucket field value|PUT bucket field value IFNONEMATCH * META field value|COMMIT bucket field value TYPE TEXT/PLAIN|\
          DEL bucket field|DROP bucket|CREATE bucket|PUT bucket value value|SET bucket field value|FIELD bucket field field value|\
          BEGIN bucket film|PART bucket film upload 0 value|PART bucket film upload 2 value|PART bucket film upload 1 value|\
-         COMMIT bucket film upload|ABORT bucket film upload|EXPIRE bucket o|DELCONFIG bucket LIFECYCLE",
+         COMMIT bucket film upload|ABORT bucket film upload|EXPIRE bucket blob_cursor|ACCESSED bucket field GET|DELCONFIG bucket LIFECYCLE",
     ),
     ("bzmpop", "0 2 zset zset MIN COUNT 2|0 1 zset MAX"),
     ("bzpopmax", "zset zset 0"),
@@ -250,8 +250,8 @@ const TEMPLATES: &[(&str, &str)] = &[
 const BEGINNING: &[&str] = &[
     "blob create photos",
     "blob begin photos film",
-    r#"blob setconfig photos lifecycle {"Rules":[{"Status":"Enabled","Expiration":{"Date":"1970-01-01"}}]}"#,
-    r#"blob setconfig photos notification {"QueueConfigurations":[{"QueueArn":"arn:larder:sqs::1:events","Events":["s3:ObjectCreated:*","s3:ObjectRemoved:*","s3:LifecycleExpiration:*"]}]}"#,
+    r#"blob setconfig photos lifecycle '{"Rules":[{"Status":"Enabled","Expiration":{"Date":"1970-01-01"}}]}'"#,
+    r#"blob setconfig photos notification '{"QueueConfigurations":[{"QueueArn":"arn:larder:sqs::1:events","Events":["s3:ObjectCreated:*","s3:ObjectRemoved:*","s3:ObjectAccessed:*","s3:LifecycleExpiration:*"]}]}'"#,
     "xadd x 3-0 f 1",
     "xadd x 4-0 f 2 g 3",
     "xgroup create x g 0",
@@ -306,6 +306,7 @@ fn token(word: &'static str) -> BoxedStrategy<Vec<u8>> {
         "bit" => number(0..2),
         "db" => number(0..3),
         "film" => Just(b"film".to_vec()).boxed(),
+        "blob_cursor" => one_of(&["", "o", "oh"]),
         "topology" => one_of(&["amqp:topology"]),
         "queue_row" => one_of(&["queue:q", "queue:{q}r"]),
         // The one that is there from the beginning.
@@ -444,6 +445,7 @@ fn run(steps: &[Step], wrote: &mut BTreeSet<String>) -> Node {
     for line in BEGINNING {
         let reply = String::from_utf8_lossy(&node.line(&mut session, line).reply).into_owned();
         assert!(!line.starts_with("blob begin") || reply.contains(UPLOAD), "{reply}");
+        assert!(!reply.starts_with('-'), "{line}: {reply}");
     }
     node.call(&mut session, &["function", "load", LIBRARIES[0]]);
     let mut waiters = Vec::new();

@@ -1,10 +1,13 @@
 //! Bucket notifications over S3: converts their configuration between XML and the stored JSON.
 //!
+//! It also reports reads, for MinIO's events `s3:ObjectAccessed:*`.
+//!
 //! Deliberately not here: the events, which the BLOB commands add. Targets other than queues are refused by `options.rs`.
 
 use crate::api::Api;
 use crate::documents::{compact, elements, text};
 use commands::blobs::config::ConfigKind;
+use commands::blobs::{NOTIFICATION_RULES_MAX, notifies_reads};
 use s3s::dto::{
     Event, FilterRule, FilterRuleName, GetBucketNotificationConfigurationInput,
     GetBucketNotificationConfigurationOutput, NotificationConfigurationFilter, PutBucketNotificationConfigurationInput,
@@ -12,6 +15,42 @@ use s3s::dto::{
 };
 use s3s::{S3Request, S3Response, S3Result};
 use serde_json::{Value, json};
+use service::executor::root;
+
+impl Api {
+    /// Adds the event for a read that was allowed. `method` is `GET` or `HEAD`. The read succeeds even if this fails.
+    pub(super) async fn report_read(&self, bucket: &str, key: &str, method: &str) {
+        let Ok(settings) = self.known_settings(bucket).await else { return };
+        let document = settings.get(ConfigKind::Notification.row());
+        let args: [&[u8]; 5] = [b"BLOB", b"ACCESSED", bucket.as_bytes(), key.as_bytes(), method.as_bytes()];
+        if document.is_some_and(|text| notifies_reads(text.as_bytes(), key.as_bytes()))
+            && let Err(error) = self.call_as(root(), &args).await
+        {
+            tracing::debug!(%error, bucket, key, "cannot add the event for a read");
+        }
+    }
+}
+
+/// Leaves out each rule without an ID that repeats an earlier one. `mc event add` appends its rule whenever a setup script
+/// runs again.
+fn without_repetitions(rules: Vec<QueueConfiguration>) -> Vec<QueueConfiguration> {
+    let mut kept = Vec::<QueueConfiguration>::new();
+    for rule in rules {
+        let is_same = |earlier: &QueueConfiguration| {
+            (&earlier.queue_arn, &earlier.events, filters_of(earlier))
+                == (&rule.queue_arn, &rule.events, filters_of(&rule))
+        };
+        // More rules than that are refused anyway.
+        if rule.id.as_ref().is_some_and(|id| !id.is_empty()) || !kept.iter().take(NOTIFICATION_RULES_MAX).any(is_same) {
+            kept.push(rule);
+        }
+    }
+    kept
+}
+
+fn filters_of(rule: &QueueConfiguration) -> &[FilterRule] {
+    rule.filter.as_ref().and_then(|filter| filter.key.as_ref()?.filter_rules.as_deref()).unwrap_or_default()
+}
 
 fn rule_json(api: &Api, rule: QueueConfiguration) -> Value {
     let filter_json =
@@ -54,8 +93,8 @@ pub async fn put(
     request: S3Request<PutBucketNotificationConfigurationInput>,
 ) -> S3Result<S3Response<PutBucketNotificationConfigurationOutput>> {
     let (bucket, configuration) = (request.input.bucket, request.input.notification_configuration);
-    let rules: Vec<Value> =
-        configuration.queue_configurations.into_iter().flatten().map(|rule| rule_json(api, rule)).collect();
+    let rules = without_repetitions(configuration.queue_configurations.unwrap_or_default());
+    let rules: Vec<Value> = rules.into_iter().map(|rule| rule_json(api, rule)).collect();
     if rules.is_empty() {
         api.delete_document(&bucket, ConfigKind::Notification).await?;
     } else {

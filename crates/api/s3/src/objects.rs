@@ -330,6 +330,7 @@ pub async fn head(api: &Api, request: S3Request<HeadObjectInput>) -> S3Result<S3
     let (mut output, wants_checksum) = (HeadObjectOutput::default(), input.checksum_mode.is_some());
     describe!(output, blob, part, is_part, read_options, wants_checksum);
     output.expiration = api.expiration(&input.bucket, &input.key, &blob).await;
+    api.report_read(&input.bucket, &input.key, "HEAD").await;
     // `s3s` applies these overrides only to GET.
     output.cache_control = input.response_cache_control.or(output.cache_control);
     output.content_disposition = input.response_content_disposition.or(output.content_disposition);
@@ -371,6 +372,7 @@ pub async fn get(api: &Api, request: S3Request<GetObjectInput>) -> S3Result<S3Re
                 None => continue,
             },
         };
+        api.report_read(&input.bucket, &input.key, "GET").await;
         let mut headers = literal_expires(&blob, input.response_expires.is_some(), request.extensions.get());
         headers.extend(tags_header(&blob, wants_tags));
         return Ok(S3Response::with_headers(output, headers));

@@ -4,8 +4,8 @@
 //! reserve: lock the queues, check that they take a job ─► the command changes the blob ─► add: cannot fail
 //! ```
 //!
-//! The queues are known only once the bucket is locked. If one of their partitions cannot be locked without risking a
-//! deadlock, the command or EXEC starts again with all partitions. Scripts lock all of them beforehand.
+//! The queues are known only once the bucket is locked. If one of their partitions is in use, waiting for it could
+//! deadlock, so the command or EXEC starts again with all partitions. Scripts lock all of them beforehand.
 //!
 //! Invariant: a change and its events are in one journal record. If a queue takes no job, the change is refused.
 //!
@@ -14,8 +14,8 @@
 use super::access;
 use super::notifications::{EventType, Notifications, Rule, Target};
 use super::record::Record;
-use super::settings;
-use crate::engine::call::Call;
+use super::{blob_of, settings};
+use crate::engine::call::{Call, Flow};
 use crate::engine::error::Error;
 use crate::engine::host::JobEvent;
 use crate::engine::spec::{Flags, Group, Scope, Spec};
@@ -59,13 +59,17 @@ pub(crate) fn may_add_events(tx: &mut Tx<'_>, spec: &Spec, args: &Args<'_>) -> b
     notifications_of(tx, spec, args).is_some()
 }
 
-/// Locks the queues to which a command of EXEC may add events. Returns false if that could deadlock.
+/// Locks the queues to which a command of EXEC may add events. Returns false if one is in use.
 pub(crate) fn lock_event_queues(tx: &mut Tx<'_>, spec: &Spec, args: &Args<'_>) -> bool {
     notifications_of(tx, spec, args).is_none_or(|found| found.rules.iter().all(|rule| lock(tx, &rule.target)))
 }
 
+/// Locks the partition of a queue if it is free. A slow script may hold it, and only a command that is beginning can give up
+/// waiting for that.
 fn lock(tx: &mut Tx<'_>, target: &Target) -> bool {
-    tx.lock_partition_also(tx.keyspace().partition_of(&target.queue))
+    let id = tx.keyspace().partition_of(&target.queue);
+    let is_free = || tx.keyspace().try_lock(id).is_some();
+    tx.has_locked(&target.queue) || (is_free() && tx.lock_partition_also(id))
 }
 
 /// Runs `work` with the database of a target selected.
@@ -203,6 +207,21 @@ impl<'b> Events<'b> {
         });
         format!("{{\"Records\":[{record}]}}")
     }
+}
+
+/// BLOB ACCESSED bucket name <GET | HEAD>. The commands that read cannot add events themselves, because they must not write.
+pub(super) fn accessed(call: &mut Call<'_>) -> Result<Flow, Error> {
+    let ((bucket, record), name) = (blob_of(call)?, call.arg(3));
+    let event = match &call.arg(4).to_ascii_uppercase()[..] {
+        b"GET" => EventType::Get,
+        b"HEAD" => EventType::Head,
+        _ => return Err(Error::Syntax),
+    };
+    let mut events = Events::of(call, bucket)?;
+    let reserved = events.reserve(call, event, name)?;
+    events.add(call, reserved, name, Some(&record));
+    call.reply.ok();
+    Ok(Flow::Done)
 }
 
 /// Encodes the name of a blob as S3 does in events: as a form value, but with its slashes.

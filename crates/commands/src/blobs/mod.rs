@@ -61,7 +61,7 @@ use wire::args::Args;
 pub use access::S3Request;
 pub(crate) use access::is_checked_by_handler;
 pub(crate) use events::{lock_event_queues, may_add_events};
-pub use notifications::notified_databases;
+pub use notifications::{NOTIFICATION_RULES_MAX, notified_databases, notifies_reads};
 pub use write::INLINE_BYTES_MAX;
 
 /// The rows of this folder.
@@ -107,6 +107,15 @@ static COMMANDS: &[Spec] = &[Spec {
             summary: "Aborts a multipart upload and removes its parts; returns the number of uploads aborted.",
             syntax: "bucket name upload",
             handler: uploads::abort,
+            ..WRITE
+        },
+        Spec {
+            name: "accessed",
+            arity: Arity::Exactly(5),
+            summary: "Adds the event for a read of a blob to the queues that want it. The S3 API calls this.",
+            syntax: "bucket name <GET | HEAD>",
+            handler: events::accessed,
+            touches: Touches::keys(&[KeyUse::RW_ACCESS_UPDATE]),
             ..WRITE
         },
         Spec {

@@ -22,8 +22,8 @@ use keyspace::{Kind, Tx};
 use std::cell::RefCell;
 use std::sync::Arc;
 
-/// The most rules of a bucket, as in S3.
-const RULES_MAX: usize = 100;
+/// The most notification rules of a bucket, as in S3.
+pub const NOTIFICATION_RULES_MAX: usize = 100;
 const QUEUE_BYTES_MAX: usize = 1024;
 
 thread_local! {
@@ -42,10 +42,12 @@ pub(super) enum EventType {
     TagsPut,
     TagsDeleted,
     AclPut,
+    Get,
+    Head,
 }
 
 /// The names of the types, in their order, and then those of events that occur only with versioning.
-const EVENT_NAMES: [&str; 11] = [
+const EVENT_NAMES: [&str; 13] = [
     "ObjectCreated:Put",
     "ObjectCreated:Post",
     "ObjectCreated:Copy",
@@ -55,6 +57,8 @@ const EVENT_NAMES: [&str; 11] = [
     "ObjectTagging:Put",
     "ObjectTagging:Delete",
     "ObjectAcl:Put",
+    "ObjectAccessed:Get",
+    "ObjectAccessed:Head",
     "ObjectRemoved:DeleteMarkerCreated",
     "LifecycleExpiration:DeleteMarkerCreated",
 ];
@@ -127,9 +131,6 @@ fn parse_event(name: &str) -> Result<u16, Invalid> {
     let group = wanted.strip_suffix('*').filter(|group| group.ends_with(':'));
     let matches = |known: &str| known == wanted || group.is_some_and(|group| known.starts_with(group));
     match EVENT_NAMES.iter().enumerate().filter(|(_, known)| matches(known)).map(|(index, _)| 1 << index).sum() {
-        0 if wanted.starts_with("ObjectAccessed:") => {
-            Err("reads cause no events; leave out s3:ObjectAccessed, with mc by --event put,delete".to_owned())
-        }
         0 => Err(format!("the event {name:?} is not supported")),
         bits => Ok(bits),
     }
@@ -169,8 +170,8 @@ impl Notifications {
         let value = document::parse(text)?;
         let configuration = Object::of(&value, "the configuration", &["QueueConfigurations"])?;
         let rules = configuration.objects("QueueConfigurations", &["Id", "QueueArn", "Events", "Filter"])?;
-        if !(1..=RULES_MAX).contains(&rules.len()) {
-            return Err(format!("it needs 1 to {RULES_MAX} QueueConfigurations"));
+        if !(1..=NOTIFICATION_RULES_MAX).contains(&rules.len()) {
+            return Err(format!("it needs 1 to {NOTIFICATION_RULES_MAX} QueueConfigurations"));
         }
         let rules = rules.into_iter().map(Rule::parse).collect::<Result<Vec<_>, _>>()?;
         document::ensure_distinct(rules.iter().map(|rule| &*rule.id))?;
@@ -189,6 +190,12 @@ impl Notifications {
         access::ensure_author_may(call, "list", bucket)?;
         self.rules.iter().try_for_each(|rule| rule.target.validate(call))
     }
+}
+
+/// Whether a stored configuration has a rule for reads of a blob, so that they need BLOB ACCESSED.
+pub fn notifies_reads(text: &[u8], name: &[u8]) -> bool {
+    let matches = |rule: &Rule| rule.matches(EventType::Get, name) || rule.matches(EventType::Head, name);
+    parse_cached(&CACHE, text, Notifications::parse).is_ok_and(|parsed| parsed.rules.iter().any(matches))
 }
 
 /// The databases that notifications name, each with the bucket whose notification it is. Sorted, without repetitions.

@@ -177,6 +177,7 @@ impl<'a> Access<'a> {
         };
         match &arg(1).to_ascii_lowercase()[..] {
             b"get" | b"head" | b"open" => access.require(actions!("GetObject")),
+            b"accessed" => access.performed = actions!("GetObject"),
             b"begin" | b"check" => access.store(options(4)),
             b"commit" | b"put" => access.store(options(5)),
             b"part" => access.require(actions!("PutObject")),
