@@ -20,6 +20,8 @@ from tests.harness import Connection, Http, Refused
 
 TIMEOUT_S = 2.5
 PAUSE_S_MAX = 0.02
+# A full disk, and a shard other than 0 without a leader.
+REFUSALS = ("MISCONF", "CLUSTERDOWN shard")
 
 
 class Unknown(Exception):
@@ -46,7 +48,7 @@ class OverResp:
     def _call(self, *words):
         reply = self.connection.call(*words)
         if isinstance(reply, Refused):
-            if str(reply).startswith("MISCONF"):
+            if str(reply).startswith(REFUSALS):
                 raise Unknown(str(reply))
             raise Unexpected(f"{' '.join(map(str, words))}: {reply}")
         return reply
@@ -63,7 +65,7 @@ class OverResp:
     def together(self, commands: list) -> list:
         """Runs commands in one transaction."""
         replies = self.connection.pipeline([("MULTI",), *commands, ("EXEC",)])
-        if any(str(one).startswith("MISCONF") for one in replies):
+        if any(str(one).startswith(REFUSALS) for one in replies):
             raise Unknown(str(replies))
         if not isinstance(replies[-1], list):
             raise Unexpected(f"MULTI {commands}: {replies}")

@@ -34,3 +34,7 @@ def test_no_blob_is_lost_or_leaked_when_members_are_killed_during_moves():
 
 def test_a_loss_planted_after_an_operators_fault_is_reported():
     assert "reported: " in run_module("tests.crash.operator_rounds", "--plant", "--only", "move", "--rounds", 1)
+
+
+def test_histories_are_linearizable_under_faults_during_splits_and_moves():
+    assert "3 rounds" in run_module("tests.crash.shard_rounds", "--rounds", 3)

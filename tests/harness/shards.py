@@ -42,7 +42,9 @@ def wait_until_settled(cluster: Cluster, timeout: float = 120) -> Row:
         for node in cluster.running():
             node.check_running()
         views = [groups(node) for node in cluster.running()]
-        layouts = {str([(shard["shard"], shard["leader"], shard["replicas"]) for shard in view["shards"]]) for view in views}
+        layouts = {
+            str([(shard["shard"], shard["leader"], shard["replicas"]) for shard in view["shards"]]) for view in views
+        }
         return views[0] if len(layouts) == 1 and all(view["settled"] for view in views) else None
 
     return wait_until(find, "the shards have settled", timeout=timeout, ignore=TRANSIENT)

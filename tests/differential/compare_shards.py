@@ -1,0 +1,100 @@
+"""Sends random commands to a single node and to a sharded cluster, and compares the replies and the keys.
+
+Database 0 of the cluster is spread or detached. A command may be refused there with CROSSSLOT or CROSSSHARD; the single node then
+does not get it. So a refused command that has changed something shows as a difference.
+"""
+
+import collections
+import random
+import sys
+
+from tests.differential.commands import Drawer, described
+from tests.differential.compare_redis import Differs, Episode
+from tests.harness import Cluster, Connection, Refused, Server
+from tests.harness.modules import argument_parser
+from tests.harness.shards import detach, spread
+
+# Their replies have job IDs or versions, which differ between any two servers, or describe the node.
+LEFT_OUT_GROUPS = {"queue", "blob"}
+LEFT_OUT = {"getver", "delifver", "object|version", "object|revision", "level", "sentinel", "hotkeys"}
+# The two servers get a command at different times.
+LEFT_OUT |= {"httl", "hpttl", "hexpiretime", "hpexpiretime"}
+
+
+class Crossed(Exception):
+    """The cluster has refused a command for its keys. The argument is the error code."""
+
+
+class ClusterConnection(Connection):
+    """Raises `Crossed` instead of returning such an error."""
+
+    def call(self, *args: object) -> object:
+        return self.pipeline([args])[0]
+
+    def pipeline(self, commands: list) -> list:
+        replies = super().pipeline(commands)
+        for code in ("CROSSSLOT", "CROSSSHARD"):
+            if any(str(reply).startswith(code) for reply in replies):
+                raise Crossed(code)
+        return replies
+
+
+class ShardEpisode(Episode):
+    """Ignores case in errors: one that repeats the name of its command has it in lowercase after a call."""
+
+    def _compare(self, commands: list, larder: list, redis: list) -> None:
+        def folded(replies: list) -> list:
+            return [Refused(str(reply).lower()) if isinstance(reply, Refused) else reply for reply in replies]
+
+        super()._compare(commands, folded(larder), folded(redis))
+
+
+def run_episode(node: Server, single: Server, seed: int, step_count: int, counts: collections.Counter) -> None:
+    """Raises `Differs` at the first difference."""
+    commands = described(single.connect())
+    commands = {
+        name: one
+        for name, one in commands.items()
+        if one.group not in LEFT_OUT_GROUPS and not LEFT_OUT & {name, name.partition("|")[0]}
+    }
+    drawer, episode = Drawer(random.Random(seed), commands), ShardEpisode(node, single, 2 + seed % 2)
+    episode.larder.__class__ = ClusterConnection
+    for _ in range(step_count):
+        step = drawer.step()
+        if step[0][0] != b"XADD" and any(b"XADD" in words and b"*" in words for words in step):
+            continue
+        try:
+            episode.run(("both", step))
+            counts["equal"] += 1
+        except Crossed as error:
+            counts[error.args[0]] += 1
+            for client in episode.larder, episode.redis:
+                client.call("UNWATCH")
+    episode.larder.__class__ = Connection
+    episode.compare_keys()
+
+
+def main() -> int:
+    """Returns the exit status."""
+    parser = argument_parser(__doc__)
+    parser.add_argument("--seed", type=int, default=random.randrange(1 << 32))
+    parser.add_argument("--episodes", type=int, default=6, help="for each kind of database")
+    parser.add_argument("--steps", type=int, default=1500)
+    options, failed_count = parser.parse_args(), 0
+    with Server() as single, Cluster("--stream-node-max-entries 3 --stream-node-max-bytes 0") as cluster:
+        single.start()
+        for kind, change in (("detached", lambda: detach(cluster, 0)), ("spread", lambda: spread(cluster, 0, 4))):
+            change()
+            counts: collections.Counter = collections.Counter()
+            for seed in range(options.seed, options.seed + options.episodes):
+                try:
+                    run_episode(cluster.nodes[seed % len(cluster.nodes)], single, seed, options.steps, counts)
+                except Differs as error:
+                    failed_count += 1
+                    print(f"DIFFERS  {kind}, seed {seed}: {error.args[0]}\n{error.args[1]}", flush=True)
+            print(f"{kind}: {dict(counts)}", flush=True)
+    return min(failed_count, 1)
+
+
+if __name__ == "__main__":
+    sys.exit(main())

@@ -1,0 +1,172 @@
+"""CLUSTER DETACH and CLUSTER SPREAD while clients work, and shards that follow the nodes."""
+
+import pytest
+
+from tests.harness import Refused, encode, wait_until
+from tests.harness.features import start_pending_cluster, upgrade
+from tests.harness.shards import (
+    TRANSIENT,
+    detach,
+    groups,
+    key_in,
+    node_of,
+    request,
+    shards_of,
+    spread,
+    wait_for_shards,
+    wait_until_settled,
+)
+
+
+def call_in(node, db, *commands):
+    with node.connect() as client:
+        return client.pipeline([("SELECT", db), *commands])[1:]
+
+
+def write(node, db, *commands):
+    """Repeats the commands until none fails, because a busy machine can cause an election."""
+
+    def is_written():
+        replies = call_in(node, db, *commands)
+        assert not any(isinstance(reply, Refused) for reply in replies), replies
+        return True
+
+    wait_until(is_written, "the commands succeed", ignore=TRANSIENT)
+
+
+def expect(node, db, commands, replies):
+    def is_equal():
+        assert call_in(node, db, *commands) == replies
+        return True
+
+    wait_until(is_equal, "the replies are as expected", ignore=TRANSIENT)
+
+
+def replica_numbers(node):
+    return {int(path.name) for path in node.dir.glob("shards/[0-9][0-9][0-9][0-9]")}
+
+
+def test_a_database_with_keys_needs_a_trial_without_refusals(start_cluster):
+    node = start_cluster(size=1).nodes[0]
+    call_in(node, 2, ("MSET", "a", 1, "b", 2))
+    assert "--try" in str(node.call("CLUSTER", "SPREAD", 2))
+    assert node.call("CLUSTER", "SPREAD", 2, "TRY") == b"OK"
+    assert call_in(node, 2, ("MGET", "a", "b"), ("RENAME", "a", "c")) == [[b"1", b"2"], b"OK"]
+    wait_until(lambda: groups(node)["databases"][0]["would-refuse"] == 1, "the command is counted")
+    assert "CROSSSLOT" in str(node.call("CLUSTER", "SPREAD", 2))
+    assert node.call("CLUSTER", "SPREAD", 2, "CANCEL") == node.call("CLUSTER", "DETACH", 2, "TRY") == b"OK"
+    assert call_in(node, 2, ("RENAME", "c", "a")) == [b"OK"]
+    assert node.call("CLUSTER", "DETACH", 2) == b"OK"
+    assert node.call("CLUSTER", "SPREAD", 5, "SHARDS", 2) == b"OK", "an empty database needs no trial"
+    wait_until(lambda: len(groups(node)["shards"]) == 4 and groups(node)["settled"], "the shards exist")
+    assert "never join" in str(node.call("CLUSTER", "DETACH", 5))
+    assert "from 2 to" in str(node.call("CLUSTER", "SPREAD", 5, "SHARDS", 1))
+
+
+def test_shards_need_a_cluster_that_is_upgraded(start_cluster, server):
+    assert isinstance(server.call("CLUSTER", "DETACH", 1), Refused)
+    cluster = start_pending_cluster(start_cluster, 1)
+    assert "larder cluster upgrade" in str(cluster.nodes[0].call("CLUSTER", "DETACH", 1))
+    upgrade(cluster.nodes[0])
+    detach(cluster, 1)
+
+
+@pytest.mark.parametrize("kill", [False, True], ids=["stopped", "killed"])
+def test_values_versions_and_expiry_survive_splits_and_restarts(start_cluster, kill):
+    cluster = start_cluster("--maxmemory 24mb --segment-bytes 1mb", size=1)
+    node, keys = cluster.nodes[0], [f"key-{number}" for number in range(24)]
+    writes = [
+        lambda key: ("SET", key, key * 100_000),
+        lambda key: ("HSETEX", f"h{key}", "EX", 9000, "FIELDS", 1, "field", key),
+        lambda key: ("RPUSH", f"l{key}", *range(300)),
+        lambda key: ("XADD", f"x{key}", "*", "field", key),
+        lambda key: ("SET", f"t{key}", 1, "EX", 9000),
+        lambda key: ("ADDJOB", f"q{key}", key * 2000, 0),
+    ]
+    reads = [("GETVER", "%s"), ("HPEXPIRETIME", "h%s", "FIELDS", 1, "field"), ("LRANGE", "l%s", 0, -1)]
+    reads += [("XRANGE", "x%s", "-", "+"), ("PEXPIRETIME", "t%s"), ("QPEEK", "q%s", 1)]
+    commands = [(name, pattern % key, *rest) for key in keys for name, pattern, *rest in reads]
+    for db in (1, 2):
+        write(node, db, *(command(key) for key in keys for command in writes), ("SET", "db", db))
+    assert node.call("SWAPDB", 1, 2) == b"OK"
+    before = {db: call_in(node, db, ("GET", "db"), ("DBSIZE",), *commands) for db in (1, 2)}
+    spread(cluster, 1, 4)
+    for _ in range(2):
+        for db in (1, 2):
+            assert call_in(node, db, ("GET", "db"), ("DBSIZE",), *commands) == before[db]
+        node.restart(kill=kill)
+        wait_until_settled(cluster)
+
+
+def test_a_waiting_client_follows_its_key_and_a_watch_fails(start_cluster):
+    cluster = start_cluster(size=1)
+    node = cluster.nodes[0]
+    with node.connect() as waiter, node.connect() as watcher:
+        for client in waiter, watcher:
+            client.call("SELECT", 1)
+        for change in (lambda: detach(cluster, 1), lambda: spread(cluster, 1, 2)):
+            # This key is in the upper half of the slots, which is the one that moves.
+            assert watcher.call("WATCH", "a") == b"OK"
+            waiter.send(encode("BLPOP", "{a}list", 0))
+            wait_until(lambda: node.info("clients")["blocked_clients"] != "0", "the client is blocked")
+            change()
+            call_in(node, 1, ("SET", "a", "changed"), ("RPUSH", "{a}list", "x"))
+            assert waiter.read() == [b"{a}list", b"x"]
+            assert watcher.pipeline([("MULTI",), ("SET", "a", "lost"), ("EXEC",), ("GET", "a")])[2:] == [
+                None,
+                b"changed",
+            ]
+
+
+def test_shards_follow_the_nodes_and_fail_one_by_one(start_cluster):
+    cluster = start_cluster("--spread 0 --partitions 8")
+    keys = [f"key-{number}" for number in range(2000)]
+    wait_for_shards(cluster, 0, 6)
+    write(cluster.nodes[1], 0, *(("SET", key, key) for key in keys))
+    for _ in range(3):
+        cluster.add()
+    wait_for_shards(cluster, 0, 8)
+    shards = shards_of(cluster.nodes[0], 0)
+    assert all([replica["role"] for replica in shard["replicas"]] == [b"voter"] * 3 for shard in shards)
+    for node in cluster.nodes:
+        member = cluster.member_id(node)
+        own = [shard for shard in shards if member in [replica["member"] for replica in shard["replicas"]]]
+        assert 0 < sum(shard["last-slot"] + 1 - shard["first-slot"] for shard in own) <= 16384 * 5 // 8
+        numbers = {shard["shard"] for shard in own}
+        wait_until(lambda node=node, numbers=numbers: replica_numbers(node) == numbers, "other replicas are deleted")
+
+    voters = {shard["shard"]: {replica["member"] for replica in shard["replicas"]} for shard in shards}
+    lost = set(sorted(voters[shards[0]["shard"]])[1:])
+    for node in [node_of(cluster, member) for member in lost]:
+        node.kill()
+    survivor = cluster.running()[-1]
+    available = [key_in(shard) for shard in shards if len(voters[shard["shard"]] & lost) < 2]
+    assert available
+    write(survivor, 0, *(("SET", key, key) for key in available))
+    down = f"CLUSTERDOWN shard {shards[0]['shard']} (slots 0 to"
+    wait_until(lambda: down in str(survivor.call("GET", key_in(shards[0]))), "the shard is down", ignore=TRANSIENT)
+
+    cluster.heal()
+    cluster.remove(cluster.nodes[0])
+    assert all(len(shard["replicas"]) == 3 for shard in wait_until_settled(cluster)["shards"])
+    expect(cluster.nodes[-1], 0, [("MGET", *keys), ("DBSIZE",)], [[key.encode() for key in keys], len(keys)])
+
+
+def test_a_lost_node_is_replaced_in_every_shard(start_cluster):
+    cluster = start_cluster("--cluster-repair-delay 1", size=4)
+    request(cluster, "SPREAD", 1, "SHARDS", 4)
+    wait_for_shards(cluster, 1, 4)
+    keys = [key_in(shard) for shard in shards_of(cluster.nodes[0], 1)]
+    write(cluster.nodes[0], 1, *(("SET", key, "x") for key in keys))
+    lost = shards_of(cluster.nodes[0], 1)[0]["leader"]
+    node_of(cluster, lost).kill()
+
+    def is_repaired():
+        replicas = [shard["replicas"] for shard in groups(cluster.running()[0])["shards"]]
+        return all(
+            [row["role"] == b"voter" and row["member"] != lost for row in rows] == [True] * 3 for rows in replicas
+        )
+
+    wait_until(is_repaired, "every shard has three other voters", ignore=TRANSIENT)
+    cluster.running()[0].kill()
+    expect(cluster.running()[0], 1, [("MGET", *keys)], [[b"x"] * 4])
