@@ -31,5 +31,6 @@ def test_the_suites_of_amqp_libraries_pass_as_with_rabbitmq():
     assert "aio-pika on Larder" in run_module("tests.differential.compare_rabbitmq")
 
 
+@pytest.mark.serial
 def test_detached_and_spread_databases_reply_as_a_single_node_does():
     assert "CROSSSLOT" in run_module("tests.differential.compare_shards", "--seed", 2, "--episodes", 2)

@@ -40,8 +40,13 @@ impl Client {
         let args: Vec<&[u8]> = command.split_whitespace().map(str::as_bytes).collect();
         let mut out = Vec::new();
         resp::encode(&args, &mut out);
-        self.stream.write_all(&out).map_err(Error::io("send a command"))?;
+        self.send(&out)?;
         self.receive()
+    }
+
+    /// Sends encoded commands, and does not wait for their replies.
+    pub fn send(&mut self, commands: &[u8]) -> Result<(), Error> {
+        self.stream.write_all(commands).map_err(Error::io("send a command"))
     }
 
     /// As [`Client::call`], for commands whose reply is an integer.
@@ -53,7 +58,8 @@ impl Client {
         }
     }
 
-    fn receive(&mut self) -> Result<Reply, Error> {
+    /// Waits for the next reply.
+    pub fn receive(&mut self) -> Result<Reply, Error> {
         let reply = self.receive_item(resp::read)?;
         // The elements are read one by one. To parse a long array again after each read would take quadratic time.
         let mut elements_left = resp::element_count(&reply);

@@ -5,6 +5,7 @@
 //! - `floor`: the server that stores nothing
 //! - `compare`, `memory`, `elements`, `restart`, `spill`, `pauses`, `http`: one measurement each, of a server
 //! - `cluster`: three nodes beside three members of etcd
+//! - `shards`: the same writes on 3, 6 and 9 nodes, compared with a Valkey Cluster
 //! - `blobs`: a large file, beside nginx
 //! - `s3`: requests of the S3 API, compared with MinIO
 //! - `queues`: jobs, beside RabbitMQ and beanstalkd
@@ -38,6 +39,7 @@ mod restart;
 mod s3;
 mod server;
 mod setup;
+mod shards;
 mod spill;
 mod stats;
 mod svg;
@@ -137,6 +139,13 @@ enum Task {
         #[command(flatten)]
         flags: cluster::Flags,
     },
+    /// The work and the memory of the busiest node, for the same writes on 3, 6 and 9 nodes
+    Shards {
+        #[command(flatten)]
+        setup: Setup,
+        #[command(flatten)]
+        flags: shards::Flags,
+    },
     /// A large file up and down over HTTP, beside nginx
     Blobs {
         #[command(flatten)]
@@ -191,6 +200,7 @@ fn run(task: Task) -> Result<(), Error> {
         Task::Engine { setup, flags } => engine::run(&setup, &flags),
         Task::Http { setup, flags } => http::run(&setup, &flags),
         Task::Cluster { setup, flags } => cluster::run(&setup, &flags),
+        Task::Shards { setup, flags } => shards::run(&setup, &flags),
         Task::Blobs { setup, flags } => blobs::run(&setup, &flags),
         Task::S3 { setup, flags } => s3::run(&setup, &flags),
         Task::Queues { setup, flags } => queues::run(&setup, &flags),
@@ -210,6 +220,7 @@ fn run_all(setup: &Setup) -> Result<(), Error> {
     blobs::run(setup, &defaults())?;
     s3::run(setup, &defaults())?;
     cluster::run(setup, &defaults())?;
+    shards::run(setup, &defaults())?;
     queues::run(setup, &defaults())
 }
 
@@ -235,5 +246,6 @@ mod tests {
         let _: (restart::Flags, pauses::Flags, spill::Flags) = (defaults(), defaults(), defaults());
         let _: (engine::Flags, elements::Flags, http::Flags) = (defaults(), defaults(), defaults());
         let _: (cluster::Flags, queues::Flags, s3::Flags) = (defaults(), defaults(), defaults());
+        let _: shards::Flags = defaults();
     }
 }
