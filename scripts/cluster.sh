@@ -2,22 +2,25 @@
 # Runs several nodes of one cluster on this machine, to try a cluster out or to test against one.
 #
 #   scripts/cluster.sh start 3 --dir D [flags of larder …]   starts nodes 1 to 3, each with its data in D/1, D/2 …
+#   scripts/cluster.sh start 6 --dir D --spread 0            the same, with database 0 spread over the nodes
+#   scripts/cluster.sh add 3 --dir D [flags of larder …]     starts three more nodes, with the flags of the others
 #   scripts/cluster.sh restart 2 --dir D                     starts node 2 again, after stopping it if it runs
 #   scripts/cluster.sh stop --dir D                          stops them all, node by node
 #
-# `start` and `restart` print a line for each node that is ready: node=1 pid=… resp=… http=… cluster=…
+# `start`, `add` and `restart` print a line for each node that is ready: node=1 pid=… resp=… http=… cluster=…
+# With --spread, `start` returns when the shards have settled. `add` does not wait for that; `larder cluster wait` does.
 # The process id of node 1 is in D/1/pid, its log in D/1/log, its command in D/1/command.
 # LARDER names the program; target/release/larder, or the one in PATH, is used otherwise.
 set -euo pipefail
 
 fail() { echo "cluster.sh: $*" >&2; exit 2; }
-usage() { sed -n '2,11s/^# \{0,1\}//p' "$0" >&2; exit 2; }
+usage() { sed -n '2,14s/^# \{0,1\}//p' "$0" >&2; exit 2; }
 
 [ $# -ge 1 ] || usage
 action=$1; shift
 count=""
 case "$action" in
-    start | restart) [ $# -ge 1 ] && [[ "$1" =~ ^[1-9][0-9]?$ ]] || fail "$action needs a number of nodes, or of one"; count=$1; shift ;;
+    start | add | restart) [ $# -ge 1 ] && [[ "$1" =~ ^[1-9][0-9]?$ ]] || fail "$action needs a number of nodes, or of one"; count=$1; shift ;;
     stop) ;;
     *) usage ;;
 esac
@@ -78,21 +81,42 @@ halt() {
     rm -f "$dir/$1/pid"
 }
 
+# Creates and starts node $1. It joins the cluster of node $2, if there is one.
+create() {
+    local node=$1 member=$2 resp http cluster words
+    [ ! -e "$dir/$node/command" ] || fail "$dir/$node holds a node; restart $node starts it again"
+    mkdir -p "$dir/$node"
+    read -r resp http cluster < <(free_ports 3)
+    words="serve --port $resp --http-port $http --admin-port 0 --cluster-port $cluster ${flags[*]:-}"
+    if [ -n "$member" ]; then
+        words+=" --join 127.0.0.1:$(port_of "$member" cluster-port) --cluster-secret $(cat "$dir/$member/data/CLUSTER-SECRET")"
+    fi
+    echo "$words" > "$dir/$node/command"
+    launch "$node"
+}
+
+# Prints the value of a flag that was given to this script.
+value_of() { sed -nE "s/.* --$1[ =]([^ ]+).*/\1/p" <<< " ${flags[*]:-}"; }
+
 case "$action" in
     start)
-        first=""
-        for node in $(seq "$count"); do
-            [ ! -e "$dir/$node/command" ] || fail "$dir/$node holds a node; restart $node starts it again"
-            mkdir -p "$dir/$node"
-            read -r resp http cluster < <(free_ports 3)
-            words="serve --port $resp --http-port $http --admin-port 0 --cluster-port $cluster ${flags[*]:-}"
-            if [ -n "$first" ]; then
-                words+=" --join 127.0.0.1:$first --cluster-secret $(cat "$dir/1/data/CLUSTER-SECRET")"
-            fi
-            echo "$words" > "$dir/$node/command"
-            launch "$node"
-            first=${first:-$cluster}
+        create 1 ""
+        echo "${flags[*]:-}" > "$dir/flags"
+        for node in $(seq 2 "$count"); do create "$node" 1; done
+        if [ -n "$(value_of spread)" ]; then
+            [ -z "$(value_of requirepass)" ] || export LARDER_REQUIREPASS=$(value_of requirepass)
+            "$program" cluster wait --port "$(port_of 1 port)" --timeout 600 >&2
+        fi
+        ;;
+    add)
+        last=0 member=""
+        while [ -e "$dir/$((last + 1))/command" ]; do
+            last=$((last + 1))
+            if [ -z "$member" ] && runs "$last"; then member=$last; fi
         done
+        [ -n "$member" ] || fail "no node in $dir is running"
+        flags=($(cat "$dir/flags" 2> /dev/null || true) ${flags[@]+"${flags[@]}"})
+        for node in $(seq $((last + 1)) $((last + count))); do create "$node" "$member"; done
         ;;
     restart)
         [ -e "$dir/$count/command" ] || fail "there is no node $count in $dir"

@@ -7,6 +7,7 @@
 
 mod args;
 mod blobs;
+mod shards;
 mod verify;
 
 pub use args::{ClusterRequest, ClusterTask};
@@ -52,9 +53,12 @@ pub fn run(request: ClusterRequest, loaded: Loaded, out: &mut dyn Write) -> Exit
             .map(|command| join_instructions(&command)),
         ClusterTask::Remove { id, may_lose_blobs } => {
             let words: [&[u8]; 4] = [b"CLUSTER", b"FORGET", id.as_bytes(), b"LOSEBLOBS"];
+            shards::announce_removal(&server, &loaded, id);
             blobs::remove(&server, &loaded, if *may_lose_blobs { &words } else { &words[..3] })
         }
         ClusterTask::Moves => blobs::moves(&server, &loaded),
+        ClusterTask::Shards => shards::list(&server, &loaded),
+        ClusterTask::Goal(words) => shards::request(&server, &loaded, words),
         ClusterTask::Wait(seconds) => blobs::wait(&server, &loaded, seconds.map(Duration::from_secs)),
         ClusterTask::BlobCopies(count) => change(&server, &loaded, &[b"CLUSTER", b"BLOBCOPIES", count.as_bytes()]),
         ClusterTask::Transfer(None) => change(&server, &loaded, &[b"CLUSTER", b"FAILOVER"]),
@@ -173,13 +177,17 @@ fn read_status(connection: &mut Connection) -> Result<String, Failure> {
         report => verify::findings(&report?),
     };
     let mut text = table(&connection.execute(&[b"CLUSTER", b"MEMBERS"])?);
+    let has_leader = text.contains(" leader ");
+    if let Some(groups) = shards::read(connection)? {
+        text.push_str(&shards::summary(&groups));
+    }
     match connection.execute(&[b"CLUSTER", b"BLOBS"]) {
         Err(Failure::Refused(_)) => {}
         report => text.push_str(&blobs::summary(&report?)),
     }
     text.push_str(&findings);
     text.push_str(&pending);
-    if !text.contains(" leader ") {
+    if !has_leader {
         text.push_str(&leaderless(connection)?);
     }
     Ok(text)

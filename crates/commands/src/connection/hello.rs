@@ -194,6 +194,7 @@ fn select(call: &mut Call<'_>) -> Result<Flow, Error> {
         return Err(Error::text("ERR DB index is out of range"));
     }
     call.session.db = DbId(db as u8);
+    call.session.has_selected = true;
     call.host.clients().update(call.session);
     call.reply.ok();
     Ok(Flow::Done)

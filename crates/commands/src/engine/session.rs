@@ -136,6 +136,8 @@ pub struct Session {
     pub is_primary: bool,
     /// CLIENT CAPA REDIRECT.
     pub redirects: bool,
+    /// It has sent SELECT, which clients of Redis Cluster never do.
+    pub has_selected: bool,
     /// READONLY.
     pub readonly: bool,
     /// The client has introduced itself as a Redis replica, so SYNC is refused.
@@ -205,6 +207,7 @@ impl Session {
             imports: false,
             is_primary: false,
             redirects: false,
+            has_selected: false,
             readonly: false,
             is_replica: false,
             level: Level::default(),

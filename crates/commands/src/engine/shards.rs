@@ -4,6 +4,7 @@
 
 use base::DbId;
 use keyspace::Share;
+use keyspace::figures::Figures;
 
 /// One replica of a shard.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -81,6 +82,23 @@ pub struct ShardsView {
     pub databases: Vec<DatabaseView>,
     /// Every shard has a leader and its replicas, and no split or move is due.
     pub is_settled: bool,
+    /// Whether the nodes report their sizes. A cluster with one shard does not; see [`ShardsView::count_locally`].
+    pub has_reports: bool,
+}
+
+impl ShardsView {
+    /// Takes the keys of shard 0 from this node's own figures, if no leader reports them.
+    pub fn count_locally(&mut self, figures: &Figures) {
+        if let Some(main) = self.shards.first_mut().filter(|_| !self.has_reports) {
+            main.key_count = figures.key_count();
+            main.expiring_count = figures.dbs.iter().map(|db| db.expiring_count).sum();
+        }
+    }
+
+    /// The shards that serve a database, by slot.
+    pub fn of_database(&self, db: DbId) -> impl Iterator<Item = &ShardView> {
+        self.shards.iter().filter(move |shard| shard.parent.is_none() && shard.share.has_db(db))
+    }
 }
 
 /// How CLUSTER DETACH or CLUSTER SPREAD acts.

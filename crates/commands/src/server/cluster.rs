@@ -1,7 +1,6 @@
 //! CLUSTER: shows and changes the members, with commands of Larder's own and with those of Redis Cluster.
 //!
-//! Every member holds all keys. So clients of Redis Cluster see one range of slots, 0 to 16383: the leader is its master,
-//! the other members are replicas. Commands that move slots are refused.
+//! `topology.rs` has the replies that describe the slots. The commands of Redis Cluster that move slots are refused.
 //!
 //! Deliberately not here: how members agree, and where the state of members comes from
 //! ([`Host::cluster`](crate::Host::cluster)).
@@ -9,9 +8,10 @@
 //! Invariant: a single node replies to every subcommand but HELP as a Redis server without cluster mode does. Clients
 //! recognize a single node by that error.
 
+use super::topology::{info, myshardid, nodes, replicas, shards, slots};
 use crate::engine::call::{Await, Call, Flow};
 use crate::engine::cluster::DISABLED;
-use crate::engine::cluster::{ClusterChange, ClusterView, MemberState, MemberView};
+use crate::engine::cluster::{ClusterChange, ClusterView};
 use crate::engine::error::Error;
 use crate::engine::help::{HELP, help};
 use crate::engine::spec::{ADMIN, Arity, Flags, ROW, Scope, Spec};
@@ -20,7 +20,6 @@ use base::PartitionId;
 use base::number::parse_i64;
 use base::slot::{SLOT_COUNT, slot_of};
 use keyspace::partition::has_expired;
-use std::fmt::Write;
 use std::ops::ControlFlow;
 use wire::reply::{Protocol, Reply};
 
@@ -32,7 +31,7 @@ const CHANGE: Spec = Spec { flags: ADMIN.and(Flags::NO_MULTI), ..SUB };
 const FOREIGN: Spec = Spec {
     arity: Arity::AtLeast(2),
     flags: ADMIN,
-    summary: "Is refused: every member holds all slots. `larder serve --join` adds members.",
+    summary: "Is refused: the cluster assigns the slots itself. `larder serve --join` adds members.",
     syntax: "[arg [arg ...]]",
     handler: foreign,
     ..SUB
@@ -135,6 +134,7 @@ const SUBCOMMANDS: &[Spec] = &[
     Spec {
         name: "groups",
         since: "larder 0.1",
+        scope: Scope::Each,
         complexity: "O(N) for N shards",
         summary: "Returns every shard with its keys, its replicas, its leader and its moves, and the goals and trials of databases.",
         handler: super::shards::groups,
@@ -181,7 +181,7 @@ const SUBCOMMANDS: &[Spec] = &[
     Spec {
         name: "myshardid",
         since: "7.2.0",
-        summary: "Returns the name of the shard, which is the whole cluster.",
+        summary: "Returns the name of this node's entry in CLUSTER SHARDS.",
         handler: myshardid,
         ..SUB
     },
@@ -190,7 +190,7 @@ const SUBCOMMANDS: &[Spec] = &[
         name: "replicas",
         since: "5.0.0",
         arity: Arity::Exactly(3),
-        summary: "Returns the replicas of the leader, in the format of CLUSTER NODES.",
+        summary: "Returns the replicas of a master, in the format of CLUSTER NODES.",
         syntax: "node-id",
         handler: replicas,
         ..SUB
@@ -203,7 +203,7 @@ const SUBCOMMANDS: &[Spec] = &[
     Spec {
         name: "shards",
         since: "7.0.0",
-        summary: "Returns the range of slots and all members.",
+        summary: "Returns each master with its ranges of slots and its replicas.",
         handler: shards,
         ..SUB
     },
@@ -217,7 +217,7 @@ const SUBCOMMANDS: &[Spec] = &[
     },
     Spec {
         name: "slots",
-        summary: "Returns the one range of slots, its leader and its replicas.",
+        summary: "Returns each range of slots with its leader and its replicas.",
         handler: slots,
         ..SUB
     },
@@ -270,6 +270,9 @@ pub(super) fn known(call: &Call<'_>) -> Option<ClusterView> {
 
 fn foreign(call: &mut Call<'_>) -> Result<Flow, Error> {
     view(call)?;
+    if call.host.shards().is_some_and(|view| 1 < view.shards.len()) {
+        return Err(Error::text("ERR the cluster assigns the slots itself, and `larder serve --join` adds members"));
+    }
     Err(Error::text("ERR every member holds all slots, and `larder serve --join` adds members; see CLUSTER HELP"))
 }
 
@@ -330,149 +333,9 @@ fn getkeysinslot(call: &mut Call<'_>) -> Result<Flow, Error> {
     Ok(Flow::Done)
 }
 
-fn info(call: &mut Call<'_>) -> Result<Flow, Error> {
-    let view = view(call)?;
-    let is_served = view.leader.is_some();
-    let ok_count = if is_served { SLOT_COUNT } else { 0 };
-    let text = format!(
-        "cluster_enabled:1\r\ncluster_state:{}\r\ncluster_slots_assigned:{SLOT_COUNT}\r\ncluster_slots_ok:{ok_count}\r\n\
-         cluster_slots_pfail:0\r\ncluster_slots_fail:{}\r\ncluster_known_nodes:{}\r\ncluster_size:1\r\n\
-         cluster_current_epoch:{}\r\ncluster_my_epoch:{}\r\ncluster_log_term:{}\r\ncluster_log_entry:{}\r\n",
-        if is_served { "ok" } else { "fail" },
-        SLOT_COUNT - ok_count,
-        view.members.len(),
-        view.term,
-        view.term,
-        view.term,
-        view.last,
-    );
-    call.reply.verbatim(*b"txt", text.as_bytes());
-    Ok(Flow::Done)
-}
-
 fn myid(call: &mut Call<'_>) -> Result<Flow, Error> {
     let view = view(call)?;
     call.reply.bulk(view.name_of(view.me).as_bytes());
-    Ok(Flow::Done)
-}
-
-fn myshardid(call: &mut Call<'_>) -> Result<Flow, Error> {
-    let view = view(call)?;
-    call.reply.bulk(view.name_of(0).as_bytes());
-    Ok(Flow::Done)
-}
-
-/// The member that clients of Redis Cluster send their commands to: the leader. During an election it is this node, which
-/// keeps the commands until there is a leader. Without a master, clients would give up.
-fn master(view: &ClusterView) -> u64 {
-    view.leading().map_or(view.me, |leader| leader.id)
-}
-
-/// A line of CLUSTER NODES.
-fn line(view: &ClusterView, member: &MemberView) -> String {
-    let MemberView { id, host, port, cluster_port, state, .. } = member;
-    let is_master = master(view) == *id;
-    let mut flags = if *id == view.me { String::from("myself,") } else { String::new() };
-    flags.push_str(if is_master { "master" } else { "slave" });
-    flags.push_str(match state {
-        MemberState::Alive | MemberState::Unknown => "",
-        MemberState::Suspect => ",fail?",
-        MemberState::Dead => ",fail",
-    });
-    let master = if is_master { "-".to_owned() } else { view.name_of(master(view)) };
-    let link = if matches!(state, MemberState::Suspect | MemberState::Dead) { "disconnected" } else { "connected" };
-    let (name, term) = (view.name_of(*id), view.term);
-    let mut line = format!("{name} {host}:{port}@{cluster_port} {flags} {master} 0 0 {term} {link}");
-    if is_master {
-        let _ = write!(line, " 0-{SLOT_LAST}");
-    }
-    line
-}
-
-fn nodes(call: &mut Call<'_>) -> Result<Flow, Error> {
-    let view = view(call)?;
-    let text: String = view.members.iter().map(|member| line(&view, member) + "\n").collect();
-    call.reply.verbatim(*b"txt", text.as_bytes());
-    Ok(Flow::Done)
-}
-
-fn replicas(call: &mut Call<'_>) -> Result<Flow, Error> {
-    let view = view(call)?;
-    let Some(id) = view.named(call.arg(2)) else {
-        return Err(refuse!("ERR Unknown node {}", String::from_utf8_lossy(call.arg(2))));
-    };
-    if master(&view) != id {
-        return Err(Error::text("ERR The specified node is not a master"));
-    }
-    let lines: Vec<String> =
-        view.members.iter().filter(|member| member.id != id).map(|member| line(&view, member)).collect();
-    call.reply.array(lines.len());
-    for line in &lines {
-        call.reply.bulk(line.as_bytes());
-    }
-    Ok(Flow::Done)
-}
-
-/// The master, then the members that READONLY clients can read from.
-fn serving(view: &ClusterView) -> Vec<&MemberView> {
-    let master = master(view);
-    let is_reachable = |member: &&MemberView| {
-        member.id != master && member.votes && member.state != MemberState::Dead && member.port != 0
-    };
-    view.member(master).into_iter().chain(view.members.iter().filter(is_reachable)).collect()
-}
-
-fn slots(call: &mut Call<'_>) -> Result<Flow, Error> {
-    let view = view(call)?;
-    let (serving, reply) = (serving(&view), &mut call.reply);
-    reply.array(1);
-    reply.array(2 + serving.len());
-    reply.integer(0);
-    reply.integer(SLOT_LAST);
-    for member in serving {
-        reply.array(4);
-        reply.bulk(member.host.as_bytes());
-        reply.integer(i64::from(member.port));
-        reply.bulk(view.name_of(member.id).as_bytes());
-        reply.array(0);
-    }
-    Ok(Flow::Done)
-}
-
-fn shards(call: &mut Call<'_>) -> Result<Flow, Error> {
-    let (view, reply) = (view(call)?, &mut call.reply);
-    reply.array(1);
-    reply.map(2);
-    reply.bulk(b"slots");
-    reply.array(2);
-    reply.integer(0);
-    reply.integer(SLOT_LAST);
-    reply.bulk(b"nodes");
-    let is_listed = |member: &&MemberView| !member.is_storage || member.id == master(&view);
-    reply.array(view.members.iter().filter(is_listed).count());
-    for member in view.members.iter().filter(is_listed) {
-        let role: &[u8] = if master(&view) == member.id { b"master" } else { b"replica" };
-        let health: &[u8] = match member.state {
-            MemberState::Dead => b"fail",
-            _ if !member.votes => b"loading",
-            _ => b"online",
-        };
-        reply.map(7);
-        reply.bulk(b"id");
-        reply.bulk(view.name_of(member.id).as_bytes());
-        reply.bulk(b"port");
-        reply.integer(i64::from(member.port));
-        for name in [b"ip".as_slice(), b"endpoint"] {
-            reply.bulk(name);
-            reply.bulk(member.host.as_bytes());
-        }
-        reply.bulk(b"role");
-        reply.bulk(role);
-        reply.bulk(b"replication-offset");
-        reply.integer(member.stored as i64);
-        reply.bulk(b"health");
-        reply.bulk(health);
-    }
     Ok(Flow::Done)
 }
 

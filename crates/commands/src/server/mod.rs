@@ -14,6 +14,8 @@
 //! | `debug.rs`        | DEBUG                                                                   |
 //! | `sync.rs`         | SYNC, REPLCONF                                                          |
 //! | `cluster.rs`      | CLUSTER                                                                 |
+//! | `topology.rs`     | CLUSTER SLOTS, SHARDS, NODES and INFO                                   |
+//! | `shards.rs`       | CLUSTER DETACH, SPREAD and GROUPS                                       |
 //! | `replicaof.rs`    | REPLICAOF                                                               |
 //! | `sentinel.rs`     | SENTINEL                                                                |
 
@@ -32,6 +34,7 @@ mod sentinel;
 mod shards;
 mod sync;
 mod syntax;
+mod topology;
 
 use crate::engine::spec::Spec;
 

@@ -1,6 +1,6 @@
 //! CLUSTER DETACH, CLUSTER SPREAD and CLUSTER GROUPS.
 //!
-//! Deliberately not here: the commands of Redis Cluster (`cluster.rs`).
+//! Deliberately not here: the commands of Redis Cluster (`topology.rs`).
 
 use super::cluster::{change, view};
 use crate::engine::call::{Call, Flow};
@@ -41,7 +41,11 @@ pub(super) fn spread(call: &mut Call<'_>) -> Result<Flow, Error> {
 }
 
 pub(super) fn groups(call: &mut Call<'_>) -> Result<Flow, Error> {
-    let (view, reply) = (call.host.shards().ok_or(DISABLED)?, &mut call.reply);
+    let mut view = call.host.shards().ok_or(DISABLED)?;
+    if !view.has_reports {
+        view.count_locally(&call.tx.figures());
+    }
+    let reply = &mut call.reply;
     reply.map(3);
     reply.bulk(b"settled");
     reply.boolean(view.is_settled);

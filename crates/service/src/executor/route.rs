@@ -181,7 +181,8 @@ impl Executor {
                 Plan::Scan(db) => return self.scan(db, resolved, args, transport).await.map(Some),
                 Plan::One(shard) => shard,
             };
-            if let Some(moved) = self.moved(shard, &footprint) {
+            // Redis never redirects CLUSTER COUNTKEYSINSLOT or GETKEYSINSLOT.
+            if let Some(moved) = self.moved(shard, &footprint).filter(|_| resolved.row.spec.name != "cluster") {
                 return Ok(Some(self.error_reply(args, &moved)));
             }
             attempt = if resolved.row.spec.name == "watch" {
@@ -232,8 +233,21 @@ impl Executor {
     }
 
     /// Whether the client finds the leader of each slot itself. CLUSTER SLOTS shows only database 0.
+    ///
+    /// A forwarded client has dialed another node. MOVED could name that very node, and the client would never get a reply.
+    /// A client that sends SELECT is no cluster client, and its SCAN must cover every shard.
     fn redirects_to_slots(&self) -> bool {
-        self.origin == Origin::Resp && self.session.db == DbId(0) && cluster::has_cluster_mode(&self.server.settings)
+        self.origin == Origin::Resp
+            && self.session.db == DbId(0)
+            && self.session.hops == 0
+            && !self.session.has_selected
+            && cluster::has_cluster_mode(&self.server.settings)
+    }
+
+    /// Whether a read of the whole database leaves a shard out. A cluster client asks every master, and combines the replies.
+    fn skips(&self, shard: u32) -> bool {
+        let me = self.server.node.cluster.as_ref().map(|cluster| cluster.me().0);
+        self.redirects_to_slots() && self.server.shards().leader_of(shard).is_some_and(|leader| Some(leader) != me)
     }
 
     /// The MOVED error for a cluster client that has asked the wrong node.

@@ -1,7 +1,7 @@
 //! The arguments of `larder cluster`.
 
 use crate::remote::ConnectOptions;
-use clap::{Arg, ArgMatches, Command};
+use clap::{Arg, ArgGroup, ArgMatches, Command};
 use config::flags::{switch, with_data_dir};
 
 /// What `larder cluster` is asked to do.
@@ -33,8 +33,12 @@ pub enum ClusterTask {
     Upgrade(Option<String>),
     /// Compare the data of the members.
     Verify,
-    /// Show the blob files that are being moved.
+    /// Show the shards and blob files that are being moved.
     Moves,
+    /// Show the shards.
+    Shards,
+    /// Detach or spread a database: the arguments of CLUSTER, such as `SPREAD 3 SHARDS 8 TRY`.
+    Goal(Vec<String>),
     /// Wait until the cluster is healthy and balanced, for at most this many seconds.
     Wait(Option<u64>),
     /// Set the number of copies of a blob file.
@@ -43,13 +47,27 @@ pub enum ClusterTask {
     Rescue,
 }
 
+/// The options of `detach` and `spread` that exclude each other.
+const MODES: [&str; 3] = ["try", "force", "cancel"];
+
+/// Adds the arguments that `detach` and `spread` have in common.
+fn with_goal(command: Command) -> Command {
+    let database = Arg::new("database").value_name("DATABASE").required(true).help("Its number, from 0 to 15");
+    command
+        .arg(database.value_parser(clap::value_parser!(u8).range(0..base::DB_COUNT as i64)))
+        .arg(switch("try").help("Change nothing, but count the commands that would be refused afterwards"))
+        .arg(switch("force").help("Proceed even if the database has keys and no trial has passed"))
+        .arg(switch("cancel").help("End the trial, and withdraw the splits that are not finished"))
+        .group(ArgGroup::new("mode").args(MODES))
+}
+
 impl ClusterRequest {
     /// Defines the subcommand.
     pub fn command() -> Command {
         let online = |name: &'static str, about: &'static str| ConnectOptions::add_to(Command::new(name).about(about));
         let member = || Arg::new("member").value_name("MEMBER").help("The member ID that `status` shows");
         Command::new("cluster")
-            .about("Show and change cluster membership")
+            .about("Show and change the members and shards of a cluster")
             .after_help("If the cluster has a password, set it in the environment variable LARDER_REQUIREPASS.")
             .subcommand_required(true)
             .arg_required_else_help(true)
@@ -71,15 +89,30 @@ impl ClusterRequest {
                 ),
             )
             .subcommand(online("verify", "Compare the data of all members; the exit status is 11 if it differs"))
-            .subcommand(online("moves", "Show the blob files that are being moved between members"))
+            .subcommand(online("moves", "Show the splits, and the replicas and blob files that are being moved"))
+            .subcommand(online("shards", "Show the shards with their slots, leaders, replicas and sizes"))
+            .subcommand(with_goal(online("detach", "Move a database to a shard of its own; this cannot be undone")))
             .subcommand(
-                online("wait", "Wait until all members are alive and all blob files are where they belong").arg(
-                    Arg::new("timeout")
-                        .long("timeout")
-                        .value_name("SECONDS")
-                        .value_parser(clap::value_parser!(u64))
-                        .help("Exit with status 1 after this time"),
+                with_goal(online("spread", "Divide a database among many shards; this cannot be undone")).arg(
+                    Arg::new("shards")
+                        .long("shards")
+                        .value_name("COUNT")
+                        .value_parser(clap::value_parser!(u16).range(2..))
+                        .conflicts_with("cancel")
+                        .help(
+                            "The number of shards. By default it grows with the cluster: at least two for each member",
+                        ),
                 ),
+            )
+            .subcommand(
+                online("wait", "Wait until all members are alive and all shards and blob files are where they belong")
+                    .arg(
+                        Arg::new("timeout")
+                            .long("timeout")
+                            .value_name("SECONDS")
+                            .value_parser(clap::value_parser!(u64))
+                            .help("Exit with status 1 after this time"),
+                    ),
             )
             .subcommand(
                 online("blob-copies", "Set how many members store each blob file")
@@ -103,6 +136,15 @@ impl ClusterRequest {
             "upgrade" => ClusterTask::Upgrade(text("from")),
             "verify" => ClusterTask::Verify,
             "moves" => ClusterTask::Moves,
+            "shards" => ClusterTask::Shards,
+            "detach" | "spread" => {
+                let mut words = vec![name.to_uppercase(), sub.get_one::<u8>("database")?.to_string()];
+                if let Ok(Some(count)) = sub.try_get_one::<u16>("shards") {
+                    words.extend(["SHARDS".to_owned(), count.to_string()]);
+                }
+                words.extend(MODES.into_iter().filter(|mode| sub.get_flag(mode)).map(str::to_uppercase));
+                ClusterTask::Goal(words)
+            }
             "wait" => ClusterTask::Wait(sub.get_one("timeout").copied()),
             "blob-copies" => ClusterTask::BlobCopies(text("count")?),
             _ => ClusterTask::Rescue,

@@ -1,6 +1,6 @@
 //! The parts of `larder cluster` that are about the placement of blob files: they show CLUSTER BLOBS, and wait for moves.
 
-use super::{RETRY, change, field, field_value, is_leaderless, open, status};
+use super::{RETRY, change, field, field_value, is_leaderless, open, shards, status};
 use crate::remote::{ConnectOptions, Failure};
 use config::Loaded;
 use std::fmt::Write as _;
@@ -8,17 +8,21 @@ use std::time::{Duration, Instant};
 use wire::value::Value;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// How long shards must stay settled. The leader needs a moment to plan for a member that has just joined.
+const SETTLED_TIME_MIN: Duration = Duration::from_millis(600);
 
-fn report(server: &ConnectOptions, loaded: &Loaded) -> Result<Value, Failure> {
-    open(server, loaded)?.execute(&[b"CLUSTER", b"BLOBS"])
+/// CLUSTER BLOBS, and CLUSTER GROUPS if there are several shards. The first moves the connection to the leader.
+fn report(server: &ConnectOptions, loaded: &Loaded) -> Result<(Value, Option<Value>), Failure> {
+    let mut connection = open(server, loaded)?;
+    Ok((connection.execute(&[b"CLUSTER", b"BLOBS"])?, shards::read(&mut connection)?))
 }
 
-fn rows<'v>(report: &'v Value, name: &str) -> &'v [Value] {
+pub(super) fn rows<'v>(report: &'v Value, name: &str) -> &'v [Value] {
     field_value(report, name).map_or(&[], Value::elements)
 }
 
 /// A number of bytes with a binary unit.
-fn size(row: &Value, name: &str) -> String {
+pub(super) fn size(row: &Value, name: &str) -> String {
     let Ok(mut size) = field(row, name).parse::<f64>() else { return "-".to_owned() };
     let mut units = ["B", "KiB", "MiB", "GiB", "TiB"].as_slice();
     while 1024.0 <= size && 1 < units.len() {
@@ -74,8 +78,9 @@ pub(super) fn summary(report: &Value) -> String {
 
 /// `larder cluster moves`.
 pub(super) fn moves(server: &ConnectOptions, loaded: &Loaded) -> Result<String, Failure> {
-    let report = report(server, loaded)?;
-    let (mut text, moves) = (redundancy(&report), rows(&report, "moves"));
+    let (report, groups) = report(server, loaded)?;
+    let mut text = groups.as_ref().map(shards::progress).unwrap_or_default() + &redundancy(&report);
+    let moves = rows(&report, "moves");
     if !moves.is_empty() {
         let _ =
             writeln!(text, "\n{:<10}{:>12}{:>12}{:>13}{:>14}", "to member", "files", "done", "copied", "seconds left");
@@ -89,13 +94,23 @@ pub(super) fn moves(server: &ConnectOptions, loaded: &Loaded) -> Result<String, 
 
 /// `larder cluster wait`. A node that does not answer yet is waited for, too.
 pub(super) fn wait(server: &ConnectOptions, loaded: &Loaded, timeout: Option<Duration>) -> Result<String, Failure> {
-    let (begun, mut shown) = (Instant::now(), None);
+    let (begun, mut shown, mut settled_since) = (Instant::now(), None, None);
     loop {
+        let since = settled_since.take().unwrap_or_else(Instant::now);
         let state = match report(server, loaded) {
-            Ok(report) if field(&report, "state") == "balanced" && replica_move(&report).is_none() => {
-                return Ok(redundancy(&report));
+            Ok((report, groups)) => {
+                let state = groups.as_ref().map(shards::state).unwrap_or_default() + &redundancy(&report);
+                let is_balanced = field(&report, "state") == "balanced" && replica_move(&report).is_none();
+                if is_balanced && groups.as_ref().is_none_or(shards::is_settled) {
+                    if groups.is_none() || SETTLED_TIME_MIN <= since.elapsed() {
+                        return Ok(state);
+                    }
+                    settled_since = Some(since);
+                    std::thread::sleep(POLL_INTERVAL);
+                    continue;
+                }
+                state.trim_end().to_owned()
             }
-            Ok(report) => redundancy(&report).trim_end().to_owned(),
             Err(failure) if matches!(failure, Failure::Io(_)) || is_leaderless(&failure) => {
                 failure.message(&server.address(&loaded.settings))
             }
@@ -112,7 +127,7 @@ pub(super) fn wait(server: &ConnectOptions, loaded: &Loaded, timeout: Option<Dur
     }
 }
 
-/// `larder cluster remove`: repeats the request while the member's files are being copied.
+/// `larder cluster remove`: repeats the request while the member's replicas and files are being copied.
 pub(super) fn remove(server: &ConnectOptions, loaded: &Loaded, words: &[&[u8]]) -> Result<String, Failure> {
     let mut is_repeated = false;
     loop {

@@ -6,6 +6,7 @@ use commands::engine::shards::{DatabaseView, ReplicaView, ShardView, ShardsView}
 use keyspace::Share;
 use replication::Role;
 use std::collections::BTreeSet;
+use std::sync::atomic::Ordering;
 
 impl Shards {
     /// All shards as this node knows them; `None` on a single node. Does not wait.
@@ -61,7 +62,8 @@ impl Shards {
             shards[0].used_bytes = coordinator.node.memory_used_bytes().0;
         }
         let is_planned = plan.is_some_and(|plan| plan.is_settled && catalog_version <= plan.version);
-        let is_settled = shards.iter().all(|shard| shard.leader.is_some()) && (map.is_empty() || is_planned);
-        Some(ShardsView { shards, databases, is_settled })
+        let is_due = members.leads() && self.initial_dbs.load(Ordering::Relaxed) != 0;
+        let is_settled = !is_due && shards.iter().all(|shard| shard.leader.is_some()) && (map.is_empty() || is_planned);
+        Some(ShardsView { shards, databases, is_settled, has_reports: !map.is_empty() })
     }
 }

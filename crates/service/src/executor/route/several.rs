@@ -116,6 +116,7 @@ impl Executor {
     ) -> Result<Vec<u8>, End> {
         let (mut retries, flags) = (Retries::new(self), resolved.spec.flags);
         let is_optional = matches!(merge, Merge::Reachable | Merge::Any);
+        let is_read = matches!(merge, Merge::Sum | Merge::Joined | Merge::Random);
         // Of the commands that write nothing, a repetition does no harm.
         let repeats = if flags.has(Flags::WRITE) { flags } else { Flags::READONLY };
         let (mut covered, mut values, mut missing): (Vec<Share>, _, _) = (Vec::new(), Vec::new(), Vec::new());
@@ -124,7 +125,8 @@ impl Executor {
             let is_open = |share: &Share| {
                 db.is_none_or(|db| share.has_db(db)) && !covered.iter().any(|done| done.contains(*share))
             };
-            let open: Vec<(u32, Share)> = map.active().filter(|(_, share)| is_open(share)).collect();
+            let open: Vec<(u32, Share)> =
+                map.active().filter(|(shard, share)| is_open(share) && !(is_read && self.skips(*shard))).collect();
             let call = |(shard, share): &(u32, Share)| Call {
                 expected_share: Some(*share),
                 ..self.call_with(*shard, resolved, args.iter().skip(1))
@@ -251,17 +253,24 @@ impl Executor {
             let own_cursor = (given.is_some() || is_queues).then_some(text.as_bytes());
             let words: Vec<&[u8]> =
                 own_cursor.into_iter().chain(args.iter().skip(1 + usize::from(given.is_some()))).collect();
-            let call = Call { expected_share: Some(share), ..self.call_with(shard, resolved, words.into_iter()) };
-            let Attempt::Replied(reply) = self.attempt(&call, resolved.spec.flags, transport).await? else {
-                if let Err(error) = retries.wait(self, shard).await? {
-                    return Ok(self.error_reply(args, &error));
-                }
-                continue;
-            };
-            let Ok([next, found]) = <[Value; 2]>::try_from(into_elements(decode(&reply)?)) else { return Ok(reply) };
-            names.extend(into_elements(found));
+            let mut next = 0;
+            // The command itself refuses a cursor that is no number.
+            if !self.skips(shard) || is_queues || given.is_none() {
+                let call = Call { expected_share: Some(share), ..self.call_with(shard, resolved, words.into_iter()) };
+                let Attempt::Replied(reply) = self.attempt(&call, resolved.spec.flags, transport).await? else {
+                    if let Err(error) = retries.wait(self, shard).await? {
+                        return Ok(self.error_reply(args, &error));
+                    }
+                    continue;
+                };
+                let Ok([returned, found]) = <[Value; 2]>::try_from(into_elements(decode(&reply)?)) else {
+                    return Ok(reply);
+                };
+                names.extend(into_elements(found));
+                next = returned.as_bytes().and_then(parse_u64).ok_or(End::Io)?;
+            }
             let end = u64::from(share.end) / slots_each;
-            cursor = match next.as_bytes().and_then(parse_u64).ok_or(End::Io)? {
+            cursor = match next {
                 next if next != 0 && next >> CURSOR_BITS < end => next,
                 _ if share.end == SLOT_COUNT => 0,
                 _ => end << CURSOR_BITS,

@@ -1,0 +1,169 @@
+//! The parts of `larder cluster` that are about shards: they show CLUSTER GROUPS, and detach and spread databases.
+
+use super::blobs::{rows, size};
+use super::{ATTEMPTS_MAX, RETRY, field, is_leaderless, open};
+use crate::remote::{ConnectOptions, Connection, Failure};
+use config::Loaded;
+use std::fmt::Write as _;
+use wire::value::Value;
+
+/// CLUSTER GROUPS. `None` if the cluster has one shard, and no other is wanted or tried.
+pub(super) fn read(connection: &mut Connection) -> Result<Option<Value>, Failure> {
+    match connection.execute(&[b"CLUSTER", b"GROUPS"]) {
+        Ok(groups) => {
+            let is_sharded = 1 < rows(&groups, "shards").len() || !rows(&groups, "databases").is_empty();
+            Ok(is_sharded.then_some(groups))
+        }
+        // The node runs an old release, or the user lacks the permission.
+        Err(Failure::Refused(_)) => Ok(None),
+        Err(failure) => Err(failure),
+    }
+}
+
+pub(super) fn is_settled(groups: &Value) -> bool {
+    field(groups, "settled") == "1"
+}
+
+fn is_active(shard: &Value) -> bool {
+    field(shard, "splitting-from") == "-"
+}
+
+/// The databases of a shard, with runs as ranges: `0-2,5`.
+fn databases(shard: &Value) -> String {
+    let numbers: Vec<i64> = rows(shard, "databases").iter().map(Value::integer).collect();
+    let run = |run: &[i64]| match run {
+        [first, .., last] => format!("{first}-{last}"),
+        _ => run[0].to_string(),
+    };
+    let runs: Vec<String> = numbers.chunk_by(|one, next| one + 1 == *next).map(run).collect();
+    if runs.is_empty() { "-".to_owned() } else { runs.join(",") }
+}
+
+fn replicas(shard: &Value) -> String {
+    let replica = |replica: &Value| {
+        let note = match (&*field(replica, "role"), &*field(replica, "running")) {
+            ("learner", _) => "(new)",
+            (_, "0") => "(down)",
+            _ => "",
+        };
+        field(replica, "member") + note
+    };
+    rows(shard, "replicas").iter().map(replica).collect::<Vec<_>>().join(" ")
+}
+
+fn table(groups: &Value) -> String {
+    let shards = rows(groups, "shards");
+    let width = shards.iter().map(|shard| databases(shard).len()).fold("database".len(), usize::max) + 2;
+    let line = |[number, kind, dbs, slots, keys, memory, leader, replicas]: [&str; 8]| {
+        format!("{number:<7}{kind:<10}{dbs:<width$}{slots:<12}{keys:>11}{memory:>12}  {leader:<8}{replicas}\n")
+    };
+    let mut text = line(["shard", "kind", "database", "slots", "keys", "memory", "leader", "replicas"]);
+    for shard in shards {
+        let [number, kind, first, last, keys, leader] =
+            ["shard", "kind", "first-slot", "last-slot", "keys", "leader"].map(|name| field(shard, name));
+        let slots = if kind == "spread" { format!("{first}-{last}") } else { "all".to_owned() };
+        let (kind, memory) = (if is_active(shard) { &kind } else { "splitting" }, size(shard, "used-memory"));
+        text += &line([&number, kind, &databases(shard), &slots, &keys, &memory, &leader, &replicas(shard)]);
+    }
+    text
+}
+
+/// One line: how many shards there are, and whether they have settled.
+pub(super) fn state(groups: &Value) -> String {
+    let (active, pending): (Vec<&Value>, Vec<&Value>) = rows(groups, "shards").iter().partition(|one| is_active(one));
+    let mut text = format!("Shards: {}, {}", active.len(), if is_settled(groups) { "settled" } else { "not settled" });
+    let moving_count = active.iter().filter(|shard| field(shard, "activity") != "-").count();
+    let leaderless_count = active.iter().filter(|shard| field(shard, "leader") == "-").count();
+    for (count, name) in
+        [(pending.len(), "splitting"), (moving_count, "changing"), (leaderless_count, "without a leader")]
+    {
+        if count != 0 {
+            let _ = write!(text, ", {count} {name}");
+        }
+    }
+    text + ".\n"
+}
+
+/// Describes the trial of a database, if it has one.
+fn trial(database: &Value) -> Option<String> {
+    let [db, trial, seconds, count, error] =
+        ["database", "trial", "trial-seconds", "would-refuse", "last-refusal"].map(|name| field(database, name));
+    let verb = if trial == "detached" { "detach" } else { "spread" };
+    let result = match &*count {
+        "-" => "its leader has not reported a count yet.".to_owned(),
+        "0" => {
+            format!("no command would have been refused in {seconds} s. To proceed, run `larder cluster {verb} {db}`.")
+        }
+        _ => format!("{count} of the commands in {seconds} s would have been refused. The last error:\n  {error}"),
+    };
+    (trial != "-").then(|| format!("Trial to {verb} database {db}: {result}\n"))
+}
+
+/// The state, then a line for each split, move and trial.
+pub(super) fn progress(groups: &Value) -> String {
+    let mut text = state(groups);
+    for shard in rows(groups, "shards") {
+        let [number, leader, activity] = ["shard", "leader", "activity"].map(|name| field(shard, name));
+        if activity != "-" {
+            let _ = writeln!(text, "Shard {number}: {activity}.");
+        } else if leader == "-" && is_active(shard) {
+            let _ = writeln!(
+                text,
+                "Shard {number} has no leader: a majority of its replicas must run and reach each other."
+            );
+        }
+    }
+    text.extend(rows(groups, "databases").iter().filter_map(trial));
+    text
+}
+
+/// The part of `larder cluster status` about shards.
+pub(super) fn summary(groups: &Value) -> String {
+    format!("\n{}\n{}", table(groups), progress(groups))
+}
+
+/// `larder cluster shards`. It needs no leader.
+pub(super) fn list(server: &ConnectOptions, loaded: &Loaded) -> Result<String, Failure> {
+    let groups = open(server, loaded)?.execute(&[b"CLUSTER", b"GROUPS"])?;
+    Ok(format!("{}\n{}", table(&groups), progress(&groups)))
+}
+
+/// `larder cluster detach` and `spread`. `words` are the arguments of CLUSTER. A repetition changes nothing, so an election is
+/// waited for.
+pub(super) fn request(server: &ConnectOptions, loaded: &Loaded, words: &[String]) -> Result<String, Failure> {
+    let command: Vec<&[u8]> = [b"CLUSTER".as_slice()].into_iter().chain(words.iter().map(String::as_bytes)).collect();
+    let is_transient = |failure: &Failure| {
+        is_leaderless(failure) || matches!(failure, Failure::Refused(why) if why.starts_with("TRYAGAIN"))
+    };
+    for attempt in 1.. {
+        match open(server, loaded).and_then(|mut connection| connection.execute(&command)) {
+            Ok(_) => break,
+            Err(failure) if is_transient(&failure) && attempt < ATTEMPTS_MAX => std::thread::sleep(RETRY),
+            Err(failure) => return Err(failure),
+        }
+    }
+    let (db, done) = (&words[1], if words[0] == "DETACH" { "detached" } else { "spread" });
+    Ok(match words.last().map(String::as_str) {
+        Some("TRY") => format!(
+            "The trial of database {db} has begun. Let its applications run. `larder cluster status` shows how many commands \
+             would be refused if it were {done}.\n"
+        ),
+        Some("CANCEL") => {
+            format!("Database {db} has no trial and no further splits now. It keeps the shards that it has.\n")
+        }
+        _ => format!(
+            "Database {db} is being {done}. `larder cluster shards` shows the progress, and `larder cluster wait` returns when \
+             it is finished.\n"
+        ),
+    })
+}
+
+/// Says that a removal takes time, if the member has replicas to move. The removal itself reports any error.
+pub(super) fn announce_removal(server: &ConnectOptions, loaded: &Loaded, member: &str) {
+    let Ok(Some(groups)) = open(server, loaded).and_then(|mut connection| read(&mut connection)) else { return };
+    let has_replica = |shard: &&Value| rows(shard, "replicas").iter().any(|replica| field(replica, "member") == member);
+    let count = rows(&groups, "shards").iter().skip(1).filter(has_replica).count();
+    if count != 0 {
+        eprintln!("waiting: the replicas of member {member} must move first; it has {count}");
+    }
+}

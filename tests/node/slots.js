@@ -1,0 +1,42 @@
+// Uses a spread database through ioredis' Cluster. Usage: node slots.js PORT.
+//
+// It prints "kill" when the test is to change the leaders, and goes on until it has seen a new one.
+import assert from 'node:assert/strict';
+import { Cluster } from 'ioredis';
+
+const port = Number(process.argv[2]);
+assert.ok(port, 'usage: node slots.js PORT');
+
+const client = new Cluster([{ host: '127.0.0.1', port }], { enableAutoPipelining: true, slotsRefreshTimeout: 10_000 });
+client.on('error', () => {});
+const names = Array.from({ length: 200 }, (_, index) => `ioredis:${index}`);
+const leaders = () => client.slots.map(([master]) => master).join();
+
+async function writeAndRead(value) {
+  await Promise.all(names.map((name) => client.set(name, value)));
+  assert.deepEqual(await Promise.all(names.map((name) => client.get(name))), names.map(() => value));
+}
+
+try {
+  await writeAndRead('first');
+  assert.ok(client.nodes('master').length > 1);
+  const found = await Promise.all(client.nodes('master').map((master) => master.keys('ioredis:*')));
+  assert.deepEqual(found.flat().sort(), [...names].sort());
+  assert.deepEqual(await client.pipeline().set('{io}a', '1').incr('{io}a').exec(), [[null, 'OK'], [null, 2]]);
+  assert.deepEqual(await client.multi().set('{io}b', '1').incr('{io}b').exec(), [[null, 'OK'], [null, 2]]);
+  assert.equal(await client.eval("return redis.call('GET', KEYS[1])", 1, '{io}a'), '2');
+  const [before, deadline] = [leaders(), Date.now() + 120_000];
+  console.log('kill');
+  for (let done = false; !done;) {
+    const hasChanged = leaders() !== before;
+    try {
+      await writeAndRead(`at ${Date.now()}`);
+      done = hasChanged;
+    } catch (error) {
+      if (error instanceof assert.AssertionError) throw error;
+    }
+    assert.ok(Date.now() < deadline, 'the client does not find the new leaders');
+  }
+} finally {
+  client.disconnect();
+}
