@@ -282,6 +282,20 @@ impl Node {
         LOOK_LIMITED
     }
 
+    /// Spills what exceeds the limit, on the caller's thread. A bulk load calls this, because it can outrun the periodic check.
+    pub fn spill_excess(&self) {
+        let limit = self.memory_limit();
+        if limit.spill_above_bytes() == u64::MAX {
+            return;
+        }
+        let used = self.measure_memory();
+        if limit.bytes_max < used {
+            self.relieve(&limit, used);
+            self.compact_some();
+            self.measure_memory();
+        }
+    }
+
     /// Checks the limit for a command that has made memory grow by much. Frees what the command took, up to a bound,
     /// before the next command runs. Events for evicted keys then precede later replies, as in Redis.
     fn make_room(&self) {

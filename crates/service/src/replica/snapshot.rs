@@ -307,6 +307,7 @@ impl Chunk {
 fn store_chunks(link: &Link<'_>, chunks: &Receiver<Chunk>) -> Result<(), Stop> {
     let (node, mut spare) = (&link.server.node, Vec::new());
     for chunk in chunks {
+        node.spill_excess();
         link.wait_for_capacity(chunk.keys.iter().map(ChunkKey::record_bytes).max().unwrap_or(0))?;
         let mut rest = &chunk.keys[..];
         while let Some(first) = rest.first() {
