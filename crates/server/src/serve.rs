@@ -328,7 +328,16 @@ fn register_protocols(server: &Arc<Server>) -> Result<(), String> {
     server.register(broker);
     server.register(Arc::new(api_gearman::Gearman::default()));
     server.register(api_s3::S3Protocol::new(server));
+    cluster::shards::set_protocols(server, register_brokers);
     Ok(())
+}
+
+/// Creates the protocols of a replica of a shard other than 0.
+fn register_brokers(server: &Arc<Server>) {
+    let broker = api_amqp::Broker::new(server);
+    server.register(Arc::new(api_http::rabbitmq::ShardManagement(Arc::clone(&broker))));
+    server.register(broker);
+    server.register(Arc::new(api_gearman::Gearman::default()));
 }
 
 /// If another process uses the data directory, that is reported instead of the port conflicts: it explains more.

@@ -331,7 +331,7 @@ impl Client {
 
     /// As [`Client::kill`], but the replies to commands that have run are still sent. The registry kills the connection if that
     /// takes too long.
-    fn drain(&self) {
+    pub(crate) fn drain(&self) {
         if !self.was_killed() {
             self.draining_since_ns.store(env::monotonic_ns().max(1), Ordering::Release);
             self.interrupt();

@@ -130,6 +130,8 @@ pub struct Executor {
     pub(crate) bounces_count: u32,
     /// Created when the first command is sent to another shard.
     routing: Option<Box<route::Routing>>,
+    /// Commands run only in this server's shard.
+    is_pinned: bool,
     /// All replies in `out` have passed a gate already.
     is_settled: bool,
     /// Another shard has kept the promise of the level for the current command.
@@ -169,6 +171,7 @@ impl Executor {
             has_unreported_modes: false,
             bounces_count: 0,
             routing: None,
+            is_pinned: false,
             is_settled: false,
             has_reached_level: false,
         }
@@ -201,7 +204,7 @@ impl Executor {
     /// As [`Executor::for_session`], for this executor's session.
     #[must_use]
     pub fn detached(&self) -> Executor {
-        Executor::for_session(&self.server, &self.session)
+        Executor { is_pinned: self.is_pinned, ..Executor::for_session(&self.server, &self.session) }
     }
 
     /// An executor with all permissions, for work that clients cause but need no permission for.
@@ -221,6 +224,18 @@ impl Executor {
     #[must_use]
     pub fn ignoring_memory_limit(self) -> Executor {
         Executor { ignores_memory_limit: true, ..self }
+    }
+
+    /// Keeps all commands in this server's shard, for a protocol whose state in memory belongs to it. Once the selected database
+    /// has left, they end with `Forwarded`, as after a change of leader.
+    pub fn pin_to_shard(&mut self) {
+        self.is_pinned = true;
+    }
+
+    /// This executor after [`Executor::pin_to_shard`].
+    #[must_use]
+    pub fn pinned(self) -> Executor {
+        Executor { is_pinned: true, ..self }
     }
 
     /// Sets whether a command that CLIENT PAUSE would delay fails with [`ErrorCode::TryAgain`] instead. A caller that must

@@ -459,6 +459,10 @@ impl Host for ServerHost {
         self.shards.view()
     }
 
+    fn leaves_main_shard(&self, db: DbId) -> bool {
+        self.shards.map().goals.contains_key(&db)
+    }
+
     fn count_refusal(&self, db: DbId, error: &commands::Error) {
         self.shards.count_refusal(db, error);
     }

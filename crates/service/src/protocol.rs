@@ -29,7 +29,13 @@ pub trait Protocol: Send + Sync {
         Box::pin(std::future::ready(()))
     }
 
-    /// Called on the leader of shard 0 before a database is detached or spread. The error is the reply that refuses it.
+    /// Answers a question of [`Server::ask_leader`]. `None` if it is malformed, or this node no longer leads.
+    fn answer(self: Arc<Self>, _question: Vec<u8>) -> BoxFuture<'static, Option<Vec<u8>>> {
+        Box::pin(std::future::ready(None))
+    }
+
+    /// Called on the leader of shard 0 before a database is detached or spread. AMQP and gearman are also asked on the leader
+    /// of a detached database. The error is the reply that refuses it.
     fn check_goal(self: Arc<Self>, _db: DbId, _goal: Goal) -> BoxFuture<'static, Result<(), String>> {
         Box::pin(std::future::ready(Ok(())))
     }
@@ -45,6 +51,8 @@ pub struct Accepted {
     pub socket: Socket,
     /// The client's state, if another node forwarded the connection.
     pub forwarded: Option<ForwardedClient>,
+    /// The client was forwarded to this shard. The input repeats its handshake, which has been answered up to the last step.
+    pub is_replayed: bool,
 }
 
 impl Accepted {

@@ -114,7 +114,7 @@ fn spawn_connection(server: &Arc<Server>, mut stream: UnixStream, address: &str)
     tokio::spawn(async move {
         let (clients, id) = (Arc::clone(&server.clients), client.id());
         let socket = socket::Socket::new(Stream::Unix(stream), client);
-        Accepted { server, port: Port::Resp, socket, forwarded: None }.serve().await;
+        Accepted { server, port: Port::Resp, socket, forwarded: None, is_replayed: false }.serve().await;
         clients.unregister(id);
     });
 }

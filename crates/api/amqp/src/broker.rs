@@ -1,5 +1,5 @@
-//! State that all AMQP connections share: virtual hosts, mailboxes and queue timers. It exists only in the leader's
-//! memory.
+//! State that all AMQP connections share: virtual hosts, mailboxes and queue timers. Each replica of a shard has a
+//! broker for the databases of that shard, and only its leader's is loaded.
 //!
 //! ```text
 //! begins to lead ─► load: the topology of  each database ─► exchanges, queues, bindings
@@ -19,7 +19,9 @@ use crate::refusal::logged;
 use crate::rows::{self, DecodedRow};
 use crate::topology::{ConsumerId, ExchangeKind, Name, Queue, Topology};
 use crate::vhosts::Registry;
+use base::DbId;
 use commands::acl::{Account, split_vhost};
+use commands::engine::shards::Goal;
 use config::Port;
 use parking_lot::{Mutex, RwLock};
 use service::Server;
@@ -179,10 +181,13 @@ struct Timers {
 /// The state that all AMQP connections share.
 pub struct Broker {
     pub(super) server: Arc<Server>,
+    /// The epoch in which the databases of the registry were loaded.
     loaded: tokio::sync::Mutex<Option<LeaderEpoch>>,
     pub(super) registry: RwLock<Registry>,
     /// Serializes the creation and deletion of virtual hosts.
     pub(super) registry_lock: tokio::sync::Mutex<()>,
+    /// Serializes the creation of virtual hosts in all shards. Only the leader of shard 0 uses it.
+    pub creation_lock: tokio::sync::Mutex<()>,
     timers: Mutex<Timers>,
     timer_set: Notify,
     has_timer_task: AtomicBool,
@@ -203,6 +208,14 @@ impl Protocol for Broker {
     fn on_leader(self: Arc<Self>) -> BoxFuture<'static, ()> {
         Box::pin(async move { _ = self.load().await })
     }
+
+    fn answer(self: Arc<Self>, name: Vec<u8>) -> BoxFuture<'static, Option<Vec<u8>>> {
+        Box::pin(async move { self.answer_lookup(&name).await })
+    }
+
+    fn check_goal(self: Arc<Self>, db: DbId, goal: Goal) -> BoxFuture<'static, Result<(), String>> {
+        Box::pin(async move { if goal == Goal::Detached { Ok(()) } else { self.ensure_unused(db).await } })
+    }
 }
 
 impl Broker {
@@ -211,8 +224,9 @@ impl Broker {
         Arc::new(Broker {
             server: Arc::clone(server),
             loaded: tokio::sync::Mutex::new(None),
-            registry: RwLock::new(Registry::new()),
+            registry: RwLock::default(),
             registry_lock: tokio::sync::Mutex::new(()),
+            creation_lock: tokio::sync::Mutex::new(()),
             timers: Mutex::default(),
             timer_set: Notify::new(),
             has_timer_task: AtomicBool::new(false),
@@ -221,9 +235,14 @@ impl Broker {
         })
     }
 
+    /// The server of its shard.
+    pub fn server(&self) -> &Arc<Server> {
+        &self.server
+    }
+
     /// A privileged executor for internal commands in a virtual host.
     pub fn executor(&self, vhost: &Vhost) -> Executor {
-        Executor::privileged(&self.server, vhost.db)
+        Executor::privileged(&self.server, vhost.db).pinned()
     }
 
     /// Schedules maintenance of a queue, unless it is already scheduled earlier.
@@ -259,15 +278,23 @@ impl Broker {
         Ok((vhost, queue))
     }
 
-    /// Loads the topology, once in each leader epoch. Returns false if that fails.
+    /// Loads the topology of the shard's databases, once in each leader epoch, and forgets those that have left. Returns false
+    /// if that fails.
     pub async fn load(self: &Arc<Self>) -> bool {
         let mut loaded = self.loaded.lock().await;
         let epoch = self.server.leader_epoch();
-        if *loaded == Some(epoch) {
+        let (dbs, had) = (self.server.whole_databases(), self.registry.read().dbs());
+        if *loaded == Some(epoch) && dbs & !had == 0 {
+            if dbs != had {
+                self.registry.write().set_dbs(dbs);
+            }
             return true;
         }
+        // Within one epoch, only a new shard gains a database. It had none, so it has no clients.
+        *loaded = None;
         let registry_lock = self.registry_lock.lock().await;
         self.registry.write().clear_named();
+        self.registry.write().set_dbs(dbs);
         let numbered = self.registry.read().numbered();
         for vhost in &numbered {
             if self.load_database(vhost).await.is_err() {
@@ -285,7 +312,7 @@ impl Broker {
 
     /// Loads a numbered virtual host, and the named ones in its database.
     async fn load_database(self: &Arc<Self>, numbered: &Vhost) -> Result<(), End> {
-        let mut executor = Executor::maintenance(&self.server, numbered.db);
+        let mut executor = Executor::maintenance(&self.server, numbered.db).pinned();
         let rows = match executor.query(&[b"AMQP", b"TOPOLOGY", rows::KEY]).await.or_ended()? {
             Ok(Value::Map(rows)) => rows,
             // With an empty topology, messages would be confirmed and then dropped as unroutable.
@@ -411,15 +438,22 @@ impl Broker {
     }
 }
 
-/// Runs queue maintenance when it is due.
+/// Runs queue maintenance when it is due, until the replica is closed.
 async fn run_timers(broker: Arc<Broker>) {
+    tokio::select! {
+        () = maintain_queues(&broker) => {}
+        () = broker.server.await_closed() => {}
+    }
+}
+
+async fn maintain_queues(broker: &Arc<Broker>) {
     loop {
         match broker.next_due() {
             Ok(_) if broker.server.must_forward() => {}
             Ok((id, queue)) => {
                 let vhost = broker.registry.read().with_id(id);
                 if let Some(vhost) = vhost {
-                    maintain_queue(&broker, &vhost, &queue).await;
+                    maintain_queue(broker, &vhost, &queue).await;
                 }
             }
             Err(None) => broker.timer_set.notified().await,

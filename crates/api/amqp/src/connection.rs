@@ -19,12 +19,14 @@ use crate::broker::{Broker, Mailbox, Notification, Vhost};
 use crate::changes;
 use crate::channel::{Channel, Incoming};
 use crate::refusal::{Refusal, logged};
+use base::DbId;
 use commands::engine::credit::Allowance;
 use config::Port;
-use service::cluster::{ForwardResult, forward};
+use service::cluster::shards::DepartureGuard;
+use service::cluster::{ForwardResult, forward, forward_to_shard};
 use service::executor::{CallError, ErrorCode, Executor, root};
 use service::protocol::{Accepted, LeaderEpoch};
-use service::socket::{End, Socket, Unsent};
+use service::socket::{CLIENT_MIN_RATE, End, Socket, Unsent};
 use std::collections::BTreeMap;
 use std::future::{pending, poll_fn};
 use std::pin::pin;
@@ -103,6 +105,13 @@ pub struct AmqpConnection {
     /// The leader epoch in which the virtual host was opened. In a later epoch, this connection's messages have been
     /// requeued, and other consumers may have them.
     pub(super) epoch: LeaderEpoch,
+    /// The client's methods so far, until it has opened a virtual host. Another shard reads them again.
+    pub(super) handshake: Vec<u8>,
+    /// Another shard has sent connection.start and connection.tune already.
+    pub(super) is_replayed: bool,
+    /// The database of the virtual host, if the leader of its shard must open it.
+    pub(super) elsewhere: Option<DbId>,
+    pub(super) tie: Option<DepartureGuard>,
     pub(super) channel_max: u16,
     pub(super) heartbeat: Duration,
     stage: Stage,
@@ -136,7 +145,7 @@ impl AmqpConnection {
         let now = Instant::now();
         AmqpConnection {
             broker,
-            executor: accepted.executor("amqp"),
+            executor: accepted.executor("amqp").pinned(),
             socket: accepted.socket,
             mailbox: Arc::default(),
             out: Vec::new(),
@@ -156,6 +165,10 @@ impl AmqpConnection {
             access: None,
             background: None,
             epoch: LeaderEpoch::default(),
+            handshake: Vec::new(),
+            is_replayed: accepted.is_replayed,
+            elsewhere: None,
+            tie: None,
             channel_max: 0,
             heartbeat: Duration::ZERO,
             stage: Stage::Header,
@@ -176,7 +189,10 @@ impl AmqpConnection {
         let end = loop {
             match self.turn(&mut input).await {
                 Ok(()) => {}
-                Err(End::Forwarded) if self.stage == Stage::Start => {
+                Err(End::Forwarded) if let Some(db) = self.elsewhere => {
+                    return Box::pin(self.continue_in_shard(db, input)).await;
+                }
+                Err(End::Forwarded) if self.stage == Stage::Start && !self.is_replayed => {
                     if Box::pin(self.hand_over(&mut input)).await != ForwardResult::BecameLeader {
                         break End::Forwarded;
                     }
@@ -207,6 +223,24 @@ impl AmqpConnection {
             input.drain(..amqp::PROTOCOL_HEADER.len());
         }
         outcome
+    }
+
+    /// Has the leader of a database serve a client that has sent connection.open, and after it `input`. That leader replays the
+    /// handshake, and checks the login again.
+    async fn continue_in_shard(mut self, db: DbId, input: Vec<u8>) {
+        if self.flush().await.is_err() || !self.unsent.is_empty() {
+            return;
+        }
+        let replayed = [&amqp::PROTOCOL_HEADER[..], &self.handshake, &input].concat();
+        let AmqpConnection { mut executor, socket, .. } = self;
+        if let Err(refused) = forward_to_shard(&mut executor, socket, (Port::Amqp, db), replayed).await {
+            let ((mut socket, reason), mut out) = (*refused, Vec::new());
+            let Refusal { code, text } = Refusal::connection_forced(reason);
+            amqp::write_method(&mut out, 0, &Method::Close { code, text: text.as_bytes(), class: 10, method: 40 });
+            // The connection ends in either case.
+            _ = socket.send(&out, CLIENT_MIN_RATE).await;
+            socket.close().await;
+        }
     }
 
     /// Requeues unacknowledged messages, and deletes the connection's exclusive queues.
@@ -306,7 +340,12 @@ impl AmqpConnection {
                 }
             };
             done += bytes;
-            self.handle_frame(frame).await?;
+            if let Err(end) = self.handle_frame(frame).await {
+                if self.elsewhere.is_some() {
+                    input.drain(..done);
+                }
+                return Err(end);
+            }
             if OUTPUT_BYTES_MAX <= self.out.len() {
                 self.flush().await?;
             }
@@ -527,7 +566,7 @@ impl AmqpConnection {
         };
         let (client, server) = (Arc::clone(self.executor.client()), Arc::clone(self.executor.server()));
         // The connection can still be forwarded to the leader.
-        let is_new = matches!(self.stage, Stage::Header | Stage::Start);
+        let is_new = self.vhost.is_none();
         let epoch = (self.stage == Stage::Ready).then_some(self.epoch);
         let mailbox = Arc::clone(&self.mailbox);
         let (socket, unsent) = (&mut self.socket, &mut self.unsent);

@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use wire::amqp::fields::put_entry;
 use wire::amqp::method::LongText;
-use wire::amqp::{FieldValue, Method, PROTOCOL_HEADER, Table};
+use wire::amqp::{FieldValue, Method, PROTOCOL_HEADER, Table, write_method};
 
 /// Maximum frame size, as in RabbitMQ.
 pub const FRAME_BYTES_MAX: u32 = 128 << 10;
@@ -70,7 +70,9 @@ impl AmqpConnection {
         }
         let properties = Table::of(&properties).expect("it was written here");
         let (mechanisms, locales) = (LongText(b"PLAIN AMQPLAIN"), LongText(b"en_US"));
-        self.write_frame(0, &Method::Start { major: 0, minor: 9, properties, mechanisms, locales });
+        if !self.is_replayed {
+            self.write_frame(0, &Method::Start { major: 0, minor: 9, properties, mechanisms, locales });
+        }
         self.enter(Stage::Start);
     }
 
@@ -95,11 +97,16 @@ impl AmqpConnection {
                 self.supports_blocked = understands(b"connection.blocked");
                 self.supports_cancel = understands(b"consumer_cancel_notify");
                 self.user = login::log_in(&mut self.executor, mechanism, response.0).await?;
-                if self.executor.server().must_forward() {
+                let server = self.executor.server();
+                // With several shards, only connection.open tells which leader is needed.
+                if server.must_forward() && !server.has_other_shards() && !self.is_replayed {
                     return Err(End::Forwarded.into());
                 }
+                write_method(&mut self.handshake, 0, method);
                 let (channel_max, frame_max, heartbeat) = (CHANNEL_MAX, FRAME_BYTES_MAX, HEARTBEAT_SECONDS);
-                self.write_frame(0, &Method::Tune { channel_max, frame_max, heartbeat });
+                if !self.is_replayed {
+                    self.write_frame(0, &Method::Tune { channel_max, frame_max, heartbeat });
+                }
                 self.enter(Stage::Tune);
             }
             (Method::TuneOk { channel_max, frame_max, heartbeat }, Stage::Tune) => {
@@ -113,9 +120,13 @@ impl AmqpConnection {
                 self.frame_bytes_max = frame_max as usize;
                 self.channel_max = if channel_max == 0 { CHANNEL_MAX } else { channel_max.min(CHANNEL_MAX) };
                 self.heartbeat = Duration::from_secs(u64::from(heartbeat));
+                write_method(&mut self.handshake, 0, method);
                 self.enter(Stage::Open);
             }
-            (Method::Open { vhost, .. }, Stage::Open) => self.open(vhost).await?,
+            (Method::Open { vhost, .. }, Stage::Open) => {
+                write_method(&mut self.handshake, 0, method);
+                self.open(vhost).await?;
+            }
             (Method::UpdateSecret { .. }, Stage::Ready) => self.write_frame(0, &Method::UpdateSecretOk {}),
             _ => return Err(Refusal::command_invalid("unexpected method on the connection").into()),
         }
@@ -125,12 +136,25 @@ impl AmqpConnection {
     async fn open(&mut self, name: &[u8]) -> Result<(), MethodError> {
         let broker = Arc::clone(&self.broker);
         self.epoch = broker.server.leader_epoch();
-        if !broker.load().await {
-            return Err(End::Killed.into());
-        }
-        let (vhost, name) = (broker.vhost(name), String::from_utf8_lossy(name));
+        let is_loaded = !broker.server.must_forward() && broker.load().await;
+        let (vhost, given, name) = (broker.vhost(name).filter(|_| is_loaded), name, String::from_utf8_lossy(name));
         let not_found = || Refusal::not_allowed(format_args!("vhost {name} not found"));
-        let vhost = vhost.ok_or_else(not_found)?;
+        let db = match &vhost {
+            Some(vhost) => vhost.db,
+            None if broker.server.has_other_shards() => {
+                broker.locate(given).await.map_err(Refusal::connection_forced)?.ok_or_else(not_found)?
+            }
+            None if is_loaded => return Err(not_found().into()),
+            None => return Err(End::Killed.into()),
+        };
+        if let Some(reason) = broker.server.broker_refusal(db) {
+            return Err(Refusal::not_allowed(format_args!("vhost '{name}': {reason}")).into());
+        }
+        let Some(vhost) = vhost else {
+            self.elsewhere = Some(db);
+            return Err(End::Forwarded.into());
+        };
+        self.handshake = Vec::new();
         let access = Access::new(&broker.server, self.executor.session(), &vhost);
         if !access.allows_vhost() {
             let user = &self.user;
@@ -154,6 +178,7 @@ impl AmqpConnection {
         if vhost.is_deleted() {
             return Err(not_found().into());
         }
+        self.tie = Some(broker.server.tie_client(self.executor.client(), db));
         self.background = Some(Background { consumer: self.executor.detached(), system: broker.executor(&vhost) });
         (self.vhost, self.access) = (Some(vhost), Some(access));
         self.enter(Stage::Ready);

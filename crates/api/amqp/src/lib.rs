@@ -28,10 +28,11 @@
 //! | `changes.rs`, `rows.rs` | topology changes, and their stored format |
 //! | `broker.rs` | shared state: mailboxes and timers; loading the topology |
 //! | `vhosts.rs` | virtual hosts, and the keys of their queues |
+//! | `shards.rs` | finds the shard of a virtual host |
 //! | `message.rs`, `names.rs`, `refusal.rs` | the message envelope; generated names; errors |
 //!
-//! In a cluster, only the leader serves AMQP clients; followers forward them (`cluster/forwarding.rs`). When the leader
-//! changes, connections are closed and clients reconnect.
+//! In a cluster, only the leader of a virtual host's database serves its clients; other nodes forward them
+//! (`cluster/forwarding.rs`). When that leader changes, connections are closed and clients reconnect.
 //!
 //! `docs/compatibility.md` lists the deliberate differences from RabbitMQ.
 //!
@@ -63,6 +64,7 @@ pub mod policy;
 mod publish;
 pub mod refusal;
 mod rows;
+mod shards;
 mod topics;
 pub mod topology;
 pub mod validation;

@@ -9,6 +9,8 @@ use crate::delayed;
 use crate::refusal::{MethodError, logged};
 use crate::rows;
 use crate::topology::{ExchangeKind, Name};
+use crate::vhosts::number_of;
+use base::DbId;
 use config::SettingId;
 use service::executor::Executor;
 use service::protocol::LeaderEpoch;
@@ -23,7 +25,9 @@ const RETRY: Duration = Duration::from_secs(5);
 
 /// Migrates the virtual hosts now if possible, and otherwise in the background while `epoch` lasts.
 pub async fn start(broker: &Arc<Broker>, epoch: LeaderEpoch) {
-    if broker.server.has_amqp_storage() && migrate(broker).await {
+    // With several shards, `create_default_vhost` asks the brokers, which answer only once they are loaded.
+    let has_all = broker.registry.read().dbs() == u16::MAX;
+    if broker.server.has_amqp_storage() && has_all && migrate(broker).await {
         return;
     }
     let broker = Arc::clone(broker);
@@ -52,7 +56,7 @@ async fn migrate(broker: &Arc<Broker>) -> bool {
             let exchanges = topology.exchanges.iter().filter(|(_, one)| one.kind == ExchangeKind::Delayed);
             keys.extend(topology.queues.keys().cloned().chain(exchanges.map(|(name, _)| delayed::queue_of(name))));
         }
-        let mut executor = Executor::maintenance(&broker.server, vhost.db).ignoring_memory_limit();
+        let mut executor = Executor::maintenance(&broker.server, vhost.db).pinned().ignoring_memory_limit();
         // Without declarations, a pause of writes or a full disk must not delay the start.
         let stored = executor.query(&[b"AMQP", b"TOPOLOGY", rows::KEY]).await;
         if matches!(stored, Ok(Value::Map(fields)) if fields.is_empty()) {
@@ -71,8 +75,14 @@ async fn migrate(broker: &Arc<Broker>) -> bool {
 /// Creates the virtual host that `amqp-default-vhost` names. Returns false if that may succeed later.
 async fn create_default_vhost(broker: &Arc<Broker>) -> bool {
     let name = broker.server.settings.text(const { SettingId::of("amqp-default-vhost") });
-    if broker.vhost(name.as_bytes()).is_some() {
+    if number_of(name.as_bytes()).is_some() || broker.vhost(name.as_bytes()).is_some() || !broker.server.has_whole(DbId(0)) {
         return true;
+    }
+    if broker.registry.read().dbs() != u16::MAX {
+        match broker.locate(name.as_bytes()).await {
+            Ok(None) => {}
+            found => return found.is_ok(),
+        }
     }
     if !broker.server.has_amqp_vhosts() {
         return false;

@@ -20,6 +20,7 @@ use base::{DB_COUNT, DbId};
 use commands::acl::{VHOST_PREFIX, split_vhost};
 use keyspace::queue::parse_id;
 use parking_lot::Mutex;
+use service::cluster::shards::databases_in;
 use service::executor::CommitToken;
 use std::borrow::Cow;
 use std::collections::{BTreeMap, HashMap};
@@ -77,6 +78,15 @@ impl Vhost {
         })
     }
 
+    /// The name, database and keys of a virtual host in another shard, without its topology.
+    pub fn remote(name: &str, db: DbId) -> Arc<Vhost> {
+        if number_of(name.as_bytes()).is_some() { Vhost::numbered(db) } else { Vhost::named(name, db) }
+    }
+
+    fn numbered(db: DbId) -> Arc<Vhost> {
+        Vhost::new(&if db.0 == 0 { "/".to_owned() } else { db.0.to_string() }, db, [].into())
+    }
+
     /// A named virtual host that is not registered yet.
     pub(crate) fn named(name: &str, db: DbId) -> Arc<Vhost> {
         Vhost::new(name, db, prefix_of(name).into())
@@ -118,31 +128,41 @@ fn prefix_of(name: &str) -> Vec<u8> {
 }
 
 /// The database of the numbered virtual host that a name stands for.
-fn number_of(name: &[u8]) -> Option<usize> {
+pub(crate) fn number_of(name: &[u8]) -> Option<usize> {
     let name = if name.len() < 2 { name } else { name.strip_prefix(b"/").unwrap_or(name) };
     let db = if matches!(name, b"" | b"/") { 0 } else { parse_u64(name)? };
     usize::try_from(db).ok().filter(|db| *db < DB_COUNT)
 }
 
 /// All virtual hosts of a broker.
+#[derive(Default)]
 pub(crate) struct Registry {
-    numbered: Vec<Arc<Vhost>>,
+    numbered: BTreeMap<usize, Arc<Vhost>>,
     named: BTreeMap<Vec<u8>, Arc<Vhost>>,
     by_id: HashMap<u64, Arc<Vhost>>,
 }
 
 impl Registry {
-    /// Only the numbered virtual hosts.
-    pub fn new() -> Registry {
-        let vhost = |db: u8| Vhost::new(&if db == 0 { "/".to_owned() } else { db.to_string() }, DbId(db), [].into());
-        let numbered: Vec<Arc<Vhost>> = (0..DB_COUNT as u8).map(vhost).collect();
-        let by_id = numbered.iter().map(|vhost| (vhost.id, Arc::clone(vhost))).collect();
-        Registry { numbered, named: BTreeMap::new(), by_id }
+    /// One bit for each of its databases.
+    pub fn dbs(&self) -> u16 {
+        self.numbered.keys().map(|db| 1 << db).sum()
+    }
+
+    /// Adds the numbered virtual hosts of these databases, and forgets all virtual hosts of the others.
+    pub fn set_dbs(&mut self, dbs: u16) {
+        let stays = |vhost: &Arc<Vhost>| dbs >> vhost.db.0 & 1 == 1;
+        self.numbered.retain(|_, vhost| stays(vhost));
+        self.named.retain(|_, vhost| stays(vhost));
+        self.by_id.retain(|_, vhost| stays(vhost));
+        for db in databases_in(dbs) {
+            let vhost = self.numbered.entry(db.0.into()).or_insert_with(|| Vhost::numbered(db));
+            self.by_id.insert(vhost.id, Arc::clone(vhost));
+        }
     }
 
     /// The numbered virtual hosts, in order.
     pub fn numbered(&self) -> Vec<Arc<Vhost>> {
-        self.numbered.clone()
+        self.numbered.values().cloned().collect()
     }
 
     /// The virtual host with this id, unless it has been deleted.
@@ -181,16 +201,16 @@ pub struct Put {
 }
 
 impl Broker {
-    /// The virtual host with this name.
+    /// The virtual host with this name, if it is in this shard.
     pub fn vhost(&self, name: &[u8]) -> Option<Arc<Vhost>> {
         let registry = self.registry.read();
-        number_of(name).map_or_else(|| registry.named.get(name), |db| registry.numbered.get(db)).cloned()
+        number_of(name).map_or_else(|| registry.named.get(name), |db| registry.numbered.get(&db)).cloned()
     }
 
-    /// All virtual hosts: the numbered ones, and then the others by name.
+    /// All virtual hosts of this shard: the numbered ones, and then the others by name.
     pub fn vhosts(&self) -> Vec<Arc<Vhost>> {
         let registry = self.registry.read();
-        registry.numbered.iter().chain(registry.named.values()).cloned().collect()
+        registry.numbered.values().chain(registry.named.values()).cloned().collect()
     }
 
     /// Creates a virtual host unless it exists, by default in database 0. Sets its metadata if that is given.
@@ -209,6 +229,12 @@ impl Broker {
             |problem: String| Err(Refusal::precondition_failed(format_args!("vhost '{name}' {problem}")).into());
         if db.is_some_and(|db| db != vhost.db) {
             return refuse(format!("is in database {}, and cannot be moved", vhost.db.0));
+        }
+        if let Some(reason) = self.server.broker_refusal(vhost.db) {
+            return refuse(format!("is refused: {reason}"));
+        }
+        if is_new && (number_of(name.as_bytes()).is_some() || !self.server.has_whole(vhost.db)) {
+            return refuse("belongs to a database that has moved to another shard; try again".to_owned());
         }
         if is_new {
             changes.require_vhosts("a named virtual host")?;

@@ -10,8 +10,10 @@
 
 use crate::hub::{Gearman, Mailbox};
 use crate::worker::WorkerState;
+use base::DbId;
 use config::Port;
-use service::cluster::{ForwardResult, forward};
+use service::cluster::shards::DepartureGuard;
+use service::cluster::{ForwardResult, forward, forward_to_shard};
 use service::executor::{Completed, ErrorCode, ErrorReply, Executor, OrEnded, may};
 use service::protocol::Accepted;
 use service::socket::{CLIENT_MIN_RATE, End, Received, Socket};
@@ -22,6 +24,8 @@ use tokio::time::{sleep, sleep_until, timeout};
 use wire::gearman::{self, Kind, Request};
 use wire::value::Value;
 
+/// The database of all functions.
+pub const DB: DbId = DbId(0);
 const READ_BYTES: usize = 16 << 10;
 /// Delay before a command that a slow script has refused is tried again.
 const BUSY_RETRY_DELAY: Duration = Duration::from_millis(20);
@@ -40,8 +44,8 @@ pub struct GearmanConnection {
     pub(super) wants_exceptions: bool,
     pub(super) worker: WorkerState,
     pub(super) out: Vec<u8>,
-    /// A request has been handled here, so the connection can no longer be forwarded.
-    has_handled_request: bool,
+    /// Set once a request has been handled here, so that the connection can no longer be forwarded.
+    tie: Option<DepartureGuard>,
 }
 
 /// The event that ended a wait.
@@ -53,10 +57,20 @@ enum Event {
     Job(Option<Completed>),
 }
 
+/// An error that ends a connection, as a packet or as a line.
+fn first_refusal(is_packet: bool, code: &str, text: &str) -> Vec<u8> {
+    if !is_packet {
+        return format!("ERR {code} {}\r\n", text.replace(' ', "+")).into_bytes();
+    }
+    let mut out = Vec::new();
+    gearman::write(&mut out, Kind::Error, &[code.as_bytes(), text.as_bytes()]);
+    out
+}
+
 impl GearmanConnection {
     /// A connection that was just accepted.
     pub fn new(hub: Arc<Gearman>, accepted: Accepted) -> Self {
-        let (executor, socket) = (accepted.executor("gearman"), accepted.socket);
+        let (executor, socket) = (accepted.executor("gearman").pinned(), accepted.socket);
         let (mailbox, worker, out) = (Mailbox::new(socket.client()), WorkerState::default(), Vec::new());
         GearmanConnection {
             hub,
@@ -66,7 +80,7 @@ impl GearmanConnection {
             wants_exceptions: false,
             worker,
             out,
-            has_handled_request: false,
+            tie: None,
         }
     }
 
@@ -78,7 +92,11 @@ impl GearmanConnection {
         let end = loop {
             match self.turn(&mut input).await {
                 Ok(()) => {}
-                Err(End::Forwarded) if !self.has_handled_request => {
+                Err(End::Forwarded) if self.tie.is_none() && self.executor.server().has_other_shards() => {
+                    self.hub.remove_worker(client);
+                    return Box::pin(self.continue_in_shard(input)).await;
+                }
+                Err(End::Forwarded) if self.tie.is_none() => {
                     if Box::pin(forward(&mut self.executor, &mut self.socket, Port::Gearman, &mut input)).await
                         != ForwardResult::BecameLeader
                     {
@@ -98,6 +116,32 @@ impl GearmanConnection {
         self.stop_waiting(&end).await;
         self.hub.remove_worker(client);
         self.socket.close().await;
+    }
+
+    /// Has the leader of the database's shard serve a connection whose first request is in `input`.
+    async fn continue_in_shard(self, input: Vec<u8>) {
+        let GearmanConnection { mut executor, socket, .. } = self;
+        let sends_packets = input.first() == Some(&0);
+        if let Err(refused) = forward_to_shard(&mut executor, socket, (Port::Gearman, DB), input).await {
+            let (mut socket, reason) = *refused;
+            // The connection ends in either case.
+            _ = socket.send(&first_refusal(sends_packets, "SERVER_ERROR", &reason), CLIENT_MIN_RATE).await;
+            socket.close().await;
+        }
+    }
+
+    /// Fails unless this node can serve the connection's first request.
+    async fn admit(&mut self, sends_packets: bool) -> Result<(), End> {
+        let server = self.executor.server();
+        if let Some(reason) = server.broker_refusal(DB) {
+            self.socket.send(&first_refusal(sends_packets, "SERVER_ERROR", &reason), CLIENT_MIN_RATE).await?;
+            return Err(End::Protocol);
+        }
+        if server.must_forward() || !server.has_whole(DB) {
+            return Err(End::Forwarded);
+        }
+        self.hub.update_worker(self.executor.client().id(), |worker| worker.is_admitted = true);
+        Ok(())
     }
 
     async fn turn(&mut self, input: &mut Vec<u8>) -> Result<(), End> {
@@ -121,14 +165,14 @@ impl GearmanConnection {
                     return Err(End::Protocol);
                 }
             };
-            if !self.has_handled_request && self.executor.server().must_forward() {
-                return Err(End::Forwarded);
+            if self.tie.is_none() {
+                self.admit(input[0] == 0).await?;
             }
             match request {
                 Request::Packet(kind, data) => Box::pin(self.handle_packet(kind, data)).await?,
                 Request::Line(line) => Box::pin(self.handle_line(line)).await?,
             }
-            self.has_handled_request = true;
+            self.tie.get_or_insert_with(|| self.executor.server().tie_client(self.executor.client(), DB));
             done += bytes;
             if OUTPUT_BYTES_MAX <= self.out.len() {
                 self.flush().await?;
@@ -216,7 +260,7 @@ impl GearmanConnection {
     /// A privileged executor for requeuing this connection's jobs, because the user may have lost the permission.
     pub(super) fn system_executor(&mut self) -> Executor {
         let db = self.executor.session().db;
-        Executor::privileged(self.executor.server(), db)
+        Executor::privileged(self.executor.server(), db).pinned()
     }
 
     /// Whether the user may run a command.

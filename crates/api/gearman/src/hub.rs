@@ -11,8 +11,10 @@
 //! Invariants: each waiting client receives exactly one final packet for its job. A mailbox that grows beyond
 //! [`FEED_BYTES_MAX`] closes its connection.
 
-use crate::connection::GearmanConnection;
+use crate::connection::{DB, GearmanConnection};
 use crate::handle;
+use base::DbId;
+use commands::engine::shards::Goal;
 use config::Port;
 use parking_lot::Mutex;
 use service::clients::Client;
@@ -114,6 +116,8 @@ pub struct Worker {
     pub name: Vec<u8>,
     /// Its registered functions.
     pub functions: BTreeSet<Vec<u8>>,
+    /// This node has accepted a request of it.
+    pub is_admitted: bool,
 }
 
 /// A job's progress: numerator and denominator, as the worker sent them.
@@ -134,6 +138,12 @@ impl Protocol for Gearman {
 
     fn serve(self: Arc<Self>, accepted: Accepted) -> BoxFuture<'static, ()> {
         Box::pin(GearmanConnection::new(self, accepted).serve())
+    }
+
+    fn check_goal(self: Arc<Self>, db: DbId, goal: Goal) -> BoxFuture<'static, Result<(), String>> {
+        let is_refused = db == DB && goal != Goal::Detached && self.workers.lock().values().any(|worker| worker.is_admitted);
+        let refusal = "ERR gearman clients are connected, and they cannot use database 0 once it is spread. Detach it instead";
+        Box::pin(std::future::ready(if is_refused { Err(refusal.to_owned()) } else { Ok(()) }))
     }
 }
 

@@ -17,8 +17,8 @@
 //! | `hub.rs` | shared state: waiting clients, job progress, workers |
 //! | `handle.rs` | job handles |
 //!
-//! In a cluster, only the leader serves gearman clients; followers forward them (`cluster/forwarding.rs`). When the
-//! leader changes, connections are closed and clients reconnect.
+//! In a cluster, only the leader of database 0 serves gearman clients; other nodes forward them (`cluster/forwarding.rs`).
+//! When that leader changes, connections are closed and clients reconnect.
 //!
 //! Not supported: SUBMIT_JOB_SCHED and reducers, which are refused. The protocol has no passwords, so a server whose
 //! default user needs one refuses these clients.

@@ -131,7 +131,7 @@ async fn is_health_check(socket: &mut Socket) -> Option<bool> {
 /// Serves a client until its connection ends.
 pub async fn serve(accepted: Accepted, buckets: Arc<StartupBuckets>) {
     let mut executor = accepted.executor("s3");
-    let Accepted { server, port, mut socket, forwarded } = accepted;
+    let Accepted { server, port, mut socket, forwarded, .. } = accepted;
     // Set before forwarding, so that it also applies on a leader without a root key.
     executor.session().needs_password |= root_key::is_set(&server.settings);
     let mut is_local_check = false;

@@ -114,6 +114,10 @@ impl Target {
         if access::refusal_of_sender(call, &[b"addjob", &self.queue, b"", b"0"], self.db).is_some() {
             return Err(refuse!("NOPERM the user may not add jobs to the queue {queue:?} in database {}", self.db.0));
         }
+        if !call.tx.keyspace().share().has_db(self.db) || call.host.leaves_main_shard(self.db) {
+            let reason = format!("database {} is detached or spread, and events need a queue in shard 0", self.db.0);
+            return Err(ConfigKind::Notification.error(&reason));
+        }
         let selected = call.tx.db();
         call.tx.set_db(self.db);
         let kind = call.tx.peek(&self.queue).map(|found| call.tx.entry(found).kind());

@@ -206,6 +206,11 @@ pub trait Host: Send + Sync {
         None
     }
 
+    /// Whether a database is to be detached or spread, or has been.
+    fn leaves_main_shard(&self, _db: DbId) -> bool {
+        false
+    }
+
     /// Counts a command that would get `error` if the trial of `db` were real.
     fn count_refusal(&self, _db: DbId, _error: &crate::Error) {}
 

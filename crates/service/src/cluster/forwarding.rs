@@ -18,6 +18,7 @@
 //! | `forwarding/relay.rs` | the first node's end of a link |
 //! | `forwarding/stream.rs` | the leader's end of a link |
 //! | `forwarding/unframed.rs` | forwarding without frames |
+//! | `forwarding/to_shard.rs` | forwarding to the leader of a database's shard |
 //!
 //! Invariant: with frames, a client's bytes pass through at most two nodes. Without, it is forwarded at most [`HOPS_MAX`] times.
 
@@ -26,6 +27,7 @@ mod client;
 mod link;
 mod relay;
 mod stream;
+pub(super) mod to_shard;
 mod unframed;
 
 pub(crate) use self::call::{Answer, Call};
@@ -35,6 +37,7 @@ pub use self::stream::ForwardedStream;
 use self::client::ClientProtocol;
 use super::coordinator::Coordinator;
 use super::handshake::{self, Credentials, Purpose};
+use crate::Server;
 use crate::clients::Client;
 use crate::executor::Executor;
 use crate::protocol::Accepted;
@@ -115,7 +118,7 @@ pub async fn forward(executor: &mut Executor, socket: &mut Socket, port: Port, i
     *input = Vec::new();
     client.set_forwarded(true);
     if !has_frames {
-        unframed::relay(cluster, leader, socket, upstream).await;
+        unframed::relay(async { _ = cluster.await_new_leader(leader).await }, socket, upstream).await;
         return ForwardResult::Served;
     }
     let Ok(Some(mut state)) = relay::relay(cluster, leader, executor, socket, upstream).await else {
@@ -199,22 +202,24 @@ pub(super) async fn dial_member(
 /// Serves a client that another node forwards without frames.
 pub(super) async fn serve(coordinator: &Coordinator, mut stream: Stream) -> io::Result<()> {
     let (forwarded, port) = ForwardedClient::read(&mut stream).await?;
-    serve_client(coordinator, stream, forwarded, port).await
+    serve_client(Arc::clone(&coordinator.server), stream, forwarded, port, false).await
 }
 
 /// Serves a client that another node forwards in frames.
 pub(super) async fn serve_framed(coordinator: &Coordinator, mut stream: Stream) -> io::Result<()> {
     let (forwarded, port) = ForwardedClient::read_framed(&mut stream).await?;
-    serve_client(coordinator, Stream::Forwarded(Box::new(ForwardedStream::new(stream))), forwarded, port).await
+    let stream = Stream::Forwarded(Box::new(ForwardedStream::new(stream)));
+    serve_client(Arc::clone(&coordinator.server), stream, forwarded, port, false).await
 }
 
 async fn serve_client(
-    coordinator: &Coordinator,
+    server: Arc<Server>,
     stream: Stream,
     mut forwarded: ForwardedClient,
     port: Port,
+    is_replayed: bool,
 ) -> io::Result<()> {
-    let (server, tcp) = (Arc::clone(&coordinator.server), stream.tcp());
+    let tcp = stream.tcp();
     let peer = forwarded.address().map_or_else(|| tcp.peer_addr(), Ok)?;
     // HTTP APIs build URLs of this node from the local address.
     let (id, local) = forwarded.origin().filter(|_| port == Port::Resp).unzip();
@@ -225,7 +230,7 @@ async fn serve_client(
     let (clients, id) = (Arc::clone(&server.clients), client.id());
     let mut socket = Socket::new(stream, client);
     socket.read_ahead = forwarded.take_input();
-    Accepted { server, port, socket, forwarded: Some(forwarded) }.serve().await;
+    Accepted { server, port, socket, forwarded: Some(forwarded), is_replayed }.serve().await;
     clients.unregister(id);
     Ok(())
 }

@@ -81,6 +81,8 @@ pub(super) enum Purpose {
     ShardCopy = 13,
     /// Calls, reports and other requests about shards.
     Requests = 14,
+    /// An AMQP or gearman client for the leader of a database.
+    ShardClient = 24,
     /// Asks a voter for its clocks.
     Clock = 16,
     /// A client that another node accepted, in frames.
@@ -108,6 +110,7 @@ impl Purpose {
             12 => Some(Purpose::ShardFrames),
             13 => Some(Purpose::ShardCopy),
             14 => Some(Purpose::Requests),
+            24 => Some(Purpose::ShardClient),
             16 => Some(Purpose::Clock),
             17 => Some(Purpose::FramedClient),
             18 => Some(Purpose::Digests),

@@ -68,7 +68,7 @@ impl Executor {
     /// Whether this executor may have to send commands to other shards.
     #[inline]
     pub(super) fn routes(&self) -> bool {
-        self.server.shards().is_sharded() && self.origin != Origin::Call && self.server.shard() == 0
+        self.server.shards().is_sharded() && self.origin != Origin::Call && self.server.shard() == 0 && !self.is_pinned
     }
 
     /// Whether the connection watches keys in another shard.
@@ -163,13 +163,6 @@ impl Executor {
         transport: &mut dyn Transport,
     ) -> Result<Option<Vec<u8>>, End> {
         let (footprint, mut retries) = (Footprint::of(resolved, args, self.session.db), Retries::new(self));
-        if footprint.is_broker
-            && footprint.dbs & self.server.shards().kinds().detached != 0
-            && self.origin != Origin::Resp
-        {
-            // AMQP and gearman connect their clients to the shard.
-            return Err(End::Forwarded);
-        }
         loop {
             let (map, attempt);
             map = self.server.shards().map();

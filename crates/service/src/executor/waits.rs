@@ -192,9 +192,12 @@ impl Executor {
             let keyspace = &self.server.node.keyspace;
             keyspace.lock(keyspace::CATALOG_PARTITION).stored_share() == keyspace.share()
         };
-        if self.origin == Origin::Call
-            || (self.server.shard() != 0 && has_split() && SPLIT_POLL_NS < env::monotonic_ns() - since_ns)
-        {
+        let has_left = if self.is_pinned {
+            !self.server.has_whole(self.session.db)
+        } else {
+            self.server.shard() != 0 && has_split() && SPLIT_POLL_NS < env::monotonic_ns() - since_ns
+        };
+        if self.origin == Origin::Call || has_left {
             return Err(End::Forwarded);
         }
         if LEADER_WAIT_MAX < Duration::from_nanos(env::monotonic_ns() - since_ns) {

@@ -9,8 +9,7 @@
 
 use super::write::{Body, table_field, wrong_type};
 use super::{object, text};
-use crate::apis::RequestContext;
-use crate::auth::credentials;
+use crate::rabbitmq::Context;
 use crate::request::Method;
 use api_amqp::access::Access;
 use api_amqp::broker::Vhost;
@@ -28,7 +27,7 @@ const PROPERTIES_BYTES_MAX: usize = (128 << 10) - 20;
 
 /// Handles a request for messages, and returns the response. `None` if it is another request.
 pub async fn handle(
-    ctx: &mut RequestContext<'_>,
+    ctx: &mut Context<'_>,
     vhost: &Arc<Vhost>,
     segments: &[&str],
 ) -> Result<Option<Json>, MethodError> {
@@ -39,8 +38,8 @@ pub async fn handle(
     }
 }
 
-async fn publish(ctx: &mut RequestContext<'_>, vhost: &Arc<Vhost>, exchange: &str) -> Result<Json, MethodError> {
-    let body = Body::read(ctx.arguments.body())?;
+async fn publish(ctx: &mut Context<'_>, vhost: &Arc<Vhost>, exchange: &str) -> Result<Json, MethodError> {
+    let body = Body::read(ctx.body)?;
     let payload = required(body.text("payload")?, "payload")?.as_bytes();
     let payload = match required(body.text("payload_encoding")?, "payload_encoding")? {
         "string" => payload.to_vec(),
@@ -58,15 +57,11 @@ async fn publish(ctx: &mut RequestContext<'_>, vhost: &Arc<Vhost>, exchange: &st
     };
     let server = Arc::clone(ctx.executor.server());
     let access = Access::new(&server, ctx.executor.session(), vhost);
-    let login = match ctx.request.header("authorization").and_then(credentials) {
-        Some((name, _)) => text(&name),
-        None => text(ctx.executor.session().user.name()),
-    };
-    Ok(json!({"routed": management::publish(ctx.broker, &access, ctx.executor, &login, &message).await?}))
+    Ok(json!({"routed": management::publish(ctx.broker, &access, ctx.executor, ctx.login, &message).await?}))
 }
 
-async fn get(ctx: &mut RequestContext<'_>, vhost: &Arc<Vhost>, queue: &str) -> Result<Json, MethodError> {
-    let body = Body::read(ctx.arguments.body())?;
+async fn get(ctx: &mut Context<'_>, vhost: &Arc<Vhost>, queue: &str) -> Result<Json, MethodError> {
+    let body = Body::read(ctx.body)?;
     let count = required(number(&body.json, "count")?, "count")?;
     let how = match required(body.text("ackmode")?, "ackmode")? {
         "ack_requeue_true" | "reject_requeue_true" => Settlement::Requeue,

@@ -11,6 +11,7 @@
 //! | `health/checks/*`, `aliveness-test/vhost` | health checks |
 //!
 //! Listings and totals include only what the user may see (`api_amqp::access`). `listing.rs` filters and paginates them.
+//! `shards.rs` asks the shards of detached databases.
 //!
 //! Deliberately not here: requests that make changes (`write.rs`, `messages.rs`, `vhosts.rs`), single users, and rates. `message_stats` has totals.
 //!
@@ -19,14 +20,18 @@
 mod definitions;
 mod listing;
 mod messages;
+mod shards;
 mod vhosts;
 mod write;
+
+pub use self::shards::ShardManagement;
 
 use self::write::Changed;
 use crate::apis::{Admission, Api, RequestContext};
 use crate::auth::{AuthResult, credentials};
 use crate::problem::status_of;
-use crate::request::Method;
+use crate::request::{Method, Request};
+use api_amqp::Broker;
 use api_amqp::access::{Access, Permission, resource_of};
 use api_amqp::broker::{ConnectionInfo, Vhost};
 use api_amqp::login::{authenticate, is_barred};
@@ -34,7 +39,7 @@ use api_amqp::refusal::{MethodError, Refusal};
 use api_amqp::topology::{Binding, Consumer, Exchange, ExchangeKind, Name, Queue, Target};
 use percent_encoding::{percent_decode_str, utf8_percent_encode};
 use serde_json::{Map, Value as Json, json};
-use service::executor::{CallError, OrEnded, may};
+use service::executor::{BoxFuture, CallError, Executor, OrEnded, may};
 use std::sync::Arc;
 use wire::amqp::{FieldValue, Table};
 use wire::http::ESCAPED;
@@ -43,6 +48,42 @@ use wire::value::Value;
 
 /// Largest body of a request.
 const BODY_BYTES_MAX: usize = 1 << 20;
+
+/// A request of a user that has logged in, in the shard that handles it.
+pub(crate) struct Context<'v> {
+    request: &'v Request<'v>,
+    executor: &'v mut Executor,
+    broker: &'v Arc<Broker>,
+    body: &'v [u8],
+    /// The name with which the user logged in.
+    login: &'v str,
+}
+
+/// A response. A body that is null is not sent.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Answer {
+    status: u16,
+    location: Option<String>,
+    body: Json,
+}
+
+impl Answer {
+    fn new(status: u16, body: Json) -> Answer {
+        Answer { status, location: None, body }
+    }
+
+    fn error(status: u16, error: &str, reason: &str) -> Answer {
+        Answer::new(status, json!({"error": error, "reason": reason}))
+    }
+
+    fn missing() -> Answer {
+        Answer::error(404, "Object Not Found", "Not Found")
+    }
+
+    fn unavailable(reason: &str) -> Answer {
+        Answer::error(503, "unavailable", reason)
+    }
+}
 
 /// Decides whether to accept a request.
 ///
@@ -60,7 +101,7 @@ pub async fn admit(ctx: &mut RequestContext<'_>) -> Result<Admission, CallError>
         is_known = authenticate(ctx.executor, &name, &password).await?;
     }
     if !is_known || is_barred(ctx.executor) {
-        respond(ctx, 401, &json!({"error": "not_authorized", "reason": "Login failed"}));
+        respond(ctx, Answer::error(401, "not_authorized", "Login failed"));
         ctx.response.header("WWW-Authenticate", "Basic realm=\"RabbitMQ Management\"");
         return Ok(Admission::No);
     }
@@ -71,29 +112,67 @@ pub async fn admit(ctx: &mut RequestContext<'_>) -> Result<Admission, CallError>
     Ok(Admission::Yes { api: Api::Management, body_bytes_max, may_wait: false })
 }
 
-fn respond(ctx: &mut RequestContext<'_>, status: u16, json: &Json) {
-    ctx.response.status(status).header("Content-Type", "application/json");
-    ctx.response.body().extend_from_slice(json.to_string().as_bytes());
+fn respond(ctx: &mut RequestContext<'_>, Answer { status, location, body }: Answer) {
+    ctx.response.status(status);
+    if let Some(location) = location {
+        ctx.response.header("Location", location);
+    }
+    if !body.is_null() {
+        ctx.response.header("Content-Type", "application/json").body().extend_from_slice(body.to_string().as_bytes());
+    }
+}
+
+/// The decoded segments of the path after `/api/`.
+fn segments_of(request: &Request<'_>) -> Vec<String> {
+    let path = request.path.strip_prefix("/api/").unwrap_or_default().trim_end_matches('/');
+    path.split('/').map(|segment| percent_decode_str(segment).decode_utf8_lossy().into_owned()).collect()
+}
+
+fn only_reads(request: &Request<'_>) -> bool {
+    matches!(request.method, Method::Get | Method::Head)
 }
 
 /// Handles a request.
 ///
 /// # Errors
 /// A command returned an error reply, or the connection must close.
-pub async fn handle(ctx: &mut RequestContext<'_>) -> Result<(), CallError> {
-    let path = ctx.request.path.strip_prefix("/api/").unwrap_or_default().trim_end_matches('/');
-    let segments: Vec<String> =
-        path.split('/').map(|segment| percent_decode_str(segment).decode_utf8_lossy().into_owned()).collect();
+pub async fn handle(http: &mut RequestContext<'_>) -> Result<(), CallError> {
+    let (request, broker, segments) = (http.request, http.broker, segments_of(http.request));
     let segments: Vec<&str> = segments.iter().map(String::as_str).collect();
-    if !ctx.broker.load().await {
-        respond(ctx, 503, &json!({"error": "unavailable", "reason": "another node leads"}));
+    if !broker.load().await {
+        respond(http, Answer::unavailable("another node leads"));
         return Ok(());
     }
-    if !matches!(ctx.request.method, Method::Get | Method::Head) {
-        return change(ctx, &segments).await;
+    let login = match request.header("authorization").and_then(credentials) {
+        Some((name, _)) => text(&name),
+        None => text(http.executor.session().user.name()),
+    };
+    http.executor.pin_to_shard();
+    let ctx = &mut Context { request, executor: &mut *http.executor, broker, body: http.arguments.body(), login: &login };
+    let mut answer = if broker.databases() == u16::MAX {
+        answer_here(ctx, &segments).await?
+    } else {
+        Box::pin(shards::answer(ctx, &segments)).await?
+    };
+    if let Some(items) = answer.body.as_array_mut().filter(|_| only_reads(request)) {
+        answer = match listing::arrange(request, std::mem::take(items)) {
+            Ok(listing) => Answer::new(200, listing),
+            Err(refusal) => Answer::error(400, "bad_request", &refusal.text),
+        };
     }
-    let vhosts = visible_vhosts(ctx, &segments);
-    let found = match segments[..] {
+    respond(http, answer);
+    Ok(())
+}
+
+/// Answers a request from the virtual hosts of one shard.
+fn answer_here<'f>(ctx: &'f mut Context<'_>, segments: &'f [&str]) -> BoxFuture<'f, Result<Answer, CallError>> {
+    Box::pin(async move { if only_reads(ctx.request) { read(ctx, segments).await } else { change(ctx, segments).await } })
+}
+
+/// Handles a request that changes nothing. A listing is not filtered, sorted or paginated yet.
+async fn read(ctx: &mut Context<'_>, segments: &[&str]) -> Result<Answer, CallError> {
+    let vhosts = visible_vhosts(ctx, segments);
+    let found = match *segments {
         ["overview"] => Some(overview(ctx, &vhosts).await?),
         ["whoami"] => {
             let session = ctx.executor.session();
@@ -108,8 +187,7 @@ pub async fn handle(ctx: &mut RequestContext<'_>) -> Result<(), CallError> {
         ["vhosts", _] => vhosts.first().map(|access| vhosts::describe(access.vhost())),
         ["definitions"] | ["definitions", _] => {
             if let Err(refusal) = vhosts::check_administrator(ctx) {
-                respond(ctx, 403, &json!({"error": "not_authorised", "reason": refusal.text}));
-                return Ok(());
+                return Ok(Answer::error(403, "not_authorised", &refusal.text));
             }
             definitions::export(ctx, segments.get(1).copied())
         }
@@ -150,19 +228,11 @@ pub async fn handle(ctx: &mut RequestContext<'_>) -> Result<(), CallError> {
         ["consumers"] | ["consumers", _] => Some(vhosts.iter().flat_map(consumers).collect()),
         _ => None,
     };
-    match found {
-        Some(Json::Array(items)) => match listing::arrange(ctx.request, items) {
-            Ok(listing) => respond(ctx, 200, &listing),
-            Err(refusal) => respond(ctx, 400, &json!({"error": "bad_request", "reason": refusal.text})),
-        },
-        Some(found) => respond(ctx, 200, &found),
-        None => respond(ctx, 404, &json!({"error": "Object Not Found", "reason": "Not Found"})),
-    }
-    Ok(())
+    Ok(found.map_or_else(Answer::missing, |found| Answer::new(200, found)))
 }
 
 /// The user's permissions in each virtual host that a request is about and that the user may use.
-fn visible_vhosts(ctx: &mut RequestContext<'_>, segments: &[&str]) -> Vec<Access> {
+fn visible_vhosts(ctx: &mut Context<'_>, segments: &[&str]) -> Vec<Access> {
     let server = Arc::clone(ctx.executor.server());
     let vhosts: Vec<Arc<Vhost>> = match segments.get(1) {
         Some(name) => ctx.broker.vhost(name.as_bytes()).into_iter().collect(),
@@ -173,7 +243,7 @@ fn visible_vhosts(ctx: &mut RequestContext<'_>, segments: &[&str]) -> Vec<Access
 }
 
 /// Handles a request that changes something.
-async fn change(ctx: &mut RequestContext<'_>, segments: &[&str]) -> Result<(), CallError> {
+async fn change(ctx: &mut Context<'_>, segments: &[&str]) -> Result<Answer, CallError> {
     let changed = if let (Method::Delete, ["connections", name]) = (ctx.request.method, segments) {
         let closed = write::close_connection(ctx, name);
         closed
@@ -187,27 +257,21 @@ async fn change(ctx: &mut RequestContext<'_>, segments: &[&str]) -> Result<(), C
             None => Ok(Some(Changed::Missing)),
         }
     };
-    match changed {
-        Ok(Some(Changed::Created)) => _ = ctx.response.status(201),
+    Ok(match changed {
+        Ok(Some(Changed::Created)) => Answer::new(201, Json::Null),
         Ok(Some(Changed::Bound(key))) => {
-            _ = ctx.response.status(201).header("Location", utf8_percent_encode(&key, ESCAPED).to_string());
+            Answer { status: 201, location: Some(utf8_percent_encode(&key, ESCAPED).to_string()), body: Json::Null }
         }
-        Ok(Some(Changed::Answered(json))) => respond(ctx, 200, &json),
-        Ok(Some(Changed::Done)) => _ = ctx.response.status(204),
-        Ok(Some(Changed::Missing)) => respond(ctx, 404, &json!({"error": "Object Not Found", "reason": "Not Found"})),
-        Ok(None) => respond(ctx, 405, &json!({"error": "method_not_allowed", "reason": "nothing here does this"})),
-        Err(MethodError::Refused(Refusal { code: 403, text })) => {
-            respond(ctx, 403, &json!({"error": "not_authorised", "reason": text}));
-        }
-        Err(MethodError::Refused(Refusal { text, .. })) => {
-            respond(ctx, 400, &json!({"error": "bad_request", "reason": text}));
-        }
-        Err(MethodError::Failed(error)) => {
-            respond(ctx, status_of(&error), &json!({"error": "failed", "reason": error.to_string()}));
-        }
+        Ok(Some(Changed::Answered(json))) => Answer::new(200, json),
+        Ok(Some(Changed::Failed(answer))) => answer,
+        Ok(Some(Changed::Done)) => Answer::new(204, Json::Null),
+        Ok(Some(Changed::Missing)) => Answer::missing(),
+        Ok(None) => Answer::error(405, "method_not_allowed", "nothing here does this"),
+        Err(MethodError::Refused(Refusal { code: 403, text })) => Answer::error(403, "not_authorised", &text),
+        Err(MethodError::Refused(Refusal { text, .. })) => Answer::error(400, "bad_request", &text),
+        Err(MethodError::Failed(error)) => Answer::error(status_of(&error), "failed", &error.to_string()),
         Err(MethodError::Ended(end)) => return Err(end.into()),
-    }
-    Ok(())
+    })
 }
 
 /// The name of the node that clients see.
@@ -248,7 +312,7 @@ fn json_of(value: &FieldValue<'_>) -> Json {
     }
 }
 
-async fn overview(ctx: &mut RequestContext<'_>, vhosts: &[Access]) -> Result<Json, CallError> {
+async fn overview(ctx: &mut Context<'_>, vhosts: &[Access]) -> Result<Json, CallError> {
     let mut all = Vec::new();
     for access in vhosts {
         all.extend(queues(ctx, access, None).await?);
@@ -280,7 +344,7 @@ async fn overview(ctx: &mut RequestContext<'_>, vhosts: &[Access]) -> Result<Jso
 }
 
 /// The queues of a virtual host, or one of them, that the user may see.
-async fn queues(ctx: &mut RequestContext<'_>, access: &Access, only: Option<&str>) -> Result<Vec<Json>, CallError> {
+async fn queues(ctx: &mut Context<'_>, access: &Access, only: Option<&str>) -> Result<Vec<Json>, CallError> {
     let vhost = access.vhost();
     let mut declared: Vec<(Name, Queue, Option<String>)> = {
         let topology = vhost.topology.lock();
@@ -324,7 +388,7 @@ async fn queues(ctx: &mut RequestContext<'_>, access: &Access, only: Option<&str
 
 /// The visible exchanges, or `only` that one, with the number of waiting messages of each delayed-message exchange.
 async fn exchanges_with_counts(
-    ctx: &mut RequestContext<'_>,
+    ctx: &mut Context<'_>,
     access: &Access,
     only: Option<&str>,
 ) -> Result<Vec<Json>, CallError> {
@@ -434,7 +498,7 @@ fn consumers(access: &Access) -> Vec<Json> {
 }
 
 /// The user's own connections, or all of them if it may run CLIENT LIST.
-fn connections(ctx: &mut RequestContext<'_>) -> Vec<Json> {
+fn connections(ctx: &mut Context<'_>) -> Vec<Json> {
     let mut connections = ctx.broker.connections.lock().clone();
     let session = ctx.executor.session();
     if !may(session, &[b"CLIENT", b"LIST"]) {

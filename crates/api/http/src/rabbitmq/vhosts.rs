@@ -4,7 +4,7 @@
 use super::definitions;
 use super::messages::number;
 use super::write::{Body, Changed, wrong_type};
-use crate::apis::RequestContext;
+use crate::rabbitmq::Context;
 use crate::request::Method;
 use api_amqp::access::Access;
 use api_amqp::changes;
@@ -17,11 +17,11 @@ use serde_json::{Value as Json, json};
 const METADATA_BYTES_MAX: usize = 4096;
 
 /// Creates, changes or deletes a virtual host, or imports definitions. `None` if it is another request.
-pub async fn change(ctx: &mut RequestContext<'_>, segments: &[&str]) -> Result<Option<Changed>, MethodError> {
+pub async fn change(ctx: &mut Context<'_>, segments: &[&str]) -> Result<Option<Changed>, MethodError> {
     match (ctx.request.method, segments) {
         (Method::Put, ["vhosts", name]) => {
             check_administrator(ctx)?;
-            let body = Body::read(ctx.arguments.body())?;
+            let body = Body::read(ctx.body)?;
             validate_options(&body)?;
             let put = ctx.broker.put_vhost(name, database_of(&body.json)?, metadata_of(&body.json)?).await?;
             ctx.executor.depend_on(put.token);
@@ -45,7 +45,7 @@ pub async fn change(ctx: &mut RequestContext<'_>, segments: &[&str]) -> Result<O
 
 /// Applies the field `default_queue_type`, if it is `classic` or `quorum`.
 pub async fn set_default_queue_type(
-    ctx: &mut RequestContext<'_>,
+    ctx: &mut Context<'_>,
     vhost: &Vhost,
     json: &Json,
 ) -> Result<(), MethodError> {
@@ -61,7 +61,7 @@ pub async fn set_default_queue_type(
 }
 
 /// Refuses a user that is not an administrator.
-pub fn check_administrator(ctx: &mut RequestContext<'_>) -> Result<(), Refusal> {
+pub fn check_administrator(ctx: &mut Context<'_>) -> Result<(), Refusal> {
     if Access::is_administrator(ctx.executor.session()) {
         return Ok(());
     }

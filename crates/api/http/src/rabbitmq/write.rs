@@ -10,8 +10,8 @@
 //! The same validation and permissions apply as for AMQP clients.
 
 use super::listing::flag;
-use super::{properties_key, text};
-use crate::apis::RequestContext;
+use super::{Answer, properties_key, text};
+use crate::rabbitmq::Context;
 use crate::request::{Method, Request};
 use api_amqp::access::{Access, Permission, Resource};
 use api_amqp::broker::Vhost;
@@ -40,13 +40,15 @@ pub enum Changed {
     Done,
     /// The request has this response.
     Answered(Json),
+    /// Another shard has failed with this response.
+    Failed(Answer),
     /// The resource does not exist.
     Missing,
 }
 
 /// Makes the change that a request asks for. `None` if there is no such request.
 pub async fn change(
-    ctx: &mut RequestContext<'_>,
+    ctx: &mut Context<'_>,
     vhost: &Arc<Vhost>,
     segments: &[&str],
 ) -> Result<Option<Changed>, MethodError> {
@@ -57,7 +59,7 @@ pub async fn change(
     }
     let (server, method) = (Arc::clone(ctx.executor.server()), ctx.request.method);
     let access = Access::new(&server, ctx.executor.session(), vhost);
-    let body = Body::read(ctx.arguments.body())?;
+    let body = Body::read(ctx.body)?;
     let mut changes = changes::begin(ctx.broker, vhost).await;
     let changed = match (method, segments) {
         (Method::Put, ["queues", _, name]) => put_queue(&access, &mut changes, &name_of(name), &body).await?,
@@ -125,7 +127,7 @@ pub async fn change(
 }
 
 /// Closes a connection. Returns false if it is not there.
-pub fn close_connection(ctx: &mut RequestContext<'_>, name: &str) -> Result<bool, Refusal> {
+pub fn close_connection(ctx: &mut Context<'_>, name: &str) -> Result<bool, Refusal> {
     if !service::executor::may(ctx.executor.session(), &[b"CLIENT", b"KILL", b"ID", b"0"]) {
         return Err(Refusal::access_refused("the user may not close connections"));
     }

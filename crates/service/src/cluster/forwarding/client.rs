@@ -269,6 +269,11 @@ impl ForwardedClient {
         std::mem::take(&mut self.parts[5])
     }
 
+    /// Counts a step to another shard on the same node.
+    pub(super) fn count_hop(&mut self) {
+        self.hops += 1;
+    }
+
     fn has(&self, flag: u8) -> bool {
         self.flags & flag != 0
     }

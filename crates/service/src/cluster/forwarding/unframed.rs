@@ -6,8 +6,6 @@
 use super::SILENCE_MAX;
 use crate::clients::Client;
 use crate::socket::{Socket, Stream};
-use node::cluster::Cluster;
-use replication::MemberId;
 use std::future::poll_fn;
 use std::io;
 use std::pin::Pin;
@@ -15,8 +13,8 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::task::{Context, Poll};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, ReadBuf};
 
-/// Copies bytes in both directions, until the client or the leader disconnects.
-pub(super) async fn relay(cluster: &Cluster, leader: MemberId, socket: &mut Socket, upstream: Stream) {
+/// Copies bytes in both directions, until the client or the leader disconnects. `replaced` is ready when another node leads.
+pub(super) async fn relay(replaced: impl Future<Output = ()>, socket: &mut Socket, upstream: Stream) {
     let Socket { stream, client, .. } = socket;
     let killed = poll_fn(|ctx| if client.is_aborted(ctx) { Poll::Ready(()) } else { Poll::Pending });
     let activity = Activity::default();
@@ -26,7 +24,7 @@ pub(super) async fn relay(cluster: &Cluster, leader: MemberId, socket: &mut Sock
     tokio::select! {
         _ = tokio::io::copy_bidirectional(&mut downstream, &mut upstream) => {}
         () = killed => {}
-        () = await_silent_ex_leader(cluster, leader, &activity) => {}
+        () = await_silent_ex_leader(replaced, &activity) => {}
     }
 }
 
@@ -41,8 +39,8 @@ pub(super) async fn skip_amqp_start(upstream: &mut Stream) -> io::Result<()> {
 
 /// Returns when another member leads and `leader` has stopped sending. It may have crashed, and many clients would
 /// wait for it forever. If it is alive, it forwards its clients itself.
-async fn await_silent_ex_leader(cluster: &Cluster, leader: MemberId, activity: &Activity) {
-    cluster.await_new_leader(leader).await;
+async fn await_silent_ex_leader(replaced: impl Future<Output = ()>, activity: &Activity) {
+    replaced.await;
     let mut before = None;
     loop {
         let now = activity.reads_count.load(Ordering::Relaxed);

@@ -46,12 +46,14 @@ pub(super) enum Kind {
     Step = 6,
     /// Messages for subscribers (`events`).
     Events = 7,
+    /// A question of AMQP or gearman for the leader of a database (`brokers`).
+    Broker = 12,
 }
 
 impl Kind {
     fn decode(byte: u8) -> Option<Kind> {
-        use Kind::{Answer, Call, Cancel, Events, Report, Step, Unwatch};
-        [Answer, Call, Cancel, Unwatch, Report, Step, Events].into_iter().find(|kind| *kind as u8 == byte)
+        use Kind::{Answer, Broker, Call, Cancel, Events, Report, Step, Unwatch};
+        [Answer, Call, Cancel, Unwatch, Report, Step, Events, Broker].into_iter().find(|kind| *kind as u8 == byte)
     }
 
     /// Whether it is sent on the link for bulk data.
@@ -234,6 +236,7 @@ fn answer(coordinator: Arc<Coordinator>, kind: Kind, body: Vec<u8>) -> BoxFuture
             Kind::Report => reports::receive(&coordinator.server, &body).map(|()| Vec::new()).map_err(malformed),
             Kind::Events => events::deliver(&coordinator.server, &body).map(|()| Vec::new()).map_err(malformed),
             Kind::Step => steps::answer(&coordinator, &body).await.map_err(malformed),
+            Kind::Broker => Ok(super::brokers::answer(&coordinator, &body).await),
             Kind::Answer | Kind::Call | Kind::Cancel | Kind::Unwatch => Err(io::ErrorKind::InvalidData.into()),
         }
     })

@@ -16,6 +16,8 @@
 //! | `split` | the leader of a shard creates a new one |
 //! | `controller` | the leader of shard 0 decides on splits and moves |
 //! | `requests` | CLUSTER DETACH and CLUSTER SPREAD |
+//! | `notifications` | bucket notifications keep their database in shard 0 |
+//! | `brokers` | finds the leader of a database for AMQP and gearman |
 //! | `events` | relays messages and invalidations to the subscribers |
 //! | `view` | CLUSTER GROUPS |
 //!
@@ -23,11 +25,13 @@
 //! - The share that a shard has stored decides what it serves. The map and the reports only say where to ask.
 //! - A replica is deleted only after its group has removed it, or its split was canceled.
 
+mod brokers;
 mod call;
 mod controller;
 mod events;
 mod link;
 mod map;
+mod notifications;
 mod replica;
 mod reports;
 mod requests;
@@ -37,6 +41,8 @@ mod steps;
 mod supervisor;
 mod view;
 
+pub(super) use brokers::{DIAL_TIME_MAX, Search};
+pub use brokers::{DepartureGuard, Topic, databases_in};
 pub(crate) use call::{Answer, Call, Failure, Outcome, Watch, Watched};
 pub(super) use controller::drain;
 pub(super) use link::serve as serve_link;

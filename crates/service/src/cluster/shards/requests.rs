@@ -3,8 +3,10 @@
 //! During a trial, the leader of a database counts the commands that would be refused. A new leader counts from zero.
 
 use super::controller::edit_map;
-use super::{ShardMap, Shards};
+use super::notifications::ensure_not_notified;
+use super::{ShardMap, Shards, Topic};
 use crate::Server;
+use crate::blob_io::upload::run_blocking;
 use crate::executor::Executor;
 use base::{DB_COUNT, DbId};
 use commands::Host;
@@ -172,7 +174,16 @@ pub(in crate::cluster) async fn request(
                 map.trials.remove(&db);
                 map.goals.insert(db, goal);
             };
-            edit_map(server, commit).await
+            edit_map(server, commit).await?;
+            // Clients are refused from now on, but one may have come since the first check.
+            if is_new && let Err(refusal) = check_users(server, db, goal).await {
+                let restore = |map: &mut ShardMap| {
+                    map.goals.remove(&db);
+                    map.goals.extend(accepted.map(|goal| (db, goal)));
+                };
+                return edit_map(server, restore).await.and(Err(refusal));
+            }
+            Ok(())
         }
     }
 }
@@ -199,7 +210,22 @@ async fn check_allowed(server: &Arc<Server>, db: DbId, goal: Goal) -> Result<(),
     for protocol in server.protocols() {
         protocol.check_goal(db, goal).await?;
     }
-    Ok(())
+    check_users(server, db, goal).await
+}
+
+/// Refuses a goal that a bucket notification, AMQP or gearman stands against. The split checks this again during its hold.
+async fn check_users(server: &Arc<Server>, db: DbId, goal: Goal) -> Result<(), String> {
+    let main = Arc::clone(server);
+    run_blocking(move || ensure_not_notified(&main, db)).await?;
+    if goal == Goal::Detached {
+        return Ok(());
+    }
+    match server.ask_leader(db, Topic::Spread, &[]).await {
+        Ok(refusal) if refusal.is_empty() => Ok(()),
+        Ok(refusal) => Err(String::from_utf8_lossy(&refusal).into_owned()),
+        Err(_) if server.shards().kinds().is_spread(db) => Ok(()),
+        Err(reason) => Err(format!("TRYAGAIN {reason}")),
+    }
 }
 
 /// Refuses a goal for a database with keys, unless a trial has shown that its clients keep working.

@@ -10,13 +10,14 @@ use super::super::coordinator::Coordinator;
 use super::super::replicas::shard_copies;
 use super::map::PendingShard;
 use super::member_on;
+use super::notifications::ensure_not_notified;
 use super::replica::{Replica, open_node};
 use super::steps::{self, Progress};
 use super::supervisor::{Claim, dir_of, open_replica, remove_dir};
 use crate::Server;
 use crate::blob_io::upload::run_blocking;
 use env::{Entropy, RealDisk, RealEntropy};
-use keyspace::CATALOG_PARTITION;
+use keyspace::{CATALOG_PARTITION, Share};
 use node::cluster::files::COPIED_DIRS;
 use node::manifest::{Features, MANIFEST_PATH, Manifest};
 use node::split::Split;
@@ -172,6 +173,19 @@ fn is_replicated(parent: &Server, child: &Replica) -> bool {
     parent_count.min(shard_copies(&parent.settings)) <= count(child.cluster().members())
 }
 
+/// Fails if a bucket notification, AMQP or gearman needs the keys where they are. During the hold, none can begin to use them.
+async fn check_users(parent: &Arc<Server>, share: Share) -> io::Result<()> {
+    let (server, db) = (Arc::clone(parent), share.db());
+    let failed = |reply: String| io::Error::other(reply.strip_prefix("ERR ").unwrap_or(&reply));
+    if parent.shard() == 0 {
+        run_blocking(move || ensure_not_notified(&server, db).map_err(failed)).await?;
+    }
+    if share.is_spread {
+        timeout(HOLD_TIME_MAX, parent.check_brokers(db)).await?.map_err(failed)?;
+    }
+    Ok(())
+}
+
 async fn run(
     coordinator: &Arc<Coordinator>,
     parent: &Arc<Server>,
@@ -221,6 +235,7 @@ async fn run(
         }
         split = run_blocking(move || split.hold().map(|()| split)).await?;
         let (held, mut is_all) = (Instant::now(), false);
+        check_users(parent, pending.share).await?;
         while !is_all {
             (split, is_all) = copy(split).await?;
         }

@@ -2,7 +2,7 @@
 
 use super::access_of;
 use super::globs::{self, Glob};
-use crate::apis::RequestContext;
+use crate::rabbitmq::Context;
 use crate::rabbitmq::{bindings, exchanges, object, policies, text, vhosts};
 use api_amqp::access::{Access, Permission};
 use api_amqp::vhosts::Vhost;
@@ -13,7 +13,7 @@ use service::executor::root;
 use std::sync::Arc;
 
 /// The definitions of one virtual host, or those of the whole server with its users. `None` if there is no such host.
-pub fn export(ctx: &mut RequestContext<'_>, only: Option<&str>) -> Option<Json> {
+pub fn export(ctx: &mut Context<'_>, only: Option<&str>) -> Option<Json> {
     let mut hosts = match only {
         Some(name) => vec![ctx.broker.vhost(name.as_bytes())?],
         None => ctx.broker.vhosts(),
@@ -76,7 +76,7 @@ fn explicit_bindings(access: &Access) -> Vec<Json> {
 }
 
 /// The sections `users` and `permissions`.
-fn users(ctx: &mut RequestContext<'_>, hosts: &[Arc<Vhost>]) -> (Json, Json) {
+fn users(ctx: &mut Context<'_>, hosts: &[Arc<Vhost>]) -> (Json, Json) {
     let server = Arc::clone(ctx.executor.server());
     let (mut users, mut permissions) = (Vec::new(), Vec::new());
     for (name, user) in server.host().users().all() {

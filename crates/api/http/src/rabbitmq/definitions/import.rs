@@ -5,7 +5,8 @@
 
 use super::policies::Policies;
 use super::{access_of, users};
-use crate::apis::RequestContext;
+use crate::rabbitmq::shards::{self, Place};
+use crate::rabbitmq::{Answer, Context};
 use crate::rabbitmq::vhosts::{database_of, metadata_of, set_default_queue_type, validate_options};
 use crate::rabbitmq::write::{
     Body, Changed, bind, name_of, priority_of, put_exchange, put_queue, target_of, wrong_type,
@@ -14,6 +15,7 @@ use api_amqp::changes;
 use api_amqp::refusal::{MethodError, Refusal};
 use api_amqp::topology::Binding;
 use api_amqp::vhosts::Vhost;
+use base::DbId;
 use serde_json::{Map, Value as Json, json};
 use service::executor::root;
 use std::cmp::Reverse;
@@ -81,26 +83,29 @@ pub fn required<'i>(item: &'i Json, field: &str) -> Result<&'i str, Refusal> {
 pub struct Hosts {
     /// Those of the file that could not be created as it describes them.
     refused: BTreeSet<String>,
+    /// Those in other shards.
+    remote: BTreeMap<String, Arc<Vhost>>,
 }
 
 impl Hosts {
     /// The virtual host in the field `vhost` of an item.
-    pub fn of(&self, ctx: &RequestContext<'_>, item: &Json) -> Result<Arc<Vhost>, Refusal> {
+    pub fn of(&self, ctx: &Context<'_>, item: &Json) -> Result<Arc<Vhost>, Refusal> {
         let name = required(item, "vhost")?;
-        let vhost = ctx.broker.vhost(name.as_bytes()).filter(|_| !self.refused.contains(name));
+        let vhost = ctx.broker.vhost(name.as_bytes()).or_else(|| self.remote.get(name).cloned());
+        let vhost = vhost.filter(|_| !self.refused.contains(name));
         vhost.ok_or_else(|| Refusal::not_found(format_args!("no vhost '{name}'")))
     }
 }
 
 /// Imports the request's body into one virtual host, or into those that its items name.
-pub async fn import(ctx: &mut RequestContext<'_>, only: Option<&str>) -> Result<Changed, MethodError> {
+pub async fn import(ctx: &mut Context<'_>, only: Option<&str>) -> Result<Changed, MethodError> {
     let target = only.map(|name| ctx.broker.vhost(name.as_bytes()));
     if matches!(target, Some(None)) {
         return Ok(Changed::Missing);
     }
-    let (target, file) = (target.flatten(), Body::read(ctx.arguments.body())?.json);
+    let (target, mut file) = (target.flatten(), Body::read(ctx.body)?.json);
     let sections = validate(&file)?;
-    let (mut report, mut hosts) = (Report::default(), Hosts { refused: BTreeSet::new() });
+    let (mut report, mut hosts) = (Report::default(), Hosts { refused: BTreeSet::new(), remote: BTreeMap::new() });
     for section in sections.keys().filter(|section| !TOPOLOGY.contains(&section.as_str())) {
         let reason = match (SERVER.contains(&section.as_str()), &target) {
             (true, None) => continue,
@@ -112,7 +117,14 @@ pub async fn import(ctx: &mut RequestContext<'_>, only: Option<&str>) -> Result<
             report.skip(section, item, reason);
         }
     }
+    let is_main = ctx.broker.server().shard() == 0;
     if target.is_none() {
+        if is_main
+            && ctx.broker.databases() != u16::MAX
+            && let Err(answer) = import_detached(ctx, &mut file, &mut hosts, &mut report).await
+        {
+            return Ok(Changed::Failed(answer));
+        }
         import_vhosts(ctx, &file, &mut hosts, &mut report).await?;
         list_aliases(ctx, &file, &hosts, &mut report);
     }
@@ -132,7 +144,68 @@ pub async fn import(ctx: &mut RequestContext<'_>, only: Option<&str>) -> Result<
         }
     }
     let stored = if target.is_none() { users::import(ctx, &file, &hosts, &mut report).await? } else { Json::Null };
-    Ok(Changed::Answered(json!({"imported": report.imported, "skipped": report.skipped, "users": stored})))
+    let mut answer = json!({"imported": report.imported, "skipped": report.skipped, "users": stored});
+    if !is_main && target.is_none() {
+        answer["refused"] = json!(hosts.refused);
+    }
+    Ok(Changed::Answered(answer))
+}
+
+/// The virtual host that an item of a section is or belongs to.
+fn host_of<'i>(section: &str, item: &'i Json) -> Option<&'i str> {
+    item[if section == "vhosts" { "name" } else { "vhost" }].as_str()
+}
+
+/// Has other shards import their virtual hosts, and removes these from the file. Their permissions stay, because shard 0 has
+/// the users.
+async fn import_detached(
+    ctx: &mut Context<'_>,
+    file: &mut Json,
+    hosts: &mut Hosts,
+    report: &mut Report,
+) -> Result<(), Answer> {
+    // Each name, with the database in which the file would create it.
+    let mut names = BTreeMap::new();
+    for section in SERVER.iter().chain(&TOPOLOGY) {
+        for (item, name) in items(file, section).iter().filter_map(|item| Some((item, host_of(section, item)?))) {
+            let new_in = (*section == "vhosts").then(|| database_of(item).ok().flatten().unwrap_or(DbId(0)));
+            names.entry(name.to_owned()).or_insert(new_in);
+        }
+    }
+    let mut places = BTreeMap::new();
+    for (name, new_in) in names {
+        places.insert(name.clone(), shards::place_of(ctx.broker, &name, new_in).await?);
+    }
+    let mut parts: BTreeMap<DbId, BTreeMap<&str, Vec<Json>>> = BTreeMap::new();
+    for section in TOPOLOGY.into_iter().chain(["vhosts"]) {
+        let Some(all) = file.get_mut(section).and_then(Json::as_array_mut) else { continue };
+        for item in std::mem::take(all) {
+            match host_of(section, &item).and_then(|name| places.get(name)) {
+                Some(Place::Detached(db)) => parts.entry(*db).or_default().entry(section).or_default().push(item),
+                Some(Place::Spread(reason)) => report.skip(section, &item, reason),
+                Some(Place::Here) | None => all.push(item),
+            }
+        }
+    }
+    for (db, part) in parts {
+        let answer = shards::ask(ctx, db, json!(part).to_string().as_bytes()).await;
+        if answer.status != 200 {
+            return Err(answer);
+        }
+        for section in part.into_keys() {
+            if let Some(count) = answer.body["imported"][section].as_u64() {
+                *report.imported.entry(section).or_default() += count;
+            }
+        }
+        report.skipped.extend_from_slice(items(&answer.body, "skipped"));
+        hosts.refused.extend(items(&answer.body, "refused").iter().filter_map(Json::as_str).map(str::to_owned));
+    }
+    for (name, place) in places {
+        if let Place::Detached(db) = place {
+            hosts.remote.insert(name.clone(), Vhost::remote(&name, db));
+        }
+    }
+    Ok(())
 }
 
 /// Refuses a file whose sections are not lists of objects, or that has none.
@@ -154,7 +227,7 @@ fn validate(file: &Json) -> Result<&Map<String, Json>, Refusal> {
 }
 
 async fn import_vhosts(
-    ctx: &mut RequestContext<'_>,
+    ctx: &mut Context<'_>,
     file: &Json,
     hosts: &mut Hosts,
     report: &mut Report,
@@ -199,11 +272,9 @@ async fn import_vhosts(
 }
 
 /// Lists the names in the file that stand for a virtual host with another name, such as `0` for `/`.
-fn list_aliases(ctx: &RequestContext<'_>, file: &Json, hosts: &Hosts, report: &mut Report) {
-    let used = TOPOLOGY.iter().chain(&SERVER).flat_map(|section| {
-        let field = if *section == "vhosts" { "name" } else { "vhost" };
-        items(file, section).iter().filter_map(move |item| item[field].as_str())
-    });
+fn list_aliases(ctx: &Context<'_>, file: &Json, hosts: &Hosts, report: &mut Report) {
+    let used = TOPOLOGY.iter().chain(&SERVER);
+    let used = used.flat_map(|section| items(file, section).iter().filter_map(move |item| host_of(section, item)));
     for name in used.filter(|name| !hosts.refused.contains(*name)).collect::<BTreeSet<_>>() {
         if let Some(vhost) = ctx.broker.vhost(name.as_bytes()).filter(|vhost| vhost.name != name) {
             let reason = format!("it is another name of '{}', which received its contents and permissions", vhost.name);
@@ -213,7 +284,7 @@ fn list_aliases(ctx: &RequestContext<'_>, file: &Json, hosts: &Hosts, report: &m
 }
 
 async fn import_item(
-    ctx: &mut RequestContext<'_>,
+    ctx: &mut Context<'_>,
     vhost: &Arc<Vhost>,
     section: &str,
     item: &Json,

@@ -19,7 +19,7 @@ mod users;
 pub use self::export::export;
 pub use self::import::import;
 
-use crate::apis::RequestContext;
+use crate::rabbitmq::Context;
 use api_amqp::access::Access;
 use api_amqp::vhosts::Vhost;
 use commands::acl::Account;
@@ -29,7 +29,7 @@ use std::sync::Arc;
 pub const BODY_BYTES_MAX: usize = 64 << 20;
 
 /// The permissions of an account in a virtual host.
-fn access_of(ctx: &mut RequestContext<'_>, account: &Arc<Account>, vhost: &Arc<Vhost>) -> Access {
+fn access_of(ctx: &mut Context<'_>, account: &Arc<Account>, vhost: &Arc<Vhost>) -> Access {
     let mut session = ctx.executor.session().clone();
     session.user = Arc::clone(account);
     Access::new(ctx.executor.server(), &session, vhost)

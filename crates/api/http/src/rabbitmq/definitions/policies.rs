@@ -6,7 +6,7 @@
 
 use super::access_of;
 use super::import::{Report, required};
-use crate::apis::RequestContext;
+use crate::rabbitmq::Context;
 use crate::rabbitmq::write::{Body, name_of, priority_of, rule_of, wrong_type};
 use api_amqp::changes::{self, Changes};
 use api_amqp::refusal::{MethodError, Refusal};
@@ -31,7 +31,7 @@ impl<'f> Policies<'f> {
     /// Imports one policy, and lists the keys that it loses.
     pub async fn import(
         &mut self,
-        ctx: &mut RequestContext<'_>,
+        ctx: &mut Context<'_>,
         vhost: &Arc<Vhost>,
         item: &'f Json,
         report: &mut Report,

@@ -15,7 +15,7 @@
 
 use super::globs::{self, Glob};
 use super::import::{Hosts, Report, items, required};
-use crate::apis::RequestContext;
+use crate::rabbitmq::Context;
 use crate::rabbitmq::text;
 use crate::rabbitmq::vhosts::tags_of;
 use api_amqp::refusal::MethodError;
@@ -46,7 +46,7 @@ struct Entries<'f> {
 
 /// Imports the users of a file. Returns where they are stored, or null if there were none.
 pub async fn import(
-    ctx: &mut RequestContext<'_>,
+    ctx: &mut Context<'_>,
     file: &Json,
     hosts: &Hosts,
     report: &mut Report,
@@ -85,7 +85,7 @@ pub async fn import(
 
 /// The rules for ACL SETUSER, or the reason to skip the user with its permissions.
 fn rules_of(
-    ctx: &RequestContext<'_>,
+    ctx: &Context<'_>,
     name: &str,
     entries: &Entries<'_>,
     hosts: &Hosts,
@@ -261,7 +261,7 @@ fn key_pattern(vhost: &Vhost, glob: &Glob) -> Option<String> {
 }
 
 /// As ACL SAVE, but without the users that only reflect a setting. In the file, they would override a later value.
-fn save(ctx: &mut RequestContext<'_>) -> Result<(), String> {
+fn save(ctx: &mut Context<'_>) -> Result<(), String> {
     if !may(ctx.executor.session(), &[b"ACL", b"SAVE"]) {
         return Err("this user may not run ACL SAVE".to_owned());
     }
@@ -274,7 +274,7 @@ fn save(ctx: &mut RequestContext<'_>) -> Result<(), String> {
 }
 
 /// Saves the users if there is an ACL file, and says where they are.
-fn store(ctx: &mut RequestContext<'_>) -> Json {
+fn store(ctx: &mut Context<'_>) -> Json {
     let file = ctx.executor.server().settings.text(const { SettingId::of("aclfile") });
     let mut warnings = Vec::new();
     let has_catalog = ctx.executor.server().host().has_catalog();

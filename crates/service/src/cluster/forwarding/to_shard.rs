@@ -1,0 +1,107 @@
+//! Forwards an AMQP or gearman connection to the leader of its database's shard, which may be this node.
+//!
+//! ```text
+//! first node ── db:u8 ─► leader ── 1 if it leads that database ─► first node ── the client's state, then as `unframed.rs`
+//! ```
+
+use super::super::coordinator::Coordinator;
+use super::super::handshake::Purpose;
+use super::super::shards::{DIAL_TIME_MAX, Search};
+use super::client::ClientProtocol;
+use super::{ForwardedClient, HOPS_MAX, dial_member, serve_client, unframed};
+use crate::Server;
+use crate::executor::Executor;
+use crate::protocol::Accepted;
+use crate::socket::{Socket, Stream};
+use base::{DB_COUNT, DbId};
+use config::Port;
+use placement::NodeId;
+use replication::MemberId;
+use std::io;
+use std::sync::Arc;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::time::timeout;
+
+/// Has the leader of a database serve a connection to its end. `input` is what that leader must read first.
+///
+/// # Errors
+/// No leader was reached. The connection is returned, with the reason.
+pub async fn forward_to_shard(
+    executor: &mut Executor,
+    mut socket: Socket,
+    (port, db): (Port, DbId),
+    mut input: Vec<u8>,
+) -> Result<(), Box<(Socket, String)>> {
+    let (server, client) = (Arc::clone(&executor.server), Arc::clone(&socket.client));
+    if HOPS_MAX <= executor.session.hops {
+        return Err(Box::new((socket, format!("the leader of database {} keeps changing", db.0))));
+    }
+    input.append(&mut socket.read_ahead);
+    let protocol = ClientProtocol::of(port);
+    let mut state = match protocol {
+        ClientProtocol::Amqp => ForwardedClient::new(&server, &executor.session, &client, &input),
+        _ => ForwardedClient::before_login(&server, &executor.session, &client, &input),
+    };
+    let mut search = Search::new(&server, db);
+    while !client.was_killed() {
+        if let Some(leading) = server.leading_server(db)
+            && let Some(serving) = leading.protocol_of(port)
+        {
+            socket.read_ahead = state.take_input();
+            state.count_hop();
+            serving.serve(Accepted { server: leading, port, socket, forwarded: Some(state), is_replayed: true }).await;
+            return Ok(());
+        }
+        let shard = search.shard();
+        if let Some(node) = search.remote_leader()
+            && let Ok(Ok(upstream)) = timeout(DIAL_TIME_MAX, offer(&server, node, db, &state.encode(protocol))).await
+        {
+            drop((state, input));
+            client.set_forwarded(true);
+            unframed::relay(await_other_leader(&server, shard, node), &mut socket, upstream).await;
+            socket.close().await;
+            return Ok(());
+        }
+        if let Err(reason) = search.pause().await {
+            return Err(Box::new((socket, reason)));
+        }
+    }
+    Ok(())
+}
+
+/// Connects to a node, and sends it the client if it leads the database.
+async fn offer(server: &Server, node: NodeId, db: DbId, state: &[u8]) -> io::Result<Stream> {
+    let main = server.shards().main().ok_or(io::ErrorKind::NotConnected)?;
+    let (cluster, credentials) = main.node.cluster.as_ref().zip(main.cluster_credentials()).ok_or(io::ErrorKind::NotConnected)?;
+    let mut upstream = dial_member(cluster, MemberId(node), credentials, Purpose::ShardClient).await?;
+    upstream.write_u8(db.0).await?;
+    upstream.flush().await?;
+    if upstream.read_u8().await? != 1 {
+        return Err(io::ErrorKind::ConnectionRefused.into());
+    }
+    upstream.write_all(state).await?;
+    upstream.flush().await?;
+    Ok(upstream)
+}
+
+async fn await_other_leader(server: &Server, shard: u32, node: NodeId) {
+    let mut changes = server.shards().subscribe();
+    while server.shards().leader_of(shard).is_none_or(|leader| leader == node) {
+        // Not every election in shard 0 is announced here.
+        let _ = timeout(super::SILENCE_MAX, changes.changed()).await;
+    }
+}
+
+/// Serves a client that another node forwards to a shard.
+pub(in crate::cluster) async fn serve(coordinator: &Coordinator, mut stream: Stream) -> io::Result<()> {
+    let db = stream.read_u8().await?;
+    let server = (usize::from(db) < DB_COUNT).then(|| coordinator.server.leading_server(DbId(db))).flatten();
+    stream.write_u8(u8::from(server.is_some())).await?;
+    stream.flush().await?;
+    let Some(server) = server else { return Ok(()) };
+    let (forwarded, port) = ForwardedClient::read(&mut stream).await?;
+    if !matches!(port, Port::Amqp | Port::Gearman) {
+        return Err(io::ErrorKind::InvalidData.into());
+    }
+    serve_client(server, stream, forwarded, port, true).await
+}
