@@ -37,6 +37,7 @@ pub struct NodeMetrics {
     placer: Arc<Placer>,
     gossip: Arc<GossipState>,
     backups: Arc<crate::backup::Status>,
+    shards: Arc<cluster::shards::Shards>,
 }
 
 impl NodeMetrics {
@@ -51,6 +52,7 @@ impl NodeMetrics {
             placer: Arc::clone(&server.placer),
             gossip: Arc::clone(&server.server_host().gossip),
             backups: Arc::clone(server.backups()),
+            shards: Arc::clone(server.shards()),
         }
     }
 
@@ -102,8 +104,15 @@ impl NodeMetrics {
         }
     }
 
+    /// Calls `work` with the keyspaces of all replicas on this node.
+    fn with_keyspaces<T>(&self, work: impl FnOnce(&[&keyspace::Keyspace]) -> T) -> T {
+        let replicas = self.shards.replicas();
+        let others = replicas.iter().map(|replica| &replica.node().keyspace);
+        work(&Vec::from_iter([&self.node.keyspace].into_iter().chain(others)))
+    }
+
     fn read_queues(&self, readings: &mut Readings, value: impl Fn(&QueueView) -> u64) {
-        for (queue, view) in self.statistics.queues.views(&self.node.keyspace, self.node.moment().now) {
+        for (queue, view) in self.with_keyspaces(|all| self.statistics.queues.views(all, self.node.moment().now)) {
             readings.labelled(&queue, value(&view) as f64);
         }
     }
@@ -207,7 +216,7 @@ impl MetricsSource for NodeMetrics {
             }
             Metric::QueueJobs => {
                 // The first of these metrics looks for all.
-                self.statistics.queues.refresh(&node.keyspace);
+                self.with_keyspaces(|all| self.statistics.queues.refresh(all));
                 self.read_queues(readings, |queue| queue.waiting);
             }
             Metric::QueueJobsLeased => self.read_queues(readings, |queue| queue.leased),

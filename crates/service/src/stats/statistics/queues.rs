@@ -39,7 +39,8 @@ type Name = (DbId, Box<[u8]>);
 pub struct QueueCounts {
     counts: RwLock<BTreeMap<Name, Counts>>,
     others: Counts,
-    walk: Mutex<ScanCursor>,
+    /// One for each replica.
+    walks: Mutex<Vec<ScanCursor>>,
 }
 
 /// Where the walk goes on.
@@ -102,13 +103,19 @@ impl QueueCounts {
         counted
     }
 
-    /// Looks for queues, and forgets those that are gone if there are too many.
-    pub fn refresh(&self, keyspace: &Keyspace) {
-        let (found, mut gone) = (self.continue_scan(keyspace), self.names());
+    /// Looks for queues in the replicas of this node, and forgets those that are gone if there are too many.
+    pub fn refresh(&self, keyspaces: &[&Keyspace]) {
+        let found: Vec<Name> = {
+            let mut walks = self.walks.lock();
+            walks.resize(keyspaces.len(), ScanCursor::default());
+            let keys_max = KEYS_MAX / keyspaces.len();
+            keyspaces.iter().zip(&mut *walks).flat_map(|(one, cursor)| Self::continue_scan(one, cursor, keys_max)).collect()
+        };
+        let mut gone = self.names();
         if gone.len() < QUEUES_MAX {
             gone.clear();
         }
-        gone.retain(|(db, name)| view(keyspace, *db, name, TimeMs(0)).is_none());
+        gone.retain(|(db, name)| view(keyspaces, *db, name, TimeMs(0)).is_none());
         let mut counts = self.counts.write();
         for name in &gone {
             counts.remove(name);
@@ -124,11 +131,11 @@ impl QueueCounts {
         self.counts.read().keys().cloned().collect()
     }
 
-    fn continue_scan(&self, keyspace: &Keyspace) -> Vec<Name> {
-        let (mut cursor, mut found, mut seen) = (self.walk.lock(), Vec::new(), 0);
+    fn continue_scan(keyspace: &Keyspace, cursor: &mut ScanCursor, keys_max: usize) -> Vec<Name> {
+        let (mut found, mut seen) = (Vec::new(), 0);
         let partitions: Vec<PartitionId> = keyspace.ids().collect();
         let mut steps_left = partitions.len() * DB_COUNT;
-        while 0 < steps_left && seen < KEYS_MAX {
+        while 0 < steps_left && seen < keys_max {
             let db = DbId(cursor.db);
             let partition = keyspace.lock(partitions[usize::from(cursor.partition) % partitions.len()]);
             let index = partition.index(partition.physical(db));
@@ -157,14 +164,15 @@ impl QueueCounts {
     }
 
     /// What each queue holds at `now`.
-    pub fn views(&self, keyspace: &Keyspace, now: TimeMs) -> Vec<(String, QueueView)> {
+    pub fn views(&self, keyspaces: &[&Keyspace], now: TimeMs) -> Vec<(String, QueueView)> {
         // A queue without jobs may not exist, but its line is as short as that of one that does.
-        let view = |name: &Name| (label(name), view(keyspace, name.0, &name.1, now).unwrap_or_default());
+        let view = |name: &Name| (label(name), view(keyspaces, name.0, &name.1, now).unwrap_or_default());
         self.names().iter().map(view).collect()
     }
 }
 
-fn view(keyspace: &Keyspace, db: DbId, name: &[u8], now: TimeMs) -> Option<QueueView> {
+fn view(keyspaces: &[&Keyspace], db: DbId, name: &[u8], now: TimeMs) -> Option<QueueView> {
+    let keyspace = keyspaces.iter().find(|one| one.share().has_db(db) && one.share().has_slot(base::slot::slot_of(name)))?;
     let partition = keyspace.lock(keyspace.partition_of(name));
     let physical = partition.physical(db);
     let entry = partition.index(physical).entry(partition.find(physical, name)?);
@@ -188,7 +196,7 @@ mod tests {
         counts.count(DbId(0), b"first", JobEvent::Added, 1);
         std::thread::scope(|scope| {
             let partition = keyspace.lock(keyspace.partition_of(b"first"));
-            scope.spawn(|| counts.views(&keyspace, TimeMs(0)));
+            scope.spawn(|| counts.views(&[&keyspace], TimeMs(0)));
             for number in 1..QUEUES_MAX {
                 counts.count(DbId(0), number.to_string().as_bytes(), JobEvent::Added, 1);
                 std::thread::yield_now();
@@ -196,7 +204,7 @@ mod tests {
             drop(partition);
         });
         assert_eq!(counts.counted(JobEvent::Added).len(), QUEUES_MAX);
-        counts.refresh(&keyspace);
+        counts.refresh(&[&keyspace]);
         assert!(counts.counted(JobEvent::Added).is_empty(), "queues that are gone make room");
     }
 
