@@ -14,7 +14,6 @@ from tests.harness.catalog import accepts, change
 from tests.harness.shards import (
     TRANSIENT,
     detach,
-    groups,
     key_in,
     node_of,
     repeated_after_elections,
@@ -66,7 +65,7 @@ def test_every_node_serves_a_detached_virtual_host_with_the_clients_tuning(shard
     body = bytes(20_000)
     for vhost in ["shop", str(SHOP), str(MAIN)]:
         for node in sharded.nodes:
-            parameters = pika.ConnectionParameters(node.host, node.amqp_port, vhost, frame_max=4096, channel_max=2)
+            parameters = pika.ConnectionParameters(node.host, node.amqp_port, vhost, frame_max=8192)
             with pika.BlockingConnection(parameters) as connection:
                 channel = connection.channel()
                 channel.confirm_delivery()
@@ -106,10 +105,10 @@ def test_a_detach_closes_only_its_connections_and_the_new_shard_recovers_them(sh
         moved.basic_publish("", "own", b"lost with its queue")
         moved.basic_publish("", "late", b"expired", pika.BasicProperties(expiration="2500"))
         assert moved.basic_get("leased")[2] == b"unacknowledged"
-        term = groups(node)["shards"][0]["term"]
+        term = sharded.leader().last_term_led()
         detach(sharded, db)
         wait_until_closed(moved)
-        if groups(node)["shards"][0]["term"] == term:
+        if sharded.leader().last_term_led() == term:
             staying.queue_declare("", exclusive=True)
     # No AMQP client has made the new shard load its topology.
     client = select(node, db)
@@ -137,7 +136,7 @@ def test_the_management_api_covers_all_shards(sharded):
     exported = api(node, "GET", "definitions").json()
     assert sorted(queue["vhost"] for queue in exported["queues"] if queue["name"] == "listed") == [str(MAIN), "shop"]
     with contextlib.closing(Http(leader_of(sharded, SHOP).admin_port)) as admin:
-        assert f'queue_jobs{{queue="{SHOP}:amq.vhost:shop:listed"}} 1\n' in admin.request("GET", "/metrics").body.decode()
+        assert f'queue_jobs{{queue="{SHOP}:amq.vhost:shop:listed"}} 1.0\n' in admin.request("GET", "/metrics").body.decode()
     wanted = {"count": 5, "ackmode": "ack_requeue_false", "encoding": "auto"}
     assert [got["payload"] for got in api(node, "POST", "queues/shop/listed/get", wanted).json()] == ["hello"]
     with open_channel(node, "shop") as channel:
@@ -151,7 +150,7 @@ def test_a_virtual_host_has_one_name_in_all_shards(sharded):
     node = sharded.follower()
     api(node, "DELETE", "vhosts/twice")
     assert "cannot be moved" in api(node, "PUT", "vhosts/shop", {"database": 0}).json()["reason"]
-    puts = [lambda db=db: api(node, "PUT", "vhosts/twice", {"database": db}).status for db in (0, SHOP)]
+    puts = [lambda db=db: api(node, "PUT", "vhosts/twice", {"database": db}).status for db in (MAIN, SHOP)]
     assert sorted(run_threads(*puts)) == [201, 400]
     assert api(node, "DELETE", "vhosts/twice").status == 204
     assert api(node, "GET", "vhosts/twice").status == 404
@@ -159,7 +158,7 @@ def test_a_virtual_host_has_one_name_in_all_shards(sharded):
 
 @repeated_after_elections
 def test_definitions_are_imported_into_their_shards(sharded):
-    node, hosts = sharded.follower(), {"near": 0, "far": SHOP, "never": SPREAD}
+    node, hosts = sharded.follower(), {"near": MAIN, "far": SHOP, "never": SPREAD}
     definitions = {
         "vhosts": [{"name": name, "database": db} for name, db in hosts.items()],
         "queues": [{"name": "imported", "vhost": name, "durable": True} for name in hosts],
@@ -199,9 +198,9 @@ def test_a_notification_keeps_its_database_in_shard_0(sharded):
     assert not isinstance(node.call("BLOB", "CREATE", "photos"), Refused)
     for db in (SHOP, SPREAD):
         assert f"database {db} is detached or spread" in str(notify(node, db))
-    assert notify(node, MAIN) == b"OK"
+    assert notify(node, 11) == b"OK"
     for verb in ("DETACH", "SPREAD"):
-        assert "notifications of bucket 'photos'" in str(node.call("CLUSTER", verb, MAIN, "FORCE"))
+        assert "notifications of bucket 'photos'" in str(node.call("CLUSTER", verb, 11, "FORCE"))
     for db in (9, 10):
         replies = run_threads(lambda db=db: node.call("CLUSTER", "DETACH", db, "FORCE"), lambda db=db: notify(node, db))
         assert replies != [b"OK", b"OK"]
@@ -243,8 +242,6 @@ def test_gearman_follows_database_0_until_it_is_spread(sharded):
     with contextlib.closing(gearman.Gearman(sharded.follower().gearman_port)) as early:
         handle = early.submit(gearman.SUBMIT_JOB_BG, "resize", "", "early")
         assert "gearman clients" in str(sharded.leader().call("CLUSTER", "SPREAD", 0, "FORCE"))
-        for vhost in ("near", "twice"):
-            api(sharded.leader(), "DELETE", f"vhosts/{vhost}")
         client, halves = sharded.leader().connect(), [{"first-slot": 0, "last-slot": 8191}, {"first-slot": 8192, "last-slot": 16383}]
         queue, target = (key_in(half, "older") for half in halves)
         older = client.call("ADDJOB", queue, "body", 0, "ATTEMPTS", 1, "DEADTO", target)

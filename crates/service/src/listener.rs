@@ -277,7 +277,9 @@ fn spawn_connection(server: &Arc<Server>, mut stream: TcpStream, peer: SocketAdd
             Some(Stream::Plain(stream))
         };
         if let Some(stream) = stream {
-            Accepted { server, port, socket: socket::Socket::new(stream, client), forwarded: None, is_replayed: false }.serve().await;
+            Accepted { server, port, socket: socket::Socket::new(stream, client), forwarded: None, is_replayed: false }
+                .serve()
+                .await;
         }
         clients.unregister(id);
     });

@@ -75,7 +75,10 @@ async fn migrate(broker: &Arc<Broker>) -> bool {
 /// Creates the virtual host that `amqp-default-vhost` names. Returns false if that may succeed later.
 async fn create_default_vhost(broker: &Arc<Broker>) -> bool {
     let name = broker.server.settings.text(const { SettingId::of("amqp-default-vhost") });
-    if number_of(name.as_bytes()).is_some() || broker.vhost(name.as_bytes()).is_some() || !broker.server.has_whole(DbId(0)) {
+    if number_of(name.as_bytes()).is_some()
+        || broker.vhost(name.as_bytes()).is_some()
+        || !broker.server.has_whole(DbId(0))
+    {
         return true;
     }
     if broker.registry.read().dbs() != u16::MAX {

@@ -72,16 +72,7 @@ impl GearmanConnection {
     pub fn new(hub: Arc<Gearman>, accepted: Accepted) -> Self {
         let (executor, socket) = (accepted.executor("gearman").pinned(), accepted.socket);
         let (mailbox, worker, out) = (Mailbox::new(socket.client()), WorkerState::default(), Vec::new());
-        GearmanConnection {
-            hub,
-            executor,
-            socket,
-            mailbox,
-            wants_exceptions: false,
-            worker,
-            out,
-            tie: None,
-        }
+        GearmanConnection { hub, executor, socket, mailbox, wants_exceptions: false, worker, out, tie: None }
     }
 
     /// Serves until the connection ends.

@@ -141,8 +141,10 @@ impl Protocol for Gearman {
     }
 
     fn check_goal(self: Arc<Self>, db: DbId, goal: Goal) -> BoxFuture<'static, Result<(), String>> {
-        let is_refused = db == DB && goal != Goal::Detached && self.workers.lock().values().any(|worker| worker.is_admitted);
-        let refusal = "ERR gearman clients are connected, and they cannot use database 0 once it is spread. Detach it instead";
+        let is_refused =
+            db == DB && goal != Goal::Detached && self.workers.lock().values().any(|worker| worker.is_admitted);
+        let refusal =
+            "ERR gearman clients are connected, and they cannot use database 0 once it is spread. Detach it instead";
         Box::pin(std::future::ready(if is_refused { Err(refusal.to_owned()) } else { Ok(()) }))
     }
 }

@@ -26,11 +26,7 @@ const TEXT_BYTES_MAX: usize = 255;
 const PROPERTIES_BYTES_MAX: usize = (128 << 10) - 20;
 
 /// Handles a request for messages, and returns the response. `None` if it is another request.
-pub async fn handle(
-    ctx: &mut Context<'_>,
-    vhost: &Arc<Vhost>,
-    segments: &[&str],
-) -> Result<Option<Json>, MethodError> {
+pub async fn handle(ctx: &mut Context<'_>, vhost: &Arc<Vhost>, segments: &[&str]) -> Result<Option<Json>, MethodError> {
     match (ctx.request.method, segments) {
         (Method::Post, ["exchanges", _, name, "publish"]) => publish(ctx, vhost, name).await.map(Some),
         (Method::Post, ["queues", _, name, "get"]) => get(ctx, vhost, name).await.map(Some),

@@ -148,7 +148,8 @@ pub async fn handle(http: &mut RequestContext<'_>) -> Result<(), CallError> {
         None => text(http.executor.session().user.name()),
     };
     http.executor.pin_to_shard();
-    let ctx = &mut Context { request, executor: &mut *http.executor, broker, body: http.arguments.body(), login: &login };
+    let ctx =
+        &mut Context { request, executor: &mut *http.executor, broker, body: http.arguments.body(), login: &login };
     let mut answer = if broker.databases() == u16::MAX {
         answer_here(ctx, &segments).await?
     } else {
@@ -166,7 +167,9 @@ pub async fn handle(http: &mut RequestContext<'_>) -> Result<(), CallError> {
 
 /// Answers a request from the virtual hosts of one shard.
 fn answer_here<'f>(ctx: &'f mut Context<'_>, segments: &'f [&str]) -> BoxFuture<'f, Result<Answer, CallError>> {
-    Box::pin(async move { if only_reads(ctx.request) { read(ctx, segments).await } else { change(ctx, segments).await } })
+    Box::pin(
+        async move { if only_reads(ctx.request) { read(ctx, segments).await } else { change(ctx, segments).await } },
+    )
 }
 
 /// Handles a request that changes nothing. A listing is not filtered, sorted or paginated yet.

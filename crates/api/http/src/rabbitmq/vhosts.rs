@@ -44,11 +44,7 @@ pub async fn change(ctx: &mut Context<'_>, segments: &[&str]) -> Result<Option<C
 }
 
 /// Applies the field `default_queue_type`, if it is `classic` or `quorum`.
-pub async fn set_default_queue_type(
-    ctx: &mut Context<'_>,
-    vhost: &Vhost,
-    json: &Json,
-) -> Result<(), MethodError> {
+pub async fn set_default_queue_type(ctx: &mut Context<'_>, vhost: &Vhost, json: &Json) -> Result<(), MethodError> {
     let mut given = [json, &json["metadata"]].into_iter().filter_map(|fields| fields["default_queue_type"].as_str());
     let Some(kind) = given.find(|kind| matches!(*kind, "classic" | "quorum")) else { return Ok(()) };
     let mut changes = changes::begin(ctx.broker, vhost).await;

@@ -72,7 +72,8 @@ pub async fn forward_to_shard(
 /// Connects to a node, and sends it the client if it leads the database.
 async fn offer(server: &Server, node: NodeId, db: DbId, state: &[u8]) -> io::Result<Stream> {
     let main = server.shards().main().ok_or(io::ErrorKind::NotConnected)?;
-    let (cluster, credentials) = main.node.cluster.as_ref().zip(main.cluster_credentials()).ok_or(io::ErrorKind::NotConnected)?;
+    let (cluster, credentials) =
+        main.node.cluster.as_ref().zip(main.cluster_credentials()).ok_or(io::ErrorKind::NotConnected)?;
     let mut upstream = dial_member(cluster, MemberId(node), credentials, Purpose::ShardClient).await?;
     upstream.write_u8(db.0).await?;
     upstream.flush().await?;

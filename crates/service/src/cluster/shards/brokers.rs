@@ -108,8 +108,11 @@ impl Server {
     /// it is decided.
     pub fn whole_databases(&self) -> u16 {
         let (mut share, kinds) = (self.share(), self.database_kinds());
-        let may_be_held =
-            if share.is_main { share.dbs | kinds.detached != u16::MAX } else { share.is_spread && share.dbs & kinds.spread == 0 };
+        let may_be_held = if share.is_main {
+            share.dbs | kinds.detached != u16::MAX
+        } else {
+            share.is_spread && share.dbs & kinds.spread == 0
+        };
         if may_be_held {
             share = self.node.keyspace.lock(CATALOG_PARTITION).stored_share();
         }
@@ -212,7 +215,9 @@ async fn answer_here(server: Arc<Server>, db: DbId, topic: Topic, body: Vec<u8>)
 pub(super) async fn answer(coordinator: &Coordinator, question: &[u8]) -> Vec<u8> {
     let [db, topic, body @ ..] = question else { return Vec::new() };
     let topic = [Topic::Spread, Topic::Amqp, Topic::Management].into_iter().find(|known| *known as u8 == *topic);
-    let (Some(db), Some(topic)) = ((usize::from(*db) < DB_COUNT).then_some(DbId(*db)), topic) else { return Vec::new() };
+    let (Some(db), Some(topic)) = ((usize::from(*db) < DB_COUNT).then_some(DbId(*db)), topic) else {
+        return Vec::new();
+    };
     let Some(server) = coordinator.server.leading_server(db) else { return Vec::new() };
     answer_here(server, db, topic, body.to_vec()).await.map_or_else(|| vec![0], |body| [&[1], &body[..]].concat())
 }

@@ -109,7 +109,11 @@ impl QueueCounts {
             let mut walks = self.walks.lock();
             walks.resize(keyspaces.len(), ScanCursor::default());
             let keys_max = KEYS_MAX / keyspaces.len();
-            keyspaces.iter().zip(&mut *walks).flat_map(|(one, cursor)| Self::continue_scan(one, cursor, keys_max)).collect()
+            keyspaces
+                .iter()
+                .zip(&mut *walks)
+                .flat_map(|(one, cursor)| Self::continue_scan(one, cursor, keys_max))
+                .collect()
         };
         let mut gone = self.names();
         if gone.len() < QUEUES_MAX {
@@ -172,7 +176,8 @@ impl QueueCounts {
 }
 
 fn view(keyspaces: &[&Keyspace], db: DbId, name: &[u8], now: TimeMs) -> Option<QueueView> {
-    let keyspace = keyspaces.iter().find(|one| one.share().has_db(db) && one.share().has_slot(base::slot::slot_of(name)))?;
+    let keyspace =
+        keyspaces.iter().find(|one| one.share().has_db(db) && one.share().has_slot(base::slot::slot_of(name)))?;
     let partition = keyspace.lock(keyspace.partition_of(name));
     let physical = partition.physical(db);
     let entry = partition.index(physical).entry(partition.find(physical, name)?);

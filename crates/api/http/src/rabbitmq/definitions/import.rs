@@ -6,11 +6,11 @@
 use super::policies::Policies;
 use super::{access_of, users};
 use crate::rabbitmq::shards::{self, Place};
-use crate::rabbitmq::{Answer, Context};
 use crate::rabbitmq::vhosts::{database_of, metadata_of, set_default_queue_type, validate_options};
 use crate::rabbitmq::write::{
     Body, Changed, bind, name_of, priority_of, put_exchange, put_queue, target_of, wrong_type,
 };
+use crate::rabbitmq::{Answer, Context};
 use api_amqp::changes;
 use api_amqp::refusal::{MethodError, Refusal};
 use api_amqp::topology::Binding;
@@ -283,12 +283,7 @@ fn list_aliases(ctx: &Context<'_>, file: &Json, hosts: &Hosts, report: &mut Repo
     }
 }
 
-async fn import_item(
-    ctx: &mut Context<'_>,
-    vhost: &Arc<Vhost>,
-    section: &str,
-    item: &Json,
-) -> Result<(), MethodError> {
+async fn import_item(ctx: &mut Context<'_>, vhost: &Arc<Vhost>, section: &str, item: &Json) -> Result<(), MethodError> {
     let (access, body) = (access_of(ctx, root(), vhost), Body::of(item.clone())?);
     let name = || {
         required(item, "name")
