@@ -14,11 +14,14 @@ from tests.harness.catalog import accepts, change
 from tests.harness.shards import (
     TRANSIENT,
     detach,
+    groups,
     key_in,
     node_of,
     repeated_after_elections,
+    request,
     shards_of,
     spread,
+    wait_for_shards,
     wait_until_settled,
 )
 
@@ -289,3 +292,51 @@ def test_a_new_leader_of_the_shard_requeues_messages(sharded):
 
     assert wait_until(take_again, "the message is requeued", ignore=(*TRANSIENT, AMQPConnectionError)) == b"confirmed"
     leader.start()
+
+
+def test_a_split_is_canceled_if_amqp_has_begun_to_use_the_database(sharded):
+    """The split cannot end while a node is down, because the new shard needs three replicas."""
+    db, leader, down = 12, sharded.leader(), sharded.follower()
+    down.kill()
+    request(sharded, "SPREAD", db, "SHARDS", 2, "FORCE")
+    with pytest.raises(AMQPConnectionError, match=f"database {db} is spread"), open_channel(leader, str(db)):
+        pass
+    assert api(leader, "PUT", f"queues/{db}/late", {"durable": True}).status == 201
+    down.start()
+    wait_until(lambda: f"'{db}' has declarations" in str(groups(sharded.leader())), "the split is canceled", ignore=TRANSIENT)
+    assert api(leader, "DELETE", f"queues/{db}/late").status == 204
+    wait_for_shards(sharded, db, 2)
+
+
+@pytest.mark.slow
+def test_a_node_without_a_replica_forwards_and_other_shards_outlive_one(start_cluster):
+    cluster = start_cluster(size=6, amqp=True, gearman=True, ports=["amqp-http"])
+    assert api(cluster.leader(), "PUT", "vhosts/shop", {"database": SHOP}).status == 201
+    detach(cluster, SHOP)
+    for node in cluster.nodes:
+        for vhost in ("shop", "/"):
+            with open_channel(node, vhost) as channel:
+                channel.queue_declare("orders", durable=True)
+                channel.basic_publish("", "orders", b"order", mandatory=True)
+        with contextlib.closing(gearman.Gearman(node.gearman_port)) as client:
+            client.submit(gearman.SUBMIT_JOB_BG, "resize", "", "picture")
+    main, shop = ({node_of(cluster, one["member"]) for one in shards_of(node, db)[0]["replicas"]} for db in (0, SHOP))
+    for stopped, vhost in [(main - shop, "shop"), (shop - main, "/")]:
+        assert len(stopped) >= 2, "the replicas are balanced"
+        for node in stopped:
+            node.kill()
+
+        def count(node, vhost=vhost):
+            with open_channel(node, vhost) as channel:
+                return channel.queue_declare("orders", passive=True).method.message_count
+
+        for node in cluster.running():
+            assert wait_until(lambda node=node: count(node), "the other shard serves", ignore=AMQPConnectionError) == 6
+        if vhost == "/":
+            node = cluster.running()[0]
+            wait_until(lambda node=node: f"(database {SHOP}) has no leader" in api(node, "GET", "queues").body.decode(), "503")
+            assert api(node, "GET", "queues/%2f").status == 200
+            with pytest.raises(AMQPConnectionError, match="has no leader"), open_channel(node, "shop"):
+                pass
+        cluster.heal()
+        wait_until_settled(cluster)

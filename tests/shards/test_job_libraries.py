@@ -293,7 +293,7 @@ MOMENTS = {
     "planned": lambda leader, db, log: new_shards(leader, db),
     "copying": lambda leader, db, log: any(len(shard["replicas"]) > 1 for shard in new_shards(leader, db)),
     "holding": lambda leader, db, log: any(
-        sum(replica["votes"] for replica in shard["replicas"]) == 3 for shard in new_shards(leader, db)
+        sum(replica["role"] == b"voter" for replica in shard["replicas"]) == 3 for shard in new_shards(leader, db)
     ),
     "decided": lambda leader, db, log: "split off a new shard" in log or shards_of(leader, db)[0]["shard"],
     "published": lambda leader, db, log: shards_of(leader, db)[0]["shard"],
