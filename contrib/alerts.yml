@@ -37,6 +37,11 @@ groups:
         for: 5m
         annotations:
           summary: "A member of the cluster is dead"
+      - alert: LarderShardWithoutLeader
+        expr: max by (job, shard) (larder_shard_leader) == 0
+        for: 1m
+        annotations:
+          summary: "Shard {{ $labels.shard }} has no leader, so its keys are unavailable. `larder cluster shards` shows its replicas"
       - alert: LarderMemberDiverged
         expr: larder_cluster_member_diverged > 0
         annotations:

@@ -1,16 +1,22 @@
 """What operators and cluster clients see of the shards: CLUSTER SLOTS, `larder cluster`, INFO, metrics and the console."""
 
+import contextlib
+import os
 import re
 import shutil
 import subprocess
 
 import pytest
+from playwright.sync_api import expect
 from redis.cluster import RedisCluster
 from redis.exceptions import RedisClusterException, RedisError
 from redis.sentinel import Sentinel
 
 from tests.harness import Cluster, wait_until
+from tests.harness.console import Console, chromium
+from tests.harness.http import Http
 from tests.harness.nodejs import node_with_kills
+from tests.harness.paths import ROOT
 from tests.harness.shards import (
     SLOT_COUNT,
     groups,
@@ -56,6 +62,25 @@ def fill(cluster, db):
 
 def leader_of(cluster, shard):
     return node_of(cluster, shard["leader"])
+
+
+def metrics(node):
+    lines = Http(node.admin_port).request("GET", "/metrics").body.decode().splitlines()
+    return {name: float(value) for name, value in (line.rsplit(" ", 1) for line in lines if line.startswith("larder_"))}
+
+
+def held_by(cluster, node):
+    member = cluster.member_id(node)
+    return [shard for shard in groups(node)["shards"] if member in (replica["member"] for replica in shard["replicas"])]
+
+
+def wait_for_counts(cluster, counts):
+    def is_counted(node):
+        fields = node.info("keyspace")
+        assert all(fields.get(f"db{db}", "").startswith(count) for db, count in counts.items()), fields
+        return True
+
+    wait_until(lambda: all(map(is_counted, cluster.nodes)), "INFO has the counts", ignore=AssertionError)
 
 
 def pairs(reply):
@@ -203,6 +228,146 @@ def test_a_wrong_request_is_refused(sharded, args, status, message):
     assert ran.returncode == status and message in ran.stderr, ran
 
 
+@repeated_after_elections
+def test_info_counts_whole_databases_on_every_node(sharded):
+    for db in (SPREAD, DETACHED):
+        fill(sharded, db)
+        with connect(sharded.nodes[0], db) as client:
+            assert client.pipeline([("EXPIRE", name, 5000) for name in NAMES[:10]]) == [1] * 10
+    with connect(sharded.leader(), 7) as client:
+        assert client.call("SET", "whole", 1) == b"OK"
+    counted = "keys=200,expires=10,avg_ttl=4"
+    wait_for_counts(sharded, {SPREAD: counted, DETACHED: counted, 7: "keys=1,"})
+    for node in sharded.nodes:
+        fields, member = node.info(), sharded.member_id(node)
+        roles = {name: value.split(",")[0] for name, value in fields.items() if re.fullmatch(r"shard\d+", name)}
+        assert roles == {
+            f"shard{shard['shard']}": "role=leader" if shard["leader"] == member else "role=follower"
+            for shard in held_by(sharded, node)
+        }
+        assert (fields["cluster_shards"], fields["cluster_shards_without_leader"]) == ("6", "0")
+
+
+@repeated_after_elections
+def test_memory_figures_cover_all_replicas_of_a_node(sharded):
+    value_bytes = 200_000
+    with connect(sharded.nodes[0], SPREAD) as client:
+        for shard in shards_of(sharded.nodes[0], SPREAD):
+            assert client.call("SET", key_in(shard, "large"), "x" * value_bytes) == b"OK"
+
+    def is_covered(node):
+        held, stats, shown = held_by(sharded, node), pairs(node.call("MEMORY", "STATS")), metrics(node)
+        # A storage member has the empty tables of shard 0, too.
+        sizes = {shard["shard"]: shard["used-memory"] for shard in [*held, groups(node)["shards"][0]]}
+        expected = pytest.approx(sum(sizes.values()), abs=value_bytes / 2)
+        assert int(node.info("memory")["used_memory"]) == expected
+        assert stats[b"total.allocated"] == expected and shown["larder_memory_used_bytes"] == expected
+        key_count = sum(value for name, value in shown.items() if name.startswith("larder_keys{"))
+        assert stats[b"keys.count"] == key_count == sum(shard["keys"] for shard in held)
+        return True
+
+    wait_until(lambda: all(map(is_covered, sharded.nodes)), "the figures agree", ignore=AssertionError)
+
+
+@repeated_after_elections
+def test_prefixes_and_largest_keys_are_found_in_all_shards(sharded):
+    fill(sharded, SPREAD)
+    shards = shards_of(sharded.nodes[0], SPREAD)
+    with connect(sharded.nodes[-1], SPREAD) as client:
+        # In each shard, another prefix is larger than the one that is the largest in all.
+        large = [key_in(shard, f"only{shard['shard']}:") for shard in shards]
+        assert client.pipeline([("SET", key, "x" * 20_000) for key in large]) == [b"OK"] * 4
+        assert client.pipeline([("SET", key_in(shard, "all:"), "x" * 10_000) for shard in shards]) == [b"OK"] * 4
+        assert [row[:2] for row in client.call("MEMORY", "PREFIXES", "COUNT", 1)] == [[b"all:", 4]]
+        rows = client.call("MEMORY", "PREFIXES")
+        assert len(rows) == 6 and [b"key:", len(NAMES)] in [row[:2] for row in rows]
+        for wrong in (("PREFIXES", "COUNT"), ("PREFIXES", "COUNT", 0), ("LARGEST", "x")):
+            assert str(client.call("MEMORY", *wrong)).startswith("ERR")
+        found, cursor = [], 0
+        while cursor != b"0":
+            cursor, rows = client.call("MEMORY", "LARGEST", cursor, "COUNT", 1000)
+            found += [key.decode() for key, size in rows if size > 15_000]
+        assert sorted(found) == sorted(large)
+
+
+@repeated_after_elections
+def test_a_command_is_counted_and_logged_once_where_it_runs(sharded):
+    (shard,) = shards_of(sharded.nodes[0], DETACHED)
+    leader = leader_of(sharded, shard)
+    for node in sharded.nodes:
+        assert node.call("CONFIG", "RESETSTAT") == node.call("SLOWLOG", "RESET") == b"OK"
+    assert leader.call("CONFIG", "SET", "slowlog-log-slower-than", 0) == b"OK"
+    for node in sharded.nodes:
+        with connect(node, DETACHED) as client:
+            assert client.call("PSETEX", f"brief-{node.number}", 1, "x") == b"OK"
+    logged = [entry for entry in leader.call("SLOWLOG", "GET", -1) if entry[3][0].upper() == b"PSETEX"]
+    assert leader.call("CONFIG", "SET", "slowlog-log-slower-than", 10_000) == b"OK"
+    assert len(logged) == len(sharded.nodes)
+    for node in sharded.nodes:
+        calls = node.info("commandstats").get("cmdstat_psetex", "calls=0").split(",")[0]
+        assert calls == f"calls={len(sharded.nodes) if node is leader else 0}"
+    wait_until(lambda: int(leader.info("stats")["expired_keys"]) == len(sharded.nodes), "the expired keys are counted")
+
+
+@repeated_after_elections
+def test_metrics_and_the_http_api_describe_each_shard(sharded):
+    fill(sharded, DETACHED)
+    with connect(sharded.nodes[0], DETACHED) as client:
+        assert isinstance(client.call("ADDJOB", "mail", "body", 0), bytes)
+    wait_for_counts(sharded, {DETACHED: "keys=201,"})
+    (detached,) = shards_of(sharded.nodes[0], DETACHED)
+    for node in (node_of(sharded, replica["member"]) for replica in detached["replicas"]):
+        wait_until(lambda node=node: metrics(node).get('larder_queue_jobs{queue="3:mail"}') == 1, "the job is counted")
+    for node in sharded.nodes:
+        shown = metrics(node)
+        assert shown[f'larder_shard_keys{{shard="{detached["shard"]}"}}'] == 201
+        for shard in groups(node)["shards"]:
+            names = ("leader", "replicas", "replicas_running", "memory_bytes")
+            *values, used = (shown[f'larder_shard_{name}{{shard="{shard["shard"]}"}}'] for name in names)
+            assert values == [shard["leader"], 3, 3] and used > 0
+        rows = node.http().request("GET", "/v1/cluster").json()
+        assert {row["port"]: [(shard["shard"], shard["leader"]) for shard in row["shards"]] for row in rows} == {
+            one.port: [(shard["shard"], shard["leader"]) for shard in held_by(sharded, one)] for one in sharded.nodes
+        }
+
+
+@pytest.mark.skipif(not shutil.which("chromium"), reason="chromium is not installed")
+@repeated_after_elections
+def test_the_console_draws_shards_on_nodes_and_counts_databases(sharded):
+    fill(sharded, SPREAD)
+    wait_for_counts(sharded, {SPREAD: "keys=200,"})
+    node = sharded.nodes[-1]
+    with chromium() as browser, contextlib.closing(Console(node, browser)) as console, console.page("nodes") as page:
+        grid = page.get_by_role("table", name="Shards")
+        for shard in groups(node)["shards"]:
+            roles = {replica["member"]: "follower" for replica in shard["replicas"]} | {shard["leader"]: "leader"}
+            cells = grid.get_by_role("row", name=f"Shard {shard['shard']} ").locator(".place")
+            expect(cells).to_have_text([roles.get(member, "") for member in sorted(node.members())])
+        cli(node, "detach", 9, "--try")
+        expect(page.get_by_role("list", name="Changes of shards")).to_contain_text("Trial to detach database 9: 0 commands")
+        cli(node, "detach", 9, "--cancel")
+        console.show(page, "keys")
+        expect(page.get_by_role("option", name="Database 0")).to_contain_text("200")
+
+
+def test_a_shard_without_a_leader_is_named(sharded):
+    wait_until_settled(sharded)
+    shard = shards_of(sharded.nodes[0], DETACHED)[0]
+    *victims, survivor = (node_of(sharded, replica["member"]) for replica in shard["replicas"])
+    number = shard["shard"]
+    for node in victims:
+        node.pause()
+    try:
+        wait_until(lambda: survivor.info("keyspace").get("db3", "").endswith(f",missing_shards={number}"), "INFO names it")
+        assert metrics(survivor)[f'larder_shard_leader{{shard="{number}"}}'] == 0
+        assert f"Shard {number} has no leader" in cli(survivor, "shards")
+        slots = survivor.call("CLUSTER", "SLOTS")
+        assert sum(last - first + 1 for first, last, *_ in slots) == SLOT_COUNT, "clients still find every slot"
+    finally:
+        for node in victims:
+            node.resume()
+
+
 def test_cluster_clients_follow_a_change_of_leader(sharded):
     wait_until_settled(sharded)
     victim = leader_of(sharded, shards_of(sharded.nodes[0], SPREAD)[0])
@@ -220,3 +385,32 @@ def test_cluster_clients_follow_a_change_of_leader(sharded):
         assert found == [b"after"] * len(NAMES)
     victim.start()
     wait_until_settled(sharded)
+
+
+def test_the_only_shard_of_a_cluster_has_its_keys_counted(start_cluster):
+    node = start_cluster(size=1).leader()
+    assert node.call("MSET", "a", 1, "b", 2) == b"OK"
+    assert groups(node)["shards"][0]["keys"] == metrics(node)['larder_shard_keys{shard="0"}'] == 2
+    assert "shard" not in cli(node, "status")
+
+
+@pytest.mark.slow
+def test_the_script_starts_a_sharded_cluster_that_grows_and_shrinks(start_server, tmp_path):
+    program = start_server(start=False).command()[0]
+
+    def run(*command):
+        options = {"env": os.environ | {"LARDER": program}, "capture_output": True, "text": True, "timeout": 900}
+        ran = subprocess.run(list(map(str, command)), check=False, **options)
+        assert ran.returncode == 0, ran
+        return ran.stdout + ran.stderr
+
+    script = ROOT / "scripts" / "cluster.sh"
+    try:
+        started = run(script, "start", 3, "--dir", tmp_path, "--spread", 0)
+        assert "Shards: 9, settled." in started
+        port = re.search(r"node=1 .*resp=(\d+)", started)[1]
+        assert "node=5 " in run(script, "add", 2, "--dir", tmp_path)
+        assert "Shards: 17, settled." in run(program, "cluster", "wait", "--port", port)
+        assert "the replicas of member 2 must move first" in run(program, "cluster", "remove", 2, "--port", port)
+    finally:
+        run(script, "stop", "--dir", tmp_path)

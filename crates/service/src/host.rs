@@ -145,14 +145,21 @@ impl ServerHost {
 
     /// The counters since the last reset.
     pub fn node_counts(&self, figures: &Figures) -> NodeCounts {
-        let (now, before) = (node_counts(&self.node, figures), *self.baseline.lock());
+        let (now, before) = (self.counts_since_start(figures), *self.baseline.lock());
+        // The counts of other shards move to shard 0.
         NodeCounts {
             expired_keys: now.expired_keys - before.expired_keys,
             expired_fields: now.expired_fields - before.expired_fields,
-            evicted: now.evicted - before.evicted,
-            spilled: now.spilled - before.spilled,
-            fetched: now.fetched - before.fetched,
+            evicted: now.evicted.saturating_sub(before.evicted),
+            spilled: now.spilled.saturating_sub(before.spilled),
+            fetched: now.fetched.saturating_sub(before.fetched),
         }
+    }
+
+    fn counts_since_start(&self, figures: &Figures) -> NodeCounts {
+        let (own, others) =
+            (node_counts(&self.node, figures), if self.shard == 0 { self.shards.expired_count() } else { 0 });
+        NodeCounts { expired_keys: own.expired_keys + others, ..own }
     }
 }
 
@@ -331,7 +338,7 @@ impl Host for ServerHost {
     }
 
     fn reset_statistics(&self, figures: &Figures) {
-        *self.baseline.lock() = node_counts(&self.node, figures);
+        *self.baseline.lock() = self.counts_since_start(figures);
         self.statistics.reset();
         self.scripts.reset_statistics();
         self.users.reset_counts();
@@ -391,17 +398,17 @@ impl Host for ServerHost {
     }
 
     fn memory(&self, figures: &Figures) -> Memory {
-        let used_bytes = figures.used_bytes;
-        self.node.note_used_bytes(used_bytes);
-        let (_, peak_bytes) = self.node.memory_used_bytes();
-        let filled = figures.dbs.iter().enumerate().filter(|(_, figures)| 0 < figures.key_count);
+        self.node.note_used_bytes(figures.used_bytes);
+        let (used_bytes, peak_bytes) = self.shards.memory_bytes(&self.node, figures.used_bytes);
+        let dbs = self.shards.held_databases(self.shard, figures);
+        let filled = dbs.iter().enumerate().filter(|(_, figures)| 0 < figures.key_count);
         Memory {
             used_bytes,
             peak_bytes,
             process_bytes: process::resident_bytes(),
             clients_bytes: self.clients.totals().memory_bytes as u64,
             tables: filled.map(|(number, figures)| (DbId(number as u8), figures.table_bytes)).collect(),
-            key_count: figures.key_count(),
+            key_count: dbs.iter().map(|db| db.key_count).sum(),
             limit_bytes: self.settings.memory_bytes_max(),
         }
     }

@@ -32,10 +32,8 @@ pub struct ShardView {
     pub term: u64,
     /// Its replicas, ascending by node.
     pub replicas: Vec<ReplicaView>,
-    /// Its keys, as of its leader's last report.
-    pub key_count: u64,
-    /// Those of them that expire.
-    pub expiring_count: u64,
+    /// Its keys, as of its leader's last report. `None` if this node does not know.
+    pub key_count: Option<u64>,
     /// The memory of its leader's replica.
     pub used_bytes: u64,
     /// The move in progress, or why it waits.
@@ -76,6 +74,8 @@ pub struct DatabaseView {
 /// All shards, as one node knows them.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ShardsView {
+    /// The number of this node.
+    pub me: u64,
     /// Shard 0 first, then ascending by database and slot.
     pub shards: Vec<ShardView>,
     /// Ascending by number.
@@ -87,11 +87,11 @@ pub struct ShardsView {
 }
 
 impl ShardsView {
-    /// Takes the keys of shard 0 from this node's own figures, if no leader reports them.
+    /// Takes the keys of shard 0 from this node's own figures, if it has a replica and no leader reports them.
     pub fn count_locally(&mut self, figures: &Figures) {
-        if let Some(main) = self.shards.first_mut().filter(|_| !self.has_reports) {
-            main.key_count = figures.key_count();
-            main.expiring_count = figures.dbs.iter().map(|db| db.expiring_count).sum();
+        let is_local = |main: &&mut ShardView| main.replicas.iter().any(|replica| replica.node == self.me);
+        if let Some(main) = self.shards.first_mut().filter(is_local).filter(|_| !self.has_reports) {
+            main.key_count = Some(figures.key_count());
         }
     }
 

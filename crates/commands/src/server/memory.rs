@@ -21,7 +21,7 @@ use std::ops::ControlFlow;
 /// Bytes of a key's place in the table of its partition.
 const SLOT_BYTES: usize = 8;
 /// Prefixes that MEMORY PREFIXES shows when no number is given.
-const PREFIXES_SHOWN: usize = 20;
+pub const PREFIXES_SHOWN: usize = 20;
 /// Prefixes that it tells apart. Keys with further ones are counted with those that have none.
 const PREFIXES_MAX: usize = 10_000;
 /// Keys that one call of MEMORY LARGEST returns.

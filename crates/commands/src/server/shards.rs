@@ -100,7 +100,7 @@ fn write_shard(reply: &mut Reply<'_>, shard: &ShardView) {
         reply.bulk(b"running");
         reply.boolean(replica.is_running);
     }
-    write_number(reply, "keys", Some(shard.key_count));
+    write_number(reply, "keys", shard.key_count);
     write_number(reply, "used-memory", Some(shard.used_bytes));
     write_text(reply, "activity", shard.activity.as_deref());
 }

@@ -217,7 +217,9 @@ impl Executor {
         };
         match (conflict, resolved.row.spec.name, spec.name) {
             (Conflict::Slots(db), ..) if is_divisible(resolved) && !self.redirects_to_slots() => Plan::Divided(db),
-            (Conflict::WholeDatabase(db), "scan" | "qscan", _) => Plan::Scan(db),
+            (Conflict::WholeDatabase(db), "scan" | "qscan", _) | (Conflict::WholeDatabase(db), "memory", "largest") => {
+                Plan::Scan(db)
+            }
             (Conflict::WholeDatabase(db), name, subcommand) if let Some(merge) = Merge::of(name, subcommand) => {
                 Plan::Each(Some(db), merge)
             }

@@ -49,7 +49,8 @@ impl History {
         }
         let now = Counted { at_ns: env::monotonic_ns(), buckets };
         let used_bytes = host.node.keyspace.figures(host.node.moment().now).used_bytes;
-        let disk_bytes: u64 = host.node.journal.segments().iter().map(|segment| segment.bytes).sum();
+        let (used_bytes, _) = host.shards.memory_bytes(&host.node, used_bytes);
+        let disk_bytes: u64 = host.shards.segment_sizes(&host.node).iter().sum();
         let mut samples = self.0.lock();
         if let Some(before) = samples.last.replace(now) {
             let rates = rates(&before, samples.last.as_ref().expect("it was just set"));

@@ -18,7 +18,7 @@ use commands::engine::host::{Host, Memory, PauseMode};
 use commands::groups::table;
 use commands::messages::channels::ChannelKind;
 use commands::scripts::libraries::Catalog;
-use keyspace::figures::Figures;
+use keyspace::figures::{DbFigures, Figures};
 use parking_lot::Mutex;
 use std::fmt::Write;
 use std::time::{Duration, Instant};
@@ -231,7 +231,7 @@ fn persistence(ctx: &InfoContext<'_>, out: &mut String) {
     let status = if node.checkpoint_failed() { "err" } else { "ok" };
     let seconds = |duration: Option<Duration>| duration.map_or(-1, |duration| duration.as_secs() as i64);
     let (took, runs_for) = (seconds(node.checkpoint_took()), seconds(node.checkpoint_runs_for()));
-    let segments = node.journal.segments();
+    let segments = ctx.host.shards.segment_sizes(node);
     let load = |counter: &std::sync::atomic::AtomicU64| counter.load(std::sync::atomic::Ordering::Relaxed);
     let (archive, backup) = (ctx.host.backups.archive.lock().clone(), ctx.host.backups.backup.lock().clone());
     fields! { out,
@@ -257,7 +257,7 @@ fn persistence(ctx: &InfoContext<'_>, out: &mut String) {
         "aof_last_cow_size": 0,
         "module_fork_in_progress": 0,
         "module_fork_last_cow_size": 0,
-        "aof_current_size": segments.iter().map(|segment| segment.bytes).sum::<u64>(),
+        "aof_current_size": segments.iter().sum::<u64>(),
         "disk_free_bytes": node.disk_free_bytes().unwrap_or_default(),
         "journal_segments": segments.len(),
         "journal_segments_removed": load(&node.counters.segments_removed),
@@ -368,6 +368,22 @@ fn replication(ctx: &InfoContext<'_>, out: &mut String) {
         "repl_backlog_histlen": 0,
     }
     ctx.host.replica.write_link_info(&ctx.host.node, out);
+    shard_replicas(ctx, out);
+}
+
+/// A line for each replica of this node, in a cluster with several shards. The other fields describe shard 0.
+fn shard_replicas(ctx: &InfoContext<'_>, out: &mut String) {
+    let Some(view) = ctx.host.shards().filter(|view| 1 < view.shards.len()) else { return };
+    for shard in &view.shards {
+        let role = match shard.replicas.iter().find(|replica| replica.node == view.me) {
+            None => continue,
+            Some(_) if shard.leader == Some(view.me) => "leader",
+            Some(replica) if replica.votes => "follower",
+            Some(_) => "learner",
+        };
+        let (number, leader, term) = (shard.number, shard.leader.unwrap_or(0), shard.term);
+        let _ = write!(out, "shard{number}:role={role},leader={leader},term={term}\r\n");
+    }
 }
 
 fn leader(view: &ClusterView, out: &mut String) {
@@ -457,16 +473,29 @@ fn has_cluster_mode(host: &ServerHost) -> bool {
 
 fn cluster(ctx: &InfoContext<'_>, out: &mut String) {
     fields! { out, "cluster_enabled": flag(has_cluster_mode(ctx.host)), }
+    if let Some(view) = ctx.host.shards().filter(|view| 1 < view.shards.len()) {
+        let active = || view.shards.iter().filter(|shard| shard.parent.is_none());
+        fields! { out,
+            "cluster_shards": active().count(),
+            "cluster_shards_without_leader": active().filter(|shard| shard.leader.is_none()).count(),
+            "cluster_shards_settled": flag(view.is_settled),
+        }
+    }
 }
 
+/// Whole databases, wherever their shards are. `missing_shards` names those without a leader, whose counts are old or absent.
 fn keyspace(ctx: &InfoContext<'_>, out: &mut String) {
-    for (number, db) in ctx.figures.dbs.iter().enumerate().filter(|(_, db)| 0 < db.key_count) {
+    let (host, is_shown) = (ctx.host, |(db, missing): &(DbFigures, Vec<u32>)| 0 < db.key_count || !missing.is_empty());
+    let dbs = host.shards.whole_databases(host.node.has_keys().then_some(host.shard), ctx.figures);
+    for (number, (db, missing)) in dbs.iter().enumerate().filter(|(_, found)| is_shown(found)) {
         let (keys, expires, fields) = (db.key_count, db.expiring_count, db.expiring_fields_count);
         let ttl_ms = db.average_left_ms();
-        let _ = write!(
-            out,
-            "db{number}:keys={keys},expires={expires},avg_ttl={ttl_ms},keys_with_volatile_items={fields}\r\n"
-        );
+        let _ =
+            write!(out, "db{number}:keys={keys},expires={expires},avg_ttl={ttl_ms},keys_with_volatile_items={fields}");
+        for (index, shard) in missing.iter().enumerate() {
+            let _ = write!(out, "{}{shard}", if index == 0 { ",missing_shards=" } else { "+" });
+        }
+        out.push_str("\r\n");
     }
 }
 

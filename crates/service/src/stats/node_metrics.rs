@@ -7,6 +7,7 @@ use crate::clients::ClientRegistry;
 use crate::cluster;
 use crate::cluster::gossip::GossipState;
 use crate::cluster::placed::{Placer, Progress};
+use crate::cluster::shards::Shards;
 use crate::cluster::verify::Verifier;
 use crate::stats::distribution::{BUCKET_COUNT, bucket_end_ns};
 use crate::stats::metrics::{Health, Histogram, Metric, MetricsSource, Readings};
@@ -15,6 +16,7 @@ use crate::stats::statistics::queues::QueueView;
 use crate::stats::statistics::{CommandTotals, Counter, Statistics};
 use commands::engine::cluster::MemberState;
 use commands::engine::host::JobEvent;
+use commands::engine::shards::ShardView;
 use commands::groups::table;
 use config::Settings;
 use journal::{SYNC_OCTAVES, SyncTimes};
@@ -36,8 +38,8 @@ pub struct NodeMetrics {
     verifier: Arc<Verifier>,
     placer: Arc<Placer>,
     gossip: Arc<GossipState>,
+    shards: Arc<Shards>,
     backups: Arc<crate::backup::Status>,
-    shards: Arc<cluster::shards::Shards>,
 }
 
 impl NodeMetrics {
@@ -58,8 +60,31 @@ impl NodeMetrics {
 
     /// Adds up a figure of all partitions. Costs a lock for each.
     fn sum(&self, figure: impl Fn(&Partition) -> u64) -> f64 {
-        let keyspace = &self.node.keyspace;
-        keyspace.ids().map(|id| figure(&keyspace.lock(id))).sum::<u64>() as f64
+        let of_node = |node: &Arc<Node>| node.keyspace.ids().map(|id| figure(&node.keyspace.lock(id))).sum::<u64>();
+        self.shards.local_nodes(&self.node).iter().map(of_node).sum::<u64>() as f64
+    }
+
+    /// Every member describes all shards that serve.
+    fn read_shards(&self, readings: &mut Readings, metric: Metric) {
+        let Some(mut view) = self.shards.view() else { return };
+        if metric == Metric::ShardKeys && !view.has_reports {
+            view.count_locally(&self.node.keyspace.figures(self.node.moment().now));
+        }
+        let value = |shard: &ShardView| {
+            let voters = shard.replicas.iter().filter(|replica| replica.votes);
+            match metric {
+                Metric::ShardLeader => Some(shard.leader.unwrap_or(0)),
+                Metric::ShardReplicas => Some(voters.count() as u64),
+                Metric::ShardReplicasRunning => Some(voters.filter(|replica| replica.is_running).count() as u64),
+                Metric::ShardKeys => shard.key_count,
+                _ => Some(shard.used_bytes),
+            }
+        };
+        for shard in view.shards.iter().filter(|shard| shard.parent.is_none()) {
+            if let Some(value) = value(shard) {
+                readings.labelled(&shard.number.to_string(), value as f64);
+            }
+        }
     }
 
     fn read_commands(&self, readings: &mut Readings, value: impl Fn(&CommandTotals) -> u64) {
@@ -108,7 +133,8 @@ impl NodeMetrics {
     fn with_keyspaces<T>(&self, work: impl FnOnce(&[&keyspace::Keyspace]) -> T) -> T {
         let replicas = self.shards.replicas();
         let others = replicas.iter().map(|replica| &replica.node().keyspace);
-        work(&Vec::from_iter([&self.node.keyspace].into_iter().chain(others)))
+        // Shard 0 comes last: on a storage member its keyspace is empty, but its share has every database.
+        work(&Vec::from_iter(others.chain([&self.node.keyspace])))
     }
 
     fn read_queues(&self, readings: &mut Readings, value: impl Fn(&QueueView) -> u64) {
@@ -124,9 +150,8 @@ impl NodeMetrics {
     }
 
     fn read_dbs(&self, readings: &mut Readings, value: impl Fn(&DbFigures) -> u64) {
-        for (number, figures) in
-            self.node.keyspace.figures(self.node.moment().now).dbs.iter().enumerate().filter(|(_, db)| 0 < db.key_count)
-        {
+        let dbs = self.shards.held_databases(0, &self.node.keyspace.figures(self.node.moment().now));
+        for (number, figures) in dbs.iter().enumerate().filter(|(_, db)| 0 < db.key_count) {
             readings.labelled(&number.to_string(), value(figures) as f64);
         }
     }
@@ -165,7 +190,7 @@ impl MetricsSource for NodeMetrics {
         let counter = |counter: &AtomicU64| counter.load(Ordering::Relaxed) as f64;
         let counted = |counter: Counter| self.statistics.ever().counter(counter) as f64;
         let (node, counters) = (&self.node, &self.node.counters);
-        let journal_bytes = || node.journal.segments().iter().map(|segment| segment.bytes).sum::<u64>() as f64;
+        let journal_bytes = || self.shards.segment_sizes(node).iter().sum::<u64>() as f64;
         match metric {
             Metric::UptimeSeconds => readings.number(self.statistics.uptime_seconds()),
             Metric::Connections => readings.number(self.clients.totals().connected as f64),
@@ -179,15 +204,17 @@ impl MetricsSource for NodeMetrics {
             Metric::CommandSeconds => self.read_durations(readings),
             Metric::Keys => self.read_dbs(readings, |figures| figures.key_count),
             Metric::KeysWithExpiry => self.read_dbs(readings, |figures| figures.expiring_count),
-            Metric::KeysExpired => readings.number(counter(&counters.expired)),
+            Metric::KeysExpired => readings.number(counter(&counters.expired) + self.shards.expired_count() as f64),
             Metric::KeysEvicted => readings.number(counter(&counters.evicted)),
             Metric::KeyspaceHits => readings.number(counted(Counter::Hits)),
             Metric::KeyspaceMisses => readings.number(counted(Counter::Misses)),
-            Metric::MemoryUsedBytes => readings.number(node.memory_used_bytes().0 as f64),
+            Metric::MemoryUsedBytes => {
+                readings.number(self.shards.memory_bytes(node, node.memory_used_bytes().0).0 as f64)
+            }
             Metric::MemoryLimitBytes => readings.number(self.settings.memory_bytes_max() as f64),
             Metric::MemoryProcessBytes => readings.number(process::resident_bytes() as f64),
             Metric::JournalBytes => readings.number(journal_bytes()),
-            Metric::JournalSegments => readings.number(node.journal.segments().len() as f64),
+            Metric::JournalSegments => readings.number(self.shards.segment_sizes(node).len() as f64),
             Metric::Checkpoints => readings.number(counter(&counters.checkpoints)),
             Metric::BlobFilesDamaged => readings.number(self.node.blobs.store.aside_count() as f64),
             Metric::CheckpointTimestampSeconds => readings.number(node.checkpoint_finished().0 as f64 / 1000.0),
@@ -242,6 +269,16 @@ impl MetricsSource for NodeMetrics {
             Metric::BlobFilesMisplaced => self.read_placement(readings, |scan| scan.misplaced_count),
             Metric::ClusterDiskBytes => self.read_disks(readings, |capacity_bytes, _| capacity_bytes),
             Metric::ClusterDiskFreeBytes => self.read_disks(readings, |_, free_bytes| free_bytes),
+            Metric::ShardsSettled => {
+                if let Some(view) = self.shards.view() {
+                    readings.number(f64::from(u8::from(view.is_settled)));
+                }
+            }
+            Metric::ShardLeader
+            | Metric::ShardReplicas
+            | Metric::ShardReplicasRunning
+            | Metric::ShardKeys
+            | Metric::ShardMemoryBytes => self.read_shards(readings, metric),
             Metric::ClusterLeads => {
                 if let Some(cluster) = &node.cluster {
                     readings.number(f64::from(u8::from(cluster.serves())));

@@ -11,7 +11,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// How long shards must stay settled. The leader needs a moment to plan for a member that has just joined.
 const SETTLED_TIME_MIN: Duration = Duration::from_millis(600);
 
-/// CLUSTER BLOBS, and CLUSTER GROUPS if there are several shards. The first moves the connection to the leader.
+/// CLUSTER BLOBS, and CLUSTER GROUPS if there are several shards.
 fn report(server: &ConnectOptions, loaded: &Loaded) -> Result<(Value, Option<Value>), Failure> {
     let mut connection = open(server, loaded)?;
     Ok((connection.execute(&[b"CLUSTER", b"BLOBS"])?, shards::read(&mut connection)?))

@@ -142,6 +142,9 @@ pub(super) fn request(server: &ConnectOptions, loaded: &Loaded, words: &[String]
             Err(failure) => return Err(failure),
         }
     }
+    if !matches!(words.last().map(String::as_str), Some("TRY" | "CANCEL")) {
+        await_goal(server, loaded, words);
+    }
     let (db, done) = (&words[1], if words[0] == "DETACH" { "detached" } else { "spread" });
     Ok(match words.last().map(String::as_str) {
         Some("TRY") => format!(
@@ -156,6 +159,21 @@ pub(super) fn request(server: &ConnectOptions, loaded: &Loaded, words: &[String]
              it is finished.\n"
         ),
     })
+}
+
+/// Waits a little until this node has heard of a goal. Before that, `larder cluster wait` would find nothing to wait for.
+fn await_goal(server: &ConnectOptions, loaded: &Loaded, words: &[String]) {
+    let Ok(mut connection) = open(server, loaded) else { return };
+    let goal = if words[0] == "DETACH" { "detached" } else { "spread" };
+    let is_it = |database: &Value| field(database, "database") == words[1] && field(database, "goal") == goal;
+    for _ in 0..50 {
+        match read(&mut connection) {
+            Ok(groups) if !groups.as_ref().is_some_and(|groups| rows(groups, "databases").iter().any(is_it)) => {
+                std::thread::sleep(RETRY / 20);
+            }
+            _ => return,
+        }
+    }
 }
 
 /// Says that a removal takes time, if the member has replicas to move. The removal itself reports any error.

@@ -175,7 +175,7 @@ export async function keys(element, parts, signal) {
   async function drawDatabases() {
     const fields = fieldsOf(await run("INFO", "keyspace").catch(() => ""));
     const numbers = new Set([0, selected.db, ...Object.keys(fields).map((name) => Number(name.slice(2)))]);
-    fill(databases, [...numbers].sort((one, other) => one - other).map((db) => h("option", { value: db }, `Database ${db}${fields[`db${db}`] ? `: ${about(Number(partsOf(fields[`db${db}`]).keys))}` : ""}`)));
+    fill(databases, [...numbers].sort((one, other) => one - other).map((db) => h("option", { value: db }, `Database ${db}${fields[`db${db}`] ? `: ${about(Number(partsOf(fields[`db${db}`]).keys))}${partsOf(fields[`db${db}`]).missing_shards ? ", partly unavailable" : ""}` : ""}`)));
     databases.value = selected.db;
   }
 

@@ -8,6 +8,7 @@
 //   figures.js   metrics                        nodes.js     members of the cluster
 //   login.js     user and password             activity.js  slow log, clients, backups
 //   slow.js      reasons of slow commands      used.js      hot keys, memory by prefix
+//   shards.js    shards on the Nodes page
 //
 // An address is #/page/part/part. Each page is a function that receives its element, the parts and a signal that ends
 // what it has begun.

@@ -1,8 +1,9 @@
-// Nodes: the members of the cluster, their roles, their replication lag and their blob files.
+// Nodes: the members of the cluster, their roles, their replication lag, their shards and their blob files.
 
 import { showDialog, button, empty, every, fill, h, list, notice, setText } from "./dom.js";
 import { count, size, some, time } from "./format.js";
 import { all, may, ServerError, run } from "./server.js";
+import { shardGrid } from "./shards.js";
 
 const STATES = { ALIVE: ["good", "Alive"], SUSPECT: ["watch", "Suspect"], DEAD: ["bad", "Unreachable"] };
 
@@ -77,12 +78,12 @@ export async function nodes(element, _, signal) {
       h("p", {}, "Then this page shows the command that adds a node.")));
     return;
   }
-  const [mayInvite, mayRemove, mayTransfer, maySeeBlobs] = await may([["CLUSTER", "INVITE"], ["CLUSTER", "FORGET", 1], ["CLUSTER", "FAILOVER"], ["CLUSTER", "BLOBS"]]);
-  const blobs = blobFiles();
+  const [mayInvite, mayRemove, mayTransfer, maySeeBlobs, maySeeShards] = await may([["CLUSTER", "INVITE"], ["CLUSTER", "FORGET", 1], ["CLUSTER", "FAILOVER"], ["CLUSTER", "BLOBS"], ["CLUSTER", "GROUPS"]]);
+  const [blobs, shards] = [blobFiles(), shardGrid()];
   const summary = h("p", { class: "details" });
   const body = h("tbody");
   fill(element, h("header", {}, h("div", { class: "row" }, h("h1", {}, "Nodes"), mayInvite && button("Add a node", invite, "main")), summary),
-    h("div", { class: "scroll" }, h("table", {}, h("thead", {}, h("tr", {}, ["Node", "Role", "State"].map((name) => h("th", {}, name)), h("th", { class: "number" }, "Replication lag"), h("th", {}, h("span", { class: "unseen" }, "Change")))), body)), blobs.sections);
+    h("div", { class: "scroll" }, h("table", {}, h("thead", {}, h("tr", {}, ["Node", "Role", "State"].map((name) => h("th", {}, name)), h("th", { class: "number" }, "Replication lag"), h("th", {}, h("span", { class: "unseen" }, "Change")))), body)), shards.section, blobs.sections);
 
   async function invite() {
     const command = await run("CLUSTER", "INVITE").catch((error) => error.message);
@@ -121,12 +122,13 @@ export async function nodes(element, _, signal) {
     return element;
   }
 
-  function draw(found) {
+  function draw(found, groups) {
+    const warning = shards.update(groups instanceof ServerError ? null : groups, found);
     const voters = found.filter((member) => member.role === "leader" || member.role === "follower");
     const alive = voters.filter((member) => member.state === "ALIVE").length;
     const spare = alive - (Math.floor(voters.length / 2) + 1);
     setText(summary, !found.some((member) => member.role === "leader") ? "The cluster has no leader. Commands wait until one is elected."
-      : spare > 0 ? `The cluster is healthy: ${spare === 1 ? "one more node" : `${count(spare)} more nodes`} may fail without loss of quorum.`
+      : spare > 0 ? warning ?? `The cluster is healthy: ${spare === 1 ? "one more node" : `${count(spare)} more nodes`} may fail without loss of quorum.`
         : voters.length < 3 ? "If a node fails, the cluster loses its quorum. Add nodes until there are three." : "If one more node fails, the cluster loses its quorum. Restore the unreachable nodes.");
     list(body, found, (member) => `${member.member} ${member.role}`, row);
   }
@@ -140,7 +142,7 @@ export async function nodes(element, _, signal) {
   drawBlobs();
   every(2, signal, drawBlobs);
   every(2, signal, async () => {
-    const [now] = await all([["CLUSTER", "MEMBERS"]]).catch(() => []);
-    if (now && !(now instanceof ServerError)) draw(now);
+    const [now, groups] = await all([["CLUSTER", "MEMBERS"], ...(maySeeShards ? [["CLUSTER", "GROUPS"]] : [])]).catch(() => []);
+    if (now && !(now instanceof ServerError)) draw(now, groups);
   });
 }

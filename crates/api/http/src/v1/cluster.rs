@@ -1,4 +1,4 @@
-//! `GET /v1/cluster`: the rows of CLUSTER MEMBERS, with what CLUSTER BLOBS says about each member.
+//! `GET /v1/cluster`: the rows of CLUSTER MEMBERS, with what CLUSTER BLOBS and CLUSTER GROUPS say about each member.
 //!
 //! The response is a list, so the figures of the whole cluster are in the leader's row.
 
@@ -10,26 +10,29 @@ use wire::value::Value;
 
 /// Serves the route.
 pub async fn get(ctx: &mut RequestContext<'_>) -> Result<(), CallError> {
-    let report = blob_report(ctx).await?;
+    // Only the leader knows about the blob files.
+    let report =
+        if ctx.executor.server().must_forward() { Value::Null } else { optional_report(ctx, b"BLOBS").await? };
     ctx.arguments.begin(b"CLUSTER").add(b"MEMBERS");
     let reply = ctx.execute().await?;
     let members = Value::of_reply(&ctx.executor.replies()[reply]);
-    let rows = Value::Array(members.elements().iter().map(|member| extended(member, &report)).collect());
+    let groups = optional_report(ctx, b"GROUPS").await?;
+    let rows = Value::Array(members.elements().iter().map(|member| extended(member, &report, &groups)).collect());
     put_json(ctx.response.header("content-type", "application/json").body(), &rows, Bytes::Marked);
     Ok(())
 }
 
-/// The reply to CLUSTER BLOBS. It is null without a leader, or if the user may not run that command.
-async fn blob_report(ctx: &mut RequestContext<'_>) -> Result<Value, CallError> {
-    if ctx.executor.server().must_forward() || !may(ctx.executor.session(), &[b"CLUSTER", b"BLOBS"]) {
+/// The reply to a subcommand of CLUSTER. It is null if that fails, or if the user may not run it.
+async fn optional_report(ctx: &mut RequestContext<'_>, subcommand: &[u8]) -> Result<Value, CallError> {
+    if !may(ctx.executor.session(), &[b"CLUSTER", subcommand]) {
         return Ok(Value::Null);
     }
-    ctx.arguments.begin(b"CLUSTER").add(b"BLOBS");
+    ctx.arguments.begin(b"CLUSTER").add(subcommand);
     let reply = ctx.execute().await.or_ended()?;
     Ok(reply.map_or(Value::Null, |reply| Value::of_reply(&ctx.executor.replies()[reply])))
 }
 
-fn extended(member: &Value, report: &Value) -> Value {
+fn extended(member: &Value, report: &Value, groups: &Value) -> Value {
     let Value::Map(fields) = member else { return member.clone() };
     let entry = |list: &str, key: &str| {
         let entries = report.field(list).map_or(&[][..], Value::elements);
@@ -37,7 +40,13 @@ fn extended(member: &Value, report: &Value) -> Value {
         found.map_or(Value::Null, |entry| without(entry, &[key]))
     };
     let is_leader = member.field("role").and_then(Value::as_bytes) == Some(b"leader");
+    let has_replica = |shard: &&Value| {
+        let replicas = shard.field("replicas").map_or(&[][..], Value::elements);
+        replicas.iter().any(|replica| replica.field("member") == member.field("member"))
+    };
+    let shards = groups.field("shards").map(|shards| shards.elements().iter().filter(has_replica).cloned().collect());
     let added = [
+        ("shards", shards.map_or(Value::Null, Value::Array)),
         ("storage", entry("members", "member")),
         ("move", entry("moves", "to")),
         ("blobs", if is_leader { without(report, &["members", "moves"]) } else { Value::Null }),
@@ -87,6 +96,24 @@ pub fn schema() -> Json {
         "error": optional("string", "Why the last attempt to move files failed."),
         "replica-move": object("The move of the keys to or from a member; null if there is none.", replica_move),
     });
+    let replica = json!({
+        "member": { "type": "integer" },
+        "role": { "type": "string", "description": "voter or learner." },
+        "running": { "type": "boolean" },
+    });
+    let shard = json!({
+        "shard": { "type": "integer" },
+        "kind": { "type": "string", "description": "main, detached or spread." },
+        "databases": { "type": "array", "items": { "type": "integer" } },
+        "first-slot": { "type": "integer" },
+        "last-slot": { "type": "integer" },
+        "splitting-from": optional("integer", "The shard from which it is being split off."),
+        "leader": optional("integer", "The member that leads it."),
+        "replicas": { "type": "array", "items": { "type": "object", "properties": replica } },
+        "keys": optional("integer", "Its keys, as of its leader's last report."),
+        "used-memory": { "type": "integer", "description": "The memory of one replica, in bytes." },
+        "activity": optional("string", "The split or move in progress, or why it waits."),
+    });
     let member = json!({
         "member": { "type": "integer" },
         "role": { "type": "string", "description": "leader, follower, joining or storage." },
@@ -99,6 +126,11 @@ pub fn schema() -> Json {
         "lacks-blobs": { "type": ["boolean", "null"] },
         "old-catalog": optional("boolean", "Whether it may still have old users and cluster settings."),
         "silent-ms": optional("integer", "The time since its last message."),
+        "shards": {
+            "type": ["array", "null"],
+            "description": "The shards of which the member has a replica.",
+            "items": { "type": "object", "properties": shard },
+        },
         "storage": object("The member's disk.", storage),
         "move": object("The blob files that the member is receiving; null if there are none.", current_move),
         "blobs": object("The blob files of the whole cluster; null except for the leader.", blobs),

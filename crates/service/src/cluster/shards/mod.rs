@@ -19,6 +19,7 @@
 //! | `notifications` | bucket notifications keep their database in shard 0 |
 //! | `brokers` | finds the leader of a database for AMQP and gearman |
 //! | `events` | relays messages and invalidations to the subscribers |
+//! | `figures` | keys and memory over several shards, for INFO and the metrics |
 //! | `view` | CLUSTER GROUPS |
 //!
 //! # Invariants
@@ -29,6 +30,7 @@ mod brokers;
 mod call;
 mod controller;
 mod events;
+mod figures;
 mod link;
 mod map;
 mod notifications;
@@ -112,6 +114,10 @@ pub(crate) struct Shards {
     initial_dbs: AtomicU16,
     /// The controller's last result, while this node leads shard 0.
     plan: Mutex<Option<reports::Plan>>,
+    /// The most memory that all replicas of this node were seen to use together.
+    peak_bytes: AtomicU64,
+    /// The keys that have expired in this node's replicas of other shards than 0.
+    expired_count: AtomicU64,
     is_stopping: AtomicBool,
 }
 

@@ -14,6 +14,7 @@ use crate::Server;
 use base::codec::{put_bytes, put_varint};
 use base::{DbId, Reader, Truncated};
 use commands::engine::shards::TrialCount;
+use keyspace::figures::DbFigures;
 use placement::NodeId;
 use replication::{MemberId, Members, Role};
 use std::collections::BTreeMap;
@@ -47,11 +48,38 @@ pub(super) struct Lead {
 }
 
 /// How much a replica holds.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Sizes {
-    pub(super) key_count: u64,
-    pub(super) expiring_count: u64,
     pub(super) used_bytes: u64,
+    /// The databases that have keys. Of their time left, only the average is sent.
+    pub(super) dbs: Vec<(DbId, DbFigures)>,
+}
+
+impl Sizes {
+    pub(super) fn key_count(&self) -> u64 {
+        self.dbs.iter().map(|(_, figures)| figures.key_count).sum()
+    }
+
+    fn put(&self, out: &mut Vec<u8>) {
+        put_varint(out, self.used_bytes);
+        put_list(out, &self.dbs, |out, (db, figures)| {
+            put_numbers(out, [db.0.into(), figures.key_count, figures.expiring_count]);
+            put_numbers(
+                out,
+                [figures.average_left_ms().unsigned_abs(), figures.expiring_fields_count, figures.table_bytes],
+            );
+        });
+    }
+
+    fn read(reader: &mut Reader<'_>) -> Result<Sizes, Truncated> {
+        let database = |reader: &mut Reader<'_>| {
+            let (db, key_count, expiring_count) = (DbId(reader.varint()? as u8), reader.varint()?, reader.varint()?);
+            let time_left_ms = i128::from(reader.varint()?).saturating_mul(expiring_count.into());
+            let (expiring_fields_count, table_bytes) = (reader.varint()?, reader.varint()?);
+            Ok((db, DbFigures { key_count, expiring_count, time_left_ms, expiring_fields_count, table_bytes }))
+        };
+        Ok(Sizes { used_bytes: reader.varint()?, dbs: read_list(reader, database)? })
+    }
 }
 
 /// One replica of the node that reports.
@@ -163,7 +191,7 @@ impl Report {
                 put_varint(out, lead.term);
                 lead.members.put(out);
                 put_list(out, &lead.caught_up, |out, node| put_varint(out, *node));
-                put_numbers(out, [lead.sizes.key_count, lead.sizes.expiring_count, lead.sizes.used_bytes]);
+                lead.sizes.put(out);
             });
         });
         put_varint(&mut out, self.has_trackers.into());
@@ -186,9 +214,7 @@ impl Report {
         let lead = |reader: &mut Reader<'_>| {
             let (term, members, caught_up) =
                 (reader.varint()?, Membership::read(reader)?, read_list(reader, |reader| reader.varint())?);
-            let sizes =
-                Sizes { key_count: reader.varint()?, expiring_count: reader.varint()?, used_bytes: reader.varint()? };
-            Ok(Lead { term, members, caught_up, sizes })
+            Ok(Lead { term, members, caught_up, sizes: Sizes::read(reader)? })
         };
         let replica = |reader: &mut Reader<'_>| {
             let (shard, member, budget_bytes) = (reader.varint()? as u32, MemberId(reader.varint()?), reader.varint()?);
@@ -326,7 +352,10 @@ mod tests {
 
     fn leading(node: NodeId, term: u64) -> Report {
         let members = Membership { list: vec![(MemberId(5), true), (MemberId(7), false)], next: 8 };
-        let lead = Lead { term, members, caught_up: vec![7], sizes: Sizes::default() };
+        let figures =
+            DbFigures { key_count: 9, expiring_count: 2, time_left_ms: 600, expiring_fields_count: 1, table_bytes: 64 };
+        let sizes = Sizes { used_bytes: 500, dbs: vec![(DbId(3), figures)] };
+        let lead = Lead { term, members, caught_up: vec![7], sizes };
         let replica = ReplicaReport { shard: 1, member: MemberId(node), budget_bytes: 9, lead: Some(lead) };
         let plan = Plan { version: 4, is_settled: false, activities: vec![(1, "moving".to_owned())] };
         let trials = vec![(DbId(3), TrialCount::default())];

@@ -7,13 +7,13 @@ use super::super::copy::INCOMING;
 use super::super::repeats::RepeatFilter;
 use super::super::replacement::is_damage;
 use super::super::replicas::caught_up;
+use super::figures::measure;
 use super::replica::{RETIRED_PATH, Replica};
 use super::reports::{self, Lead, Membership, ReplicaReport, Report, Sizes};
 use super::{ShardMap, Shards, node_of, snapshot};
 use crate::Server;
 use crate::blob_io::upload::run_blocking;
 use crate::live_settings::{configure_replica, memory_limit};
-use base::{DB_COUNT, DbId};
 use futures_util::future::join_all;
 use node::{MemoryLimit, MemoryPolicy, Node};
 use placement::NodeId;
@@ -169,6 +169,7 @@ impl Supervisor {
         for replica in &replicas {
             configure_replica(&replica.server, &main);
             self.watch(replica);
+            self.shards.collect_counters(replica.node(), &main.node);
         }
         let own = main.node.has_keys().then_some(&main);
         let servers: Vec<&Arc<Server>> =
@@ -285,7 +286,7 @@ impl Supervisor {
             (*sizes, *at) = (measured, Instant::now());
         }
         let caught_up = caught_up(&cluster.cached_view()).map(node_of).collect();
-        Lead { term: node.journal.term(), members: Membership::of(&cluster.members()), caught_up, sizes: *sizes }
+        Lead { term: node.journal.term(), members: Membership::of(&cluster.members()), caught_up, sizes: sizes.clone() }
     }
 
     fn publish(&mut self, report: Report) {
@@ -308,21 +309,6 @@ impl Supervisor {
         }
         reports::accept(&self.coordinator.server, report);
     }
-}
-
-/// Counts the keys of a replica. Returns `None` if a partition stays locked, as by a script.
-fn measure(node: &Node) -> Option<Sizes> {
-    let (share, now) = (node.keyspace.share(), node.moment().now);
-    let mut sizes = Sizes { used_bytes: node.memory_used_bytes().0, ..Sizes::default() };
-    for id in node.keyspace.ids().filter(|id| share.has_slot(node.keyspace.first_slot(*id))) {
-        let partition = node.keyspace.lock_within(id, Duration::from_millis(1))?;
-        for db in (0..DB_COUNT as u8).map(DbId).filter(|db| share.has_db(*db)).map(|db| partition.physical(db)) {
-            let (index, key_count) = (partition.index(db), partition.key_count(db, now));
-            sizes.key_count += key_count as u64;
-            sizes.expiring_count += (index.expiring_count() + key_count - index.len()) as u64;
-        }
-    }
-    Some(sizes)
 }
 
 /// Opens a replica and makes it known. The caller holds its claim. Blocks.

@@ -8,6 +8,14 @@ use replication::Role;
 use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
 
+/// An activity is a reason and a step. While a shard is being split off, the split is the reason of every step.
+fn describe(activity: &str, parent: Option<u32>) -> String {
+    match (parent, activity.split_once(": ")) {
+        (Some(parent), Some((_, step))) => format!("splitting off shard {parent}: {step}"),
+        _ => activity.to_owned(),
+    }
+}
+
 impl Shards {
     /// All shards as this node knows them; `None` on a single node. Does not wait.
     pub(crate) fn view(&self) -> Option<ShardsView> {
@@ -40,10 +48,9 @@ impl Shards {
                 leader: reports.led(number).map(|led| led.node),
                 term: lead.term,
                 replicas,
-                key_count: lead.sizes.key_count,
-                expiring_count: lead.sizes.expiring_count,
+                key_count: reports.groups.contains_key(&number).then(|| lead.sizes.key_count()),
                 used_bytes: lead.sizes.used_bytes,
-                activity: activity.map(|(_, text)| text.clone()),
+                activity: activity.map(|(_, text)| describe(text, parent)),
             }
         };
         let pending = map.pending.iter().map(|(number, pending)| shard(*number, pending.share, Some(pending.parent)));
@@ -64,6 +71,6 @@ impl Shards {
         let is_planned = plan.is_some_and(|plan| plan.is_settled && catalog_version <= plan.version);
         let is_due = members.leads() && self.initial_dbs.load(Ordering::Relaxed) != 0;
         let is_settled = !is_due && shards.iter().all(|shard| shard.leader.is_some()) && (map.is_empty() || is_planned);
-        Some(ShardsView { shards, databases, is_settled, has_reports: !map.is_empty() })
+        Some(ShardsView { me: members.me, shards, databases, is_settled, has_reports: !map.is_empty() })
     }
 }

@@ -12,8 +12,10 @@ use base::slot::{SLOT_COUNT, slot_of};
 use base::{DbId, PartitionId};
 use commands::Flags;
 use commands::engine::run::Resolved;
+use commands::server::memory::PREFIXES_SHOWN;
 use keyspace::Share;
 use keyspace::table::CURSOR_BITS;
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::time::Duration;
 use wire::args::Args;
@@ -39,6 +41,8 @@ pub(super) enum Merge {
     Least,
     /// All elements.
     Joined,
+    /// The sums of MEMORY PREFIXES.
+    Prefixes,
 }
 
 impl Merge {
@@ -49,6 +53,7 @@ impl Merge {
             ("flushdb", _) => Some(Merge::Same),
             ("keys", _) => Some(Merge::Joined),
             ("randomkey", _) => Some(Merge::Random),
+            ("memory", "prefixes") => Some(Merge::Prefixes),
             _ => None,
         }
     }
@@ -67,6 +72,7 @@ impl Merge {
             (Some(index), _) => values.swap_remove(index),
             (None, Merge::Sum) => Value::Integer(values.iter().map(Value::integer).sum()),
             (None, Merge::Joined) => Value::Array(values.into_iter().flat_map(into_elements).collect()),
+            (None, Merge::Prefixes) => sum_prefixes(values),
             (None, Merge::Least) => values.into_iter().reduce(least).unwrap_or(Value::Null),
             (None, _) => {
                 values.retain(|value| *value != Value::Null);
@@ -79,6 +85,29 @@ impl Merge {
 
 fn into_elements(value: Value) -> Vec<Value> {
     if let Value::Array(elements) = value { elements } else { Vec::new() }
+}
+
+/// Adds up rows of a prefix, a key count and bytes. The largest come first.
+fn sum_prefixes(values: Vec<Value>) -> Value {
+    let mut sums = BTreeMap::<Vec<u8>, (i64, i64)>::new();
+    for row in values.into_iter().flat_map(into_elements) {
+        if let [Value::Bulk(prefix), key_count, bytes] = row.elements() {
+            let sum = sums.entry(prefix.clone()).or_default();
+            *sum = (sum.0 + key_count.integer(), sum.1 + bytes.integer());
+        }
+    }
+    let mut rows = Vec::from_iter(sums);
+    rows.sort_by_key(|(_, (_, bytes))| Reverse(*bytes));
+    let row = |(prefix, (key_count, bytes))| {
+        Value::Array(vec![Value::Bulk(prefix), Value::Integer(key_count), Value::Integer(bytes)])
+    };
+    Value::Array(rows.into_iter().map(row).collect())
+}
+
+/// The COUNT of MEMORY PREFIXES.
+fn shown_prefix_count(args: &Args<'_>) -> usize {
+    let at = (2..args.count()).step_by(2).rfind(|at| args.at(*at).eq_ignore_ascii_case(b"COUNT"));
+    at.and_then(|at| parse_u64(args.nth(at + 1)?)).map_or(PREFIXES_SHOWN, |count| count as usize)
 }
 
 fn least(one: Value, other: Value) -> Value {
@@ -117,6 +146,11 @@ impl Executor {
         let (mut retries, flags) = (Retries::new(self), resolved.spec.flags);
         let is_optional = matches!(merge, Merge::Reachable | Merge::Any);
         let is_read = matches!(merge, Merge::Sum | Merge::Joined | Merge::Random);
+        let mut words: Vec<&[u8]> = args.iter().skip(1).collect();
+        if merge == Merge::Prefixes && args.count().is_multiple_of(2) {
+            // A prefix that is small in one shard can be large in the sum.
+            words.extend([b"COUNT".as_slice(), b"1000000"]);
+        }
         // Of the commands that write nothing, a repetition does no harm.
         let repeats = if flags.has(Flags::WRITE) { flags } else { Flags::READONLY };
         let (mut covered, mut values, mut missing): (Vec<Share>, _, _) = (Vec::new(), Vec::new(), Vec::new());
@@ -129,7 +163,7 @@ impl Executor {
                 map.active().filter(|(shard, share)| is_open(share) && !(is_read && self.skips(*shard))).collect();
             let call = |(shard, share): &(u32, Share)| Call {
                 expected_share: Some(*share),
-                ..self.call_with(*shard, resolved, args.iter().skip(1))
+                ..self.call_with(*shard, resolved, words.iter().copied())
             };
             let calls: Vec<Call> = open.iter().map(call).collect();
             let called = match self.call_all(&calls, flags.has(Flags::BLOCKING), transport).await? {
@@ -167,7 +201,11 @@ impl Executor {
             };
             return Ok(self.error_reply(args, &commands::refuse!("{}{others}{rest}", error.reply())));
         }
-        Ok(self.encode(&merge.apply(values, self.server.node.random())))
+        let mut merged = merge.apply(values, self.server.node.random());
+        if let (Merge::Prefixes, Value::Array(rows)) = (merge, &mut merged) {
+            rows.truncate(shown_prefix_count(args));
+        }
+        Ok(self.encode(&merged))
     }
 
     /// Divides the keys of a command among their shards.
@@ -230,7 +268,7 @@ impl Executor {
         Ok(self.encode(&merged))
     }
 
-    /// Runs SCAN or QSCAN on the shard that has the partition of its cursor.
+    /// Runs SCAN, QSCAN or MEMORY LARGEST on the shard that has the partition of its cursor.
     pub(super) async fn scan(
         &mut self,
         db: DbId,
@@ -238,8 +276,8 @@ impl Executor {
         args: &Args<'_>,
         transport: &mut dyn Transport,
     ) -> Result<Vec<u8>, End> {
-        let is_queues = resolved.spec.name == "qscan";
-        let (given, mut retries) = (args.nth(1).and_then(parse_u64), Retries::new(self));
+        let (is_queues, at) = (resolved.spec.name == "qscan", if resolved.spec.name == "largest" { 2 } else { 1 });
+        let (given, mut retries) = (args.nth(at).and_then(parse_u64), Retries::new(self));
         let walks_all = is_queues && args.iter().skip(1).any(|arg| arg.eq_ignore_ascii_case(b"BUSYLOOP"));
         let keyspace = &std::sync::Arc::clone(&self.server.node).keyspace;
         let slots_each = u64::from(SLOT_COUNT / keyspace.partition_count());
@@ -251,11 +289,16 @@ impl Executor {
             let (share, text) = (map.share_of(shard).ok_or(End::Io)?, cursor.to_string());
             // An invalid cursor of SCAN is passed on, for its error. That of QSCAN is optional.
             let own_cursor = (given.is_some() || is_queues).then_some(text.as_bytes());
-            let words: Vec<&[u8]> =
-                own_cursor.into_iter().chain(args.iter().skip(1 + usize::from(given.is_some()))).collect();
+            let words: Vec<&[u8]> = args
+                .iter()
+                .take(at)
+                .skip(1)
+                .chain(own_cursor)
+                .chain(args.iter().skip(at + usize::from(given.is_some())))
+                .collect();
             let mut next = 0;
             // The command itself refuses a cursor that is no number.
-            if !self.skips(shard) || is_queues || given.is_none() {
+            if resolved.spec.name != "scan" || given.is_none() || !self.skips(shard) {
                 let call = Call { expected_share: Some(share), ..self.call_with(shard, resolved, words.into_iter()) };
                 let Attempt::Replied(reply) = self.attempt(&call, resolved.spec.flags, transport).await? else {
                     if let Err(error) = retries.wait(self, shard).await? {
