@@ -8,6 +8,7 @@ import itertools
 import os
 import subprocess
 import sys
+import threading
 import time
 
 import celery
@@ -55,6 +56,8 @@ class Workload:
     def __init__(self, producer, worker, db, stack):
         self.producer, self.worker, self.db, self.stack = producer, worker, db, stack
         self.acknowledged, self.is_producing, self.is_working, self.threads = {}, True, True, []
+        # Set when all workers run. Until then there is one job, so that no backlog grows while they start.
+        self.is_warm = threading.Event()
         self.log_path = producer.home / f"{type(self).__name__}-{db}.log"
         stack.callback(self.stop)
         self.start()
@@ -65,6 +68,7 @@ class Workload:
 
     def stop(self):
         self.is_producing = self.is_working = False
+        self.is_warm.set()
 
     def repeat(self, function, flag):
         """Calls a function again whenever its connection breaks."""
@@ -76,6 +80,7 @@ class Workload:
     def note(self, job):
         assert job not in self.acknowledged, f"the ID {job} was used twice"
         self.acknowledged[job] = time.monotonic()
+        self.is_warm.wait()
 
     def connect(self, node):
         return redis.Redis(node.host, node.port, self.db, retry=Retry(NoBackoff(), 0))
@@ -206,7 +211,7 @@ class Rq(Workload):
 
     def produce(self):
         self.note(self.queue.enqueue("operator.mul", 6, 7, retry=rq.Retry(max=20)).id)
-        time.sleep(3 * INTERVAL_SECONDS)
+        time.sleep(4 * INTERVAL_SECONDS)
 
     def work(self):
         url = f"redis://{self.worker.host}:{self.worker.port}/{self.db}"
@@ -236,6 +241,7 @@ class BullMq(Workload):
             self.program = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=log, text=True)
         self.stack.enter_context(self.program)
         self.stack.callback(self.program.kill)
+        self.is_warm.set()
         self.threads = [Background(lambda: [self.note(line) for line in self.program.stdout])]
 
     def done(self):
@@ -259,6 +265,10 @@ def detach_under_load(cluster, db, kinds, disturb):
     nodes = cluster.nodes
     with contextlib.ExitStack() as stack:
         loads = [kind(nodes[at % 3], nodes[(at + 1) % 3], db, stack) for at, kind in enumerate(kinds)]
+        for load in loads:
+            load.wait_for(1)
+        for load in loads:
+            load.is_warm.set()
         for load in loads:
             load.wait_for(JOBS_MIN)
         begun = time.monotonic()
