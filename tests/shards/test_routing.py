@@ -211,3 +211,29 @@ def test_flushall_empties_every_shard(sharded):
     assert all(client.call("DBSIZE") for client in clients)
     assert clients[1].call("FLUSHALL") == b"OK"
     assert [client.call("DBSIZE") for client in clients] == [0, 0, 0]
+
+
+@repeated_after_elections
+def test_the_user_with_the_empty_name_is_restricted_in_scripts(sharded):
+    change(sharded.leader(), "ACL", "SETUSER", "", "reset", "on", ">secret", "~own*", "+@all")
+    wait_until(lambda: all(accepts(node, "", "secret") for node in sharded.nodes), "all nodes know the user")
+    with connect(sharded.nodes[1], DETACHED) as client:
+        assert client.pipeline([("AUTH", "", "secret"), ("SET", "own", 1)]) == [b"OK", b"OK"]
+        assert "ACL failure" in str(client.call("EVAL", "return redis.call('SET', 'foreign', 1)", 0))
+
+
+@repeated_after_elections
+def test_reset_forgets_watched_keys_on_a_forwarded_connection(sharded):
+    with sharded.follower().connect() as client:
+        client.call("GET", "forwards the connection")
+        assert client.pipeline([("SELECT", DETACHED), ("WATCH", "reset"), ("RESET",)]) == [b"OK", b"OK", b"RESET"]
+        assert client.pipeline([("MULTI",), ("SET", "reset", 1), ("EXEC",)])[-1] == [b"OK"]
+
+
+@repeated_after_elections
+def test_jobs_of_several_shards_are_acknowledged_with_a_result(sharded):
+    with connect(sharded.nodes[0], SPREAD) as client:
+        jobs = [client.call("ADDJOB", queue, "body", 0, "RESULT", 60) for queue in key_in_each_shard(sharded, "jobs")]
+        assert isinstance(client.call("ACKJOB", *jobs, "RESULT"), Refused)
+        assert client.call("ACKJOB", *jobs, "RESULT", "finished") == len(jobs)
+        assert all("finished" in str(client.call("AWAITJOB", job, "TIMEOUT", 1)) for job in jobs)

@@ -11,7 +11,6 @@ use base::Reader;
 use commands::Session;
 use commands::engine::run::resolve_internal;
 use commands::groups::table;
-use journal::Position;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 use wire::args::Ranges;
@@ -40,7 +39,7 @@ pub(crate) fn run_call<'c>(
 ) -> BoxFuture<'c, Answer> {
     Box::pin(async move {
         let users = server.host().users();
-        let user = if call.user.is_empty() { Some(Arc::clone(root())) } else { users.find(&call.user) };
+        let user = if call.user.is_empty() { Some(Arc::clone(root())) } else { users.find(call.user.trim_ascii()) };
         let (session, client) =
             (Session::new(call.client, users), server.clients.unregistered_at(call.client, &call.address));
         let mut executor = Executor::with(server, client, session, Origin::Call);
@@ -66,8 +65,8 @@ impl Executor {
         (session.no_touch, session.imports, session.expected_share) =
             (call.no_touch, call.imports, call.expected_share);
         session.protocol = if call.is_resp3 { Protocol::Resp3 } else { Protocol::Resp2 };
-        // The client's earlier writes are committed before this position. WAIT counts the copies of that.
-        let written = server.node.cluster.as_ref().map_or(Position::ZERO, node::cluster::Cluster::committed_end);
+        // The client's earlier writes end before this position, also those at level ONE. WAIT counts the copies of that.
+        let written = server.node.journal.effects_end();
         (session.written, self.ignores_memory_limit) = (written, call.ignores_memory_limit);
         if call.is_tracked {
             server.note_tracked();

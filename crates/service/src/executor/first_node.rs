@@ -92,6 +92,7 @@ impl Executor {
         if name == "reset" {
             // This ends the transaction and the subscriptions, which are here. RESET never waits.
             drop(self.try_run(resolved, args, moment));
+            self.unwatch_remotely();
             self.out.truncate(start);
         }
         if matches!(name, "auth" | "hello" | "reset") {

@@ -42,7 +42,12 @@ impl Executor {
             let before = std::mem::replace(&mut self.session.level, level);
             let resolved = run::resolve(table(), &args);
             let progress = self.try_execute(&args, &resolved, moment);
-            let ended = self.finish(progress, args, &resolved, moment, transport).await;
+            let mut ended = self.finish(progress, args, &resolved, moment, transport).await;
+            // A command for another shard would otherwise wait for the next ones, and run at their level.
+            if self.has_pipelined() {
+                ended = self.run_pipelined(transport).await.and(ended);
+                self.refresh_clock(moment);
+            }
             self.session.level = before;
             ended
         })

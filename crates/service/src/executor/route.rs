@@ -76,6 +76,11 @@ impl Executor {
         self.routing.as_ref().is_some_and(|routing| routing.watch.is_some())
     }
 
+    /// Forgets the keys that the connection watches in another shard.
+    pub(super) fn unwatch_remotely(&mut self) {
+        self.routing.iter_mut().for_each(|routing| routing.watch = None);
+    }
+
     /// Whether all data commands of this connection are routed, wherever shard 0 is.
     fn is_away(&self) -> bool {
         self.server.shards().kinds().is_detached(self.session.db) || self.watches_remotely()
@@ -111,7 +116,9 @@ impl Executor {
             || matches!(name, "multi" | "discard" | "unwatch" | "reset")
             || (name == "exec" && !is_exec)
         {
-            let uses_data = Footprint::of(resolved, args, self.session.db) != Footprint::default();
+            // A bucket's policy may still permit a command on blobs. Then it must pass the usual checks of shard 0.
+            let footprint = Footprint::of(resolved, args, self.session.db);
+            let uses_data = footprint != Footprint::default() && !footprint.needs_main;
             let is_local = is_away && (!is_refused || is_open || uses_data);
             return Ok(if is_local { self.run_without_data(resolved, args, moment) } else { None });
         }
@@ -150,7 +157,7 @@ impl Executor {
         let is_open = self.session.transaction.as_ref().is_some_and(|transaction| transaction.is_open());
         let may_run = commands::acl::may_run(&self.session, *resolved, args);
         if !is_open && (was_open || (may_run && matches!(resolved.row.spec.name, "unwatch" | "reset"))) {
-            self.routing.iter_mut().for_each(|routing| routing.watch = None);
+            self.unwatch_remotely();
         }
         flow
     }

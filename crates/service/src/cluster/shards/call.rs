@@ -61,7 +61,7 @@ pub(crate) struct Call {
     pub(crate) shard: u32,
     pub(crate) client: u64,
     pub(crate) address: String,
-    /// Empty for the server itself. The client's node has authenticated the user.
+    /// Empty for the server itself, and a space for the user with the empty name. The client's node has authenticated it.
     pub(crate) user: Vec<u8>,
     pub(crate) db: DbId,
     pub(crate) level: Level,

@@ -116,7 +116,7 @@ pub(super) fn start_relay(server: &Arc<Server>) -> AbortHandle {
 async fn send(server: &Server, bytes: Vec<u8>) -> bool {
     let shards = server.shards();
     let Some(leader) = shards.leader_of(0) else { return false };
-    matches!(timeout(SEND_TIME_MAX, shards.ask(leader, Kind::Events, bytes)).await, Ok(Ok(_)))
+    matches!(timeout(SEND_TIME_MAX, shards.ask(leader, Kind::Events, bytes)).await, Ok(Ok(answer)) if answer == [1])
 }
 
 fn invalidate(server: &Server, changes: &[&[u8]], flushes: bool, origin: u64) {
@@ -130,8 +130,13 @@ pub(super) fn invalidate_all(server: &Server) {
     invalidate(server, &[], true, 0);
 }
 
+/// Takes relayed messages. The answer says whether this node still leads shard 0; if not, the new leader's clients have missed them.
+pub(super) fn receive(server: &Server, bytes: &[u8]) -> Result<Vec<u8>, Truncated> {
+    deliver(server, bytes).map(|()| vec![u8::from(!server.must_forward())])
+}
+
 /// Passes relayed messages to the clients of this node.
-pub(super) fn deliver(server: &Server, bytes: &[u8]) -> Result<(), Truncated> {
+fn deliver(server: &Server, bytes: &[u8]) -> Result<(), Truncated> {
     let (mut reader, channels, mut effect) = (Reader::new(bytes), server.clients.channels(), Vec::new());
     while !reader.is_empty() {
         match reader.u8()? {

@@ -234,7 +234,7 @@ fn answer(coordinator: Arc<Coordinator>, kind: Kind, body: Vec<u8>) -> BoxFuture
         let malformed = |_| io::Error::from(io::ErrorKind::InvalidData);
         match kind {
             Kind::Report => reports::receive(&coordinator.server, &body).map(|()| Vec::new()).map_err(malformed),
-            Kind::Events => events::deliver(&coordinator.server, &body).map(|()| Vec::new()).map_err(malformed),
+            Kind::Events => events::receive(&coordinator.server, &body).map_err(malformed),
             Kind::Step => steps::answer(&coordinator, &body).await.map_err(malformed),
             Kind::Broker => Ok(super::brokers::answer(&coordinator, &body).await),
             Kind::Answer | Kind::Call | Kind::Cancel | Kind::Unwatch => Err(io::ErrorKind::InvalidData.into()),

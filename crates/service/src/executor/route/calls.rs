@@ -3,6 +3,7 @@
 use crate::cluster::shards::{Answer, Call, Failure, Outcome};
 use crate::executor::{Executor, Origin, Transport, root};
 use crate::socket::End;
+use commands::acl::Account;
 use commands::engine::host::Unblock;
 use commands::engine::run::Resolved;
 use commands::{Error, Flags};
@@ -94,6 +95,15 @@ pub(super) fn only_reads(flags: Flags) -> bool {
     flags.has(Flags::READONLY) && !flags.is_held()
 }
 
+/// A user as [`Call::user`] names it.
+fn name_of(user: &Arc<Account>) -> Vec<u8> {
+    match user.name() {
+        _ if Arc::ptr_eq(user, root()) => Vec::new(),
+        [] => b" ".to_vec(),
+        name => name.to_vec(),
+    }
+}
+
 impl Executor {
     /// A call of this session without commands. All of them will have these flags.
     pub(super) fn new_call(&self, shard: u32, flags: Flags) -> Call {
@@ -102,7 +112,7 @@ impl Executor {
             shard,
             client: session.id,
             address: self.client.address().to_owned(),
-            user: if Arc::ptr_eq(&session.user, root()) { Vec::new() } else { session.user.name().to_vec() },
+            user: name_of(&session.user),
             db: session.db,
             level: session.level,
             is_resp3: session.protocol == Protocol::Resp3,

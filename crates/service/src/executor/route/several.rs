@@ -220,7 +220,9 @@ impl Executor {
         let step = if spec.name == "mset" { 2 } else { 1 };
         spec.keys.each(args, |position| open.extend((position + step <= args.count()).then_some(position)));
         let rest = open.len() * step + 1;
-        if rest < args.count() {
+        let has_result =
+            spec.name == "ackjob" && rest + 2 == args.count() && args.at(rest).eq_ignore_ascii_case(b"RESULT");
+        if rest < args.count() && !has_result {
             // The other arguments are malformed. The command says how, and then changes nothing.
             let ranges =
                 crate::executor::calls::ranges_of(&Vec::from_iter(args.iter().take(1).chain(args.iter().skip(rest))));
@@ -238,7 +240,8 @@ impl Executor {
                 parts.entry(map.locate(db, slot_of(spec.keys.name_at(args, position)))).or_default().push(position);
             }
             let call = |(shard, positions): (&u32, &Vec<usize>)| {
-                let part: Vec<&[u8]> = positions.iter().flat_map(|at| *at..at + step).map(|at| args.at(at)).collect();
+                let own = positions.iter().flat_map(|at| *at..at + step);
+                let part: Vec<&[u8]> = own.chain(rest..args.count()).map(|at| args.at(at)).collect();
                 self.call_with(*shard, resolved, part.into_iter())
             };
             let calls: Vec<Call> = parts.iter().map(call).collect();
