@@ -170,3 +170,29 @@ def test_a_lost_node_is_replaced_in_every_shard(start_cluster):
     wait_until(is_repaired, "every shard has three other voters", ignore=TRANSIENT)
     cluster.running()[0].kill()
     expect(cluster.running()[0], 1, [("MGET", *keys)], [[b"x"] * 4])
+
+
+def test_a_database_is_not_spread_while_its_jobs_share_bodies(start_cluster):
+    cluster = start_cluster(size=1)
+    node, body = cluster.nodes[0], b"x" * 100_000
+    # Queue b is in the lower half of the slots, and shared bodies are in the upper one.
+    assert call_in(node, 1, ("AMQP", "PUBLISH", "", body, "a", "ADD", 0, "b", "ADD", 0)) == [2]
+    request(cluster, "SPREAD", 1, "SHARDS", 2, "FORCE")
+    wait_until(lambda: "share bodies" in str(groups(node)) or len(shards_of(node, 1)) == 2, "the split has ended")
+    assert [jobs[0][2] for jobs in call_in(node, 1, ("QPEEK", "a", 1), ("QPEEK", "b", 1))] == [body, body]
+    write(node, 1, ("QPURGE", "a"), ("QPURGE", "b"))
+    wait_for_shards(cluster, 1, 2)
+
+
+def test_without_eviction_a_full_node_refuses_writes_in_every_shard(start_cluster):
+    cluster = start_cluster("--maxmemory 8mb --maxmemory-policy noeviction", size=1)
+    node = cluster.nodes[0]
+    detach(cluster, 1)
+
+    def is_refused():
+        node.call("RPUSH", "large", bytes(1 << 20))
+        return "OOM" in str(call_in(node, 1, ("SET", "small", 1)))
+
+    wait_until(is_refused, "the small shard refuses writes")
+    assert node.call("DEL", "large") == 1
+    write(node, 1, ("SET", "small", 2))

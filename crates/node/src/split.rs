@@ -20,12 +20,16 @@ use crate::cluster::files::CopiedFile;
 use crate::node::Node;
 use base::DbId;
 use journal::{Position, ReadMode};
+use keyspace::databases::bodies_db;
 use keyspace::replay::import_batches;
 use keyspace::share::{SPLIT_ROW, Selection};
-use keyspace::{Begin, CATALOG_PARTITION, Share, Spilled, Tx, batch, fetch};
+use keyspace::{Begin, CATALOG_PARTITION, Partition, Share, Spilled, Tx, batch, fetch};
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+
+/// The beginning of the names of bodies that several jobs share (ADR 0034).
+const SHARED_BODY_PREFIX: &[u8] = b"shared:body:";
 
 /// A split in progress at the parent's leader. Dropping it ends the hold, if the split is not done.
 pub struct Split {
@@ -45,11 +49,21 @@ fn deposed() -> io::Error {
     io::Error::other("the leader has changed")
 }
 
+/// Refuses to spread a database whose jobs share bodies. Those are all in the `last` partition, so other shards would lose them.
+fn ensure_divisible(last: &Partition, share: Share) -> io::Result<()> {
+    let mut has_shared = false;
+    if share.is_spread {
+        let bodies = last.index(bodies_db(last.physical(share.db())));
+        bodies.each(|entry| has_shared |= entry.key().starts_with(SHARED_BODY_PREFIX));
+    }
+    if has_shared { Err(io::Error::other("AMQP messages share bodies; consume or delete them first")) } else { Ok(()) }
+}
+
 impl Split {
     /// Begins to split `share` off.
     ///
     /// # Errors
-    /// This node does not lead, or does not have the share.
+    /// This node does not lead, or does not have the share, or jobs of a database that is to be spread share bodies.
     pub fn begin(parent: Arc<Node>, share: Share) -> io::Result<Split> {
         let epoch = parent.leader_epoch();
         let (before, selection) = {
@@ -63,6 +77,8 @@ impl Split {
         if !before.contains(share) || !(before.is_main || share == before.upper_half()) {
             return Err(io::Error::other("the shard does not have these keys"));
         }
+        let last = parent.keyspace.ids().next_back().expect("a keyspace has partitions");
+        ensure_divisible(&parent.keyspace.lock(last), share)?;
         Ok(Split { parent, epoch, before, share, selection, copied: Position::ZERO, held: None })
     }
 
@@ -136,13 +152,14 @@ impl Split {
     /// Stops the commands that use the share. They wait, and continue in whichever shard has it afterwards.
     ///
     /// # Errors
-    /// The leader has changed, or SWAPDB has replaced the database.
+    /// The leader has changed, SWAPDB has replaced the database, or its jobs have begun to share bodies.
     pub fn hold(&mut self) -> io::Result<()> {
         let (parent, left) = (&self.parent, self.before.without(self.share));
         let (held, _) = parent.with_all_locked(Some(self.epoch), |tx| {
             if Selection::new(&parent.keyspace, tx.catalog_partition(), self.before, self.share) != self.selection {
                 return Err(io::Error::other("SWAPDB has replaced the database"));
             }
+            tx.partitions().last().map_or(Ok(()), |last| ensure_divisible(last, self.share))?;
             tx.restrict_share(left);
             Ok(parent.journal.content_end())
         })?;

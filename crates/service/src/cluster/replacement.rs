@@ -161,7 +161,7 @@ pub(super) async fn remove(coordinator: &Coordinator, request: Removal) -> Resul
     Ok(())
 }
 
-/// Checks that the other members need neither the vote nor the blob files of a running member.
+/// Checks that the other members need neither the votes nor the blob files of a running member.
 async fn check_dispensable(coordinator: &Coordinator, member: u64) -> Result<(), String> {
     let (node, settings) = (&coordinator.node, &coordinator.server.settings);
     // A member that has just returned does not know yet which files it lacks.
@@ -185,7 +185,8 @@ async fn check_dispensable(coordinator: &Coordinator, member: u64) -> Result<(),
     if others_lack || coordinator.node.blobs.store.wanted_count() != Some(0) {
         return Err("another member is still fetching blob files".to_owned());
     }
-    Ok(())
+    // Under its new number, the node cannot use its replicas of other shards.
+    super::shards::drain(&coordinator.server, member).await.map_err(|_| "other shards still need it".to_owned())
 }
 
 /// Whether an error, or one of its causes, is a wrong checksum or a missing file. Other members do not share such a fault.

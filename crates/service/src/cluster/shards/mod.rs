@@ -10,6 +10,7 @@
 //! | `call` | commands for the leader of a shard (`executor::route` decides which) |
 //! | `reports` | each node tells all others about its replicas |
 //! | `replica` | one open replica |
+//! | `damage` | a damaged replica stays until the others can spare it |
 //! | `supervisor` | opens, configures and deletes the replicas of this node |
 //! | `snapshot` | creates a replica on another node, or replaces its files |
 //! | `steps` | the leader of a shard carries out what the controller asks for |
@@ -29,6 +30,7 @@
 mod brokers;
 mod call;
 mod controller;
+mod damage;
 mod events;
 mod figures;
 mod link;

@@ -8,7 +8,10 @@ use super::super::coordinator::Coordinator;
 use super::super::forwarding::dial_member;
 use super::super::handshake::Purpose;
 use super::super::peers::{Dial, Peers};
+use super::super::retirement::MemberFiles;
 use super::super::{copy, port, replacement};
+use super::damage::Damage;
+use super::supervisor::replica_dirs;
 use super::{events, node_of, snapshot};
 use crate::Server;
 use crate::host::ServerHost;
@@ -18,7 +21,7 @@ use crate::socket::Stream;
 use env::{RealClock, RealEntropy};
 use keyspace::share::Selection;
 use node::cluster::{Cluster, ClusterHooks};
-use node::{Node, Options, Running, ShardOptions};
+use node::{MemoryPolicy, Node, Options, Running, ShardOptions};
 use parking_lot::Mutex;
 use replication::{Frame, LogEnd, LogFault, Member, MemberId, Members};
 use std::collections::BTreeSet;
@@ -43,22 +46,35 @@ pub(crate) struct Replica {
     relay: AbortHandle,
     /// The members to which a snapshot is being sent.
     pub(super) receivers: Mutex<BTreeSet<MemberId>>,
+    pub(super) damage: Mutex<Option<Damage>>,
     is_retired: AtomicBool,
     is_closed: AtomicBool,
+}
+
+/// Marks a directory as retired if `error` is damage that other replicas can make up for. Returns whether it did.
+pub(super) fn retire_if_replaceable(dir: &Path, error: &(dyn std::error::Error + 'static)) -> bool {
+    replacement::is_damage(error)
+        && MemberFiles::read(dir).is_none_or(|files| !files.is_sole_voter())
+        && std::fs::write(dir.join(RETIRED_PATH), error.to_string()).is_ok()
 }
 
 /// Opens the directory of a replica, or with `selection` the copy of its parent. Blocks.
 pub(super) fn open_node(coordinator: &Coordinator, dir: &Path, selection: Option<&Selection>) -> io::Result<Node> {
     let (settings, own_dir) = (&coordinator.server.settings, dir.to_owned());
     let fatal = Box::new(move |error: &journal::Error| {
-        if replacement::is_damage(error) && std::fs::write(own_dir.join(RETIRED_PATH), error.to_string()).is_ok() {
+        if retire_if_replaceable(&own_dir, error) {
             tracing::error!("{}: {error}; restarting without this replica", own_dir.display());
             crate::program::restart(None);
         }
         crate::open::stop_for(error);
     });
     let partition_count = coordinator.node.manifest.partition_count;
-    let options = Options { partition_count, fatal, ..options(settings, memory_limit(settings)) };
+    let mut memory = memory_limit(settings);
+    if memory.policy == MemoryPolicy::Spill {
+        // All replicas may load at once, before the supervisor gives them their budgets.
+        memory.bytes_max = memory.bytes_max.div_ceil(replica_dirs(&coordinator.data_dir).len() as u64 + 1);
+    }
+    let options = Options { partition_count, fatal, ..options(settings, memory) };
     let (disk, shard) = (
         crate::data_dir::existing(dir).map_err(io::Error::other)?,
         ShardOptions { main: &coordinator.node, selection },
@@ -125,6 +141,7 @@ impl Replica {
             dir,
             running: Mutex::new(Some(Arc::clone(&node).start())),
             receivers: Mutex::default(),
+            damage: Mutex::default(),
             is_retired: AtomicBool::new(false),
             is_closed: AtomicBool::new(false),
         });
@@ -146,7 +163,7 @@ impl Replica {
         self.cluster().me()
     }
 
-    /// Marks this replica as damaged or rolled back. The supervisor closes it, and the controller replaces it.
+    /// Marks this replica as one that must not vote again. The supervisor closes it, and the controller replaces it.
     pub(super) fn retire(&self, reason: &str) {
         if !self.is_retired.swap(true, Ordering::AcqRel) {
             tracing::error!(shard = self.shard, "{reason}; this replica will be replaced");

@@ -53,7 +53,7 @@ async fn send(replica: &Replica, to: MemberId) -> io::Result<()> {
         return Ok(());
     }
     let files = tokio::task::block_in_place(|| replica.node().copy_files())?;
-    copy::send_copied(replica.node(), files, &mut stream, &|damage| replica.retire(damage), &|_| {}).await
+    copy::send_copied(replica.node(), files, &mut stream, &|damage| replica.report_damage(damage), &|_| {}).await
 }
 
 /// Receives a snapshot from the leader of a shard. The supervisor opens it.

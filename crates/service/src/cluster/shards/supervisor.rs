@@ -5,10 +5,9 @@
 use super::super::coordinator::Coordinator;
 use super::super::copy::INCOMING;
 use super::super::repeats::RepeatFilter;
-use super::super::replacement::is_damage;
 use super::super::replicas::caught_up;
 use super::figures::measure;
-use super::replica::{RETIRED_PATH, Replica};
+use super::replica::{RETIRED_PATH, Replica, retire_if_replaceable};
 use super::reports::{self, Lead, Membership, ReplicaReport, Report, Sizes};
 use super::{ShardMap, Shards, node_of, snapshot};
 use crate::Server;
@@ -127,6 +126,12 @@ fn budgets(limit: u64, used: &[u64]) -> Vec<u64> {
     used.iter().map(|bytes| if limit == 0 { 0 } else { budget(bytes).max(1) }).collect()
 }
 
+/// As [`budgets`], for replicas that cannot shrink. Each may use only what the others leave.
+fn fixed_budgets(limit: u64, used: &[u64]) -> Vec<u64> {
+    let total: u64 = used.iter().sum();
+    used.iter().map(|bytes| if limit == 0 { 0 } else { limit.saturating_sub(total - bytes).max(1) }).collect()
+}
+
 struct Supervisor {
     coordinator: Arc<Coordinator>,
     shards: Arc<Shards>,
@@ -177,7 +182,8 @@ impl Supervisor {
         let used: Vec<u64> = servers.iter().map(|server| server.node.memory_used_bytes().0).collect();
         let limit = memory_limit(&main.settings);
         let mut report = Report { node: self.coordinator.cluster().me().0, ..Report::default() };
-        for (server, budget_bytes) in servers.iter().zip(budgets(limit.bytes_max, &used)) {
+        let divide = if limit.policy == MemoryPolicy::NoEviction { fixed_budgets } else { budgets };
+        for (server, budget_bytes) in servers.iter().zip(divide(limit.bytes_max, &used)) {
             let (shard, cluster) = (server.shard(), server.node.cluster.as_ref().expect("every shard is a group"));
             let lead = cluster.serves().then(|| self.lead(shard, &server.node));
             self.limit_memory(server, MemoryLimit { bytes_max: budget_bytes, ..limit }, lead.as_ref());
@@ -185,6 +191,9 @@ impl Supervisor {
                 server.node.keyspace.try_set_trials(map.trial_bits());
             }
             report.replicas.push(ReplicaReport { shard, member: cluster.me(), budget_bytes, lead });
+        }
+        for replica in replicas.iter().filter(|replica| replica.give_way()) {
+            report.replicas.retain(|reported| reported.shard != replica.shard);
         }
         for (shard, member) in self.shards.claimed.lock().iter() {
             if let Some(member) = member.filter(|_| replicas.iter().all(|replica| replica.shard != *shard)) {
@@ -246,7 +255,7 @@ impl Supervisor {
     /// Does the periodic work of an open replica.
     fn watch(&self, replica: &Arc<Replica>) {
         if let Some(damage) = tokio::task::block_in_place(|| replica.node().take_damage()) {
-            replica.retire(&damage);
+            replica.report_damage(&damage);
         }
         let reports = self.shards.reports.read();
         let subscribers = self.coordinator.cluster().leader().and_then(|leader| reports.of(leader.0));
@@ -314,9 +323,9 @@ impl Supervisor {
 /// Opens a replica and makes it known. The caller holds its claim. Blocks.
 pub(super) fn open_replica(coordinator: &Arc<Coordinator>, shard: u32, dir: PathBuf) -> io::Result<Arc<Replica>> {
     let replica = Replica::open(coordinator, shard, dir.clone()).inspect_err(|error| {
-        if error.get_ref().is_some_and(|cause| is_damage(cause)) {
+        if let Some(cause) = error.get_ref() {
             // Without the marker it is only tried again.
-            drop(std::fs::write(dir.join(RETIRED_PATH), error.to_string()));
+            retire_if_replaceable(&dir, cause);
         }
     })?;
     let shards = coordinator.server.shards();
@@ -347,6 +356,9 @@ pub async fn stop(server: &Server, checkpoint: bool) {
     let shards = server.shards();
     shards.is_stopping.store(true, Ordering::Release);
     shards.splits.await_cutovers().await;
+    // The last checkpoints may take long. Replicas that the node does not report meanwhile would be replaced as lost.
+    let members = Vec::from_iter(shards.replicas().iter().map(|replica| (replica.shard, Some(replica.member()))));
+    shards.claimed.lock().extend(members);
     let replicas = std::mem::take(&mut *shards.replicas.write());
     let close = |replica: Arc<Replica>| async move {
         replica.cluster().await_commits(COMMITS_TIME_MAX).await;

@@ -1,0 +1,77 @@
+"""A shard with a damaged or missing replica keeps its promises."""
+
+import functools
+
+import pytest
+
+from tests.harness import wait_until
+from tests.harness.faults import flip_bit
+from tests.harness.shards import TRANSIENT, detach, node_of, shards_of, wait_until_settled
+
+SPILLING = "--maxmemory 3mb --segment-bytes 1mb"
+VALUES = {f"key:{number}": f"value {number:04} ".encode() * 10_000 for number in range(40)}
+eventually = functools.partial(wait_until, ignore=TRANSIENT)
+
+
+def call_in(node, db, *commands):
+    with node.connect() as client:
+        return client.pipeline([("SELECT", db), *commands])[1:]
+
+
+def write(node, db, values):
+    commands = [("LEVEL", "ALL")] + [("SET", *pair) for pair in values.items()]
+    eventually(lambda: set(call_in(node, db, *commands)) == {b"OK"}, "the values are written")
+
+
+def damage_values(node, db, directory):
+    """Damages the values in a journal, and has the node read them."""
+    for segment in directory.glob("journal/*.seg"):
+        content = segment.read_bytes()
+        for value in VALUES.values():
+            if (offset := content.find(value)) >= 0:
+                flip_bit(segment, offset)
+
+    def has_noticed():
+        call_in(node, db, ("READONLY",), *(("GET", key) for key in VALUES))
+        return "is damaged at" in node.log() and "be replaced" in node.log()
+
+    eventually(has_noticed, "the node finds the damage")
+
+
+def test_a_sole_replica_keeps_serving_its_intact_keys(start_cluster):
+    cluster = start_cluster(SPILLING, size=1)
+    (node,) = cluster.nodes
+    detach(cluster, 1)
+    write(node, 1, VALUES)
+    (directory,) = node.dir.glob("shards/*")
+    damage_values(node, 1, directory)
+    assert call_in(node, 1, ("SET", "later", 1), ("DBSIZE",)) == [b"OK", len(VALUES) + 1]
+    assert not (directory / "RETIRED").exists()
+
+
+@pytest.mark.parametrize("db", [0, 1], ids=["in shard 0", "in another shard"])
+def test_one_of_two_voters_is_damaged_and_replaced(start_cluster, db):
+    cluster = start_cluster(SPILLING, size=2, peers=True)
+    detach(cluster, 1)
+    write(cluster.nodes[0], db, VALUES)
+    node = node_of(cluster, shards_of(cluster.nodes[0], 1)[0]["leader"]) if db else cluster.follower()
+    (replica,) = node.dir.glob("shards/*")
+    damage_values(node, db, replica if db else node.dir)
+    eventually(lambda: "deleted a replica" in node.log(), "the node's replica has left its shard")
+    cluster.wait_until_whole()
+    wait_until_settled(cluster)
+    write(node, 1, {"later": 1})
+    eventually(lambda: call_in(node, db, ("MGET", *VALUES)) == [list(VALUES.values())], "all values are intact")
+
+
+def test_a_write_is_not_reported_as_copied_to_a_node_that_is_down(start_cluster):
+    cluster = start_cluster()
+    detach(cluster, 1)
+    write(cluster.nodes[0], 1, {"key": 0})
+    leaders = {node_of(cluster, shards_of(cluster.nodes[0], db)[0]["leader"]) for db in (0, 1)}
+    next(node for node in cluster.nodes if node not in leaders).kill()
+    node = cluster.running()[0]
+    commands = [("LEVEL", "ONE"), ("SET", "key", 1), ("WAIT", 2, 100)]
+    assert eventually(lambda: call_in(node, 1, *commands), "the node replies")[2] < 2
+    reply = eventually(lambda: call_in(node, 1, ("LEVEL", "ALL", "SET", "key", 2)), "the node replies")
+    assert "NOREPLICAS" in str(reply)
