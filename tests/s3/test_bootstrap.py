@@ -8,6 +8,7 @@ import ssl
 import pytest
 
 from tests.harness import ROOT, Authority, Http, run_larder, wait_until
+from tests.harness.buckets import configure, notification, take_events
 from tests.harness.programs import run_program
 from tests.harness.s3_requests import contents, error_of, presign, send, send_form, send_signed, url_of
 from tests.harness.s3_server import KEY, SECRET, RootKeyServer, S3Server, s3_client
@@ -152,6 +153,15 @@ def test_no_policy_restricts_the_root_key(shared):
     s3.put_object(Bucket="denied", Key="a", Body=b"x")
     assert contents(s3, "denied") == {"a": b"x"}
     assert "NOPERM" in str(shared.call("BLOB", "GET", "denied", "a"))
+
+
+def test_events_do_not_attribute_the_root_key_to_a_user(shared):
+    s3 = shared.client()
+    s3.create_bucket(Bucket="notified")
+    configure(shared, "notified", "NOTIFICATION", {"QueueConfigurations": [notification("changes")]})
+    s3.put_object(Bucket="notified", Key="a", Body=b"x")
+    shared.call("BLOB", "DEL", "notified", "a")
+    assert [event["userIdentity"]["principalId"] for event in take_events(shared, "changes")] == ["root", "default"]
 
 
 def test_the_data_directory_of_minio_is_refused(start_server):

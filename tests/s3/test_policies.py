@@ -184,6 +184,27 @@ def test_prefix_conditions_and_the_user_name_give_each_user_a_folder(server, box
     )
 
 
+def test_a_copy_does_not_reveal_tags_that_are_denied(server, s3, box):
+    user = User(server, f"+@blob ~{box}/*")
+    s3.put_object(Bucket=box, Key="secret/tagged", Body=b"value", Tagging="salary=7")
+    configure(server, box, "POLICY", policy(statement("Deny", user.name, "GetObjectTagging", f"{box}/secret/*")))
+    copy = {"Bucket": box, "Key": "open/copy", "CopySource": f"{box}/secret/tagged"}
+    assert error_of(user.s3.copy_object, **copy) == "AccessDenied"
+    assert error_of(user.s3.copy_object, **copy, TaggingDirective="REPLACE") is None
+    assert user.s3.get_object_tagging(Bucket=box, Key="open/copy")["TagSet"] == []
+    assert error_of(user.s3.copy_object, **copy | {"CopySource": f"{box}/secret/a"}) is None
+    s3.copy_object(**copy)
+    assert user.s3.get_object_tagging(Bucket=box, Key="open/copy")["TagSet"] == [{"Key": "salary", "Value": "7"}]
+
+
+def test_the_metadata_of_a_form_cannot_set_properties(server, s3, box):
+    configure(server, box, "POLICY", policy(statement("Allow", "*", "PutObject", f"{box}/*")))
+    for name in (":checksum", ":tags", "two words"):
+        assert send_form(server, f"/{box}", {"key": "form", f"x-amz-meta-{name}": "forged"}).status == 400
+    assert send_form(server, f"/{box}", {"key": "form", "x-amz-meta-checksum": "own"}).status == 204
+    assert s3.head_object(Bucket=box, Key="form")["Metadata"] == {"checksum": "own"}
+
+
 def test_negated_elements(server, box):
     ann, bob = User(server, "+@blob ~*"), User(server, "+@blob ~*")
     deny = {"Effect": "Deny", "NotPrincipal": {"AWS": ann.name}, "NotAction": "s3:List*"}

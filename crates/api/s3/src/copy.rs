@@ -148,6 +148,9 @@ pub async fn object(api: &Api, request: S3Request<CopyObjectInput>) -> S3Result<
         conditions!(input).check_conditions(&blob)?;
         let (stated, mut kept) = (properties!(input, request.extensions), Properties::of(&blob));
         let tagging = if replaces_tags { stated.tagging.clone() } else { kept.tagging.take() };
+        if !replaces_tags && tagging.is_some() {
+            api.ensure_tags_not_denied(bucket, key).await?;
+        }
         let properties = if replaces { stated } else { kept.for_copy(stated) };
         let mut options = ArgsBuilder::default();
         put_conditions(&mut options, if_match.as_ref(), if_none_match.as_ref());

@@ -20,7 +20,7 @@ use crate::properties::tags_text;
 use crate::{objects, options};
 use http_body_util::BodyExt;
 use hyper::body::{Bytes, Frame, Incoming};
-use hyper::header::{CONTENT_LENGTH, CONTENT_TYPE, ETAG, HeaderValue};
+use hyper::header::{CONTENT_LENGTH, CONTENT_TYPE, ETAG, HeaderName, HeaderValue};
 use hyper::http::request::Parts;
 use s3s::dto::{ETag, ObjectCannedACL, PutObjectInput, PutObjectOutput, Tagging};
 use s3s::post_policy::{PostPolicy, PostPolicyCondition};
@@ -120,6 +120,12 @@ impl Form {
     pub fn check_options(&self) -> S3Result<()> {
         let mut fields = self.0.iter().filter(|(name, _)| name.starts_with("x-amz-"));
         fields.try_for_each(|(name, value)| options::check_header("PostObject", name, value))?;
+        // Unlike a header, a field can have any name. With a colon it would set a property, such as the checksum.
+        let is_invalid =
+            |name: &&String| name.starts_with("x-amz-meta-") && HeaderName::try_from(name.as_str()).is_err();
+        if let Some(name) = self.0.keys().find(is_invalid) {
+            return Err(s3_error!(InvalidArgument, "the field {name:?} does not have the name of an HTTP header"));
+        }
         options::check_one_checksum(self.0.keys().map(String::as_str))?;
         options::check_header("PostObject", "x-amz-acl", self.field("acl"))
     }

@@ -97,6 +97,14 @@ impl Api {
         }
         Ok(())
     }
+
+    /// Refuses to copy the tags of an object if the policy of its bucket denies reading them.
+    pub(super) async fn ensure_tags_not_denied(&self, bucket: &str, key: &str) -> S3Result<()> {
+        let operation = std::mem::replace(&mut self.request_state.lock().operation, "GetObjectTagging".to_owned());
+        let checked = self.ensure_not_denied(bucket, &[b"BLOB", b"OPEN", bucket.as_bytes(), key.as_bytes()]).await;
+        self.request_state.lock().operation = operation;
+        checked
+    }
 }
 
 pub async fn get(api: &Api, request: S3Request<GetBucketPolicyInput>) -> S3Result<S3Response<GetBucketPolicyOutput>> {

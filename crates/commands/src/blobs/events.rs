@@ -176,6 +176,7 @@ impl<'b> Events<'b> {
         let (session, bucket) = (&*call.session, String::from_utf8_lossy(self.bucket));
         let principal = match access::sender(session) {
             _ if event == EventType::Expired => "lifecycle".into(),
+            Some(user) if user.is_server() => "root".into(),
             Some(user) => String::from_utf8_lossy(user.name()),
             None => "anonymous".into(),
         };
