@@ -5,6 +5,7 @@
 use crate::engine::call::{Call, Flow};
 use crate::engine::error::Error;
 use crate::engine::help::{HELP, help};
+use crate::engine::host::Host;
 use crate::engine::spec::{ADMIN, Arity, Flags, Group, Keys, ROW, Scope, Spec};
 use crate::scripts::debug::DebugMode;
 use crate::scripts::run::{eval, register};
@@ -163,6 +164,24 @@ pub const MODULE: Spec = Spec {
 fn list_nothing(call: &mut Call<'_>) -> Result<Flow, Error> {
     call.reply.array(0);
     Ok(Flow::Done)
+}
+
+/// The length of a script's name.
+pub const NAME_BYTES: usize = size_of::<Digest>();
+
+/// Whether `name`, in any case, could be that of a script, and the host does not know it.
+pub fn is_missing(host: &dyn Host, name: &[u8]) -> bool {
+    <Digest>::try_from(name).is_ok_and(|sha| !host.scripts().is_known(&sha.map(|digit| digit.to_ascii_lowercase())))
+}
+
+/// Whether a script has this name, which is in lowercase.
+pub fn is_named(text: &[u8], name: &[u8]) -> bool {
+    sha1_hex(text)[..] == *name
+}
+
+/// Adds a script as EVAL does, but does not run it. One that does not compile stays unknown.
+pub fn preload(host: &dyn Host, text: &[u8]) {
+    drop(register(host, &sha1_hex(text), text, false));
 }
 
 fn script_debug(call: &mut Call<'_>) -> Result<Flow, Error> {

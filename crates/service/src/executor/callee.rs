@@ -3,6 +3,7 @@
 //! Invariants: the commands run as the client's user, with the permissions that this node knows. No reply is returned before it
 //! has passed this shard's gate.
 
+use super::route::accept_scripts;
 use super::{BoxFuture, Executor, Origin, Progress, Transport, root};
 use crate::Server;
 use crate::cluster::shards::{Answer, Call, Outcome, Watch, Watched};
@@ -71,6 +72,12 @@ impl Executor {
         if call.is_tracked {
             server.note_tracked();
         }
+        let commands = match accept_scripts(&server, call) {
+            Ok(commands) => commands,
+            Err(names) => {
+                return Answer { outcome: Outcome::NoScript, db: call.db, replies: names, ..Answer::default() };
+            }
+        };
         if let Watch::Continue(token) = call.watch {
             let is_current =
                 |watched: &Watched| watched.epoch == self.epoch && watched.server.as_ptr() == Arc::as_ptr(&server);
@@ -80,7 +87,7 @@ impl Executor {
             self.session.transaction = Some(watched.transaction);
         }
         let mut ends = Vec::new();
-        let mut outcome = self.run_commands(call, &mut ends, &mut cancellation).await;
+        let mut outcome = self.run_commands(call, commands, &mut ends, &mut cancellation).await;
         if let (Watch::Begin(token) | Watch::Continue(token), Some(transaction)) =
             (call.watch, self.session.transaction.take())
             && !transaction.is_open()
@@ -99,8 +106,14 @@ impl Executor {
         Answer { outcome, db: self.session.db, version, ends, replies: self.out }
     }
 
-    async fn run_commands(&mut self, call: &Call, ends: &mut Vec<usize>, transport: &mut dyn Transport) -> Outcome {
-        let (mut reader, mut ranges, mut moment) = (Reader::new(&call.commands), Ranges::new(), self.moment());
+    async fn run_commands(
+        &mut self,
+        call: &Call,
+        commands: &[u8],
+        ends: &mut Vec<usize>,
+        transport: &mut dyn Transport,
+    ) -> Outcome {
+        let (mut reader, mut ranges, mut moment) = (Reader::new(commands), Ranges::new(), self.moment());
         while !reader.is_empty() && (call.is_transaction || self.out.len() < REPLIES_BYTES_MAX) {
             let Ok(command) = Call::read_command(&mut reader, &mut ranges) else { return Outcome::Unknown };
             let args = ranges.args(command);

@@ -11,6 +11,7 @@
 //! |---|---|
 //! | `route/calls.rs` | makes calls, and repeats those that were refused |
 //! | `route/pipeline.rs` | sends the commands of a pipeline together |
+//! | `route/scripts.rs` | sends a shard the scripts that it lacks |
 //! | `route/several.rs` | commands for several shards |
 //! | `route/transaction.rs` | WATCH and EXEC |
 //!
@@ -20,11 +21,13 @@
 
 mod calls;
 mod pipeline;
+mod scripts;
 mod several;
 mod transaction;
 
 use self::calls::{Attempt, Retries};
 use self::pipeline::Pipeline;
+pub(super) use self::scripts::accept_scripts;
 use self::several::Merge;
 use self::transaction::RemoteWatch;
 use super::{Executor, Origin, Progress, Transport};
@@ -46,6 +49,8 @@ const NOT_DEBUGGED: Error = Error::text("ERR scripts can be debugged only in dat
 pub(super) struct Routing {
     pipeline: Pipeline,
     watch: Option<RemoteWatch>,
+    /// The texts of the scripts that the connection has sent.
+    scripts: Vec<Vec<u8>>,
     /// How many calls have written.
     pub(super) write_count: u64,
 }
@@ -88,6 +93,9 @@ impl Executor {
 
     /// The first look at a command in a cluster with several shards. Returns `None` if it can be tried in shard 0.
     pub(super) fn try_route(&mut self, resolved: &Resolved, args: &Args<'_>) -> Option<Progress> {
+        if resolved.spec.group == Group::Scripting {
+            self.note_script(resolved, args);
+        }
         if !self.is_away() {
             return (resolved.spec.group == Group::Scripting && resolved.spec.scope != Scope::Script)
                 .then_some(Progress::NotBegun);

@@ -95,6 +95,8 @@ pub(crate) enum Outcome {
     WatchLost = 4,
     /// The leader changed before the commands were committed.
     Unknown = 5,
+    /// Nothing ran, because scripts are missing. `replies` has their names.
+    NoScript = 6,
 }
 
 /// The replies to a call.
@@ -222,10 +224,11 @@ impl Answer {
     }
 
     fn decode(mut bytes: Vec<u8>) -> Result<Answer, Truncated> {
-        use Outcome::{Canceled, Ran, Refused, Unknown, WatchLost};
+        use Outcome::{Canceled, NoScript, Ran, Refused, Unknown, WatchLost};
         let mut reader = Reader::new(&bytes);
         let number = reader.u8()?;
-        let outcome = [Ran, Refused, Canceled, WatchLost, Unknown].into_iter().find(|outcome| *outcome as u8 == number);
+        let outcome =
+            [Ran, Refused, Canceled, WatchLost, Unknown, NoScript].into_iter().find(|outcome| *outcome as u8 == number);
         let (db, version) = (read_db(&mut reader)?, reader.varint()?.checked_sub(1).map(Version));
         let ends: Vec<usize> =
             (0..reader.varint()?).map(|_| Ok(reader.varint()? as usize)).collect::<Result<_, Truncated>>()?;

@@ -1,5 +1,6 @@
 //! Makes the calls of a client, and decides how long those that were refused are repeated.
 
+use super::scripts::call_with_scripts;
 use crate::cluster::shards::{Answer, Call, Failure, Outcome};
 use crate::executor::{Executor, Origin, Transport, root};
 use crate::socket::End;
@@ -10,7 +11,6 @@ use commands::{Error, Flags};
 use futures_util::future::join_all;
 use keyspace::Needs;
 use placement::NodeId;
-use std::future::pending;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -181,7 +181,8 @@ impl Executor {
                 Err(end) => return Err(end),
             }
         } else {
-            let called = join_all(calls.iter().map(|call| server.shards().call(call, Box::pin(pending()))));
+            let scripts = self.routing.as_ref().map_or(&[][..], |routing| &routing.scripts[..]);
+            let called = join_all(calls.iter().map(|call| call_with_scripts(&server, call, scripts)));
             client.unless_aborted(called).await.ok_or(End::Killed)?
         };
         for version in called.iter().flatten().filter_map(|(_, answer)| answer.version) {

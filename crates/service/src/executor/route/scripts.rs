@@ -1,0 +1,106 @@
+//! Sends a shard the scripts that it lacks. A client assumes that a script stays known while its connection is open, and it
+//! cannot repeat an EVALSHA that has failed inside a transaction.
+//!
+//! ```text
+//! call ─► Outcome::NoScript, with the names ─► texts from this connection, or from shard 0 ─► the call again, with the texts
+//! ```
+//!
+//! Invariant: a shard gets only scripts that shard 0 knows, or that this connection was permitted to send.
+
+use super::calls::Called;
+use crate::Server;
+use crate::cluster::shards::{Answer, Call, Outcome};
+use crate::executor::Executor;
+use base::Reader;
+use commands::engine::run::Resolved;
+use commands::scripts::eval::{NAME_BYTES, is_missing, is_named, preload};
+use std::collections::BTreeSet;
+use std::future::pending;
+use wire::args::{Args, Ranges};
+use wire::value::{Decoded, Value};
+
+/// A connection remembers at most so many scripts, and so many bytes of them. It forgets the oldest first.
+const SCRIPTS_COUNT_MAX: usize = 128;
+const SCRIPTS_BYTES_MAX: usize = 1 << 20;
+/// The name of the first command of a repeated call. Its arguments are the texts. No real command has this name.
+const TEXTS: &str = "";
+
+impl Executor {
+    /// Remembers the script of EVAL or SCRIPT LOAD. SCRIPT FLUSH forgets all.
+    pub(super) fn note_script(&mut self, resolved: &Resolved, args: &Args<'_>) {
+        if !self.session.is_authenticated || !commands::acl::may_run(&self.session, *resolved, args) {
+            return;
+        }
+        let scripts = &mut self.routing.get_or_insert_default().scripts;
+        let text = match (resolved.row.spec.name, resolved.spec.name) {
+            ("eval" | "eval_ro", _) => args.nth(1),
+            ("script", "load") => args.nth(2),
+            ("script", "flush") => return scripts.clear(),
+            _ => None,
+        };
+        let is_new = |text: &&[u8]| text.len() <= SCRIPTS_BYTES_MAX && scripts.iter().all(|known| known != text);
+        let Some(text) = text.filter(is_new) else { return };
+        scripts.push(text.to_vec());
+        while SCRIPTS_COUNT_MAX < scripts.len() || SCRIPTS_BYTES_MAX < scripts.iter().map(Vec::len).sum::<usize>() {
+            scripts.remove(0);
+        }
+    }
+}
+
+/// Makes a call that does not block, and repeats it with the scripts that its shard lacks. `own` are those of the connection.
+pub(super) async fn call_with_scripts(server: &Server, call: &Call, own: &[Vec<u8>]) -> Called {
+    match server.shards().call(call, Box::pin(pending())).await {
+        Ok((_, Answer { outcome: Outcome::NoScript, replies, .. })) => {
+            Box::pin(repeat(server, call, own, &replies)).await
+        }
+        called => called,
+    }
+}
+
+async fn repeat(server: &Server, call: &Call, own: &[Vec<u8>], names: &[u8]) -> Called {
+    let mut texts = Vec::new();
+    for name in names.chunks_exact(NAME_BYTES) {
+        match own.iter().find(|text| is_named(text, name)) {
+            Some(text) => texts.push(text.clone()),
+            None => texts.extend(text_in_main_shard(server, name).await),
+        }
+    }
+    let mut commands = Vec::new();
+    Call::put_command(&mut commands, TEXTS, texts.iter().map(Vec::as_slice));
+    commands.extend_from_slice(&call.commands);
+    let call = Call { commands, ..call.clone() };
+    server.shards().call(&call, Box::pin(pending())).await
+}
+
+async fn text_in_main_shard(server: &Server, name: &[u8]) -> Option<Vec<u8>> {
+    let mut call = Call::default();
+    Call::put_command(&mut call.commands, "script", [&b"show"[..], name].into_iter());
+    let (_, answer) = server.shards().call(&call, Box::pin(pending())).await.ok()?;
+    match Value::decode(answer.last()?) {
+        Ok(Decoded::Value { value: Value::Bulk(text), .. }) => Some(text),
+        _ => None,
+    }
+}
+
+/// Loads the scripts that have come with a call, and returns the commands to run.
+///
+/// # Errors
+/// The names of the scripts that this shard lacks, unless the call is a repetition. No command must run then.
+pub(in crate::executor) fn accept_scripts<'c>(server: &Server, call: &'c Call) -> Result<&'c [u8], Vec<u8>> {
+    let (mut reader, mut ranges, mut missing) = (Reader::new(&call.commands), Ranges::new(), BTreeSet::new());
+    while let Ok(command) = Call::read_command(&mut reader, &mut ranges) {
+        let args = ranges.args(command);
+        match args.at(0) {
+            name if name == TEXTS.as_bytes() => {
+                args.iter().skip(1).for_each(|text| preload(server.host(), text));
+                return Ok(reader.rest());
+            }
+            b"evalsha" | b"evalsha_ro" => {
+                missing
+                    .extend(args.nth(1).filter(|name| is_missing(server.host(), name)).map(<[u8]>::to_ascii_lowercase));
+            }
+            _ => {}
+        }
+    }
+    if missing.is_empty() { Ok(&call.commands) } else { Err(missing.into_iter().flatten().collect()) }
+}
