@@ -91,7 +91,7 @@ pub fn log_end(disk: &Arc<dyn Disk>, partition_count: u16) -> Result<LogEnd, Ope
 }
 
 /// Where the earliest checkpoint begins. `None` if a partition has none, and so needs the whole journal.
-fn replay_start(disk: &dyn Disk, partition_count: u16) -> Result<Option<Position>, OpenError> {
+pub(crate) fn replay_start(disk: &dyn Disk, partition_count: u16) -> Result<Option<Position>, OpenError> {
     let mut starts = Vec::new();
     for id in (0..partition_count).map(PartitionId) {
         let bytes = read_file(disk, &checkpoint_path(id))?;
@@ -100,7 +100,7 @@ fn replay_start(disk: &dyn Disk, partition_count: u16) -> Result<Option<Position
     Ok(starts.into_iter().min().flatten().filter(|start| *start != Position::ZERO))
 }
 
-fn read_log(offline: &Offline, start: Option<Position>) -> Result<Entries, OpenError> {
+pub(crate) fn read_log(offline: &Offline, start: Option<Position>) -> Result<Entries, OpenError> {
     let (mut entries, mut noted) = (Entries::new(), Ok(()));
     offline.records(start, |record| noted = noted.and_then(|()| entries.note(record)))?;
     noted.map(|()| entries).map_err(|disorder| corrupt_log(&disorder))

@@ -41,6 +41,7 @@ pub mod node;
 pub mod open;
 pub mod scrub;
 pub mod split;
+pub mod stored_share;
 mod sweep;
 pub mod writers;
 

@@ -133,6 +133,12 @@ impl Members {
         Ok(Members { cluster, list, ..self.clone() })
     }
 
+    /// As [`Members::rescue`], for a survivor that continues as `only`, under a new number.
+    #[must_use]
+    pub fn replace_all(&self, only: Member, cluster: ClusterId) -> Members {
+        Members { cluster, last_id: self.last_id.max(only.id.0), list: vec![only], ..self.clone() }
+    }
+
     /// Everybody, ascending by number.
     pub fn list(&self) -> &[Member] {
         &self.list

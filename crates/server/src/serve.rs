@@ -311,6 +311,7 @@ async fn serve_node(
     if let Some(cluster) = &node.cluster {
         // The last checkpoint needs that, and is written after the connections to the other members have ended.
         cluster.await_commits(COMMITS_TIME_MAX).await;
+        backups.finish_shards(ARCHIVE_TIME_MAX);
         cluster::shards::stop(&server, server.wants_checkpoint()).await;
         // While blob files can still be read from the other members. No task runs on this thread.
         backups.finish(ARCHIVE_TIME_MAX);

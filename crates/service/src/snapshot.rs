@@ -53,7 +53,7 @@ impl Snapshot {
             let data_dir = server.settings.data_dir();
             remove_leftover(&data_dir);
             let mut snapshot = Snapshot { dir: data_dir.join(DIR_NAME), export: None, turn };
-            backup::copy_keys(&server.node, &data_dir, &snapshot.dir.join("data"))?;
+            backup::copy_keys(&server, &data_dir, &snapshot.dir.join("data"))?;
             snapshot.export = Some(snapshot.start_export()?);
             io::Result::Ok(snapshot)
         };

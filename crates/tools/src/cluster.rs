@@ -7,6 +7,7 @@
 
 mod args;
 mod blobs;
+mod rescue;
 mod shards;
 mod verify;
 
@@ -43,6 +44,9 @@ fn open(server: &ConnectOptions, loaded: &Loaded) -> Result<Connection, Failure>
 pub fn run(request: ClusterRequest, loaded: Loaded, out: &mut dyn Write) -> Exit {
     service::data_dir::create_private_files();
     let ClusterRequest { server, task } = request;
+    if let ClusterTask::RescueShard(shard) = task {
+        return rescue::rescue_shards(&loaded.settings.data_dir(), shard, out);
+    }
     let Some(server) = server.filter(|_| task != ClusterTask::Rescue) else {
         return rescue(&loaded.settings.data_dir(), out);
     };
@@ -71,7 +75,7 @@ pub fn run(request: ClusterRequest, loaded: Loaded, out: &mut dyn Write) -> Exit
             }
             Err(failure) => Err(failure),
         },
-        ClusterTask::Rescue => unreachable!("it asks no node"),
+        ClusterTask::Rescue | ClusterTask::RescueShard(_) => unreachable!("it asks no node"),
     };
     let address = server.address(&loaded.settings);
     let single = format!(
@@ -264,6 +268,7 @@ fn rescue(data_dir: &Path, out: &mut dyn Write) -> Exit {
     }
     let rescued = service::backup::adopt(data_dir)
         .and_then(|_| service::cluster::settle_incoming(data_dir))
+        .and_then(|()| service::cluster::shards::offline::keep_replicas(data_dir))
         .and_then(|()| data_dir::existing(data_dir))
         .and_then(|disk| node::cluster::files::rescue(&disk, &RealEntropy));
     match rescued {
@@ -286,7 +291,8 @@ fn rescue(data_dir: &Path, out: &mut dyn Write) -> Exit {
                     "Member {me} is now the only member of a new cluster. Removed: {others}.\nStart it as before, and add nodes \
                      with `larder cluster add`. Start the removed nodes with --join and `--keep-blobs {id}`: they may have the only \
                      copies of blob files.\nNever rescue \
-                     a second member.\n"
+                     a second member.\n{}",
+                    rescue::advice(data_dir)
                 ),
             )
         }

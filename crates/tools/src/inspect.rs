@@ -13,6 +13,7 @@ use env::{Entropy, RealEntropy};
 use node::inspect::{self, Report};
 use node::{OpenError, blob_files};
 use service::backup::{self, verify};
+use service::cluster::shards::{offline, replica_dirs};
 use service::data_dir;
 use service::open::exit_of;
 use std::io::Write;
@@ -56,6 +57,34 @@ fn report_backups(report: verify::Report, dir: &Path, out: &mut dyn Write) -> Ex
     print_lines(out, lines).err().unwrap_or(exit)
 }
 
+/// The replicas of the shards other than 0, without those that are still being received.
+fn installed_replicas(data_dir: &Path) -> impl Iterator<Item = (u32, PathBuf)> {
+    replica_dirs(data_dir).into_iter().filter(|(_, dir)| data_dir::holds_data(dir))
+}
+
+/// Reports on the damaged replicas of the shards other than 0, or repairs them.
+fn repair_replicas(data_dir: &Path, salvage: Option<Salvage>) -> Result<Vec<String>, OpenError> {
+    let mut lines = Vec::new();
+    for (shard, dir) in installed_replicas(data_dir) {
+        let disk = data_dir::existing(&dir)?;
+        let report = inspect::check(&disk)?;
+        let found = match salvage.filter(|_| !report.problems.is_empty()) {
+            None => proposal(&report),
+            Some(salvage) => {
+                unshare(&dir)?;
+                inspect::repair(&disk, salvage_mode(salvage), RealEntropy.random_u64().unwrap_or(1))?
+            }
+        };
+        lines.extend(found.iter().map(|line| format!("{line} (shard {shard})")));
+    }
+    Ok(lines)
+}
+
+fn unshare(dir: &Path) -> Result<(), OpenError> {
+    let (op, file) = ("copy files that backups share with", dir.display().to_string());
+    backup::unshare(dir).map_err(|source| OpenError::Io { op, file, source })
+}
+
 fn check_data_dir(data_dir: &Path, out: &mut dyn Write) -> Exit {
     let found = data_dir::existing(data_dir).and_then(|disk| {
         let mut report = inspect::check(&disk)?;
@@ -68,6 +97,19 @@ fn check_data_dir(data_dir: &Path, out: &mut dyn Write) -> Exit {
         } else {
             blob_files::Report::default()
         };
+        for (shard, dir) in installed_replicas(data_dir) {
+            let found = inspect::check(&data_dir::existing(&dir)?)?;
+            let end = found.problems.is_empty().then(|| offline::describe_log(&dir).map_err(|error| error.to_string()));
+            let (facts, mut problems) = (found.facts.into_iter(), found.problems);
+            problems.extend(end.clone().and_then(Result::err).or_else(|| verify::missing_journal(&dir)));
+            report.facts.extend(facts.chain(end.and_then(Result::ok)).map(|fact| format!("shard {shard}: {fact}")));
+            report.problems.extend(problems.iter().map(|problem| format!("{}: {problem}", dir.display())));
+        }
+        if let Some(gaps) = offline::gaps(data_dir).ok().filter(|gaps| !gaps.is_empty()) {
+            report
+                .facts
+                .push(format!("not checked, because other nodes have the shards: {}", offline::describe_gaps(&gaps)));
+        }
         Ok((report, blobs))
     });
     match found {
@@ -114,17 +156,19 @@ pub fn repair(request: RepairRequest, out: &mut dyn Write) -> Exit {
     let done = data_dir::existing(&data_dir).and_then(|disk| match salvage {
         None => {
             lines.extend(proposal(&inspect::check(&disk)?));
+            lines.extend(repair_replicas(&data_dir, None)?);
             if !mismatches.is_empty() {
                 lines.push("--salvage would turn the intact part of this backup into a data directory".to_owned());
             }
             Ok(lines)
         }
         Some(salvage) => {
-            backup::unshare(&data_dir).map_err(|source| {
-                let file = data_dir.display().to_string();
-                OpenError::Io { op: "copy files that backups share with", file, source }
-            })?;
-            lines.extend(inspect::repair(&disk, salvage_mode(salvage), RealEntropy.random_u64().unwrap_or(1))?);
+            // An intact shard 0 may have peers, which would refuse the repair of a rescued shard.
+            if replica_dirs(&data_dir).is_empty() || !inspect::check(&disk)?.problems.is_empty() {
+                unshare(&data_dir)?;
+                lines.extend(inspect::repair(&disk, salvage_mode(salvage), RealEntropy.random_u64().unwrap_or(1))?);
+            }
+            lines.extend(repair_replicas(&data_dir, Some(salvage))?);
             if !mismatches.is_empty() {
                 backup::adopt_unverified(&data_dir)?;
                 lines.push(

@@ -58,17 +58,31 @@ impl Node {
     /// # Errors
     /// As [`Node::copy_files`]. Also if the missing files do not come in time.
     pub fn copy_with_blobs(&self) -> io::Result<(Vec<CopiedFile>, Held)> {
-        let names = self.names.lock();
+        let pinned = self.pin_with_blobs()?;
+        self.await_pinned_blobs().map(|()| pinned)
+    }
+
+    /// The first half of [`Node::copy_with_blobs`], which waits for no other node.
+    ///
+    /// # Errors
+    /// As [`Node::copy_files`].
+    pub fn pin_with_blobs(&self) -> io::Result<(Vec<CopiedFile>, Held)> {
+        let _names = self.names.lock();
         let held = self.blobs.store.hold();
-        let files = self.named_files()?;
-        drop(names);
+        Ok((self.named_files()?, held))
+    }
+
+    /// The second half of [`Node::copy_with_blobs`].
+    ///
+    /// # Errors
+    /// The missing files do not come in time.
+    pub fn await_pinned_blobs(&self) -> io::Result<()> {
         // Files whose name is in the copied journal only are at home then, where `held` finds them.
         self.journal.sync().map_err(io::Error::other)?;
         if let Some(cluster) = &self.cluster {
             self.await_blobs(cluster)?;
         }
-        self.settle_blobs()?;
-        Ok((files, held))
+        self.settle_blobs()
     }
 
     /// Waits until this member has all files that its journal names.

@@ -55,6 +55,8 @@ pub(crate) struct Gate {
     lease_held_epoch: AtomicU64,
     /// Until when the lease would have held that a transfer has ended; 0 when it did not hold.
     transfer_ns: AtomicU64,
+    /// Replies that reveal this position or a later one wait for a backup; 0 if none does.
+    held_from: AtomicU64,
     waiting: Mutex<Waiting>,
 }
 
@@ -66,6 +68,8 @@ struct Waiting {
     reads: BTreeMap<u64, Waker>,
     confirmed: BTreeSet<u64>,
     last_read: u64,
+    /// The value of `held_from` that each running backup asks for.
+    holds: Vec<u64>,
 }
 
 /// The result of checking a reply at the gate.
@@ -163,8 +167,22 @@ impl Gate {
         }
     }
 
+    fn is_held(&self, revealed: Position) -> bool {
+        let from = self.held_from.load(Ordering::SeqCst);
+        from != 0 && from <= revealed.to_raw()
+    }
+
+    fn change_holds(&self, change: impl FnOnce(&mut Vec<u64>)) {
+        let mut waiting = self.waiting.lock();
+        change(&mut waiting.holds);
+        self.held_from.store(waiting.holds.iter().copied().min().unwrap_or(0), Ordering::SeqCst);
+        let woken = std::mem::take(&mut waiting.commits);
+        drop(waiting);
+        woken.into_values().for_each(Waker::wake);
+    }
+
     fn check_commit(&self, revealed: Position, is_leased: impl FnOnce() -> bool) -> Verdict {
-        if self.committed() < revealed {
+        if self.committed() < revealed || self.is_held(revealed) {
             Verdict::NotCommitted
         } else if is_leased() {
             Verdict::Passes
@@ -175,6 +193,21 @@ impl Gate {
 }
 
 impl Cluster {
+    /// Holds back the leader's replies that reveal the journal after `end`, until [`Cluster::release_replies`] is called with
+    /// the same position. Commands keep running, and are committed.
+    pub fn hold_replies(&self, end: Position) {
+        self.gate.change_holds(|holds| holds.push(end.to_raw() + 1));
+    }
+
+    /// Ends one hold.
+    pub fn release_replies(&self, end: Position) {
+        self.gate.change_holds(|holds| {
+            if let Some(index) = holds.iter().position(|from| *from == end.to_raw() + 1) {
+                holds.swap_remove(index);
+            }
+        });
+    }
+
     fn check(&self, since: LeaderEpoch, revealed: Position) -> Verdict {
         self.gate.check(since, revealed, || self.lease.holds(env::monotonic_ns()))
     }

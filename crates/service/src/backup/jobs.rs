@@ -40,6 +40,8 @@ pub struct Jobs {
     stops: Vec<Sender<()>>,
     /// Disconnects when the archiver has ended.
     archiver: Option<Receiver<()>>,
+    /// The same two for the thread that runs the archivers of the other shards.
+    shard_archivers: Option<(Sender<()>, Receiver<()>)>,
 }
 
 impl Jobs {
@@ -50,7 +52,13 @@ impl Jobs {
     pub fn new(settings: &Settings) -> Result<Jobs, Error> {
         let location = Some(settings.archive()).filter(|location| !location.as_os_str().is_empty());
         let archive = location.map(|location| Storage::open(&location, settings)).transpose()?;
-        Ok(Jobs { archive, schedule: Schedule::new(settings)?, stops: Vec::new(), archiver: None })
+        Ok(Jobs {
+            archive,
+            schedule: Schedule::new(settings)?,
+            stops: Vec::new(),
+            archiver: None,
+            shard_archivers: None,
+        })
     }
 
     /// Makes the node keep what is still to be archived. Call it before the node starts, which may remove files.
@@ -73,6 +81,10 @@ impl Jobs {
     pub fn start(&mut self, server: &Arc<Server>) {
         if let Some(storage) = self.archive.take() {
             server.backups().archive.lock().is_enabled = true;
+            if server.node.cluster.is_some() {
+                let (server, runtime) = (Arc::clone(server), tokio::runtime::Handle::current());
+                self.shard_archivers = Some(spawn("archivers", move |stop| archive_shards(&server, &runtime, stop)));
+            }
             let (server, runtime) = (Arc::clone(server), tokio::runtime::Handle::current());
             self.archiver = Some(self.spawn("archiver", move |stop| match storage {
                 Storage::Dir(dir) if server.node.cluster.is_none() => {
@@ -89,14 +101,19 @@ impl Jobs {
     }
 
     fn spawn(&mut self, name: &str, work: impl FnOnce(&Receiver<()>) + Send + 'static) -> Receiver<()> {
-        let ((stop, stopped), (running, ended)) = (mpsc::channel(), mpsc::channel());
-        let spawned = std::thread::Builder::new().name(name.to_owned()).spawn(move || {
-            work(&stopped);
-            drop(running);
-        });
-        spawned.expect("a thread for each duty");
+        let (stop, ended) = spawn(name, work);
         self.stops.push(stop);
         ended
+    }
+
+    /// As [`Jobs::finish`], for the shards other than 0. Call it before their replicas are closed.
+    pub fn finish_shards(&mut self, timeout: Duration) {
+        let ended = self.shard_archivers.take().map(|(_, ended)| ended);
+        if ended.is_some_and(|ended| ended.recv_timeout(timeout) == Err(RecvTimeoutError::Timeout)) {
+            tracing::error!(
+                "the archives of the shards were not finished: point-in-time recovery lacks the last writes"
+            );
+        }
     }
 
     /// Archives the rest of the journal, and waits for that, at most for `timeout`. Call it after the last write, and before
@@ -109,11 +126,49 @@ impl Jobs {
     }
 }
 
+/// Starts a thread. Dropping the sender asks it to stop, and the receiver disconnects when it has ended.
+fn spawn(name: &str, work: impl FnOnce(&Receiver<()>) + Send + 'static) -> (Sender<()>, Receiver<()>) {
+    let ((stop, stopped), (running, ended)) = (mpsc::channel(), mpsc::channel());
+    let spawned = std::thread::Builder::new().name(name.to_owned()).spawn(move || {
+        work(&stopped);
+        drop(running);
+    });
+    spawned.expect("a thread for each duty");
+    (stop, ended)
+}
+
+/// Runs an archiver for each open replica of a shard other than 0, until `stop` disconnects.
+fn archive_shards(main: &Server, runtime: &tokio::runtime::Handle, stop: &Receiver<()>) {
+    let mut running: Vec<(Arc<Server>, Sender<()>, Receiver<()>)> = Vec::new();
+    while stop.recv_timeout(POLL_INTERVAL) == Err(RecvTimeoutError::Timeout) {
+        let open = main.shards().replicas();
+        running.retain(|(server, ..)| open.iter().any(|replica| Arc::ptr_eq(&replica.server, server)));
+        for replica in open {
+            if running.iter().all(|(server, ..)| !Arc::ptr_eq(&replica.server, server)) {
+                let (server, runtime) = (Arc::clone(&replica.server), runtime.clone());
+                let (stop, ended) = spawn("archiver", move |stop| {
+                    let _span = tracing::info_span!("shard", shard = server.shard()).entered();
+                    match Storage::open(&server.settings.archive(), &server.settings) {
+                        Ok(storage) => archive(&server, &mut LogArchive::new(&server, storage, runtime), stop),
+                        Err(error) => tracing::error!(%error, "the journal cannot be archived"),
+                    }
+                });
+                running.push((Arc::clone(&replica.server), stop, ended));
+            }
+        }
+    }
+    // All are asked to stop before the first is waited for.
+    let ends: Vec<Receiver<()>> = running.into_iter().map(|(.., ended)| ended).collect();
+    for ended in ends {
+        let _ = ended.recv(); // It only disconnects.
+    }
+}
+
 /// Archives until `stop` disconnects, and once more after that.
 fn archive(server: &Server, archive: &mut dyn Archiving, stop: &Receiver<()>) {
     let (node, status) = (&server.node, &server.backups().archive);
-    // A complete segment and a change of the leader make a round due at once.
-    let state = || (node.journal.written().segment, node.must_forward());
+    // A complete segment, a change of the leader and a split make a round due at once.
+    let state = || (node.journal.written().segment, node.must_forward(), server.shards().stable_numbers());
     let mut round = |is_last| {
         ensure_outside(&server.settings.data_dir(), &server.settings.archive()).and_then(|()| archive.round(is_last))
     };

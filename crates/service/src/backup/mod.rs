@@ -13,6 +13,7 @@
 //! |---|---|
 //! | `write.rs` | writes a backup |
 //! | `pieces.rs` | adds the blob files to it |
+//! | `shards.rs` | adds the shards other than 0 to it, and restores them |
 //! | `jobs.rs`, `status.rs` | the threads that archive and that write scheduled backups, and their state |
 //! | `archive.rs` | `--archive` on a single node, into a directory: copies the segments |
 //! | `log/` | `--archive` in a cluster, or into a bucket: copies the committed batches |
@@ -45,6 +46,7 @@ mod pieces;
 mod restore;
 mod s3;
 mod schedule;
+mod shards;
 mod staging;
 mod status;
 mod storage;
@@ -55,6 +57,7 @@ mod write;
 pub use adopt::{adopt, adopt_unverified};
 pub use error::Error;
 pub use jobs::Jobs;
+pub(crate) use log::await_applied;
 pub use restore::restore;
 pub use status::{JobStatus, Status};
 pub use storage::as_url;
@@ -113,7 +116,7 @@ fn all(target: &Path) -> Result<Vec<(i64, PathBuf)>, Error> {
     Ok(found)
 }
 
-fn read_manifest(dir: &Path) -> Result<Manifest, Error> {
+pub(crate) fn read_manifest(dir: &Path) -> Result<Manifest, Error> {
     let path = dir.join(MANIFEST_PATH);
     decode_manifest(&std::fs::read(&path).required_at(&path)?, &path)
 }

@@ -20,7 +20,8 @@ use super::log::{self, POSITION_PATH};
 use super::storage::Storage;
 use super::time::{Until, name_of};
 use super::verify::{self, no_list_notice};
-use super::{LOCK_PATH, read_manifest, write_manifest_of_new_node};
+use super::{LOCK_PATH, read_manifest, shards, write_manifest_of_new_node};
+use crate::cluster::shards::SHARDS_DIR;
 use crate::data_dir;
 use base::PieceId;
 use base::TimeMs;
@@ -43,6 +44,8 @@ pub(super) struct Restored {
     /// The state that it has, to complete "The directory is …".
     pub state: String,
     pub was_member: bool,
+    /// The shards other than 0.
+    pub shard_count: usize,
     /// What the operator should know about the result.
     pub notices: Vec<String>,
     /// Blobs that were damaged before the backup was taken.
@@ -81,6 +84,9 @@ pub fn restore(source: &Path, until: Option<Until>, settings: &Settings, out: &m
     let _ = writeln!(text, "{dir} is {}{except}.", restored.state);
     if restored.was_member {
         text.push_str("It was a member of a cluster, and is now the only one of a new cluster.\n");
+    }
+    if 0 < restored.shard_count {
+        let _ = writeln!(text, "It has all {} shards. Nodes that join receive replicas.", restored.shard_count + 1);
     }
     let written = writeln!(out, "{text}Serve it with `larder --data-dir {dir}`.");
     for notice in &restored.notices {
@@ -185,10 +191,15 @@ fn recover_by(plan: &Plan<'_>, until: Until, source: &Path, data_dir: &Path) -> 
     let base = plan.base;
     let Some(furthest) = plan.furthest() else { return restore_alone(&base.dir, data_dir) };
     let manifest = read_manifest(&furthest.dir)?;
-    if base.is_member && manifest.features.has(Features::BLOBS) {
+    let is_sharded = |source: &Source| source.dir.join(SHARDS_DIR).exists();
+    let has_shards = is_sharded(base) || plan.later.iter().any(|source| is_sharded(source));
+    if has_shards || base.is_member && manifest.features.has(Features::BLOBS) {
         // Without an archive, it is not known which of the records in a member's journal were committed.
         let is_backup = matches!(until, Until::Millisecond(time_ms) if Some(time_ms.div_euclid(1000)) == base.taken);
-        return if is_backup { restore_named(&base.dir, data_dir) } else { Err(not_archived()) };
+        let needs_archive =
+            "with several shards, point-in-time recovery needs `archive`; restore a backup without --until";
+        let refusal = if has_shards { Error::Refused(needs_archive.to_owned()) } else { not_archived() };
+        return if is_backup { restore_named(&base.dir, data_dir) } else { Err(refusal) };
     }
     let (time, state) = match until {
         Until::Millisecond(time_ms) => (TimeMs(time_ms), format!("as the server was at {until}")),
@@ -368,6 +379,7 @@ pub(super) fn finish(
     mut restored: Restored,
 ) -> Result<Restored, Error> {
     destination.sync()?;
+    shards::finish(&mut destination, source, expected, &mut restored)?;
     destination.add_file(MANIFEST_PATH)?;
     write_manifest_of_new_node(manifest, &destination.dir)?;
     destination.unlock();
@@ -375,6 +387,12 @@ pub(super) fn finish(
     let lost_blob = content.lost_blobs.first().filter(|_| !expected.may_lack_blobs);
     if let Some(problem) = content.problems.first().or(lost_blob) {
         return Err(Error::damaged(source, problem));
+    }
+    if let Some(lacked) = shards::lacked(&destination.dir)? {
+        return Err(Error::Refused(format!(
+            "{} lacks the shards with {lacked}; `larder backup` copies all shards of a cluster",
+            source.display()
+        )));
     }
     restored.was_member = node::cluster::files::rescue(&destination.disk, &RealEntropy)?.is_some();
     restored.lost_blobs.extend(content.lost_blobs);

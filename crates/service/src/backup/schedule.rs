@@ -74,8 +74,11 @@ impl Schedule {
     pub fn run(&self, server: &Server, stop: &Receiver<()>) {
         let (status, mut due) = (&server.backups().backup, i64::MIN);
         let mut incomplete_count: u32 = 0;
-        let now = || server.now().0.div_euclid(1000);
+        let (now, mut shards) = (|| server.now().0.div_euclid(1000), Vec::new());
         while stop.recv_timeout(POLL_INTERVAL) == Err(RecvTimeoutError::Timeout) {
+            if let Some(split) = server.shards().stable_numbers().filter(|numbers| *numbers != shards) {
+                (shards, due) = (split, i64::MIN);
+            }
             if server.must_forward() {
                 // The leader reports on the backups.
                 status.lock().error = None;
@@ -110,7 +113,10 @@ impl Schedule {
     fn write_if_due(&self, server: &Server, now: i64, incomplete_count: &mut u32) -> Result<Option<i64>, Error> {
         let backups = Backup::own(&self.storage, &server.node)?;
         let newest = self.complete(&backups)?.pop().map(|backup| backup.taken);
-        if newest.map_or(self.has_archive && backups.is_empty(), |newest| now < self.next_after(newest)) {
+        // With an archive, the archiver writes the backup after a split.
+        let is_split = !self.has_archive && backups.last().is_some_and(|backup| backup.lacks_shards(server));
+        let is_early = |newest| now < self.next_after(newest);
+        if !is_split && newest.map_or(self.has_archive && backups.is_empty(), is_early) {
             *incomplete_count = 0;
             return Ok(newest);
         }
@@ -192,7 +198,12 @@ mod tests {
 
     #[test]
     fn retention_keeps_the_count_and_the_base_of_the_window() {
-        let backups = [10, 20, 30, 40].map(|taken| Backup { name: name_of(taken), taken, head: None });
+        let backups = [10, 20, 30, 40].map(|taken| Backup {
+            name: name_of(taken),
+            taken,
+            head: None,
+            shards: std::collections::BTreeMap::new(),
+        });
         assert_eq!(expired_count(&backups, 0, 50), 0);
         assert_eq!(expired_count(&backups, 1, 50), 3);
         assert_eq!(expired_count(&backups, 3, 50), 1);

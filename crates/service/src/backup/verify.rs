@@ -193,6 +193,14 @@ fn check_backup(dir: &Path, report: &mut Report) -> Result<(), Error> {
     report.problems.extend(content.problems.iter().chain(&content.lost_blobs).map(in_dir));
     report.notices.extend(content.orphans.iter().map(in_dir));
     report.facts.extend(content.facts);
+    for (shard, dir) in crate::cluster::shards::replica_dirs(dir) {
+        let content = read_content(&data_dir::existing(&dir)?, false)?;
+        report.problems.extend(content.problems.iter().map(|line| format!("{}: {line}", dir.display())));
+        report.facts.extend(content.facts.iter().map(|line| format!("shard {shard}: {line}")));
+    }
+    if problems_count == report.problems.len() {
+        report.problems.extend(super::shards::lacked(dir)?.map(|lacked| in_dir(&format!("no shard has {lacked}"))));
+    }
     Ok(())
 }
 

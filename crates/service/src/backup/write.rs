@@ -18,9 +18,10 @@ use super::s3::upload::Upload;
 use super::staging::Staging;
 use super::storage::{Storage, as_url};
 use super::time::{name_of, second_of};
-use super::{DRAFT, LOCK_PATH, node_of, pieces};
+use super::{DRAFT, LOCK_PATH, node_of, pieces, shards};
 use crate::Server;
 use crate::cluster::placed::RemoteFiles;
+use crate::cluster::shards::{PinnedShard, cut, dir_of};
 use crate::replica;
 use env::{DirLock, Disk, File, LockError, Pace, ReadMode, RealDisk};
 use journal::{Position, SegmentId};
@@ -168,15 +169,16 @@ fn write_bucket(
 
 /// Copies the keys of a running node, without blob files, into the new directory `dir`. The copy is consistent, but is
 /// neither synced nor verified.
-pub(crate) fn copy_keys(node: &Node, data_dir: &Path, dir: &Path) -> io::Result<()> {
+pub(crate) fn copy_keys(server: &Server, data_dir: &Path, dir: &Path) -> io::Result<()> {
     node::cluster::files::COPIED_DIRS.iter().try_for_each(|name| fs::create_dir_all(dir.join(name)))?;
-    let files = node.copy_files()?;
+    let (files, pinned) = cut(server, || server.node.copy_files())?;
     // After the journal, so that they know every term and feature in there.
     for path in OWN_FILES.into_iter().chain([node::manifest::MANIFEST_PATH]).filter(|path| data_dir.join(path).exists())
     {
         fs::copy(data_dir.join(path), dir.join(path))?;
     }
-    link_or_copy(&files, data_dir, dir)
+    link_or_copy(&files, data_dir, dir)?;
+    pinned.iter().try_for_each(|shard| shards::download(shard, dir).map(drop)).map_err(io::Error::other)
 }
 
 /// Puts files of `data_dir` into `dir`, without syncing them. Sealed segments are linked, if possible.
@@ -282,7 +284,8 @@ impl<'d> Draft<'d> {
         let dirs = node::cluster::files::COPIED_DIRS.map(|dir| self.dir.join(dir));
         dirs.iter().try_for_each(|dir| fs::create_dir_all(dir).at(dir))?;
         OWN_FILES.iter().try_for_each(|path| self.add_own_file(path))?;
-        let (files, blobs) = node.copy_with_blobs().at(self.data_dir)?;
+        let ((files, blobs), pinned) = cut(server, || node.pin_with_blobs()).at(self.data_dir)?;
+        node.await_pinned_blobs().at(self.data_dir)?;
         self.written.was_loading = was_loading || replica::is_loading(server);
         let copied_ms = node.clock.report().estimate().0;
         // After the journal, so that it names every feature in there, even during an upgrade.
@@ -308,6 +311,7 @@ impl<'d> Draft<'d> {
         if node.cluster.is_some() || self.upload.is_some() {
             self.add_bytes(POSITION_PATH, &log::position_of_backup(node, self.dir, end, copied_ms)?)?;
         }
+        self.add_shards(pinned, copied_ms)?;
         match remote {
             Some(remote) => pieces::collect(remote, self)?,
             None if node.blobs.store.is_placed() => {
@@ -318,11 +322,59 @@ impl<'d> Draft<'d> {
         drop(blobs);
         dirs.iter().try_for_each(|dir| env::sync_dir(dir).map(drop).at(dir))?;
         env::in_background(|| read_back(self.dir, &verified)).at(self.dir)??;
+        // The first split may have ended before this node knew of it.
+        if let Some(lacked) = shards::lacked(self.dir)? {
+            return Err(Error::Refused(format!("a split has moved {lacked} during the backup; try again")));
+        }
         if remote.is_none() {
             pieces::add_lost(self)?;
         }
         if self.written.lacks_data() {
             self.add_bytes(INCOMPLETE_PATH, b"")?;
+        }
+        Ok(())
+    }
+
+    /// Copies the shards other than 0 from their leaders, and reads them back.
+    fn add_shards(&mut self, pinned: Vec<PinnedShard>, copied_ms: i64) -> Result<(), Error> {
+        let mut positions = Vec::new();
+        for shard in pinned {
+            for path in shards::download(&shard, self.dir)? {
+                self.add_downloaded(&path.to_string_lossy())?;
+            }
+            let dir = dir_of(self.dir, shard.shard());
+            env::in_background(|| read_back(&dir, &BTreeSet::new()))
+                .at(&dir)?
+                .map_err(|error| Error::damaged(&dir, error))?;
+            log::shards::put_position(&mut positions, shard.shard(), &dir, copied_ms)?;
+        }
+        if !positions.is_empty() {
+            self.add_bytes(log::shards::POSITIONS_PATH, &positions)?;
+            env::sync_dir(&self.dir.join(crate::cluster::shards::SHARDS_DIR)).at(self.dir)?;
+        }
+        Ok(())
+    }
+
+    /// Adds a file of another shard to the file list. A segment that the previous backup has intact becomes a link to that.
+    fn add_downloaded(&mut self, path: &str) -> Result<(), Error> {
+        self.add(path, false)?;
+        let (checksum, to) = (self.list.files[path], self.dir.join(path));
+        let Some((dir, list)) = &self.previous else { return Ok(()) };
+        let is_segment = |other: &str| Path::new(other).extension().is_some_and(|extension| extension == "seg");
+        // A server that is started on a backup appends to the last segment.
+        let is_sealed = |list: &FileList| {
+            let next = list.files.keys().find(|other| path < other.as_str());
+            is_segment(path) && next.is_some_and(|next| Path::new(next).parent() == Path::new(path).parent())
+        };
+        let (from, link) = (dir.join(path), to.with_extension("link"));
+        if list.files.get(path) == Some(&checksum)
+            && is_sealed(list)
+            && checksum.verify(&from, Extent::Whole, Some(&self.pace)).is_ok()
+            && fs::hard_link(from, &link).is_ok()
+        {
+            fs::rename(&link, &to).and_then(|()| to.parent().map(env::sync_dir).transpose()).at(&to)?;
+            self.written.copied_bytes -= checksum.bytes;
+            self.written.linked_bytes += checksum.bytes;
         }
         Ok(())
     }

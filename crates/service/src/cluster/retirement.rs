@@ -24,7 +24,7 @@ use std::path::{Path, PathBuf};
 
 const MARKER_FILE: &str = "RETIRED";
 const BLOBS_DIR: &str = "blobs";
-const SET_ASIDE_DIR: &str = "set-aside";
+pub(super) const SET_ASIDE_DIR: &str = "set-aside";
 
 /// What a data directory says about its member. A file that is missing or damaged is `None`.
 pub(super) struct MemberFiles {

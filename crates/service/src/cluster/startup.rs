@@ -174,6 +174,9 @@ pub fn cluster_id(data_dir: &Path) -> Option<String> {
 
 /// Why the directory must never be opened again, if so.
 pub fn exclusion(data_dir: &Path) -> Option<String> {
+    if super::shards::offline::is_replica(data_dir) {
+        return Some(super::shards::offline::NOT_A_NODE.to_owned());
+    }
     removal::is_marked(data_dir).then(|| removal::ADVICE.to_owned()).or_else(|| fencing::reason(data_dir))
 }
 

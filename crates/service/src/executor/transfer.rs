@@ -37,10 +37,6 @@ impl Executor {
             self.reply_error(&format!("LOADING {}", crate::replica::NOT_LOADED));
             return Ok(None);
         }
-        if self.server.shards().is_sharded() {
-            self.reply_error("ERR SYNC cannot send several shards; use `larder export`");
-            return Ok(None);
-        }
         let client = Arc::clone(&self.client);
         let _waiting = client.transferring();
         let (_snapshot, mut file) =

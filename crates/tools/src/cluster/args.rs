@@ -45,6 +45,8 @@ pub enum ClusterTask {
     BlobCopies(String),
     /// Continue with one stopped member after the majority was lost permanently.
     Rescue,
+    /// The same for one shard other than 0, or for all of them that the member has.
+    RescueShard(Option<u32>),
 }
 
 /// The options of `detach` and `spread` that exclude each other.
@@ -66,6 +68,11 @@ impl ClusterRequest {
     pub fn command() -> Command {
         let online = |name: &'static str, about: &'static str| ConnectOptions::add_to(Command::new(name).about(about));
         let member = || Arg::new("member").value_name("MEMBER").help("The member ID that `status` shows");
+        let rescued_shard = Arg::new("shard")
+            .long("shard")
+            .value_name("N")
+            .value_parser(|text: &str| if text == "all" { Ok(None) } else { text.parse::<u32>().map(Some) })
+            .help("Rescue this shard instead of shard 0; `all` is every shard other than 0 that this member has");
         Command::new("cluster")
             .about("Show and change the members and shards of a cluster")
             .after_help("If the cluster has a password, set it in the environment variable LARDER_REQUIREPASS.")
@@ -118,7 +125,7 @@ impl ClusterRequest {
                 online("blob-copies", "Set how many members store each blob file")
                     .arg(Arg::new("count").value_name("COUNT").required(true).help("A number from 2 to 100, or `all`")),
             )
-            .subcommand(with_data_dir(Command::new("rescue")).about(
+            .subcommand(with_data_dir(Command::new("rescue")).arg(rescued_shard).about(
                 "Form a new cluster from one stopped member after a permanent loss of quorum. Writes that only other \
              members had are lost",
             ))
@@ -147,7 +154,10 @@ impl ClusterRequest {
             }
             "wait" => ClusterTask::Wait(sub.get_one("timeout").copied()),
             "blob-copies" => ClusterTask::BlobCopies(text("count")?),
-            _ => ClusterTask::Rescue,
+            _ => match sub.get_one::<Option<u32>>("shard") {
+                None | Some(Some(0)) => ClusterTask::Rescue,
+                Some(shard) => ClusterTask::RescueShard(*shard),
+            },
         };
         Some(ClusterRequest { server: ConnectOptions::of(sub), task })
     }

@@ -87,9 +87,11 @@ fn run(request: &ExportRequest, loaded: &Loaded) -> Result<(String, bool), Strin
     let child_server = request.is_offline.then(|| ChildServer::start(&loaded.settings, &work_dir)).transpose()?;
     let connected =
         child_server.as_ref().map_or_else(|| request.server.connect(&loaded.settings, None), ChildServer::connect);
+    let gaps = child_server.as_ref().map_or(&[][..], |child_server| &child_server.gaps);
+    let skipped: Vec<u8> = gaps.iter().map(|gap| gap.db.0).collect();
     // The first command shows whether the server accepts the client's certificate and credentials.
     let (info, mut connection) = connected
-        .and_then(|mut connection| Ok((connection.keyspace_info()?, connection)))
+        .and_then(|mut connection| Ok((connection.keyspace_info(&skipped)?, connection)))
         .map_err(|failure| failure.message(&request.server.address(&loaded.settings)))?;
     let info = String::from_utf8_lossy(info.as_bytes().unwrap_or_default());
 
@@ -105,6 +107,10 @@ fn run(request: &ExportRequest, loaded: &Loaded) -> Result<(String, bool), Strin
         }
     };
     let mut report = Report::default();
+    for db in skipped.iter().collect::<std::collections::BTreeSet<_>>() {
+        let reason = "other nodes have shards of it; export a backup or the running cluster";
+        report.add(Loss::Whole, reason, format!("database {db}").as_bytes());
+    }
     let done =
         write_all(&mut connection, &info, &mut output, &mut report).and_then(|count| Ok((count, output.finish()?)));
     let (count, version) = done.map_err(|failure| {

@@ -9,6 +9,8 @@ use config::{SettingId, Settings, shell_word};
 use env::{Entropy, RealEntropy};
 use node::inspect;
 use service::backup::verify;
+use service::cluster::shards::offline::{self, Gap};
+use service::cluster::shards::replica_dirs;
 use service::data_dir;
 use std::io;
 use std::net::{Ipv4Addr, TcpListener};
@@ -26,6 +28,8 @@ pub(super) struct ChildServer {
     process: Child,
     port: u16,
     password: String,
+    /// The keys in shards of which the directory has no replica.
+    pub gaps: Vec<Gap>,
     _scratch: Scratch,
 }
 
@@ -52,10 +56,24 @@ impl ChildServer {
         let rescued = data_dir::existing(scratch.path())
             .and_then(|copy| node::cluster::files::rescue(&copy, &RealEntropy))
             .map_err(|error| data_dir::describe_error(&error, &data_dir))?;
+        if let Some((me, _)) = &rescued {
+            let rescue = |(shard, dir): (&u32, &std::path::PathBuf)| offline::rescue(dir, *shard, me.0);
+            replica_dirs(scratch.path()).iter().try_for_each(rescue).map_err(|error| error.to_string())?;
+        }
+        let gaps = offline::gaps(scratch.path())
+            .map_err(|error| error.to_string().replace(&*scratch.path().to_string_lossy(), &dir))?;
+        let whole = (0..base::DB_COUNT as u8).find(|db| gaps.iter().all(|gap| gap.db.0 != *db));
+        let whole =
+            whole.ok_or_else(|| format!("{dir} has no database completely; export a backup instead"))?.to_string();
         let mut child_server =
             ChildServer::spawn(settings, scratch, rescued.is_some()).map_err(|error| error.to_string())?;
+        child_server.gaps = gaps;
+        let probe = |mut connection: Connection| {
+            connection.execute(&[b"SELECT", whole.as_bytes()])?;
+            connection.execute(&[b"DBSIZE"])
+        };
         // A member refuses commands until it has elected itself.
-        while let Err(failure) = child_server.connect().and_then(|mut connection| connection.execute(&[b"DBSIZE"])) {
+        while let Err(failure) = child_server.connect().and_then(probe) {
             if matches!(failure, Failure::Refused(why) if why.contains(REPLICA_LOADING)) {
                 return Err(format!("{dir} is a replica that has not loaded all keys of its primary"));
             }
@@ -85,7 +103,7 @@ impl ChildServer {
         // The users that are stored with the data may lack permissions, or be disabled.
         command.env("LARDER_USERS", format!("{USER} on >{password} ~* &* +@all"));
         command.env("LARDER_REQUIREPASS", &password).stdin(Stdio::null()).stdout(Stdio::null());
-        Ok(ChildServer { process: command.spawn()?, port, password, _scratch: scratch })
+        Ok(ChildServer { process: command.spawn()?, port, password, gaps: Vec::new(), _scratch: scratch })
     }
 
     /// Opens an authenticated connection to the server.

@@ -5,6 +5,7 @@
 
 use env::{DirLock, Disk, Entropy, RealEntropy};
 use node::cluster::files::COPIED_DIRS;
+use service::cluster::shards::{SHARDS_DIR, offline, replica_dirs};
 use std::fs;
 use std::io;
 use std::os::unix::fs::{DirBuilderExt, symlink};
@@ -38,21 +39,9 @@ impl Scratch {
         let path = parent.join(format!(".larder-export-{:016x}", RealEntropy.random_u64()?));
         fs::DirBuilder::new().mode(0o700).create(&path)?;
         let scratch = Scratch { path, _lock: lock };
-        for name in SMALL_FILES.into_iter().filter(|name| root.join(name).exists()) {
-            copy_file(&root.join(name), &scratch.path.join(name))?;
-        }
-        for dir in COPIED_DIRS.into_iter().filter(|dir| root.join(dir).exists()) {
-            fs::create_dir(scratch.path.join(dir))?;
-            // The server recreates temporary files under the same names.
-            let mut names = source.list(dir)?;
-            names.retain(|name| Path::new(name).extension().is_some_and(|kind| kind == "seg" || kind == "ckpt"));
-            let copied_count = if dir == journal::JOURNAL_DIR { OPEN_SEGMENTS_COUNT } else { 0 };
-            for (index, name) in names.iter().rev().enumerate() {
-                let (from, to) = (root.join(dir).join(name), scratch.path.join(dir).join(name));
-                if index < copied_count || !can_link(&from) || symlink(&from, &to).is_err() {
-                    copy_file(&from, &to)?;
-                }
-            }
+        copy_shard(&root, &scratch.path)?;
+        for dir in replica_dirs(&root).values().filter(|dir| offline::is_usable(dir)) {
+            copy_shard(dir, &scratch.path.join(SHARDS_DIR).join(dir.file_name().unwrap_or_default()))?;
         }
         Ok(scratch)
     }
@@ -68,6 +57,28 @@ impl Drop for Scratch {
         // A leftover takes little space, and the export has its own result.
         let _ = fs::remove_dir_all(&self.path);
     }
+}
+
+/// Copies the files of one shard.
+fn copy_shard(root: &Path, copy: &Path) -> io::Result<()> {
+    fs::create_dir_all(copy)?;
+    for name in SMALL_FILES.into_iter().filter(|name| root.join(name).exists()) {
+        copy_file(&root.join(name), &copy.join(name))?;
+    }
+    for dir in COPIED_DIRS.into_iter().filter(|dir| root.join(dir).exists()) {
+        fs::create_dir(copy.join(dir))?;
+        // The server recreates temporary files under the same names.
+        let mut names = env::RealDisk::open(root)?.list(dir)?;
+        names.retain(|name| Path::new(name).extension().is_some_and(|kind| kind == "seg" || kind == "ckpt"));
+        let copied_count = if dir == journal::JOURNAL_DIR { OPEN_SEGMENTS_COUNT } else { 0 };
+        for (index, name) in names.iter().rev().enumerate() {
+            let (from, to) = (root.join(dir).join(name), copy.join(dir).join(name));
+            if index < copied_count || !can_link(&from) || symlink(&from, &to).is_err() {
+                copy_file(&from, &to)?;
+            }
+        }
+    }
+    Ok(())
 }
 
 /// The server opens every file for writing, so it needs its own copy of a read-only file.

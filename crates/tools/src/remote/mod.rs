@@ -121,11 +121,51 @@ impl Connection {
         }
     }
 
-    /// The reply to INFO KEYSPACE. A storage member has no keys, so the leader is asked instead.
+    /// The reply to INFO KEYSPACE. With several shards, INFO may be late or lack a shard, so each database other than the
+    /// `skipped` ones is asked instead. Another database may be selected afterwards.
     ///
     /// # Errors
-    /// See [`Failure`].
-    pub fn keyspace_info(&mut self) -> Result<Value, Failure> {
+    /// See [`Failure`]. A shard that does not answer is an error.
+    pub fn keyspace_info(&mut self, skipped: &[u8]) -> Result<Value, Failure> {
+        let info = self.reported_keyspace()?;
+        let may_have_shards = match self.execute(&[b"CLUSTER", b"GROUPS"]) {
+            Ok(groups) => {
+                let shards = groups.elements().chunks_exact(2).find(|pair| pair[0].as_bytes() == Some(b"shards"));
+                shards.is_none_or(|pair| 1 < pair[1].elements().len())
+            }
+            Err(Failure::Refused(why)) => why.starts_with("NOPERM"),
+            Err(failure) => return Err(failure),
+        };
+        if !may_have_shards && skipped.is_empty() {
+            return Ok(info);
+        }
+        let (info, mut lines) = (String::from_utf8_lossy(&info.to_bytes()).into_owned(), Vec::new());
+        let number = |line: &str| line.strip_prefix("db")?.split_once(':')?.0.parse::<usize>().ok();
+        for db in (0..base::DB_COUNT).filter(|db| !skipped.contains(&(*db as u8))) {
+            let reported = info.lines().find(|line| number(line) == Some(db)).map(str::to_owned);
+            let count = match self.execute(&[b"SELECT", db.to_string().as_bytes()]) {
+                // The user may not use it, or the server does not have it.
+                Err(Failure::Refused(_)) => 0,
+                Err(failure) => return Err(failure),
+                Ok(_) => match self.execute(&[b"DBSIZE"]) {
+                    // A scan finds out.
+                    Err(Failure::Refused(why)) if why.starts_with("NOPERM") => 1,
+                    Err(Failure::Refused(why)) => return Err(Failure::Refused(format!("database {db}: {why}"))),
+                    size => size?.integer(),
+                },
+            };
+            lines.extend(reported.or((0 < count).then(|| format!("db{db}:keys={count},expires=0"))));
+        }
+        // A Redis may have more databases.
+        lines.extend(info.lines().filter(|line| Some(base::DB_COUNT) <= number(line)).map(str::to_owned));
+        if let Some(db) = (0..base::DB_COUNT as u8).find(|db| !skipped.contains(db)) {
+            drop(self.execute(&[b"SELECT", db.to_string().as_bytes()])); // The next command notices a broken connection.
+        }
+        Ok(Value::Bulk(lines.join("\r\n").into_bytes()))
+    }
+
+    /// The reply to INFO KEYSPACE. A storage member has no keys, so the leader is asked instead.
+    fn reported_keyspace(&mut self) -> Result<Value, Failure> {
         let replication = self.execute(&[b"INFO", b"replication"])?;
         if !String::from_utf8_lossy(replication.as_bytes().unwrap_or_default()).contains("\nstorage_member:1") {
             return self.execute(&[b"INFO", b"keyspace"]);

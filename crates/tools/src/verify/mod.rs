@@ -90,7 +90,7 @@ impl Side {
     }
 
     fn databases(&mut self) -> Result<BTreeSet<u32>, String> {
-        let info = self.0.keyspace_info().map_err(|failure| self.error(&failure))?.to_bytes();
+        let info = self.0.keyspace_info(&[]).map_err(|failure| self.error(&failure))?.to_bytes();
         let number = |line: &str| line.strip_prefix("db")?.split_once(':')?.0.parse().ok();
         Ok(String::from_utf8_lossy(&info).lines().filter_map(number).collect())
     }

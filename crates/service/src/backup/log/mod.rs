@@ -15,6 +15,7 @@
 //! | `reader.rs` | reads the committed batches of a running node |
 //! | `writer.rs` | archives them |
 //! | `restore.rs` | chooses a backup, and replays the archive into it |
+//! | `shards.rs` | what differs for the shards other than 0 |
 //! | `verify.rs` | `larder check` |
 //!
 //! Invariants:
@@ -25,10 +26,11 @@
 mod chunk;
 mod reader;
 pub mod restore;
+pub mod shards;
 pub mod verify;
 mod writer;
 
-pub use reader::position_of_backup;
+pub use reader::{await_applied, position_of_backup};
 pub use writer::LogArchive;
 
 use self::chunk::{Chunk, Head};
@@ -39,6 +41,7 @@ use super::storage::Storage;
 use super::time::{end_of, name_of, second_of};
 use super::{node_of, second_in_name};
 use node::Node;
+use std::collections::BTreeMap;
 use std::path::Path;
 
 /// The file in a backup that says where it ends. Backups of a single node in a directory do not have it.
@@ -72,6 +75,8 @@ pub struct Backup {
     pub taken: i64,
     /// The content of its position file, if it has a valid one.
     pub head: Option<Head>,
+    /// The positions of the shards other than 0.
+    pub shards: BTreeMap<u32, Head>,
 }
 
 impl Backup {
@@ -85,7 +90,8 @@ impl Backup {
                 Storage::Bucket(_) => storage.exists(&format!("{name}/{LIST_PATH}"))?,
             };
             if is_complete {
-                backups.push(Backup { head: read_head(storage, &format!("{name}/{POSITION_PATH}"))?, name, taken });
+                let head = read_head(storage, &format!("{name}/{POSITION_PATH}"))?;
+                backups.push(Backup { head, shards: shards::read_positions(storage, &name)?, name, taken });
             }
         }
         backups.sort_by_key(|backup| backup.taken);
@@ -101,6 +107,11 @@ impl Backup {
             (None, Storage::Bucket(_)) => false,
         });
         Ok(backups)
+    }
+
+    /// Whether the cluster has completed a split since. While a further one runs, this is false.
+    pub fn lacks_shards(&self, server: &crate::Server) -> bool {
+        server.shards().stable_numbers().is_some_and(|numbers| numbers.iter().any(|one| !self.shards.contains_key(one)))
     }
 
     /// Whether it was known to lack data when it was written.
@@ -136,25 +147,25 @@ struct Chain {
 }
 
 impl Chain {
-    fn new(stream: u128, begun: i64) -> Chain {
-        let dir = format!("{LOG_DIR}/{stream:032x}.{}", name_of(begun));
+    fn new(shard: u32, stream: u128, begun: i64) -> Chain {
+        let dir = format!("{}/{stream:032x}.{}", shards::log_dir(shard), name_of(begun));
         Chain { dir, stream, begun, starts: Vec::new(), tip: Head::default(), damage: None }
     }
 
-    /// The chains in `storage`, oldest first. They are not loaded yet.
-    fn list(storage: &Storage) -> Result<Vec<Chain>, Error> {
+    /// The chains of a shard, oldest first. They are not loaded yet.
+    fn list(storage: &Storage, shard: u32) -> Result<Vec<Chain>, Error> {
         let parse = |name: &String| {
             let (stream, time) = name.split_once('.')?;
-            Some(Chain::new(u128::from_str_radix(stream, 16).ok()?, second_of(time)?))
+            Some(Chain::new(shard, u128::from_str_radix(stream, 16).ok()?, second_of(time)?))
         };
-        let mut chains: Vec<Chain> = storage.list(LOG_DIR)?.iter().filter_map(parse).collect();
+        let mut chains: Vec<Chain> = storage.list(&shards::log_dir(shard))?.iter().filter_map(parse).collect();
         chains.sort_by_key(|chain| chain.begun);
         Ok(chains)
     }
 
-    /// The chains in `storage`, oldest first.
-    fn all(storage: &Storage) -> Result<Vec<Chain>, Error> {
-        Chain::list(storage)?.into_iter().map(|chain| chain.load(storage)).collect()
+    /// The chains of a shard, oldest first.
+    fn all(storage: &Storage, shard: u32) -> Result<Vec<Chain>, Error> {
+        Chain::list(storage, shard)?.into_iter().map(|chain| chain.load(storage)).collect()
     }
 
     /// Finds its chunks and its end.
@@ -243,7 +254,16 @@ pub fn continues(dir: &Path) -> Result<bool, Error> {
 
 /// Removes the chunks and chains of `stream` that no recovery from the `kept` backups reads.
 pub fn remove_unneeded(storage: &Storage, stream: u128, kept: &[Backup]) -> Result<(), Error> {
-    let mut chains = Chain::list(storage)?;
+    let newest = kept.last().into_iter().flat_map(|backup| &backup.shards);
+    for (shard, head) in newest {
+        let parts: Vec<Backup> = kept.iter().filter_map(|backup| backup.of_shard(*shard)).collect();
+        remove_unneeded_of(storage, *shard, head.stream, &parts)?;
+    }
+    remove_unneeded_of(storage, 0, stream, kept)
+}
+
+fn remove_unneeded_of(storage: &Storage, shard: u32, stream: u128, kept: &[Backup]) -> Result<(), Error> {
+    let mut chains = Chain::list(storage, shard)?;
     chains.retain(|chain| chain.stream == stream);
     // A backup whose position file is damaged is not among `kept`, and cannot be restored.
     let Some(oldest) = kept.first() else { return Ok(()) };

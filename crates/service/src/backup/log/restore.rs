@@ -7,7 +7,7 @@
 //! because the result is the only member of a new cluster.
 
 use super::chunk::{Batch, Head};
-use super::{Backup, Chain, INCOMPLETE_PATH, POSITION_PATH};
+use super::{Backup, Chain, INCOMPLETE_PATH, POSITION_PATH, shards};
 use crate::backup::blob_archive::{self, Named};
 use crate::backup::catalog::{describe_ranges, entries_of};
 use crate::backup::checksum::Checksum;
@@ -18,6 +18,7 @@ use crate::backup::restore::{Expected, Restored, copy_backup, finish};
 use crate::backup::storage::Storage;
 use crate::backup::time::{Until, name_of};
 use crate::backup::{decode_manifest, read_manifest, write_atomically};
+use crate::cluster::shards::{dir_of, replica_dirs};
 use base::{PieceId, TimeMs};
 use env::{Entropy, RealClock, RealEntropy};
 use journal::{JOURNAL_DIR, Journal, Options, Position, Record, RecordHead, Reserve, SegmentId, SyncMode};
@@ -40,12 +41,35 @@ pub struct Catalog<'s> {
     /// The backups, oldest first.
     pub backups: Vec<Backup>,
     pub(super) chains: Vec<Chain>,
+    /// The same for each other shard that has chains.
+    pub(super) shards: BTreeMap<u32, Catalog<'s>>,
 }
 
 impl<'s> Catalog<'s> {
     /// Reads the positions of all backups, and the ends of all archives.
     pub fn read(storage: &'s Storage) -> Result<Catalog<'s>, Error> {
-        Ok(Catalog { storage, backups: Backup::all(storage)?, chains: Chain::all(storage)? })
+        let (backups, mut others) = (Backup::all(storage)?, BTreeMap::new());
+        for shard in shards::archived(storage)? {
+            let backups = backups.iter().filter_map(|backup| backup.of_shard(shard)).collect();
+            others.insert(
+                shard,
+                Catalog { storage, backups, chains: Chain::all(storage, shard)?, shards: BTreeMap::new() },
+            );
+        }
+        Ok(Catalog { storage, backups, chains: Chain::all(storage, 0)?, shards: others })
+    }
+
+    /// The chain that continues another shard of `backup` furthest.
+    fn chain_of_shard(&self, backup: &Backup, shard: u32) -> Option<&Chain> {
+        self.shards.get(&shard)?.chain_of(&backup.of_shard(shard)?)
+    }
+
+    /// The time up to which archives continue every shard of `backup`.
+    fn reach_ms(&self, backup: &Backup) -> i64 {
+        let others = backup.shards.keys().map(|shard| self.chain_of_shard(backup, *shard));
+        let ends =
+            others.chain([self.chain_of(backup)]).map(|chain| chain.map_or(i64::MIN, |chain| chain.tip.until_ms));
+        ends.min().unwrap_or(i64::MIN)
     }
 
     /// The chain that continues `backup` furthest.
@@ -60,7 +84,7 @@ impl<'s> Catalog<'s> {
 
     /// The last time that can be recovered from `backup`. Without a later archive, the backup stands for its second.
     fn last_ms(&self, backup: &Backup) -> i64 {
-        backup.first_ms().max(self.chain_of(backup).map_or(i64::MIN, |chain| chain.tip.until_ms))
+        backup.first_ms().max(self.reach_ms(backup))
     }
 
     /// The first and the last second that each backup can recover. In a directory, only backups with a log archive count.
@@ -75,8 +99,12 @@ impl<'s> Catalog<'s> {
 
     /// The newest second that an archive has completely, if it continues `backup` with further writes or records.
     pub fn reach_beyond(&self, backup: &Backup) -> Option<i64> {
-        let chain = self.chain_of(backup).filter(|chain| backup.position() < Some(chain.tip.end.position))?;
-        Some(backup.taken.max((chain.tip.until_ms + 1) / 1000 - 1))
+        let is_behind = |(shard, head): (&u32, &Head)| {
+            self.chain_of_shard(backup, *shard).is_some_and(|chain| head.end.position < chain.tip.end.position)
+        };
+        let chain = self.chain_of(backup)?;
+        (backup.position() < Some(chain.tip.end.position) || backup.shards.iter().any(is_behind))
+            .then_some(backup.taken.max((chain.tip.until_ms + 1) / 1000 - 1))
     }
 
     /// Whether an archive continues `backup`, or will when it has grown.
@@ -89,7 +117,7 @@ impl<'s> Catalog<'s> {
         let Until::Millisecond(time_ms) = until else { return self.recover_latest(data_dir) };
         let covers = |base: &&Backup| (base.first_ms()..=self.last_ms(base)).contains(&time_ms);
         let candidates = || self.backups.iter().rev().filter(|base| self.is_in_charge_of(base)).filter(covers);
-        let is_complete = |base: &&Backup| self.chain_of(base).is_some_and(|chain| time_ms <= chain.tip.until_ms);
+        let is_complete = |base: &&Backup| time_ms <= self.reach_ms(base);
         let Some(base) = candidates().find(is_complete).or_else(|| candidates().next()) else {
             if let Some(base) = self.backups.iter().rfind(|base| base.first_ms() <= time_ms) {
                 let mut reaching = self.chains.iter().filter(|chain| time_ms <= chain.tip.until_ms);
@@ -144,15 +172,19 @@ impl<'s> Catalog<'s> {
     fn recover_from(&self, base: &Backup, time: TimeMs, state: String, data_dir: &Path) -> Result<Restored, Error> {
         let mut restored = Restored { state, ..Restored::default() };
         let (mut destination, mut manifest) = fetch_backup(self.storage, &base.name, data_dir, &mut restored)?;
-        if let (Some(chain), Some(head)) = (self.chain_of(base), base.head) {
+        if !replica_dirs(&destination.dir).keys().eq(base.shards.keys()) {
+            let path = self.storage.locate(&format!("{}/{}", base.name, shards::POSITIONS_PATH));
+            return Err(Error::damaged(&path, "missing or damaged"));
+        }
+        // A backup stands for its second if an archive lacks the rest of that. Then no shard may go further.
+        let is_replayed = base.shards.is_empty() || time.0 == i64::MAX || time.0 <= self.reach_ms(base);
+        for (shard, head) in base.shards.iter().filter(|_| is_replayed) {
+            self.recover_shard(base, (*shard, *head), time, &mut destination, &mut restored)?;
+        }
+        if let (Some(chain), Some(head), true) = (self.chain_of(base), base.head, is_replayed) {
             let is_member = manifest.features.has(Features::CLUSTER);
             let mut replay = Replay { storage: self.storage, chain, is_member, found: Found::default() };
-            let appended = replay.append(head, time, &destination);
-            // A failed restore removes the new segments, too.
-            for segment in entries_of(&destination.dir.join(JOURNAL_DIR))? {
-                destination.add_file(Path::new(JOURNAL_DIR).join(segment.file_name().unwrap_or_default()))?;
-            }
-            appended?;
+            replay.append_to(head, time, &mut destination, Path::new(""))?;
             replay.add_blobs(&mut destination, &mut restored)?;
             let features = Features::from_bits(replay.found.features);
             manifest.features = manifest.features.with(features);
@@ -169,6 +201,37 @@ impl<'s> Catalog<'s> {
                 .push(format!("{root} has the histories of several servers; this is that of the backup {name}"));
         }
         finish(destination, manifest, self.storage.root(), EXPECTED, restored)
+    }
+
+    /// Continues a shard other than 0 up to `time`.
+    fn recover_shard(
+        &self,
+        base: &Backup,
+        (shard, head): (u32, Head),
+        time: TimeMs,
+        destination: &mut Destination,
+        restored: &mut Restored,
+    ) -> Result<(), Error> {
+        let Some(chain) = self.chain_of_shard(base, shard) else {
+            let dir = self.storage.locate(&base.name);
+            restored.gaps.push(format!(
+                "no archive continues shard {shard} of {}, so its later writes are missing",
+                dir.display()
+            ));
+            return Ok(());
+        };
+        if time.0 == i64::MAX {
+            chain.damage.clone().map_or(Ok(()), |damage| Err(Error::Damaged(damage)))?;
+            let end = Until::Millisecond(chain.tip.until_ms);
+            restored.notices.push(format!("the archive of shard {shard} has all writes up to {end}"));
+        }
+        let relative = dir_of(Path::new(""), shard);
+        let mut replay = Replay { storage: self.storage, chain, is_member: true, found: Found::default() };
+        replay.append_to(head, time, destination, &relative)?;
+        let dir = destination.dir.join(relative);
+        let mut manifest = read_manifest(&dir)?;
+        manifest.features = manifest.features.with(Features::from_bits(replay.found.features));
+        write_atomically(&dir, MANIFEST_PATH, &manifest.encode())
     }
 
     /// The error for a time that cannot be recovered. `other_ranges` can be recovered without a log archive.
@@ -245,14 +308,31 @@ struct Replay<'r> {
 }
 
 impl Replay<'_> {
+    /// As [`Replay::append`], to the directory `relative` of a restore.
+    fn append_to(
+        &mut self,
+        base: Head,
+        time: TimeMs,
+        destination: &mut Destination,
+        relative: &Path,
+    ) -> Result<(), Error> {
+        let dir = destination.dir.join(relative);
+        let appended = self.append(base, time, &dir);
+        // A failed restore removes the new segments, too.
+        for segment in entries_of(&dir.join(JOURNAL_DIR))? {
+            destination.add_file(relative.join(JOURNAL_DIR).join(segment.file_name().unwrap_or_default()))?;
+        }
+        appended
+    }
+
     /// Appends the batches after `base`, up to the first one that is later than `time`.
-    fn append(&mut self, base: Head, time: TimeMs, destination: &Destination) -> Result<(), Error> {
+    fn append(&mut self, base: Head, time: TimeMs, dir: &Path) -> Result<(), Error> {
         let (chain, after) = (self.chain, base.end.position);
         if chain.tip.end.position <= after {
             return Ok(());
         }
         let log_end = self.is_member.then_some(LogEnd { index: after, term: base.end.check });
-        let mut out = Appender::open(destination, log_end)?;
+        let mut out = Appender::open(dir, log_end)?;
         let mut start = chain.starts.iter().copied().rfind(|start| *start <= after).unwrap_or(after);
         // A chunk is read only if it can have a batch up to `time`, so later damage does not matter.
         'chunks: while start < chain.tip.end.position {
@@ -262,6 +342,7 @@ impl Replay<'_> {
                 if time < batch.head.time {
                     break 'chunks;
                 }
+                shards::ensure_no_split(&batch)?;
                 out.push(&batch).map_err(OpenError::from)?;
                 let mut named = Named::default();
                 named.note(&batch.head, batch.body);
@@ -308,8 +389,7 @@ struct Appender {
 }
 
 impl Appender {
-    fn open(destination: &Destination, log_end: Option<LogEnd>) -> Result<Appender, Error> {
-        let dir = &destination.dir;
+    fn open(dir: &Path, log_end: Option<LogEnd>) -> Result<Appender, Error> {
         let options = Options {
             segment_bytes: journal::SEGMENT_BYTES_DEFAULT,
             sync: SyncMode::Os,
@@ -321,7 +401,7 @@ impl Appender {
         let last = crate::backup::catalog::segments_in(dir)?.pop();
         let start = last.map(|number| Position { segment: SegmentId(number), offset: journal::HEADER_BYTES });
         let mut skip = |_: Position, _: &Record<'_>| -> Result<(), journal::BoxError> { Ok(()) };
-        let opened = Journal::open(Arc::clone(&destination.disk), options, start, &mut skip);
+        let opened = Journal::open(crate::data_dir::existing(dir)?, options, start, &mut skip);
         Ok(Appender { journal: opened.map_err(OpenError::from)?.0, log_end, open: None, open_bytes: 0 })
     }
 

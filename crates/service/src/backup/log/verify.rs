@@ -22,7 +22,7 @@ impl Catalog<'_> {
             let until = name_of((chain.tip.until_ms + 1) / 1000 - 1);
             report.facts.push(format!("{}: archive of {} chunks until {until}", dir.display(), chain.starts.len()));
         }
-        Ok(())
+        self.shards.values().try_for_each(|shard| shard.check(report))
     }
 
     fn check_chunks(&self, chain: &Chain, report: &mut Report) -> Result<(), Error> {

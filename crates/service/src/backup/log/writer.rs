@@ -10,7 +10,7 @@
 
 use super::chunk::{Chunk, Head};
 use super::reader::{EntryReader, await_applied, features_of, other_history, read_journal};
-use super::{Backup, Chain, POSITION_PATH, read_chunk, stream_of};
+use super::{Backup, Chain, POSITION_PATH, read_chunk, shards, stream_of};
 use crate::Server;
 use crate::backup::blob_archive::{Named, Retained, store_all};
 use crate::backup::error::{At, Error};
@@ -18,7 +18,9 @@ use crate::backup::jobs::{Archiving, archive_interval};
 use crate::backup::storage::Storage;
 use crate::backup::time::end_of;
 use crate::backup::write::{Written, write_to};
+use crate::cluster::shards::dir_of;
 use journal::Position;
+use std::path::PathBuf;
 use std::time::Instant;
 use tokio::runtime::Handle;
 
@@ -49,7 +51,10 @@ pub struct LogArchive<'s> {
 impl Archiving for LogArchive<'_> {
     fn round(&mut self, is_last: bool) -> Result<Option<i64>, Error> {
         let (server, stream) = (self.server, stream_of(&self.server.node));
-        let newest = Chain::list(&self.storage)?.into_iter().rfind(|chain| chain.stream == stream);
+        if server.shard() != 0 {
+            return self.round_of_shard(is_last);
+        }
+        let newest = Chain::list(&self.storage, 0)?.into_iter().rfind(|chain| chain.stream == stream);
         let mut chain = newest.map(|chain| chain.load(&self.storage)).transpose()?;
         // After the tip was read, so that a leader has everything up to the tip.
         let horizon = self.horizon(is_last)?;
@@ -71,7 +76,10 @@ impl Archiving for LogArchive<'_> {
         }
         let until_ms = chain.map(|chain| chain.tip.until_ms);
         self.retained.release(&server.node, until_ms.unwrap_or(server.now().0)).at(&server.settings.data_dir())?;
-        Ok(until_ms.map(|until_ms| (until_ms + 1).div_euclid(1000) - 1))
+        // A time can be recovered only if every shard has archived it.
+        let numbers: Vec<u32> = server.shards().map().active().skip(1).map(|(number, _)| number).collect();
+        let reach_ms = until_ms.zip(shards::reach_ms(&self.storage, &numbers)?).map(|(own, others)| own.min(others));
+        Ok(reach_ms.map(|until_ms| (until_ms + 1).div_euclid(1000) - 1))
     }
 }
 
@@ -79,6 +87,75 @@ impl<'s> LogArchive<'s> {
     /// A writer that has done nothing yet. `runtime` is that of the server.
     pub fn new(server: &'s Server, storage: Storage, runtime: Handle) -> LogArchive<'s> {
         LogArchive { server, storage, runtime, reader: None, retained: Retained::default(), seen: None }
+    }
+
+    /// The directory of the node or the replica.
+    fn dir(&self) -> PathBuf {
+        match (self.server.shard(), self.server.settings.data_dir()) {
+            (0, data_dir) => data_dir,
+            (shard, data_dir) => dir_of(&data_dir, shard),
+        }
+    }
+
+    /// A round of a shard other than 0. Until it has a chain, its replicas keep their whole journal.
+    fn round_of_shard(&mut self, is_last: bool) -> Result<Option<i64>, Error> {
+        let (node, shard) = (&self.server.node, self.server.shard());
+        if node.is_being_filled() || node.cluster.as_ref().is_none_or(|cluster| cluster.view().is_none()) {
+            return Ok(None);
+        }
+        let newest = Chain::list(&self.storage, shard)?.into_iter().rfind(|chain| chain.stream == stream_of(node));
+        let mut chain = newest.map(|chain| chain.load(&self.storage)).transpose()?;
+        let horizon = self.horizon(is_last)?;
+        let continued = match &mut chain {
+            None => Err(other_history()),
+            Some(chain) if horizon.until_ms.is_none() => self.follow(chain, horizon, is_last),
+            Some(chain) if chain.tip.end.position <= horizon.position => self.append(chain, horizon),
+            Some(_) => Err(other_history()),
+        };
+        if let Err(Error::Damaged(_)) = continued {
+            self.reader = None;
+            if horizon.until_ms.is_some() {
+                self.begin_chain(chain.map(|chain| chain.begun), horizon)?;
+            }
+            return Ok(None);
+        }
+        continued.map(|()| None)
+    }
+
+    /// Starts a chain of a shard from the oldest backup after `begun` that its journal continues, or else asks for a backup.
+    fn begin_chain(&mut self, begun: Option<i64>, horizon: Horizon) -> Result<(), Error> {
+        let (node, shard) = (&self.server.node, self.server.shard());
+        let backups = Backup::all(&self.storage)?;
+        for backup in backups.iter().filter(|backup| begun < Some(backup.taken)) {
+            let Some(base) = backup.shards.get(&shard).filter(|head| head.stream == stream_of(node)) else { continue };
+            if horizon.position < base.end.position {
+                // It was written during this round.
+                return Ok(());
+            }
+            let probe = EntryReader::after(&node.journal, base.end).and_then(|mut reader| {
+                reader.read(&node.journal, base.end.position + 1, &mut Chunk::after(*base), &mut Named::default())
+            });
+            match probe {
+                Err(Error::Damaged(_)) if base.end.position < horizon.position => continue,
+                Ok(()) | Err(Error::Damaged(_)) => {}
+                Err(error) => return Err(error),
+            }
+            if begun.is_some() {
+                tracing::warn!(
+                    "the archive cannot be continued, so point-in-time recovery has a gap; starting a new archive"
+                );
+            }
+            let mut chain = Chain::new(shard, base.stream, backup.taken);
+            chain.tip = Head { until_ms: backup.taken * 1000 - 1, ..*base };
+            self.storage.replace(&chain.tip_path(), chain.tip.encode_end())?;
+            self.storage.remove(&shards::request_path(shard))?;
+            return self.append(&mut chain, horizon);
+        }
+        // The leader of shard 0 notices a new shard by itself.
+        if backups.last().is_some_and(|backup| backup.shards.contains_key(&shard)) {
+            self.storage.replace(&shards::request_path(shard), Vec::new())?;
+        }
+        Ok(())
     }
 
     fn horizon(&self, is_last: bool) -> Result<Horizon, Error> {
@@ -105,12 +182,14 @@ impl<'s> LogArchive<'s> {
                     %problem,
                     "the archive cannot be continued, so point-in-time recovery has a gap; starting a new archive"
                 ),
+                // A backup needs the leaders of all shards, which a stopping node no longer reaches.
+                appended if is_last && self.server.shards().is_sharded() => return appended.map(|()| chain),
                 appended => return appended.and_then(|()| self.ensure_base(&chain)).map(|()| chain),
             }
         }
         self.reader = None;
         let (written, base) = self.write_base()?;
-        let mut chain = Chain::new(base.stream, written.second);
+        let mut chain = Chain::new(0, base.stream, written.second);
         chain.tip = Head { until_ms: written.second * 1000 - 1, ..base };
         self.storage.replace(&chain.tip_path(), chain.tip.encode_end())?;
         self.append(&mut chain, self.horizon(is_last)?)?;
@@ -118,11 +197,21 @@ impl<'s> LogArchive<'s> {
     }
 
     fn ensure_base(&self, chain: &Chain) -> Result<(), Error> {
-        if Backup::all(&self.storage)?.iter().all(|backup| chain.position_of(backup).is_none()) {
+        let backups = Backup::all(&self.storage)?;
+        let Some(newest) = backups.iter().rfind(|backup| chain.position_of(backup).is_some()) else {
             tracing::warn!("point-in-time recovery has no backup to start from; writing one");
+            return self.write_base().map(drop);
+        };
+        let mut requests = Vec::new();
+        for path in self.server.shards().stable_numbers().into_iter().flatten().map(shards::request_path) {
+            if self.storage.exists(&path)? {
+                requests.push(path);
+            }
+        }
+        if !requests.is_empty() || newest.lacks_shards(self.server) {
             self.write_base()?;
         }
-        Ok(())
+        requests.iter().try_for_each(|path| self.storage.remove(path))
     }
 
     fn write_base(&self) -> Result<(Written, Head), Error> {
@@ -172,7 +261,7 @@ impl<'s> LogArchive<'s> {
 
     /// Archives the batches between the tip and `horizon`.
     fn append(&mut self, chain: &mut Chain, horizon: Horizon) -> Result<(), Error> {
-        let (node, data_dir) = (&self.server.node, self.server.settings.data_dir());
+        let (node, data_dir) = (&self.server.node, self.dir());
         let before = chain.tip;
         loop {
             if !self.advance(chain, horizon)? {

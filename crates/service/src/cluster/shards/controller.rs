@@ -261,11 +261,13 @@ impl Controller {
                 begun.push(PendingShard { share, parent, term: led.lead.term });
             }
         }
-        if !begun.is_empty() {
+        if !begun.is_empty() && !self.shards().pins.pauses_splits() {
+            let used = self.shards().reports.read().groups.keys().next_back().copied().unwrap_or(0);
             // The next turn tries again.
             drop(
                 edit_map(&self.coordinator.server, |map| {
-                    begun.into_iter().for_each(|pending| map.begin_split(pending))
+                    map.skip_numbers(used);
+                    begun.into_iter().for_each(|pending| map.begin_split(pending));
                 })
                 .await,
             );

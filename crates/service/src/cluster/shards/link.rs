@@ -48,17 +48,26 @@ pub(super) enum Kind {
     Events = 7,
     /// A question of AMQP or gearman for the leader of a database (`brokers`).
     Broker = 12,
+    /// A step of a backup (`pins`).
+    Pin = 20,
+    /// A read of a file that is pinned for a backup.
+    PinnedBytes = 21,
+    /// Compares the replicas of a shard (`cluster::verify`).
+    Compare = 22,
 }
 
 impl Kind {
     fn decode(byte: u8) -> Option<Kind> {
         use Kind::{Answer, Broker, Call, Cancel, Events, Report, Step, Unwatch};
-        [Answer, Call, Cancel, Unwatch, Report, Step, Events, Broker].into_iter().find(|kind| *kind as u8 == byte)
+        [Answer, Call, Cancel, Unwatch, Report, Step, Events, Broker]
+            .into_iter()
+            .chain([Kind::Pin, Kind::PinnedBytes, Kind::Compare])
+            .find(|kind| *kind as u8 == byte)
     }
 
     /// Whether it is sent on the link for bulk data.
     fn is_bulk(self) -> bool {
-        !matches!(self, Kind::Report | Kind::Step)
+        !matches!(self, Kind::Report | Kind::Step | Kind::Pin)
     }
 }
 
@@ -237,6 +246,8 @@ fn answer(coordinator: Arc<Coordinator>, kind: Kind, body: Vec<u8>) -> BoxFuture
             Kind::Events => events::receive(&coordinator.server, &body).map_err(malformed),
             Kind::Step => steps::answer(&coordinator, &body).await.map_err(malformed),
             Kind::Broker => Ok(super::brokers::answer(&coordinator, &body).await),
+            Kind::Pin | Kind::PinnedBytes => super::pins::answer(&coordinator, &body).await.map_err(malformed),
+            Kind::Compare => super::super::verify::answer(&coordinator.server, &body).await.map_err(malformed),
             Kind::Answer | Kind::Call | Kind::Cancel | Kind::Unwatch => Err(io::ErrorKind::InvalidData.into()),
         }
     })

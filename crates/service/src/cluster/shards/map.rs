@@ -49,6 +49,11 @@ pub(crate) fn is_own_row(name: &[u8]) -> bool {
     name == SHARE_ROW || name == SPLIT_ROW
 }
 
+/// Whether a row of the catalog is that of a shard that serves. It is written when a split is complete.
+pub(crate) fn activates(name: &[u8], value: &[u8]) -> bool {
+    name.starts_with(SHARD.as_bytes()) && !value.contains(&b' ')
+}
+
 fn with_prefix<'r>(rows: &'r Rows, prefix: &'static str) -> impl Iterator<Item = (u32, Vec<&'r str>)> {
     let named = rows
         .range(prefix.as_bytes().to_vec()..)
@@ -175,6 +180,11 @@ impl ShardMap {
     /// Whether a shard is being split.
     pub(super) fn is_parent(&self, shard: u32) -> bool {
         self.pending.values().any(|pending| pending.parent == shard)
+    }
+
+    /// Never gives out the numbers up to `used`. After a rescue, there may be shards that the catalog does not know.
+    pub(super) fn skip_numbers(&mut self, used: u32) {
+        self.last = self.last.max(used);
     }
 
     /// Adds a pending shard, unless its parent is being split already or does not have the share.

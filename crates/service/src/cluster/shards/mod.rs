@@ -21,6 +21,8 @@
 //! | `brokers` | finds the leader of a database for AMQP and gearman |
 //! | `events` | relays messages and invalidations to the subscribers |
 //! | `figures` | keys and memory over several shards, for INFO and the metrics |
+//! | `cut`, `pins` | the files of all shards at one moment, for a backup |
+//! | `offline` | the replicas in a directory that no server uses, and their rescue |
 //! | `view` | CLUSTER GROUPS |
 //!
 //! # Invariants
@@ -30,12 +32,15 @@
 mod brokers;
 mod call;
 mod controller;
+mod cut;
 mod damage;
 mod events;
 mod figures;
 mod link;
 mod map;
 mod notifications;
+pub mod offline;
+mod pins;
 mod replica;
 mod reports;
 mod requests;
@@ -49,13 +54,15 @@ pub(super) use brokers::{DIAL_TIME_MAX, Search};
 pub use brokers::{DepartureGuard, Topic, databases_in};
 pub(crate) use call::{Answer, Call, Failure, Outcome, Watch, Watched};
 pub(super) use controller::drain;
+pub(crate) use cut::{PinnedShard, cut};
 pub(super) use link::serve as serve_link;
-pub(crate) use map::{ShardMap, is_own_row};
+pub(crate) use map::{ShardMap, activates, is_own_row};
 pub(crate) use replica::Replica;
 pub(super) use replica::receive_frames;
 pub use requests::check_settings;
 pub(super) use requests::request;
 pub(super) use snapshot::receive as receive_snapshot;
+pub(crate) use supervisor::dir_of;
 pub use supervisor::{SHARDS_DIR, hand_over, replica_dirs, stop};
 
 use super::coordinator::Coordinator;
@@ -80,7 +87,7 @@ const NODE_BITS: u32 = 20;
 pub type RegisterProtocols = fn(&Arc<Server>);
 
 /// The node of a replica.
-fn node_of(member: MemberId) -> NodeId {
+pub(super) fn node_of(member: MemberId) -> NodeId {
     member.0 & ((1 << NODE_BITS) - 1)
 }
 
@@ -111,6 +118,7 @@ pub(crate) struct Shards {
     pub(crate) watches: Mutex<HashMap<u64, Watched>>,
     last_token: AtomicU64,
     splits: split::Splits,
+    pins: pins::Pins,
     trials: requests::TrialCounts,
     /// The databases of the setting `spread` that were empty when this node began to lead.
     initial_dbs: AtomicU16,
@@ -199,6 +207,20 @@ impl Shards {
         } else {
             self.replicas.read().get(&shard).map(|replica| Arc::clone(&replica.server))
         }
+    }
+
+    /// The shards that serve, other than 0, ascending. `None` while one is being split.
+    pub(crate) fn stable_numbers(&self) -> Option<Vec<u32>> {
+        let map = self.map();
+        let mut numbers: Vec<u32> = map.active().skip(1).map(|(number, _)| number).collect();
+        numbers.sort_unstable();
+        map.pending.is_empty().then_some(numbers)
+    }
+
+    /// Has the leader of a shard compare its replicas (`cluster::verify`).
+    pub(super) async fn ask_to_compare(&self, shard: u32, request: Vec<u8>) -> io::Result<Vec<u8>> {
+        let leader = self.leader_of(shard).ok_or_else(|| io::Error::other("it has no leader"))?;
+        self.ask(leader, link::Kind::Compare, request).await
     }
 
     /// A number that no other watch in the cluster has.

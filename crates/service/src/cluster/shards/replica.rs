@@ -127,6 +127,10 @@ impl Replica {
         let node = Arc::new(open_node(coordinator, &dir, None)?);
         let me = node.cluster.as_ref().ok_or_else(|| io::Error::other("the directory is not a member's"))?.me();
         let main = &coordinator.server;
+        if !main.settings.archive().as_os_str().is_empty() {
+            // Until its archiver knows what the archive has.
+            node.keep_segments_from(journal::SegmentId::FIRST);
+        }
         let host = ServerHost::for_shard(main.server_host(), Arc::clone(&node), shard);
         let server = Arc::new(Server::new(host, Arc::clone(&main.tls), main.cluster_credentials().cloned()));
         server.serve_removed_keys();

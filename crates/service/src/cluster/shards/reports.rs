@@ -277,9 +277,11 @@ impl Reports {
         let leads: BTreeMap<u32, &Lead> =
             report.replicas.iter().filter_map(|one| Some((one.shard, one.lead.as_ref()?))).collect();
         for (shard, lead) in &leads {
-            let known = self.led(*shard).map(|led| led.lead.term);
-            if known.is_none_or(|term| term <= lead.term) {
-                has_new_leader |= known != Some(lead.term);
+            // A rescued group supersedes the former one, whatever their terms.
+            let rank = |lead: &Lead| (super::offline::era_of(lead.members.next), lead.term);
+            let known = self.led(*shard).map(|led| rank(&led.lead));
+            if known.is_none_or(|known| known <= rank(lead)) {
+                has_new_leader |= known != Some(rank(lead));
                 self.groups.insert(*shard, Led { node, lead: (*lead).clone(), at, is_current: true });
             }
         }

@@ -7,6 +7,7 @@ use super::super::copy::INCOMING;
 use super::super::repeats::RepeatFilter;
 use super::super::replicas::caught_up;
 use super::figures::measure;
+use super::offline::{self, KEEP_PATH, era_of};
 use super::replica::{RETIRED_PATH, Replica, retire_if_replaceable};
 use super::reports::{self, Lead, Membership, ReplicaReport, Report, Sizes};
 use super::{ShardMap, Shards, node_of, snapshot};
@@ -63,7 +64,7 @@ impl Drop for Claim {
 }
 
 /// The directory of a shard.
-pub(super) fn dir_of(data_dir: &Path, shard: u32) -> PathBuf {
+pub(crate) fn dir_of(data_dir: &Path, shard: u32) -> PathBuf {
     data_dir.join(format!("{SHARDS_DIR}/{shard:04}"))
 }
 
@@ -217,7 +218,18 @@ impl Supervisor {
             None => led.lead.members.list.iter().all(|(member, _)| node_of(*member) != me),
         });
         let has_no_keys = open.as_ref().is_some_and(|replica| replica.node().is_being_filled());
-        let is_deleted = is_removed || (has_no_keys && map.is_canceled(shard));
+        let is_deleted = is_removed || (has_no_keys && map.is_canceled(shard) && !dir.join(KEEP_PATH).exists());
+        // It may have writes that the rescued replica lacks.
+        let is_superseded = self
+            .shards
+            .reports
+            .read()
+            .groups
+            .get(&shard)
+            .is_some_and(|led| member.is_some_and(|member| era_of(member.0) < era_of(led.lead.members.next)));
+        if open.is_some() && !has_no_keys && map.is_canceled(shard) && self.logged.is_new(&format!("{shard} unknown")) {
+            tracing::error!(shard, "the rescued catalog does not know this shard, so its keys are not served");
+        }
         let is_due = match &open {
             Some(replica) => replica.is_retired(),
             // A node that has rejoined under a new number may have been rolled back.
@@ -236,6 +248,7 @@ impl Supervisor {
         let (coordinator, logged) = (Arc::clone(&self.coordinator), Arc::clone(&self.logged));
         tokio::task::spawn_blocking(move || {
             let done = match now_open.map(|replica| replica.close(false)) {
+                _ if is_deleted && is_superseded => offline::set_aside(&coordinator.data_dir, &dir, shard),
                 _ if is_deleted => {
                     remove_dir(&dir).inspect(|()| tracing::info!(shard, "deleted a replica that is no longer needed"))
                 }

@@ -23,10 +23,12 @@ const ANSWER_KEYS_MAX: usize = 4 * RANGE_KEYS_MAX;
 
 /// Answers requests until the leader disconnects.
 pub(in crate::cluster) async fn serve(server: &Server, mut stream: Stream) -> io::Result<()> {
-    let Some(cluster) = &server.node.cluster else { return Ok(()) };
     loop {
         let request = tokio::time::timeout(IDLE_TIME_MAX, message::receive(&mut stream, Request::decode));
         let (cluster_id, member, request) = request.await??;
+        let replica = server.shards().replicas().into_iter().find(|one| one.cluster().members().cluster == cluster_id);
+        let server = replica.as_ref().map_or(server, |replica| &*replica.server);
+        let Some(cluster) = &server.node.cluster else { return Ok(()) };
         let answer = match request {
             _ if (cluster_id, member) != (cluster.members().cluster, cluster.me()) => {
                 Answer::Refused("another node has its address".to_owned())

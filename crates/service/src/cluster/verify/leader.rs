@@ -20,6 +20,7 @@ use super::report::Report;
 use super::tally::{Difference, Tally, differences};
 use crate::Server;
 use crate::cluster::handshake::{self, Credentials, Purpose};
+use crate::cluster::shards::node_of;
 use crate::cluster::tasks::Results;
 use crate::socket::Stream;
 use base::PartitionId;
@@ -65,6 +66,8 @@ pub(super) struct Comparison<'s> {
     cluster: &'s Cluster,
     credentials: &'s Credentials,
     members: Members,
+    /// For a shard other than 0: the members of the cluster, which have the addresses.
+    nodes: Option<Members>,
     epoch: LeaderEpoch,
     /// The members that have answered every request so far.
     peers: Vec<(MemberId, Stream)>,
@@ -89,12 +92,15 @@ impl<'s> Comparison<'s> {
             return Err(DEPOSED.to_owned());
         }
         let tally = Tally::new(&members);
-        Ok(Comparison { node, cluster, credentials, members, epoch, peers: Vec::new(), tally })
+        let main = server.shards().main().filter(|_| server.shard() != 0);
+        let nodes = main.and_then(|main| main.node.cluster.as_ref().map(Cluster::members));
+        Ok(Comparison { node, cluster, credentials, members, nodes, epoch, peers: Vec::new(), tally })
     }
 
     pub(super) async fn run(mut self, pace: Pace) -> Result<Report, String> {
         for member in self.members.replicas().filter(|member| member.id != self.cluster.me()) {
-            match connect(member, self.credentials).await {
+            let node = self.nodes.as_ref().and_then(|nodes| nodes.get(MemberId(node_of(member.id))));
+            match connect(node.unwrap_or(member), self.credentials).await {
                 Ok(stream) => self.peers.push((member.id, stream)),
                 Err(error) => self.tally.exclude(member.id, unreachable(&error)),
             }

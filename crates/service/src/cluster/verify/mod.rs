@@ -6,6 +6,7 @@
 //! | `follower` | answers the leader |
 //! | `tally` | decides which members differ from the majority |
 //! | `report` | the result, for the log, metrics and clients |
+//! | `shards` | the same for the shards other than 0 |
 //! | `message` | the messages on the cluster port |
 //!
 //! The leader sends each report to all members, so that it outlives a change of the leader. Reports are not stored on disk.
@@ -18,10 +19,12 @@ mod follower;
 mod leader;
 mod message;
 mod report;
+mod shards;
 mod tally;
 
 pub(super) use follower::serve;
 pub(crate) use report::Report;
+pub(super) use shards::answer;
 
 use crate::Server;
 use config::SettingId;
@@ -88,6 +91,7 @@ pub(crate) async fn report(server: &Server, runs_now: bool) -> Result<Option<Arc
 
 async fn compare(server: &Server, comparison: Comparison<'_>, pace: Pace) -> Result<Arc<Report>, String> {
     let mut report = comparison.run(pace).await?;
+    shards::compare_all(server, &mut report, pace).await;
     if let Some(earlier) = server.verifier.report() {
         report.keep_findings(&earlier);
     }

@@ -36,7 +36,7 @@ impl Verdict {
         }
     }
 
-    fn differs(self) -> bool {
+    pub(super) fn differs(self) -> bool {
         matches!(self, Verdict::Diverged | Verdict::Disputed)
     }
 }

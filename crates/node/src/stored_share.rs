@@ -1,0 +1,63 @@
+//! Reads the share of a shard from a directory that no server uses.
+//!
+//! An entry counts whether it is committed or not, as it does after a restore or a rescue.
+
+use crate::blob_files::{read_log, replay_start};
+use crate::manifest::{Features, Manifest};
+use crate::open::{OpenError, Unloaded, checkpoint_path, read_file};
+use base::Reader;
+use env::Disk;
+use journal::{HEADER_BYTES, Offline, Position, RecordHead, RecordKind, SegmentId, record_bytes};
+use keyspace::databases::CATALOG_DB;
+use keyspace::effect::Effect;
+use keyspace::share::SHARE_ROW;
+use keyspace::{CATALOG_PARTITION, Partition, Share, batch, checkpoint};
+use std::sync::Arc;
+
+/// Calls `visit` with the name and the value of each row of the catalog that a record sets.
+pub fn each_catalog_row(head: &RecordHead, body: &[u8], mut visit: impl FnMut(&[u8], &[u8])) {
+    for batch in batch::batches(head, body).iter().flatten().filter(|batch| batch.partition == CATALOG_PARTITION) {
+        let mut reader = Reader::new(batch.effects);
+        while let Ok((db, effect)) = Effect::decode(&mut reader) {
+            if let (CATALOG_DB, Effect::PutString { key, value, .. }) = (db, effect) {
+                visit(key, value);
+            }
+        }
+    }
+}
+
+/// The share at the end of the log.
+///
+/// # Cost
+/// Reads one checkpoint, and twice the journal after the checkpoints.
+///
+/// # Errors
+/// A file is damaged or cannot be read.
+pub fn read(disk: &Arc<dyn Disk>, manifest: &Manifest) -> Result<Share, OpenError> {
+    if !manifest.features.has(Features::CLUSTER.with(Features::SHARDS)) {
+        return Ok(Share::WHOLE);
+    }
+    let (path, mut partition) = (checkpoint_path(CATALOG_PARTITION), Partition::new(CATALOG_PARTITION));
+    if let Some(bytes) = read_file(&**disk, &path)? {
+        checkpoint::load(&bytes, &mut partition).map_err(|refusal| Unloaded::from(refusal).into_open_error(&path))?;
+    }
+    let (offline, start) = (Offline::new(Arc::clone(disk)), replay_start(&**disk, manifest.partition_count)?);
+    let (entries, mut share) = (read_log(&offline, start)?, partition.stored_share());
+    let first_in = |segment| Position { segment, offset: HEADER_BYTES };
+    let mut at = start.unwrap_or(first_in(SegmentId::FIRST));
+    offline.records(start, |record| {
+        // A former leader may have journaled batches that never took effect.
+        if record.head.kind.has_effects() && entries.owns(at, record.head.term) {
+            each_catalog_row(&record.head, record.body, |name, value| {
+                if name == SHARE_ROW {
+                    share = base::number::parse_u64(value).map_or(share, Share::from_bits);
+                }
+            });
+        }
+        at.offset += record_bytes(record.body.len() as u32);
+        if record.head.kind == RecordKind::Seal {
+            at = first_in(at.segment.next());
+        }
+    })?;
+    Ok(share)
+}
