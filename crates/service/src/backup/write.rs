@@ -34,8 +34,10 @@ use std::sync::Arc;
 use std::time::Duration;
 use wire::reply::Reply;
 
+/// How the refusal begins if the target is locked.
+pub(super) const BUSY: &str = "another backup is being written to";
 const COPIED_BYTES: usize = 64 << 10;
-/// Files that [`node::Node::copy_with_blobs`] leaves out because they are each node's own, besides the manifest.
+/// Files that [`node::Node::pin_with_blobs`] leaves out because they are each node's own, besides the manifest.
 const OWN_FILES: [&str; 2] = [replication::VOTE_PATH, inspect::SALVAGED_PATH];
 
 /// A backup that was written.
@@ -121,7 +123,7 @@ pub(super) fn write_to(server: &Server, storage: &Storage) -> Result<Written, Er
 /// Locks a directory with backups, and creates it if it does not exist.
 pub(super) fn lock(target: &Path) -> Result<DirLock, Error> {
     RealDisk::open(target).at(target)?.lock(LOCK_PATH).map_err(|error| match error {
-        LockError::Held { .. } => Error::Refused(format!("another backup is being written to {}", target.display())),
+        LockError::Held { .. } => Error::Refused(format!("{BUSY} {}", target.display())),
         LockError::Io { .. } => Error::Refused(error.to_string()),
     })
 }

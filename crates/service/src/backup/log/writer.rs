@@ -17,7 +17,7 @@ use crate::backup::error::{At, Error};
 use crate::backup::jobs::{Archiving, archive_interval};
 use crate::backup::storage::Storage;
 use crate::backup::time::end_of;
-use crate::backup::write::{Written, write_to};
+use crate::backup::write::{BUSY, Written, write_to};
 use crate::cluster::shards::dir_of;
 use journal::Position;
 use std::path::PathBuf;
@@ -209,7 +209,11 @@ impl<'s> LogArchive<'s> {
             }
         }
         if !requests.is_empty() || newest.lacks_shards(self.server) {
-            self.write_base()?;
+            match self.write_base() {
+                // The next round sees whether that backup is enough.
+                Err(Error::Refused(why)) if why.starts_with(BUSY) => return Ok(()),
+                written => drop(written?),
+            }
         }
         requests.iter().try_for_each(|path| self.storage.remove(path))
     }
