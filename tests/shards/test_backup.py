@@ -14,7 +14,7 @@ import pytest
 
 from tests.harness import Cluster, Server, ServerDied, run_larder, wait_until
 from tests.harness.s3_server import KEY, SECRET, S3Server
-from tests.harness.shards import TRANSIENT, detach, key_in, node_of, shards_of, spread, wait_until_settled
+from tests.harness.shards import TRANSIENT, detach, key_in, node_of, request, shards_of, spread, wait_until_settled
 from tests.operations.recovery import mark, restored, wait_for_base, wait_until_archived
 
 MAIN, DETACHED, SPREAD = 0, 1, 2
@@ -278,3 +278,46 @@ def test_survivors_rescue_different_shards_and_keep_the_superseded_replicas(star
     wait_until((first.dir / f"set-aside/shard-{high}").exists, "the superseded replica is set aside")
     write(second, keys, "new")
     assert read(first, keys) == [b"new"] * 4
+
+
+@pytest.mark.slow
+def test_a_shard_without_a_majority_fails_the_tools_until_it_is_rescued(start_cluster, tmp_path):
+    cluster = start_cluster(FEW_FILES)
+    detach(cluster, DETACHED)
+    keys, survivor = places(cluster, "key")[:2], cluster.nodes[0]
+    write(survivor, keys, "kept")
+    wait_until(lambda: survivor.cli("verify").returncode == 0, "every replica has the writes")
+    for node in cluster.nodes:
+        node.kill()
+    for node in cluster.nodes[1:]:
+        shutil.rmtree(node.dir / "shards")
+    cluster.heal()
+    cluster.wait_until_serving()
+    for command in [("backup", tmp_path), ("export", tmp_path / "dump.rdb"), ("cluster", "verify")]:
+        result = run_larder(*command, "--port", survivor.port)
+        assert result.returncode == 1 and "shard 1" in result.stdout + result.stderr, result
+    assert not list(tmp_path.glob("2*")) and not (tmp_path / "dump.rdb").exists()
+    survivor.stop()
+    run_larder("cluster", "rescue", "--data-dir", survivor.dir, "--shard", 1, check=True)
+    survivor.start()
+    assert read(cluster.nodes[1], keys) == [b"kept"] * 2
+    wait_until(lambda: len(wait_until_settled(cluster)["shards"][1]["replicas"]) == 3, "the shard has three replicas")
+    with restored(back_up(survivor, tmp_path)) as server:
+        assert read(server, keys) == [b"kept"] * 2
+
+
+@pytest.mark.slow
+def test_backups_during_splits_have_every_key(start_cluster, tmp_path):
+    cluster = start_cluster()
+    node, keys = cluster.follower(), [(SPREAD, f"key-{number}") for number in range(50)]
+    write(node, keys, "kept")
+    request(cluster, "SPREAD", SPREAD, "SHARDS", 4, "FORCE")
+    backups = []
+    while not backups or len(list(backups[-1].glob("shards/0*"))) < 4:
+        backups.append(back_up(node, tmp_path))
+        # A backup pauses the splits.
+        count = len(shards_of(node, SPREAD))
+        wait_until(lambda count=count: count == 4 or count < len(shards_of(node, SPREAD)), "the next split")
+    for backup in backups:
+        with restored(backup) as server:
+            assert read(server, keys) == [b"kept"] * len(keys)
