@@ -178,7 +178,7 @@ def test_the_tools_of_redis_find_the_slots(sharded):
 
 
 @repeated_after_elections
-def test_sentinel_clients_find_a_master_that_serves_every_key(sharded):
+def test_sentinel_clients_find_a_master_that_serves_a_detached_database(sharded):
     sentinel = Sentinel([("127.0.0.1", node.port) for node in sharded.nodes])
     assert sentinel.discover_master("mymaster")[1] == sharded.leader().port
     with sentinel.master_for("mymaster", db=DETACHED) as client:
