@@ -7,7 +7,9 @@ import { Cluster } from 'ioredis';
 const port = Number(process.argv[2]);
 assert.ok(port, 'usage: node slots.js PORT');
 
-const client = new Cluster([{ host: '127.0.0.1', port }], { enableAutoPipelining: true, slotsRefreshTimeout: 10_000 });
+// ioredis follows MOVED in a pipeline only if all its errors name the same slot, so auto-pipelining needs a periodic refresh.
+const options = { enableAutoPipelining: true, slotsRefreshInterval: 500, slotsRefreshTimeout: 10_000 };
+const client = new Cluster([{ host: '127.0.0.1', port }], options);
 client.on('error', () => {});
 const names = Array.from({ length: 200 }, (_, index) => `ioredis:${index}`);
 const leaders = () => client.slots.map(([master]) => master).join();
@@ -27,15 +29,16 @@ try {
   assert.equal(await client.eval("return redis.call('GET', KEYS[1])", 1, '{io}a'), '2');
   const [before, deadline] = [leaders(), Date.now() + 120_000];
   console.log('kill');
-  for (let done = false; !done;) {
+  for (let done = false, lastError; !done;) {
     const hasChanged = leaders() !== before;
     try {
       await writeAndRead(`at ${Date.now()}`);
       done = hasChanged;
     } catch (error) {
       if (error instanceof assert.AssertionError) throw error;
+      lastError = error;
     }
-    assert.ok(Date.now() < deadline, 'the client does not find the new leaders');
+    assert.ok(Date.now() < deadline, `the client does not find the new leaders: ${lastError}; it knows ${[...new Set(leaders().split(','))]}`);
   }
 } finally {
   client.disconnect();
