@@ -123,24 +123,26 @@ def test_a_member_that_was_down_catches_up_on_uploads_and_deletions(cluster):
     assert cluster.leader().http().request("DELETE", "/v1/blobs/box/later").status == 204
 
 
+@pytest.mark.parametrize("role", ["leader", "follower"])
 @needs_stable_leader
-def test_a_damaged_file_is_fetched_from_another_member(cluster):
+def test_a_damaged_file_is_fetched_from_another_member(cluster, role):
     """The client gets all bytes, and the damaged file stays for the operator."""
     leader, body = cluster.leader(), os.urandom(BODY_BYTES)
+    reader = leader if role == "leader" else cluster.follower()
     put(leader, "box/hurt", body)
     eventually(lambda: all(has_only(node, body) for node in cluster.nodes), "each member has it")
     # Only a file that has left blobs/new is replaced.
-    eventually(lambda: [file.parent.name != "new" for file in files(leader)] == [True], "the file is in its place")
-    (path,) = files(leader)
+    eventually(lambda: [file.parent.name != "new" for file in files(reader)] == [True], "the file is in its place")
+    (path,) = files(reader)
     with path.open("r+b") as file:
         file.seek(BODY_BYTES // 2)
         file.write(bytes([body[BODY_BYTES // 2] ^ 1]))
-    assert get(cluster.follower(), "box/hurt") == body
+    assert get(reader, "box/hurt") == body
     # The new file can be read a moment before its marker is removed.
-    eventually(lambda: "wanted" not in {file.parent.name for file in files(leader)}, "the file is no longer wanted")
-    found = {file.parent.name: file.read_bytes().startswith(body) for file in files(leader)}
+    eventually(lambda: {file.parent.name for file in files(reader)} == {path.parent.name, "bad"}, "the file is replaced")
+    found = {file.parent.name: file.read_bytes().startswith(body) for file in files(reader)}
     assert found == {path.parent.name: True, "bad": False}
-    (leader.dir / "blobs/bad" / path.name).unlink()
+    (reader.dir / "blobs/bad" / path.name).unlink()
     assert leader.http().request("DELETE", "/v1/blobs/box/hurt").status == 204
 
 

@@ -429,10 +429,10 @@ impl Store {
         Ok(self.not_uploaded(ids))
     }
 
-    /// Those of these pieces that this process does not upload.
+    /// Those of these pieces that this process does not upload, and has not reserved.
     pub fn not_uploaded(&self, mut ids: Vec<PieceId>) -> Vec<PieceId> {
         let state = self.state.lock();
-        ids.retain(|id| !state.uploads.contains(id));
+        ids.retain(|id| !state.uploads.contains(id) && !state.reserved.contains(id));
         ids
     }
 

@@ -9,6 +9,7 @@ use crate::writer::Writer;
 use base::PieceId;
 use env::Disk;
 use parking_lot::{Condvar, Mutex};
+use std::any::Any;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -81,6 +82,8 @@ pub(crate) struct State {
     pub(crate) holds: Holds,
     /// Pieces that this process uploads, which have no name yet, and those that it receives.
     pub(crate) uploads: BTreeSet<PieceId>,
+    /// Pieces that another member uploads, which have no name yet. This member may receive them.
+    pub(crate) reserved: BTreeSet<PieceId>,
     /// Directories that exist, and those whose names have changed since the last [`Store::sync_moves`].
     dirs: BTreeSet<String>,
     pub(crate) moved: BTreeSet<String>,
@@ -205,6 +208,31 @@ impl Store {
         (unnamed.bytes, unnamed.crc64) = (copied.data_bytes(), copied.crc64());
         self.sync_new()?;
         Ok(unnamed)
+    }
+
+    /// Stands for a piece without a name that other members have. Dropping it removes no file.
+    pub fn placeholder(self: &Arc<Self>, id: PieceId) -> Unnamed {
+        self.state.lock().reserved.insert(id);
+        let (store, era) = (Arc::clone(self), self.era());
+        Unnamed {
+            store,
+            id,
+            bytes: 0,
+            crc64: 0,
+            era,
+            is_named: false,
+            is_own_upload: false,
+            is_placeholder: true,
+            lease: None,
+        }
+    }
+
+    /// As [`Store::placeholder`], on the leader, for a piece that another member is about to upload. The piece counts as an
+    /// upload of this process: it is no orphan, and it is deleted everywhere if it gets no name.
+    pub fn reserve(self: &Arc<Self>, id: PieceId) -> Unnamed {
+        let mut piece = self.placeholder(id);
+        piece.is_own_upload = true;
+        piece
     }
 
     /// A file was created in `new`, or got its name there.
@@ -481,12 +509,46 @@ pub struct Unnamed {
     is_named: bool,
     /// This node has sent it to other members, which must delete it if it gets no name.
     pub(crate) is_own_upload: bool,
+    /// See [`Store::placeholder`].
+    is_placeholder: bool,
+    /// On a member that does not lead: keeps the leader's reservation of this piece alive.
+    pub lease: Option<Arc<dyn Any + Send + Sync>>,
 }
 
 impl Unnamed {
     pub(crate) fn new(store: Arc<Store>, id: PieceId, bytes: u64, crc64: u64, era: u64) -> Unnamed {
         store.state.lock().uploads.insert(id);
-        Unnamed { store, id, bytes, crc64, era, is_named: false, is_own_upload: false }
+        Unnamed {
+            store,
+            id,
+            bytes,
+            crc64,
+            era,
+            is_named: false,
+            is_own_upload: false,
+            is_placeholder: false,
+            lease: None,
+        }
+    }
+
+    /// Sets the length and the CRC-64 of a placeholder.
+    #[must_use]
+    pub fn with_summary(mut self, bytes: u64, crc64: u64) -> Unnamed {
+        (self.bytes, self.crc64) = (bytes, crc64);
+        self
+    }
+
+    /// Leaves the piece to the leader, which has reserved it. This member keeps its file as it keeps a received one, unless it
+    /// has only passed it on.
+    ///
+    /// # Errors
+    /// As [`Store::take_in`].
+    pub fn hand_over(mut self) -> io::Result<()> {
+        // If this member led later, it would delete a piece that has a name by then.
+        self.is_own_upload = false;
+        let store = Arc::clone(&self.store);
+        let is_staged = store.with_placed(|placed| placed.staged.contains(&self.id)) == Some(true);
+        if self.is_placeholder || is_staged { Ok(()) } else { store.take_in(self) }
     }
 
     /// Whether it may get a name. If not, the other members of the cluster may have removed it.
@@ -518,6 +580,11 @@ impl Unnamed {
 
 impl Drop for Unnamed {
     fn drop(&mut self) {
+        if self.is_placeholder {
+            self.store.mark_obsolete((self.is_own_upload && !self.is_named).then_some(self.id));
+            self.store.state.lock().reserved.remove(&self.id);
+            return;
+        }
         if !self.is_named {
             // If this fails, the next start removes the file.
             drop(self.store.disk.remove(&new_path(self.id)));

@@ -7,6 +7,8 @@
 //! | `blob_io/blob_info.rs` | the reply of BLOB OPEN |
 //! | `blob_io/throttle.rs` | keeps transfers from delaying commands |
 //!
+//! On a member that does not lead, the leader protects the files with leases (`cluster::placed::lease`).
+//!
 //! Deliberately not here: names and permissions, which commands check (`commands::blobs`).
 
 pub mod blob_info;
@@ -14,19 +16,44 @@ pub mod download;
 pub mod throttle;
 pub mod upload;
 
-pub use blobs::{Pins, ReadError, Unnamed};
+pub use blobs::{ReadError, Unnamed};
 
 use self::download::BlobReader;
 use self::upload::{Checksummer, run_blocking};
 use crate::Server;
+use crate::cluster::placed::{self, Lease};
 use base::PieceId;
 use env::ReadMode;
 use std::io;
 use std::ops::Range;
 use std::sync::Arc;
+use std::time::Duration;
 
 /// Most bytes of an upload that a protocol reads at a time.
 pub const PART_BYTES_MAX: usize = 128 << 10;
+
+/// A member that does not lead receives uploads only while it has room for the largest file.
+const ROOM_BYTES_MIN: u64 = 5 << 30;
+
+/// Keeps the files of a blob readable.
+pub struct Pins {
+    _local: blobs::Pins,
+    /// `None` on the leader, and if the leader has not answered.
+    _lease: Option<Arc<Lease>>,
+    /// They were taken on a member that does not lead, and which may lack any of the files.
+    is_remote: bool,
+}
+
+impl Pins {
+    pub(crate) fn local(pins: blobs::Pins) -> Pins {
+        Pins { _local: pins, _lease: None, is_remote: false }
+    }
+
+    /// Whether the caller must check that the blob still has these files. A single local file stays readable once it is open.
+    pub fn need_check(&self, pieces: &[(PieceId, u64)]) -> bool {
+        self.is_remote || 1 < pieces.len()
+    }
+}
 
 /// The blob files on this node. Protocols reach them only through this type.
 #[derive(Clone, Copy)]
@@ -40,9 +67,28 @@ impl Server {
 }
 
 impl BlobIo<'_> {
+    /// Whether a member that does not lead may serve a blob request itself, with calls: the leader answers within `patience`,
+    /// and has the same users and S3 settings. If the request may upload, give its length, as far as it is known.
+    pub async fn may_serve(self, upload_bytes: Option<u64>, patience: Duration) -> bool {
+        if !placed::may_serve(self.0, patience).await {
+            return false;
+        }
+        let Some(bytes) = upload_bytes else { return true };
+        let store = Arc::clone(&self.0.node.blobs.store);
+        run_blocking(move || store.room_bytes()).await.is_ok_and(|room| bytes.max(ROOM_BYTES_MIN) <= room)
+    }
+
     /// Keeps the files of a blob until the pins are dropped, even if the blob is deleted.
-    pub fn pin(self, pieces: &[(PieceId, u64)]) -> Pins {
-        self.0.node.blobs.store.pin(pieces.iter().map(|(id, _)| *id).collect())
+    pub async fn pin(self, pieces: &[(PieceId, u64)]) -> Pins {
+        let (ids, is_remote) = (Vec::from_iter(pieces.iter().map(|(id, _)| *id)), self.is_remote());
+        let local = self.0.node.blobs.store.pin(ids.clone());
+        let lease = if is_remote { self.0.placer.lease_files(ids).await.ok() } else { None };
+        Pins { _local: local, _lease: lease, is_remote }
+    }
+
+    /// Whether files need a lease from another member.
+    fn is_remote(self) -> bool {
+        self.0.must_forward() && self.0.has_calls()
     }
 
     /// Opens a range of the blob in these files, and reads its first bytes.
@@ -63,6 +109,11 @@ impl BlobIo<'_> {
     /// # Errors
     /// `Absent` if the blob was deleted or replaced meanwhile.
     pub async fn link(self, pieces: &[(PieceId, u64)]) -> Result<Vec<Unnamed>, ReadError> {
+        if self.is_remote() { self.0.placer.link_on_leader(pieces).await } else { self.link_here(pieces).await }
+    }
+
+    /// As [`BlobIo::link`], on the leader.
+    pub(crate) async fn link_here(self, pieces: &[(PieceId, u64)]) -> Result<Vec<Unnamed>, ReadError> {
         if self.0.node.blobs.store.is_placed() {
             let mut copies = Vec::new();
             for (source, _) in pieces {
@@ -91,6 +142,9 @@ impl BlobIo<'_> {
     /// Returns `None` and removes the files if too many uploads wait, or if another node has led the cluster meanwhile.
     pub async fn offer(self, files: Vec<Unnamed>) -> Option<Vec<u8>> {
         let (id, now_ns) = (random_id(self.0).to_string().into_bytes(), env::monotonic_ns());
+        if files.iter().any(|file| file.lease.is_some()) {
+            return self.0.placer.offer_to_leader(&id, files).await.then_some(id);
+        }
         match self.0.node.blobs.uploads.offer(&id, files, now_ns) {
             Ok(()) => Some(id),
             Err(files) => {
@@ -102,6 +156,7 @@ impl BlobIo<'_> {
 
     /// Removes offered files unless a command has taken them.
     pub async fn withdraw(self, id: &[u8]) {
+        self.0.placer.end_offer(id);
         if let Some(files) = self.0.node.blobs.uploads.take(id) {
             run_blocking(move || drop(files)).await;
         }

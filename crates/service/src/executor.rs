@@ -132,6 +132,8 @@ pub struct Executor {
     routing: Option<Box<route::Routing>>,
     /// Commands run only in this server's shard.
     is_pinned: bool,
+    /// See [`Executor::set_calls_leader`].
+    calls_leader: bool,
     /// All replies in `out` have passed a gate already.
     is_settled: bool,
     /// Another shard has kept the promise of the level for the current command.
@@ -172,6 +174,7 @@ impl Executor {
             bounces_count: 0,
             routing: None,
             is_pinned: false,
+            calls_leader: false,
             is_settled: false,
             has_reached_level: false,
         }

@@ -34,6 +34,11 @@ pub trait Protocol: Send + Sync {
         Box::pin(std::future::ready(None))
     }
 
+    /// Called with a message that this protocol has sent from another node, with [`Server::tell_leader`].
+    fn on_message(self: Arc<Self>, _message: Vec<u8>) -> BoxFuture<'static, ()> {
+        Box::pin(std::future::ready(()))
+    }
+
     /// Called on the leader of shard 0 before a database is detached or spread. AMQP and gearman are also asked on the leader
     /// of a detached database. The error is the reply that refuses it.
     fn check_goal(self: Arc<Self>, _db: DbId, _goal: Goal) -> BoxFuture<'static, Result<(), String>> {

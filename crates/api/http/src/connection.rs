@@ -24,7 +24,7 @@ use crate::auth::Login;
 use crate::cross_site::NonBrowser;
 use crate::events;
 use crate::incoming::Incoming;
-use crate::placement;
+use crate::placement::{self, Calls};
 use crate::problem::{refuse, refuse_error};
 use crate::request::{Method, Request};
 use crate::request_buffers::RequestBuffers;
@@ -71,6 +71,10 @@ pub struct HttpConnection {
     head_deadline: Option<Instant>,
     /// [`HttpConnection::route`] has decided on an earlier request.
     has_routed: bool,
+    /// The client is connected to another node.
+    is_forwarded: bool,
+    /// This node has served a request with calls since the connection was last forwarded.
+    has_called: bool,
 }
 
 /// Which node of a cluster serves a request.
@@ -79,6 +83,8 @@ enum Routing {
     Here,
     /// The leader, or the node that the client connected to.
     Elsewhere,
+    /// This follower, if the leader agrees.
+    Blob,
     /// It depends on the body, which has not arrived yet.
     NeedsBody,
 }
@@ -107,6 +113,7 @@ impl HttpConnection {
         HttpConnection {
             http,
             executor: accepted.executor("http"),
+            is_forwarded: accepted.forwarded.is_some(),
             socket: accepted.socket,
             port: accepted.port,
             login: Login::default(),
@@ -115,6 +122,7 @@ impl HttpConnection {
             out: Vec::new(),
             head_deadline: None,
             has_routed: false,
+            has_called: false,
         }
     }
 
@@ -126,7 +134,8 @@ impl HttpConnection {
             match self.serve_batch(&mut input, &mut heads).await {
                 Ok(()) => {}
                 Err(End::Forwarded) => {
-                    heads = HeadReader::default();
+                    (heads, self.has_called) = (HeadReader::default(), false);
+                    self.executor.set_calls_leader(false);
                     match Box::pin(forward(&mut self.executor, &mut self.socket, self.port, &mut input)).await {
                         ForwardResult::BecameLeader => {}
                         ForwardResult::HandedBack => {
@@ -208,8 +217,13 @@ impl HttpConnection {
             };
             let request = Request::new(&head, headers);
             let after_head = start + head.bytes;
-            let is_routed = self.executor.server().must_forward() || self.socket.has_first_node();
-            let routing = if is_routed { self.route(&head, &request, &input[after_head..]) } else { Routing::Here };
+            self.executor.set_calls_leader(false);
+            let is_routed =
+                self.executor.server().must_forward() || self.socket.has_first_node() || self.executor.makes_calls();
+            let mut routing = if is_routed { self.route(&head, &request, &input[after_head..]) } else { Routing::Here };
+            if routing == Routing::Blob {
+                routing = Box::pin(self.route_blob(&head, &request)).await;
+            }
             if routing == Routing::NeedsBody {
                 break;
             }
@@ -292,6 +306,7 @@ impl HttpConnection {
                 refuse(&mut buffers.response, 503, detail);
                 Ok((0, false))
             }
+            Err(End::Io) if self.executor.makes_calls() => Ok(refuse_unknown(buffers, request)),
             handled => handled.map(|()| (body.taken, true)),
         }
     }
@@ -314,6 +329,7 @@ impl HttpConnection {
                 refuse(&mut buffers.response, 503, "another node leads now; send the request again");
                 Ok((0, false))
             }
+            Err(End::Io) if self.executor.makes_calls() => Ok(refuse_unknown(buffers, request)),
             handled => handled.map(|()| (incoming.taken(), incoming.is_done())),
         }
     }
@@ -326,14 +342,36 @@ impl HttpConnection {
         let server = self.executor.server();
         // The first node has just decided against serving the first request itself.
         let may_hand_back = std::mem::replace(&mut self.has_routed, true) && self.socket.has_first_node();
-        let is_elsewhere = if is_about_node {
-            may_hand_back
-        } else {
-            server.must_forward() && placement::needs_leader(server, self.port, request)
+        let (calls, is_first_node) = (placement::calls_for(server, self.port, request), !self.is_forwarded);
+        let (routing, calls_leader) = match calls {
+            _ if is_about_node && may_hand_back => (Routing::Elsewhere, false),
+            _ if is_about_node => (Routing::Here, false),
+            Some(Calls::Routed | Calls::Blob) if may_hand_back => (Routing::Elsewhere, false),
+            Some(Calls::Routed) if is_first_node => (Routing::Here, true),
+            _ if !server.must_forward() => (Routing::Here, false),
+            Some(Calls::Blob) if is_first_node => (Routing::Blob, false),
+            Some(Calls::Optional) if self.has_called => (Routing::Here, true),
+            _ if placement::needs_leader(server, self.port, request) => (Routing::Elsewhere, false),
+            _ => (Routing::Here, false),
         };
+        self.has_called |= calls_leader;
+        self.executor.set_calls_leader(calls_leader);
         // Other APIs use INFO to describe the data.
         self.executor.session().has_first_node = self.socket.has_first_node() && request.path.starts_with("/v1");
-        if is_elsewhere { Routing::Elsewhere } else { Routing::Here }
+        routing
+    }
+
+    /// Decides whether this follower exchanges the bytes of a blob with the client.
+    async fn route_blob(&mut self, head: &Head<'_>, request: &Request<'_>) -> Routing {
+        let length = if let BodyLength::Bytes(bytes) = head.body { bytes } else { 0 };
+        let (server, upload_bytes) =
+            (Arc::clone(self.executor.server()), (request.method == Method::Put).then_some(length));
+        if !server.blob_io().may_serve(upload_bytes, Duration::ZERO).await {
+            return Routing::Elsewhere;
+        }
+        self.has_called = true;
+        self.executor.set_calls_leader(true);
+        Routing::Here
     }
 
     fn context<'v>(&'v mut self, buffers: &'v mut RequestBuffers, request: &'v Request<'v>) -> RequestContext<'v> {
@@ -553,6 +591,17 @@ impl HttpConnection {
             }
         }
     }
+}
+
+/// Responds to a request whose call got no answer. The connection then closes.
+fn refuse_unknown(buffers: &mut RequestBuffers, request: &Request<'_>) -> (usize, bool) {
+    buffers.response.begin(request.method == Method::Head);
+    refuse(
+        &mut buffers.response,
+        503,
+        "the leader of a shard has changed or does not answer; the outcome of the request is unknown",
+    );
+    (0, false)
 }
 
 fn refuse_body(buffers: &mut RequestBuffers, status: u16, detail: &str) -> Option<Body> {

@@ -66,6 +66,8 @@ pub mod v1;
 use self::compat::{CompatState, hustdb, kalavara};
 use self::connection::HttpConnection;
 use api_amqp::Broker;
+use base::DbId;
+use commands::engine::shards::Goal;
 use config::Port;
 use service::Server;
 use service::executor::BoxFuture;
@@ -74,6 +76,7 @@ use std::sync::Arc;
 
 /// The state that all HTTP connections share.
 pub struct Http {
+    server: Arc<Server>,
     compat: Arc<CompatState>,
     /// For RabbitMQ's management API.
     broker: Arc<Broker>,
@@ -89,7 +92,7 @@ impl Http {
         hustdb::ha::begin(server, &compat)?;
         tokio::spawn(hustdb::binlog::replay(Arc::clone(server), Arc::clone(&compat)));
         tokio::spawn(kalavara::volume::register(Arc::clone(server)));
-        Ok(Arc::new(Http { compat, broker }))
+        Ok(Arc::new(Http { server: Arc::clone(server), compat, broker }))
     }
 }
 
@@ -100,5 +103,14 @@ impl Protocol for Http {
 
     fn serve(self: Arc<Self>, accepted: Accepted) -> BoxFuture<'static, ()> {
         Box::pin(HttpConnection::new(self, accepted).serve())
+    }
+
+    fn on_message(self: Arc<Self>, message: Vec<u8>) -> BoxFuture<'static, ()> {
+        self.compat.workers.note_message(&message, self.server.now().0 / 1_000);
+        Box::pin(std::future::ready(()))
+    }
+
+    fn check_goal(self: Arc<Self>, db: DbId, _: Goal) -> BoxFuture<'static, Result<(), String>> {
+        Box::pin(async move { hustdb::shards::check_goal(&self.server, db).await })
     }
 }

@@ -2,13 +2,18 @@
 //!
 //! A request that is only about a node does not depend on the leader. In a request with several commands, the leader sends
 //! those about a node to the first node (`service::executor`).
+//!
+//! Neither does a request for a detached or spread database, or for a blob: the first node serves it with calls ([`calls_for`]).
 
 use crate::apis::has_v1;
 use crate::compat::direct_reads;
-use crate::request::Request;
-use crate::v1::routes::Action;
+use crate::compat::hustdb::parameters::Parameters;
+use crate::request::{Method, Request};
+use crate::v1::routes::{Action, ArgSource};
 use crate::v1::routing::{self, Match};
 use crate::v1::{self, body};
+use base::number::parse_u64;
+use base::{DB_COUNT, DbId};
 use commands::engine::level::Level;
 use commands::engine::placement::Placement;
 use commands::groups::table;
@@ -54,5 +59,77 @@ pub fn needs_leader(server: &Server, port: Port, request: &Request<'_>) -> bool 
         "/v1/cluster" => server.has_leader(),
         _ if direct_reads::applies(server, port, request) => false,
         path => !(is_at_one() && server.is_readable() && v1::only_reads(request.method, path)),
+    }
+}
+
+/// Why the first node can serve a request with calls.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Calls {
+    /// Its database is detached or spread.
+    Routed,
+    /// It reads or writes the bytes of a blob. The leader must agree.
+    Blob,
+    /// It runs one data command in shard 0. Forwarding is cheaper, unless the connection would soon come back.
+    Optional,
+}
+
+/// Whether the first node can serve a request with calls, and why.
+pub fn calls_for(server: &Server, port: Port, request: &Request<'_>) -> Option<Calls> {
+    if !server.has_calls() {
+        return None;
+    }
+    let path = request.path;
+    let is_stateless = match port {
+        _ if has_v1(port) && path.starts_with("/v1") => return calls_for_v1(server, request),
+        Port::Json => true,
+        Port::HustdbHa => hustdb_is_stateless(path.trim_start_matches('/'), request),
+        Port::HustmqHa => hustmq_is_stateless(path.trim_start_matches('/')),
+        Port::Kalavara | Port::KalavaraVolume | Port::Minikeyvalue | Port::MinikeyvalueVolume | Port::AmqpHttp => false,
+        _ => {
+            path.strip_prefix("/hustdb/").is_some_and(|name| hustdb_is_stateless(name, request))
+                || path.strip_prefix("/hustmq/").is_some_and(hustmq_is_stateless)
+        }
+    };
+    (is_stateless && server.is_routed(DbId(0))).then_some(Calls::Routed)
+}
+
+/// Whether an endpoint of hustdb needs nothing that the leader of shard 0 keeps in memory: the cache, exports and tokens.
+fn hustdb_is_stateless(name: &str, request: &Request<'_>) -> bool {
+    let is_stateful =
+        matches!(name, "export" | "task_status" | "task_info" | "info" | "get_table" | "set_table" | "sync_status");
+    !is_stateful && !name.starts_with("cache/") && !Parameters(request.query).flag("async", false)
+}
+
+/// As [`hustdb_is_stateless`]. The leader keeps hustmq's tasks and the list of its workers.
+fn hustmq_is_stateless(name: &str) -> bool {
+    name != "worker" && !name.starts_with("do_")
+}
+
+fn calls_for_v1(server: &Server, request: &Request<'_>) -> Option<Calls> {
+    let Match::Found(found) = routing::find(request.method, request.path) else { return None };
+    let db = request.parameter("db").map_or(Some(0), |text| parse_u64(&text.ok()?));
+    let is_routed = server.is_routed(DbId(db.filter(|db| *db < DB_COUNT as u64)? as u8));
+    match found.route().action {
+        // The leader notices if two connections send the same part of a resumable upload.
+        Action::BlobPut if request.parameter("upload").is_some() => None,
+        Action::BlobPut => Some(Calls::Blob),
+        Action::BlobGet if request.method == Method::Get => Some(Calls::Blob),
+        Action::BlobGet
+        | Action::BlobPost
+        | Action::BlobDelete
+        | Action::BlobList
+        | Action::Run([ArgSource::Is("BLOB"), ..], _) => Some(Calls::Optional),
+        // Subscribers are on the leader of shard 0, to which the other shards relay their events.
+        Action::Subscribe | Action::SubscribeHosted | Action::Changes | Action::Cluster => None,
+        _ if is_routed => Some(Calls::Routed),
+        Action::KvGet
+        | Action::KvPut
+        | Action::KvDelete
+        | Action::Keys
+        | Action::ListPush
+        | Action::JobAdd
+        | Action::JobFail
+        | Action::Run(..) => Some(Calls::Optional),
+        _ => None,
     }
 }

@@ -46,7 +46,8 @@ pub fn status_of(error: &ErrorReply) -> u16 {
         | Code::Unblocked => 503,
         Code::MaxLen | Code::Misconf | Code::Oom => 507,
         Code::Err | Code::Other if matches!(error.detail(), b"no such key" | b"index out of range") => 404,
-        Code::Err | Code::Other => 400,
+        // The same request never succeeds, wherever the slots are.
+        Code::CrossShard | Code::CrossSlot | Code::Err | Code::Other => 400,
     }
 }
 
@@ -55,6 +56,14 @@ pub fn unless_absent<T>(result: Result<T, CallError>) -> Result<Option<T>, CallE
     match result {
         Err(CallError::Reply(error)) if matches!(error.code(), ErrorCode::NoBlob | ErrorCode::NoBucket) => Ok(None),
         result => result.map(Some),
+    }
+}
+
+/// Returns an error reply as a value, unless it is CLUSTERDOWN. An API that reports errors as 404 must not do so for that one.
+pub fn unless_down<T>(result: Result<T, CallError>) -> Result<Result<T, ErrorReply>, CallError> {
+    match result {
+        Err(CallError::Reply(error)) if error.code() != ErrorCode::ClusterDown => Ok(Err(error)),
+        result => result.map(Ok),
     }
 }
 

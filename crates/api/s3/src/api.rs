@@ -34,12 +34,15 @@ pub struct Api {
     pub(super) needs_password: bool,
     /// The port that the client connected to. `None` if another node forwards the connection.
     pub(super) port: Option<Port>,
+    /// Whether commands are sent to the leader if this node does not lead.
+    pub(super) calls_leader: bool,
     /// Whether commands run within [`Api::pipelined`].
     is_pipelined: AtomicBool,
 }
 
 impl Api {
-    pub(super) fn new(mut executor: Executor, is_loopback: bool, port: Option<Port>) -> Api {
+    pub(super) fn new(mut executor: Executor, is_loopback: bool, port: Option<Port>, calls_leader: bool) -> Api {
+        executor.set_calls_leader(calls_leader);
         let (server, needs_password) = (Arc::clone(executor.server()), executor.session().needs_password);
         Api {
             server,
@@ -51,6 +54,7 @@ impl Api {
             request_state: Mutex::default(),
             needs_password,
             port,
+            calls_leader,
             is_pipelined: AtomicBool::new(false),
         }
     }

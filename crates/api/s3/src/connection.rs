@@ -2,8 +2,9 @@
 //!
 //! Each request runs in its own task. If the client disconnects, the request still finishes and leaves no file behind.
 //!
-//! A follower forwards a new connection to the leader, unless it is a health check. When the leader changes, open connections end after the current
-//! request, and clients reconnect.
+//! A follower serves a connection itself, and sends only commands to the leader (ADR 0044). If the leader does not agree, the
+//! follower forwards the connection, unless it is a health check. When the leader changes, the connections that it has served
+//! end after the current request, and clients reconnect.
 //!
 //! Limits: a request head has at most [`HEAD_BYTES_MAX`] and must arrive within [`HEAD_SECONDS_MAX`]; XML has at most
 //! [`XML_BYTES_MAX`]. Request and response bodies have the same minimum transfer rate as in the HTTP API.
@@ -48,6 +49,8 @@ use tokio::time::{Sleep, sleep, timeout};
 const HEAD_BYTES_MAX: usize = 64 << 10;
 /// Timeout for an idle connection, and for receiving a request head.
 const HEAD_SECONDS_MAX: u64 = 60;
+/// Longest wait for a leader, on a connection that a follower serves.
+const LEADER_WAIT_MAX: Duration = Duration::from_secs(10);
 /// Maximum size of an XML request body.
 const XML_BYTES_MAX: usize = 4 << 20;
 
@@ -134,17 +137,21 @@ pub async fn serve(accepted: Accepted, buckets: Arc<StartupBuckets>) {
     let Accepted { server, port, mut socket, forwarded, .. } = accepted;
     // Set before forwarding, so that it also applies on a leader without a root key.
     executor.session().needs_password |= root_key::is_set(&server.settings);
-    let mut is_local_check = false;
+    let (mut is_local_check, mut calls_leader) = (false, false);
     if server.must_forward() {
         let Some(is_check) = is_health_check(&mut socket).await else { return };
         is_local_check = is_check;
-        if !is_check && forward(&mut executor, &mut socket, port, &mut Vec::new()).await != ForwardResult::BecameLeader
+        calls_leader = !is_check && forwarded.is_none() && server.blob_io().may_serve(Some(0), Duration::ZERO).await;
+        if calls_leader {
+            server.tell_leader(config::Port::S3, &[], LEADER_WAIT_MAX).await;
+        } else if !is_check
+            && forward(&mut executor, &mut socket, port, &mut Vec::new()).await != ForwardResult::BecameLeader
         {
             return;
         }
     }
     let is_loopback = socket.peer().is_some_and(|peer| peer.is_loopback());
-    let api = Arc::new(Api::new(executor, is_loopback, forwarded.is_none().then_some(port)));
+    let api = Arc::new(Api::new(executor, is_loopback, forwarded.is_none().then_some(port), calls_leader));
     let (client, stream) = (Arc::clone(socket.client()), socket.into_stream());
     let (service, interim) = (builder_of(&api, &CONFIG).build(), Arc::<Interim>::default());
     let stream = TokioIo::new(ClientStream { stream, client, timeout: None, interim: Arc::clone(&interim) });
@@ -167,7 +174,7 @@ pub async fn serve(accepted: Accepted, buckets: Arc<StartupBuckets>) {
     let mut served = pin!(served);
     let ended = tokio::select! {
         ended = served.as_mut() => ended,
-        () = server.await_leadership_loss(), if !is_local_check => {
+        () = server.await_leadership_loss(), if !is_local_check && !calls_leader => {
             served.as_mut().graceful_shutdown();
             served.await
         }
@@ -201,12 +208,14 @@ async fn respond(
     let cors_request = CorsRequest::of(&parts.method, &parts.headers);
     let mut response = if let Some(response) = minio_paths::respond(&api, &buckets, &parts).await {
         response
-    } else if api.server.must_forward() {
+    } else if api.server.must_forward() && !may_serve_as_follower(&api, &parts).await {
         let mut response = error_response(s3_error!(ServiceUnavailable, "another node leads now; connect again"))?;
         response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
         response
     } else {
-        buckets.ensure(&api.server).await;
+        if !api.server.must_forward() {
+            buckets.ensure(&api.server).await;
+        }
         match api.address_of(&parts).await {
             Err(error) => error_response(error)?,
             Ok(address) => {
@@ -229,6 +238,11 @@ async fn respond(
         response.headers_mut().extend(headers);
     }
     Ok(response)
+}
+
+async fn may_serve_as_follower(api: &Api, parts: &Parts) -> bool {
+    let upload_bytes = matches!(parts.method, Method::PUT | Method::POST).then_some(0);
+    api.calls_leader && api.server.blob_io().may_serve(upload_bytes, LEADER_WAIT_MAX).await
 }
 
 /// Checks the head of a request, and completes it for `s3s`.

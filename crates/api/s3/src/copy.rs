@@ -99,7 +99,7 @@ fn has_checksum(blob: &BlobInfo, algorithm: Algorithm) -> bool {
 
 /// Opens a range of an object that is in files. `None` if it was replaced concurrently.
 async fn reader(api: &Api, blob: &BlobInfo, range: Range<u64>) -> S3Result<Option<BlobReader>> {
-    let pins = api.server.blob_io().pin(&blob.pieces);
+    let pins = api.server.blob_io().pin(&blob.pieces).await;
     match api.server.blob_io().read(pins, blob.pieces.clone(), range).await {
         Ok(source) => Ok(Some(source)),
         Err(ReadError::Absent(_)) => Ok(None),

@@ -104,6 +104,11 @@ impl Protocol for S3Protocol {
         Box::pin(connection::serve(accepted, Arc::clone(&self.buckets)))
     }
 
+    /// Another member is about to serve a connection, whose requests must find the startup buckets.
+    fn on_message(self: Arc<Self>, _: Vec<u8>) -> BoxFuture<'static, ()> {
+        if self.server.must_forward() { Box::pin(std::future::ready(())) } else { self.on_leader() }
+    }
+
     fn on_leader(self: Arc<Self>) -> BoxFuture<'static, ()> {
         Box::pin(async move { _ = self.buckets.ensure(&self.server).await })
     }

@@ -388,9 +388,8 @@ async fn open_files(
     blob: &BlobInfo,
     part: std::ops::Range<u64>,
 ) -> S3Result<Option<BlobReader>> {
-    let pins = api.server.blob_io().pin(&blob.pieces);
-    // A single file stays readable once it is open. Of several, the later ones might be gone already.
-    if 1 < blob.pieces.len() && api.open(bucket, key).await?.pieces != blob.pieces {
+    let pins = api.server.blob_io().pin(&blob.pieces).await;
+    if pins.need_check(&blob.pieces) && api.open(bucket, key).await?.pieces != blob.pieces {
         return Ok(None);
     }
     match api.server.blob_io().read(pins, blob.pieces.clone(), part).await {

@@ -178,6 +178,8 @@ pub struct Session {
     pub credit: Option<Arc<Credit>>,
     /// Set by the S3 API, which evaluates bucket policies itself.
     pub s3_request: Option<Box<S3Request>>,
+    /// The address of a client that is connected to another node, which sends its commands to shard 0.
+    pub caller_address: Option<Box<str>>,
     /// The current BLOB command or EXEC starts again because it could not lock a queue for its events.
     pub(crate) needs_all_partitions: bool,
     /// The share that a command for many shards is meant for.
@@ -228,6 +230,7 @@ impl Session {
             waiter: None,
             credit: None,
             s3_request: None,
+            caller_address: None,
             needs_all_partitions: false,
             expected_share: None,
             footprint: Footprint::default(),

@@ -6,7 +6,7 @@
 //!
 //! Pairs are strings, and tables are hashes, sets and sorted sets. They are in database 0, where every other command
 //! finds them. In hustdb a pair and a table can have the same name. The second one is then stored in database 1
-//! (`place`).
+//! (`place`), or refused if that database is in another shard.
 //!
 //! The version of a pair is its key's revision. The versions of elements are stored beside their table
 //! (`keyspace::annotations`). Until a hustdb client writes an element, its version stays 1.
@@ -220,7 +220,8 @@ pub(crate) enum Place {
 /// Finds the value with this name that has one of these types.
 pub(crate) fn place(tx: &mut Tx<'_>, name: &[u8], is_it: impl Fn(Kind) -> bool) -> Place {
     let mut free = Place::Taken;
-    for db in DBS {
+    let share = tx.keyspace().share();
+    for db in DBS.into_iter().filter(|db| share.has_db(*db)) {
         tx.set_db(db);
         match tx.peek(name).map(|found| tx.entry(found).kind()) {
             Some(kind) if is_it(kind) => return Place::Here(db),

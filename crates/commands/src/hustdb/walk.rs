@@ -44,7 +44,7 @@ const SKIPPED_MAX: usize = 100_000_000;
 /// Once spilled values of this size are requested, the walk waits for them before it continues.
 const FETCHED_BYTES: usize = 64 << 10;
 /// Most tables that are listed one by one.
-const TABLES_MAX: usize = 8192;
+pub const TABLES_MAX: usize = 8192;
 
 /// Spilled values are read by running the command again, which is not possible inside MULTI and scripts.
 const WALK: Spec = Spec { flags: Flags::READONLY.and(Flags::NO_MULTI).and(Flags::NOSCRIPT), ..READ };
@@ -186,10 +186,15 @@ fn reply_status(call: &mut Call<'_>, status: i64) -> Flow {
 }
 
 fn reply_page(call: &mut Call<'_>, page: &Page) -> Flow {
-    call.reply.array(page.items.len() + 1);
+    // In a spread database, the listing of a file continues in the next shard.
+    let is_partial = page.file.is_some() && call.session.expected_share.is_some();
+    call.reply.array(page.items.len() + 1 + usize::from(is_partial));
     call.reply.integer(DONE);
     for item in &page.items {
         put_item(&mut call.reply, item);
+    }
+    if is_partial {
+        call.reply.integer(page.skip as i64);
     }
     Flow::Done
 }

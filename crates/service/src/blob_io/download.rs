@@ -11,13 +11,14 @@
 //!
 //! Deliberately not here: `sendfile`. It cannot check what it sends.
 
+use super::Pins;
 use super::throttle::throttled;
 use super::upload::run_blocking;
 use crate::Server;
 use crate::cluster::placed::{Placer, RemotePiece};
 use crate::socket::{End, MinRate, Socket};
 use base::PieceId;
-use blobs::{BLOCK_BYTES, LOOK_EVERY, Piece, Pins, ReadError, Store};
+use blobs::{BLOCK_BYTES, LOOK_EVERY, Piece, ReadError, Store};
 use env::ReadMode;
 use std::fmt;
 use std::ops::Range;
@@ -36,7 +37,7 @@ pub struct BlobReader {
     store: Arc<Store>,
     placer: Arc<Placer>,
     /// Keeps the files until everything is sent.
-    _pins: Pins,
+    pins: Pins,
     /// The files of the whole blob, and their lengths.
     pieces: Vec<(PieceId, u64)>,
     /// The next byte of the blob, and the end.
@@ -72,7 +73,7 @@ impl BlobReader {
     ) -> Result<BlobReader, ReadError> {
         let (store, placer, blocks) = (Arc::clone(&server.node.blobs.store), Arc::clone(&server.placer), Vec::new());
         let mut reader =
-            BlobReader { store, placer, _pins: pins, pieces, at, end, open: None, blocks, unsent: 0..0, waits: 0 };
+            BlobReader { store, placer, pins, pieces, at, end, open: None, blocks, unsent: 0..0, waits: 0 };
         reader.read().await?;
         Ok(reader)
     }
@@ -152,8 +153,16 @@ impl BlobReader {
         }
         let (id, start, bytes) = self.next_piece();
         if self.open.as_ref().is_none_or(|(_, begins)| *begins != start) {
-            let source = match wait_for(&self.store, id, &mut self.waits).await {
-                Err(ReadError::Absent(_)) if self.store.is_placed() => Source::Remote(self.placer.remote(id)?),
+            let (store, is_remote) = (Arc::clone(&self.store), self.pins.is_remote);
+            let opened = if is_remote {
+                run_blocking(move || store.open_here(id)).await
+            } else {
+                wait_for(&store, id, &mut self.waits).await
+            };
+            let source = match opened {
+                Err(ReadError::Absent(_)) if is_remote || self.store.is_placed() => {
+                    Source::Remote(self.placer.remote(id)?)
+                }
                 opened => Source::Local(Arc::new(opened?)),
             };
             self.open = Some((source, start));

@@ -12,6 +12,7 @@
 
 use super::{PART_BYTES_MAX, random_id};
 use crate::Server;
+use crate::cluster::placed::Lease;
 use blobs::{BUFFER_BYTES, Unnamed, Writer};
 use md5::{Digest, Md5};
 use std::io;
@@ -65,12 +66,20 @@ pub struct BlobWriter<S> {
     /// `None` while they are computed.
     checksums: Option<S>,
     writer: Option<Writer>,
+    /// The leader's reservation of the current file, if this member does not lead.
+    lease: Option<Arc<Lease>>,
 }
 
 impl<S: Checksummer> BlobWriter<S> {
     /// Nothing was received yet.
     pub fn new(server: &Arc<Server>, checksums: S) -> BlobWriter<S> {
-        BlobWriter { server: Arc::clone(server), pieces: Vec::new(), checksums: Some(checksums), writer: None }
+        BlobWriter {
+            server: Arc::clone(server),
+            pieces: Vec::new(),
+            checksums: Some(checksums),
+            writer: None,
+            lease: None,
+        }
     }
 
     /// Begins a file. `left` are the bytes still to come, if that is known.
@@ -78,8 +87,13 @@ impl<S: Checksummer> BlobWriter<S> {
     /// # Errors
     /// `StorageFull`, or the operating system refused.
     pub async fn begin(&mut self, left: Option<u64>) -> io::Result<()> {
-        self.server.placer.ensure_room(left.unwrap_or(0).min(blobs::PIECE_BYTES_MAX))?;
         let (store, id) = (Arc::clone(&self.server.node.blobs.store), random_id(&self.server));
+        let bytes = left.unwrap_or(0).min(blobs::PIECE_BYTES_MAX);
+        if self.server.blob_io().is_remote() {
+            self.lease = Some(self.server.placer.reserve(id, bytes).await?);
+        } else {
+            self.server.placer.ensure_room(bytes)?;
+        }
         self.writer = Some(run_blocking(move || store.begin(id, left)).await?);
         Ok(())
     }
@@ -97,7 +111,9 @@ impl<S: Checksummer> BlobWriter<S> {
             };
             let (checksums, finished) = run_blocking(finish).await;
             self.checksums = Some(checksums);
-            self.pieces.push(finished?);
+            let mut piece = finished?;
+            piece.lease = self.lease.take().map(|lease| lease as _);
+            self.pieces.push(piece);
         }
         Ok(())
     }

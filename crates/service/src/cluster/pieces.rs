@@ -12,8 +12,8 @@
 //! data       (count:u32 bytes)* 0:u32 crc64:u64
 //! ```
 //! An `entry` is the last one in the sender's log. `source` is a file with the same bytes, or the file itself.
-//! A leader sends a file while it writes it. A member accepts files only from its current leader, and asks that leader or a
-//! later one whether they may be removed.
+//! A leader sends a file while it writes it. So does a member for which `leader` has reserved the file (`placed::lease`). A
+//! member accepts files only if that is its current leader, and asks that leader or a later one whether they may be removed.
 //!
 //! Connections are reused, because many files are small.
 //!
@@ -23,7 +23,7 @@ use super::blob_check;
 use super::coordinator::Coordinator;
 use super::copy::with_stall_timeout;
 use super::handshake::{self, Purpose};
-use super::placed::{self, PlacedCopies};
+use super::placed::{self, Lease, PlacedCopies};
 use crate::blob_io::upload::run_blocking;
 use crate::socket::Stream;
 use base::PieceId;
@@ -131,7 +131,8 @@ pub(super) struct PieceReplicator(pub(super) Arc<Coordinator>);
 impl Spread for PieceReplicator {
     fn begin(&self, id: PieceId, source: PieceId, file: Arc<dyn File>) -> Box<dyn Copying> {
         let (coordinator, written) = (Arc::clone(&self.0), watch::Sender::default());
-        let outgoing = OutgoingPiece { coordinator, id, source, file, written, is_settled: AtomicBool::new(false) };
+        let (lease, is_settled) = (self.0.server.placer.lease_of(id), AtomicBool::new(false));
+        let outgoing = OutgoingPiece { coordinator, id, source, file, written, is_settled, lease };
         if self.0.node.blobs.store.is_placed() {
             return Box::new(PlacedCopies::begin(Arc::new(outgoing)));
         }
@@ -155,6 +156,8 @@ pub(super) struct OutgoingPiece {
     pub(super) written: watch::Sender<Written>,
     /// A majority has it. Members that do not take it now will fetch it.
     pub(super) is_settled: AtomicBool,
+    /// `None` if this node writes it as the leader.
+    pub(super) lease: Option<Arc<Lease>>,
 }
 
 /// Its copies.
@@ -234,7 +237,8 @@ impl OutgoingPiece {
 
     async fn send_once(&self, member: &Member) -> io::Result<()> {
         let me = self.coordinator.node.cluster.as_ref().map_or(0, |cluster| cluster.me().0);
-        let request = [&[PUT][..], &me.to_be_bytes(), &self.id.0, &self.source.0].concat();
+        let leader = self.lease.as_ref().map_or(me, |lease| lease.leader);
+        let request = [&[PUT][..], &leader.to_be_bytes(), &self.id.0, &self.source.0].concat();
         let (mut stream, mut reply) = send_request(&self.coordinator, member, &request).await?;
         if reply == SEND {
             self.send_data(&mut stream).await?;

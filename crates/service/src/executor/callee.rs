@@ -6,10 +6,11 @@
 use super::route::accept_scripts;
 use super::{BoxFuture, Executor, Origin, Progress, Transport, root};
 use crate::Server;
-use crate::cluster::shards::{Answer, Call, Outcome, Watch, Watched};
+use crate::cluster::shards::{Answer, Call, Outcome, S3Context, Watch, Watched};
 use crate::socket::End;
 use base::Reader;
 use commands::Session;
+use commands::blobs::S3Request;
 use commands::engine::run::resolve_internal;
 use commands::groups::table;
 use std::sync::Arc;
@@ -55,6 +56,19 @@ pub(crate) fn run_call<'c>(
             };
         };
         (executor.session.user, executor.session.is_authenticated) = (user, true);
+        if call.shard == 0 {
+            executor.session.caller_address = Some(call.address.as_str().into());
+        }
+        executor.session.s3_request = call.s3_request.clone().map(|S3Context { operation, id, user }| {
+            let user = user.and_then(|name| {
+                if name.is_empty() {
+                    Some(Arc::clone(root()))
+                } else {
+                    executor.server.host().users().find(name.trim_ascii())
+                }
+            });
+            Box::new(S3Request { user, operation, id })
+        });
         executor.serve_call(call, link, Cancellation(Some(cancel))).await
     })
 }

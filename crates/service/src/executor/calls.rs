@@ -41,6 +41,9 @@ impl Executor {
         self.share_large_replies(false);
         self.scratch.source = None;
         self.session.level = Level::Quorum;
+        if let Some(routing) = &mut self.routing {
+            routing.limit = None;
+        }
         if IDLE_BUFFER_BYTES_MAX < self.out.capacity() {
             self.out = Vec::new();
         }

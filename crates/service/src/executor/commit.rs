@@ -113,6 +113,7 @@ impl Executor {
         let journal = &self.server.node.journal;
         let waits =
             || journal.sync_mode() == journal::SyncMode::Always && self.session.written <= self.session.revealed;
-        self.session.written <= journal.durable() || waits()
+        let has_called = self.routing.as_ref().is_some_and(|routing| routing.write_count != 0);
+        !has_called && (self.session.written <= journal.durable() || waits())
     }
 }

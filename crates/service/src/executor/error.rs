@@ -32,6 +32,8 @@ codes! {
     BusyGroup = "BUSYGROUP",
     BusyKey = "BUSYKEY",
     ClusterDown = "CLUSTERDOWN",
+    CrossShard = "CROSSSHARD",
+    CrossSlot = "CROSSSLOT",
     Err = "ERR",
     ExecAbort = "EXECABORT",
     InProgress = "INPROG",

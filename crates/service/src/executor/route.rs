@@ -13,6 +13,8 @@
 //! | `route/pipeline.rs` | sends the commands of a pipeline together |
 //! | `route/scripts.rs` | sends a shard the scripts that it lacks |
 //! | `route/several.rs` | commands for several shards |
+//! | `route/hustdb.rs` | hustdb's listings of several shards |
+//! | `route/requests.rs` | what HTTP and S3 decide about routing |
 //! | `route/transaction.rs` | WATCH and EXEC |
 //!
 //! # Invariants
@@ -20,11 +22,14 @@
 //! - Replies keep the order of their commands. Commands for one slot run in that order, too.
 
 mod calls;
+mod hustdb;
 mod pipeline;
+mod requests;
 mod scripts;
 mod several;
 mod transaction;
 
+pub(super) use self::calls::NO_SHARD;
 use self::calls::{Attempt, Retries};
 use self::pipeline::Pipeline;
 pub(super) use self::scripts::accept_scripts;
@@ -36,6 +41,7 @@ use crate::cluster::shards::ShardMap;
 use crate::socket::End;
 use base::DbId;
 use commands::engine::footprint::{Conflict, Footprint, is_divisible, keys_of};
+use commands::engine::placement::Placement;
 use commands::engine::run::{self, Moment, Resolved};
 use commands::engine::session::ReplyMode;
 use commands::{Error, Flags, Flow, Group, Scope};
@@ -53,6 +59,8 @@ pub(super) struct Routing {
     scripts: Vec<Vec<u8>>,
     /// How many calls have written.
     pub(super) write_count: u64,
+    /// See [`Executor::limit_to_shard`].
+    pub(super) limit: Option<keyspace::Share>,
 }
 
 /// How a command runs.
@@ -66,14 +74,28 @@ enum Plan {
     Each(Option<DbId>, Merge),
     /// On the shard that its cursor names.
     Scan(DbId),
+    /// On one shard of this database after the other.
+    Items(DbId),
     Refused(Error),
+}
+
+/// Whether a command that uses no data must run on the leader of shard 0 anyway.
+fn needs_leader(resolved: &Resolved) -> bool {
+    let is_for_cluster = matches!(
+        (resolved.row.spec.name, resolved.spec.name),
+        ("cluster", "blobs" | "detach" | "forget" | "spread" | "upgrade" | "verify")
+    );
+    is_for_cluster || (Placement::of(resolved) == Placement::Leader && !resolved.spec.flags.has(Flags::OF_CONNECTION))
 }
 
 impl Executor {
     /// Whether this executor may have to send commands to other shards.
     #[inline]
     pub(super) fn routes(&self) -> bool {
-        self.server.shards().is_sharded() && self.origin != Origin::Call && self.server.shard() == 0 && !self.is_pinned
+        (self.server.shards().is_sharded() || self.calls_main())
+            && self.origin != Origin::Call
+            && self.server.shard() == 0
+            && !self.is_pinned
     }
 
     /// Whether the connection watches keys in another shard.
@@ -88,7 +110,7 @@ impl Executor {
 
     /// Whether all data commands of this connection are routed, wherever shard 0 is.
     fn is_away(&self) -> bool {
-        self.server.shards().kinds().is_detached(self.session.db) || self.watches_remotely()
+        self.server.shards().kinds().is_detached(self.session.db) || self.watches_remotely() || self.calls_main()
     }
 
     /// The first look at a command in a cluster with several shards. Returns `None` if it can be tried in shard 0.
@@ -114,7 +136,9 @@ impl Executor {
         let (spec, is_away) = (resolved.spec, self.is_away());
         let is_open = self.session.transaction.as_ref().is_some_and(|transaction| transaction.is_open());
         let is_exec = is_open && spec.scope == Scope::Queued;
-        let is_refused = !commands::acl::may_run(&self.session, *resolved, args)
+        // A bucket's policy may permit a command on blobs, so the leader checks the permissions.
+        let is_for_leader = self.calls_main() && Footprint::of(resolved, args, self.session.db).needs_main;
+        let is_refused = !(is_for_leader || commands::acl::may_run(&self.session, *resolved, args))
             || !self.session.is_authenticated
             || self.session.monitors
             || self.session.only_listens();
@@ -187,6 +211,7 @@ impl Executor {
                 Plan::Divided(db) => return self.divide(db, resolved, args, transport).await.map(Some),
                 Plan::Each(db, merge) => return self.ask_each(db, merge, resolved, args, transport).await.map(Some),
                 Plan::Scan(db) => return self.scan(db, resolved, args, transport).await.map(Some),
+                Plan::Items(db) => return self.list_items(db, resolved, args, transport).await.map(Some),
                 Plan::One(shard) => shard,
             };
             // Redis never redirects CLUSTER COUNTKEYSINSLOT or GETKEYSINSLOT.
@@ -220,12 +245,15 @@ impl Executor {
             ("script", "exists") if is_away => return Plan::Each(Some(selected), Merge::Least),
             ("wait" | "waitaof", _) if is_away => return Plan::Each(Some(selected), Merge::Least),
             ("publish" | "spublish" | "pubsub", _) if is_away => return Plan::One(0),
+            _ if self.calls_main() && *footprint == Footprint::default() && needs_leader(resolved) => {
+                return Plan::One(0);
+            }
             _ => {}
         }
         let Some(conflict) = footprint.conflict(kinds) else {
             return match map.shard_of(footprint, selected) {
                 _ if *footprint == Footprint::default() => Plan::Main,
-                0 if !self.watches_remotely() => Plan::Main,
+                0 if !self.watches_remotely() && !self.calls_main() => Plan::Main,
                 _ if spec.scope == Scope::Script && self.session.debugs.is_some() => Plan::Refused(NOT_DEBUGGED),
                 shard => Plan::One(shard),
             };
@@ -235,6 +263,7 @@ impl Executor {
             (Conflict::WholeDatabase(db), "scan" | "qscan", _) | (Conflict::WholeDatabase(db), "memory", "largest") => {
                 Plan::Scan(db)
             }
+            (Conflict::WholeDatabase(db), "hustdb", "items") => Plan::Items(db),
             (Conflict::WholeDatabase(db), name, subcommand) if let Some(merge) = Merge::of(name, subcommand) => {
                 Plan::Each(Some(db), merge)
             }

@@ -272,15 +272,22 @@ impl Executor {
         limit: Duration,
         what: impl Future<Output = T>,
     ) -> Result<Option<T>, End> {
-        let (client, server) = (Arc::clone(&self.client), Arc::clone(&self.server));
+        let (client, server, is_anywhere) = (Arc::clone(&self.client), Arc::clone(&self.server), self.calls_leader);
         let waited = async {
-            if server.can_serve_waiters() {
+            if is_anywhere || server.can_serve_waiters() {
                 Ok(tokio::time::timeout(limit, what).await.ok())
             } else {
                 Err(End::Forwarded)
             }
         };
-        self.unless_killed(transport, client.blocked(waited)).await?.unwrap_or(Ok(None))
+        if is_anywhere {
+            client.set_shard(super::route::NO_SHARD);
+        }
+        let waited = self.unless_killed(transport, client.blocked(waited)).await;
+        if is_anywhere {
+            client.set_shard(0);
+        }
+        waited?.unwrap_or(Ok(None))
     }
 
     /// Waits in a blocking command; 0 milliseconds are forever. Returns false if CLIENT UNBLOCK ended the wait with an

@@ -639,9 +639,8 @@ async fn send(blob_ref: BlobRef<'_>, ctx: &mut RequestContext<'_>) -> Result<(),
             ctx.response.body().extend_from_slice(&body[part.start as usize..part.end as usize]);
             return Ok(());
         }
-        let pins = ctx.executor.server().blob_io().pin(&blob.pieces);
-        // A single file stays readable once it is open. Of several, the later ones might be gone already.
-        if blob.pieces.len() > 1 {
+        let pins = ctx.executor.server().blob_io().pin(&blob.pieces).await;
+        if pins.need_check(&blob.pieces) {
             match open(blob_ref, ctx).await? {
                 Some(now) if now.pieces == blob.pieces => {}
                 Some(_) => continue,

@@ -160,6 +160,8 @@ fn check_sync_header(found: RouteMatch, ctx: &mut RequestContext<'_>) -> bool {
 fn set_level(ctx: &mut RequestContext<'_>) -> bool {
     let Some(name) = ctx.request.header("larder-level") else { return true };
     match Level::named(name) {
+        // Only a commit shows that a write is on the disk of another node.
+        Some(Level::One) if sync(ctx) == Some(b"disk") && ctx.executor.makes_calls() => {}
         Some(level) => ctx.executor.session().level = level,
         None => _ = refuse(ctx.response, 400, "Larder-Level is one, quorum, all or strong"),
     }

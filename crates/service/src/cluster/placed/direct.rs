@@ -16,6 +16,7 @@
 
 use super::message::{numbers, put_ids, read_ids, read_message, read_numbers};
 use crate::Server;
+use crate::blob_io::Pins;
 use crate::blob_io::blob_info::BlobInfo;
 use crate::blob_io::upload::run_blocking;
 use crate::cluster::address::Address;
@@ -26,7 +27,6 @@ use crate::executor::{Executor, may};
 use crate::socket::Stream;
 use base::codec::put_bytes;
 use base::{PieceId, Reader, Truncated};
-use blobs::Pins;
 use commands::Session;
 use config::SettingId;
 use replication::MemberId;
@@ -105,7 +105,7 @@ impl DirectReads<'_> {
         let reply = call(&coordinator, coordinator.cluster().leader()?, &request).await?;
         let Ok(Decoded::Value { value, .. }) = Value::decode(&reply) else { return None };
         let blob = (7 <= value.elements().len()).then(|| BlobInfo::of(&value))?;
-        let pins = self.0.node.blobs.store.pin(ids_of(&blob));
+        let pins = Pins::local(self.0.node.blobs.store.pin(ids_of(&blob)));
         has_all(self.0, ids_of(&blob)).await.then_some((blob, pins))
     }
 }

@@ -11,6 +11,7 @@
 //! | `upload` | sends a new file to its members |
 //! | `remote` | reads and copies files that are on other members |
 //! | `direct` | lets the members that store a blob send it to clients |
+//! | `lease`, `lessor` | let any member exchange the bytes of a blob with its client |
 //! | `scan` | the leader finds misplaced, missing and orphaned files |
 //! | `moves` | the leader has files copied, trimmed and deleted |
 //! | `drain` | empties a member before its removal |
@@ -24,6 +25,8 @@
 pub(super) mod direct;
 mod drain;
 mod holder;
+mod lease;
+pub(super) mod lessor;
 mod message;
 mod monitor;
 mod moves;
@@ -34,6 +37,7 @@ mod upload;
 
 pub(super) use drain::drain;
 pub(super) use holder::serve;
+pub(crate) use lease::{Lease, may_serve};
 pub(crate) use remote::{RemoteFiles, RemotePiece};
 pub(crate) use report::Progress;
 pub(super) use upload::PlacedCopies;
@@ -93,6 +97,8 @@ pub(crate) struct Placer {
     fetching: tokio::sync::Mutex<()>,
     /// Backups on any member for which this node keeps deleted files, each with the end of its lease.
     holds: Mutex<BTreeMap<u64, (Held, Instant)>>,
+    leases: lease::Leases,
+    grants: lessor::Grants,
     /// When `move-rate` allows the next bytes.
     next_move: Mutex<Option<Instant>>,
     pub(super) replicas: Replicas,

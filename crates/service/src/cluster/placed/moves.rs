@@ -114,11 +114,12 @@ async fn copy_to(coordinator: &Arc<Coordinator>, id: PieceId, target: NodeId, mo
 }
 
 /// Has all members delete the files that have lost their name. Those that miss this are cleaned by the next scan. Also ends
-/// the holds of backups.
+/// the holds of backups, and expired leases.
 pub(super) async fn delete_obsolete(coordinator: Arc<Coordinator>) {
     let (store, placer) = (&coordinator.node.blobs.store, &coordinator.server.placer);
     loop {
         placer.holds.lock().retain(|_, (_, until)| Instant::now() < *until);
+        super::lessor::expire(&coordinator).await;
         let deleting = placer.deleting.lock().await;
         let topology = placer.placed();
         // A new leader keeps them until it knows the members. A follower discards them.

@@ -59,8 +59,12 @@ impl Placer {
     /// This node is not taking part in a cluster.
     pub(crate) fn remote(&self, id: PieceId) -> io::Result<RemotePiece> {
         let coordinator = self.coordinator()?;
-        let mut likely = self.placed().map_or_else(Vec::new, |topology| topology.layout.likely_holders(id));
+        let mut likely = self.known_layout().map_or_else(Vec::new, |layout| layout.likely_holders(id));
         likely.retain(|node| *node != coordinator.cluster().me().0);
+        // The leader has enough other work.
+        if let (Some(leader), 2..) = (coordinator.cluster().leader(), likely.len()) {
+            likely.retain(|node| *node != leader.0);
+        }
         let holder = likely.get(coordinator.node.random() as usize % likely.len().max(1)).copied();
         Ok(RemotePiece { coordinator, id, holder, summary: (0, 0) })
     }

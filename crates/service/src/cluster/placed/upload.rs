@@ -1,7 +1,7 @@
-//! Sends a new file to the members that the ring chooses, while the leader writes it.
+//! Sends a new file to the members that the ring chooses, while this member writes it.
 //!
-//! The file may get its name once a majority of its copies is on disk. The leader's own file counts only if the ring chose the
-//! leader. A member that fails or is slow is replaced by the next one on the ring.
+//! The file may get its name once a majority of its copies is on disk. This member's own file counts only if the ring chose
+//! it. A member that fails or is slow is replaced by the next one on the ring.
 
 use super::{Placer, Topology};
 use crate::cluster::coordinator::Coordinator;
@@ -65,10 +65,10 @@ fn ensure_room(layout: &Layout, bytes: u64) -> io::Result<()> {
 
 impl PlacedCopies {
     pub(in crate::cluster) fn begin(outgoing: Arc<OutgoingPiece>) -> PlacedCopies {
-        let topology = outgoing.coordinator.server.placer.placed();
+        let layout = outgoing.coordinator.server.placer.known_layout();
         let mut copies = PlacedCopies { outgoing, asked: BTreeSet::new(), sent: JoinSet::new() };
-        if let Some(topology) = topology {
-            copies.send(&topology.layout.upload_targets(copies.outgoing.id, 0, &[], 0));
+        if let Some(layout) = layout {
+            copies.send(&layout.upload_targets(copies.outgoing.id, 0, &[], 0));
         }
         copies
     }
@@ -96,7 +96,10 @@ impl PlacedCopies {
         let (mut holders, mut failed, mut extra_count) = (Vec::new(), Vec::new(), 0);
         let (begun, mut next_hedge) = (Instant::now(), Instant::now() + HEDGE_AFTER);
         loop {
-            let layout = &placer.await_placed(&coordinator).await?.layout;
+            let layout = &match &self.outgoing.lease {
+                Some(lease) => lease.layout().await?,
+                None => placer.await_placed(&coordinator).await?.layout.clone(),
+            };
             ensure_room(layout, bytes)?;
             let targets = layout.upload_targets(id, bytes, &failed, extra_count);
             self.send(&targets);
@@ -129,11 +132,12 @@ impl PlacedCopies {
         tokio::spawn(async move {
             holders.extend(sent.results().await.into_iter().filter(|(_, is_stored)| *is_stored).map(|(node, _)| node));
             let placer = &outgoing.coordinator.server.placer;
-            if placer
-                .placed()
-                .is_some_and(|topology| !super::moves::is_in_place(&topology.layout, outgoing.id, bytes, &holders))
-            {
-                placer.suspect([outgoing.id]);
+            let is_in_place =
+                placer.known_layout().map(|layout| super::moves::is_in_place(&layout, outgoing.id, bytes, &holders));
+            match (&outgoing.lease, is_in_place) {
+                (Some(lease), Some(true)) => lease.note_in_place(),
+                (None, Some(false)) => placer.suspect([outgoing.id]),
+                _ => {}
             }
             drop(pins);
         });

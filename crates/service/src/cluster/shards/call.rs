@@ -1,7 +1,8 @@
 //! Calls: commands that a client's node has the leader of a shard run.
 //!
 //! ```text
-//! call     shard client address user db level flags share watch token commands
+//! call     shard client address user db level flags share watch token [s3] commands
+//! s3       operation id has_user user
 //! command  count (argument)*
 //! answer   outcome db version count (end)* replies
 //! ```
@@ -32,6 +33,8 @@ use wire::args::Ranges;
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// A call is given up if its node has not reported for this long.
 const SILENCE_MAX: Duration = Duration::from_secs(10);
+/// The flag of a call that has an [`S3Context`].
+const HAS_S3_REQUEST: u64 = 1 << 13;
 /// The link of watches that were begun on this node.
 const OWN_LINK: u64 = 0;
 
@@ -53,6 +56,31 @@ pub(crate) struct Watched {
     pub(crate) server: Weak<Server>,
     pub(crate) epoch: LeaderEpoch,
     pub(crate) link: u64,
+}
+
+/// The S3 request that a call belongs to.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct S3Context {
+    pub(crate) operation: String,
+    pub(crate) id: String,
+    /// `None` if it is anonymous, and empty for the root key.
+    pub(crate) user: Option<Vec<u8>>,
+}
+
+impl S3Context {
+    fn put(&self, out: &mut Vec<u8>) {
+        put_bytes(out, self.operation.as_bytes());
+        put_bytes(out, self.id.as_bytes());
+        out.push(self.user.is_some().into());
+        put_bytes(out, self.user.as_deref().unwrap_or_default());
+    }
+
+    fn read(reader: &mut Reader<'_>) -> Result<S3Context, Truncated> {
+        let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
+        let (operation, id) = (text(reader.bytes()?), text(reader.bytes()?));
+        let (has_user, user) = (reader.u8()? == 1, reader.bytes()?);
+        Ok(S3Context { operation, id, user: has_user.then(|| user.to_vec()) })
+    }
 }
 
 /// Commands of one client for one shard.
@@ -77,6 +105,7 @@ pub(crate) struct Call {
     pub(crate) is_transaction: bool,
     pub(crate) expected_share: Option<Share>,
     pub(crate) watch: Watch,
+    pub(crate) s3_request: Option<S3Context>,
     pub(crate) commands: Vec<u8>,
 }
 
@@ -155,7 +184,8 @@ impl Call {
         } = *self;
         let flags = [is_resp3, no_touch, imports, ignores_memory_limit, reads_anywhere, is_tracked, is_transaction];
         out.extend([self.db.0, self.level as u8]);
-        put_varint(&mut out, flags.into_iter().rev().fold(0, |bits, flag| bits << 1 | u64::from(flag)));
+        let flags = flags.into_iter().rev().fold(0, |bits, flag| bits << 1 | u64::from(flag));
+        put_varint(&mut out, flags | if self.s3_request.is_some() { HAS_S3_REQUEST } else { 0 });
         let (watch, token) = match self.watch {
             Watch::None => (0, 0),
             Watch::Begin(token) => (1, token),
@@ -164,6 +194,7 @@ impl Call {
         [self.expected_share.map_or(0, Share::bits), watch, token]
             .into_iter()
             .for_each(|number| put_varint(&mut out, number));
+        self.s3_request.iter().for_each(|request| request.put(&mut out));
         out.extend_from_slice(&self.commands);
         out
     }
@@ -183,6 +214,7 @@ impl Call {
             (2, token) => Watch::Continue(token),
             _ => return Err(Truncated),
         };
+        let s3_request = (flags & HAS_S3_REQUEST != 0).then(|| S3Context::read(&mut reader)).transpose()?;
         let head_bytes = bytes.len() - reader.rest().len();
         bytes.drain(..head_bytes);
         Ok(Call {
@@ -201,6 +233,7 @@ impl Call {
             is_transaction,
             expected_share,
             watch,
+            s3_request,
             commands: bytes,
         })
     }
@@ -268,7 +301,7 @@ impl Shards {
         let node = self.leader_of(call.shard).filter(|node| *node != me).ok_or(Failure::NotSent)?;
         let sent = timeout(CHECK_INTERVAL * 2, self.send(node, Kind::Call, call.encode())).await;
         let Ok(Ok(mut request)) = sent else { return Err(Failure::NotSent) };
-        let (mut is_canceled, mut was_replaced) = (false, false);
+        let (mut is_canceled, mut was_replaced, begun) = (false, false, tokio::time::Instant::now());
         loop {
             tokio::select! {
                 biased;
@@ -282,7 +315,12 @@ impl Shards {
                 // A former leader that still runs answers at once.
                 () = sleep(CHECK_INTERVAL) => {
                     let is_replaced = self.leader_of(call.shard).is_some_and(|leader| leader != node);
-                    if (std::mem::replace(&mut was_replaced, is_replaced) && is_replaced) || SILENCE_MAX < self.silence_of(node) {
+                    // A cluster with one shard sends no reports.
+                    let is_silent = match call.shard {
+                        0 => self.leader_of(0).is_none() && SILENCE_MAX < begun.elapsed(),
+                        _ => SILENCE_MAX < self.silence_of(node),
+                    };
+                    if (std::mem::replace(&mut was_replaced, is_replaced) && is_replaced) || is_silent {
                         return Err(Failure::Unknown);
                     }
                 }
@@ -306,6 +344,7 @@ mod tests {
     fn calls_and_answers_read_back_and_a_cut_answer_is_refused() {
         let mut call = Call { shard: 7, user: b"ann".to_vec(), db: DbId(3), is_tracked: true, ..Call::default() };
         (call.expected_share, call.watch) = (Some(Share::WHOLE), Watch::Continue(u64::MAX));
+        call.s3_request = Some(S3Context { operation: "PutObject".into(), id: "7".into(), user: Some(Vec::new()) });
         Call::put_command(&mut call.commands, "set", [&b"key"[..], b""].into_iter());
         let read = Call::decode(call.encode()).unwrap();
         assert_eq!(format!("{read:?}"), format!("{call:?}"));

@@ -54,12 +54,16 @@ pub(super) enum Kind {
     PinnedBytes = 21,
     /// Compares the replicas of a shard (`cluster::verify`).
     Compare = 22,
+    /// A request about a lease of blob files (`placed::lease`).
+    Lease = 16,
+    /// A message for a protocol (`protocols`).
+    Message = 17,
 }
 
 impl Kind {
     fn decode(byte: u8) -> Option<Kind> {
         use Kind::{Answer, Broker, Call, Cancel, Events, Report, Step, Unwatch};
-        [Answer, Call, Cancel, Unwatch, Report, Step, Events, Broker]
+        [Answer, Call, Cancel, Unwatch, Report, Step, Events, Broker, Kind::Lease, Kind::Message]
             .into_iter()
             .chain([Kind::Pin, Kind::PinnedBytes, Kind::Compare])
             .find(|kind| *kind as u8 == byte)
@@ -244,6 +248,8 @@ fn answer(coordinator: Arc<Coordinator>, kind: Kind, body: Vec<u8>) -> BoxFuture
         match kind {
             Kind::Report => reports::receive(&coordinator.server, &body).map(|()| Vec::new()).map_err(malformed),
             Kind::Events => events::receive(&coordinator.server, &body).map_err(malformed),
+            Kind::Lease => super::super::placed::lessor::answer(&coordinator, &body).await.map_err(malformed),
+            Kind::Message => Ok(super::protocols::deliver(&coordinator.server, &body).await),
             Kind::Step => steps::answer(&coordinator, &body).await.map_err(malformed),
             Kind::Broker => Ok(super::brokers::answer(&coordinator, &body).await),
             Kind::Pin | Kind::PinnedBytes => super::pins::answer(&coordinator, &body).await.map_err(malformed),

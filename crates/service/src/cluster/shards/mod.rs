@@ -23,6 +23,7 @@
 //! | `figures` | keys and memory over several shards, for INFO and the metrics |
 //! | `cut`, `pins` | the files of all shards at one moment, for a backup |
 //! | `offline` | the replicas in a directory that no server uses, and their rescue |
+//! | `protocols` | what protocols know about shards, and their messages to the leader |
 //! | `view` | CLUSTER GROUPS |
 //!
 //! # Invariants
@@ -41,6 +42,7 @@ mod map;
 mod notifications;
 pub mod offline;
 mod pins;
+mod protocols;
 mod replica;
 mod reports;
 mod requests;
@@ -52,7 +54,7 @@ mod view;
 
 pub(super) use brokers::{DIAL_TIME_MAX, Search};
 pub use brokers::{DepartureGuard, Topic, databases_in};
-pub(crate) use call::{Answer, Call, Failure, Outcome, Watch, Watched};
+pub(crate) use call::{Answer, Call, Failure, Outcome, S3Context, Watch, Watched};
 pub(super) use controller::drain;
 pub(crate) use cut::{PinnedShard, cut};
 pub(super) use link::serve as serve_link;

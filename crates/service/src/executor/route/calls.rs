@@ -1,7 +1,7 @@
 //! Makes the calls of a client, and decides how long those that were refused are repeated.
 
 use super::scripts::call_with_scripts;
-use crate::cluster::shards::{Answer, Call, Failure, Outcome};
+use crate::cluster::shards::{Answer, Call, Failure, Outcome, S3Context};
 use crate::executor::{Executor, Origin, Transport, root};
 use crate::socket::End;
 use commands::acl::Account;
@@ -26,7 +26,7 @@ const RETRY_AFTER: Duration = Duration::from_millis(20);
 /// A call that was refused after this long has been blocked. Its wait for a leader begins anew.
 const BLOCKED_AFTER: Duration = Duration::from_secs(3);
 /// The shard of a client that waits for a call. No loss of leadership on this node closes it.
-const NO_SHARD: u32 = u32::MAX;
+pub(in crate::executor) const NO_SHARD: u32 = u32::MAX;
 
 /// The result of one call.
 pub(super) type Called = Result<(NodeId, Answer), Failure>;
@@ -113,6 +113,11 @@ impl Executor {
             client: session.id,
             address: self.client.address().to_owned(),
             user: name_of(&session.user),
+            s3_request: session.s3_request.as_ref().map(|request| S3Context {
+                operation: request.operation.clone(),
+                id: request.id.clone(),
+                user: request.user.as_ref().map(name_of),
+            }),
             db: session.db,
             level: session.level,
             is_resp3: session.protocol == Protocol::Resp3,

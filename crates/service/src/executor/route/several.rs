@@ -43,6 +43,8 @@ pub(super) enum Merge {
     Joined,
     /// The sums of MEMORY PREFIXES.
     Prefixes,
+    /// The totals and the tables of HUSTDB TABLES.
+    Tables,
 }
 
 impl Merge {
@@ -51,6 +53,7 @@ impl Merge {
         match (name, subcommand) {
             ("dbsize", _) => Some(Merge::Sum),
             ("flushdb", _) => Some(Merge::Same),
+            ("hustdb", "tables") => Some(Merge::Tables),
             ("keys", _) => Some(Merge::Joined),
             ("randomkey", _) => Some(Merge::Random),
             ("memory", "prefixes") => Some(Merge::Prefixes),
@@ -73,6 +76,7 @@ impl Merge {
             (None, Merge::Sum) => Value::Integer(values.iter().map(Value::integer).sum()),
             (None, Merge::Joined) => Value::Array(values.into_iter().flat_map(into_elements).collect()),
             (None, Merge::Prefixes) => sum_prefixes(values),
+            (None, Merge::Tables) => super::hustdb::add_tables(values),
             (None, Merge::Least) => values.into_iter().reduce(least).unwrap_or(Value::Null),
             (None, _) => {
                 values.retain(|value| *value != Value::Null);
@@ -83,7 +87,7 @@ impl Merge {
     }
 }
 
-fn into_elements(value: Value) -> Vec<Value> {
+pub(super) fn into_elements(value: Value) -> Vec<Value> {
     if let Value::Array(elements) = value { elements } else { Vec::new() }
 }
 
@@ -120,7 +124,7 @@ fn least(one: Value, other: Value) -> Value {
 }
 
 /// Decodes a reply of another node.
-fn decode(reply: &[u8]) -> Result<Value, End> {
+pub(super) fn decode(reply: &[u8]) -> Result<Value, End> {
     match Value::decode(reply) {
         Ok(Decoded::Value { value, .. }) => Ok(value),
         _ => Err(End::Io),
@@ -128,7 +132,7 @@ fn decode(reply: &[u8]) -> Result<Value, End> {
 }
 
 impl Executor {
-    fn encode(&self, value: &Value) -> Vec<u8> {
+    pub(super) fn encode(&self, value: &Value) -> Vec<u8> {
         let mut out = Vec::new();
         value.encode(&mut Reply::new(&mut out, self.session.protocol));
         out
@@ -144,6 +148,7 @@ impl Executor {
         transport: &mut dyn Transport,
     ) -> Result<Vec<u8>, End> {
         let (mut retries, flags) = (Retries::new(self), resolved.spec.flags);
+        let limit = self.limit();
         let is_optional = matches!(merge, Merge::Reachable | Merge::Any);
         let is_read = matches!(merge, Merge::Sum | Merge::Joined | Merge::Random);
         let mut words: Vec<&[u8]> = args.iter().skip(1).collect();
@@ -157,7 +162,9 @@ impl Executor {
         loop {
             let map = self.server.shards().map();
             let is_open = |share: &Share| {
-                db.is_none_or(|db| share.has_db(db)) && !covered.iter().any(|done| done.contains(*share))
+                db.is_none_or(|db| share.has_db(db))
+                    && limit.is_none_or(|limit| limit.contains(*share))
+                    && !covered.iter().any(|done| done.contains(*share))
             };
             let open: Vec<(u32, Share)> =
                 map.active().filter(|(shard, share)| is_open(share) && !(is_read && self.skips(*shard))).collect();

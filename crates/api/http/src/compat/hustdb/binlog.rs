@@ -50,8 +50,8 @@ use tokio::sync::Notify;
 use wire::value::{Decoded, Value};
 
 /// The database of the log. hustdb's listings do not include it.
-const LOG_DB: DbId = DbId(2);
-const LOG_KEY: &[u8] = b"hustdb:binlog";
+pub(super) const LOG_DB: DbId = DbId(2);
+pub(super) const LOG_KEY: &[u8] = b"hustdb:binlog";
 /// Longest `host`.
 const HOST_BYTES_MAX: usize = 32;
 /// Longest name of a pair or an element. Records are read `PAGE_RECORDS` at a time.
@@ -181,6 +181,7 @@ pub async fn add_record(
     record: &Record<'_>,
     is_ahead: bool,
 ) -> Result<Option<RecordGuard>, CallError> {
+    super::shards::ensure_binlog(ctx.executor.server())?;
     // A user who may not read the value may not have it sent, either.
     ctx.arguments.begin(b"HUSTDB");
     for part in &record.read_command()[1..] {

@@ -2,7 +2,7 @@
 //!
 //! | file | what it does |
 //! |---|---|
-//! | `ha/standalone.rs` | serves requests from this server or its cluster, which clients see as `peer` 0 |
+//! | `ha/standalone.rs` | serves requests from this server or its cluster, whose shards are the peers |
 //! | `ha/paired.rs` | serves requests from the master pairs of an HA table |
 //! | `ha/placement.rs` | the HA table |
 //! | `ha/set_table.rs` | `set_table`, with the one-time ids of its clients |
@@ -267,7 +267,10 @@ async fn handle_forwarded(endpoint: &Endpoint, hops: Hops, ctx: &mut RequestCont
         (None, Operation::List(listing)) => standalone::list(listing, ctx).await?,
         (None, Operation::ListTable(listing)) => standalone::list_table(listing, ctx).await?,
         (None, Operation::Cache(name)) => standalone::cache(name, ctx),
-        (None, Operation::PeerCount) => respond(ctx, "1"),
+        (None, Operation::PeerCount) => {
+            let count = ctx.executor.server().shard_count(DbId(0));
+            respond(ctx, &count.to_string());
+        }
         (None, Operation::GetTable) => {
             let table = standalone::table(ctx);
             respond(ctx, &table);

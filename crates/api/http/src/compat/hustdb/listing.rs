@@ -215,7 +215,12 @@ async fn page(listing: Listing, ctx: &mut RequestContext<'_>) -> Result<(), Fail
         let letter = listing.letter().unwrap_or_default();
         (list(ctx, &subject, letter, (offset, size), bounds).await?.0, 0)
     };
-    put_page(ctx, &items, total);
+    // A table is in one shard. The other peers have none of its elements, and the first one has the snapshots of files.
+    let is_here = match &subject.source {
+        ExportSource::Table(name) => ctx.executor.is_within_limit(Some(name)),
+        ExportSource::File(..) => !is_async || ctx.executor.is_within_limit(None),
+    };
+    put_page(ctx, &if is_here { items } else { Items::new() }, total);
     Ok(())
 }
 
@@ -305,6 +310,8 @@ async fn stat(ctx: &mut RequestContext<'_>) -> Result<(), Failed> {
         row => row?,
     };
     let [kind, count, bytes] = &row[..] else { return Err(Failed::Status(500)) };
+    let none = &Value::Integer(0);
+    let (count, bytes) = if ctx.executor.is_within_limit(Some(tb)) { (count, bytes) } else { (none, none) };
     put_text(ctx, &table_json(tb, kind, count, bytes));
     Ok(())
 }

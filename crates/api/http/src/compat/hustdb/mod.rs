@@ -6,6 +6,7 @@
 //! | `listing.rs`    | pages of tables and files, and counts               |
 //! | `exports.rs`    | snapshots of listings                               |
 //! | `binlog.rs`     | writes that another server has missed               |
+//! | `shards.rs`     | what needs several databases in one shard           |
 //! | `ha.rs`         | the API of hustdb's HA module, on a port of its own |
 //!
 //! Checks run in hustdb's order: address, password, method, missing parameters (404), invalid parameters (400).
@@ -17,6 +18,7 @@ pub mod exports;
 pub mod ha;
 mod listing;
 pub mod parameters;
+pub mod shards;
 
 use crate::apis::{Admission, Api, RequestContext};
 use crate::auth::AuthResult;
@@ -342,6 +344,9 @@ pub fn refuse_error(response: &mut Response, error: &ErrorReply) {
     match error.code() {
         ErrorCode::NoPerm | ErrorCode::NoAuth => unauthorized(response),
         ErrorCode::Oom | ErrorCode::Misconf => _ = response.status(403),
+        ErrorCode::ClusterDown | ErrorCode::CrossShard | ErrorCode::CrossSlot => {
+            _ = crate::problem::refuse_error(response, error)
+        }
         _ => _ = response.status(500),
     }
 }

@@ -27,11 +27,12 @@ use super::{
 };
 use crate::apis::{Admission, Api, RequestContext};
 use crate::compat::endpoints::{self, GET, GET_POST, GET_PUT_POST, POST};
+use crate::problem::unless_down;
 use crate::request::Method;
 use base::DbId;
 use base::number::parse_u64;
 use config::SettingId;
-use service::executor::{CallError, OrEnded, may};
+use service::executor::{CallError, may};
 use std::future::pending;
 use std::sync::Arc;
 use std::time::Duration;
@@ -232,7 +233,7 @@ async fn handle_as_hustmq(name: &str, ctx: &mut RequestContext<'_>) -> Result<bo
 async fn is_locked(ctx: &mut RequestContext<'_>) -> Result<bool, CallError> {
     let Ok(Some(queue)) = Parameters(ctx.request.query).name("queue") else { return Ok(false) };
     ctx.arguments.begin(b"HUSTMQ").add(b"STAT").add(queue);
-    let Ok(reply) = ctx.execute().await.or_ended()? else { return Ok(false) };
+    let Ok(reply) = unless_down(ctx.execute().await)? else { return Ok(false) };
     let Value::Array(parts) = Value::of_reply(&ctx.executor.replies()[reply]) else {
         return Ok(false);
     };

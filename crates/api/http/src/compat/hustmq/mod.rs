@@ -16,11 +16,14 @@ use super::endpoints::{self, GET, GET_POST};
 use super::hustdb::parameters::Parameters;
 use super::hustdb::{BAD_REQUEST, BODY_BYTES_MAX, NOT_FOUND, ensure_address, is_logged_in};
 use crate::apis::{Admission, Api, RequestContext};
+use crate::problem::unless_down;
 use crate::request::Method;
 use base::DbId;
 use base::json::put_string;
-use service::executor::{CallError, OrEnded, may};
+use config::Port;
+use service::executor::{CallError, may};
 use std::io::Write;
+use std::time::Duration;
 use wire::reply::Protocol;
 use wire::value::Value;
 
@@ -29,6 +32,8 @@ const TTL_SECONDS: i64 = 900;
 const TTL_SECONDS_MAX: i64 = 7200;
 /// Keys among which queues are looked for at a time.
 const PAGE_KEYS: &[u8] = b"10000";
+/// Longest wait until the leader has noted a worker.
+const NOTE_TIME_MAX: Duration = Duration::from_millis(200);
 const WORKER_BYTES: std::ops::RangeInclusive<usize> = 5..=32;
 
 /// What a path means.
@@ -129,6 +134,9 @@ struct HustmqReply {
 
 /// Runs the command that was built. `None` if it could not run; the error response is set.
 async fn run(ctx: &mut RequestContext<'_>) -> Result<Option<HustmqReply>, CallError> {
+    if ctx.arguments.args().at(1) == b"GET" {
+        note_worker(ctx).await;
+    }
     let reply = ctx.execute().await?;
     let reply = &ctx.executor.replies()[reply];
 
@@ -143,6 +151,18 @@ async fn run(ctx: &mut RequestContext<'_>) -> Result<Option<HustmqReply>, CallEr
     let (header, body) = (text().unwrap_or_default(), text());
     let status = parts.pop().as_ref().map_or(500, Value::integer) as u16;
     Ok(Some(HustmqReply { status, body, header }))
+}
+
+/// Notes the worker of the HUSTMQ GET that was built. The leader of shard 0 has the list of all workers.
+async fn note_worker(ctx: &mut RequestContext<'_>) {
+    let (queue, worker) = (ctx.arguments.args().at(2), ctx.arguments.args().at(3));
+    if !may(ctx.executor.session(), &[b"HUSTMQ", b"GET", queue, worker, b"1"]) {
+        return;
+    }
+    let server = ctx.executor.server();
+    if ctx.compat.workers.note(queue, worker, server.now().0 / 1_000) && server.must_forward() && server.has_calls() {
+        server.tell_leader(Port::Http, &workers::message(queue, worker), NOTE_TIME_MAX).await;
+    }
 }
 
 /// The name of the queue. If it is missing or no name, responds.
@@ -185,9 +205,6 @@ fn put_args(name: &str, ctx: &mut RequestContext<'_>) -> Result<(), u16> {
             }
             let needs_no_ack = parameters.flag("ack", true);
             arguments.add(b"GET").add(queue).add(worker).add(if needs_no_ack { b"1" } else { b"0" });
-            if may(ctx.executor.session(), &[b"HUSTMQ", b"GET", queue, worker, b"1"]) {
-                ctx.compat.workers.note(queue, worker, ctx.executor.server().now().0 / 1_000);
-            }
         }
         "ack" => _ = arguments.add(b"ACK").add(queue).add(required("token")?),
         "timeout" => {
@@ -221,7 +238,7 @@ const ORDER: [&str; 9] = ["ready", "unacked", "max", "lock", "type", "timeout", 
 /// Appends what is known of a queue. Returns the status.
 async fn put_statistics(ctx: &mut RequestContext<'_>, queue: &[u8], order: &[&str]) -> Result<u16, CallError> {
     ctx.arguments.begin(b"HUSTMQ").add(b"STAT").add(queue);
-    let Ok(reply) = ctx.execute().await.or_ended()? else { return Ok(401) };
+    let Ok(reply) = unless_down(ctx.execute().await)? else { return Ok(401) };
     let figures: Vec<i64> = match Value::of_reply(&ctx.executor.replies()[reply]) {
         Value::Array(parts) => match &parts[..] {
             [Value::Integer(200), Value::Array(figures)] => figures.iter().map(Value::integer).collect(),

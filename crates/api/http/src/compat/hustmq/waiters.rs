@@ -18,7 +18,7 @@ use commands::Session;
 use commands::acl::Account;
 use parking_lot::Mutex;
 use service::Server;
-use service::executor::{CallError, Executor, may};
+use service::executor::{CallError, ErrorCode, Executor, may};
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
@@ -113,6 +113,8 @@ async fn serve(server: Arc<Server>, compat: Arc<CompatState>, queue: Vec<u8>) {
     while let Some(session) = queues.first(&queue) {
         let count = match Executor::for_session(&server, &session).query(&wait_args(&queue, ROUND_MS)).await {
             Ok(reply) => reply.elements().get(1).and_then(Value::as_bytes).and_then(parse_i64).unwrap_or(0),
+            // The clients wait on, until their own timeout.
+            Err(CallError::Reply(error)) if error.code() == ErrorCode::ClusterDown => 0,
             Err(CallError::Reply(_)) => {
                 queues.refuse(&queue, &session.user);
                 continue;

@@ -16,14 +16,21 @@ type Seen = HashMap<Vec<u8>, BTreeMap<Vec<u8>, i64>>;
 #[derive(Default)]
 pub struct Workers(Mutex<Seen>);
 
+/// Tells another node about a worker.
+pub fn message(queue: &[u8], worker: &[u8]) -> Vec<u8> {
+    let mut out = Vec::new();
+    base::codec::put_bytes(&mut out, queue);
+    out.extend_from_slice(worker);
+    out
+}
+
 impl Workers {
-    /// Notes that a worker asked at this second.
-    pub fn note(&self, queue: &[u8], worker: &[u8], now: i64) {
+    /// Notes that a worker asked at this second. Returns whether that is new.
+    pub fn note(&self, queue: &[u8], worker: &[u8], now: i64) -> bool {
         let mut queues = self.0.lock();
         if let Some(workers) = queues.get_mut(queue) {
             if let Some(at) = workers.get_mut(worker) {
-                *at = now;
-                return;
+                return std::mem::replace(at, now) != now;
             }
             if WORKERS_MAX <= workers.len() {
                 workers.retain(|_, at| now - *at < SEEN_SECONDS);
@@ -31,13 +38,22 @@ impl Workers {
             if workers.len() < WORKERS_MAX {
                 workers.insert(worker.to_vec(), now);
             }
-            return;
+            return true;
         }
         if QUEUES_MAX <= queues.len() {
             queues.retain(|_, workers| workers.values().any(|at| now - *at < SEEN_SECONDS));
         }
         if queues.len() < QUEUES_MAX {
             queues.insert(queue.to_vec(), BTreeMap::from([(worker.to_vec(), now)]));
+        }
+        true
+    }
+
+    /// Notes the worker in a [`message`] of another node.
+    pub fn note_message(&self, message: &[u8], now: i64) {
+        let mut reader = base::Reader::new(message);
+        if let Ok(queue) = reader.bytes() {
+            self.note(queue, reader.rest(), now);
         }
     }
 

@@ -6,11 +6,14 @@
 //!
 //! With `"decrease":{"remove":…,"replace_by":…}` beside an `item`, one server has the place of another.
 //!
-//! Deliberately not: `increase`, which splits a range over new servers. A cluster does that by itself.
+//! Deliberately not: `increase`, which splits a range over new servers. A cluster does that with `larder cluster spread`.
 
 use commands::hustdb::walk::{BUCKET_COUNT, bucket};
 use serde_json::Value;
 use std::net::SocketAddr;
+
+/// Why a table with `increase` is refused.
+pub(super) const NO_INCREASE: &str = "`increase` is not supported. To divide the data among more servers, join them to a cluster and run `larder cluster spread 0`";
 
 /// The two servers that keep an item. The first leads while it is alive.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -66,7 +69,7 @@ impl Placement {
         let val = two("val").ok_or("the `val` of a range is not two servers")?;
         let mut hosts = [address(&val[0])?, address(&val[1])?];
         if range.get("increase").is_some() {
-            return Err("`increase` is not possible here; a cluster spreads its data by itself");
+            return Err(NO_INCREASE);
         }
         if let Some(change) = range.get("decrease") {
             let named = |name| change.get(name).ok_or("`decrease` needs `remove` and `replace_by`").and_then(address);

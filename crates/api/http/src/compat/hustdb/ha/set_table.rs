@@ -14,7 +14,7 @@
 use super::super::parameters::Parameters;
 use super::super::{BAD_REQUEST, unauthorized};
 use super::pairing::Pairing;
-use super::placement::Placement;
+use super::placement::{NO_INCREASE, Placement};
 use super::{NOT_FOUND, own_address, table_path};
 use crate::apis::RequestContext;
 use crate::compat::CompatState;
@@ -92,6 +92,9 @@ pub(super) fn handle(ctx: &mut RequestContext<'_>) {
         ctx.response.status(BAD_REQUEST);
     } else if let Err(code) = replace(&server, compat, ctx.arguments.body()) {
         ctx.response.status(BAD_REQUEST).header("ErrorCode", code);
+        if memchr::memmem::find(ctx.arguments.body(), b"\"increase\"").is_some() {
+            super::respond(ctx, NO_INCREASE);
+        }
     }
 }
 

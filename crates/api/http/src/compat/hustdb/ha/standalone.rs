@@ -1,4 +1,5 @@
-//! hustdb's HA API over this server alone, or over its cluster: both are one server to the client.
+//! hustdb's HA API over this server alone, or over its cluster: both are one server to the client. If database 0 is spread,
+//! each of its shards is a `peer`.
 //!
 //! Deliberately not here: `Sync`, `Fail` and different versions of two servers. In a cluster, a write that was answered is on
 //! a majority of the nodes.
@@ -10,9 +11,12 @@ use super::placement::table_over;
 use super::{NOT_FOUND, ResponseKind, refuse};
 use crate::apis::RequestContext;
 use crate::compat::hustcache;
+use crate::problem::unless_down;
+use base::DbId;
+use base::number::parse_u64;
 use commands::engine::cluster::{ClusterView, MemberState};
 use config::{SettingId, Settings};
-use service::executor::{CallError, OrEnded};
+use service::executor::CallError;
 use std::fmt::Write;
 
 /// Runs the endpoint of hustdb with this name.
@@ -24,7 +28,7 @@ pub(super) async fn item(name: &str, kind: ResponseKind, ctx: &mut RequestContex
         return Ok(());
     }
     // The HA module reports every failure in the same way.
-    let reply = ctx.execute().await.or_ended()?;
+    let reply = unless_down(ctx.execute().await)?;
     match reply.ok().and_then(|reply| Outcome::read(ctx.executor.replies(), reply)) {
         Some(Outcome { status: 200, version, body, .. }) => {
             if kind != ResponseKind::Sum {
@@ -41,7 +45,8 @@ pub(super) async fn item(name: &str, kind: ResponseKind, ctx: &mut RequestContex
 
 /// Lists what the server that `peer` names has.
 pub(super) async fn list(listing: Listing, ctx: &mut RequestContext<'_>) -> Result<(), CallError> {
-    if Parameters(ctx.request.query).raw("peer") != Some(b"0") {
+    let peer = Parameters(ctx.request.query).raw("peer").and_then(parse_u64);
+    if !peer.is_some_and(|peer| ctx.executor.limit_to_shard(DbId(0), peer as usize)) {
         ctx.response.status(NOT_FOUND);
         return Ok(());
     }

@@ -1,0 +1,79 @@
+//! hustdb's listings in a spread database: HUSTDB ITEMS goes from shard to shard, and the totals of HUSTDB TABLES are added.
+//!
+//! Invariant: items are in the order of their partitions, as in a database that is not spread.
+
+use super::calls::{Attempt, Retries};
+use super::several::{decode, into_elements};
+use crate::cluster::shards::Call;
+use crate::executor::{Executor, Transport};
+use crate::socket::End;
+use base::DbId;
+use base::number::parse_u64;
+use base::slot::SLOT_COUNT;
+use commands::engine::run::Resolved;
+use commands::hustdb::walk::{PAGE_BYTES_MAX, TABLES_MAX};
+use wire::args::Args;
+use wire::value::Value;
+
+/// The status of a reply that has results.
+const DONE: Value = Value::Integer(200);
+/// The positions of two arguments of HUSTDB ITEMS.
+const OFFSET_AT: usize = 3;
+const COUNT_AT: usize = 4;
+/// The status and the totals, which precede the tables in the reply to HUSTDB TABLES.
+const TOTALS_COUNT: usize = 5;
+
+/// Adds the replies to HUSTDB TABLES.
+pub(super) fn add_tables(replies: Vec<Value>) -> Value {
+    let (mut totals, mut tables) = ([0; TOTALS_COUNT - 1], Vec::new());
+    for reply in replies {
+        let mut elements = into_elements(reply).into_iter().skip(1);
+        totals.iter_mut().for_each(|total| *total += elements.next().as_ref().map_or(0, Value::integer));
+        tables.extend(elements);
+    }
+    tables.sort_by_cached_key(|table| table.elements().first().map(Value::to_bytes));
+    tables.truncate(TABLES_MAX);
+    Value::Array([DONE].into_iter().chain(totals.map(Value::Integer)).chain(tables).collect())
+}
+
+fn bytes_of(item: &Value) -> usize {
+    item.elements().iter().take(2).filter_map(Value::as_bytes).map(<[u8]>::len).sum()
+}
+
+impl Executor {
+    /// Runs HUSTDB ITEMS on one shard after the other, until the page is full.
+    pub(super) async fn list_items(
+        &mut self,
+        db: DbId,
+        resolved: &Resolved,
+        args: &Args<'_>,
+        transport: &mut dyn Transport,
+    ) -> Result<Vec<u8>, End> {
+        let (mut words, mut retries) = (Vec::from_iter(args.iter().map(<[u8]>::to_vec)), Retries::new(self));
+        let (mut slot, end) = self.limit().map_or((0, SLOT_COUNT), |share| (share.first, share.end));
+        let (mut page, mut bytes) = (vec![DONE], 0);
+        while slot < end && bytes < PAGE_BYTES_MAX {
+            let map = self.server.shards().map();
+            let shard = map.locate(db, slot);
+            let share = map.share_of(shard).ok_or(End::Io)?;
+            let call = self.call_with(shard, resolved, words[1..].iter().map(Vec::as_slice));
+            let call = Call { expected_share: Some(share), ..call };
+            let Attempt::Replied(reply) = self.attempt(&call, resolved.spec.flags, transport).await? else {
+                if let Err(error) = retries.wait(self, shard).await? {
+                    return Ok(self.error_reply(args, &error));
+                }
+                continue;
+            };
+            // A shard ends its reply with the number of items that are still to be skipped.
+            let mut items = into_elements(decode(&reply)?);
+            let Some(offset) = items.pop().filter(|_| items.first() == Some(&DONE)) else { return Ok(reply) };
+            let count = parse_u64(&words[COUNT_AT]).unwrap_or(0).saturating_sub(items.len() as u64 - 1);
+            bytes += items.iter().map(bytes_of).sum::<usize>();
+            page.extend(items.into_iter().skip(1));
+            words[OFFSET_AT] = offset.integer().to_string().into_bytes();
+            words[COUNT_AT] = count.to_string().into_bytes();
+            slot = if count == 0 { end } else { share.end };
+        }
+        Ok(self.encode(&Value::Array(page)))
+    }
+}

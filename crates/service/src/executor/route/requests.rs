@@ -1,0 +1,44 @@
+//! What protocols with requests, such as HTTP and S3, need to know and decide about routing.
+
+use crate::executor::Executor;
+use base::DbId;
+use base::slot::slot_of;
+use keyspace::Share;
+
+impl Executor {
+    /// Sets whether commands for shard 0 are sent to its leader as calls, too. The connection is then never forwarded.
+    #[inline]
+    pub fn set_calls_leader(&mut self, calls: bool) {
+        self.calls_leader = calls;
+    }
+
+    /// Whether commands for shard 0 are sent as calls at the moment.
+    #[inline]
+    pub(in crate::executor) fn calls_main(&self) -> bool {
+        self.calls_leader && self.server.must_forward()
+    }
+
+    /// Whether commands may run on other nodes.
+    pub fn makes_calls(&self) -> bool {
+        self.routes()
+    }
+
+    /// Limits this request's commands on a whole spread database to one of its shards, counted by slot from 0. Returns false if
+    /// there is no such shard.
+    pub fn limit_to_shard(&mut self, db: DbId, index: usize) -> bool {
+        let share = self.server.shards().map().of_database(db).nth(index).map(|(_, share)| share);
+        if let Some(share) = share.filter(|share| share.is_spread) {
+            self.routing.get_or_insert_default().limit = Some(share);
+        }
+        share.is_some()
+    }
+
+    pub(super) fn limit(&self) -> Option<Share> {
+        self.routing.as_ref().and_then(|routing| routing.limit)
+    }
+
+    /// Whether a key is in the shard to which this request is limited. `None` stands for the first slot.
+    pub fn is_within_limit(&self, key: Option<&[u8]>) -> bool {
+        self.limit().is_none_or(|share| share.has_slot(key.map_or(0, slot_of)))
+    }
+}
