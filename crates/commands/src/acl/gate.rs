@@ -6,13 +6,13 @@
 use super::check::{Denied, Reason, check, check_reading_all};
 use super::log::Entry;
 use super::users::Account;
-use crate::blobs;
 use crate::connection::client::line_of;
 use crate::engine::call::Call;
 use crate::engine::error::Error;
 use crate::engine::host::Host;
 use crate::engine::run::{self, Resolved};
 use crate::engine::session::Session;
+use crate::engine::spec::Group;
 use crate::refuse;
 use base::DbId;
 use std::sync::Arc;
@@ -68,13 +68,18 @@ fn permit_limited(host: &dyn Host, session: &Session, resolved: Resolved, args: 
     // A bucket's policy may replace a key pattern. Not inside MULTI, where a refusal must discard the transaction.
     let context = Context::of(session);
     if context == Context::Toplevel
-        && blobs::is_checked_by_handler(session, resolved)
+        && is_checked_by_handler(session, resolved)
         && may_run_with_other_keys(session, resolved, args)
     {
         return Ok(());
     }
     let denied = ensure(host, session, resolved, args, context);
     denied.map_err(|denied| refuse!("NOPERM {}", refusal(&session.user, denied, resolved)))
+}
+
+/// Whether the handler of a command checks the key patterns, so that a policy can replace them.
+fn is_checked_by_handler(session: &Session, resolved: Resolved) -> bool {
+    resolved.spec.group == Group::Blob && resolved.spec.name != "create" && session.s3_request.is_none()
 }
 
 /// Checks the key patterns for a running command for which [`permit`] has left that to the handler.

@@ -2,10 +2,10 @@
 //! policy applies to every protocol.
 //!
 //! The ACL check runs before any lock is taken and cannot read a policy. If only a key pattern is missing, it leaves the
-//! decision to this file ([`is_checked_by_handler`]).
+//! decision to this file.
 //!
 //! The S3 API evaluates the policy itself, because it also has anonymous requests, and operations that are finer than
-//! commands. Its sessions have an [`S3Request`].
+//! commands. Its sessions have an [`S3Request`](super::S3Request).
 
 use super::bucket::Bucket;
 use super::config::{ConfigKind, POLICY_SINCE_ROW};
@@ -14,30 +14,13 @@ use super::settings;
 use crate::acl::{self, Account, Reason};
 use crate::engine::call::Call;
 use crate::engine::error::Error;
-use crate::engine::run::{self, Resolved};
+use crate::engine::run;
 use crate::engine::session::Session;
-use crate::engine::spec::Group;
 use crate::refuse;
 use base::number::parse_i64;
 use base::{DbId, TimeMs};
 use std::sync::Arc;
 use wire::args::Ranges;
-
-/// The S3 request for which a session runs commands.
-#[derive(Clone, Debug)]
-pub struct S3Request {
-    /// The user that sent it, or `None` if it is anonymous. The session's user may be the server.
-    pub user: Option<Arc<Account>>,
-    /// The name of the operation, such as `PutObject`.
-    pub operation: String,
-    /// Its `x-amz-request-id`.
-    pub id: String,
-}
-
-/// Whether the handler of a command checks the key patterns, so that a policy can replace them.
-pub(crate) fn is_checked_by_handler(session: &Session, resolved: Resolved) -> bool {
-    resolved.spec.group == Group::Blob && resolved.spec.name != "create" && session.s3_request.is_none()
-}
 
 /// The user on whose behalf the command runs. `None` for an anonymous request and for the server's own work.
 pub(super) fn sender(session: &Session) -> Option<&Arc<Account>> {

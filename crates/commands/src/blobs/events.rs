@@ -4,8 +4,7 @@
 //! reserve: lock the queues, check that they take a job ─► the command changes the blob ─► add: cannot fail
 //! ```
 //!
-//! The queues are known only once the bucket is locked. If one of their partitions is in use, waiting for it could
-//! deadlock, so the command or EXEC starts again with all partitions. Scripts lock all of them beforehand.
+//! The queues are [further keys](crate::engine::further_keys) of the commands.
 //!
 //! Invariant: a change and its events are in one journal record. If a queue takes no job, the change is refused.
 //!
@@ -17,8 +16,9 @@ use super::record::Record;
 use super::{blob_of, settings};
 use crate::engine::call::{Call, Flow};
 use crate::engine::error::Error;
+use crate::engine::further_keys::lock_if_free;
 use crate::engine::host::JobEvent;
-use crate::engine::spec::{Flags, Group, Scope, Spec};
+use crate::engine::spec::{Flags, Scope, Spec};
 use crate::refuse;
 use base::TimeMs;
 use keyspace::names::is_bucket_name;
@@ -45,31 +45,16 @@ pub(super) struct Reserved {
     jobs: Vec<(usize, JobNumber, Option<TimeMs>)>,
 }
 
-/// The notifications that a command may add events for. Its bucket must be locked.
-fn notifications_of(tx: &mut Tx<'_>, spec: &Spec, args: &Args<'_>) -> Option<Arc<Notifications>> {
-    let writes = spec.group == Group::Blob && spec.scope == Scope::Keys && spec.flags.has(Flags::WRITE);
-    let bucket = args.nth(2).filter(|bucket| writes && is_bucket_name(bucket) && tx.has_locked(bucket))?;
+/// The queues to which a command may add events. Empty if its bucket is not locked.
+pub(super) fn queues_of(tx: &mut Tx<'_>, spec: &Spec, args: &Args<'_>) -> Vec<Vec<u8>> {
+    let writes = spec.scope == Scope::Keys && spec.flags.has(Flags::WRITE);
+    let Some(bucket) = args.nth(2).filter(|bucket| writes && is_bucket_name(bucket) && tx.has_locked(bucket)) else {
+        return Vec::new();
+    };
     tx.read_in_place();
     // The command itself reports an error.
-    Notifications::stored(&tx.bucket_settings(bucket).ok()?).ok()?
-}
-
-/// Whether a command that a script calls may add events, and therefore needs more partitions than that of its bucket.
-pub(crate) fn may_add_events(tx: &mut Tx<'_>, spec: &Spec, args: &Args<'_>) -> bool {
-    notifications_of(tx, spec, args).is_some()
-}
-
-/// Locks the queues to which a command of EXEC may add events. Returns false if one is in use.
-pub(crate) fn lock_event_queues(tx: &mut Tx<'_>, spec: &Spec, args: &Args<'_>) -> bool {
-    notifications_of(tx, spec, args).is_none_or(|found| found.rules.iter().all(|rule| lock(tx, &rule.target)))
-}
-
-/// Locks the partition of a queue if it is free. A slow script may hold it, and only a command that is beginning can give up
-/// waiting for that.
-fn lock(tx: &mut Tx<'_>, target: &Target) -> bool {
-    let id = tx.keyspace().partition_of(&target.queue);
-    let is_free = || tx.keyspace().try_lock(id).is_some();
-    tx.has_locked(&target.queue) || (is_free() && tx.lock_partition_also(id))
+    let found = tx.bucket_settings(bucket).ok().and_then(|rows| Notifications::stored(&rows).ok()).flatten();
+    found.iter().flat_map(|found| &found.rules).map(|rule| rule.target.queue.clone()).collect()
 }
 
 /// Runs `work` with the database of a target selected.
@@ -134,7 +119,7 @@ impl<'b> Events<'b> {
             if reserved.jobs.iter().any(|(earlier, ..)| rules[*earlier].target == *target) {
                 continue;
             }
-            if !lock(&mut call.tx, target) {
+            if !lock_if_free(&mut call.tx, &target.queue) {
                 call.session.needs_all_partitions = call.may_wait;
                 let busy = Error::text("TRYAGAIN a queue that receives the events of this bucket is in use");
                 return Err(if call.may_wait { Error::Spilled } else { busy });

@@ -58,9 +58,7 @@ use keyspace::names::{List, NAME_BYTES_MAX, is_bucket_name};
 use record::{Body, Fields, Record, read_pieces};
 use wire::args::Args;
 
-pub use access::S3Request;
-pub(crate) use access::is_checked_by_handler;
-pub(crate) use events::{lock_event_queues, may_add_events};
+pub use crate::engine::session::S3Request;
 pub use notifications::{NOTIFICATION_RULES_MAX, notified_databases, notifies_reads};
 pub use write::INLINE_BYTES_MAX;
 
@@ -97,7 +95,7 @@ static COMMANDS: &[Spec] = &[Spec {
     keys: Keys::None,
     scope: Scope::Nothing,
     summary: "Stores named objects (blobs) of any size in buckets.",
-    touches: Touches::BY_FLAGS,
+    touches: Touches { further_keys: Some(events::queues_of), ..Touches::BY_FLAGS },
     subcommands: &[
         Spec {
             name: "abort",

@@ -9,10 +9,10 @@
 //!
 //! Deliberately not here: how one command runs inside the transaction (`nested.rs`).
 
-use crate::blobs::lock_event_queues;
 use crate::engine::call::{Call, Flow};
 use crate::engine::error::Error;
 use crate::engine::footprint::admits_transaction;
+use crate::engine::further_keys::lock_further_keys;
 use crate::engine::nested::Origin;
 use crate::engine::placement::Placement;
 use crate::engine::role::ensure_role_allows;
@@ -158,7 +158,7 @@ fn exec<'e>(
             return Ran::Spilled(tx.into_spilled());
         }
     }
-    if !transaction.commands().all(|(resolved, args)| lock_event_queues(&mut tx, resolved.spec, &args)) {
+    if !transaction.commands().all(|(resolved, args)| lock_further_keys(&mut tx, resolved, &args)) {
         (session.transaction, session.needs_all_partitions) = (Some(transaction), true);
         return Ran::Spilled(tx.into_spilled());
     }

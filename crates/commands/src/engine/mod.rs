@@ -4,6 +4,7 @@
 //! |------------------|---------------------------------------------------------|
 //! | `spec.rs`        | what a row of the command table says                    |
 //! | `touches.rs`     | what a row says about keys, channels and databases      |
+//! | `further_keys.rs` | keys that are known only under the locks               |
 //! | `table.rs`       | from a command's name to its row                        |
 //! | `run.rs`         | runs one command                                        |
 //! | `call.rs`        | what a handler receives and returns                     |
@@ -35,6 +36,7 @@ pub mod credit;
 pub mod error;
 mod exec;
 pub mod footprint;
+pub(crate) mod further_keys;
 pub mod help;
 pub mod host;
 pub mod hot_keys;

@@ -3,7 +3,6 @@
 //! Deliberately not here: its socket, buffers and counters, which the server keeps.
 
 use crate::acl::{Account, Users};
-use crate::blobs::S3Request;
 use crate::engine::credit::Credit;
 use crate::engine::error::Error;
 use crate::engine::exec;
@@ -102,6 +101,17 @@ impl std::fmt::Debug for Unfinished {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str(if self.0.is_some() { "Unfinished(something)" } else { "Unfinished(nothing)" })
     }
+}
+
+/// The S3 request for which a session runs commands.
+#[derive(Clone, Debug)]
+pub struct S3Request {
+    /// The user that sent it, or `None` if it is anonymous. The session's user may be the server.
+    pub user: Option<Arc<Account>>,
+    /// The name of the operation, such as `PutObject`.
+    pub operation: String,
+    /// Its `x-amz-request-id`.
+    pub id: String,
 }
 
 /// See the module's text.

@@ -7,6 +7,8 @@
 //! Source: key specifications of Redis 7.2, from which the words `RO`, `ACCESS` and so on come.
 
 use crate::acl::Categories;
+use crate::engine::spec::Spec;
+use keyspace::Tx;
 use wire::args::Args;
 
 /// How a command uses a key, in the words of Redis's key specifications.
@@ -133,6 +135,9 @@ pub enum Secrets {
     Settings,
 }
 
+/// Finds the keys that a subcommand touches although its arguments do not name them; see `further_keys.rs`.
+pub type FindKeys = fn(&mut Tx<'_>, &Spec, &Args<'_>) -> Vec<Vec<u8>>;
+
 /// See the module's text.
 #[derive(Clone, Copy, Debug)]
 pub struct Touches {
@@ -146,6 +151,8 @@ pub struct Touches {
     pub secrets: Secrets,
     /// Categories that neither its group nor its flags imply.
     pub categories: Categories,
+    /// Keys that are known only under the locks. Only top-level rows have this.
+    pub further_keys: Option<FindKeys>,
 }
 
 impl Touches {
@@ -156,6 +163,7 @@ impl Touches {
         dbs: Dbs::Selected,
         secrets: Secrets::None,
         categories: Categories::NONE,
+        further_keys: None,
     };
 
     /// Keys used in this order; see [`KeyUses::InOrder`].

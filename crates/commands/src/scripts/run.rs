@@ -14,6 +14,7 @@
 use crate::acl::{self, Context};
 use crate::engine::call::{Call, Flow};
 use crate::engine::error::Error;
+use crate::engine::further_keys::further_keys;
 use crate::engine::host::Host;
 use crate::engine::run::{self, Engine, Resolved};
 use crate::engine::session::Session;
@@ -512,7 +513,7 @@ impl ScriptHost for Within<'_, '_> {
             Ok(resolved)
         });
         let ready = ready.map_err(Refusal::Reply).and_then(|resolved| {
-            self.lock(resolved.spec, &args)?;
+            self.lock(resolved, &args)?;
             Ok(resolved)
         });
         let resolved = match ready {
@@ -591,11 +592,12 @@ impl Within<'_, '_> {
     }
 
     /// Ensures that the partitions which a command uses are locked.
-    fn lock(&mut self, spec: &Spec, args: &Args<'_>) -> Result<(), Refusal> {
+    fn lock(&mut self, resolved: Resolved, args: &Args<'_>) -> Result<(), Refusal> {
+        let spec = resolved.spec;
         let needs_all = match spec.scope {
             Scope::Nothing | Scope::Queued => return Ok(()),
             Scope::Each | Scope::Whole | Scope::Script => true,
-            Scope::Keys => crate::blobs::may_add_events(&mut self.call.tx, spec, args),
+            Scope::Keys => !further_keys(&mut self.call.tx, resolved, args).is_empty(),
         };
         if needs_all {
             self.strayed = true;
