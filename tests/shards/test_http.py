@@ -227,6 +227,22 @@ def test_s3_bytes_bypass_the_leader_and_events_name_the_request(cluster):
 
 
 @repeated_with_one_shard
+def test_the_deletions_of_one_request_to_a_follower_share_their_commits(cluster):
+    def sync_count():
+        lines = Http(leader.admin_port).request("GET", "/metrics").body.splitlines()
+        return next(int(line.split()[1]) for line in lines if line.startswith(b"larder_journal_sync_seconds_count"))
+
+    leader, bucket, keys = cluster.leader(), new_bucket(cluster), [f"key-{number}" for number in range(1000)]
+    script = "for _, key in ipairs(ARGV) do redis.call('BLOB', 'PUT', KEYS[1], key, 'x') end return 1"
+    assert call_in(leader, MAIN, "EVAL", script, 1, bucket, *keys) == 1
+    client, before = s3_client(followers(cluster)[0].s3_port), sync_count()
+    reply = client.delete_objects(Bucket=bucket, Delete={"Objects": [{"Key": key} for key in keys]})
+    assert sync_count() - before < len(keys) * 3 // 4
+    assert [row["Key"] for row in reply["Deleted"]] == keys
+    assert client.list_objects_v2(Bucket=bucket)["KeyCount"] == 0
+
+
+@repeated_with_one_shard
 def test_policies_and_passwords_apply_on_a_follower(cluster):
     leader, node, bucket = cluster.leader(), storage_member(cluster), new_bucket(cluster)
     client, body = s3_client(node.s3_port), body_of("x")

@@ -77,8 +77,21 @@ impl Api {
 
     /// As [`Api::call_as`]. Without `waits`, a successful reply must not be revealed before a later call has waited.
     pub(super) async fn query_as(&self, account: &Arc<Account>, args: &[&[u8]], waits: bool) -> S3Result<Value> {
-        let mut executor = self.executor.lock().await;
-        let is_own_turn = !self.is_pipelined.load(Ordering::Relaxed);
+        let (mut executor, is_pipelined) = (self.executor.lock().await, self.is_pipelined.load(Ordering::Relaxed));
+        if is_pipelined && let Some(mut own) = executor.for_concurrent_call() {
+            drop(executor);
+            return Api::query_with(&mut own, account, args, true, waits).await;
+        }
+        Api::query_with(&mut executor, account, args, !is_pipelined, waits).await
+    }
+
+    async fn query_with(
+        executor: &mut Executor,
+        account: &Arc<Account>,
+        args: &[&[u8]],
+        is_own_turn: bool,
+        waits: bool,
+    ) -> S3Result<Value> {
         if is_own_turn {
             executor.begin_turn();
         }
@@ -87,12 +100,13 @@ impl Api {
         let ended = |_| s3_error!(ServiceUnavailable, "the connection or the server ends");
         let reply = executor.query(args).await.or_ended().map_err(ended)?;
         if is_own_turn && (waits || reply.is_err()) {
-            wait_committed(&mut executor).await?;
+            wait_committed(executor).await?;
         }
         reply.map_err(|error| map_error(&error))
     }
 
     /// Runs the commands of `work` without waiting for each commit, and then waits once for all. They are not atomic.
+    /// On a follower, each call waits for its commit, so `work` should make them concurrently.
     pub(super) async fn pipelined<T>(&self, work: impl Future<Output = S3Result<T>>) -> S3Result<T> {
         self.executor.lock().await.begin_turn();
         self.is_pipelined.store(true, Ordering::Relaxed);

@@ -5,14 +5,17 @@ use crate::api::{Api, ArgsBuilder};
 use crate::objects::{ensure_version, etag_matches, put_conditions, timestamp};
 use crate::properties::http_date;
 use crate::workarounds::echoed;
+use futures_util::future::join_all;
 use s3s::dto::{
     DeleteObjectInput, DeleteObjectOutput, DeleteObjectsInput, DeleteObjectsOutput, DeletedObject, ETagCondition,
-    Error, Timestamp,
+    Error, ObjectIdentifier, Timestamp,
 };
 use s3s::{S3ErrorCode, S3Request, S3Response, S3Result, s3_error};
 
 /// Maximum objects that one request deletes, as in S3.
 const REMOVED_MAX: usize = 1000;
+/// The deletions that a follower sends to the leader at a time.
+const CONCURRENT_MAX: usize = 250;
 
 /// The conditions under which an object is deleted.
 struct DeleteConditions {
@@ -77,24 +80,32 @@ pub async fn delete_objects(
     api.pipelined(delete_each(api, request.input)).await
 }
 
+async fn remove_listed(api: &Api, bucket: &str, object: &ObjectIdentifier) -> S3Result<()> {
+    let condition = |etag: s3s::dto::ETag| match etag.value() {
+        "*" => ETagCondition::Any,
+        _ => ETagCondition::ETag(etag),
+    };
+    let conditions = DeleteConditions {
+        version: object.version_id.clone(),
+        etag: object.e_tag.clone().map(condition),
+        bytes: object.size,
+        modified: object.last_modified_time.clone(),
+    };
+    remove(api, bucket, &object.key, &conditions).await
+}
+
 async fn delete_each(api: &Api, input: DeleteObjectsInput) -> S3Result<S3Response<DeleteObjectsOutput>> {
     let DeleteObjectsInput { bucket, delete, .. } = input;
     if REMOVED_MAX < delete.objects.len() {
         return Err(s3_error!(MalformedXML, "a request removes at most {REMOVED_MAX} objects"));
     }
     let (mut deleted, mut errors) = (Vec::new(), Vec::new());
-    for object in delete.objects {
-        let condition = |etag: s3s::dto::ETag| match etag.value() {
-            "*" => ETagCondition::Any,
-            _ => ETagCondition::ETag(etag),
-        };
-        let conditions = DeleteConditions {
-            version: object.version_id.clone(),
-            etag: object.e_tag.map(condition),
-            bytes: object.size,
-            modified: object.last_modified_time,
-        };
-        match remove(api, &bucket, &object.key, &conditions).await {
+    let mut results = Vec::new();
+    for group in delete.objects.chunks(if api.calls_leader { CONCURRENT_MAX } else { 1 }) {
+        results.extend(join_all(group.iter().map(|object| remove_listed(api, &bucket, object))).await);
+    }
+    for (object, result) in delete.objects.into_iter().zip(results) {
+        match result {
             Ok(()) => {
                 deleted.push(DeletedObject {
                     key: Some(echoed(&object.key)),

@@ -109,7 +109,7 @@ impl S3Route for SecondPass {
             trailers: first.trailing_headers,
             headers: HeaderMap::new(),
         };
-        let (mut second, _) = Request::new(()).into_parts();
+        let (mut second, ()) = Request::new(()).into_parts();
         for (name, value) in first.headers.iter().filter(|(name, _)| *name != AUTHORIZATION) {
             let is_withheld = must_withhold(&first.method, name, value);
             if is_withheld { &mut withheld.headers } else { &mut second.headers }.append(name, value.clone());

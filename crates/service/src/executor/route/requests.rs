@@ -3,7 +3,9 @@
 use crate::executor::Executor;
 use base::DbId;
 use base::slot::slot_of;
+use commands::Session;
 use keyspace::Share;
+use std::sync::Arc;
 
 impl Executor {
     /// Sets whether commands for shard 0 are sent to its leader as calls, too. The connection is then never forwarded.
@@ -16,6 +18,20 @@ impl Executor {
     #[inline]
     pub(in crate::executor) fn calls_main(&self) -> bool {
         self.calls_leader && self.server.must_forward()
+    }
+
+    /// Another executor for this request, if commands for shard 0 are sent as calls. Concurrent calls share their commits.
+    pub fn for_concurrent_call(&self) -> Option<Executor> {
+        if !self.calls_main() {
+            return None;
+        }
+        let (server, id) = (Arc::clone(&self.server), self.session.id);
+        let (client, mut session) =
+            (server.clients.unregistered_at(id, self.client.address()), Session::new(id, server.host().users()));
+        session.s3_request.clone_from(&self.session.s3_request);
+        let mut executor = Executor::with(server, client, session, self.origin);
+        executor.calls_leader = true;
+        Some(executor)
     }
 
     /// Whether commands may run on other nodes.
