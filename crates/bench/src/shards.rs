@@ -50,6 +50,9 @@ struct Sample {
     mib: f64,
 }
 
+/// Selects one figure of a sample.
+type Figure = fn(&Sample) -> f64;
+
 /// Writes every `CLIENT_COUNT`th key, beginning with `number`.
 fn write_keys(nodes: &Nodes, number: u64, key_count: u64, depth: u64) -> Result<(), Error> {
     let mut connections: BTreeMap<u16, (Client, Vec<u8>, usize)> = BTreeMap::new();
@@ -116,9 +119,10 @@ pub fn run(setup: &Setup, flags: &Flags) -> Result<(), Error> {
     let mut checks = Vec::new();
     for ((kind, name), (size, target)) in KINDS.into_iter().flat_map(|kind| SIZES.map(|size| (kind, size))) {
         let mut cells = vec![name.to_owned(), size.to_string()];
-        let figures: [(&str, fn(&Sample) -> f64); 2] = [("CPU time", |one| one.cpu_us), ("memory", |one| one.mib)];
+        let figures: [(&str, Figure); 2] = [("CPU time", |one| one.cpu_us), ("memory", |one| one.mib)];
         for (what, figure) in figures {
-            let [own, least] = [size, SIZES[0].0].map(|size| Vec::from_iter(samples[&(name, size)].iter().map(figure)));
+            let [own, least] =
+                [size, SIZES[0].0].map(|size| samples[&(name, size)].iter().map(figure).collect::<Vec<_>>());
             let measured = Spread::of_ratios(&own, &least);
             cells.extend([Spread::of(own).to_string(), measured.to_string()]);
             if kind == Kind::Redirecting && size != SIZES[0].0 {

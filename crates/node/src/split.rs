@@ -256,7 +256,7 @@ impl Node {
     }
 
     fn lock_all<'t>(&'t self, spare: &'t mut Vec<u8>) -> Tx<'t> {
-        let (moment, ids) = (self.moment(), Vec::from_iter(self.keyspace.ids()));
+        let (moment, ids) = (self.moment(), self.keyspace.ids().collect::<Vec<_>>());
         let begin = Begin { db: DbId(0), now: moment.now, clock: moment.clock, no_touch: true };
         Tx::begin(&self.keyspace, &self.journal, &ids, begin, spare)
     }

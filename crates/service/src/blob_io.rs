@@ -80,7 +80,7 @@ impl BlobIo<'_> {
 
     /// Keeps the files of a blob until the pins are dropped, even if the blob is deleted.
     pub async fn pin(self, pieces: &[(PieceId, u64)]) -> Pins {
-        let (ids, is_remote) = (Vec::from_iter(pieces.iter().map(|(id, _)| *id)), self.is_remote());
+        let (ids, is_remote) = (pieces.iter().map(|(id, _)| *id).collect::<Vec<_>>(), self.is_remote());
         let local = self.0.node.blobs.store.pin(ids.clone());
         let lease = if is_remote { self.0.placer.lease_files(ids).await.ok() } else { None };
         Pins { _local: local, _lease: lease, is_remote }

@@ -41,7 +41,7 @@ pub struct Usage {
 pub struct Nodes {
     kind: Kind,
     /// The processes of each node. The first one takes writes.
-    nodes: Vec<Vec<(Server, Place)>>,
+    processes: Vec<Vec<(Server, Place)>>,
     /// The port of each slot's leader. Empty for plain clients.
     ports: Vec<u16>,
 }
@@ -67,13 +67,13 @@ fn text_of(reply: &Reply) -> String {
 impl Nodes {
     /// Returns when all replicas and leaders are in place.
     pub fn start(setup: &Setup, kind: Kind, count: usize) -> Result<Nodes, Error> {
-        let mut nodes = Nodes { kind, nodes: Vec::new(), ports: Vec::new() };
+        let mut nodes = Nodes { kind, processes: Vec::new(), ports: Vec::new() };
         if kind == Kind::Peer { nodes.start_peer(setup, count) } else { nodes.start_larder(setup, count) }?;
         Ok(nodes)
     }
 
     fn first(&self, node: usize) -> &Server {
-        &self.nodes[node % self.nodes.len()][0].0
+        &self.processes[node % self.processes.len()][0].0
     }
 
     fn start_larder(&mut self, setup: &Setup, count: usize) -> Result<(), Error> {
@@ -84,13 +84,13 @@ impl Nodes {
             let mut launch = Launch::new(Contestant::Larder, Sync::Everysec);
             launch.flags = [vec!["--cluster-port".into(), cluster_port.clone()], common.clone()].concat();
             let server = Server::start(setup, &place, &launch, 0)?;
-            if self.nodes.is_empty() {
+            if self.processes.is_empty() {
                 let secret = fs::read_to_string(place.data_dir().join("CLUSTER-SECRET"));
                 let (secret, first) =
                     (secret.map_err(Error::io("read the secret"))?, format!("127.0.0.1:{cluster_port}"));
                 common.extend(["--join", &first, "--cluster-secret", secret.trim()].map(String::from));
             }
-            self.nodes.push(vec![(server, place)]);
+            self.processes.push(vec![(server, place)]);
         }
         repeat(self.first(0), &format!("CLUSTER SPREAD 0 SHARDS {SHARD_COUNT}"), |_| true)?;
         let mut wait = std::process::Command::new(&setup.larder_command);
@@ -135,15 +135,15 @@ impl Nodes {
             let (first, end) = (self.ports.len(), usize::from(SLOT_COUNT) * (node + 1) / count);
             repeat(&processes[0].0, &format!("CLUSTER ADDSLOTSRANGE {first} {}", end - 1), |_| true)?;
             self.ports.resize(end, processes[0].0.port());
-            self.nodes.push(processes);
+            self.processes.push(processes);
         }
         let replicas = || (0..count).flat_map(|node| (1..COPY_COUNT).map(move |copy| (node, copy)));
         for (node, copy) in replicas() {
             let primary = text_of(&self.first(node + copy).client()?.call("CLUSTER MYID")?);
-            repeat(&self.nodes[node][copy].0, &format!("CLUSTER REPLICATE {primary}"), |_| true)?;
+            repeat(&self.processes[node][copy].0, &format!("CLUSTER REPLICATE {primary}"), |_| true)?;
         }
         for (node, copy) in replicas() {
-            repeat(&self.nodes[node][copy].0, "INFO replication", |reply| {
+            repeat(&self.processes[node][copy].0, "INFO replication", |reply| {
                 text_of(reply).contains("master_link_status:up")
             })?;
             repeat(self.first(node), "CLUSTER INFO", |reply| text_of(reply).contains("cluster_state:ok"))?;
@@ -155,7 +155,7 @@ impl Nodes {
     pub fn ports_of_client(&self, client: u64) -> Vec<u16> {
         match self.kind {
             Kind::Routing => vec![self.port_for(client, 0)],
-            _ => (0..self.nodes.len()).map(|node| self.first(node).port()).collect(),
+            _ => (0..self.processes.len()).map(|node| self.first(node).port()).collect(),
         }
     }
 
@@ -166,7 +166,8 @@ impl Nodes {
 
     /// The keys of the whole cluster.
     pub fn key_count(&self) -> Result<u64, Error> {
-        let asked = if self.kind == Kind::Peer { self.nodes.len() } else { 1 };
+        // A node that redirects counts only its own slots.
+        let asked = if self.kind == Kind::Routing { 1 } else { self.processes.len() };
         (0..asked).map(|node| Ok(self.first(node).client()?.call_integer("DBSIZE")? as u64)).sum()
     }
 
@@ -177,6 +178,6 @@ impl Nodes {
             let bytes = pids().map(|pid| Ok(procfs::memory(pid)?.anonymous_bytes)).sum::<Result<_, Error>>()?;
             Ok(Usage { cpu: pids().map(procfs::cpu_time).sum::<Result<_, _>>()?, bytes })
         };
-        self.nodes.iter().map(of_node).collect()
+        self.processes.iter().map(of_node).collect()
     }
 }

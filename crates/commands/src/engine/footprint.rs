@@ -263,7 +263,7 @@ fn count_trials(host: &dyn Host, keyspace: &Keyspace, footprint: &Footprint, key
     for db in (0..DB_COUNT as u8).filter(|db| (tried & (trials.detached | trials.spread)) >> db & 1 == 1) {
         if let Some(conflict) = footprint.conflict(Kinds { detached: 1 << db, spread: trials.spread & 1 << db }) {
             let keys = keys();
-            host.count_refusal(DbId(db), &conflict.error(&Vec::from_iter(keys.iter().map(Vec::as_slice))));
+            host.count_refusal(DbId(db), &conflict.error(&keys.iter().map(Vec::as_slice).collect::<Vec<_>>()));
         }
     }
 }

@@ -134,7 +134,7 @@ impl NodeMetrics {
         let replicas = self.shards.replicas();
         let others = replicas.iter().map(|replica| &replica.node().keyspace);
         // Shard 0 comes last: on a storage member its keyspace is empty, but its share has every database.
-        work(&Vec::from_iter(others.chain([&self.node.keyspace])))
+        work(&others.chain([&self.node.keyspace]).collect::<Vec<_>>())
     }
 
     fn read_queues(&self, readings: &mut Readings, value: impl Fn(&QueueView) -> u64) {
@@ -209,7 +209,7 @@ impl MetricsSource for NodeMetrics {
             Metric::KeyspaceHits => readings.number(counted(Counter::Hits)),
             Metric::KeyspaceMisses => readings.number(counted(Counter::Misses)),
             Metric::MemoryUsedBytes => {
-                readings.number(self.shards.memory_bytes(node, node.memory_used_bytes().0).0 as f64)
+                readings.number(self.shards.memory_bytes(node, node.memory_used_bytes().0).0 as f64);
             }
             Metric::MemoryLimitBytes => readings.number(self.settings.memory_bytes_max() as f64),
             Metric::MemoryProcessBytes => readings.number(process::resident_bytes() as f64),

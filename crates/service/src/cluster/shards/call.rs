@@ -191,9 +191,7 @@ impl Call {
             Watch::Begin(token) => (1, token),
             Watch::Continue(token) => (2, token),
         };
-        [self.expected_share.map_or(0, Share::bits), watch, token]
-            .into_iter()
-            .for_each(|number| put_varint(&mut out, number));
+        super::reports::put_numbers(&mut out, [self.expected_share.map_or(0, Share::bits), watch, token]);
         self.s3_request.iter().for_each(|request| request.put(&mut out));
         out.extend_from_slice(&self.commands);
         out
@@ -350,7 +348,7 @@ mod tests {
         assert_eq!(format!("{read:?}"), format!("{call:?}"));
         let mut ranges = Ranges::new();
         let command = Call::read_command(&mut Reader::new(&read.commands), &mut ranges).unwrap();
-        assert_eq!(Vec::from_iter(ranges.args(command).iter()), [&b"set"[..], b"key", b""]);
+        assert_eq!(ranges.args(command).iter().collect::<Vec<_>>(), [&b"set"[..], b"key", b""]);
         let (ends, replies) = (vec![5, 9], b"+OK\r\n:1\r\n".to_vec());
         let bytes = Answer { outcome: Outcome::Ran, db: DbId(3), version: Some(Version(0)), ends, replies }.encode();
         assert_eq!(Answer::decode(bytes.clone()).unwrap().last(), Some(&b":1\r\n"[..]));

@@ -267,7 +267,9 @@ impl Controller {
             drop(
                 edit_map(&self.coordinator.server, |map| {
                     map.skip_numbers(used);
-                    begun.into_iter().for_each(|pending| map.begin_split(pending));
+                    for pending in begun {
+                        map.begin_split(pending);
+                    }
                 })
                 .await,
             );

@@ -236,7 +236,7 @@ impl Shards {
         let Some(slot) = self.links.slots.lock().get(&(node, Kind::Unwatch.is_bulk())).cloned() else { return };
         if let Ok(runtime) = tokio::runtime::Handle::try_current() {
             runtime.spawn(async move {
-                slot.lock().await.iter().for_each(|link| link.send(token, Kind::Unwatch, Vec::new()))
+                slot.lock().await.iter().for_each(|link| link.send(token, Kind::Unwatch, Vec::new()));
             });
         }
     }
@@ -285,7 +285,7 @@ pub(in crate::cluster) async fn serve(coordinator: &Arc<Coordinator>, stream: St
                 Some(Kind::Cancel) => drop(running.lock().remove(&id)),
                 Some(Kind::Unwatch) => drop(shards.watches.lock().remove(&id)),
                 Some(kind) => {
-                    drop(tokio::spawn(async move { reply(answer(coordinator, kind, body).await.unwrap_or_default()) }))
+                    drop(tokio::spawn(async move { reply(answer(coordinator, kind, body).await.unwrap_or_default()) }));
                 }
                 None => reply(Vec::new()),
             }

@@ -11,7 +11,7 @@ use keyspace::{Barred, Begin, Needs, Tx};
 pub(super) fn ensure_not_notified(main: &Server, db: DbId) -> Result<(), String> {
     let node = &main.node;
     let (moment, ids, mut spare, mut garbage) =
-        (node.moment(), Vec::from_iter(node.keyspace.ids()), Vec::new(), Vec::new());
+        (node.moment(), node.keyspace.ids().collect::<Vec<_>>(), Vec::new(), Vec::new());
     let begin = Begin { db: DbId(0), now: moment.now, clock: moment.clock, no_touch: true };
     let begun = Tx::begin_command(&node.keyspace, &node.journal, &ids, || Needs::Leader, begin, &mut spare);
     let mut tx = begun.map_err(|barred| match barred {

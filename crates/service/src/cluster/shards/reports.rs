@@ -162,17 +162,21 @@ impl Membership {
 }
 
 pub(super) fn put_numbers<const N: usize>(out: &mut Vec<u8>, numbers: [u64; N]) {
-    numbers.into_iter().for_each(|number| put_varint(out, number));
+    for number in numbers {
+        put_varint(out, number);
+    }
 }
 
 fn put_list<T>(out: &mut Vec<u8>, items: &[T], mut put: impl FnMut(&mut Vec<u8>, &T)) {
     put_varint(out, items.len() as u64);
-    items.iter().for_each(|item| put(out, item));
+    for item in items {
+        put(out, item);
+    }
 }
 
-fn read_list<T>(
-    reader: &mut Reader<'_>,
-    mut read: impl FnMut(&mut Reader<'_>) -> Result<T, Truncated>,
+fn read_list<'r, T>(
+    reader: &mut Reader<'r>,
+    mut read: impl FnMut(&mut Reader<'r>) -> Result<T, Truncated>,
 ) -> Result<Vec<T>, Truncated> {
     (0..reader.varint()?).map(|_| read(reader)).collect()
 }
@@ -213,7 +217,7 @@ impl Report {
     fn decode(reader: &mut Reader<'_>) -> Result<Report, Truncated> {
         let lead = |reader: &mut Reader<'_>| {
             let (term, members, caught_up) =
-                (reader.varint()?, Membership::read(reader)?, read_list(reader, |reader| reader.varint())?);
+                (reader.varint()?, Membership::read(reader)?, read_list(reader, Reader::varint)?);
             Ok(Lead { term, members, caught_up, sizes: Sizes::read(reader)? })
         };
         let replica = |reader: &mut Reader<'_>| {

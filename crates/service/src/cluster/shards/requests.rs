@@ -103,9 +103,10 @@ impl Server {
         let (figures, goals) = (self.node.keyspace.figures(self.now()), &self.shards().map().goals);
         let mut empty = 0;
         for db in (0..DB_COUNT as u8).filter(|db| wanted >> db & 1 == 1 && !goals.contains_key(&DbId(*db))) {
-            match figures.dbs[usize::from(db)].key_count {
-                0 => empty |= 1 << db,
-                _ => tracing::warn!("`spread` names database {db}, but it has keys; run `larder cluster spread {db}`"),
+            if figures.dbs[usize::from(db)].key_count == 0 {
+                empty |= 1 << db;
+            } else {
+                tracing::warn!("`spread` names database {db}, but it has keys; run `larder cluster spread {db}`");
             }
         }
         self.shards().initial_dbs.store(empty, Ordering::Relaxed);

@@ -203,7 +203,7 @@ impl Supervisor {
         }
         report.has_trackers = 0 < main.clients.tracking().totals().client_count;
         report.trials = self.shards.trials.report(&map, &servers);
-        report.plan = self.shards.plan.lock().clone();
+        report.plan.clone_from(&self.shards.plan.lock());
         self.publish(report);
     }
 
@@ -370,7 +370,7 @@ pub async fn stop(server: &Server, checkpoint: bool) {
     shards.is_stopping.store(true, Ordering::Release);
     shards.splits.await_cutovers().await;
     // The last checkpoints may take long. Replicas that the node does not report meanwhile would be replaced as lost.
-    let members = Vec::from_iter(shards.replicas().iter().map(|replica| (replica.shard, Some(replica.member()))));
+    let members = shards.replicas().iter().map(|replica| (replica.shard, Some(replica.member()))).collect::<Vec<_>>();
     shards.claimed.lock().extend(members);
     let replicas = std::mem::take(&mut *shards.replicas.write());
     let close = |replica: Arc<Replica>| async move {

@@ -28,7 +28,9 @@ pub(super) fn add_tables(replies: Vec<Value>) -> Value {
     let (mut totals, mut tables) = ([0; TOTALS_COUNT - 1], Vec::new());
     for reply in replies {
         let mut elements = into_elements(reply).into_iter().skip(1);
-        totals.iter_mut().for_each(|total| *total += elements.next().as_ref().map_or(0, Value::integer));
+        for total in &mut totals {
+            *total += elements.next().as_ref().map_or(0, Value::integer);
+        }
         tables.extend(elements);
     }
     tables.sort_by_cached_key(|table| table.elements().first().map(Value::to_bytes));
@@ -49,7 +51,7 @@ impl Executor {
         args: &Args<'_>,
         transport: &mut dyn Transport,
     ) -> Result<Vec<u8>, End> {
-        let (mut words, mut retries) = (Vec::from_iter(args.iter().map(<[u8]>::to_vec)), Retries::new(self));
+        let (mut words, mut retries) = (args.iter().map(<[u8]>::to_vec).collect::<Vec<_>>(), Retries::new(self));
         let (mut slot, end) = self.limit().map_or((0, SLOT_COUNT), |share| (share.first, share.end));
         let (mut page, mut bytes) = (vec![DONE], 0);
         while slot < end && bytes < PAGE_BYTES_MAX {

@@ -119,7 +119,7 @@ impl Executor {
         let mut args_of = |item: &Item| {
             let command = Call::read_command(&mut Reader::new(&commands[item.bytes.clone()]), &mut ranges)
                 .expect("it was written here");
-            Vec::from_iter(ranges.args(command).iter().map(<[u8]>::to_vec))
+            ranges.args(command).iter().map(<[u8]>::to_vec).collect::<Vec<_>>()
         };
         let is_crowded = EARLY_BYTES_MAX < items.iter().filter_map(|item| item.reply.as_ref()).map(Bytes::len).sum();
         let (mut calls, mut parts): (Vec<Call>, Vec<Vec<usize>>) = Default::default();
@@ -144,7 +144,7 @@ impl Executor {
         }
         if calls.is_empty() {
             let (args, resolved) = (args_of(&items[0]), items[0].resolved);
-            let ranges = crate::executor::calls::ranges_of(&Vec::from_iter(args.iter().map(Vec::as_slice)));
+            let ranges = crate::executor::calls::ranges_of(&args.iter().map(Vec::as_slice).collect::<Vec<_>>());
             items[0].reply = Box::pin(self.dispatch(&resolved, &ranges.args(&[]), transport)).await?.map(Bytes::from);
             return Ok(items[0].reply.is_some());
         }

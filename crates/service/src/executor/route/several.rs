@@ -100,7 +100,7 @@ fn sum_prefixes(values: Vec<Value>) -> Value {
             *sum = (sum.0 + key_count.integer(), sum.1 + bytes.integer());
         }
     }
-    let mut rows = Vec::from_iter(sums);
+    let mut rows = sums.into_iter().collect::<Vec<_>>();
     rows.sort_by_key(|(_, (_, bytes))| Reverse(*bytes));
     let row = |(prefix, (key_count, bytes))| {
         Value::Array(vec![Value::Bulk(prefix), Value::Integer(key_count), Value::Integer(bytes)])
@@ -231,8 +231,9 @@ impl Executor {
             spec.name == "ackjob" && rest + 2 == args.count() && args.at(rest).eq_ignore_ascii_case(b"RESULT");
         if rest < args.count() && !has_result {
             // The other arguments are malformed. The command says how, and then changes nothing.
-            let ranges =
-                crate::executor::calls::ranges_of(&Vec::from_iter(args.iter().take(1).chain(args.iter().skip(rest))));
+            let ranges = crate::executor::calls::ranges_of(
+                &args.iter().take(1).chain(args.iter().skip(rest)).collect::<Vec<_>>(),
+            );
             let args = ranges.args(&[]);
             return match commands::engine::run::resolve(commands::groups::table(), &args) {
                 Ok(resolved) => Box::pin(self.dispatch(&resolved, &args, transport)).await?.ok_or(End::Io),

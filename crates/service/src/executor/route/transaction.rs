@@ -166,7 +166,9 @@ impl Executor {
                     return Ok(Ok(failed));
                 }
                 (Ok((_, answer @ Answer { outcome: Outcome::Ran, .. })), watch) => {
-                    watch.iter_mut().for_each(|watch| watch.node = None);
+                    if let Some(watch) = watch {
+                        watch.node = None;
+                    }
                     if std::mem::replace(&mut self.session.db, answer.db) != answer.db {
                         self.update_registry();
                     }
@@ -185,7 +187,9 @@ impl Executor {
 
 fn conflict_error(conflict: Conflict, transaction: &Transaction, watch: Option<&RemoteWatch>) -> Error {
     let watched = watch.map(|watch| &watch.key[..]).into_iter().chain(transaction.watched_keys().map(|(_, key)| key));
-    conflict.error(&Vec::from_iter(
-        watched.chain(transaction.commands().flat_map(|(resolved, args)| keys_of(&resolved, &args))),
-    ))
+    conflict.error(
+        &watched
+            .chain(transaction.commands().flat_map(|(resolved, args)| keys_of(&resolved, &args)))
+            .collect::<Vec<_>>(),
+    )
 }

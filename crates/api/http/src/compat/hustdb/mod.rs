@@ -345,7 +345,7 @@ pub fn refuse_error(response: &mut Response, error: &ErrorReply) {
         ErrorCode::NoPerm | ErrorCode::NoAuth => unauthorized(response),
         ErrorCode::Oom | ErrorCode::Misconf => _ = response.status(403),
         ErrorCode::ClusterDown | ErrorCode::CrossShard | ErrorCode::CrossSlot => {
-            _ = crate::problem::refuse_error(response, error)
+            _ = crate::problem::refuse_error(response, error);
         }
         _ => _ = response.status(500),
     }
