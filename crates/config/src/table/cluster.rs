@@ -108,7 +108,7 @@ pub(super) const SETTINGS: &[Setting] = &[
         kind: Kind::Choice(SWITCH),
         default: "yes",
         reload: Shared,
-        summary: "Whether blob files, replicas and leaders move to balance the members (`on` and `off` are accepted, too); repair continues regardless",
+        summary: "Whether blob files, replicas and leaders move to balance the members (`on` and `off` are accepted, too); repairs continue regardless",
         ..CLUSTER
     },
     Setting {

@@ -539,7 +539,7 @@ mod tests {
         for byte in 0..=u8::MAX {
             assert_eq!(
                 Purpose::decode(byte).map(|purpose| purpose as u8),
-                matches!(byte, 1..=14 | 16..=19).then_some(byte)
+                matches!(byte, 1..=14 | 16..=19 | 24).then_some(byte)
             );
         }
     }
