@@ -77,8 +77,7 @@ impl Nodes {
     }
 
     fn start_larder(&mut self, setup: &Setup, count: usize) -> Result<(), Error> {
-        let mut common =
-            vec!["--cluster-enabled".to_owned(), if self.kind == Kind::Routing { "no" } else { "yes" }.into()];
+        let mut common = vec![format!("--cluster-enabled={}", if self.kind == Kind::Routing { "no" } else { "yes" })];
         for _ in 0..count {
             let (place, cluster_port) = (Place::new(setup)?, free_port()?.to_string());
             let mut launch = Launch::new(Contestant::Larder, Sync::Everysec);
