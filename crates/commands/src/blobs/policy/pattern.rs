@@ -19,7 +19,7 @@ pub(super) struct Syntax {
     pub(super) has_variables: bool,
 }
 
-/// See the module's text.
+/// A parsed pattern.
 #[derive(Debug)]
 pub(super) struct Pattern(Vec<Token>);
 

@@ -11,7 +11,7 @@ pub(super) const MEMBERS: &[&str] =
 const USER_ARN: &str = "arn:aws:iam:::user/";
 const RESOURCE_ARN: &str = "arn:aws:s3:::";
 
-/// See the module's text.
+/// A parsed statement of a policy.
 #[derive(Debug)]
 pub(super) struct Statement {
     pub(super) allows: bool,

@@ -105,7 +105,7 @@ fn name_of(user: &Arc<Account>) -> Vec<u8> {
 }
 
 impl Executor {
-    /// A call of this session without commands. All of them will have these flags.
+    /// Returns an empty call for this client. `flags` are those of the commands that will be added.
     pub(super) fn new_call(&self, shard: u32, flags: Flags) -> Call {
         let session = &self.session;
         Call {
