@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from typing import Any
 
 import redis
-from playwright.sync_api import Browser, Page, expect, sync_playwright
+from playwright.sync_api import Browser, ConsoleMessage, Error, Page, expect, sync_playwright
 
 from tests.harness.server import Server
 
@@ -22,27 +22,40 @@ class Console:
         self.url = f"http://localhost:{server.http_port}"
         self.kept: Page | None = None
         self.visits = 0
+        self.errors: list[str] = []
 
     @contextlib.contextmanager
     def page(self, path: str = "", **context: Any) -> Iterator[Page]:
-        """Loads a page. Fails on a script error, a Content Security Policy violation or a native dialog."""
-        page = self.kept if self.kept and not context else self.browser.new_context(**context).new_page()
-        page.set_default_timeout(30_000)
+        """Loads a page, and calls `check` at the end. With arguments for the browser context, it is a new tab."""
+        page = self.kept if self.kept and not context else self._new_page(context)
         self.kept = page if not context else self.kept
-        errors: list[str] = []
         self.visits += 1
-        listeners: dict[Any, Any] = {
-            "pageerror": lambda error: errors.append(str(error)),
-            "console": lambda line: errors.append(line.text) if "Content Security Policy" in line.text else None,
-            "dialog": lambda dialog: errors.append(dialog.message),
-        }
-        for event, listener in listeners.items():
-            page.on(event, listener)
         page.goto(f"{self.url}/?{self.visits}#/{path}")
         yield page
-        assert not errors, errors
-        for event, listener in listeners.items():
-            page.remove_listener(event, listener)
+        self.check()
+
+    def _new_page(self, options: dict[str, Any]) -> Page:
+        context = self.browser.new_context(**options)
+        context.set_default_timeout(30_000)
+        # This event covers both uncaught exceptions and unhandled promise rejections.
+        context.on("weberror", lambda event: self.errors.append(event.error.stack or event.error.message))
+        context.on("dialog", lambda dialog: self.errors.append(f"native dialog: {dialog.message}"))
+        context.on("console", self._note_violation)
+        return context.new_page()
+
+    def _note_violation(self, line: ConsoleMessage) -> None:
+        if "Content Security Policy" in line.text:
+            self.errors.append(line.text)
+
+    def check(self) -> None:
+        """Fails if a page had an uncaught error, an unhandled rejection, a policy violation or a native dialog."""
+        for context in self.browser.contexts:
+            for page in context.pages:
+                # The browser reports a rejection in a later task. A page that is navigating cannot answer.
+                with contextlib.suppress(Error):
+                    page.evaluate("new Promise((resolve) => setTimeout(resolve))")
+        errors, self.errors = self.errors, []
+        assert not errors, "\n".join(errors)
 
     def show(self, page: Page, path: str) -> None:
         """Navigates to a path and waits until its page has loaded."""
@@ -50,9 +63,12 @@ class Console:
         page.wait_for_selector("#main[aria-busy=false]")
 
     def close(self) -> None:
-        """Closes all pages of the browser."""
-        for context in self.browser.contexts:
-            context.close()
+        """Calls `check`, and closes all pages of the browser."""
+        try:
+            self.check()
+        finally:
+            for context in self.browser.contexts:
+                context.close()
 
 
 @contextlib.contextmanager

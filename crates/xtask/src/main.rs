@@ -5,6 +5,7 @@
 
 mod dist;
 mod edges;
+mod javascript;
 mod layers;
 mod links;
 mod python;
@@ -97,6 +98,7 @@ fn ci() -> Result<(), Failure> {
     step("documentation", doc.env("RUSTDOCFLAGS", "-D warnings"))?;
     // The advisories would need a database from elsewhere.
     step("dependencies", &mut cargo(&["deny", "check", "bans", "licenses", "sources"]))?;
+    javascript::lint()?;
     python::prepare()?;
     python::lint()?;
     python::ci_tests()

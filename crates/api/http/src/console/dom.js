@@ -6,6 +6,11 @@ const SVG_TAGS = new Set(["svg", "path", "line", "circle", "rect", "g"]);
 /**
  * An element. `properties` are attributes, `on…` listeners, or `value` and the like that exist only as properties.
  * Children are nodes or text; null and false are left out.
+ * @template {string} Tag
+ * @param {Tag} tag
+ * @param {Record<string, unknown>} [properties]
+ * @param {...unknown} children
+ * @returns {Tag extends keyof HTMLElementTagNameMap ? HTMLElementTagNameMap[Tag] : SVGElement}
  */
 export function h(tag, properties = {}, ...children) {
   const element = SVG_TAGS.has(tag) ? document.createElementNS(SVG, tag) : document.createElement(tag);
@@ -67,7 +72,26 @@ export function empty(title, ...rest) {
   return h("div", { class: "empty" }, h("p", {}, h("strong", {}, title)), rest);
 }
 
-/** A dialog with a form. Resolves to the form's values, or to null if it was closed. */
+/**
+ * @typedef {object} Field An input of a dialog.
+ * @property {string} name
+ * @property {string} label
+ * @property {string | number} [value]
+ * @property {string} [note]
+ * @property {string} [type]
+ * @property {string} [placeholder]
+ * @property {boolean} [required]
+ * @property {boolean} [large] Whether it has several lines.
+ * @property {number} [min]
+ * @property {number | string} [step]
+ * @property {string[][]} [options] The values and labels of a selection.
+ */
+
+/**
+ * A dialog with a form. Resolves to the form's values, or to null if it was closed.
+ * @param {{title: string, text?: unknown, fields?: Field[], action: string, kind?: string}} options
+ * @returns {Promise<Record<string, string> | null>}
+ */
 export function showDialog({ title, text, fields = [], action, kind = "main" }) {
   return new Promise((resolve) => {
     const inputs = fields.map((field) => {
@@ -97,6 +121,16 @@ export function showDialog({ title, text, fields = [], action, kind = "main" }) 
     dialog.showModal();
     form.querySelector("input, textarea, select, .danger, .main")?.focus();
   });
+}
+
+/**
+ * Asks before an action that cannot be undone. Resolves to whether the user agreed.
+ * @param {string} title The question.
+ * @param {string} action The label of the button that agrees.
+ * @param {unknown} [text]
+ */
+export async function confirmAction(title, action, text = "This cannot be undone.") {
+  return (await showDialog({ title, text, action, kind: "danger" })) !== null;
 }
 
 /** Shows a temporary notification at the bottom of the window. */

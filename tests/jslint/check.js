@@ -1,0 +1,56 @@
+// Checks the scripts of the web console with ESLint and with the TypeScript compiler (`checkJs`, `strict`).
+//
+//   npm ci --prefix tests/jslint && node tests/jslint/check.js
+//
+// The `tsc` program also reports errors in every file that a checked file imports. This script uses the compiler's API
+// instead, so that the files in EXEMPT supply their inferred types but are not checked themselves.
+
+import { readdirSync } from "node:fs";
+import { join } from "node:path";
+import { fileURLToPath } from "node:url";
+import js from "@eslint/js";
+import { ESLint } from "eslint";
+import globals from "globals";
+import ts from "typescript";
+
+const FOLDER = fileURLToPath(new URL("../../crates/api/http/src/console", import.meta.url));
+
+/** Scripts without type annotations. Do not add to this list. */
+const EXEMPT = new Set([
+  "activity.js", "blobs.js", "chart.js", "dom.js", "figures.js", "finder.js", "format.js", "keys.js", "login.js", "main.js",
+  "nodes.js", "overview.js", "queues.js", "server.js", "shards.js", "slow.js", "terminal.js", "used.js", "value.js",
+]);
+
+/**
+ * Returns ESLint's report, which is empty if there are no problems.
+ * @param {string[]} paths
+ */
+async function lint(paths) {
+  const eslint = new ESLint({
+    cwd: FOLDER,
+    overrideConfigFile: true,
+    overrideConfig: [js.configs.recommended, {
+      languageOptions: { globals: globals.browser },
+      rules: { "eqeqeq": "error", "no-var": "error", "prefer-const": ["error", { destructuring: "all" }], "no-alert": "error" },
+    }],
+  });
+  return (await eslint.loadFormatter()).format(await eslint.lintFiles(paths));
+}
+
+/**
+ * Returns the compiler's report, which is empty if there are no problems.
+ * @param {string[]} paths
+ */
+function checkTypes(paths) {
+  const program = ts.createProgram(paths, {
+    allowJs: true, checkJs: true, strict: true, noEmit: true, types: [],
+    target: ts.ScriptTarget.ESNext, module: ts.ModuleKind.ESNext, moduleResolution: ts.ModuleResolutionKind.Bundler,
+  });
+  const errors = paths.flatMap((path) => ts.getPreEmitDiagnostics(program, program.getSourceFile(path)));
+  return ts.formatDiagnostics(errors, ts.createCompilerHost({}));
+}
+
+const paths = readdirSync(FOLDER).filter((name) => name.endsWith(".js") && !EXEMPT.has(name)).map((name) => join(FOLDER, name));
+const report = (await lint(paths)) + checkTypes(paths);
+console.log(report || `No problems in ${paths.length} scripts.`);
+process.exitCode = report ? 1 : 0;
