@@ -1,8 +1,8 @@
-//! `cluster`: Larder and etcd write to the disks of a majority of three members. Then the leader of a Larder cluster
-//! answers reads, beside a Larder without a cluster.
+//! `cluster`: the cost of replication. Three nodes of Larder are compared with three members of etcd and with a single
+//! node that syncs every write. Then reads at the leader are compared with reads through a follower and at a single node.
 //!
-//! Both clusters run all the time and are measured in turn: etcd, larder, etcd, larder ... The speed of a disk changes from
-//! minute to minute, so each round begins with the time of one sync. Ratios are taken within a round.
+//! All servers run all the time and are measured in turn: etcd, larder, single node, etcd ... The speed of a disk changes
+//! from minute to minute, so each round begins with the time of one sync. Ratios are taken within a round.
 //!
 //! Members and load share all cores. If three members were pinned to one core, they would wait for that core, not for the
 //! disk. The load takes CPU time away from the members, so the page states how much it used.
@@ -11,6 +11,7 @@ mod etcd;
 mod members;
 mod page;
 
+use std::collections::BTreeMap;
 use std::fs::File;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
@@ -26,16 +27,14 @@ use self::members::Members;
 use crate::error::Error;
 use crate::load::{self, Run, Script, Until};
 use crate::procfs;
-use crate::server::Contestant;
-use crate::setup::{self, Setup};
+use crate::server::{Contestant, Launch, Server, Sync};
+use crate::setup::{self, Baseline, Setup};
 use crate::stats::Spread;
 use crate::workload::{Keys, Op, OpScript, Values};
 use crate::wrk;
 
-/// The clusters that are compared, in the order of a round.
-const WRITERS: [Contestant; 2] = [Contestant::Etcd, Contestant::Larder];
 /// Clients that read, and the size of the values that they read.
-const READ_CLIENTS: usize = 64;
+const READ_CLIENTS: usize = 50;
 const READ_VALUE_BYTES: usize = 64;
 /// Time for the work that is left after the last reply: followers apply writes, and etcd writes its database. This work
 /// counts as CPU time of the run.
@@ -51,20 +50,22 @@ const SYNC_BYTES: usize = 128;
 #[derive(Args, Clone, Debug)]
 pub struct Flags {
     /// Clients that write, each with a connection of its own
-    #[arg(long, value_delimiter = ',', default_values_t = [1, 4, 16, 64, 256])]
+    #[arg(long, value_delimiter = ',', default_values_t = [1, 50])]
     clients: Vec<usize>,
     /// Requests in flight per client
     #[arg(long, value_delimiter = ',', default_values_t = [1, 16], value_parser = clap::value_parser!(u64).range(1..=PIPELINE_MAX))]
     pipeline: Vec<u64>,
     /// Value sizes in bytes, at most 1024
-    #[arg(long, value_delimiter = ',', default_values_t = [64, 1024], value_parser = clap::value_parser!(u64).range(1..=VALUE_BYTES_MAX as u64))]
+    #[arg(long, value_delimiter = ',', default_values_t = [64], value_parser = clap::value_parser!(u64).range(1..=VALUE_BYTES_MAX as u64))]
     value_bytes: Vec<u64>,
     /// Seconds of each run
-    #[arg(long, default_value_t = 2.0)]
+    #[arg(long, default_value_t = 1.0)]
     seconds: f64,
     /// Random keys out of so many
     #[arg(long, default_value_t = 100_000)]
     keys: u64,
+    #[command(flatten)]
+    baseline: Baseline,
 }
 
 impl Flags {
@@ -78,7 +79,6 @@ impl Flags {
 struct Sample {
     /// Requests per second.
     per_s: f64,
-    min_us: f64,
     p50_us: f64,
     p99_us: f64,
     /// CPU of all members per request.
@@ -87,34 +87,72 @@ struct Sample {
     load_us: f64,
 }
 
-/// The runs of two contestants that took turns, under the same load.
-struct Duel {
+/// Where a load is sent.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Side {
+    /// The leader of etcd.
+    Etcd,
+    /// A Larder without a cluster, with `--sync always`.
+    Single,
+    /// The leader of three Larder nodes.
+    Leader,
+    /// One of their followers.
+    Follower,
+    /// The leader of three nodes of the baseline.
+    BaselineLeader,
+    /// One of their followers.
+    BaselineFollower,
+}
+
+impl Side {
+    fn name(self) -> &'static str {
+        match self {
+            Self::Etcd => "etcd",
+            Self::Single => "single node",
+            Self::Leader => "larder",
+            Self::Follower => "larder, follower",
+            Self::BaselineLeader => "baseline",
+            Self::BaselineFollower => "baseline, follower",
+        }
+    }
+
+    /// The member that gets the load, if the cluster has a leader.
+    fn server(self, members: &Members) -> Result<Option<&Server>, Error> {
+        if matches!(self, Self::Follower | Self::BaselineFollower) { members.follower() } else { members.leader() }
+    }
+}
+
+/// The runs of all sides under one load.
+struct Cell {
     clients: usize,
     pipeline: u64,
     value_bytes: usize,
     /// The fastest of [`SYNCS`] syncs before each round.
     sync_us: Vec<f64>,
-    /// The fastest round trip (`PING` by one client) before each round.
-    ping_us: Vec<f64>,
-    samples: [Vec<Sample>; 2],
+    samples: BTreeMap<Side, Vec<Sample>>,
 }
 
-impl Duel {
+impl Cell {
     fn new(clients: usize, pipeline: u64, value_bytes: usize) -> Self {
-        Self { clients, pipeline, value_bytes, sync_us: vec![], ping_us: vec![], samples: Default::default() }
+        Self { clients, pipeline, value_bytes, sync_us: vec![], samples: BTreeMap::new() }
     }
 
-    fn values(&self, side: usize, figure: fn(&Sample) -> f64) -> Vec<f64> {
-        self.samples[side].iter().map(figure).collect()
+    fn values(&self, side: Side, figure: fn(&Sample) -> f64) -> Vec<f64> {
+        self.samples[&side].iter().map(figure).collect()
     }
 
-    fn spread(&self, side: usize, figure: fn(&Sample) -> f64) -> Spread {
+    fn spread(&self, side: Side, figure: fn(&Sample) -> f64) -> Spread {
         Spread::of(self.values(side, figure))
     }
 
-    /// The second contestant's figure divided by the first one's.
-    fn ratio(&self, figure: fn(&Sample) -> f64) -> Spread {
-        Spread::of_ratios(&self.values(1, figure), &self.values(0, figure))
+    fn ratio(&self, side: Side, to: Side, figure: fn(&Sample) -> f64) -> Spread {
+        Spread::of_ratios(&self.values(side, figure), &self.values(to, figure))
+    }
+
+    fn report(&self) {
+        let rate = |side: &Side| format!("{} {:.0}/s", side.name(), self.spread(*side, |s| s.per_s).median);
+        let rates: Vec<String> = self.samples.keys().map(rate).collect();
+        setup::progress(&format!("{} clients × {}: {}", self.clients, self.pipeline, rates.join("; ")));
     }
 }
 
@@ -125,6 +163,7 @@ pub fn run(setup: &Setup, flags: &Flags) -> Result<(), Error> {
     let mut setup = setup.clone();
     setup.no_pin = true;
     let setup = &setup;
+    procfs::unpin()?;
     let busy = procfs::load_average()?;
     let mut writes = Vec::new();
     for value_bytes in flags.value_bytes.iter().map(|bytes| *bytes as usize) {
@@ -136,59 +175,74 @@ pub fn run(setup: &Setup, flags: &Flags) -> Result<(), Error> {
     page::write(setup, flags, busy, &writes, &reads)
 }
 
-fn measure_writes(setup: &Setup, flags: &Flags, value_bytes: usize) -> Result<Vec<Duel>, Error> {
-    let [etcd, larder] = [Members::start(setup, WRITERS[0])?, Members::start(setup, WRITERS[1])?];
+/// Starts a single node, a cluster, and the baseline's cluster if there is a baseline.
+fn start_larders(setup: &Setup, flags: &Flags) -> Result<Vec<(Side, Members)>, Error> {
+    // Members of a cluster always sync before they acknowledge, so they have the default setting.
+    let cluster = Members::larder(setup, &Launch::new(Contestant::Larder, Sync::Everysec))?;
+    let mut sides = vec![(Side::Single, Members::single(setup)?), (Side::Leader, cluster)];
+    if let Some(launch) = flags.baseline.launch(Sync::Everysec) {
+        sides.push((Side::BaselineLeader, Members::larder(setup, &launch)?));
+    }
+    Ok(sides)
+}
+
+fn measure_writes(setup: &Setup, flags: &Flags, value_bytes: usize) -> Result<Vec<Cell>, Error> {
+    let mut sides = vec![(Side::Etcd, Members::etcd(setup)?)];
+    sides.extend(start_larders(setup, flags)?);
     let time = flags.time(setup);
-    let put = |clients, pipeline| {
-        measure(&etcd, clients, || until(time, Puts::new(clients, value_bytes, flags.keys, pipeline)))
+    let write = |side: Side, members: &Members, clients: usize, pipeline: u64| {
+        if side == Side::Etcd {
+            measure(side, members, clients, || until(time, Puts::new(clients, value_bytes, flags.keys, pipeline)))
+        } else {
+            measure(side, members, clients, || until(time, commands(Op::Set, value_bytes, flags.keys, pipeline)))
+        }
     };
-    let set = |clients, pipeline| {
-        measure(&larder, clients, || until(time, commands(Op::Set, value_bytes, flags.keys, pipeline)))
-    };
-    put(READ_CLIENTS, PIPELINE_MAX)?;
-    set(READ_CLIENTS, PIPELINE_MAX)?;
-    let mut duels = Vec::new();
+    for (side, members) in &sides {
+        write(*side, members, READ_CLIENTS, PIPELINE_MAX)?;
+    }
+    let mut cells = Vec::new();
     for pipeline in &flags.pipeline {
         for clients in &flags.clients {
-            let mut duel = Duel::new(*clients, *pipeline, value_bytes);
+            let mut cell = Cell::new(*clients, *pipeline, value_bytes);
             for _ in 0..setup.rounds() {
-                duel.sync_us.push(sync_us(&setup.work_dir)?);
-                let ping = measure(&larder, 1, || until(time / 10, commands(Op::Ping, 0, 1, 1)))?;
-                duel.ping_us.push(ping.min_us);
-                duel.samples[0].push(put(*clients, *pipeline)?);
-                duel.samples[1].push(set(*clients, *pipeline)?);
+                cell.sync_us.push(sync_us(&setup.work_dir)?);
+                for (side, members) in &sides {
+                    cell.samples.entry(*side).or_default().push(write(*side, members, *clients, *pipeline)?);
+                }
             }
-            report(&duel, "etcd", "larder");
-            duels.push(duel);
+            cell.report();
+            cells.push(cell);
         }
     }
-    Ok(duels)
+    Ok(cells)
 }
 
-fn measure_reads(setup: &Setup, flags: &Flags) -> Result<Vec<Duel>, Error> {
-    let sides = [Members::alone(setup)?, Members::start(setup, Contestant::Larder)?];
-    for members in &sides {
+fn measure_reads(setup: &Setup, flags: &Flags) -> Result<Vec<Cell>, Error> {
+    let larders = start_larders(setup, flags)?;
+    let mut sides = Vec::new();
+    for (side, members) in &larders {
         let leader = members.leader()?.ok_or_else(leaderless)?;
         setup::fill(leader, flags.keys, Values { bytes: READ_VALUE_BYTES, generation: 0 })?;
+        sides.push((*side, members));
+        match side {
+            Side::Leader => sides.push((Side::Follower, members)),
+            Side::BaselineLeader => sides.push((Side::BaselineFollower, members)),
+            _ => {}
+        }
     }
-    let mut duels = Vec::new();
+    let mut cells = Vec::new();
     for pipeline in &flags.pipeline {
-        let mut duel = Duel::new(READ_CLIENTS, *pipeline, READ_VALUE_BYTES);
+        let mut cell = Cell::new(READ_CLIENTS, *pipeline, READ_VALUE_BYTES);
         for _ in 0..setup.rounds() {
-            for (members, samples) in sides.iter().zip(&mut duel.samples) {
+            for (side, members) in &sides {
                 let get = || until(flags.time(setup), commands(Op::Get, READ_VALUE_BYTES, flags.keys, *pipeline));
-                samples.push(measure(members, READ_CLIENTS, get)?);
+                cell.samples.entry(*side).or_default().push(measure(*side, members, READ_CLIENTS, get)?);
             }
         }
-        report(&duel, "alone", "leader");
-        duels.push(duel);
+        cell.report();
+        cells.push(cell);
     }
-    Ok(duels)
-}
-
-fn report(duel: &Duel, first: &str, second: &str) {
-    let [one, two] = [0, 1].map(|side| duel.spread(side, |sample| sample.per_s).median);
-    setup::progress(&format!("{} clients × {}: {first} {one:.0}/s, {second} {two:.0}/s", duel.clients, duel.pipeline));
+    Ok(cells)
 }
 
 fn commands(op: Op, value_bytes: usize, keys: u64, pipeline: u64) -> OpScript {
@@ -199,15 +253,15 @@ fn until<S>(time: Duration, script: S) -> Until<S> {
     Until { script, end: Instant::now() + time }
 }
 
-/// Loads the leader. If the leader changes meanwhile, the run is repeated.
-fn measure<S: Script>(members: &Members, clients: usize, script: impl Fn() -> S) -> Result<Sample, Error> {
+/// Loads one member. If the leader changes meanwhile, the run is repeated.
+fn measure<S: Script>(side: Side, members: &Members, clients: usize, script: impl Fn() -> S) -> Result<Sample, Error> {
     for _ in 0..ATTEMPTS_MAX {
-        let Some(leader) = members.leader()? else {
+        let (Some(leader), Some(server)) = (members.leader()?, side.server(members)?) else {
             thread::sleep(REST);
             continue;
         };
         let (cpu_before, load_before) = (members.cpu_time()?, own_cpu_time()?);
-        let run = load::run_closed(leader.port(), clients, &mut script());
+        let run = load::run_closed(server.port(), clients, &mut script());
         let load = own_cpu_time()?.saturating_sub(load_before);
         thread::sleep(REST);
         let cpu = members.cpu_time()?.saturating_sub(cpu_before);
@@ -223,7 +277,6 @@ fn sample(run: &Run, cpu: Duration, load: Duration) -> Sample {
     let per_request = |time: Duration| time.as_secs_f64() * 1e6 / run.requests as f64;
     Sample {
         per_s: run.throughput(),
-        min_us: run.latency_us(0.0),
         p50_us: run.latency_us(50.0),
         p99_us: run.latency_us(99.0),
         cpu_us: per_request(cpu),

@@ -8,6 +8,7 @@
 use clap::Args;
 
 use crate::error::Error;
+use crate::peer;
 use crate::procfs;
 use crate::report::{self, Bound, Check, Page, Table};
 use crate::resp::Reply;
@@ -17,7 +18,7 @@ use crate::stats::Spread;
 use crate::svg::{Figure, Panel};
 use crate::workload::Random;
 
-const CONTESTANTS: [Contestant; 2] = [Contestant::Redis, Contestant::Larder];
+const CONTESTANTS: [Contestant; 2] = [Contestant::Peer, Contestant::Larder];
 /// Elements of one command.
 const COMMAND_ELEMENTS: u64 = 500;
 const SCORES: u64 = 1_000_000_000;
@@ -90,9 +91,9 @@ impl Collection {
         }
     }
 
-    /// The promise for this collection, as a part of Redis's bytes.
+    /// The promise for this collection, as a part of the peer's bytes.
     fn bound(self) -> Bound {
-        // Redis adds only two bytes to an element of a list that cannot be compressed, so little can be saved.
+        // Valkey adds only two bytes to an element of a list that cannot be compressed, so little can be saved.
         Bound::AtMost(if self == Self::RandomList { 1.0 } else { 0.8 })
     }
 
@@ -136,6 +137,7 @@ pub fn fill(server: &Server, collection: Collection, key: &str, count: u64) -> R
 
 /// Measures and writes `elements.md` and its plot.
 pub fn run(setup: &Setup, flags: &Flags) -> Result<(), Error> {
+    peer::identify(setup)?;
     let count = setup.scaled(flags.elements);
     let mut samples: [[Vec<f64>; COLLECTIONS.len()]; CONTESTANTS.len()] = Default::default();
     for _ in 0..setup.rounds() {
@@ -179,13 +181,14 @@ fn write_page(
     let spread = |who: usize, at: usize| Spread::of(samples[who][at].iter().copied());
     let mut page = Page::new(setup, "elements", "Memory per element", &method);
     let check = |(at, collection): (usize, Collection)| Check {
-        claim: format!("{}, bytes per element ÷ redis", collection.name()),
+        claim: format!("{}, bytes per element ÷ {}", collection.name(), peer::name()),
         measured: ratio(at),
         bound: collection.bound(),
     };
     page.checks(&COLLECTIONS.into_iter().enumerate().map(check).collect::<Vec<_>>());
     page.figure("", figure(spread));
-    let mut table = Table::new(&["collection", "payload", "redis", "larder", "larder ÷ redis"]);
+    let mut table =
+        Table::new(&["collection", "payload", peer::name(), "larder", &format!("larder ÷ {}", peer::name())]);
     for (at, collection) in COLLECTIONS.into_iter().enumerate() {
         table.row([
             collection.name().into(),

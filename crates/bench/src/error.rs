@@ -26,6 +26,10 @@ pub enum Error {
     NotResp { byte: u8 },
     /// The engine refused `op`.
     Engine { op: &'static str, source: Box<dyn std::error::Error + Send + Sync> },
+    /// A page that the chart needs does not exist.
+    NoPage { page: &'static str, dir: PathBuf },
+    /// A page lacks something that the chart shows.
+    NotOnPage { page: &'static str, what: String },
     /// A file of `/proc` lacks a field that this kernel should have.
     NoField { file: PathBuf, field: &'static str },
 }
@@ -59,6 +63,8 @@ impl fmt::Display for Error {
             Self::WrongAnswer { detail } => write!(f, "wrong answer: {detail}"),
             Self::NotResp { byte } => write!(f, "a reply started with byte {byte:#04x}, which is not RESP"),
             Self::Engine { op, source } => write!(f, "cannot {op}: {source}"),
+            Self::NoPage { page, dir } => write!(f, "{} has no {page}.md: run `larder-bench {page}`", dir.display()),
+            Self::NotOnPage { page, what } => write!(f, "{page}.md lacks {what}, which the chart needs"),
             Self::NoField { file, field } => write!(f, "{} has no field {field}", file.display()),
         }
     }
@@ -76,6 +82,8 @@ impl std::error::Error for Error {
             | Self::Refused { .. }
             | Self::WrongAnswer { .. }
             | Self::NotResp { .. }
+            | Self::NoPage { .. }
+            | Self::NotOnPage { .. }
             | Self::NoField { .. } => None,
         }
     }

@@ -1,9 +1,9 @@
-//! `http`: the cost of requests over HTTP, compared with nginx, which answers with a constant, and with Redis over
+//! `http`: the cost of requests over HTTP, compared with nginx, which answers with a constant, and with Valkey over
 //! RESP. `http/seed.rs` measures put, get and del of hustdb's API for the value sizes for which huststore publishes
 //! figures.
 //!
 //! All servers run on the same core with the same keys. Each round measures one after the other, and ratios are taken
-//! within a round. The load comes from `wrk` with one thread; for Redis it comes from this program, whose client is
+//! within a round. The load comes from `wrk` with one thread; for Valkey it comes from this program, whose client is
 //! lighter.
 //!
 //! The promises compare a GET of a single key with nginx's constant of the same size. The table also has GETs of random
@@ -15,6 +15,7 @@ use clap::Args;
 
 use crate::error::Error;
 use crate::load;
+use crate::peer;
 use crate::procfs;
 use crate::report::{self, Bound, Check, Page, Table, number};
 use crate::server::{AofRewrite, CONSTANTS, Contestant, Launch, Place, Server, Sync, free_port};
@@ -24,12 +25,12 @@ use crate::svg::{Figure, Panel};
 use crate::workload::{self, Op, OpScript, Values};
 use crate::wrk::{self, Keys, Request};
 
-/// Value of the GET that is compared with Redis.
+/// Value of the GET that is compared with Valkey.
 const SMALL_BYTES: usize = 64;
 /// Value of the larger GET, and of PUT.
 const LARGE_BYTES: usize = 1024;
-/// Requests in a run against Redis, for each second that the other runs take: its client counts requests, not time.
-const REDIS_REQUESTS_PER_SECOND: u64 = 100_000;
+/// Requests in a run against Valkey, for each second that the other runs take: its client counts requests, not time.
+const PEER_REQUESTS_PER_SECOND: u64 = 100_000;
 
 /// Flags of `http`.
 #[derive(Args, Clone, Debug)]
@@ -114,7 +115,7 @@ impl Case {
     fn contestant(self) -> Contestant {
         match self {
             Self::Constant | Self::ConstantSmall | Self::ConstantLarge => Contestant::Nginx,
-            Self::RespGet => Contestant::Redis,
+            Self::RespGet => Contestant::Peer,
             Self::GetSmallOne | Self::GetSmall | Self::GetLargeOne | Self::GetLarge | Self::Put => Contestant::Larder,
         }
     }
@@ -164,6 +165,7 @@ impl Asked {
 
 /// Measures and writes `http.md` and its plots.
 pub fn run(setup: &Setup, flags: &Flags) -> Result<(), Error> {
+    peer::identify(setup)?;
     let versions = versions(setup)?;
     let mut samples: [Vec<Sample>; CASES.len()] = Default::default();
     {
@@ -193,10 +195,10 @@ fn versions(setup: &Setup) -> Result<String, Error> {
     Ok(format!("{}, {}", nginx.trim_start_matches("nginx version: "), line(&setup.wrk_command, "wrk")?))
 }
 
-/// All servers of the first part: nginx, Redis with small values, and two of Larder's, one per value size.
+/// All servers of the first part: nginx, Valkey with small values, and two of Larder's, one per value size.
 struct Servers {
     nginx: Asked,
-    redis: Asked,
+    peer: Asked,
     small: Asked,
     large: Asked,
 }
@@ -210,7 +212,7 @@ impl Servers {
         };
         Ok(Self {
             nginx: Asked::start(setup, Contestant::Nginx)?,
-            redis: filled(Contestant::Redis, SMALL_BYTES)?,
+            peer: filled(Contestant::Peer, SMALL_BYTES)?,
             small: filled(Contestant::Larder, SMALL_BYTES)?,
             large: filled(Contestant::Larder, LARGE_BYTES)?,
         })
@@ -228,15 +230,15 @@ impl Servers {
             Case::GetSmallOne | Case::GetSmall => ask(&self.small, &get),
             Case::GetLargeOne | Case::GetLarge => ask(&self.large, &get),
             Case::Put => ask(&self.large, &Request { method: "PUT", body_bytes: LARGE_BYTES, ..get }),
-            Case::RespGet => self.measure_redis(setup, flags),
+            Case::RespGet => self.measure_peer(setup, flags),
         }
     }
 
-    fn measure_redis(&self, setup: &Setup, flags: &Flags) -> Result<Sample, Error> {
-        let requests = REDIS_REQUESTS_PER_SECOND * flags.seconds(setup);
+    fn measure_peer(&self, setup: &Setup, flags: &Flags) -> Result<Sample, Error> {
+        let requests = PEER_REQUESTS_PER_SECOND * flags.seconds(setup);
         let random = workload::Keys::Random { count: flags.keys };
         let mut script = OpScript::new(Op::Get, SMALL_BYTES, random, 1, requests);
-        let server = &self.redis.server;
+        let server = &self.peer.server;
         let cpu_before = procfs::cpu_time(server.pid())?;
         let run = load::run_closed(server.port(), flags.connections, &mut script)?;
         let cpu = procfs::cpu_time(server.pid())?.saturating_sub(cpu_before).as_secs_f64();
@@ -280,13 +282,14 @@ fn write_page(
          alternate ({}), and each server is alone on its core while it is loaded. nginx ({versions}) has one worker \
          and no log, and answers `return 200` with a constant. The other servers are compared with its response of the \
          same size. Larder has {} keys. The requests read either one key, because nginx has only one response, or all \
-         keys in random order. For Redis, this benchmark's load generator reads all keys over RESP. Sync is \
+         keys in random order. For {peer}, this benchmark's load generator reads all keys over RESP. Sync is \
          `everysec`. CPU is user and system time of all threads of the server process, per request. Figures are \
          medians with their range; ratios are taken within a round.",
         flags.connections,
         flags.seconds(setup),
         CASES.map(|case| format!("{} {}", case.contestant().name(), case.name())).join(", "),
         flags.keys,
+        peer = peer::title(),
     );
     let mut page = Page::new(setup, "http", "HTTP", &method);
     page.checks(&checks(&figures));
@@ -348,7 +351,7 @@ fn table(figures: &Figures<'_>) -> Table {
 }
 
 fn figure(figures: &Figures<'_>) -> Figure {
-    let contestants = [Contestant::Nginx, Contestant::Redis, Contestant::Larder];
+    let contestants = [Contestant::Nginx, Contestant::Peer, Contestant::Larder];
     let panel = |title: &str, y_label: &str, figure: fn(&Sample) -> f64| {
         let of = |who| CASES.map(|case| (case.contestant() == who).then(|| figures.spread(case, figure))).to_vec();
         Panel {
@@ -359,7 +362,7 @@ fn figure(figures: &Figures<'_>) -> Figure {
         }
     };
     Figure {
-        title: "Larder over HTTP, nginx answering a constant, Redis over RESP".into(),
+        title: format!("Larder over HTTP, nginx answering a constant, {} over RESP", peer::title()),
         series: contestants.map(report::series_of).to_vec(),
         panels: vec![
             panel("Server CPU per request", "µs, less is better", |s| s.cpu_us),

@@ -1,6 +1,6 @@
-//! `larder-bench`: measures Larder, Redis and an echo floor side by side and writes tables and plots.
+//! `larder-bench`: measures Larder, Valkey and an echo floor side by side and writes tables and plots.
 //!
-//! - `setup`, `server`: who is measured and how it is started; `procfs`: what the kernel knows of it
+//! - `setup`, `server`, `peer`: who is measured and how it is started; `procfs`: what the kernel knows of it
 //! - `load`, `connection`, `workload`, `resp`, `client`, `cross_check`, `wrk`: where the load comes from
 //! - `floor`: the server that stores nothing
 //! - `compare`, `memory`, `elements`, `restart`, `spill`, `pauses`, `http`: one measurement each, of a server
@@ -10,7 +10,7 @@
 //! - `s3`: requests of the S3 API, compared with MinIO
 //! - `queues`: jobs, beside RabbitMQ and beanstalkd
 //! - `engine`: the engine without a server, in this process
-//! - `stats`, `report`, `svg`: from samples to pages
+//! - `stats`, `report`, `svg`: from samples to pages; `chart`: from pages to the chart in README
 //!
 //! Deliberately shares no code with the server, `engine` aside: a bench that used the server's own parser could not see
 //! its faults.
@@ -18,6 +18,7 @@
 #![allow(clippy::disallowed_methods, reason = "the bench is made of clocks, sockets, files and processes")]
 
 mod blobs;
+mod chart;
 mod client;
 mod cluster;
 mod compare;
@@ -31,6 +32,7 @@ mod http;
 mod load;
 mod memory;
 mod pauses;
+mod peer;
 mod procfs;
 mod queues;
 mod report;
@@ -46,6 +48,7 @@ mod svg;
 mod workload;
 mod wrk;
 
+use std::path::PathBuf;
 use std::process::ExitCode;
 
 use clap::{Args, FromArgMatches, Parser, Subcommand};
@@ -57,7 +60,7 @@ use crate::setup::Setup;
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-/// Measures Larder against Redis on this machine and writes docs/benchmarks.
+/// Measures Larder against Valkey on this machine and writes docs/benchmarks.
 ///
 /// Build the server first (cargo build --release -p server) and let nothing else run: servers are pinned to one core,
 /// the load to another. Every measurement writes a Markdown page with its plots; it names the machine, the versions and
@@ -76,7 +79,7 @@ enum Task {
         #[command(flatten)]
         setup: Setup,
     },
-    /// Throughput, latency and server CPU per request, in all sync modes
+    /// Throughput, latency and server CPU per request, compared with Valkey
     Compare {
         #[command(flatten)]
         setup: Setup,
@@ -132,7 +135,7 @@ enum Task {
         #[command(flatten)]
         flags: http::Flags,
     },
-    /// Writes that are synced on a majority of three nodes, beside etcd, and reads at the leader
+    /// Writes that are synced on a majority of three nodes, compared with etcd and a single node; reads at each role
     Cluster {
         #[command(flatten)]
         setup: Setup,
@@ -166,6 +169,12 @@ enum Task {
         setup: Setup,
         #[command(flatten)]
         flags: queues::Flags,
+    },
+    /// Draw the chart of README from the pages compare, cluster, queues and s3; measures nothing
+    Chart {
+        /// Where the pages are, and where the chart goes
+        #[arg(long, default_value = "docs/benchmarks", value_name = "DIR")]
+        out_dir: PathBuf,
     },
     /// Serve as the echo floor: parse, answer, store nothing
     Floor {
@@ -204,6 +213,7 @@ fn run(task: Task) -> Result<(), Error> {
         Task::Blobs { setup, flags } => blobs::run(&setup, &flags),
         Task::S3 { setup, flags } => s3::run(&setup, &flags),
         Task::Queues { setup, flags } => queues::run(&setup, &flags),
+        Task::Chart { out_dir } => chart::run(&out_dir),
         Task::Floor { port, value_bytes } => floor::serve(port, value_bytes),
     }
 }
@@ -221,7 +231,8 @@ fn run_all(setup: &Setup) -> Result<(), Error> {
     s3::run(setup, &defaults())?;
     cluster::run(setup, &defaults())?;
     shards::run(setup, &defaults())?;
-    queues::run(setup, &defaults())
+    queues::run(setup, &defaults())?;
+    chart::run(&setup.out_dir())
 }
 
 /// Flags as if none had been given.

@@ -13,6 +13,7 @@ use clap::Args;
 
 use crate::error::Error;
 use crate::load;
+use crate::peer;
 use crate::procfs::{self, Memory};
 use crate::report::{self, Bound, Check, Page, Table, mib};
 use crate::resp::Reply;
@@ -43,11 +44,15 @@ pub struct Flags {
 }
 
 /// The three ways the keys are held.
-const HOLDERS: [(&str, Contestant, bool); 3] = [
-    ("redis", Contestant::Redis, false),
-    ("larder, values resident", Contestant::Larder, false),
-    ("larder, values spilled", Contestant::Larder, true),
-];
+fn holders() -> [(&'static str, Contestant, bool); HOLDER_COUNT] {
+    [
+        (peer::name(), Contestant::Peer, false),
+        ("larder, values resident", Contestant::Larder, false),
+        ("larder, values spilled", Contestant::Larder, true),
+    ]
+}
+
+const HOLDER_COUNT: usize = 3;
 
 struct Sample {
     empty: Memory,
@@ -68,10 +73,11 @@ impl Sample {
 
 /// Measures and writes `memory.md` and its plot.
 pub fn run(setup: &Setup, flags: &Flags) -> Result<(), Error> {
+    peer::identify(setup)?;
     let keys = setup.scaled(flags.keys);
-    let mut samples: [Vec<Sample>; HOLDERS.len()] = Default::default();
+    let mut samples: [Vec<Sample>; HOLDER_COUNT] = Default::default();
     for _ in 0..setup.rounds() {
-        for (index, (name, contestant, spilled)) in HOLDERS.into_iter().enumerate() {
+        for (index, (name, contestant, spilled)) in holders().into_iter().enumerate() {
             let mut launch = Launch::new(contestant, Sync::Everysec);
             launch.aof_rewrite = AofRewrite::Off;
             let spill_maxmemory = spilled.then_some(flags.spill_maxmemory.as_str());
@@ -130,7 +136,7 @@ fn spill(server: &Server, maxmemory: &str) -> Result<(), Error> {
     Err(Error::WrongAnswer { detail: format!("memory still changes a minute after maxmemory became {maxmemory}") })
 }
 
-fn write_page(setup: &Setup, flags: &Flags, keys: u64, samples: &[Vec<Sample>; HOLDERS.len()]) -> Result<(), Error> {
+fn write_page(setup: &Setup, flags: &Flags, keys: u64, samples: &[Vec<Sample>; HOLDER_COUNT]) -> Result<(), Error> {
     let method = format!(
         "A fresh server is loaded with {keys} keys of {KEY_BYTES} bytes with values of {} bytes, sync `everysec`. The \
          growth of its memory (`smaps_rollup`) is divided by the number of keys; {} bytes of the result are the data \
@@ -146,7 +152,7 @@ fn write_page(setup: &Setup, flags: &Flags, keys: u64, samples: &[Vec<Sample>; H
     let rss = |index: usize| samples[index].iter().map(Sample::rss_per_key).collect::<Vec<f64>>();
     page.checks(&[
         Check {
-            claim: "RSS per key, resident, ÷ redis".into(),
+            claim: format!("RSS per key, resident, ÷ {}", peer::name()),
             measured: Spread::of_ratios(&rss(1), &rss(0)),
             bound: Bound::AtMost(0.7),
         },
@@ -159,7 +165,7 @@ fn write_page(setup: &Setup, flags: &Flags, keys: u64, samples: &[Vec<Sample>; H
     page.figure("", figure(spread));
     let mut table =
         Table::new(&["held by", "RSS bytes/key", "anonymous bytes/key", "RSS empty MiB", "RSS full MiB", "peak MiB"]);
-    for (index, (name, ..)) in HOLDERS.into_iter().enumerate() {
+    for (index, (name, ..)) in holders().into_iter().enumerate() {
         let last = samples[index].last().expect("there is at least one round");
         table.row([
             name.into(),
@@ -179,7 +185,7 @@ fn figure(spread: impl Fn(usize, fn(&Sample) -> f64) -> Spread) -> Figure {
     let anonymous = |index| Some(spread(index, Sample::anonymous_per_key));
     Figure {
         title: "Memory per key".into(),
-        series: [Contestant::Redis, Contestant::Larder].map(report::series_of).to_vec(),
+        series: [Contestant::Peer, Contestant::Larder].map(report::series_of).to_vec(),
         panels: vec![Panel {
             title: "Growth per key, payload included".into(),
             y_label: "bytes per key, less is better".into(),

@@ -5,7 +5,7 @@
 //! expires. The latency of a request is measured from its scheduled start. Each run also reports whether the work
 //! really happened; without it, low latencies would prove nothing.
 //!
-//! For Redis, BGSAVE takes the place of the checkpoint, and BGREWRITEAOF that of the merge. Its forked child uses the
+//! For Valkey, BGSAVE takes the place of the checkpoint, and BGREWRITEAOF that of the merge. Its forked child uses the
 //! same core as the server, as Larder's own threads do. The child's memory is not included in the peak.
 //!
 //! The echo floor under the same load shows the latencies that the machine itself causes.
@@ -19,6 +19,7 @@ use clap::Args;
 use crate::elements::{self, Collection};
 use crate::error::Error;
 use crate::load::{self, Run};
+use crate::peer;
 use crate::procfs;
 use crate::report::{self, Bound, Check, Page, Table, mib, number};
 use crate::resp::Reply;
@@ -28,7 +29,7 @@ use crate::stats::Spread;
 use crate::svg::{Figure, Panel};
 use crate::workload::{Expiry, FillScript, Keys, Op, OpScript, Values, unix_ms};
 
-const CONTESTANTS: [Contestant; 2] = [Contestant::Redis, Contestant::Larder];
+const CONTESTANTS: [Contestant; 2] = [Contestant::Peer, Contestant::Larder];
 /// Times every key is overwritten before the run that a merge falls into.
 const MERGE_OVERWRITES: u64 = 3;
 /// Time between two commands that start such work.
@@ -111,7 +112,7 @@ impl Event {
     fn order(self, contestant: Contestant) -> Option<&'static str> {
         match (self, contestant) {
             (Self::Checkpoint, _) => Some("BGSAVE"),
-            (Self::Merge, Contestant::Redis) => Some("BGREWRITEAOF"),
+            (Self::Merge, Contestant::Peer) => Some("BGREWRITEAOF"),
             (Self::Read, _) => Some("SMEMBERS huge"),
             (Self::Delete, _) => Some("DEL huge"),
             (Self::Expire, _) => Some("PEXPIRE huge 1"),
@@ -136,6 +137,7 @@ type Samples = [[Vec<Sample>; EVENTS.len()]; CONTESTANTS.len()];
 
 /// Measures and writes `pauses.md` and its plot.
 pub fn run(setup: &Setup, flags: &Flags) -> Result<(), Error> {
+    peer::identify(setup)?;
     let mut samples = Samples::default();
     let mut floor_us = Vec::new();
     for _ in 0..setup.rounds() {
@@ -338,12 +340,13 @@ fn seen(event: Event, watched: &Watched, keys_gained: i64) -> String {
 }
 
 fn write_page(setup: &Setup, flags: &Flags, samples: &Samples, floor_us: Spread) -> Result<(), Error> {
+    let peer = peer::title();
     let method = format!(
         "{} requests per second for {} s over {} connections: half SET and half GET (during compaction, labelled \
          merge, and during growth, half MSET of ten keys), with values of {} bytes, {} keys and sync `everysec`. A \
          huge set has {} members; one that is deleted or expires has {}. The latency of a request is measured from its \
          scheduled start. *Peak* is the largest RSS during the run, divided by the larger of RSS before and after. For \
-         Redis it does not include the forked child, which also uses the server's core. The echo floor, which stores \
+         {peer} it does not include the forked child, which also uses the server's core. The echo floor, which stores \
          nothing, has a p99.9 of {floor_us} µs under the same load: this part comes from the machine.",
         flags.rate,
         seconds(setup, flags),

@@ -9,10 +9,11 @@
 use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
+use std::sync::OnceLock;
 use std::time::Duration;
 
 use rustix::process::{Pid, Signal, kill_process, setpriority_process};
-use rustix::thread::{CpuSet, sched_setaffinity};
+use rustix::thread::{CpuSet, sched_getaffinity, sched_setaffinity};
 
 use crate::error::Error;
 
@@ -22,6 +23,9 @@ const CLEAR_REFS_PEAK: &str = "5";
 const STAT_BLOCK_BYTES: u64 = 512;
 /// The largest nice value.
 const LEAST_PRIORITY: i32 = 19;
+
+/// The cores that this process could use before the first [`pin`].
+static CORES_AT_START: OnceLock<CpuSet> = OnceLock::new();
 
 /// A process's memory at one moment.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -135,9 +139,17 @@ pub fn disk_bytes(dir: &Path) -> u64 {
 
 /// Pins the calling thread, and every process that it starts from now on, to one core.
 pub fn pin(core: usize) -> Result<(), Error> {
+    let allowed = sched_getaffinity(None).map_err(|error| Error::Io { op: "list the cores", source: error.into() })?;
+    CORES_AT_START.get_or_init(|| allowed);
     let mut cores = CpuSet::new();
     cores.set(core);
     sched_setaffinity(None, &cores).map_err(|error| Error::Io { op: "pin to a core", source: error.into() })
+}
+
+/// Undoes [`pin`].
+pub fn unpin() -> Result<(), Error> {
+    let Some(cores) = CORES_AT_START.get() else { return Ok(()) };
+    sched_setaffinity(None, cores).map_err(|error| Error::Io { op: "unpin from a core", source: error.into() })
 }
 
 /// Gives the calling thread the lowest priority.
@@ -157,6 +169,15 @@ mod tests {
         assert_eq!(cpu_ticks(stat), Some(755));
         assert_eq!(cpu_ticks("42 (short) S 1 2"), None);
         assert_eq!(parent(stat), Some(1));
+    }
+
+    #[test]
+    fn unpinning_restores_the_cores() {
+        let before = sched_getaffinity(None).unwrap();
+        pin((0..CpuSet::MAX_CPU).find(|core| before.is_set(*core)).unwrap()).unwrap();
+        assert_eq!(sched_getaffinity(None).unwrap().count(), 1);
+        unpin().unwrap();
+        assert_eq!(sched_getaffinity(None).unwrap().count(), before.count());
     }
 
     #[test]

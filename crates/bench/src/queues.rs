@@ -32,6 +32,7 @@ use hdrhistogram::Histogram;
 use self::broker::{Broker, Running};
 use crate::cluster::sync_us;
 use crate::error::Error;
+use crate::peer;
 use crate::procfs;
 use crate::setup::{self, Setup};
 use crate::stats::Spread;
@@ -150,6 +151,9 @@ impl Compared {
 
 /// Measures and writes `queues.md`.
 pub fn run(setup: &Setup, flags: &Flags) -> Result<(), Error> {
+    if flags.peers.contains(&Broker::Bullmq) {
+        peer::identify(setup)?;
+    }
     let (brokers, busy) = (flags.brokers(), procfs::load_average()?);
     let compared = flags.loads().into_iter().map(|load| Compared { load, samples: vec![Vec::new(); brokers.len()] });
     let mut compared: Vec<Compared> = compared.collect();

@@ -5,6 +5,7 @@ use std::fs;
 use std::process::Command;
 
 use crate::error::Error;
+use crate::peer;
 use crate::server::Contestant;
 use crate::setup::Setup;
 use crate::stats::{Spread, decimals};
@@ -79,6 +80,14 @@ impl Check {
     }
 }
 
+/// A promise about a ratio of two loads, with the p99 latency of each in microseconds.
+pub struct Target {
+    /// The promise.
+    pub check: Check,
+    /// Of the dividend, and of the divisor.
+    pub p99_us: [Spread; 2],
+}
+
 /// One page under construction.
 pub struct Page {
     name: String,
@@ -87,14 +96,20 @@ pub struct Page {
 }
 
 impl Page {
-    /// `name` becomes the file name, `title` the headline, `method` the paragraph under it.
+    /// A page that compares Larder with Valkey. `name` becomes the file name, `title` the headline, `method` the
+    /// paragraph under it.
     pub fn new(setup: &Setup, name: &str, title: &str, method: &str) -> Self {
-        Self::beside(setup, ("redis", &setup.redis_command), name, title, method)
+        Self::beside(setup, (peer::name(), &setup.valkey_command), name, title, method)
     }
 
     /// A page that compares Larder with the program `rival`, given by its name and its command.
     pub fn beside(setup: &Setup, rival: (&str, &str), name: &str, title: &str, method: &str) -> Self {
-        let mut body = format!("# {title}\n\n{method}\n\n{}", machine(setup, rival));
+        Self::with_versions(setup, &[(rival.0, version(rival.1))], name, title, method)
+    }
+
+    /// A page that lists the name and version of each program that ran besides Larder.
+    pub fn with_versions(setup: &Setup, others: &[(&str, String)], name: &str, title: &str, method: &str) -> Self {
+        let mut body = format!("# {title}\n\n{method}\n\n{}", machine(setup, others));
         if setup.quick {
             body.push_str("\nThis is a quick run: its figures show that the bench works and little else.\n");
         }
@@ -117,6 +132,32 @@ impl Page {
             table.row(check.cells());
         }
         self.table("Targets", "Figures are medians with their range.", &table);
+    }
+
+    /// Appends a list of promises with their latencies; nothing when there are none.
+    pub fn targets(&mut self, targets: &[Target]) {
+        if targets.is_empty() {
+            return;
+        }
+        let mut table = Table::new(&["target", "bound", "measured", "met", "p99 ms", "p99 ms of the divisor"]);
+        for target in targets {
+            let p99_ms = target.p99_us.map(|p99_us| number(p99_us.median / 1000.0));
+            table.row(target.check.cells().into_iter().chain(p99_ms));
+        }
+        self.table("Targets", "Figures are medians with their range.", &table);
+    }
+
+    /// Appends the ratios to the baseline: for each load its name, and the ratios of CPU, throughput and p99.
+    pub fn baseline(&mut self, loads: impl Iterator<Item = (String, [Spread; 3])>) {
+        let mut table = Table::new(&["load", "CPU ÷ baseline", "throughput ÷ baseline", "p99 ÷ baseline"]);
+        for (name, ratios) in loads {
+            table.row([name].into_iter().chain(ratios.map(|ratio| ratio.to_string())));
+        }
+        self.table(
+            "Compared with the baseline",
+            "The baseline is another build of Larder, in the same rounds.",
+            &table,
+        );
     }
 
     /// Appends a plot, kept in its own file `<page>-<suffix>.svg`, or `<page>.svg` without a suffix.
@@ -144,8 +185,9 @@ impl Page {
 /// The legend entry of a contestant.
 pub fn series_of(contestant: Contestant) -> Series {
     let colour = match contestant {
-        Contestant::Redis => "#c8553d",
+        Contestant::Peer => "#c8553d",
         Contestant::Larder => "#2a7f62",
+        Contestant::Baseline => "#8fc1ae",
         Contestant::Floor => "#a9b4bd",
         Contestant::Nginx => "#e0a030",
         Contestant::Etcd => "#4a6fa5",
@@ -155,7 +197,7 @@ pub fn series_of(contestant: Contestant) -> Series {
 }
 
 /// Date, machine and versions, and the command that repeats the measurement.
-fn machine(setup: &Setup, (rival, rival_command): (&str, &str)) -> String {
+fn machine(setup: &Setup, others: &[(&str, String)]) -> String {
     let placing = if setup.no_pin {
         "not pinned".into()
     } else {
@@ -166,21 +208,25 @@ fn machine(setup: &Setup, (rival, rival_command): (&str, &str)) -> String {
         ("machine", format!("{}, {placing}", cpu_model())),
         ("kernel", kernel()),
         ("larder", version(&setup.larder_command)),
-        (rival, version(rival_command)),
-        ("rounds", setup.rounds().to_string()),
     ];
+    let rounds = ("rounds", setup.rounds().to_string());
     let mut list = String::new();
-    for (name, fact) in &facts {
+    for (name, fact) in facts.iter().chain(others).chain([&rounds]) {
         let _ = writeln!(list, "- {name}: {fact}");
     }
-    let rerun = format!("cargo build --release && cargo run --release -p bench -- {}", measuring_args());
+    let rerun = format!(
+        "cargo build --release && cargo run --release -p bench -- {}",
+        measuring_args(std::env::args().skip(1))
+    );
     format!("{list}\nTo repeat it:\n\n```sh\n{rerun}\n```\n")
 }
 
 /// The flags that affect the measurement, without those for paths of programs and files.
-fn measuring_args() -> String {
-    const PLACES: [&str; 10] = [
+fn measuring_args(mut args: impl Iterator<Item = String>) -> String {
+    const PLACES: [&str; 14] = [
         "--larder-command",
+        "--baseline",
+        "--valkey-command",
         "--redis-command",
         "--nginx-command",
         "--wrk-command",
@@ -188,13 +234,17 @@ fn measuring_args() -> String {
         "--minio-command",
         "--rabbitmq-command",
         "--beanstalkd-command",
+        "--nats-command",
+        "--samples",
         "--out-dir",
         "--work-dir",
     ];
     let mut kept: Vec<String> = Vec::new();
-    let mut args = std::env::args().skip(1);
     while let Some(arg) = args.next() {
         let name = arg.split('=').next().unwrap_or_default();
+        if name == "--baseline" {
+            kept.push("--baseline PROGRAM".into());
+        }
         if !PLACES.contains(&name) {
             kept.push(arg);
         } else if name == arg {
@@ -218,7 +268,7 @@ fn cpu_model() -> String {
 }
 
 /// The first line that the program prints about itself.
-fn version(program: &str) -> String {
+pub fn version(program: &str) -> String {
     let output = Command::new(program).arg("--version").output();
     let line = output.ok().and_then(|output| String::from_utf8_lossy(&output.stdout).lines().next().map(String::from));
     line.unwrap_or_else(|| program.to_string())
@@ -272,6 +322,13 @@ mod tests {
         assert!(!check(0.61, Bound::AtMost(0.6)).holds());
         assert!(check(1.5, Bound::AtLeast(1.5)).holds());
         assert!(!check(1.49, Bound::AtLeast(1.5)).holds());
+    }
+
+    #[test]
+    fn the_command_on_a_page_has_no_paths() {
+        let args = "compare --valkey-command /a --baseline /b --rounds 5 --out-dir=/c --baseline-commit abc";
+        let shown = measuring_args(args.split(' ').map(String::from));
+        assert_eq!(shown, "compare --baseline PROGRAM --rounds 5 --baseline-commit abc");
     }
 
     #[test]

@@ -2,7 +2,7 @@
 //! stop. The second half shows whether that time depends on the keys or on everything ever written.
 //!
 //! The time runs from just before the process is started until PING is answered with PONG *and* DBSIZE is right. Files
-//! are in the page cache. Redis rewrites its append-only file when it has doubled, which is its default.
+//! are in the page cache. Valkey rewrites its append-only file when it has doubled, which is its default.
 
 use std::time::Instant;
 
@@ -10,6 +10,7 @@ use clap::Args;
 
 use crate::error::Error;
 use crate::load;
+use crate::peer;
 use crate::procfs;
 use crate::report::{self, Bound, Check, Page, Table, mib};
 use crate::server::{Contestant, Launch, Place, Server, Sync};
@@ -18,7 +19,7 @@ use crate::stats::Spread;
 use crate::svg::{Figure, Panel};
 use crate::workload::{Expiry, FillScript, Order, Values, VerifyScript};
 
-const CONTESTANTS: [Contestant; 2] = [Contestant::Redis, Contestant::Larder];
+const CONTESTANTS: [Contestant; 2] = [Contestant::Peer, Contestant::Larder];
 const CONNECTIONS: usize = 8;
 
 /// Flags of `restart`.
@@ -71,6 +72,7 @@ type Samples = [[Vec<Sample>; MOMENTS.len()]; CONTESTANTS.len()];
 
 /// Measures and writes `restart.md` and its plot.
 pub fn run(setup: &Setup, flags: &Flags) -> Result<(), Error> {
+    peer::identify(setup)?;
     let keys = setup.scaled(flags.keys);
     let mut samples = Samples::default();
     for _ in 0..setup.rounds() {
@@ -130,15 +132,17 @@ fn write_page(setup: &Setup, flags: &Flags, keys: u64, samples: &Samples) -> Res
     let method = format!(
         "The time from the start of the process until PING succeeds and DBSIZE is correct, with {keys} keys, values \
          of {} bytes, sync `everysec`, and all files in the page cache. Each key is written once, and {} times more \
-         for the `overwritten` rows. After every start, each value is read and compared. Redis rewrites its \
+         for the `overwritten` rows. After every start, each value is read and compared. {} rewrites its \
          append-only file when it has doubled, which is its default.",
-        flags.value_bytes, flags.overwrites
+        flags.value_bytes,
+        flags.overwrites,
+        peer::title()
     );
     let times = |who: usize, moment: Moment| samples[who][moment as usize].iter().map(|s| s.ms).collect::<Vec<f64>>();
     let mut page = Page::new(setup, "restart", "Restart", &method);
     let mut checks: Vec<Check> = [Moment::Killed, Moment::Stopped]
         .map(|moment| Check {
-            claim: format!("time to restart after {}, ÷ redis", moment.name()),
+            claim: format!("time to restart after {}, ÷ {}", moment.name(), peer::name()),
             measured: Spread::of_ratios(&times(1, moment), &times(0, moment)),
             bound: Bound::AtMost(0.5),
         })
@@ -150,7 +154,8 @@ fn write_page(setup: &Setup, flags: &Flags, keys: u64, samples: &Samples) -> Res
     });
     page.checks(&checks);
     page.figure("", figure(times));
-    let mut table = Table::new(&["started after", "server", "ms", "÷ redis", "data directory MiB"]);
+    let mut table =
+        Table::new(&["started after", "server", "ms", &format!("÷ {}", peer::name()), "data directory MiB"]);
     for moment in MOMENTS {
         for (index, contestant) in CONTESTANTS.into_iter().enumerate() {
             let last = samples[index][moment as usize].last().expect("there is at least one round");

@@ -15,6 +15,8 @@ use rustix::process::{Pid, Signal, kill_process};
 
 use crate::client::{self, Client};
 use crate::error::Error;
+use crate::peer;
+use crate::procfs;
 use crate::resp::Reply;
 use crate::setup::Setup;
 
@@ -30,10 +32,12 @@ pub const S3_SECRET: &str = "bench-secret";
 /// The servers that are measured.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Contestant {
-    /// `redis-server`.
-    Redis,
+    /// `valkey-server` or `redis-server`.
+    Peer,
     /// `larder serve`.
     Larder,
+    /// Another build of Larder.
+    Baseline,
     /// The echo floor, which parses and answers but stores nothing.
     Floor,
     /// `nginx`, one worker, which answers everything with 200 and no body.
@@ -48,8 +52,9 @@ impl Contestant {
     /// Its name in tables and plots.
     pub fn name(self) -> &'static str {
         match self {
-            Self::Redis => "redis",
+            Self::Peer => peer::name(),
             Self::Larder => "larder",
+            Self::Baseline => "baseline",
             Self::Floor => "echo floor",
             Self::Nginx => "nginx",
             Self::Etcd => "etcd",
@@ -59,14 +64,14 @@ impl Contestant {
 
     /// Whether it stores data.
     pub fn stores(self) -> bool {
-        matches!(self, Self::Redis | Self::Larder | Self::Etcd | Self::Minio)
+        matches!(self, Self::Peer | Self::Larder | Self::Baseline | Self::Etcd | Self::Minio)
     }
 }
 
 /// When a write is on disk before its reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, ValueEnum)]
 pub enum Sync {
-    /// Redis writes nothing to disk. Larder always has a journal, and runs as with `os`.
+    /// Valkey writes nothing to disk. Larder always has a journal, and runs as with `os`.
     None,
     /// In the page cache. It survives the end of the process, but not a loss of power.
     Os,
@@ -95,7 +100,7 @@ impl Sync {
         }
     }
 
-    fn redis_appendfsync(self) -> &'static str {
+    fn appendfsync(self) -> &'static str {
         match self {
             Self::None | Self::Os => "no",
             Self::Everysec => "everysec",
@@ -104,12 +109,12 @@ impl Sync {
     }
 }
 
-/// Whether Redis may rewrite its append-only file on its own.
+/// Whether Valkey may rewrite its append-only file on its own.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum AofRewrite {
-    /// As Redis is configured by default.
+    /// As Valkey is configured by default.
     Default,
-    /// Never, so that no fork happens during a measurement. This favours Redis.
+    /// Never, so that no fork happens during a measurement. This favours Valkey.
     Off,
 }
 
@@ -120,9 +125,9 @@ pub struct Launch {
     pub contestant: Contestant,
     /// When its writes reach the disk.
     pub sync: Sync,
-    /// Larder's `--maxmemory`; `None` means its default. Redis never gets a limit, because it would lose data.
+    /// Larder's `--maxmemory`; `None` means its default. Valkey never gets a limit, because it would lose data.
     pub memory_max: Option<String>,
-    /// For Redis.
+    /// For Valkey.
     pub aof_rewrite: AofRewrite,
     /// Bytes of each GET reply of the floor.
     pub floor_value_bytes: usize,
@@ -130,6 +135,10 @@ pub struct Launch {
     pub http_port: u16,
     /// Further flags: those of a member of a cluster.
     pub flags: Vec<String>,
+    /// A program to start instead of the contestant's usual one.
+    pub program: Option<String>,
+    /// Larder's worker threads. With a number, the server is not pinned; without, it has one thread per core.
+    pub workers: Option<usize>,
 }
 
 impl Launch {
@@ -137,14 +146,26 @@ impl Launch {
     pub fn new(contestant: Contestant, sync: Sync) -> Self {
         let aof_rewrite = AofRewrite::Default;
         let flags = Vec::new();
-        Self { contestant, sync, memory_max: None, aof_rewrite, floor_value_bytes: 0, http_port: 0, flags }
+        Self {
+            contestant,
+            sync,
+            memory_max: None,
+            aof_rewrite,
+            floor_value_bytes: 0,
+            http_port: 0,
+            flags,
+            program: None,
+            workers: None,
+        }
     }
 
     fn command(&self, setup: &Setup, dir: &Path, port: u16) -> Result<Command, Error> {
         let (data_dir, port_text) = (dir.display().to_string(), port.to_string());
         let (program, args) = match self.contestant {
-            Contestant::Redis => (setup.redis_command.clone(), self.redis_args(data_dir, port_text)),
-            Contestant::Larder => (setup.larder_command.clone(), self.larder_args(data_dir, port_text)),
+            Contestant::Peer => (setup.valkey_command.clone(), self.peer_args(data_dir, port_text)),
+            Contestant::Larder | Contestant::Baseline => {
+                (setup.larder_command.clone(), self.larder_args(data_dir, port_text))
+            }
             Contestant::Floor => {
                 let bench = std::env::current_exe().map_err(Error::io("find this program"))?;
                 let value_bytes = self.floor_value_bytes.to_string();
@@ -158,7 +179,8 @@ impl Launch {
                 (setup.minio_command.clone(), args)
             }
         };
-        let mut command = Command::new(program);
+        let mut command = Command::new(self.program.as_ref().unwrap_or(&program));
+        command.envs(self.workers.map(|count| ("TOKIO_WORKER_THREADS", count.to_string())));
         command.args(args).args(&self.flags);
         if self.contestant == Contestant::Minio {
             command.envs([("MINIO_ROOT_USER", S3_KEY_ID), ("MINIO_ROOT_PASSWORD", S3_SECRET)]);
@@ -176,12 +198,12 @@ impl Launch {
         args
     }
 
-    fn redis_args(&self, dir: String, port: String) -> Vec<String> {
+    fn peer_args(&self, dir: String, port: String) -> Vec<String> {
         let mut args = vec!["--dir".into(), dir, "--bind".into(), "127.0.0.1".into(), "--port".into(), port];
         args.extend(["--save".into(), String::new()]);
         let append_only = if self.sync == Sync::None { "no" } else { "yes" };
         args.extend(["--appendonly".into(), append_only.into()]);
-        args.extend(["--appendfsync".into(), self.sync.redis_appendfsync().into()]);
+        args.extend(["--appendfsync".into(), self.sync.appendfsync().into()]);
         if self.aof_rewrite == AofRewrite::Off {
             args.extend(["--auto-aof-rewrite-percentage".into(), "0".into()]);
         }
@@ -275,7 +297,11 @@ impl Server {
         let err = out.try_clone().map_err(Error::io("create a log file"))?;
         let mut command = launch.command(setup, &place.data_dir(), place.port)?;
         command.stdin(Stdio::null()).stdout(out).stderr(err);
-        setup.pin_to_server_core()?;
+        if launch.workers.is_some() {
+            procfs::unpin()?;
+        } else {
+            setup.pin_to_server_core()?;
+        }
         let spawned = command.spawn();
         setup.pin_to_load_core()?;
         let child = spawned.map_err(|source| {

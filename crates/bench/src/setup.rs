@@ -9,7 +9,8 @@ use clap::Args;
 use crate::error::Error;
 use crate::load::{self, Run};
 use crate::procfs;
-use crate::server::Server;
+use crate::report;
+use crate::server::{Contestant, Launch, Server, Sync};
 use crate::workload::{Expiry, FillScript, Values};
 
 /// Rounds of a full run; figures are their medians.
@@ -29,9 +30,9 @@ pub struct Setup {
     /// The larder program, or anything that takes the flags of `larder serve`
     #[arg(long, default_value = "target/release/larder", value_name = "PROGRAM")]
     pub larder_command: String,
-    /// The Redis server program
-    #[arg(long, default_value = "redis-server", value_name = "PROGRAM")]
-    pub redis_command: String,
+    /// The Valkey or Redis server program
+    #[arg(long, visible_alias = "redis-command", default_value = "valkey-server", value_name = "PROGRAM")]
+    pub valkey_command: String,
     /// The nginx program, for `http`
     #[arg(long, default_value = "nginx", value_name = "PROGRAM")]
     pub nginx_command: String,
@@ -95,12 +96,38 @@ impl Setup {
 
     /// Pins the calling thread to the servers' core.
     pub fn pin_to_server_core(&self) -> Result<(), Error> {
-        if self.no_pin { Ok(()) } else { procfs::pin(self.server_core) }
+        if self.no_pin { procfs::unpin() } else { procfs::pin(self.server_core) }
     }
 
     /// Pins the calling thread to the load's core.
     pub fn pin_to_load_core(&self) -> Result<(), Error> {
-        if self.no_pin { Ok(()) } else { procfs::pin(self.load_core) }
+        if self.no_pin { procfs::unpin() } else { procfs::pin(self.load_core) }
+    }
+}
+
+/// Flags of the measurements that can compare two builds of Larder.
+#[derive(Args, Clone, Debug)]
+pub struct Baseline {
+    /// A second larder program, such as the previous release, that is measured in the same rounds
+    #[arg(id = "baseline", long = "baseline", value_name = "PROGRAM")]
+    pub program: Option<String>,
+    /// The commit that the baseline was built from, for the page
+    #[arg(long = "baseline-commit", value_name = "HASH", requires = "baseline")]
+    commit: Option<String>,
+}
+
+impl Baseline {
+    /// How to start it, if there is one.
+    pub fn launch(&self, sync: Sync) -> Option<Launch> {
+        let program = Some(self.program.clone()?);
+        Some(Launch { program, ..Launch::new(Contestant::Baseline, sync) })
+    }
+
+    /// Its entry in a page's list of versions.
+    pub fn version(&self) -> Option<(&'static str, String)> {
+        let version = report::version(self.program.as_ref()?);
+        let commit = self.commit.as_ref().map(|commit| format!(", commit {commit}")).unwrap_or_default();
+        Some((Contestant::Baseline.name(), format!("{version}{commit}")))
     }
 }
 

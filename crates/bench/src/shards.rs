@@ -14,6 +14,7 @@ use clap::Args;
 use self::nodes::{Kind, Nodes, SHARD_COUNT};
 use crate::client::Client;
 use crate::error::Error;
+use crate::peer;
 use crate::report::{Bound, Check, Page, Table};
 use crate::resp::{self, Reply};
 use crate::setup::{Setup, progress, settle};
@@ -108,6 +109,7 @@ fn measure(setup: &Setup, flags: &Flags, kind: Kind, node_count: usize) -> Resul
 
 /// Measures and writes the page.
 pub fn run(setup: &Setup, flags: &Flags) -> Result<(), Error> {
+    peer::identify(setup)?;
     let mut samples: BTreeMap<(&str, usize), Vec<Sample>> = BTreeMap::new();
     for number in 1..=setup.rounds() {
         for ((kind, name), (size, _)) in KINDS.into_iter().flat_map(|kind| SIZES.map(|size| (kind, size))) {
@@ -141,7 +143,7 @@ pub fn run(setup: &Setup, flags: &Flags) -> Result<(), Error> {
         VALUE.len(),
         flags.pipeline
     );
-    let mut page = Page::beside(setup, ("peer", &setup.redis_command), "shards", "More nodes", &method);
+    let mut page = Page::beside(setup, ("peer", &setup.valkey_command), "shards", "More nodes", &method);
     page.checks(&checks);
     let about = "The CPU time of the busiest node is divided by all writes of the cluster. With 48 replicas, some node has at \
                  least 0.5 of the shards on 6 nodes, and 0.375 on 9.";

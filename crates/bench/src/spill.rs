@@ -1,6 +1,6 @@
 //! `spill`: eight times as much data as memory, with every byte checked.
 //!
-//! Only Larder is measured, because Redis would refuse writes or drop data. Values are derived from their keys. All of
+//! Only Larder is measured, because Valkey would refuse writes or drop data. Values are derived from their keys. All of
 //! them are read back in order, and a part in random order, and each is compared completely. The page cache is not
 //! limited, so the figures show the cost of spilling, not that of the disk.
 
@@ -101,7 +101,7 @@ fn write_page(
         flags.value_bytes,
         mib(peak_bytes)
     );
-    let mut page = Page::new(setup, "spill", "More data than memory", &method);
+    let mut page = Page::with_versions(setup, &[], "spill", "More data than memory", &method);
     let anonymous_max = phases.iter().map(|phase| phase.memory.anonymous_bytes).max().unwrap_or(0);
     page.checks(&[Check {
         claim: "anonymous memory ÷ --maxmemory, at its largest after a phase".into(),

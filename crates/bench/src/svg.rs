@@ -223,7 +223,8 @@ fn text(svg: &mut String, content: &str, at: (f64, f64), style: Style) {
     );
 }
 
-fn escape(text: &str) -> String {
+/// `text` as the content of an XML element.
+pub fn escape(text: &str) -> String {
     text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;")
 }
 

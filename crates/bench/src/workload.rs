@@ -81,14 +81,25 @@ impl Op {
         }
     }
 
-    /// The operation that fills the collection, if this operation uses one.
+    /// The operation that creates the collection or the counters, if this operation uses any.
     pub fn filler(self) -> Option<Op> {
         match self {
             Self::Lpush | Self::Rpop => Some(Self::Lpush),
+            Self::Incr => Some(Self::Incr),
             Self::Sadd => Some(Self::Sadd),
             Self::Zadd | Self::Zrange => Some(Self::Zadd),
             _ => None,
         }
+    }
+
+    /// Whether the size of values affects it.
+    pub fn has_value(self) -> bool {
+        !matches!(self, Self::Ping | Self::Incr | Self::Sadd | Self::Zadd | Self::Zrange)
+    }
+
+    /// Whether it changes data.
+    pub fn writes(self) -> bool {
+        !matches!(self, Self::Get | Self::Ping | Self::Zrange)
     }
 
     /// Whether each request removes elements from the collection.

@@ -1,7 +1,6 @@
 //! The servers of one contestant: three members of a cluster, or a single server.
 //!
-//! Larder's members join one by one, and etcd's members start together, as both manuals say. The load goes to the leader, so
-//! no request is forwarded.
+//! Larder's members join one by one, and etcd's members start together, as both manuals say.
 
 use std::fs;
 use std::thread;
@@ -27,34 +26,20 @@ pub struct Members {
 }
 
 impl Members {
-    /// Starts three members. Returns when all of them vote.
-    ///
-    /// # Panics
-    /// For a contestant that has no clusters.
-    pub fn start(setup: &Setup, contestant: Contestant) -> Result<Self, Error> {
-        let members = match contestant {
-            Contestant::Larder => Self::start_larder(setup)?,
-            Contestant::Etcd => Self::start_etcd(setup)?,
-            _ => panic!("{} has no clusters here", contestant.name()),
-        };
-        members.await_leader()?;
-        Ok(members)
-    }
-
-    /// Starts a Larder without a cluster.
-    pub fn alone(setup: &Setup) -> Result<Self, Error> {
+    /// Starts a Larder without a cluster that syncs every write before its reply.
+    pub fn single(setup: &Setup) -> Result<Self, Error> {
         let place = Place::new(setup)?;
-        let server = Server::start(setup, &place, &Launch::new(Contestant::Larder, Sync::Everysec), 0)?;
+        let server = Server::start(setup, &place, &Launch::new(Contestant::Larder, Sync::Always), 0)?;
         Ok(Self { servers: vec![(server, place)], contestant: Contestant::Larder })
     }
 
-    /// With default settings. `sync` has no effect here, because members of a cluster always sync before they acknowledge.
-    fn start_larder(setup: &Setup) -> Result<Self, Error> {
+    /// Starts three nodes of Larder. Returns when all of them vote.
+    pub fn larder(setup: &Setup, launch: &Launch) -> Result<Self, Error> {
         let mut servers: Vec<(Server, Place)> = Vec::new();
         let mut join = Vec::new();
         for _ in 0..MEMBERS {
             let (place, cluster_port) = (Place::new(setup)?, free_port()?.to_string());
-            let mut launch = Launch::new(Contestant::Larder, Sync::Everysec);
+            let mut launch = launch.clone();
             launch.flags = [vec!["--cluster-port".into(), cluster_port.clone()], join.clone()].concat();
             servers.push((Server::start(setup, &place, &launch, 0)?, place));
             if let [(_, first)] = &servers[..] {
@@ -64,10 +49,11 @@ impl Members {
                 join = ["--join", &first, "--cluster-secret", &secret].map(String::from).to_vec();
             }
         }
-        Ok(Self { servers, contestant: Contestant::Larder })
+        Self { servers, contestant: launch.contestant }.await_leader()
     }
 
-    fn start_etcd(setup: &Setup) -> Result<Self, Error> {
+    /// Starts three members of etcd. Returns when one of them leads.
+    pub fn etcd(setup: &Setup) -> Result<Self, Error> {
         let places = (0..MEMBERS).map(|_| Place::new(setup)).collect::<Result<Vec<Place>, Error>>()?;
         let urls = places.iter().map(|_| Ok(format!("http://127.0.0.1:{}", free_port()?)));
         let urls = urls.collect::<Result<Vec<String>, Error>>()?;
@@ -86,10 +72,10 @@ impl Members {
         for (server, _) in &mut servers {
             server.wait_ready(0)?;
         }
-        Ok(Self { servers, contestant: Contestant::Etcd })
+        Self { servers, contestant: Contestant::Etcd }.await_leader()
     }
 
-    fn await_leader(&self) -> Result<(), Error> {
+    fn await_leader(self) -> Result<Self, Error> {
         let start = Instant::now();
         while self.leader()?.is_none() || !self.all_vote()? {
             if WAIT_MAX < start.elapsed() {
@@ -98,7 +84,7 @@ impl Members {
             }
             thread::sleep(WAIT_STEP);
         }
-        Ok(())
+        Ok(self)
     }
 
     /// etcd begins with all its members. Larder's members vote as soon as they have caught up, and WAIT
@@ -121,6 +107,12 @@ impl Members {
             }
         }
         Ok(None)
+    }
+
+    /// A member that does not lead, if another one does.
+    pub fn follower(&self) -> Result<Option<&Server>, Error> {
+        let Some(leader) = self.leader()? else { return Ok(None) };
+        Ok(self.servers.iter().map(|(server, _)| server).find(|server| server.pid() != leader.pid()))
     }
 
     /// CPU time of all members so far.

@@ -51,7 +51,7 @@ pub fn write(setup: &Setup, flags: &Flags, sizes: &[Size], synced: &[Synced; 2])
          Checkpoints and compaction do not run. A synced put has {SYNCED_VALUE_BYTES} bytes, and each writer waits \
          until its put is on the disk before the next one."
     );
-    let mut page = Page::new(setup, "engine", "The engine alone", &method);
+    let mut page = Page::with_versions(setup, &[], "engine", "The engine alone", &method);
     page.checks(&checks(flags, sizes, synced));
     page.figure("", figure(flags, sizes, synced));
     page.table(

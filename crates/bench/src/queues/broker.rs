@@ -15,6 +15,7 @@ use super::nats::{self, Pulls};
 use super::wire::Wire;
 use super::{Consumer, PATIENCE, Producer};
 use crate::error::Error;
+use crate::peer;
 use crate::procfs;
 use crate::server::{Place, free_port};
 use crate::setup::Setup;
@@ -35,7 +36,7 @@ pub enum Broker {
     RabbitmqQuorum,
     /// Its binlog, synced at each write (`-f 0`).
     Beanstalkd,
-    /// npm's `bullmq` on Redis with `appendfsync always`.
+    /// npm's `bullmq` on Valkey with `appendfsync always`.
     Bullmq,
     /// As `Larder`, at `--sync everysec`.
     LarderEverysec,
@@ -52,7 +53,8 @@ impl Broker {
             Broker::RabbitmqClassic => "RabbitMQ, classic",
             Broker::RabbitmqQuorum => "RabbitMQ, quorum",
             Broker::Beanstalkd => "beanstalkd",
-            Broker::Bullmq => "BullMQ on Redis",
+            Broker::Bullmq if peer::name() == "redis" => "BullMQ on Redis",
+            Broker::Bullmq => "BullMQ on Valkey",
             Broker::LarderEverysec => "larder, everysec",
             Broker::Nats => "NATS JetStream",
         }
@@ -93,7 +95,7 @@ impl Broker {
                 Ok(command)
             }
             Broker::Bullmq => {
-                let mut command = Command::new(&setup.redis_command);
+                let mut command = Command::new(&setup.valkey_command);
                 command.args(["--dir", &data, "--bind", "127.0.0.1", "--port", &port_text, "--save", ""]);
                 command.args(["--appendonly", "yes", "--appendfsync", "always"]);
                 Ok(command)

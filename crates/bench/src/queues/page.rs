@@ -1,8 +1,12 @@
 //! The page of `queues`.
 
+use std::fs;
+
+use super::broker::Broker;
 use super::{Compared, Flags, Load};
 use crate::error::Error;
-use crate::report::{Bound, Check, Page, Table};
+use crate::peer;
+use crate::report::{self, Bound, Check, Page, Table};
 use crate::setup::Setup;
 use crate::stats::Spread;
 
@@ -13,7 +17,7 @@ pub fn write(setup: &Setup, flags: &Flags, busy: f64, compared: &[Compared], syn
         "Each job is added, taken by a worker and acknowledged. Equal numbers of producers and workers run \
          concurrently, each with one connection and the given number of jobs in flight. A server confirms a job when \
          it is on disk: Larder with `--sync always`, RabbitMQ with durable queues, persistent messages and publisher \
-         confirms, beanstalkd with `-b DIR -f 0`, and BullMQ on Redis with `appendfsync always`. NATS 2.9 cannot do \
+         confirms, beanstalkd with `-b DIR -f 0`, and {bullmq} with `appendfsync always`. NATS 2.9 cannot do \
          that: it syncs its files every two minutes. So it is compared with Larder at `--sync everysec`. The ratios to \
          RabbitMQ use Larder over AMQP, with the same clients. The servers alternate, each round with empty data \
          directories; jobs are added for {seconds} s, and the run ends when all are done.\
@@ -21,17 +25,38 @@ pub fn write(setup: &Setup, flags: &Flags, busy: f64, compared: &[Compared], syn
          system time of all processes of the server. p50 is the median time until a job is confirmed. One sync took \
          {sync} ms. Before the measurement, the load average was {busy:.1}: if that is more than the number of cores, \
          other programs made every figure worse. Figures are medians with their range.",
+        bullmq = Broker::Bullmq.name(),
         seconds = flags.time(setup).as_secs_f64(),
     );
-    let rival = ("beanstalkd", &*setup.beanstalkd_command);
-    let mut page =
-        Page::beside(setup, rival, "queues", "Queues: Larder, RabbitMQ, beanstalkd, BullMQ and NATS", &method);
+    let title = "Queues: Larder, RabbitMQ, beanstalkd, BullMQ and NATS";
+    let mut page = Page::with_versions(setup, &versions(setup, flags), "queues", title, &method);
     page.checks(&checks(flags, compared));
     for body_bytes in &flags.body_bytes {
         let of_size: Vec<&Compared> = compared.iter().filter(|one| one.load.body_bytes == *body_bytes).collect();
         page.table(&format!("Jobs of {body_bytes} bytes"), "", &table(flags, &of_size));
     }
     page.write(setup)
+}
+
+/// The name and version of each other server that ran.
+fn versions(setup: &Setup, flags: &Flags) -> Vec<(&'static str, String)> {
+    let version = |broker: &Broker| match broker {
+        Broker::RabbitmqClassic | Broker::RabbitmqQuorum => Some(("rabbitmq", rabbitmq_version(setup))),
+        Broker::Beanstalkd => Some(("beanstalkd", report::version(&setup.beanstalkd_command))),
+        Broker::Bullmq => Some((peer::name(), report::version(&setup.valkey_command))),
+        Broker::Nats => Some(("nats", report::version(&setup.nats_command))),
+        Broker::Larder | Broker::LarderAmqp | Broker::LarderEverysec => None,
+    };
+    let mut versions: Vec<_> = flags.peers.iter().filter_map(version).collect();
+    versions.sort();
+    versions.dedup();
+    versions
+}
+
+/// RabbitMQ has no `--version`, but it is installed in a directory `rabbitmq_server-VERSION`.
+fn rabbitmq_version(setup: &Setup) -> String {
+    let path = fs::canonicalize(&setup.rabbitmq_command).unwrap_or_default();
+    path.iter().find_map(|part| part.to_str()?.strip_prefix("rabbitmq_server-")).unwrap_or("unknown").into()
 }
 
 fn table(flags: &Flags, compared: &[&Compared]) -> Table {

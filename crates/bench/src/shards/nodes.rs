@@ -119,7 +119,7 @@ impl Nodes {
             let mut processes = Vec::new();
             for _ in 0..COPY_COUNT {
                 let (place, bus_port) = (Place::new(setup)?, free_port()?.to_string());
-                let mut launch = Launch::new(Contestant::Redis, Sync::Everysec);
+                let mut launch = Launch::new(Contestant::Peer, Sync::Everysec);
                 let flags =
                     ["--cluster-enabled", "yes", "--cluster-port", &bus_port, "--repl-diskless-sync-delay", "0"];
                 (launch.flags, launch.aof_rewrite) = (flags.map(String::from).to_vec(), AofRewrite::Off);
