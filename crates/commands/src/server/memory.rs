@@ -15,7 +15,7 @@ use base::PartitionId;
 use base::number::parse_i64;
 use keyspace::entry::EntryRef;
 use std::cmp::Reverse;
-use std::collections::{BTreeSet, HashMap};
+use std::collections::{BTreeSet, BinaryHeap, HashMap};
 use std::ops::ControlFlow;
 
 /// Bytes of a key's place in the table of its partition.
@@ -24,6 +24,9 @@ const SLOT_BYTES: usize = 8;
 pub const PREFIXES_SHOWN: usize = 20;
 /// Prefixes that it tells apart. Keys with further ones are counted with those that have none.
 const PREFIXES_MAX: usize = 10_000;
+/// The largest keys of a sample are too rare to stand for others. An estimate multiplies only the size of the smallest of
+/// this many, and counts the excess once. Otherwise one large key could make it many times the memory in use.
+const OUTLIERS_COUNT: usize = 10;
 /// Keys that one call of MEMORY LARGEST returns.
 const LARGEST_SHOWN: usize = 20;
 /// Below this, figures are too small to tell anything.
@@ -173,6 +176,8 @@ fn largest(call: &mut Call<'_>) -> Result<Flow, Error> {
 struct Sum {
     key_count: usize,
     bytes: usize,
+    /// Further bytes, which an estimate does not multiply.
+    excess_bytes: usize,
 }
 
 /// The start of a name up to its `depth`th separator, or the last one before; empty if there is none.
@@ -201,6 +206,7 @@ fn prefixes(call: &mut Call<'_>) -> Result<Flow, Error> {
     let (now, key_count) = (call.horizon(), key_counts(call).iter().sum::<usize>());
     let (is_sample, readable) = (samples < key_count, ReadableKeys::of_call(call));
     let (mut sums, mut seen_count): (HashMap<Vec<u8>, Sum>, usize) = Default::default();
+    let mut outliers = BinaryHeap::<Reverse<(usize, Vec<u8>)>>::new();
     let _ = call.tx.each_partition(PartitionId(0), |partition, db| {
         // The same share of each partition: keys with a hash tag in common are in one.
         let count = if is_sample { (partition.index(db).len() * samples).div_ceil(key_count) } else { usize::MAX };
@@ -214,8 +220,14 @@ fn prefixes(call: &mut Call<'_>) -> Result<Flow, Error> {
             }
             let bytes = bytes_of(entry);
             match sums.get_mut(prefix) {
-                Some(sum) => *sum = Sum { key_count: sum.key_count + 1, bytes: sum.bytes + bytes },
-                None => drop(sums.insert(prefix.to_vec(), Sum { key_count: 1, bytes })),
+                Some(sum) => *sum = Sum { key_count: sum.key_count + 1, bytes: sum.bytes + bytes, ..*sum },
+                None => drop(sums.insert(prefix.to_vec(), Sum { key_count: 1, bytes, excess_bytes: 0 })),
+            }
+            if outliers.len() == OUTLIERS_COUNT && outliers.peek().is_some_and(|Reverse((least, _))| *least < bytes) {
+                outliers.pop();
+            }
+            if outliers.len() < OUTLIERS_COUNT {
+                outliers.push(Reverse((bytes, prefix.to_vec())));
             }
         });
         let _ = walk.step_through(partition, db);
@@ -225,15 +237,22 @@ fn prefixes(call: &mut Call<'_>) -> Result<Flow, Error> {
     let estimated = |figure: usize| {
         if is_sample { (figure as u128 * key_count as u128 / seen_count.max(1) as u128) as usize } else { figure }
     };
-    let mut list: Vec<(Vec<u8>, Sum)> = sums.into_iter().collect();
-    list.sort_by(|(name, sum), (other, others)| others.bytes.cmp(&sum.bytes).then_with(|| name.cmp(other)));
+    let usual_bytes_max = outliers.peek().map_or(0, |Reverse((bytes, _))| *bytes);
+    for Reverse((bytes, prefix)) in outliers {
+        let sum = sums.get_mut(&prefix).expect("every counted key has a sum");
+        sum.bytes -= bytes - usual_bytes_max;
+        sum.excess_bytes += bytes - usual_bytes_max;
+    }
+    let row = |(prefix, sum): (Vec<u8>, Sum)| (Reverse(estimated(sum.bytes) + sum.excess_bytes), prefix, sum.key_count);
+    let mut list: Vec<_> = sums.into_iter().map(row).collect();
+    list.sort();
     list.truncate(shown_count);
     call.reply.array(list.len());
-    for (prefix, Sum { key_count, bytes }) in list {
+    for (Reverse(bytes), prefix, key_count) in list {
         call.reply.array(3);
         call.reply.bulk(&prefix);
         call.reply.count(estimated(key_count));
-        call.reply.count(estimated(bytes));
+        call.reply.count(bytes);
     }
     Ok(Flow::Done)
 }
