@@ -1,5 +1,6 @@
 """Fixtures for tests of the console."""
 
+import contextlib
 from collections.abc import Iterator
 
 import pytest
@@ -22,3 +23,22 @@ def console(server: Server, browser: Browser) -> Iterator[Console]:
     console = Console(server, browser)
     yield console
     console.close()
+
+
+@pytest.fixture(scope="module")
+def module_console(browser: Browser) -> Iterator[Console]:
+    with Server(http=True) as server:
+        server.start()
+        with contextlib.closing(Console(server, browser)) as console:
+            yield console
+
+
+@pytest.fixture
+def shared(module_console: Console) -> Iterator[Console]:
+    """A console whose server and tab all tests of a file share. Each test begins without keys and further users."""
+    client = module_console.redis
+    client.flushall()
+    for user in set(client.acl_users()) - {"default"}:
+        client.acl_deluser(user)
+    yield module_console
+    module_console.check()

@@ -16,7 +16,7 @@ from tests.harness.console import Console
 from tests.harness.nodejs import node_program
 from tests.measure.console_speed import PLACES, measure_pages
 
-PAGES = ("", "keys", "queues", "blobs", "commands", "activity", "nodes")
+PAGES = ("", "keys", "queues", "blobs", "pubsub", "commands", "activity", "users", "nodes")
 # Names and values that would run if they ever became HTML.
 XSS_PAYLOADS = (
     "<img src=x onerror=hacked=1>",
@@ -97,12 +97,14 @@ def test_edit_does_not_overwrite_a_concurrent_change(console):
         page.get_by_label("New value").fill("ours")
         page.get_by_role("button", name="Save").click()
         expect(page.locator(".detail pre")).to_have_text("ours")
+        assert console.redis.get("note") == "ours"
         assert console.redis.ttl("note") > 0, "the expiry time stays"
         console.show(page, "keys//line")
         row = page.locator(".detail tbody tr").last
         expect(row).to_contain_text("b")
         console.redis.lpush("line", "first")
         row.get_by_role("button", name="Remove").click()
+        submit_dialog(page)
         expect(page.get_by_text("Nothing was changed").last).to_be_visible()
         assert console.redis.lrange("line", 0, -1) == ["first", "a", "b"]
 
@@ -208,7 +210,9 @@ def test_slow_commands_and_clients_are_listed(console):
         expect(page.locator(".slow").get_by_role("row", name="EVAL")).to_contain_text("spent its time executing")
         expect(page.get_by_role("row", name="shop 127.0.0.1")).to_be_visible()
         page.get_by_role("button", name="Clear").click()
+        submit_dialog(page)
         expect(page.locator(".slow")).not_to_contain_text("EVAL")
+        assert console.redis.slowlog_len() == 0
 
 
 def test_hot_keys_and_large_prefixes_are_listed(console):
@@ -219,6 +223,7 @@ def test_hot_keys_and_large_prefixes_are_listed(console):
         expect(page.get_by_role("row", name="customer:…")).to_contain_text("30")
         page.get_by_role("button", name="Measure").click()
         expect(page.get_by_text("Measuring…")).to_be_visible()
+        wait_until(lambda: console.server.call("HOTKEYS", "GET"), "the server measures")
         console.redis.mget(["customer:7"] * 1000)
         expect(hot.get_by_role("row", name="customer:7")).to_contain_text("%")
         console.redis.execute_command("HOTKEYS", "STOP")
@@ -300,7 +305,7 @@ def test_read_only_user_sees_no_write_controls(console):
         for path in (*PAGES[1:], "keys//note", "keys//hash", "queues/mail", ""):
             console.show(page, path)
             writes = re.compile(
-                "Edit|Delete|Remove|Add|New|Save|Pause|Retry|Upload|Set expiry|Back up|Clear|Disconnect"
+                "Edit|Delete|Remove|Rename|Add|New|Save|Pause|Retry|Upload|Set expiry|Back up|Clear|Disconnect"
             )
             expect(page.get_by_role("button", name=writes)).to_have_count(0)
         assert page.context.cookies() == [], "there is no cookie that another page could use"

@@ -25,11 +25,14 @@ PLACES = {
     "keys": "session:",
     "keys/order%3A": "order:2026:",
     "keys//customer%3A00000005": "Delete",
+    "keys/=customer%3A0*": "customer:0",
     "queues": "jobs:",
     "queues/jobs%3A7": "Dead: ",
     "blobs": "There are no buckets.",
+    "pubsub": "Subscriptions to patterns",
     "commands": "",
     "activity": "connection",
+    "users": "+@all",
     "nodes": "This server is not in a cluster.",
 }
 # Opens a place. Returns the milliseconds until the page is there with this text.

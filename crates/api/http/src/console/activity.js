@@ -1,6 +1,6 @@
 // Activity: slow commands, hot keys, clients, checkpoints and backups.
 
-import { showDialog, button, every, fill, h, list, notice, setText } from "./dom.js";
+import { showDialog, button, confirmAction, every, fill, h, list, notice, setText } from "./dom.js";
 import { count, duration, moment, show, size, some, time } from "./format.js";
 import { all, fieldsOf, may, ServerError, run } from "./server.js";
 import { reasonOf } from "./slow.js";
@@ -19,16 +19,17 @@ export async function activity(element, _, signal) {
   const clients = h("tbody");
   const clientsNote = h("p", { class: "soft" });
   const saved = h("p");
+  const backup = h("p", { role: "status", class: "word" });
   const [hot, drawHot] = hotKeys(mayMeasure);
 
   fill(element, h("header", {}, h("h1", {}, "Activity")),
-    h("section", {}, h("div", { class: "row" }, h("h2", {}, "Slow commands"), mayReset && button("Clear", async () => { await run("SLOWLOG", "RESET"); await update(); }, "quiet")), slowNone,
+    h("section", {}, h("div", { class: "row" }, h("h2", {}, "Slow commands"), mayReset && button("Clear", async () => await confirmAction("Clear the list of slow commands?", "Clear") && act("Cleared the list.", "SLOWLOG", "RESET"), "quiet")), slowNone,
       h("div", { class: "scroll" }, h("table", { class: "slow" }, h("thead", {}, h("tr", {}, h("th", {}, "Command"), h("th", { class: "number" }, "Duration"), h("th", {}, "Cause"), h("th", { class: "number" }, "Time"), h("th", {}, "Client"))), slow)), advice),
     h("div", { class: "halves" }, hot, prefixes(signal)),
     h("section", {}, h("h2", {}, "Clients"), clientsNote,
       h("div", { class: "scroll" }, h("table", {}, h("thead", {}, h("tr", {}, h("th", {}, "Client"), h("th", {}, "User"), h("th", {}, "Last command"), h("th", { class: "number" }, "Idle"), h("th", { class: "number" }, "Memory"), h("th", {}, h("span", { class: "unseen" }, "Change")))), clients))),
     h("section", {}, h("h2", {}, "Checkpoints and backups"), saved,
-      h("div", { class: "buttons actions" }, mayBackUp && button("Back up", backUp), maySave && button("Write a checkpoint", () => act("Checkpoint started.", "BGSAVE")))));
+      h("div", { class: "buttons actions" }, mayBackUp && button("Back up", backUp), maySave && button("Write a checkpoint", () => act("Checkpoint started.", "BGSAVE"))), backup));
 
   async function act(text, ...args) {
     try {
@@ -44,9 +45,13 @@ export async function activity(element, _, signal) {
   async function backUp() {
     const values = await showDialog({ title: "Back up", action: "Back up", text: "The server creates the backup in a new subdirectory of this directory on its own machine. It keeps serving clients during the backup.", fields: [{ name: "directory", label: "Directory", required: true, value: "/var/backups/larder" }] });
     if (!values) return;
-    notice("Backup started.");
+    backup.classList.remove("wrong");
+    setText(backup, "The backup is running…");
     const reply = await run("BACKUP", values.directory).catch((error) => error);
-    notice(reply instanceof ServerError ? reply.message : `The backup is complete: ${show(reply.folder)}`, reply instanceof ServerError ? "wrong" : "");
+    const isFailed = reply instanceof ServerError;
+    backup.classList.toggle("wrong", isFailed);
+    setText(backup, isFailed ? `The backup failed: ${reply.message}` : `The backup is complete: ${show(reply.folder)}`);
+    if (signal.aborted) notice(backup.textContent, isFailed ? "wrong" : "");
   }
 
   function slowRow(entry) {
@@ -60,7 +65,7 @@ export async function activity(element, _, signal) {
 
   function clientRow({ id }) {
     const cells = ["", "", "data", "number", "number"].map((kind) => h("td", { class: kind }));
-    const row = h("tr", {}, cells, h("td", { class: "tools" }, mayKill && button("Disconnect", () => act("Disconnected the client.", "CLIENT", "KILL", "ID", id), "quiet")));
+    const row = h("tr", {}, cells, h("td", { class: "tools" }, mayKill && button("Disconnect", async () => await confirmAction(`Disconnect ${cells[0].textContent}?`, "Disconnect", "Its running commands may fail.") && act("Disconnected the client.", "CLIENT", "KILL", "ID", id), "quiet")));
     row.update = (client) => {
       const texts = [`${client.name || client["lib-name"] || "client"} ${client.addr}`, client.user, client.cmd === "NULL" ? "" : client.cmd.replace("|", " ").toUpperCase(), time(Number(client.idle)), size(Number(client["tot-mem"]))];
       cells.forEach((cell, index) => setText(cell, texts[index]));

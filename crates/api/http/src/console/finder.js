@@ -5,6 +5,7 @@
 
 import { shareBar } from "./chart.js";
 import { about, pathOf, size } from "./format.js";
+import { prefixPattern } from "./names.js";
 import { all, ServerError, run } from "./server.js";
 
 /** Keys that the server looks at for one request: few if all of them are returned, many if it picks a few. */
@@ -13,19 +14,23 @@ const SCAN_COUNT = { all: 1000, some: 20000 };
 const PAUSE = { milliseconds: 1500, names: 2000 };
 const SEPARATORS = [":", "/", ".", "-", "_"];
 
-const literal = (text) => text.replace(/[*?[\]\\]/g, "\\$&");
+/** The largest keys of a sample are too rare to stand for others, so an estimate multiplies only a part of their size. */
+const OUTLIERS = 10;
 
-/** A search that has not begun. `place` is the beginning of names, or a pattern that begins with a star. */
-export function search(place, type = "") {
-  return { place, type, cursor: "0", total: 0, seen: 0, ended: false, keys: new Map() };
+/** A search that has not begun. `place` is the beginning of names. A `pattern` replaces it, and its keys are not grouped. */
+export function search(place, type = "", pattern = null) {
+  return { place, type, pattern, cursor: "0", total: 0, seen: 0, ended: false, keys: new Map() };
 }
+
+/** The pattern for the keys of a search. */
+export const patternOf = (found) => found.pattern ?? prefixPattern(found.place);
 
 /** Goes on with a search. Calls `progress` after each request. */
 export async function continueSearch(found, { pages = Infinity, progress = () => {}, signal } = {}) {
-  const { place, type } = found;
+  const { type } = found;
   const begun = performance.now();
-  const [from, pattern] = [found.keys.size, place.startsWith("*") ? place : `${literal(place)}*`];
-  const options = [...(place ? ["MATCH", pattern] : []), ...(type ? ["TYPE", type] : [])];
+  const [from, pattern] = [found.keys.size, patternOf(found)];
+  const options = [...(pattern === "*" ? [] : ["MATCH", pattern]), ...(type ? ["TYPE", type] : [])];
   let count = SCAN_COUNT.all;
   for (let page = 0; page < pages && !found.ended && !signal?.aborted; page += 1) {
     const [total, reply] = await all([["DBSIZE"], ["SCAN", found.cursor, "COUNT", count, ...options]], signal);
@@ -35,7 +40,7 @@ export async function continueSearch(found, { pages = Infinity, progress = () =>
     found.cursor = cursor;
     found.total = total instanceof ServerError ? 0 : total;
     found.ended = cursor === "0";
-    found.seen = found.ended ? found.total : Math.min(found.total, found.seen + Math.max(count, names.length));
+    found.seen = found.ended ? found.total : Math.min(found.total, found.seen + (options.length > 0 ? Math.max(count, names.length) : names.length));
     progress(found);
     if (options.length > 0) count = Math.min(SCAN_COUNT.some, count * 4);
     if (performance.now() - begun > PAUSE.milliseconds || found.keys.size - from >= PAUSE.names) break;
@@ -57,11 +62,15 @@ export const scanPrefix = (place, options) => continueSearch(search(place), opti
 
 /** What is below a place: groups of keys whose names go on in the same way, and single keys. */
 export function levelOf(found) {
-  const place = found.place.startsWith("*") ? "" : found.place;
+  const { place } = found;
   const keys = [...found.keys.values()];
+  // What was not looked at yet is as what was.
+  const scale = found.ended || found.seen === 0 ? 1 : found.total / found.seen;
+  const usualMax = Float64Array.from(keys, (key) => key.bytes).sort().at(-Math.min(OUTLIERS, keys.length));
+  const estimate = (key) => key.bytes + Math.min(key.bytes, usualMax) * (scale - 1);
   const rests = keys.map(({ name }) => (typeof name === "string" ? name.slice(place.length) : null));
   const uses = (separator) => rests.filter((rest) => rest !== null && rest.indexOf(separator, 1) > 0).length;
-  const separator = found.place.startsWith("*") ? null : SEPARATORS.find((one) => uses(one) > keys.length / 10);
+  const separator = found.pattern !== null ? null : SEPARATORS.find((one) => uses(one) > keys.length / 10);
   const groups = new Map();
   const single = [];
   keys.forEach((key, index) => {
@@ -73,7 +82,7 @@ export function levelOf(found) {
     const name = place + rests[index].slice(0, end + 1);
     const group = groups.get(name) ?? { name, count: 0, bytes: 0, keys: [] };
     group.count += 1;
-    group.bytes += key.bytes;
+    group.bytes += estimate(key);
     group.keys.push(key);
     groups.set(name, group);
   });
@@ -81,16 +90,14 @@ export function levelOf(found) {
     groups.delete(group.name);
     single.push(...group.keys);
   }
-  // What was not looked at yet is as what was.
-  const scale = found.ended || found.seen === 0 ? 1 : found.total / found.seen;
-  const estimated = [...groups.values()].map((group) => ({ ...group, count: group.count * scale, bytes: group.bytes * scale }));
-  return { groups: estimated.sort((one, other) => other.bytes - one.bytes), single: single.sort((one, other) => other.bytes - one.bytes), scale };
+  const estimated = [...groups.values()].map((group) => ({ ...group, count: group.count * scale }));
+  return { groups: estimated.sort((one, other) => other.bytes - one.bytes), single: single.sort((one, other) => other.bytes - one.bytes), scale, estimate };
 }
 
 /** Draws the groups as jars on a shelf. Returns false if there is nothing to compare. */
 export function drawShares(element, found) {
-  const { groups, single, scale } = levelOf(found);
-  const rest = { name: "other keys", bytes: single.reduce((sum, key) => sum + key.bytes, 0) * scale, count: single.length * scale };
+  const { groups, single, scale, estimate } = levelOf(found);
+  const rest = { name: "other keys", bytes: single.reduce((sum, key) => sum + estimate(key), 0), count: single.length * scale };
   const total = groups.reduce((sum, group) => sum + group.bytes, rest.bytes);
   const large = groups.filter((group) => group.bytes >= total / 40).slice(0, 7);
   const small = groups.filter((group) => !large.includes(group));
@@ -99,18 +106,18 @@ export function drawShares(element, found) {
     rest.count += group.count;
   }
   if (large.length === 0) return false;
-  const one = (group, href) => ({ name: group.name, share: group.bytes / total, text: `${size(group.bytes)}, ${about(group.count)}`, href });
+  const one = (group, href) => ({ name: group.name, share: group.bytes / total, text: `${scale > 1 ? "about " : ""}${size(group.bytes)}, ${about(group.count)}`, href });
   const items = large.map((group) => one(group, `#/keys/${pathOf(group.name)}`));
   if (rest.bytes > 0) items.push({ ...one(rest, `#/keys/${pathOf(found.place)}`), isRest: true });
   shareBar(element, items);
   return true;
 }
 
-/** Walks over all keys below a place and keeps the largest. `progress` gets them and the share that was looked at. */
-export async function largest(place, { progress, signal }) {
+/** Walks over all keys that match a pattern and keeps the largest. `progress` gets them and the share that was looked at. */
+export async function largest(pattern, { progress, signal }) {
   let [cursor, seen, best] = ["0", 0, []];
   const total = await run("DBSIZE");
-  const options = place ? ["MATCH", `${literal(place)}*`] : [];
+  const options = pattern === "*" ? [] : ["MATCH", pattern];
   do {
     const [next, found] = await run("MEMORY", "LARGEST", cursor, "COUNT", SCAN_COUNT.some, ...options);
     best = [...best, ...found.map(([name, bytes]) => ({ name, bytes }))].sort((one, other) => other.bytes - one.bytes).slice(0, 20);

@@ -1,9 +1,15 @@
 // The key browser: keys by prefix, the largest keys, and the selected key (value.js).
+//
+// The address is #/keys/PLACE/KEY. PLACE is a prefix, or "=" and the text of a search.
 
-import { showDialog, button, empty, every, fill, h, list, notice, setText } from "./dom.js";
-import { continueSearch, largest, levelOf, search, drawShares } from "./finder.js";
-import { about, bytesOf, count, pathOf, show, size, some, time, decodePath } from "./format.js";
-import { all, fieldsOf, may, partsOf, ServerError, run, select, selected } from "./server.js";
+import { button, empty, fill, h, list, setText } from "./dom.js";
+import { continueSearch, largest, levelOf, patternOf, search, drawShares } from "./finder.js";
+import { actionButton, explain, messageOf } from "./form.js";
+import { about, pathOf, show, size, some, time, decodePath } from "./format.js";
+import { createKey } from "./keycreate.js";
+import { deleteMatching } from "./keydelete.js";
+import { editableName, isPattern, parseName, prefixPattern, searchPattern } from "./names.js";
+import { all, fieldsOf, may, partsOf, run, select, selected } from "./server.js";
 import { value } from "./value.js";
 
 const TYPES = [["", "All types"], ["string", "Strings"], ["hash", "Hashes"], ["list", "Lists"], ["set", "Sets"], ["zset", "Sorted sets"], ["stream", "Streams"], ["queue", "Queues"]];
@@ -14,13 +20,22 @@ const SHOWN_AFTER = 100;
 
 export async function keys(element, parts, signal) {
   let found = search("");
+  let place = "";
   let rows = ROWS;
   let opened = null;
 
-  const databases = h("select", { "aria-label": "Database", onchange: () => { select(Number(databases.value)); location.hash = "#/keys"; restart(""); } });
-  const find = h("input", { type: "search", "aria-label": "Find keys", placeholder: "Search key names", spellcheck: "false", autocapitalize: "none" });
-  const types = h("select", { "aria-label": "Type", onchange: () => restart(found.place) }, TYPES.map(([type, label]) => h("option", { value: type }, label)));
-  const create = button("New key", createKey, "main");
+  const databases = h("select", { "aria-label": "Database", onchange: () => { select(Number(databases.value)); location.hash = "#/keys"; place = ""; refresh(); } });
+  const find = h("input", { type: "search", "aria-label": "Find keys", placeholder: "Text, or a pattern: user:7*", spellcheck: "false", autocapitalize: "none" });
+  const types = h("select", { "aria-label": "Type", onchange: refresh }, TYPES.map(([type, label]) => h("option", { value: type }, label)));
+  const create = actionButton("New key", async () => {
+    const name = await createKey(found.place);
+    if (name === null) return;
+    // The page may already show that this key does not exist.
+    if (opened === pathOf(name)) await openKey(opened);
+    location.hash = `#/keys/${place}/${pathOf(name)}`;
+    refresh();
+  }, "main");
+  const deleteAll = actionButton("Delete keys…", () => deleteMatching(patternOf(found), types.value, () => { location.hash = `#/keys/${place}`; refresh(); }), "careful");
   const trail = h("nav", { class: "trail", "aria-label": "Key prefix" });
   const shares = h("div", { class: "shelf" });
   const body = h("tbody");
@@ -28,23 +43,26 @@ export async function keys(element, parts, signal) {
   const none = h("div");
   const foot = h("div", { class: "foot" });
   const detail = h("section", { class: "detail" });
-  create.hidden = true;
+  create.hidden = deleteAll.hidden = true;
 
   fill(element,
     h("header", { class: "row" }, h("h1", {}, "Keys"), databases, h("form", { role: "search", onsubmit: submit }, find, types), create),
-    h("div", { class: "panes" }, h("section", { class: "list" }, trail, shares, table, none, foot), detail));
+    h("div", { class: "panes" }, h("section", { class: "list" }, h("div", { class: "row" }, trail, deleteAll), shares, table, none, foot), detail));
 
   async function submit(event) {
     event.preventDefault();
     const text = find.value.trim();
-    if (text && await run("EXISTS", text) === 1) location.hash = `#/keys//${pathOf(text)}`;
-    else location.hash = text ? `#/keys/${pathOf(/[*?[]/.test(text) ? `*${text.replace(/^\*/, "")}` : `*${text}*`)}` : "#/keys";
+    const name = parseName(text);
+    const isKey = text && !isPattern(text) && await run("EXISTS", name).catch(() => 0) === 1;
+    const address = isKey ? `#/keys//${pathOf(name)}` : text ? `#/keys/=${pathOf(text)}` : "#/keys";
+    if (location.hash === address) refresh();
+    else location.hash = address;
   }
 
   /** Draws what was found so far. */
   function draw() {
     const { groups, single } = levelOf(found);
-    const isSearch = found.place.startsWith("*");
+    const isSearch = found.pattern !== null;
     shares.hidden = isSearch || groups.length < 2 || !drawShares(shares, found);
     const shown = [...groups, ...single].slice(0, rows);
     table.hidden = shown.length === 0;
@@ -56,7 +74,7 @@ export async function keys(element, parts, signal) {
       : empty(isSearch ? "No matching keys." : "There are no keys here.", h("a", { href: "#/keys" }, "Show all keys"))));
     fill(foot,
       more > 0 && button(`Show ${Math.min(more, ROWS)} more`, () => { rows += ROWS; draw(); }),
-      !found.ended && found.total > 0 && [h("span", { class: "soft" }, `Scanned ${about(found.seen)} of ${about(found.total)} keys.`), !found.isBusy && button("Scan more", () => scanMore())]);
+      !found.ended && found.total > 0 && [h("span", { class: "soft" }, `Scanned ${about(found.seen)} of ${about(found.total)} keys.`), !found.isBusy && actionButton("Scan more", scanMore)]);
   }
 
   /** Adds type and time to live to the rows that are visible. */
@@ -65,7 +83,8 @@ export async function keys(element, parts, signal) {
     for (const item of unknown) item.type = "";
     const replies = await all(unknown.flatMap(({ name }) => [["TYPE", name], ["PTTL", name]]), signal).catch(() => []);
     unknown.forEach((item, index) => {
-      [item.type, item.ttl] = replies.slice(index * 2, index * 2 + 2);
+      const [type, ttl] = replies.slice(index * 2, index * 2 + 2);
+      [item.type, item.ttl] = [type?.code === "NOPERM" ? "no access" : typeof type === "string" ? type : "", ttl];
     });
     for (const row of body.children) row.update?.(row.item);
   }
@@ -81,18 +100,37 @@ export async function keys(element, parts, signal) {
     if (now === found) draw();
   }
 
-  async function restart(place) {
-    found = search(place, types.value);
+  async function restart() {
+    const text = decodePath(place.replace(/^=/, ""));
+    if (place.startsWith("=")) found = search("", types.value, searchPattern(show(text)));
+    else found = typeof text === "string" ? search(text, types.value) : search("", types.value, prefixPattern(text));
     rows = ROWS;
-    drawTrail(place);
+    drawTrail();
     await scanMore(place || types.value ? {} : { pages: 2 });
+    await drawButtons();
   }
 
-  function drawTrail(place) {
-    const steps = place.startsWith("*") ? [] : [...place.matchAll(/[^:/]*[:/]+|[^:/]+$/g)];
+  function refresh() {
+    Promise.all([restart(), drawDatabases()]).catch(explain);
+  }
+
+  /** Permissions can depend on the name, so the names in the list are tried, too. */
+  async function drawButtons() {
+    const now = found;
+    const { groups, single } = levelOf(now);
+    const listed = [...groups, ...single].slice(0, ROWS).map(({ name }) => name);
+    const names = [show(patternOf(now)), ...listed];
+    const allowed = await may([...names.map((name) => ["SET", name, ""]), ...names.map((name) => ["DEL", name])]);
+    if (now !== found) return;
+    create.hidden &&= !allowed.slice(0, names.length).includes(true);
+    deleteAll.hidden = !allowed.slice(names.length).includes(true) || (now.ended && listed.length === 0);
+  }
+
+  function drawTrail() {
+    const steps = [...found.place.matchAll(/[^:/]*[:/]+|[^:/]+$/g)];
     fill(trail, h("a", { href: "#/keys" }, "All keys"),
-      place.startsWith("*") && h("span", {}, "names matching ", h("code", {}, place)),
-      steps.map((step) => h("a", { class: "data", href: `#/keys/${pathOf(place.slice(0, step.index + step[0].length))}` }, step[0])));
+      found.pattern !== null && h("span", { class: "word" }, "names matching ", h("code", {}, editableName(found.pattern))),
+      steps.map((step) => h("a", { class: "data", href: `#/keys/${pathOf(found.place.slice(0, step.index + step[0].length))}` }, show(step[0]))));
   }
 
   function groupRow(group) {
@@ -107,27 +145,16 @@ export async function keys(element, parts, signal) {
 
   function keyRow(item) {
     const [type, bytes, ttl] = [h("span", { class: "tag" }), h("td", { class: "number" }), h("td", { class: "number" })];
-    const link = h("a", { class: "data", href: `#/keys/${pathOf(found.place)}/${pathOf(item.name)}` }, show(item.name));
+    const link = h("a", { class: "data" }, show(item.name));
     const row = h("tr", {}, h("th", { scope: "row" }, link), h("td", {}, type), bytes, ttl);
     row.update = (now) => {
+      link.href = `#/keys/${place}/${pathOf(now.name)}`;
       setText(type, now.type || "…");
-      setText(bytes, size(now.bytes));
+      setText(bytes, now.bytes > 0 ? size(now.bytes) : "");
       setText(ttl, now.ttl > 0 ? time(now.ttl / 1000) : "");
       link.toggleAttribute("aria-current", opened === pathOf(now.name));
     };
     return row;
-  }
-
-  async function createKey() {
-    const values = await showDialog({
-      title: "New key", action: "Create",
-      fields: [{ name: "name", label: "Name", required: true, value: found.place.startsWith("*") ? "" : found.place }, { name: "text", label: "Value", large: true, note: "Text or JSON. For other types, use the command line: HSET, RPUSH, SADD." }],
-    });
-    if (!values) return;
-    const reply = await run("SET", values.name, values.text, "NX").catch((error) => error);
-    if (reply === null) notice("A key with this name already exists.", "wrong");
-    else if (reply instanceof ServerError) notice(reply.message, "wrong");
-    location.hash = `#/keys/${pathOf(found.place)}/${pathOf(values.name)}`;
   }
 
   /** The right side without a key: how to find the largest ones. */
@@ -138,11 +165,11 @@ export async function keys(element, parts, signal) {
     const start = button("Find the largest keys", async () => {
       start.disabled = true;
       table.hidden = false;
-      await largest(found.place.startsWith("*") ? "" : found.place, {
+      await largest(patternOf(found), {
         signal,
         progress: (best, share) => {
           setText(state, share === 1 ? "Scan complete." : `Scanned ${Math.round(share * 100)} % of the keys.`);
-          list(body, best, (item) => pathOf(item.name), (item) => h("tr", {}, h("th", { scope: "row" }, h("a", { class: "data", href: `#/keys/${pathOf(found.place)}/${pathOf(item.name)}` }, show(item.name))), h("td", { class: "number" }, size(item.bytes))));
+          list(body, best, (item) => pathOf(item.name), (item) => h("tr", {}, h("th", { scope: "row" }, h("a", { class: "data", href: `#/keys/${place}/${pathOf(item.name)}` }, show(item.name))), h("td", { class: "number" }, size(item.bytes))));
         },
       }).catch((error) => setText(state, error.message));
       start.disabled = false;
@@ -159,17 +186,16 @@ export async function keys(element, parts, signal) {
     element.classList.toggle("has-key", opened !== null);
     for (const row of body.children) row.update?.(row.item);
     if (opened === null) drawLargest();
-    else await value(detail, decodePath(path), { back: `#/keys/${pathOf(found.place)}`, signal: closeKey.signal, changed: () => restart(found.place) });
+    else await value(detail, decodePath(path), { back: `#/keys/${place}`, signal: closeKey.signal, changed: refresh });
   }
 
-  async function move([place = "", key = ""]) {
-    const text = decodePath(place);
-    const isNew = text !== found.place || found.total === 0;
-    found.place = text;
-    if (text.startsWith("*")) find.value = text.replace(/^\*|\*$/g, "");
+  async function move([next = "", key = ""]) {
+    const isNew = next !== place || found.total === 0;
+    place = next;
+    if (isNew) find.value = place.startsWith("=") ? show(decodePath(place.slice(1))) : "";
     // A search among millions of keys goes on while the page already shows what was found.
-    const searched = isNew && restart(text);
-    await Promise.all([isNew && Promise.race([searched, new Promise((resolve) => setTimeout(resolve, SHOWN_AFTER))]), openKey(key)]);
+    const searched = isNew && restart().catch((error) => fill(none, h("p", { class: "wrong" }, messageOf(error))));
+    await Promise.all([isNew && Promise.race([searched, new Promise((resolve) => setTimeout(resolve, SHOWN_AFTER))]), openKey(key).catch((error) => messageOf(error) && fill(detail, h("p", { class: "wrong" }, error.message)))]);
   }
 
   async function drawDatabases() {
@@ -179,7 +205,7 @@ export async function keys(element, parts, signal) {
     databases.value = selected.db;
   }
 
-  may([["SET", "", ""]]).then(([allowed]) => { create.hidden = !allowed; });
+  may([["SET", "", ""]]).then(([allowed]) => { create.hidden &&= !allowed; }, explain);
   await Promise.all([move(parts), drawDatabases()]);
   return move;
 }

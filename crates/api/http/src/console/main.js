@@ -7,6 +7,7 @@
 //   chart.js     charts                        blobs.js     buckets and files
 //   figures.js   metrics                        nodes.js     members of the cluster
 //   login.js     user and password             activity.js  slow log, clients, backups
+//   pubsub.js    channels and messages         users.js     users and permissions
 //   slow.js      reasons of slow commands      used.js      hot keys, memory by prefix
 //   shards.js    shards on the Nodes page
 //
@@ -18,6 +19,8 @@ import { isLoggedIn, logIn, ServerError, userName, watch } from "./server.js";
 import { login } from "./login.js";
 import { overview } from "./overview.js";
 import { keys } from "./keys.js";
+import { pubsub } from "./pubsub.js";
+import { users } from "./users.js";
 import { terminal } from "./terminal.js";
 import { queues } from "./queues.js";
 import { blobs } from "./blobs.js";
@@ -29,8 +32,10 @@ const PAGES = [
   ["keys", "Keys", keys],
   ["queues", "Queues", queues],
   ["blobs", "Blobs", blobs],
+  ["pubsub", "Pub/Sub", pubsub],
   ["commands", "Command line", terminal],
   ["activity", "Activity", activity],
+  ["users", "Users", users],
   ["nodes", "Nodes", nodes],
 ];
 

@@ -46,6 +46,8 @@ const PAGE: File = File { path: "/", content_type: "text/html; charset=utf-8", b
 static FILES: &[File] = files! {
     "text/javascript; charset=utf-8":
         "main.js" "server.js" "dom.js" "format.js" "chart.js" "figures.js" "login.js" "overview.js" "finder.js" "keys.js"
+        "names.js" "form.js" "keycreate.js" "keydelete.js" "keydownload.js" "elementsearch.js" "longtext.js"
+        "groups.js" "pubsub.js" "users.js" "userform.js"
         "value.js" "text.js" "terminal.js" "queues.js" "blobs.js" "nodes.js" "activity.js" "slow.js" "used.js"
         "shards.js";
     "text/css; charset=utf-8": "style.css";

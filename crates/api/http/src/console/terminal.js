@@ -129,11 +129,11 @@ export async function terminal(element, _, signal) {
       fill(output);
       return;
     }
-    if (DESTRUCTIVE.test(line) && !(await showDialog({ title: `Run ${line.split(" ")[0].toUpperCase()}?`, text: "This affects all clients and cannot be undone.", action: "Run", kind: "danger" }))) return;
+    const args = splitArgs(line);
+    if (args && DESTRUCTIVE.test(args.join(" ")) && !(await showDialog({ title: `Run ${args[0].toUpperCase()}?`, text: "This affects all clients and cannot be undone.", action: "Run", kind: "danger" }))) return;
     const reply = h("pre", {}, "…");
     output.append(h("p", { class: "entered" }, h("code", {}, SECRET.test(line) ? `${line.split(" ")[0]} …` : line)), reply);
     while (output.children.length > LINES_MAX) output.firstChild.remove();
-    const args = splitArgs(line);
     const begun = performance.now();
     try {
       if (args === null) throw new ServerError("A quote is not closed.");

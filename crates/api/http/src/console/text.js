@@ -2,6 +2,7 @@
 
 /** Deeper JSON is not indented, because the indentation would be much larger than the value. */
 const DEPTH_MAX = 100;
+const INDENTED_CHARACTERS_MAX = 64 << 20;
 const LINE_ENDING = /\r\n|\r|\n/g;
 /** The tokens of valid JSON: a string, an empty container, punctuation, or a number or literal. */
 const JSON_TOKEN = /"[^"\\]*(?:\\.[^"\\]*)*"|\{\s*\}|\[\s*\]|[{}[\],:]|[^\s"{}[\],:]+/g;
@@ -21,6 +22,7 @@ export function indentJson(text) {
   let [indented, depth] = ["", 0];
   const newLine = () => `\n${"  ".repeat(depth)}`;
   for (const [token] of text.matchAll(JSON_TOKEN)) {
+    if (indented.length > INDENTED_CHARACTERS_MAX) return undefined;
     if (token === "{" || token === "[") {
       depth += 1;
       if (depth > DEPTH_MAX) return undefined;

@@ -69,7 +69,7 @@ export function prefixes(signal) {
     section.hidden = rows instanceof ServerError;
     if (section.hidden) return;
     found.hidden = rows.length === 0;
-    setText(state, rows.length === 0 ? "There are no keys in this database." : total > SAMPLES ? `Estimated from ${count(SAMPLES)} of ${about(total)} keys.` : "");
+    setText(state, rows.length === 0 ? "There are no keys in this database." : total > SAMPLES ? `Estimated from ${count(SAMPLES)} of ${about(total)} keys. Rare large keys may be missing.` : "");
     fill(body, rows.map(([prefix, keys, bytes]) => h("tr", {},
       h("th", { scope: "row", class: "word" }, prefix === "" ? "Names without a colon" : h("a", { class: "data", href: `#/keys/${pathOf(prefix)}` }, show(prefix), "…")),
       [about(keys), size(bytes), size(bytes / keys)].map((text) => h("td", { class: "number" }, text)))));
