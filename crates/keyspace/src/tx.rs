@@ -50,6 +50,7 @@ mod waiting;
 pub use names::Walk;
 pub use queue::Bodies;
 pub use several::KeyState;
+pub use shared_bodies::has_shared_bodies;
 pub use string::ReplyString;
 
 use self::parts::{Part, Parts};

@@ -14,26 +14,45 @@
 //! - The outcome of a split is stored once, by the parent's leader. It never changes.
 //! - A split is done only if the child has committed every batch that the parent wrote to the share before the hold.
 //! - Until it is activated, the child writes no batch of its own. So its keys keep their versions.
+//! - Each activation raises the versions of later writes. So none is used twice, even if an activation is lost.
 
 use crate::cluster::LeaderEpoch;
 use crate::cluster::files::CopiedFile;
 use crate::node::Node;
-use base::DbId;
-use journal::{Position, ReadMode};
-use keyspace::databases::bodies_db;
+use base::{DbId, Version};
+use journal::{Journal, Position, ReadMode};
+use keyspace::batch::Batch;
 use keyspace::replay::import_batches;
 use keyspace::share::{SPLIT_ROW, Selection};
-use keyspace::{Begin, CATALOG_PARTITION, Partition, Share, Spilled, Tx, batch, fetch};
+use keyspace::tx::has_shared_bodies;
+use keyspace::waiting::Ready;
+use keyspace::{Begin, CATALOG_PARTITION, Garbage, Keyspace, Moment, Partition, Share, Spilled, Tx, batch, fetch};
+use replication::VERSION_GAP;
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-/// The beginning of the names of bodies that several jobs share (ADR 0034).
-const SHARED_BODY_PREFIX: &[u8] = b"shared:body:";
+/// What a split needs from a replica: a [`Node`], or a simulated one in `tests/splits`.
+pub trait SplitHost {
+    /// Its keys.
+    fn keyspace(&self) -> &Keyspace;
+    /// Its journal.
+    fn journal(&self) -> &Journal;
+    /// Its current epoch.
+    fn leader_epoch(&self) -> LeaderEpoch;
+    /// The time of a transaction that begins now.
+    fn moment(&self) -> Moment;
+    /// Keeps this segment and all later ones from being removed.
+    fn keep_segments_from(&self, segment: u32);
+    /// Frees values.
+    fn discard(&self, garbage: Vec<Garbage>);
+    /// Runs the blocked commands that wait for these keys.
+    fn let_serve(&self, ready: Vec<Ready>);
+}
 
 /// A split in progress at the parent's leader. Dropping it ends the hold, if the split is not done.
-pub struct Split {
-    parent: Arc<Node>,
+pub struct Split<H: SplitHost = Node> {
+    parent: Arc<H>,
     epoch: LeaderEpoch,
     /// The parent's share before the split.
     before: Share,
@@ -51,34 +70,30 @@ fn deposed() -> io::Error {
 
 /// Refuses to spread a database whose jobs share bodies. Those are all in the `last` partition, so other shards would lose them.
 fn ensure_divisible(last: &Partition, share: Share) -> io::Result<()> {
-    let mut has_shared = false;
-    if share.is_spread {
-        let bodies = last.index(bodies_db(last.physical(share.db())));
-        bodies.each(|entry| has_shared |= entry.key().starts_with(SHARED_BODY_PREFIX));
-    }
+    let has_shared = share.is_spread && has_shared_bodies(last, share.db());
     if has_shared { Err(io::Error::other("AMQP messages share bodies; consume or delete them first")) } else { Ok(()) }
 }
 
-impl Split {
+impl<H: SplitHost> Split<H> {
     /// Begins to split `share` off.
     ///
     /// # Errors
     /// This node does not lead, or does not have the share, or jobs of a database that is to be spread share bodies.
-    pub fn begin(parent: Arc<Node>, share: Share) -> io::Result<Split> {
+    pub fn begin(parent: Arc<H>, share: Share) -> io::Result<Split<H>> {
         let epoch = parent.leader_epoch();
         let (before, selection) = {
-            let catalog = parent.keyspace.lock(CATALOG_PARTITION);
+            let catalog = parent.keyspace().lock(CATALOG_PARTITION);
             if catalog.is_closed || !epoch.leads() {
                 return Err(deposed());
             }
             let before = catalog.stored_share();
-            (before, Selection::new(&parent.keyspace, &catalog, before, share))
+            (before, Selection::new(parent.keyspace(), &catalog, before, share))
         };
         if !before.contains(share) || !(before.is_main || share == before.upper_half()) {
             return Err(io::Error::other("the shard does not have these keys"));
         }
-        let last = parent.keyspace.ids().next_back().expect("a keyspace has partitions");
-        ensure_divisible(&parent.keyspace.lock(last), share)?;
+        let last = parent.keyspace().ids().next_back().expect("a keyspace has partitions");
+        ensure_divisible(&parent.keyspace().lock(last), share)?;
         Ok(Split { parent, epoch, before, share, selection, copied: Position::ZERO, held: None })
     }
 
@@ -92,21 +107,11 @@ impl Split {
         self.epoch
     }
 
-    /// Writes a checkpoint, and returns the parent's files. They are a single node's, because all records after that
-    /// checkpoint were written in this epoch. Blocks.
-    ///
-    /// # Errors
-    /// The checkpoint fails, or the leader changes.
-    pub fn files(&mut self) -> io::Result<Vec<CopiedFile>> {
-        let parent = &self.parent;
-        parent.checkpoint_now().map_err(io::Error::other)?;
-        let _names = parent.names.lock();
+    /// Marks where [`Split::copy_batches`] begins. Call it after a checkpoint of this epoch, and before the files are listed.
+    pub fn begin_copying(&mut self) {
         // Records between this position and the end of the files are read again, and skipped for their versions.
-        self.copied = parent.journal.content_end();
-        parent.split_from.store(self.copied.segment.0, Ordering::Relaxed);
-        let mut files = parent.named_files()?;
-        files.retain(|file| file.path.contains('/'));
-        if parent.leader_epoch() == self.epoch { Ok(files) } else { Err(deposed()) }
+        self.copied = self.parent.journal().content_end();
+        self.parent.keep_segments_from(self.copied.segment.0);
     }
 
     /// Passes the parent's new batches to the child, which leads in `child_epoch`: those of one segment at most. Returns
@@ -114,28 +119,28 @@ impl Split {
     ///
     /// # Errors
     /// Either leader has changed, or a journal cannot be read or is full.
-    pub fn copy_batches(&mut self, child: &Node, child_epoch: LeaderEpoch) -> io::Result<bool> {
-        let journal = &self.parent.journal;
+    pub fn copy_batches(&mut self, child: &H, child_epoch: LeaderEpoch) -> io::Result<bool> {
+        let journal = self.parent.journal();
         let last = self.held.unwrap_or_else(|| journal.content_end());
         let end = last.min(Position { segment: self.copied.segment.next(), offset: journal::HEADER_BYTES });
         let leads = || self.parent.leader_epoch() == self.epoch && child.leader_epoch() == child_epoch;
         let mut fetch = |wanted: &Spilled| {
-            Ok(fetch::read(&child.journal, wanted, ReadMode::Wait)?.expect("a read that waits does not give up"))
+            Ok(fetch::read(child.journal(), wanted, ReadMode::Wait)?.expect("a read that waits does not give up"))
         };
         let scanned = journal.scan_range(self.copied..end, &mut |_, record| {
             let mut batches = batch::batches(&record.head, record.body).map_err(|_| "a record is malformed")?;
-            batches.retain(|batch| child.keyspace.lock(batch.partition).version() < batch.version);
+            batches.retain(|batch| child.keyspace().lock(batch.partition).version() < batch.version);
             let Some(body) = self.selection.filter(&batches).map_err(|_| "a batch is malformed")? else {
                 return Ok(());
             };
-            if child.journal.is_full() {
+            if child.journal().is_full() {
                 return Err("the disk is full".into());
             }
             let mut garbage = Vec::new();
             let is_imported = leads()
                 && import_batches(
-                    &child.keyspace,
-                    &child.journal,
+                    child.keyspace(),
+                    child.journal(),
                     (record.head.time, &body),
                     &mut fetch,
                     &mut garbage,
@@ -145,7 +150,7 @@ impl Split {
         });
         scanned.map_err(io::Error::other)?;
         self.copied = self.copied.max(end);
-        self.parent.split_from.store(self.copied.segment.0, Ordering::Relaxed);
+        self.parent.keep_segments_from(self.copied.segment.0);
         if leads() { Ok(end == last) } else { Err(deposed()) }
     }
 
@@ -154,14 +159,14 @@ impl Split {
     /// # Errors
     /// The leader has changed, SWAPDB has replaced the database, or its jobs have begun to share bodies.
     pub fn hold(&mut self) -> io::Result<()> {
-        let (parent, left) = (&self.parent, self.before.without(self.share));
-        let (held, _) = parent.with_all_locked(Some(self.epoch), |tx| {
-            if Selection::new(&parent.keyspace, tx.catalog_partition(), self.before, self.share) != self.selection {
+        let (parent, left) = (&*self.parent, self.before.without(self.share));
+        let (held, _) = with_all_locked(parent, Some(self.epoch), |tx| {
+            if Selection::new(parent.keyspace(), tx.catalog_partition(), self.before, self.share) != self.selection {
                 return Err(io::Error::other("SWAPDB has replaced the database"));
             }
             tx.partitions().last().map_or(Ok(()), |last| ensure_divisible(last, self.share))?;
             tx.restrict_share(left);
-            Ok(parent.journal.content_end())
+            Ok(parent.journal().content_end())
         })?;
         self.held = Some(held?);
         Ok(())
@@ -170,8 +175,8 @@ impl Split {
     /// Ends the hold.
     pub fn release(&mut self) {
         if self.held.take().is_some() {
-            let (parent, mut spare, mut garbage) = (&self.parent, Vec::new(), Vec::new());
-            let mut tx = parent.lock_all(&mut spare);
+            let (parent, mut spare, mut garbage) = (&*self.parent, Vec::new(), Vec::new());
+            let mut tx = lock_all(parent, &mut spare);
             tx.restore_share(self.share.db());
             parent.let_serve(tx.commit(&mut garbage).ready);
         }
@@ -184,7 +189,7 @@ impl Split {
     /// The leader has changed, or the split was canceled.
     pub fn decide(&mut self, child: u32) -> io::Result<Position> {
         assert!(self.held.is_some_and(|held| held <= self.copied), "the child has everything");
-        let (is_open, end) = self.parent.with_all_locked(Some(self.epoch), |tx| {
+        let (is_open, end) = with_all_locked(&*self.parent, Some(self.epoch), |tx| {
             let is_open = outcome(tx, child).is_none();
             if is_open {
                 tx.delete_moved(&self.selection);
@@ -201,10 +206,10 @@ impl Split {
     }
 }
 
-impl Drop for Split {
+impl<H: SplitHost> Drop for Split<H> {
     fn drop(&mut self) {
         self.release();
-        self.parent.split_from.store(u32::MAX, Ordering::Relaxed);
+        self.parent.keep_segments_from(u32::MAX);
     }
 }
 
@@ -215,68 +220,133 @@ fn outcome(tx: &Tx<'_>, child: u32) -> Option<bool> {
     (i64::from(child) <= last.abs()).then_some(last == i64::from(child))
 }
 
+/// Cancels the split for `child`, unless it has an outcome. Returns whether it is done, and the position that must be committed
+/// before that is certain.
+///
+/// # Errors
+/// The replica does not lead.
+pub fn conclude(parent: &impl SplitHost, child: u32) -> io::Result<(bool, Position)> {
+    with_all_locked(parent, None, |tx| {
+        outcome(tx, child).unwrap_or_else(|| {
+            tx.store_split(child, false);
+            false
+        })
+    })
+}
+
+/// Lets a child serve its share, unless it has been activated before. `prepare` runs first, while no command can. Returns the
+/// position that must be committed.
+///
+/// # Errors
+/// The replica does not lead.
+pub fn activate(child: &impl SplitHost, share: Share, prepare: impl FnOnce()) -> io::Result<Position> {
+    let (keyspace, epoch) = (child.keyspace(), child.leader_epoch());
+    if keyspace.share() == Share::NONE {
+        prepare();
+        if keyspace.ids().any(|id| keyspace.lock(id).has_annotations()) {
+            keyspace.follow_annotations();
+        }
+        raise_versions(child)?;
+    }
+    let activated = with_all_locked(child, Some(epoch), |tx| {
+        if tx.catalog_partition().stored_share() == Share::NONE {
+            tx.store_share(share);
+        }
+    });
+    activated.map(|((), end)| end)
+}
+
+/// Raises the versions of a child that is being activated, which its elections have not done. An earlier leader may have served
+/// after an activation that was then lost, and its clients at level ONE have seen versions and job IDs.
+fn raise_versions(child: &impl SplitHost) -> io::Result<()> {
+    let (keyspace, journal) = (child.keyspace(), child.journal());
+    let raised = |partition| {
+        let version = Version(keyspace.lock(partition).version().0 + journal.term() * VERSION_GAP);
+        Batch { partition, version, effects: b"" }
+    };
+    let body = batch::encode_several(keyspace.ids().map(raised).collect::<Vec<_>>().into_iter());
+    // Another task may have activated it meanwhile.
+    if keyspace.share() != Share::NONE {
+        return Ok(());
+    }
+    let mut fetch = |_: &Spilled| unreachable!("nothing is changed in place");
+    let is_raised = import_batches(keyspace, journal, (child.moment().now, &body), &mut fetch, &mut Vec::new());
+    if is_raised.map_err(io::Error::other)? { Ok(()) } else { Err(deposed()) }
+}
+
+fn lock_all<'t>(host: &'t impl SplitHost, spare: &'t mut Vec<u8>) -> Tx<'t> {
+    let (moment, ids) = (host.moment(), host.keyspace().ids().collect::<Vec<_>>());
+    let begin = Begin { db: DbId(0), now: moment.now, clock: moment.clock, no_touch: true };
+    Tx::begin(host.keyspace(), host.journal(), &ids, begin, spare)
+}
+
+/// Runs a transaction over all partitions, if the replica leads in `epoch`, or in any epoch.
+fn with_all_locked<T>(
+    host: &impl SplitHost,
+    epoch: Option<LeaderEpoch>,
+    work: impl FnOnce(&mut Tx<'_>) -> T,
+) -> io::Result<(T, Position)> {
+    let (mut spare, mut garbage) = (Vec::new(), Vec::new());
+    let mut tx = lock_all(host, &mut spare);
+    if tx.partitions().any(|partition| partition.is_closed) || epoch.is_some_and(|epoch| epoch != host.leader_epoch()) {
+        return Err(deposed());
+    }
+    let result = work(&mut tx);
+    let end = tx.commit(&mut garbage).revealed;
+    host.discard(garbage);
+    Ok((result, end))
+}
+
+impl Split<Node> {
+    /// Writes a checkpoint, and returns the parent's files. They are a single node's, because all records after that
+    /// checkpoint were written in this epoch. Blocks.
+    ///
+    /// # Errors
+    /// The checkpoint fails, or the leader changes.
+    pub fn files(&mut self) -> io::Result<Vec<CopiedFile>> {
+        let parent = Arc::clone(&self.parent);
+        parent.checkpoint_now().map_err(io::Error::other)?;
+        let _names = parent.names.lock();
+        self.begin_copying();
+        let mut files = parent.named_files()?;
+        files.retain(|file| file.path.contains('/'));
+        if parent.leader_epoch() == self.epoch { Ok(files) } else { Err(deposed()) }
+    }
+}
+
 impl Node {
     /// Whether this is a child that is not activated yet.
     pub fn is_being_filled(&self) -> bool {
         self.keyspace.share() == Share::NONE
     }
+}
 
-    /// Cancels the split for `child`, unless it has an outcome. Returns whether it is done, and the position that must be
-    /// committed before that is certain.
-    ///
-    /// # Errors
-    /// This node does not lead.
-    pub fn conclude_split(&self, child: u32) -> io::Result<(bool, Position)> {
-        self.with_all_locked(None, |tx| {
-            outcome(tx, child).unwrap_or_else(|| {
-                tx.store_split(child, false);
-                false
-            })
-        })
+impl SplitHost for Node {
+    fn keyspace(&self) -> &Keyspace {
+        &self.keyspace
     }
 
-    /// Lets a child serve its share, unless it has been activated before. `prepare` runs first, while no command can. Returns the
-    /// position that must be committed.
-    ///
-    /// # Errors
-    /// This node does not lead.
-    pub fn activate(&self, share: Share, prepare: impl FnOnce()) -> io::Result<Position> {
-        if self.is_being_filled() {
-            prepare();
-            if self.keyspace.ids().any(|id| self.keyspace.lock(id).has_annotations()) {
-                self.keyspace.follow_annotations();
-            }
-        }
-        let activated = self.with_all_locked(None, |tx| {
-            if tx.catalog_partition().stored_share() == Share::NONE {
-                tx.store_share(share);
-            }
-        });
-        activated.map(|((), end)| end)
+    fn journal(&self) -> &Journal {
+        &self.journal
     }
 
-    fn lock_all<'t>(&'t self, spare: &'t mut Vec<u8>) -> Tx<'t> {
-        let (moment, ids) = (self.moment(), self.keyspace.ids().collect::<Vec<_>>());
-        let begin = Begin { db: DbId(0), now: moment.now, clock: moment.clock, no_touch: true };
-        Tx::begin(&self.keyspace, &self.journal, &ids, begin, spare)
+    fn leader_epoch(&self) -> LeaderEpoch {
+        Node::leader_epoch(self)
     }
 
-    /// Runs a transaction over all partitions, if this node leads in `epoch`, or in any epoch.
-    fn with_all_locked<T>(
-        &self,
-        epoch: Option<LeaderEpoch>,
-        work: impl FnOnce(&mut Tx<'_>) -> T,
-    ) -> io::Result<(T, Position)> {
-        let (mut spare, mut garbage) = (Vec::new(), Vec::new());
-        let mut tx = self.lock_all(&mut spare);
-        if tx.partitions().any(|partition| partition.is_closed)
-            || epoch.is_some_and(|epoch| epoch != self.leader_epoch())
-        {
-            return Err(deposed());
-        }
-        let result = work(&mut tx);
-        let end = tx.commit(&mut garbage).revealed;
-        self.discard(garbage);
-        Ok((result, end))
+    fn moment(&self) -> Moment {
+        Node::moment(self)
+    }
+
+    fn keep_segments_from(&self, segment: u32) {
+        self.split_from.store(segment, Ordering::Relaxed);
+    }
+
+    fn discard(&self, garbage: Vec<Garbage>) {
+        Node::discard(self, garbage);
+    }
+
+    fn let_serve(&self, ready: Vec<Ready>) {
+        Node::let_serve(self, ready);
     }
 }

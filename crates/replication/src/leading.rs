@@ -21,7 +21,7 @@ const TRANSFER_TIMEOUTS: u64 = 3;
 /// Versions that each term has for itself: more than a leader may give to batches of one partition that are then lost. So no
 /// version ever names two contents. By the number of terms that passed, not by one gap: of two leaders whose batches
 /// are lost, the second does not know how far the first one went.
-const VERSION_GAP: u64 = 1 << 24;
+pub const VERSION_GAP: u64 = 1 << 24;
 
 /// Whether commands may write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

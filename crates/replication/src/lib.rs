@@ -102,6 +102,7 @@ pub use entries::{Disorder, Entries, Entry, LogEnd};
 pub use event::{Event, Refused};
 pub use features::{FEATURES_PATH, decode_features, encode_features};
 pub use frame::{Frame, FrameError};
+pub use leading::VERSION_GAP;
 pub use lease::Lease;
 pub use log_fault::LogFault;
 pub use members::{ADDRESS_BYTES_MAX, Change, ClusterId, Damaged, MEMBERS_PATH, Member, MemberId, Members, Role};

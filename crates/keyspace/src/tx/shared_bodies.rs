@@ -18,6 +18,7 @@ use crate::entry::Stored;
 use crate::partition::Partition;
 use crate::queue::{JobNumber, SharedBodyId};
 use crate::value::Value;
+use base::DbId;
 use base::number::format_i64;
 use std::collections::BTreeMap;
 
@@ -31,6 +32,13 @@ fn name_of(prefix: &[u8], id: SharedBodyId) -> Vec<u8> {
 /// Whether an entry of a database of job bodies is a shared body or its reference count.
 pub(super) fn is_shared_entry(name: &[u8]) -> bool {
     name.starts_with(BODY_PREFIX) || name.starts_with(COUNT_PREFIX)
+}
+
+/// Whether jobs of `db` share bodies. `last` is the last partition.
+pub fn has_shared_bodies(last: &Partition, db: DbId) -> bool {
+    let mut has_any = false;
+    last.index(bodies_db(last.physical(db))).each(|entry| has_any |= entry.key().starts_with(BODY_PREFIX));
+    has_any
 }
 
 /// Returns a shared body if it is in memory. `db` is a database of job bodies.

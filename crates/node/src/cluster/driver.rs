@@ -333,7 +333,7 @@ impl DriverThread<'_> {
         let (node, cluster) = (self.node, self.cluster);
         node.clock.begin_leading();
         node.journal.set_term(term);
-        // No client has seen a version of a shard that is being filled, and its versions must follow the parent's.
+        // The versions of a shard that is being filled must follow the parent's. Its activation raises them.
         if 0 < raise && !node.is_being_filled() {
             self.raise_versions(term, raise)?;
         }

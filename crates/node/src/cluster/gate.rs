@@ -26,6 +26,11 @@ use std::task::{Poll, Waker};
 pub struct LeaderEpoch(u64);
 
 impl LeaderEpoch {
+    /// The epoch of a node that has started or stopped leading this many times.
+    pub fn after(change_count: u64) -> LeaderEpoch {
+        LeaderEpoch(change_count)
+    }
+
     /// Whether this node leads.
     #[inline]
     pub fn leads(self) -> bool {

@@ -20,7 +20,7 @@ use env::{Entropy, RealDisk, RealEntropy};
 use keyspace::{CATALOG_PARTITION, Share};
 use node::cluster::files::COPIED_DIRS;
 use node::manifest::{Features, MANIFEST_PATH, Manifest};
-use node::split::Split;
+use node::split::{Split, conclude};
 use parking_lot::Mutex;
 use replication::{ClusterId, Member, MemberId, Members, Role};
 use std::collections::BTreeMap;
@@ -118,7 +118,7 @@ pub(super) async fn ask(
         None => "the leader has changed".to_owned(),
     };
     let (node, epoch) = (Arc::clone(&parent.node), parent.node.leader_epoch());
-    match run_blocking(move || node.conclude_split(child)).await {
+    match run_blocking(move || conclude(&*node, child)).await {
         Ok((is_done, end)) => match parent.node.settle(epoch, end).await {
             Ok(_) if is_done => Progress::Done,
             Ok(_) => Progress::Canceled(reason),
