@@ -1,6 +1,9 @@
 //! One node: a real journal and keyspace on a simulated disk, and the driver. What a node does around the driver, in the
 //! order that the interface asks for, in one thread: what others do beside it happens between two of its steps.
 
+#[path = "node_fork.rs"]
+mod fork;
+
 use super::pieces::{Unsettled, Upload};
 use super::plant::Plant;
 use base::{DbId, PartitionId, Version};
@@ -16,7 +19,9 @@ use keyspace::list::End;
 use keyspace::names::Pieces;
 use keyspace::pieces::PieceLimits;
 use keyspace::replay::{Order, replay_record};
-use keyspace::{AccessClock, Begin, Keyspace, PHYSICAL_DB_COUNT, Spilled, Stop, Tx};
+use keyspace::{
+    AccessClock, Begin, CATALOG_PARTITION, Keyspace, PHYSICAL_DB_COUNT, Partition, Share, Spilled, Stop, Tx,
+};
 use replication::{
     Action, Append, ClusterId, Driver, Entries, Entry, Event, Frame, Lease, MEMBERS_PATH, MemberId, Members, Outcome,
     Refused, Settings, VOTE_PATH, Vote,
@@ -24,6 +29,7 @@ use replication::{
 use sim::{Cut, Loss, SimClock, SimDisk};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 
 /// Milliseconds of an election timeout.
 pub const ELECTION_MS: u64 = 200;
@@ -74,8 +80,14 @@ pub struct Node {
     plant: Plant,
     pub disk: SimDisk,
     clock: Arc<SimClock>,
-    pub(super) journal: Arc<Journal>,
-    pub(super) keyspace: Keyspace,
+    pub journal: Arc<Journal>,
+    pub keyspace: Arc<Keyspace>,
+    /// The database that `push` and `read` use.
+    pub db: DbId,
+    /// How often it has started or stopped leading.
+    pub epoch: Arc<AtomicU64>,
+    /// A split reads this segment and the later ones.
+    pub split_from: Arc<AtomicU32>,
     /// The files of blobs.
     pub store: Arc<Store>,
     pub uploads: BTreeMap<u64, Upload>,
@@ -92,7 +104,7 @@ pub struct Node {
     is_loaded: bool,
     /// Where a checkpoint begins unless the node serves.
     applied_end: Position,
-    checkpoint_start: Position,
+    pub checkpoint_start: Position,
     pinned: BTreeSet<u32>,
     draft: Draft,
     /// Complete, and waiting to take effect.
@@ -153,6 +165,52 @@ fn checkpoint_start(disk: &SimDisk) -> Option<Position> {
     start.filter(|start| *start != Position::ZERO)
 }
 
+fn journal_options(clock: &Arc<SimClock>, seed: u64) -> Options {
+    Options {
+        segment_bytes: 64 << 10,
+        sync: SyncMode::EverySec,
+        salt: seed,
+        clock: Arc::clone(clock) as Arc<dyn Clock>,
+        fatal: Box::new(|error| panic!("journal: {error}")),
+    }
+}
+
+/// The checkpoint of one partition.
+fn encode_part(partition: &Partition, start: Position, journal: &Journal) -> Vec<u8> {
+    let (id, start_version, db_map) = (partition.id(), partition.version(), partition.db_map());
+    let mut bytes = Vec::new();
+    Header { partition: id, start_version, start, db_map }.encode(&mut bytes);
+    let mut writer = BlockWriter::new(PieceLimits::STANDARD);
+    for db in 0..PHYSICAL_DB_COUNT {
+        let mut cursor = 0;
+        loop {
+            cursor = writer.add_bucket(partition, db, cursor);
+            if cursor == 0 {
+                break;
+            }
+        }
+    }
+    writer.finish(journal.content_end(), &mut bytes);
+    bytes
+}
+
+fn write_checkpoint(disk: &SimDisk, parts: &[Vec<u8>]) {
+    let mut bytes = Vec::new();
+    for part in parts {
+        bytes.extend_from_slice(&(part.len() as u32).to_le_bytes());
+        bytes.extend_from_slice(part);
+    }
+    env::write_whole(disk, CHECKPOINT_PATH, &bytes).expect("written");
+}
+
+/// Loads the checkpoint, if there is one, into an empty keyspace.
+fn load_checkpoint(disk: &SimDisk, keyspace: &Keyspace) {
+    for (id, part) in keyspace.ids().zip(parts(&file(disk, CHECKPOINT_PATH).unwrap_or_default())) {
+        checkpoint::load(part, &mut keyspace.lock(id)).expect("whole");
+    }
+    keyspace.restore_share(&keyspace.lock(CATALOG_PARTITION));
+}
+
 impl Node {
     /// A member of a new cluster, or one with files of another member.
     pub fn create(vote: Vote, members: &Members, seed: u64, plant: Plant) -> Node {
@@ -189,13 +247,7 @@ impl Node {
 
     fn open(disk: SimDisk, clock: Arc<SimClock>, seed: u64, plant: Plant) -> Node {
         let start = checkpoint_start(&disk);
-        let options = Options {
-            segment_bytes: 64 << 10,
-            sync: SyncMode::EverySec,
-            salt: seed,
-            clock: Arc::clone(&clock) as Arc<dyn Clock>,
-            fatal: Box::new(|error| panic!("journal: {error}")),
-        };
+        let options = journal_options(&clock, seed);
         let mut entries = Entries::new();
         let mut note = |_: Position, record: &Record<'_>| Ok(entries.note(record)?);
         let (journal, recovered) = Journal::open(Arc::new(disk.clone()), options, start, &mut note).expect("opens");
@@ -220,7 +272,10 @@ impl Node {
             disk,
             clock,
             journal,
-            keyspace: Keyspace::new(PARTITIONS),
+            keyspace: Arc::new(Keyspace::new(PARTITIONS)),
+            db: DbId(0),
+            epoch: Arc::default(),
+            split_from: Arc::new(AtomicU32::new(u32::MAX)),
             store,
             uploads: BTreeMap::new(),
             unsettled: Unsettled::new(),
@@ -253,6 +308,7 @@ impl Node {
             is_busy: false,
             counts: Counts::default(),
         };
+        node.set_serving(false);
         node.act();
         node
     }
@@ -265,7 +321,12 @@ impl Node {
         self.held.clear();
         // They remove their files on the disk as it was.
         self.uploads.clear();
-        self.is_serving = false;
+        self.set_serving(false);
+    }
+
+    fn set_serving(&mut self, is_serving: bool) {
+        self.is_serving = is_serving;
+        self.keyspace.ids().for_each(|id| self.keyspace.lock(id).is_closed = !is_serving);
     }
 
     pub fn restart(&mut self, seed: u64) {
@@ -374,13 +435,16 @@ impl Node {
 
     fn serve(&mut self, term: u64, raise: u64) {
         self.journal.set_term(term);
-        if 0 < raise {
+        // The versions of a shard that is being filled follow those of its parent.
+        if 0 < raise && self.keyspace.share() != Share::NONE {
             self.raise_versions(term, raise);
         }
-        (self.is_serving, self.unsettled.reigns) = (true, true);
+        self.epoch.fetch_or(1, Ordering::Relaxed);
+        self.unsettled.reigns = true;
+        self.set_serving(true);
     }
 
-    fn raise_versions(&self, term: u64, raise: u64) {
+    pub fn raise_versions(&self, term: u64, raise: u64) {
         let raise = match self.plant {
             Plant::ReuseVersions => 0,
             Plant::RaiseAlike => 1 << 24,
@@ -416,10 +480,11 @@ impl Node {
         self.unsettled.reigns = false;
         self.store.end_era();
         self.close_doors();
+        self.epoch.fetch_add(1, Ordering::Relaxed);
     }
 
     fn close_doors(&mut self) {
-        self.is_serving = false;
+        self.set_serving(false);
         let end = self.journal.effects_end();
         self.applied_end = self.applied_end.max(end);
         self.driver.stopped(end);
@@ -450,15 +515,12 @@ impl Node {
 
     fn load(&mut self, entries: &[Entry]) {
         self.counts.loads += 1;
-        self.keyspace = Keyspace::new(PARTITIONS);
+        self.keyspace.ids().for_each(|id| self.keyspace.lock(id).reset());
+        self.keyspace.take_pieces();
         self.unsettled.forget();
         self.checkpoint_start = checkpoint_start(&self.disk).unwrap_or(Position::ZERO);
-        if let Some(bytes) = file(&self.disk, CHECKPOINT_PATH) {
-            for (id, part) in self.keyspace.ids().zip(parts(&bytes)) {
-                checkpoint::load(part, &mut self.keyspace.lock(id)).expect("whole");
-            }
-            self.pinned = self.live_segments();
-        }
+        load_checkpoint(&self.disk, &self.keyspace);
+        self.pinned = self.live_segments();
         self.applied_end = self.checkpoint_start;
         self.apply_all(entries);
     }
@@ -481,7 +543,7 @@ impl Node {
     fn apply_record(&self, at: Position, record: &Record<'_>) {
         for Batch { partition, version, effects } in batch::batches(&record.head, record.body).expect("batches") {
             let shown = self.keyspace.lock(partition).version();
-            let follows = version <= shown.next() || effects.is_empty();
+            let follows = version <= shown.next() || effects.is_empty() || self.keyspace.share() == Share::NONE;
             assert!(follows, "node {}: {version:?} of {partition:?} follows {shown:?} at {at}", self.id);
         }
         let mut fetch = |wanted: &Spilled| fetch(&self.journal, wanted);
@@ -563,7 +625,7 @@ impl Node {
 
     fn begin(&self) -> Begin {
         let clock = AccessClock { seconds: 0, frequency: None, random: 0 };
-        Begin { db: DbId(0), now: self.clock.wall_ms(), clock, no_touch: true }
+        Begin { db: self.db, now: self.clock.wall_ms(), clock, no_touch: true }
     }
 
     /// A transaction as on a node alone: it knows nothing of entries, terms and followers.
@@ -597,7 +659,7 @@ impl Node {
 
     fn version(&self, name: &[u8]) -> Version {
         let partition = self.keyspace.lock(self.keyspace.partition_of(name));
-        partition.find(0, name).map_or(Version(0), |place| partition.index(0).entry(place).version())
+        partition.find(self.db.0, name).map_or(Version(0), |place| partition.index(self.db.0).entry(place).version())
     }
 
     fn fetch(&self, wanted: Vec<Spilled>) {
@@ -651,20 +713,7 @@ impl Node {
         }
         let partition = self.keyspace.lock(PartitionId(self.draft.parts.len() as u16));
         let start = if self.is_serving { self.journal.content_end() } else { self.applied_end };
-        let (id, start_version, db_map) = (partition.id(), partition.version(), partition.db_map());
-        let mut bytes = Vec::new();
-        Header { partition: id, start_version, start, db_map }.encode(&mut bytes);
-        let mut writer = BlockWriter::new(PieceLimits::STANDARD);
-        for db in 0..PHYSICAL_DB_COUNT {
-            let mut cursor = 0;
-            loop {
-                cursor = writer.add_bucket(&partition, db, cursor);
-                if cursor == 0 {
-                    break;
-                }
-            }
-        }
-        writer.finish(self.journal.content_end(), &mut bytes);
+        let bytes = encode_part(&partition, start, &self.journal);
         self.draft.shown = self.draft.shown.max(Some(partition.revealed));
         partition.each_live(|segment, _| {
             self.draft.pinned.insert(segment);
@@ -695,12 +744,7 @@ impl Node {
             self.settle_pieces(draft.shown.expect("there are partitions"));
             self.store.sync_moves().expect("the disk syncs");
         }
-        let mut bytes = Vec::new();
-        for part in &draft.parts {
-            bytes.extend_from_slice(&(part.len() as u32).to_le_bytes());
-            bytes.extend_from_slice(part);
-        }
-        env::write_whole(&self.disk, CHECKPOINT_PATH, &bytes).expect("written");
+        write_checkpoint(&self.disk, &draft.parts);
         self.counts.checkpoints += 1;
         self.pinned = draft.pinned;
         self.checkpoint_start = draft.starts.into_iter().min().expect("there are partitions");
@@ -723,7 +767,8 @@ impl Node {
         let mut needed = self.live_segments();
         needed.extend(&self.pinned);
         for segment in self.journal.segments() {
-            if segment.sealed && segment.id < start.segment && !needed.contains(&segment.id.0) {
+            let is_needed = needed.contains(&segment.id.0) || self.split_from.load(Ordering::Relaxed) <= segment.id.0;
+            if segment.sealed && segment.id < start.segment && !is_needed {
                 self.journal.remove_segment(segment.id).expect("removed");
                 self.counts.segments_removed += 1;
             }
