@@ -18,6 +18,7 @@ from tests.harness.features import start_pending_cluster, upgrade, with_checksum
 from tests.harness.http import Http
 from tests.harness.placement import check_readable, holders, report, upload, wait_for_copies, wait_for_report
 from tests.harness.s3_server import KEY, SECRET
+from tests.operations.recovery import restored
 
 NAMES = [f"blob-{number}" for number in range(20)]
 TRANSIENT = (OSError, EOFError, AssertionError)
@@ -241,17 +242,19 @@ def test_files_are_repaired_but_not_balanced_if_that_is_turned_off(start_cluster
     wait_until(lambda: len(added.blob_files()) > 1, "files move")
 
 
-def test_a_storage_member_refuses_to_stand_for_the_keys(start_cluster, tmp_path):
+def test_a_storage_member_copies_the_keys_for_a_backup_and_its_directory_has_none(start_cluster, tmp_path):
     cluster = start_cluster(size=4)
     fill(cluster)
     (spare,) = storage_members(cluster)
-    refusals = [run_larder("backup", tmp_path / "backups", "--port", spare.port)]
+    backup = run_larder("backup", tmp_path / "backups", "--port", spare.port, check=True).stdout.split(": ")[0]
+    with restored(backup) as server:
+        check_filled(server)
     assert "stores no keys" in cluster.leader().cli("transfer", cluster.member_id(spare)).stderr
     run_larder("export", tmp_path / "live.json", "--format", "json", "--port", spare.port)
     assert "key-499" in (tmp_path / "live.json").read_text()
     assert spare.call("SAVE") == b"OK"
     assert spare.stop() == 0
-    refusals += [
+    refusals = [
         run_larder(*tool, "--data-dir", spare.dir)
         for tool in (["cluster", "rescue"], ["export", tmp_path / "dump.rdb"])
     ]

@@ -13,6 +13,7 @@ from pathlib import Path
 import pytest
 
 from tests.harness import Cluster, Server, ServerDied, run_larder, wait_until
+from tests.harness.placement import check_readable, upload
 from tests.harness.s3_server import KEY, SECRET, S3Server
 from tests.harness.shards import TRANSIENT, detach, key_in, node_of, request, shards_of, spread, wait_until_settled
 from tests.operations.recovery import mark, restored, wait_for_base, wait_until_archived
@@ -242,6 +243,31 @@ def test_a_split_causes_a_scheduled_backup_in_a_bucket(start_server, start_clust
     wait_until(lambda: has_backup(of_shards=True), "a backup after the split")
     with restored("s3://vault/a", env=env) as server:
         assert call(server, DETACHED, "GET", "key") == b"moved"
+
+
+def test_a_storage_member_backs_up_every_shard_and_the_blobs(start_cluster, tmp_path):
+    archive, names = tmp_path / "archive", [f"blob-{number}" for number in range(8)]
+    cluster = start_cluster(FEW_FILES, "--archive-interval 1 --archive", archive, size=4)
+    spread(cluster, SPREAD, 2)
+    (spare,) = set(cluster.nodes) - cluster.wait_for_voters()
+    keys = places(cluster, "key")
+    write(spare, keys, "kept")
+    upload(cluster.leader(), names)
+    wait_for_base(cluster.leader())
+    backup = back_up(spare, archive)
+    assert not spare.has_keys() and run_larder("check", "--data-dir", backup).returncode == 0
+    write(spare, keys, "later")
+    wait_until_archived(cluster.leader())
+    with restored(backup) as server:
+        assert read(server, keys) == [b"kept"] * len(keys)
+        check_readable(server, names)
+    # It is also a base for point-in-time recovery.
+    copy = shutil.copytree(archive, tmp_path / "copy", ignore=unfinished)
+    for other in copy.glob("2*Z"):
+        if other.name != backup.name:
+            shutil.rmtree(other)
+    with restored(copy, "--until", "latest") as server:
+        assert read(server, keys) == [b"later"] * len(keys)
 
 
 def test_survivors_rescue_different_shards_and_keep_the_superseded_replicas(start_cluster):

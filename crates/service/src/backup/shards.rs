@@ -22,7 +22,8 @@ use std::path::{Path, PathBuf};
 
 /// Copies the files of a shard into the backup or the copy in `dir`. Returns their paths, relative to `dir`.
 pub(super) fn download(pinned: &PinnedShard, dir: &Path) -> Result<Vec<PathBuf>, Error> {
-    let (relative, mut paths) = (dir_of(Path::new(""), pinned.shard()), Vec::new());
+    let (relative, mut paths) =
+        (if pinned.shard() == 0 { PathBuf::new() } else { dir_of(Path::new(""), pinned.shard()) }, Vec::new());
     let dirs = COPIED_DIRS.map(|name| dir.join(&relative).join(name));
     dirs.iter().try_for_each(|dir| fs::create_dir_all(dir).at(dir))?;
     for (index, (name, _)) in pinned.files.iter().enumerate() {
@@ -31,7 +32,8 @@ pub(super) fn download(pinned: &PinnedShard, dir: &Path) -> Result<Vec<PathBuf>,
         pinned.copy(index, &mut file).and_then(|()| file.sync_all()).at(&to)?;
         paths.push(relative.join(name));
     }
-    let mut changed = dirs.iter().map(PathBuf::as_path).chain(dirs[0].ancestors().skip(1).take(2));
+    let parents = dirs[0].ancestors().skip(1).take(2).filter(|parent| parent.starts_with(dir));
+    let mut changed = dirs.iter().map(PathBuf::as_path).chain(parents);
     changed.try_for_each(|dir| env::sync_dir(dir).map(drop).at(dir))?;
     Ok(paths)
 }

@@ -21,7 +21,7 @@ use super::time::{name_of, second_of};
 use super::{DRAFT, LOCK_PATH, node_of, pieces, shards};
 use crate::Server;
 use crate::cluster::placed::RemoteFiles;
-use crate::cluster::shards::{PinnedShard, cut, dir_of};
+use crate::cluster::shards::{PinnedShard, cut, dir_of, pin_main_remotely};
 use crate::replica;
 use env::{DirLock, Disk, File, LockError, Pace, ReadMode, RealDisk};
 use journal::{Position, SegmentId};
@@ -108,7 +108,7 @@ pub(super) fn ensure_loaded(server: &Server) -> Result<(), Error> {
 pub(super) fn write_to(server: &Server, storage: &Storage) -> Result<Written, Error> {
     let (node, data_dir) = (&*server.node, server.settings.data_dir());
     let data_dir = std::path::absolute(&data_dir).at(&data_dir)?;
-    if !node.has_keys() {
+    if !node.has_keys() && !node.blobs.store.is_placed() {
         return Err(Error::Refused(node::OpenError::NoKeys.to_string()));
     }
     // A member that stores only its share of the blob files reads the rest from the others.
@@ -251,6 +251,17 @@ fn remove_drafts(target: &Path) -> io::Result<()> {
     Ok(())
 }
 
+/// The result of copying shard 0 into a draft.
+struct MainCopy {
+    /// The other shards, at the same moment.
+    pinned: Vec<PinnedShard>,
+    copied_ms: i64,
+    /// The blob files of that moment. `None` on a storage member.
+    blobs: Option<blobs::Held>,
+    /// The segments that match the checksums of the previous backup.
+    verified: BTreeSet<u32>,
+}
+
 /// A backup that is being written.
 pub(super) struct Draft<'d> {
     /// Its temporary directory.
@@ -282,9 +293,38 @@ impl<'d> Draft<'d> {
     }
 
     fn fill(&mut self, server: &Server, remote: Option<&RemoteFiles>) -> Result<(), Error> {
-        let (node, was_loading) = (&*server.node, replica::is_loading(server));
+        let node = &*server.node;
         let dirs = node::cluster::files::COPIED_DIRS.map(|dir| self.dir.join(dir));
         dirs.iter().try_for_each(|dir| fs::create_dir_all(dir).at(dir))?;
+        let MainCopy { pinned, copied_ms, blobs, verified } =
+            if node.has_keys() { self.copy_main(server)? } else { self.download_main(server)? };
+        self.add_shards(pinned, copied_ms)?;
+        match remote {
+            Some(remote) => pieces::collect(remote, self)?,
+            None if node.blobs.store.is_placed() => {
+                return Err(Error::Refused("the cluster has begun to distribute its blob files; try again".to_owned()));
+            }
+            None => blobs.iter().try_for_each(|blobs| pieces::copy(blobs, self))?,
+        }
+        drop(blobs);
+        dirs.iter().try_for_each(|dir| env::sync_dir(dir).map(drop).at(dir))?;
+        env::in_background(|| read_back(self.dir, &verified)).at(self.dir)??;
+        // The first split may have ended before this node knew of it.
+        if let Some(lacked) = shards::lacked(self.dir)? {
+            return Err(Error::Refused(format!("a split has moved {lacked} during the backup; try again")));
+        }
+        if remote.is_none() {
+            pieces::add_lost(self)?;
+        }
+        if self.written.lacks_data() {
+            self.add_bytes(INCOMPLETE_PATH, b"")?;
+        }
+        Ok(())
+    }
+
+    /// Copies shard 0 from this node's directory.
+    fn copy_main(&mut self, server: &Server) -> Result<MainCopy, Error> {
+        let (node, was_loading) = (&*server.node, replica::is_loading(server));
         OWN_FILES.iter().try_for_each(|path| self.add_own_file(path))?;
         let ((files, blobs), pinned) = cut(server, || node.pin_with_blobs()).at(self.data_dir)?;
         node.await_pinned_blobs().at(self.data_dir)?;
@@ -313,28 +353,19 @@ impl<'d> Draft<'d> {
         if node.cluster.is_some() || self.upload.is_some() {
             self.add_bytes(POSITION_PATH, &log::position_of_backup(node, self.dir, end, copied_ms)?)?;
         }
-        self.add_shards(pinned, copied_ms)?;
-        match remote {
-            Some(remote) => pieces::collect(remote, self)?,
-            None if node.blobs.store.is_placed() => {
-                return Err(Error::Refused("the cluster has begun to distribute its blob files; try again".to_owned()));
-            }
-            None => pieces::copy(&blobs, self)?,
+        Ok(MainCopy { pinned, copied_ms, blobs: Some(blobs), verified })
+    }
+
+    /// Copies shard 0 from its leader, for a storage member. The backup is then one of that node.
+    fn download_main(&mut self, server: &Server) -> Result<MainCopy, Error> {
+        let (main, pinned) = cut(server, || pin_main_remotely(server)).at(self.data_dir)?;
+        let copied_ms = server.node.clock.report().estimate().0;
+        for path in shards::download(&main, self.dir)? {
+            self.add_downloaded(&path.to_string_lossy())?;
         }
-        drop(blobs);
-        dirs.iter().try_for_each(|dir| env::sync_dir(dir).map(drop).at(dir))?;
-        env::in_background(|| read_back(self.dir, &verified)).at(self.dir)??;
-        // The first split may have ended before this node knew of it.
-        if let Some(lacked) = shards::lacked(self.dir)? {
-            return Err(Error::Refused(format!("a split has moved {lacked} during the backup; try again")));
-        }
-        if remote.is_none() {
-            pieces::add_lost(self)?;
-        }
-        if self.written.lacks_data() {
-            self.add_bytes(INCOMPLETE_PATH, b"")?;
-        }
-        Ok(())
+        self.list.node = u128::from_be_bytes(super::read_manifest(self.dir)?.node_id);
+        self.add_bytes(POSITION_PATH, &log::position_of_backup(&server.node, self.dir, Position::ZERO, copied_ms)?)?;
+        Ok(MainCopy { pinned, copied_ms, blobs: None, verified: BTreeSet::new() })
     }
 
     /// Copies the shards other than 0 from their leaders, and reads them back.

@@ -101,8 +101,8 @@ pub fn position_of_backup(node: &Node, draft: &Path, end: Position, copied_ms: i
         Some(cluster) => {
             let disk: Arc<dyn Disk> = Arc::new(RealDisk::open(draft).at(draft)?);
             let LogEnd { index, term } = blob_files::log_end(&disk, node.manifest.partition_count)?;
-            // After an election, another entry may have taken its place.
-            let is_committed = await_applied(cluster, index).is_some_and(|last| last.term == term);
+            // After an election, another entry may have taken its place. For a storage member, the leader has checked that.
+            let is_committed = !node.has_keys() || await_applied(cluster, index).is_some_and(|last| last.term == term);
             if is_committed { Mark { position: index, check: term } } else { Mark::default() }
         }
     };

@@ -214,7 +214,9 @@ impl RemoteFiles {
             }
         });
         let (files, begun) = (RemoteFiles { coordinator, token, renewal }, Instant::now());
-        while files.coordinator.cluster().view().ok_or(io::ErrorKind::Interrupted)?.last.index < last {
+        // A storage member copies the leader's log.
+        let has_log = files.coordinator.node.has_keys();
+        while has_log && files.coordinator.cluster().view().ok_or(io::ErrorKind::Interrupted)?.last.index < last {
             if CATCH_UP_TIME_MAX < begun.elapsed() {
                 return Err(io::Error::other(
                     "this member is behind the others; try again later, or ask another member",

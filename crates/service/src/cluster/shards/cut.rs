@@ -5,7 +5,7 @@
 //! ```
 //! Commands keep running during a hold, but a reply waits if it reveals a later write. All pins happen before any release. So if
 //! a write is in the cut, so is every write that was acknowledged before it was sent. Shard 0 needs no hold, because it is
-//! pinned last.
+//! pinned last. A storage member has the leader of shard 0 pin it.
 //!
 //! A broken hold, a new leader or a split makes the cut begin again.
 //!
@@ -186,19 +186,32 @@ fn attempt<T>(server: &Server, pin_main: &impl Fn() -> io::Result<T>) -> io::Res
         }
     }
     let index = survey(shards)?.index;
-    await_applied(shards.coordinator()?.cluster(), index).ok_or_else(|| failure(0, "this node is too far behind"))?;
+    if server.node.has_keys() {
+        await_applied(shards.coordinator()?.cluster(), index)
+            .ok_or_else(|| failure(0, "this node is too far behind"))?;
+    }
     let main = pin_main()?;
     ask_all(&pinned, Ask::Release)?;
     if survey(shards)?.shards == expected { Ok((main, pinned)) } else { Err(splitting()) }
 }
 
-/// Pins the files of all shards at one moment. `pin_main` pins those of shard 0 on this node, and must be quick. Blocks.
+/// Pins the files of shard 0 on its leader, for a storage member. Returns when their log is committed. Blocks.
+pub(crate) fn pin_main_remotely(server: &Server) -> io::Result<PinnedShard> {
+    let mut pinned = PinnedShard::new(Route::to(server.shards(), 0)?);
+    let route = pinned.route.clone();
+    let ask = |ask| wait(&route.runtime, route.clone().ask(ask, 0, 0))?;
+    pinned.read_pin(&mut Reader::new(&ask(Ask::Pin)?)).map_err(|_| route.malformed())?;
+    ask(Ask::Release).map(|_| pinned)
+}
+
+/// Pins the files of all shards at one moment. `pin_main` pins those of shard 0, and must be quick. Blocks.
 ///
 /// # Errors
 /// A shard has no leader, or a split takes too long. The error names the shard.
 pub(crate) fn cut<T>(server: &Server, pin_main: impl Fn() -> io::Result<T>) -> io::Result<(T, Vec<PinnedShard>)> {
     let (shards, begun) = (server.shards(), Instant::now());
-    if !shards.is_sharded() && shards.map().pending.is_empty() && server.node.keyspace.share() == Share::WHOLE {
+    let is_whole = server.node.has_keys() && server.node.keyspace.share() == Share::WHOLE;
+    if is_whole && !shards.is_sharded() && shards.map().pending.is_empty() {
         return Ok((pin_main()?, Vec::new()));
     }
     let is_hopeless = || {

@@ -56,7 +56,7 @@ pub(super) use brokers::{DIAL_TIME_MAX, Search};
 pub use brokers::{DepartureGuard, Topic, databases_in};
 pub(crate) use call::{Answer, Call, Failure, Outcome, S3Context, Watch, Watched};
 pub(super) use controller::drain;
-pub(crate) use cut::{PinnedShard, cut};
+pub(crate) use cut::{PinnedShard, cut, pin_main_remotely};
 pub(super) use link::serve as serve_link;
 pub(crate) use map::{ShardMap, activates, is_own_row};
 pub(crate) use replica::Replica;

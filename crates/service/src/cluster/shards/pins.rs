@@ -10,6 +10,7 @@
 
 use super::super::coordinator::Coordinator;
 use super::reports::put_numbers;
+use super::supervisor::dir_of;
 use crate::backup::await_applied;
 use crate::blob_io::upload::run_blocking;
 use base::codec::{put_bytes, put_varint};
@@ -147,20 +148,23 @@ fn open_files(node: &Node, dir: &Path) -> io::Result<Vec<CopiedFile>> {
 
 async fn pin(coordinator: &Coordinator, key: (u64, u32)) -> io::Result<Vec<u8>> {
     let shards = Arc::clone(coordinator.server.shards());
-    let replica = shards.replica(key.1).ok_or_else(deposed)?;
-    let (node, members) = (Arc::clone(replica.node()), replica.cluster().members());
+    let node = Arc::clone(&shards.server_of(key.1).ok_or_else(deposed)?.node);
+    let cluster = node.cluster.as_ref().ok_or_else(deposed)?;
+    let dir = if key.1 == 0 { coordinator.data_dir.clone() } else { dir_of(&coordinator.data_dir, key.1) };
+    let members = cluster.members();
     let (epoch, end) = (node.leader_epoch(), node.journal.content_end());
-    if !epoch.leads() || !replica.cluster().serves() {
+    if !epoch.leads() || !cluster.serves() {
         return Err(deposed());
     }
-    replica.cluster().hold_replies(end);
+    cluster.hold_replies(end);
     let hold = Arc::new(Mutex::new(Some(Hold(Arc::clone(&node), end))));
     let expiring = Arc::clone(&hold);
     tokio::spawn(async move {
         sleep(HOLD_TIME_MAX).await;
         expiring.lock().take();
     });
-    let files = run_blocking(move || open_files(replica.node(), &replica.dir)).await?;
+    let own = Arc::clone(&node);
+    let files = run_blocking(move || open_files(&own, &dir)).await?;
     let mut out = Vec::new();
     put_varint(&mut out, node.keyspace.share().bits());
     for file in &files {
