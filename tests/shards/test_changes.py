@@ -2,7 +2,8 @@
 
 import pytest
 
-from tests.harness import Refused, encode, wait_until
+from tests.harness import Authority, Refused, encode, wait_until
+from tests.harness.catalog import accepts, change
 from tests.harness.features import start_pending_cluster, upgrade
 from tests.harness.shards import (
     TRANSIENT,
@@ -104,18 +105,109 @@ def test_a_waiting_client_follows_its_key_and_a_watch_fails(start_cluster):
     with node.connect() as waiter, node.connect() as watcher:
         for client in waiter, watcher:
             client.call("SELECT", 1)
-        for change in (lambda: detach(cluster, 1), lambda: spread(cluster, 1, 2)):
+        for split in (lambda: detach(cluster, 1), lambda: spread(cluster, 1, 2)):
             # This key is in the upper half of the slots, which is the one that moves.
             assert watcher.call("WATCH", "a") == b"OK"
             waiter.send(encode("BLPOP", "{a}list", 0))
             wait_until(lambda: node.info("clients")["blocked_clients"] != "0", "the client is blocked")
-            change()
+            split()
             call_in(node, 1, ("SET", "a", "changed"), ("RPUSH", "{a}list", "x"))
             assert waiter.read() == [b"{a}list", b"x"]
             assert watcher.pipeline([("MULTI",), ("SET", "a", "lost"), ("EXEC",), ("GET", "a")])[2:] == [
                 None,
                 b"changed",
             ]
+
+
+def test_a_blocked_xread_keeps_its_last_id_across_splits(start_cluster):
+    cluster = start_cluster(size=1)
+    node = cluster.nodes[0]
+
+    def blocked_client(key):
+        client = node.connect()
+        client.send(encode("SELECT", 1) + encode("XREAD", "BLOCK", 0, "STREAMS", key, "$"))
+        assert client.read() == b"OK"
+        wait_until(lambda: node.info("clients")["blocked_clients"] != "0", "the client is blocked")
+        return client
+
+    # The stream is in the half that moves. A reader that resolved `$` again would wait for an entry after 5-0.
+    for split in (lambda: detach(cluster, 1), lambda: spread(cluster, 1, 2)):
+        write(node, 1, ("DEL", "a"), ("XADD", "a", "1-0", "field", "old"))
+        with blocked_client("a") as reader:
+            write(node, 1, ("XSETID", "a", "5-0"))
+            split()
+            write(
+                node,
+                1,
+                ("XSETID", "a", "1-0"),
+                ("XADD", "a", "2-0", "field", "new"),
+                ("XADD", "a", "6-0", "field", "last"),
+            )
+            assert reader.read()[0][1][0] == [b"2-0", [b"field", b"new"]]
+
+
+def test_a_blocked_xread_misses_no_entry_in_a_failover(start_cluster):
+    cluster = start_cluster()
+    detach(cluster, 1)
+    change(cluster.leader(), "ACL", "SETUSER", "reader", "on", ">secret", "~*", "+select", "+xread")
+    write(cluster.nodes[0], 1, ("XADD", "news", "1-0", "field", "old"))
+    leader = node_of(cluster, shards_of(cluster.leader(), 1)[0]["leader"])
+    dialed, other = (node for node in cluster.nodes if node is not leader)
+    wait_until(lambda: accepts(dialed, "reader", "secret"), "the node knows the user")
+    with dialed.connect("reader", "secret") as reader:
+        reader.send(encode("SELECT", 1) + encode("XREAD", "BLOCK", 0, "STREAMS", "none", "news", "$", "$"))
+        assert reader.read() == b"OK"
+        wait_until(lambda: "cmdstat_xread" in leader.info("commandstats"), "the command has reached the shard")
+        # The dialed node repeats the command only after the entry has been added.
+        dialed.pause()
+        leader.restart(kill=True)
+        wait_until(
+            lambda: call_in(other, 1, ("XADD", "news", "2-0", "field", "new"), ("XLEN", "news"))[1] == 2,
+            "an entry is added",
+            ignore=TRANSIENT,
+        )
+        dialed.resume()
+        wait_until_settled(cluster)
+        write(other, 1, ("XADD", "news", "*", "field", "last"))
+        [[key, entries]] = reader.read()
+        assert (key, entries[0]) == (b"news", [b"2-0", [b"field", b"new"]])
+
+
+def test_shards_use_tls_between_nodes(start_cluster, tmp_path):
+    authority = Authority(tmp_path / "authority", "authority")
+    certificate, key = authority.sign("node")
+    files = ["--tls-cert-file", certificate, "--tls-key-file", key, "--tls-ca-cert-file", authority.certificate]
+    cluster, keys = start_cluster("--partitions 4 --cluster-tls", *files), ["a", "b"]
+    value = bytes(1 << 20)
+    write(cluster.nodes[0], 1, *(("SET", key, value) for key in keys))
+    spread(cluster, 1, 2)
+    for node in cluster.nodes:
+        write(node, 1, *(("INCR", f"{{{key}}}count") for key in keys))
+        expect(node, 1, [("MGET", *keys)], [[value, value]])
+    node_of(cluster, shards_of(cluster.leader(), 1)[1]["leader"]).kill()
+    for node in cluster.running():
+        expect(node, 1, [("MGET", *keys), ("DBSIZE",)], [[value, value], 4])
+
+
+def test_each_of_six_nodes_has_only_one_of_two_equal_databases(start_cluster):
+    cluster = start_cluster("--partitions 4", size=6)
+    for db in (1, 2):
+        request(cluster, "DETACH", db)
+    wait_until(lambda: len(wait_until_settled(cluster)["shards"]) == 3, "both databases are detached")
+    for db in (1, 2):
+        write(cluster.leader(), db, *(("SET", f"key-{number}", bytes(4000)) for number in range(4000)))
+
+    def largest_part():
+        total = sum(shards_of(cluster.leader(), db)[0]["used-memory"] for db in (1, 2))
+        part = max(int(node.info("memory")["used_memory"]) for node in cluster.nodes) / total
+        assert total > 2 * 4000 * 4000 and part <= 0.6, (total, part)
+        return part
+
+    print(
+        f"the fullest node has {wait_until(largest_part, 'the memory is divided', ignore=TRANSIENT):.2f} of the memory"
+    )
+    for db in (1, 2):
+        expect(cluster.nodes[-1], db, [("DBSIZE",)], [4000])
 
 
 def test_shards_follow_the_nodes_and_fail_one_by_one(start_cluster):

@@ -6,10 +6,12 @@ All of them run at once in one database, through different nodes. A job whose ac
 import contextlib
 import itertools
 import os
+import shutil
 import subprocess
 import sys
 import threading
 import time
+from pathlib import Path
 
 import celery
 import kombu.exceptions
@@ -34,6 +36,7 @@ JOBS_MIN = 10
 INTERVAL_SECONDS = 0.03
 DRAIN_SECONDS_MAX = 120
 AWAY = (OSError, redis.ConnectionError, redis.exceptions.ClusterDownError, pika.exceptions.AMQPConnectionError)
+SIDEKIQ_JOBS = Path(__file__).with_name("sidekiq_jobs.rb")
 CELERY_WORKER = """
 import os
 from celery import Celery
@@ -100,7 +103,9 @@ class Workload:
                 thread.done()
             return count <= len(self.acknowledged) and self.done()
 
-        wait_until(has_enough, f"{type(self).__name__} has {count} jobs, and its worker runs", timeout=DRAIN_SECONDS_MAX)
+        wait_until(
+            has_enough, f"{type(self).__name__} has {count} jobs, and its worker runs", timeout=DRAIN_SECONDS_MAX
+        )
 
     def sweep(self):
         """Does what the library's maintenance does after some minutes."""
@@ -117,7 +122,9 @@ class Workload:
         wait_until(is_drained, f"{type(self).__name__} has done all jobs", timeout=DRAIN_SECONDS_MAX, ignore=AWAY)
 
     def longest_pause(self, since):
-        return max(later - earlier for earlier, later in itertools.pairwise(self.acknowledged.values()) if since < later)
+        return max(
+            later - earlier for earlier, later in itertools.pairwise(self.acknowledged.values()) if since < later
+        )
 
 
 class Jobs(Workload):
@@ -238,7 +245,9 @@ class BullMq(Workload):
     def start(self):
         command = [*node_program("detach.js"), str(self.producer.port), str(self.db)]
         with open(self.log_path, "ab") as log:
-            self.program = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=log, text=True)
+            self.program = subprocess.Popen(
+                command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=log, text=True
+            )
         self.stack.enter_context(self.program)
         self.stack.callback(self.program.kill)
         self.is_warm.set()
@@ -252,6 +261,38 @@ class BullMq(Workload):
         self.program.stdin.close()
         self.threads[0].result()
         assert self.program.wait() == 0, self.log_path.read_text()
+
+
+class Sidekiq(Workload):
+    """Two queues. It takes jobs with BRPOP, like Celery on Redis."""
+
+    def start(self):
+        self.notes = self.connect(self.producer)
+        self.program = subprocess.Popen(
+            ["ruby", SIDEKIQ_JOBS],
+            stdin=subprocess.PIPE,
+            stdout=subprocess.PIPE,
+            text=True,
+            env=os.environ | self.env(self.producer),
+        )
+        self.stack.enter_context(self.program)
+        self.stack.callback(self.program.kill)
+        super().start()
+
+    def env(self, node):
+        return {"REDIS_URL": f"redis://{node.host}:{node.port}/{self.db}"}
+
+    def produce(self):
+        print(file=self.program.stdin, flush=True)
+        job = self.program.stdout.readline().strip()
+        assert job, "the producer has failed"
+        self.note(job)
+
+    def work(self):
+        self.supervise("sidekiq", "-r", SIDEKIQ_JOBS, "-c", "2", "-q", "first", "-q", "second", **self.env(self.worker))
+
+    def done(self):
+        return {job.decode() for job in self.notes.smembers("done")}
 
 
 @pytest.fixture(scope="module")
@@ -292,6 +333,11 @@ def detach_under_load(cluster, db, kinds, disturb):
 def test_a_detach_loses_no_job_and_pauses_briefly(sharded):
     pauses = detach_under_load(sharded, 1, [Jobs, FanOut, CeleryOnAmqp, CeleryOnRedis, Rq, BullMq], lambda: None)
     assert max(pauses.values()) < PAUSE_SECONDS_MAX, pauses
+
+
+@pytest.mark.skipif(not shutil.which("sidekiq"), reason="ruby-sidekiq is not installed")
+def test_a_detach_loses_no_job_of_sidekiq(sharded):
+    detach_under_load(sharded, 15, [Sidekiq], lambda: None)
 
 
 def new_shards(leader, db):

@@ -214,6 +214,26 @@ def test_flushall_empties_every_shard(sharded):
 
 
 @repeated_after_elections
+def test_flushall_reaches_no_shard_while_clients_are_paused(sharded):
+    leader, keys = sharded.leader(), key_in_each_shard(sharded, "paused")
+    with connect(leader, SPREAD) as reader, leader.connect() as flusher:
+        assert reader.call("MSET", *(part for key in keys for part in (key, 1))) == b"OK"
+        assert leader.call("CLIENT", "PAUSE", 100_000, "WRITE") == b"OK"
+        try:
+            flusher.send(encode("FLUSHALL"))
+            wait_until(
+                lambda: leader.info("clients")["blocked_clients"] != "0" or reader.call("EXISTS", *keys) < len(keys),
+                "FLUSHALL waits or runs",
+            )
+            # Each of these takes a round trip to every shard.
+            assert [reader.call("EXISTS", *keys) for _ in range(20)] == [len(keys)] * 20
+        finally:
+            leader.call("CLIENT", "UNPAUSE")
+        assert flusher.read() == b"OK"
+        assert reader.call("EXISTS", *keys) == 0
+
+
+@repeated_after_elections
 def test_the_user_with_the_empty_name_is_restricted_in_scripts(sharded):
     change(sharded.leader(), "ACL", "SETUSER", "", "reset", "on", ">secret", "~own*", "+@all")
     wait_until(lambda: all(accepts(node, "", "secret") for node in sharded.nodes), "all nodes know the user")

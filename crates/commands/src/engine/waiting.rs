@@ -102,6 +102,11 @@ impl Waiter {
         self.timeout_ms
     }
 
+    /// The command in RESP, as it runs again. The `$` of XREAD is replaced by an ID.
+    pub fn request(&self) -> &[u8] {
+        &self.request
+    }
+
     /// Whether a shard with this share has its keys.
     pub fn is_within(&self, share: keyspace::Share) -> bool {
         share.has_db(self.db) && self.keys.iter().all(|key| share.has_slot(base::slot::slot_of(key)))

@@ -13,6 +13,7 @@
 //! | `route/pipeline.rs` | sends the commands of a pipeline together |
 //! | `route/scripts.rs` | sends a shard the scripts that it lacks |
 //! | `route/several.rs` | commands for several shards |
+//! | `route/streams.rs` | resolves the `$` of XREAD once |
 //! | `route/hustdb.rs` | hustdb's listings of several shards |
 //! | `route/requests.rs` | what HTTP and S3 decide about routing |
 //! | `route/transaction.rs` | WATCH and EXEC |
@@ -27,6 +28,7 @@ mod pipeline;
 mod requests;
 mod scripts;
 mod several;
+mod streams;
 mod transaction;
 
 pub(super) use self::calls::NO_SHARD;
@@ -34,6 +36,7 @@ use self::calls::{Attempt, Retries};
 use self::pipeline::Pipeline;
 pub(super) use self::scripts::accept_scripts;
 use self::several::Merge;
+use self::streams::LastIds;
 use self::transaction::RemoteWatch;
 use super::{Executor, Origin, Progress, Transport};
 use crate::cluster;
@@ -158,7 +161,7 @@ impl Executor {
         if self.server.clients.is_pausing()
             && !self.ignores_pause
             && !spec.flags.has(Flags::UNPAUSED)
-            && (is_away || is_exec)
+            && (is_away || is_exec || Footprint::of(resolved, args, self.session.db).is_everywhere)
         {
             self.wait_for_unpause(is_held, transport).await?;
         }
@@ -202,6 +205,7 @@ impl Executor {
         transport: &mut dyn Transport,
     ) -> Result<Option<Vec<u8>>, End> {
         let (footprint, mut retries) = (Footprint::of(resolved, args, self.session.db), Retries::new(self));
+        let mut last_ids = LastIds::of(resolved, args);
         loop {
             let (map, attempt);
             map = self.server.shards().map();
@@ -220,10 +224,12 @@ impl Executor {
             }
             attempt = if resolved.row.spec.name == "watch" {
                 self.watch(shard, &footprint, resolved, args, transport).await?
-            } else {
+            } else if self.resolve_last_ids(shard, &mut last_ids, args, transport).await? {
                 self.remember_reads(resolved, args);
-                let call = self.call_with(shard, resolved, args.iter().skip(1));
+                let call = self.call_with(shard, resolved, last_ids.replace(args).skip(1));
                 self.attempt(&call, resolved.spec.flags, transport).await?
+            } else {
+                Attempt::Again
             };
             match attempt {
                 Attempt::Replied(reply) => return Ok(Some(reply)),

@@ -11,6 +11,7 @@
 //!
 //! Deliberately not here: what commands mean (`commands`), and how the connection waits (`waits.rs`).
 
+use super::calls::ranges_of;
 use super::observe::{NestedObserver, record_keys};
 use super::{BoxFuture, Origin};
 use super::{Executor, Transport};
@@ -22,6 +23,7 @@ use commands::engine::level::Level;
 use commands::engine::placement::Placement;
 use commands::engine::run::{self, Engine, Moment, Ran, Resolved, Scratch, Verdict};
 use commands::engine::slices::{Begun, Slice};
+use commands::engine::waiting::Waiter;
 use commands::groups::table;
 use commands::{Await, Flags, Flow, Scope, Session};
 use journal::Position;
@@ -31,6 +33,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use wire::args::Args;
 use wire::reply::Reply;
+use wire::value::Value;
 
 /// How often a detached executor checks whether a slow script has ended.
 const BUSY_POLL_INTERVAL: Duration = Duration::from_millis(20);
@@ -177,8 +180,19 @@ impl Executor {
             }
             Flow::Await(Await::AtLevel(level)) => return self.execute_at(level, args.skip(2), moment, transport).await,
             Flow::Await(what) => {
-                let waited = matches!(what, Await::Keys(_));
-                let end = Box::pin(self.perform_await(what, transport)).await?;
+                let waiter = if let Await::Keys(waiter) = &what { Some(Arc::clone(waiter)) } else { None };
+                let waited = waiter.is_some();
+                let end = match (Box::pin(self.perform_await(what, transport)).await, waiter) {
+                    (Err(End::Forwarded), Some(waiter)) if self.follows_stream(resolved, &waiter) => {
+                        let request = Value::of_reply(waiter.request());
+                        let words: Vec<&[u8]> = request.elements().iter().filter_map(Value::as_bytes).collect();
+                        let ranges = ranges_of(&words);
+                        return self
+                            .finish_boxed(Progress::NotBegun, ranges.args(&[]), resolved, moment, transport)
+                            .await;
+                    }
+                    (ended, _) => ended?,
+                };
                 // A RESP connection has sent the replies that were in `out` before the wait.
                 if self.origin == Origin::Resp {
                     start = 0;
@@ -211,6 +225,14 @@ impl Executor {
         }
         self.check_output_limit()?;
         Ok(end)
+    }
+
+    /// Whether this is an XREAD whose streams a split has moved out of shard 0. It continues after the IDs that it has resolved.
+    fn follows_stream(&self, resolved: &Result<Resolved, commands::Error>, waiter: &Waiter) -> bool {
+        resolved.as_ref().is_ok_and(|resolved| resolved.spec.name == "xread")
+            && self.origin != Origin::Call
+            && !self.is_pinned
+            && !waiter.is_within(self.server.node.keyspace.share())
     }
 
     /// Runs a command, after it has waited until it may run, or refuses it. Returns where its reply begins, and what earlier

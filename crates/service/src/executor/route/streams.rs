@@ -1,0 +1,81 @@
+//! Resolves the `$` of a blocking XREAD once, before its first call.
+//!
+//! The call is repeated after a failover, a move or a split. If the shard resolved `$` each time, the client would miss the
+//! entries that were added in between.
+
+use super::calls::{Attempt, attempt_of};
+use super::several::decode;
+use crate::cluster::shards::Call;
+use crate::executor::{Executor, Transport};
+use crate::socket::End;
+use commands::Flags;
+use commands::engine::run::Resolved;
+use wire::args::Args;
+use wire::value::Value;
+
+/// The arguments `$` of a command. Empty for all commands but a blocking XREAD.
+#[derive(Default)]
+pub(super) struct LastIds {
+    /// The positions of each key and of its `$`, until the ID is known.
+    open: Vec<(usize, usize)>,
+    /// The position of each `$` with its ID, ascending.
+    known: Vec<(usize, Vec<u8>)>,
+}
+
+impl LastIds {
+    pub(super) fn of(resolved: &Resolved, args: &Args<'_>) -> LastIds {
+        if resolved.spec.name != "xread" {
+            return LastIds::default();
+        }
+        let mut keys = Vec::new();
+        resolved.spec.keys.each(args, |position| keys.push(position));
+        let blocks = args.iter().take(keys.first().copied().unwrap_or(0)).any(|arg| arg.eq_ignore_ascii_case(b"BLOCK"));
+        let pairs = keys.iter().map(|key| (*key, key + keys.len()));
+        let open = pairs.filter(|(_, id)| blocks && args.nth(*id) == Some(b"$")).collect();
+        LastIds { open, known: Vec::new() }
+    }
+
+    /// The arguments, with the known IDs in place of `$`.
+    pub(super) fn replace<'a>(&'a self, args: &'a Args<'_>) -> impl ExactSizeIterator<Item = &'a [u8]> {
+        (0..args.count()).map(|position| match self.known.binary_search_by_key(&position, |(at, _)| *at) {
+            Ok(index) => &self.known[index].1[..],
+            Err(_) => args.at(position),
+        })
+    }
+}
+
+/// The last ID in a reply of XINFO STREAM. `None` for a key of another type, which XREAD itself refuses.
+fn last_id(info: &Value) -> Option<Vec<u8>> {
+    match info {
+        Value::Error(text) if text.starts_with(b"ERR no such key") => Some(b"0-0".to_vec()),
+        _ => info.field("last-generated-id").map(Value::to_bytes),
+    }
+}
+
+impl Executor {
+    /// Asks a shard for the IDs that are not known yet. Returns false if it has refused.
+    pub(super) async fn resolve_last_ids(
+        &mut self,
+        shard: u32,
+        ids: &mut LastIds,
+        args: &Args<'_>,
+        transport: &mut dyn Transport,
+    ) -> Result<bool, End> {
+        if ids.open.is_empty() {
+            return Ok(true);
+        }
+        let ask = |(key, _): &(usize, usize)| {
+            // As the server itself, because the client's user may lack the permission for XINFO.
+            let mut call = Call { user: Vec::new(), is_resp3: true, ..self.new_call(shard, Flags::READONLY) };
+            Call::put_command(&mut call.commands, "xinfo", [b"STREAM", args.at(*key)].into_iter());
+            call
+        };
+        let (calls, mut known): (Vec<Call>, _) = (ids.open.iter().map(ask).collect(), Vec::new());
+        for (called, (_, position)) in self.call_each(&calls, transport).await?.into_iter().zip(&ids.open) {
+            let Attempt::Replied(reply) = attempt_of(called, Flags::READONLY)? else { return Ok(false) };
+            known.extend(last_id(&decode(&reply)?).map(|id| (*position, id)));
+        }
+        *ids = LastIds { open: Vec::new(), known };
+        Ok(true)
+    }
+}
