@@ -8,8 +8,8 @@ use crate::controller::{Message, Pending, Step};
 use crate::host::Host;
 use crate::world::{Ticket, VOTER_COUNT, World, group_id, member};
 use journal::Position;
-use keyspace::CATALOG_PARTITION;
 use keyspace::share::SPLIT_ROW;
+use keyspace::{Begin, CATALOG_PARTITION, Share, Tx};
 use node::cluster::LeaderEpoch;
 use node::split::{Split, SplitHost, activate, conclude};
 use replication::{MemberId, Members, Role};
@@ -66,6 +66,21 @@ fn voter_count(node: &Node) -> usize {
     node.driver.members().list().iter().filter(|member| member.role == Role::Voter).count()
 }
 
+fn activate_with(plant: Plant, child: &Host, share: Share) -> io::Result<Position> {
+    let keyspace = child.keyspace();
+    if plant == Plant::NoRaiseAtActivation
+        && keyspace.share() == Share::NONE
+        && !keyspace.lock(CATALOG_PARTITION).is_closed
+    {
+        let (moment, ids, mut spare) = (child.moment(), keyspace.ids().collect::<Vec<_>>(), Vec::new());
+        let begin = Begin { db: share.db(), now: moment.now, clock: moment.clock, no_touch: true };
+        let mut tx = Tx::begin(keyspace, child.journal(), &ids, begin, &mut spare);
+        tx.store_share(share);
+        return Ok(tx.commit(&mut Vec::new()).revealed);
+    }
+    activate(child, share, || {})
+}
+
 impl Task {
     /// Copies the new batches. Returns whether those were all.
     fn copy(&mut self) -> io::Result<bool> {
@@ -88,7 +103,7 @@ impl World {
                     if host.keyspace().share() != message.pending.share {
                         self.count("activations by the controller");
                     }
-                    activate(&host, message.pending.share, || {}).ok().map(|end| (true, end))
+                    activate_with(self.plant, &host, message.pending.share).ok().map(|end| (true, end))
                 }
             };
             match outcome {
@@ -234,7 +249,7 @@ impl World {
             Phase::Hold => task.split.hold().ok().map(|()| Phase::CopyRest),
             Phase::CommitRest(ticket) if self.has_passed(ticket) => {
                 if plant == Plant::ServeBeforeDecision {
-                    activate(&task.replica.as_ref()?.0, share, || {}).ok()?;
+                    activate_with(plant, &task.replica.as_ref()?.0, share).ok()?;
                 }
                 Some(Phase::Decide)
             }
@@ -254,7 +269,7 @@ impl World {
             Phase::CommitDecision(_) => self.parent_of(place, task).and(wait),
             Phase::Activate => {
                 // If this fails, the controller has the next leader do it.
-                drop(activate(&task.replica.as_ref()?.0, share, || {}));
+                drop(activate_with(plant, &task.replica.as_ref()?.0, share));
                 self.aim_fault(place, [parent, task.child], 100);
                 None
             }

@@ -52,10 +52,12 @@ enum Plant {
     UnstoredCancel,
     /// The child's first leader raises the versions, as the leaders of other shards do.
     RaiseInChild,
+    /// An activation does not raise the versions.
+    NoRaiseAtActivation,
 }
 
 /// Each planted bug, and a seed that finds it.
-const FOUND: [(Plant, u64); 10] = [
+const FOUND: [(Plant, u64); 11] = [
     (Plant::NoHold, 0),
     (Plant::DecideEarly, 9),
     (Plant::DecideUnreplicated, 5),
@@ -66,6 +68,7 @@ const FOUND: [(Plant, u64); 10] = [
     (Plant::UncommittedCancel, 28),
     (Plant::UnstoredCancel, 20),
     (Plant::RaiseInChild, 1),
+    (Plant::NoRaiseAtActivation, 4),
 ];
 
 /// What the seeds must cover together.
