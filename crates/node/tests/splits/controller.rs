@@ -12,6 +12,10 @@ use keyspace::Share;
 use replication::{Change, Event, Member, MemberId, Role, Vote};
 use std::collections::BTreeMap;
 
+/// A lost voter is removed after five election timeouts, as in the real controller. The split relies on this being longer than a
+/// lease: otherwise the parent could shrink to two voters while a child of two, one of them lost, still seems to commit.
+const LOST_AFTER_STEPS: u64 = 100;
+
 /// A shard that is being split off by the leader of its parent in `term`.
 #[derive(Clone, Copy, Debug)]
 pub struct Pending {
@@ -51,6 +55,8 @@ pub struct Controller {
     pub absent_until: u64,
     /// The operator wants no split before this step.
     pub withdrawn_until: u64,
+    /// The step at which a machine was lost.
+    pub lost_at: u64,
     steps: Vec<Message>,
     /// Each with whether the step is done. Otherwise the split is canceled.
     answers: Vec<(Message, bool)>,
@@ -185,6 +191,9 @@ impl World {
         let lost =
             status.iter().find(|one| is_missing(&one.member) && (one.member.role == Role::Voter || 0 < one.stored));
         let change = if let Some(lost) = lost {
+            if self.now < self.controller.lost_at + LOST_AFTER_STEPS {
+                return;
+            }
             Change::Remove(lost.member.id)
         } else if let Some(learner) = status.iter().find(|one| one.member.role == Role::Learner) {
             if is_missing(&learner.member) {

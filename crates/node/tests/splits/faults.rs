@@ -120,7 +120,7 @@ impl World {
             2 | 5 => self.partition(is_aimed.then_some(place), until),
             6 if is_aimed && !self.faults.has_lost_machine => {
                 self.machines[place] = Machine::default();
-                self.faults.has_lost_machine = true;
+                (self.faults.has_lost_machine, self.controller.lost_at) = (true, self.now);
                 self.count("lost machines");
             }
             6 | 7 => {

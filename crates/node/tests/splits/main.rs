@@ -61,7 +61,7 @@ const FOUND: [(Plant, u64); 11] = [
     (Plant::NoHold, 0),
     (Plant::DecideEarly, 9),
     (Plant::DecideUnreplicated, 5),
-    (Plant::LaterParentTerm, 2),
+    (Plant::LaterParentTerm, 4),
     (Plant::LaterChildTerm, 8),
     (Plant::ServeBeforeDecision, 3),
     (Plant::ServeBeforeCommit, 8),
