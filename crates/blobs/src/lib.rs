@@ -16,6 +16,7 @@
 //! | `layout.rs` | the bytes of a piece                                    |
 //! | `writer.rs` | writes one                                              |
 //! | `piece.rs`  | reads one, and checks what it reads                     |
+//! | `md5.rs`    | MD5 of several uploads at once                          |
 //! | `store.rs`  | the directories: moves, readers, clean-up at the start  |
 //! | `space.rs`  | how much uploads may still write                        |
 //! | `held.rs`   | the pieces of one moment, for a backup                  |
@@ -34,6 +35,7 @@
 
 mod held;
 mod layout;
+mod md5;
 mod members;
 mod piece;
 mod placed;
@@ -42,6 +44,7 @@ mod space;
 mod store;
 mod writer;
 
+pub use self::md5::Md5;
 pub use held::{Held, HeldPiece};
 pub use layout::{BLOCK_BYTES, PIECE_BYTES_MAX};
 pub use members::{Copying, LACKS_ANY_PATH, LOOK_EVERY, Spread};

@@ -4,41 +4,83 @@
 //! client 1 % of a CPU. So there are only a few low-priority threads, and uploads queue for them.
 //! Waiting uploads do not read their sockets, which slows their clients down.
 //!
+//! A thread takes several queued buffers together if they need an MD5, because that is as fast as for one ([`Md5`]). It
+//! never waits for more.
+//!
 //! Deliberately not here: syncs. They wait for the device and take no CPU time.
 
+use blobs::Md5;
 use parking_lot::Mutex;
 use std::sync::mpsc::{Receiver, Sender, channel};
 use std::sync::{Arc, OnceLock};
 use tokio::sync::oneshot;
 
-const THREAD_COUNT: usize = 2;
+/// With a single processor, there is one thread: a second would only split the batches.
+const THREAD_COUNT_MAX: usize = 2;
 /// As `nice -n 10`: a tenth of the processor time of a thread that competes.
 const PRIORITY: i32 = 10;
 
-type Job = Box<dyn FnOnce() + Send>;
+/// Work for these threads.
+pub trait Job: Send + 'static {
+    /// What the work returns.
+    type Output: Send;
+
+    /// An MD5, and the bytes that the thread must add to it before it calls [`Job::run`].
+    fn md5_input(&mut self) -> Option<(&mut Md5, &[u8])> {
+        None
+    }
+
+    /// Does the rest of the work.
+    fn run(self) -> Self::Output;
+}
+
+impl<R: Send, F: FnOnce() -> R + Send + 'static> Job for F {
+    type Output = R;
+
+    fn run(self) -> R {
+        self()
+    }
+}
+
+/// A [`Job`] of any type, and where its output goes.
+trait Queued: Send {
+    fn md5_input(&mut self) -> Option<(&mut Md5, &[u8])>;
+    fn run(self: Box<Self>);
+}
+
+impl<J: Job> Queued for (J, oneshot::Sender<J::Output>) {
+    fn md5_input(&mut self) -> Option<(&mut Md5, &[u8])> {
+        self.0.md5_input()
+    }
+
+    fn run(self: Box<Self>) {
+        let (job, done) = *self;
+        // If the upload has gone, nobody wants to know.
+        drop(done.send(job.run()));
+    }
+}
 
 /// The thread pool that writes uploads. The threads begin with the first job, and end with this value.
 #[derive(Default)]
-pub struct Writers(OnceLock<Sender<Job>>);
+pub struct Writers(OnceLock<Sender<Box<dyn Queued>>>);
 
 impl Writers {
     /// Runs a job when its turn comes.
     ///
     /// # Panics
     /// If the job panics.
-    pub async fn run<R: Send + 'static>(&self, work: impl FnOnce() -> R + Send + 'static) -> R {
-        let (done, result) = oneshot::channel();
-        // If the upload has gone, nobody wants to know.
-        let job = Box::new(move || drop(done.send(work())));
-        self.0.get_or_init(start).send(job).expect("the threads wait for jobs");
-        result.await.expect("writing does not panic")
+    pub async fn run<J: Job>(&self, job: J) -> J::Output {
+        let (done, output) = oneshot::channel();
+        self.0.get_or_init(start).send(Box::new((job, done))).expect("the threads wait for jobs");
+        output.await.expect("writing does not panic")
     }
 }
 
-fn start() -> Sender<Job> {
+fn start() -> Sender<Box<dyn Queued>> {
     let (jobs, queue) = channel();
     let queue = Arc::new(Mutex::new(queue));
-    for _ in 0..THREAD_COUNT {
+    let processors = std::thread::available_parallelism().map_or(THREAD_COUNT_MAX, usize::from);
+    for _ in 0..processors.min(THREAD_COUNT_MAX) {
         let queue = Arc::clone(&queue);
         let work = move || serve(&queue);
         std::thread::Builder::new().name("uploads".to_owned()).spawn(work).expect("a thread for uploads");
@@ -46,17 +88,34 @@ fn start() -> Sender<Job> {
     jobs
 }
 
-fn serve(queue: &Mutex<Receiver<Job>>) {
+fn serve(queue: &Mutex<Receiver<Box<dyn Queued>>>) {
     env::take_slices(env::Slices::Usual);
     // Without an id, Linux takes the calling thread.
     if let Err(error) = rustix::process::setpriority_process(None, PRIORITY) {
         tracing::debug!(%error, "cannot lower the priority of the upload threads");
     }
     loop {
-        let job = queue.lock().recv();
-        match job {
-            Ok(job) => job(),
-            Err(_) => return,
-        }
+        let Some(batch) = next_batch(&queue.lock()) else { return };
+        run_batch(batch);
+    }
+}
+
+/// Waits for a job, and adds queued ones for as long as they need an MD5. `None` when the pool is dropped.
+fn next_batch(queue: &Receiver<Box<dyn Queued>>) -> Option<Vec<Box<dyn Queued>>> {
+    let mut batch = vec![queue.recv().ok()?];
+    while Md5::has_lanes()
+        && batch.len() < Md5::LANES
+        && batch.last_mut().is_some_and(|job| job.md5_input().is_some())
+        && let Ok(job) = queue.try_recv()
+    {
+        batch.push(job);
+    }
+    Some(batch)
+}
+
+fn run_batch(mut batch: Vec<Box<dyn Queued>>) {
+    Md5::update_all(&mut batch.iter_mut().filter_map(|job| job.md5_input()).collect::<Vec<_>>());
+    for job in batch {
+        job.run();
     }
 }

@@ -16,7 +16,7 @@ pub mod download;
 pub mod throttle;
 pub mod upload;
 
-pub use blobs::{ReadError, Unnamed};
+pub use blobs::{Md5, ReadError, Unnamed};
 
 use self::download::BlobReader;
 use self::upload::{Checksummer, run_blocking};

@@ -423,7 +423,9 @@ impl Host for ServerHost {
 
     fn take_upload(&self, id: &[u8]) -> Option<Upload> {
         let files = self.node.blobs.uploads.take_current(id)?;
-        let sum = files.iter().fold(Crc64::new().value(), |sum, file| Crc64::joined(sum, file.crc64(), file.bytes()));
+        // Joining takes as long as writing a small file, and most uploads have only one.
+        let first = files.first().map_or_else(|| Crc64::new().value(), blobs::Unnamed::crc64);
+        let sum = files.iter().skip(1).fold(first, |sum, file| Crc64::joined(sum, file.crc64(), file.bytes()));
         let pieces = files.into_iter().map(|file| (file.bytes(), file.name())).map(|(bytes, id)| (id, bytes)).collect();
         Some(Upload { pieces, crc64: sum })
     }

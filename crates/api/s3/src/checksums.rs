@@ -5,11 +5,11 @@
 
 use base::checksum::Crc64;
 use base::hex;
-use md5::{Digest, Md5};
 use s3s::checksum::ChecksumHasher;
 use s3s::crypto::{Checksum as _, Crc32, Crc32c, Crc64Nvme, Sha1, Sha256};
 use s3s::dto::Checksum;
 use s3s::{S3Result, s3_error};
+use service::blob_io::Md5;
 use service::blob_io::upload::Checksummer;
 
 /// Maximum bytes of part checksums that an object stores: 45 parts with SHA-256, or 227 with CRC-32. The other
@@ -126,8 +126,11 @@ pub struct BodyHasher {
 }
 
 impl Checksummer for BodyHasher {
-    fn update(&mut self, bytes: &[u8]) {
-        Digest::update(&mut self.md5, bytes);
+    fn md5(&mut self) -> Option<&mut Md5> {
+        Some(&mut self.md5)
+    }
+
+    fn update_others(&mut self, bytes: &[u8]) {
         if let Some((_, hasher)) = &mut self.chosen {
             hasher.update(bytes);
         }
@@ -148,7 +151,7 @@ impl BodyHasher {
         wanted: &ExpectedChecksums,
         trailer: Option<String>,
     ) -> S3Result<(String, Option<StoredChecksum>)> {
-        let md5: [u8; 16] = self.md5.finalize().into();
+        let md5 = self.md5.finish();
         if let Some(stated) = &wanted.md5 {
             let stated = base::base64::decode(stated.trim().as_bytes()).filter(|sum| sum.len() == md5.len());
             if stated.ok_or_else(|| s3_error!(InvalidDigest))? != md5 {
@@ -176,11 +179,11 @@ impl BodyHasher {
 pub fn multipart_etag<'e>(etags: impl Iterator<Item = &'e str>) -> Option<String> {
     let (mut md5, mut count) = (Md5::new(), 0);
     for etag in etags {
-        Digest::update(&mut md5, hex::decode(etag.as_bytes())?);
+        md5.update(&hex::decode(etag.as_bytes())?);
         count += 1;
     }
     // Without parts, it is the ETag of any empty object.
-    let sum = hex::encode(&md5.finalize());
+    let sum = hex::encode(&md5.finish());
     Some(if count == 0 { sum } else { format!("{sum}-{count}") })
 }
 

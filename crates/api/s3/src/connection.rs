@@ -37,7 +37,7 @@ use service::clients::Client;
 use service::cluster::{ForwardResult, forward};
 use service::protocol::Accepted;
 use service::socket::{CLIENT_MIN_RATE, Socket, Stream};
-use std::io;
+use std::io::{self, IoSlice};
 use std::pin::{Pin, pin};
 use std::sync::{Arc, LazyLock};
 use std::task::{Context, Poll, ready};
@@ -97,9 +97,10 @@ impl AsyncRead for ClientStream {
     }
 }
 
-impl AsyncWrite for ClientStream {
-    fn poll_write(mut self: Pin<&mut Self>, ctx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
-        match Pin::new(&mut self.stream).poll_write(ctx, bytes) {
+impl ClientStream {
+    /// Counts the bytes of a write, or fails it if it must not wait any longer.
+    fn after_write(&mut self, ctx: &mut Context<'_>, written: Poll<io::Result<usize>>) -> Poll<io::Result<usize>> {
+        match written {
             Poll::Pending if self.client.is_killed(ctx) => Poll::Ready(Err(killed())),
             Poll::Pending => {
                 let timeout = || Box::pin(sleep(CLIENT_MIN_RATE.grace));
@@ -112,6 +113,27 @@ impl AsyncWrite for ClientStream {
                 Poll::Ready(written)
             }
         }
+    }
+}
+
+impl AsyncWrite for ClientStream {
+    fn poll_write(mut self: Pin<&mut Self>, ctx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+        let written = Pin::new(&mut self.stream).poll_write(ctx, bytes);
+        self.after_write(ctx, written)
+    }
+
+    fn poll_write_vectored(
+        mut self: Pin<&mut Self>,
+        ctx: &mut Context<'_>,
+        parts: &[IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        let written = Pin::new(&mut self.stream).poll_write_vectored(ctx, parts);
+        self.after_write(ctx, written)
+    }
+
+    /// Without vectored writes, `hyper` copies every body into its own buffer.
+    fn is_write_vectored(&self) -> bool {
+        self.stream.is_write_vectored()
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, ctx: &mut Context<'_>) -> Poll<io::Result<()>> {

@@ -1,24 +1,29 @@
 //! Response bodies that are streamed from files.
 //!
 //! ```text
-//! files ─► task: 128 KiB, checksums ─► queue of 2 ─► hyper ─► socket
+//! files ─► 128 KiB, checksums ─► hyper ─► socket
 //! ```
+//!
+//! The connection's task reads the next bytes when `hyper` asks for them, so they are still in the processor's cache when
+//! they are sent, and their buffer can be reused.
 //!
 //! Invariant: damage ends the connection before the announced length, so no client takes a damaged object for a whole one.
 
+use futures_util::stream::{Stream, try_unfold};
 use hyper::body::{Body, Bytes, Frame, SizeHint};
+use parking_lot::Mutex;
 use s3s::StdError;
 use s3s::dto::StreamingBlob;
+use service::blob_io::ReadError;
 use service::blob_io::download::BlobReader;
 use std::pin::Pin;
-use std::task::{Context, Poll};
-use tokio::sync::mpsc;
+use std::task::{Context, Poll, ready};
 
-/// Blocks that wait for the socket.
-const BLOCKS_WAITING_MAX: usize = 2;
+type Chunks = Pin<Box<dyn Stream<Item = Result<Bytes, ReadError>> + Send>>;
 
 struct FileBody {
-    blocks: mpsc::Receiver<Result<Vec<u8>, StdError>>,
+    /// Never locked: `s3s` requires a body that is `Sync`.
+    chunks: Mutex<Chunks>,
     left_bytes: u64,
 }
 
@@ -27,13 +32,13 @@ impl Body for FileBody {
     type Error = StdError;
 
     fn poll_frame(mut self: Pin<&mut Self>, ctx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, StdError>>> {
-        self.blocks.poll_recv(ctx).map(|block| {
-            block.map(|block| {
-                let block = block?;
-                self.left_bytes -= block.len() as u64;
-                Ok(Frame::data(Bytes::from(block)))
-            })
-        })
+        let chunk = ready!(self.chunks.get_mut().as_mut().poll_next(ctx));
+        Poll::Ready(chunk.map(|chunk| {
+            let chunk =
+                chunk.inspect_err(|error| tracing::error!(%error, "cannot read an object; closing the connection"))?;
+            self.left_bytes -= chunk.len() as u64;
+            Ok(Frame::data(chunk))
+        }))
     }
 
     fn is_end_stream(&self) -> bool {
@@ -46,25 +51,15 @@ impl Body for FileBody {
 }
 
 /// A body of `bytes` bytes from files.
-pub fn from_files(mut outgoing: BlobReader, bytes: u64) -> StreamingBlob {
-    let (sender, blocks) = mpsc::channel(BLOCKS_WAITING_MAX);
-    tokio::spawn(async move {
-        loop {
-            let block = match outgoing.next().await {
-                Ok(Some(block)) => Ok(block),
-                Ok(None) => return,
-                Err(error) => {
-                    tracing::error!(%error, "cannot read an object; closing the connection");
-                    Err(StdError::from(error))
-                }
-            };
-            // The client has disconnected.
-            if sender.send(block).await.is_err() {
-                return;
-            }
+pub fn from_files(reader: BlobReader, bytes: u64) -> StreamingBlob {
+    let chunks = try_unfold((Box::new(reader), true), |(mut reader, is_first)| async move {
+        if !is_first {
+            // A client that reads fast would otherwise keep this thread from the other connections.
+            tokio::task::yield_now().await;
         }
+        Ok(reader.next().await?.map(|chunk| (chunk, (reader, false))))
     });
-    StreamingBlob::from(s3s::Body::http_body(FileBody { blocks, left_bytes: bytes }))
+    StreamingBlob::from(s3s::Body::http_body(FileBody { chunks: Mutex::new(Box::pin(chunks)), left_bytes: bytes }))
 }
 
 /// A body that is in memory.

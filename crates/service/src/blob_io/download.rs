@@ -19,6 +19,7 @@ use crate::cluster::placed::{Placer, RemotePiece};
 use crate::socket::{End, MinRate, Socket};
 use base::PieceId;
 use blobs::{BLOCK_BYTES, LOOK_EVERY, Piece, ReadError, Store};
+use bytes::Bytes;
 use env::ReadMode;
 use std::fmt;
 use std::ops::Range;
@@ -47,7 +48,9 @@ pub struct BlobReader {
     open: Option<(Source, u64)>,
     /// What was read last. It keeps its length, because bytes would be set to zero where it grows again.
     blocks: Vec<u8>,
-    /// What of it is sent next.
+    /// The buffer, while the caller of [`BlobReader::next`] has it.
+    lent: Bytes,
+    /// What of `blocks` is sent next.
     unsent: Range<usize>,
     /// How often this has waited for files that other members have. All files of the blob share one limit.
     waits: u32,
@@ -72,8 +75,19 @@ impl BlobReader {
         end: u64,
     ) -> Result<BlobReader, ReadError> {
         let (store, placer, blocks) = (Arc::clone(&server.node.blobs.store), Arc::clone(&server.placer), Vec::new());
-        let mut reader =
-            BlobReader { store, placer, pins, pieces, at, end, open: None, blocks, unsent: 0..0, waits: 0 };
+        let mut reader = BlobReader {
+            store,
+            placer,
+            pins,
+            pieces,
+            at,
+            end,
+            open: None,
+            blocks,
+            lent: Bytes::new(),
+            unsent: 0..0,
+            waits: 0,
+        };
         reader.read().await?;
         Ok(reader)
     }
@@ -106,29 +120,33 @@ impl BlobReader {
         Ok(())
     }
 
-    /// The next bytes. `None` when everything was returned.
+    /// The next bytes. `None` when everything was returned. If they are dropped before the next call, their buffer is reused.
     ///
     /// # Errors
     /// See [`ReadError`]. What was returned so far is not everything.
-    pub async fn next(&mut self) -> Result<Option<Vec<u8>>, ReadError> {
-        if self.unsent.is_empty() && self.at < self.end {
+    pub async fn next(&mut self) -> Result<Option<Bytes>, ReadError> {
+        if self.at == self.end {
+            return Ok(None);
+        }
+        if self.unsent.is_empty() {
+            self.blocks = std::mem::take(&mut self.lent).try_into_mut().map(Vec::from).unwrap_or_default();
             throttled(self.read()).await?;
         }
-        let (mut blocks, unsent) = (std::mem::take(&mut self.blocks), std::mem::take(&mut self.unsent));
-        blocks.truncate(unsent.end);
-        blocks.drain(..unsent.start);
-        self.at += blocks.len() as u64;
-        Ok(Some(blocks).filter(|blocks| !blocks.is_empty()))
+        self.lent = Bytes::from(std::mem::take(&mut self.blocks));
+        self.at += self.unsent.len() as u64;
+        Ok(Some(self.lent.slice(std::mem::take(&mut self.unsent))))
     }
 
     /// As [`BlobReader::read_once`]. On a member of a cluster, a damaged file is replaced first.
+    ///
+    /// This future is moved several times for each chunk, so the large futures of its slow paths are boxed.
     async fn read(&mut self) -> Result<(), ReadError> {
         match self.read_once().await {
             Err(ReadError::Damaged { id, .. }) if self.store.is_member() => {
                 // While it was open here, it may have been replaced for another reader.
                 self.open = None;
                 match self.read_once().await {
-                    Err(error @ ReadError::Damaged { .. }) => self.replace(id, error).await,
+                    Err(error @ ReadError::Damaged { .. }) => Box::pin(self.replace(id, error)).await,
                     read => read,
                 }
             }
@@ -170,7 +188,7 @@ impl BlobReader {
         let within = self.at - start;
         let (first, end) = (within / BLOCK_BYTES as u64, (self.end - start).min(bytes).div_ceil(BLOCK_BYTES as u64));
         match &mut self.open.as_mut().expect("it was just opened").0 {
-            Source::Remote(piece) => self.blocks = piece.read(first..end).await?,
+            Source::Remote(piece) => self.blocks = Box::pin(piece.read(first..end)).await?,
             Source::Local(piece) => {
                 let (piece, end) = (Arc::clone(piece), end.min(piece.block_count()).min(first + BLOCKS_AT_ONCE));
                 match piece.read_blocks(first..end, &mut self.blocks, ReadMode::NoWait) {

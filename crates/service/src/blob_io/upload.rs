@@ -13,8 +13,8 @@
 use super::{PART_BYTES_MAX, random_id};
 use crate::Server;
 use crate::cluster::placed::Lease;
-use blobs::{BUFFER_BYTES, Unnamed, Writer};
-use md5::{Digest, Md5};
+use blobs::{BUFFER_BYTES, Md5, Unnamed, Writer};
+use node::writers::Job;
 use std::io;
 use std::sync::Arc;
 use tokio::sync::{Semaphore, SemaphorePermit};
@@ -41,20 +41,56 @@ pub async fn run_blocking<R: Send + 'static>(work: impl FnOnce() -> R + Send + '
 /// Checksums that are computed while a body is written.
 pub trait Checksummer: Send + 'static {
     /// Adds the next bytes.
-    fn update(&mut self, bytes: &[u8]);
+    fn update(&mut self, bytes: &[u8]) {
+        if let Some(md5) = self.md5() {
+            md5.update(bytes);
+        }
+        self.update_others(bytes);
+    }
+
+    /// The MD5, if that is one of the checksums. It may be computed together with those of other uploads.
+    fn md5(&mut self) -> Option<&mut Md5>;
+
+    /// Adds the next bytes to all checksums except the MD5.
+    fn update_others(&mut self, bytes: &[u8]);
 }
 
 impl Checksummer for Md5 {
-    fn update(&mut self, bytes: &[u8]) {
-        Digest::update(self, bytes);
+    fn md5(&mut self) -> Option<&mut Md5> {
+        Some(self)
     }
+
+    fn update_others(&mut self, _: &[u8]) {}
 }
 
 impl<S: Checksummer> Checksummer for Option<S> {
-    fn update(&mut self, bytes: &[u8]) {
+    fn md5(&mut self) -> Option<&mut Md5> {
+        self.as_mut()?.md5()
+    }
+
+    fn update_others(&mut self, bytes: &[u8]) {
         if let Some(checksums) = self {
-            checksums.update(bytes);
+            checksums.update_others(bytes);
         }
+    }
+}
+
+/// The job that checksums and writes a full buffer.
+struct Flush<S> {
+    checksums: S,
+    writer: Writer,
+}
+
+impl<S: Checksummer> Job for Flush<S> {
+    type Output = (S, io::Result<Writer>);
+
+    fn md5_input(&mut self) -> Option<(&mut Md5, &[u8])> {
+        Some((self.checksums.md5()?, self.writer.unwritten()))
+    }
+
+    fn run(mut self) -> Self::Output {
+        self.checksums.update_others(self.writer.unwritten());
+        (self.checksums, self.writer.flush().map(|()| self.writer))
     }
 }
 
@@ -140,13 +176,9 @@ impl<S: Checksummer> BlobWriter<S> {
         Ok(())
     }
 
-    async fn flush(&mut self, mut writer: Writer) -> io::Result<Writer> {
-        let mut checksums = self.checksums.take().expect("they are computed nowhere else");
-        let flush = move || {
-            checksums.update(writer.unwritten());
-            (checksums, writer.flush().map(|()| writer))
-        };
-        let (checksums, flushed) = self.server.node.blobs.writers.run(flush).await;
+    async fn flush(&mut self, writer: Writer) -> io::Result<Writer> {
+        let checksums = self.checksums.take().expect("they are computed nowhere else");
+        let (checksums, flushed) = self.server.node.blobs.writers.run(Flush { checksums, writer }).await;
         self.checksums = Some(checksums);
         flushed
     }

@@ -30,10 +30,9 @@ use base::base64;
 use base::number::parse_u64;
 use commands::blobs::INLINE_BYTES_MAX;
 use commands::blobs::record::is_property;
-use md5::{Digest, Md5};
 use service::blob_io::blob_info::BlobInfo;
 use service::blob_io::upload::{self, BlobWriter, run_blocking};
-use service::blob_io::{ReadError, Unnamed};
+use service::blob_io::{Md5, ReadError, Unnamed};
 use service::executor::{CallError, ErrorCode, OrEnded};
 use std::io;
 use std::ops::Range;
@@ -275,7 +274,7 @@ async fn receive(
     match written {
         Ok(()) => {
             let (pieces, md5) = receiving.into_parts();
-            if end.is_none() && md5.map(|md5| <[u8; 16]>::from(md5.finalize())) != wanted {
+            if end.is_none() && md5.map(Md5::finish) != wanted {
                 run_blocking(move || drop(pieces)).await;
                 return Err(fail(ctx, 400, WRONG_MD5));
             }
@@ -370,7 +369,7 @@ async fn put_whole(blob_ref: BlobRef<'_>, ctx: &mut RequestContext<'_>, incoming
             incoming.next(ctx.socket, &mut part).await.map_err(|error| body_error(ctx, error))?;
             first.extend_from_slice(&part);
             if part.is_empty() {
-                if md5_wanted(ctx)?.is_some_and(|wanted| wanted != <[u8; 16]>::from(Md5::digest(&first))) {
+                if md5_wanted(ctx)?.is_some_and(|wanted| wanted != Md5::digest(&first)) {
                     return Err(fail(ctx, 400, WRONG_MD5));
                 }
                 let blob_ref = BlobRef { md5: incoming.md5(), ..blob_ref };

@@ -8,10 +8,9 @@ use super::xml::texts_of;
 use crate::apis::RequestContext;
 use crate::incoming::Incoming;
 use crate::v1::blobs::{self, BlobRef};
-use md5::{Digest, Md5};
 use parking_lot::Mutex;
 use service::blob_io::upload::run_blocking;
-use service::blob_io::{Unnamed, random_id};
+use service::blob_io::{Md5, Unnamed, random_id};
 use service::executor::CallError;
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -111,7 +110,7 @@ pub(super) async fn complete(
     let joined = ctx.executor.server().blob_io().concatenate(files, Md5::new()).await;
     match joined {
         Ok((joined, md5)) => {
-            blobs::put_files(blob_ref.with_md5(base::hex::encode_array::<32>(&md5.finalize())), ctx, joined).await?;
+            blobs::put_files(blob_ref.with_md5(base::hex::encode_array::<32>(&md5.finish())), ctx, joined).await?;
             Ok(true)
         }
         Err(error) => {
