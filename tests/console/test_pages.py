@@ -17,6 +17,7 @@ from tests.harness.nodejs import node_program
 from tests.measure.console_speed import PLACES, measure_pages
 
 PAGES = ("", "keys", "queues", "blobs", "pubsub", "commands", "activity", "users", "nodes")
+SECTIONS = ("queues//exchanges/%2F/amq", "queues//cron", "blobs//keys", "blobs/files//note")
 # Names and values that would run if they ever became HTML.
 XSS_PAYLOADS = (
     "<img src=x onerror=hacked=1>",
@@ -369,7 +370,7 @@ def test_every_page_passes_axe(console):
     for scheme in ("light", "dark"):
         with console.page() as page:
             page.emulate_media(color_scheme=scheme)
-            for path in (*PAGES[1:], "keys//customer%3A1", "queues/mail", ""):
+            for path in (*PAGES[1:], "keys//customer%3A1", "queues/mail", *SECTIONS, ""):
                 console.show(page, path)
                 page.evaluate(script)
                 result = page.evaluate("axe.run(document, {resultTypes: ['violations']})")
@@ -388,6 +389,10 @@ def fill(console):
         console.redis.set(f"session:{number}", "{}", ex=900)
     console.redis.execute_command("ADDJOB", "mail", "welcome", 0, "ATTEMPTS", 1)
     fail_jobs(console, "mail", 1)
+    console.server.call("QREPEAT", "mail", "leap", "report", "CRON", "0 0 29 2 *")
+    console.server.call("BLOB", "CREATE", "files")
+    console.server.call("BLOB", "PUT", "files", "note", "text", "META", "owner", "ada")
+    console.server.call("ACCESSKEY", "ADD", "default")
 
 
 def test_every_page_shows_its_data_under_load(console):

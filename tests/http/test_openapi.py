@@ -50,8 +50,8 @@ EXAMPLE_DATA = [
     ("BLOB", "CREATE", "photos"),
     ("BLOB", "PUT", "photos", "2026/cat.txt", "hello"),
 ]
-# These operations succeed only in a cluster.
-CLUSTER_ONLY = {("GET", "/v1/cluster")}
+# These operations succeed only in a cluster, or with an S3 port.
+NEED_MORE = {("GET", "/v1/cluster"), ("POST", "/v1/share/{bucket}/{name}")}
 
 
 class DocumentedApi(Http):
@@ -191,7 +191,7 @@ def test_every_operation_responds_as_documented(api):
                 raise AssertionError(f"{method} {filled} when there is {setup}: {wrong}") from None
             seen.setdefault((method, path), set()).add(reply.status)
     failing = {route for route, statuses in seen.items() if not any(status < 300 for status in statuses)}
-    assert failing == CLUSTER_ONLY
+    assert failing == NEED_MORE
 
 
 def test_invalid_requests_fail_as_documented(api):
@@ -283,8 +283,8 @@ def run_sample(sample: str) -> tuple[int, str]:
 
 
 def finite_samples(document):
-    """Returns the samples that do not stream and need no cluster."""
-    return [one for one in every_sample(document) if one[1] not in STREAMS and one[:2] not in CLUSTER_ONLY]
+    """Returns the samples that do not stream and work on a default server."""
+    return [one for one in every_sample(document) if one[1] not in STREAMS and one[:2] not in NEED_MORE]
 
 
 def every_sample(document):

@@ -20,7 +20,7 @@ from tests.permissions.driver import (
 from tests.permissions.http_table import HttpProtocol, parse
 
 TABLE = {
-    LOGIN: 'GET /v1/openapi.json; GET /v1/docs; POST /v1/allowed [["GET","str"]]',
+    LOGIN: 'GET /v1/openapi.json; GET /v1/docs; GET /v1/topology; POST /v1/allowed [["GET","str"]]',
     LISTING: "GET /v1/keys?count=1000; GET /v1/blobs; GET /v1/{words:QSCAN}",
     READ: """
         GET /v1/kv/{key:str}; GET /v1/hashes/{key:hash}; GET /v1/hashes/{key:hash}/{field:f}
@@ -28,6 +28,7 @@ TABLE = {
         GET /v1/zsets/{key:zset}; GET /v1/zsets/{key:zset}/{member:m}
         GET /v1/lists/{key:list}; GET /v1/lists/{key:list}/{index:0}
         GET /v1/queues/{queue:queue}; GET /v1/jobs/{id:$job}; GET /v1/jobs/{id:$done}/result
+        GET /v1/jobs/{id:$job}/properties; !POST /v1/share/{bucket:files}/{name:a}
         GET /v1/blobs/{bucket:files}; GET /v1/blobs/{bucket:files}/{name:a}
         GET /v1/blobs/{bucket:files}/{name:b}?upload=$upload
         GET /v1/{words:GET/str}; POST /v1/command ["GET","str"]; POST /v1/pipeline [["GET","str"]]
@@ -53,6 +54,7 @@ TABLE = {
     """,
     ADMIN_ONLY: """
         GET /v1/queues/{queue:idle}/stream
+        POST /v1/messages?exchange=amq.topic {"routing_key":"key","payload":"","payload_encoding":"string"}
         GET /v1/subscribe; GET /v1/subscribe/{channel:news}; POST /v1/subscribe/{channel:news}
         POST /v1/psubscribe/{pattern:*}; GET /v1/changes
     """,

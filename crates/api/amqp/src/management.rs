@@ -102,6 +102,19 @@ pub async fn publish(
     Ok(true)
 }
 
+/// The first message in a reply of AMQP READ, without its body.
+pub fn first_of_reply(reply: &[u8]) -> Option<Received> {
+    let message = MessageReader::read(reply)?.next()?;
+    Some(Received {
+        exchange: message.envelope.exchange.to_vec(),
+        key: message.envelope.key.to_vec(),
+        properties: visible_properties(message.envelope.properties, None).into_owned(),
+        body: Vec::new(),
+        is_redelivered: message.attempts != 0,
+        message_count: 0,
+    })
+}
+
 /// The number of messages that wait in a delayed-message exchange. `client` is as for [`publish`].
 pub async fn delayed_count(
     broker: &Broker,

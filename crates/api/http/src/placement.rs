@@ -121,6 +121,8 @@ fn calls_for_v1(server: &Server, request: &Request<'_>) -> Option<Calls> {
         | Action::Run([ArgSource::Is("BLOB"), ..], _) => Some(Calls::Optional),
         // Subscribers are on the leader of shard 0, to which the other shards relay their events.
         Action::Subscribe | Action::SubscribeHosted | Action::Changes | Action::Cluster => None,
+        // The leader of shard 0 has the access keys, and asks the brokers of the other shards.
+        Action::Topology | Action::MessagePublish | Action::BlobShare => None,
         _ if is_routed => Some(Calls::Routed),
         Action::KvGet
         | Action::KvPut

@@ -1,124 +1,140 @@
-// Blobs: buckets, the files in them, upload by dropping files, and a preview.
+// The Blobs page: buckets, the files in them, and a preview.
+//
+//   #/blobs/BUCKET/PREFIX        a folder      blob_listing.js, blob_selection.js, blob_transfer.js
+//   #/blobs/BUCKET/PREFIX/NAME   one file      blob_metadata.js, blob_share.js
+//   #/blobs//keys                access keys   blob_access_keys.js
 
-import { showDialog, button, empty, fill, h, notice } from "./dom.js";
+import { attempt, submitForm } from "./attempt.js";
+import { accessKeys, blobsHeader } from "./blob_access_keys.js";
+import { listing } from "./blob_listing.js";
+import { metadata } from "./blob_metadata.js";
+import { foldersOf, hasUrl, joinName, urlOf, withoutPrefix } from "./blob_names.js";
+import { selection } from "./blob_selection.js";
+import { share } from "./blob_share.js";
+import { save, upload, uploads } from "./blob_transfer.js";
+import { button, confirmAction, empty, fill, h } from "./dom.js";
+import { tableOf } from "./form.js";
 import { count, moment, pathOf, show, size, decodePath } from "./format.js";
-import { all, isLoggedIn, may, ServerError, request, run } from "./server.js";
+import { known, pagedList } from "./paging.js";
+import { all, may, ServerError, request, run } from "./server.js";
 
-const PAGE = 200;
 /** Larger files are not shown; they can still be saved. */
 const PREVIEW = { image: 32 << 20, text: 64 << 10 };
 /** Image types that cannot contain scripts. */
 const RASTER_IMAGE = /^image\/(avif|bmp|gif|jpeg|png|webp)$/;
+/** A search begins when the user has not typed for this long. */
+const TYPING_MS = 150;
 
 export async function blobs(element, [bucket, prefix, name], signal) {
-  if (!bucket) return buckets(element);
+  if (!bucket) return prefix === "keys" ? accessKeys(element) : buckets(element, signal);
   return files(element, decodePath(bucket), decodePath(prefix ?? ""), name && decodePath(name), signal);
 }
 
-async function buckets(element) {
-  const names = await run("BLOB", "BUCKETS");
-  const stats = await all(names.map((name) => ["BLOB", "STAT", name]));
-  const [mayCreate] = await may([["BLOB", "CREATE", "a"]]);
-  async function create() {
-    const values = await showDialog({ title: "New bucket", action: "Create", fields: [{ name: "name", label: "Name", required: true, note: "Lowercase letters, digits, dots and hyphens." }] });
-    if (!values) return;
-    await act(() => run("BLOB", "CREATE", values.name)) && (location.hash = `#/blobs/${pathOf(values.name)}`);
-  }
-  fill(element, h("header", { class: "row" }, h("h1", {}, "Blobs"), mayCreate && button("New bucket", create, "main")),
-    names.length === 0
-      ? empty("There are no buckets.", h("p", {}, "A bucket holds files of any size. Press “New bucket”, or create one with curl:"), h("pre", {}, "curl -X PUT localhost:8080/v1/blobs/photos\ncurl -T cat.jpg localhost:8080/v1/blobs/photos/cat.jpg"))
-      : h("table", {}, h("thead", {}, h("tr", {}, h("th", {}, "Bucket"), h("th", { class: "number" }, "Files"), h("th", { class: "number" }, "Size"), h("th", { class: "number" }, "Created"))),
-        h("tbody", {}, names.map((name, index) => {
-          const stat = stats[index] instanceof ServerError ? {} : stats[index];
-          return h("tr", {}, h("th", { scope: "row" }, h("a", { class: "data", href: `#/blobs/${pathOf(name)}` }, show(name))),
-            h("td", { class: "number" }, count(stat.blobs ?? 0)), h("td", { class: "number" }, size(stat.bytes ?? 0)), h("td", { class: "number" }, stat.time ? moment(stat.time) : ""));
-        }))));
+async function buckets(element, signal) {
+  const [names, [mayCreate, mayListKeys]] = await Promise.all([run("BLOB", "BUCKETS"), may([["BLOB", "CREATE", "a"], ["ACCESSKEY", "LIST"]])]);
+  const create = () => submitForm({ title: "New bucket", action: "Create", fields: [{ name: "name", label: "Name", required: true, note: "Lowercase letters, digits, dots and hyphens." }] }, async ({ name }) => {
+    await run("BLOB", "CREATE", name);
+    location.hash = `#/blobs/${pathOf(name)}`;
+  });
+  const body = h("tbody");
+  const list = pagedList(tableOf("Buckets", ["Bucket", "Files#", "Size#", "Created#"], body), body, {
+    read: known(names),
+    rows: async (page) => (await all(page.map((name) => ["BLOB", "STAT", name]))).map((stat, index) => h("tr", {},
+      h("th", { scope: "row", class: "word" }, h("a", { class: "data", href: `#/blobs/${pathOf(page[index])}` }, show(page[index]))),
+      // A user may be able to read only a part of a bucket.
+      (stat instanceof ServerError ? ["", "", ""] : [count(stat.blobs), size(stat.bytes), moment(stat.time)]).map((text) => h("td", { class: "number" }, text)))),
+    none: empty("There are no buckets.", h("p", {}, "A bucket holds files of any size. Press “New bucket”, or create one with curl:"), h("pre", {}, "curl -X PUT localhost:8080/v1/blobs/photos\ncurl -T cat.jpg localhost:8080/v1/blobs/photos/cat.jpg")),
+  }, signal);
+  fill(element, blobsHeader("buckets", mayListKeys, mayCreate && button("New bucket", create, "main")), list.element);
+  await list.ready;
 }
-
-/** Runs a task and says why it failed. Returns whether it was done. */
-async function act(task) {
-  try {
-    await task();
-    return true;
-  } catch (error) {
-    if (!(error instanceof ServerError)) throw error;
-    notice(error.message, "wrong");
-    return false;
-  }
-}
-
-const urlOf = (bucket, name) => `/v1/blobs/${pathOf(bucket)}/${pathOf(name)}`;
 
 async function files(element, bucket, prefix, name, signal) {
   const here = `#/blobs/${pathOf(bucket)}`;
-  const [mayPut, mayDelete] = await may([["BLOB", "PUT", bucket, `${prefix}a`, ""], ["BLOB", "DEL", bucket, `${prefix}a`]]);
-  const body = h("tbody");
-  const foot = h("div", { class: "foot" });
-  const none = h("div");
-  const progress = h("div", { class: "uploads", role: "status" });
+  const back = `${here}/${pathOf(prefix)}`;
+  const sample = joinName(prefix, "a");
+  const [mayPut, mayDelete, mayDrop] = await may([["BLOB", "PUT", bucket, sample, ""], ["BLOB", "DEL", bucket, sample], ["BLOB", "DROP", bucket]]);
+  const found = h("div", { class: "content" });
   const detail = h("section", { class: "detail" });
-  const input = h("input", { type: "file", multiple: true, hidden: true, onchange: () => upload(input.files) });
-  const steps = [...prefix.matchAll(/[^/]*\//g)];
-  const table = h("table", { class: "keys-found" }, h("thead", {}, h("tr", {}, h("th", {}, "Name"), h("th", { class: "number" }, "Size"), h("th", { class: "number" }, "Modified"))), body);
+  const input = h("input", { type: "file", multiple: true, hidden: true, onchange: () => {
+    send([...input.files]);
+    // Otherwise the same file could not be chosen again.
+    input.value = "";
+  } });
+  let [typing, opened, search] = [null, name, new AbortController()];
+  const find = h("input", { type: "search", "aria-label": "Find files", placeholder: prefix ? "Search this folder" : "Search this bucket", spellcheck: "false", autocapitalize: "none", oninput: () => {
+    clearTimeout(typing);
+    typing = setTimeout(drawList, TYPING_MS);
+  } });
+  const folders = foldersOf(prefix);
 
   fill(element,
     h("header", { class: "row" }, h("h1", { class: "data" }, show(bucket)), mayPut && [button("Upload files", () => input.click(), "main"), input],
-      mayDelete && button("Delete bucket", dropBucket, "careful")),
+      mayDrop && button("Delete bucket", dropBucket, "careful")),
     h("div", { class: "panes" },
       h("section", { class: "list drop" }, h("nav", { class: "trail", "aria-label": "Folder" }, h("a", { href: "#/blobs" }, "All buckets"), h("a", { class: "data", href: here }, show(bucket)),
-        steps.map((step) => h("a", { class: "data", href: `${here}/${pathOf(prefix.slice(0, step.index + step[0].length))}` }, step[0]))), progress, table, none, foot),
+        folders.map((folder, index) => h("a", { class: "data", href: `${here}/${pathOf(folder)}` }, show(withoutPrefix(folder, folders[index - 1] ?? ""))))), find, uploads, found),
       detail));
 
   async function dropBucket() {
-    if (await showDialog({ title: `Delete the bucket ${show(bucket)}?`, text: "Only an empty bucket can be deleted.", action: "Delete", kind: "danger" }) && await act(() => run("BLOB", "DROP", bucket))) location.hash = "#/blobs";
+    if (await confirmAction(`Delete the bucket ${show(bucket)}?`, "Delete", "Only an empty bucket can be deleted.") && await attempt(() => run("BLOB", "DROP", bucket))) location.hash = "#/blobs";
   }
 
-  async function page(after) {
-    const [found, folders, next] = await run("BLOB", "LIST", bucket, prefix, "DELIMITER", "/", ...(after ? ["AFTER", after] : []), "COUNT", PAGE);
-    body.append(...folders.map((folder) => h("tr", { class: "group" }, h("th", { scope: "row" }, h("a", { class: "data", href: `${here}/${pathOf(folder)}` }, show(folder).slice(show(prefix).length))), h("td"), h("td"))));
-    body.append(...found.map(([file, bytes, , time]) => {
-      const link = h("a", { class: "data", href: `${here}/${pathOf(prefix)}/${pathOf(file)}` }, show(file).slice(show(prefix).length));
-      link.file = pathOf(file);
-      return h("tr", {}, h("th", { scope: "row" }, link), h("td", { class: "number" }, size(bytes)), h("td", { class: "number" }, moment(time)));
-    }));
-    fill(foot, next && button("Show more", () => page(next)));
-    table.hidden = body.children.length === 0;
-    fill(none, table.hidden && empty(prefix ? "This folder is empty." : "This bucket is empty.", mayPut && h("p", {}, "Drop files here to upload them.")));
+  const addressOf = (file) => `${back}/${pathOf(file)}`;
+
+  function drawList() {
+    search.abort();
+    search = new AbortController();
+    const body = h("tbody");
+    const chosen = selection(bucket, mayDelete, signal, refresh);
+    const row = (entry) => h("tr", { class: entry.isFolder && "group" }, h("td", { class: "check" }, chosen.box(entry)),
+      // S3 clients store an empty file with the name of its folder.
+      h("th", { scope: "row" }, h("a", { class: "data", href: entry.isFolder ? `${here}/${pathOf(entry.name)}` : addressOf(entry.name), "aria-current": !entry.isFolder && Boolean(opened) && pathOf(entry.name) === pathOf(opened) }, show(withoutPrefix(entry.name, prefix)) || show(entry.name))),
+      h("td", { class: "number" }, !entry.isFolder && size(entry.size)), h("td", { class: "number" }, !entry.isFolder && moment(entry.time)));
+    const table = tableOf("Files", ["Name", "Size#", "Modified#"], body);
+    table.className = "keys-found";
+    table.rows[0].prepend(h("th", { class: "check" }, chosen.every));
+    const list = pagedList(table, body, {
+      ...listing(bucket, prefix, find.value),
+      rows: (entries) => entries.map(row),
+      none: find.value ? empty("No matching files.") : empty(prefix ? "This folder is empty." : "This bucket is empty.", mayPut && h("p", {}, "Drop files here to upload them.")),
+    }, AbortSignal.any([signal, search.signal]));
+    fill(found, list.element, chosen.bar);
+    return list.ready;
   }
 
-  async function again() {
-    body.replaceChildren();
-    await page();
-  }
+  const refresh = () => Promise.all([drawList(), open(opened)]);
 
-  async function upload(chosen) {
-    for (const file of chosen) {
-      const bar = h("progress", { max: Math.max(file.size, 1), value: 0 });
-      const line = h("p", {}, h("span", { class: "data" }, file.name), bar);
-      progress.append(line);
-      await act(() => request(urlOf(bucket, prefix + file.name), { method: "PUT", body: file, headers: file.type ? { "content-type": file.type } : {}, signal })) && notice(`Uploaded ${file.name}.`);
-      line.remove();
-    }
-    await again();
+  async function send(chosen) {
+    await attempt(() => upload(bucket, prefix, chosen));
+    // The user may have left this page, and opened it again.
+    dispatchEvent(new Event("uploaded"));
   }
+  addEventListener("uploaded", refresh, { signal });
 
   if (mayPut) {
     element.addEventListener("dragover", (event) => { event.preventDefault(); element.classList.add("dropping"); });
     element.addEventListener("dragleave", (event) => { if (!element.contains(event.relatedTarget)) element.classList.remove("dropping"); });
-    element.addEventListener("drop", (event) => { event.preventDefault(); element.classList.remove("dropping"); upload(event.dataTransfer.files); });
+    element.addEventListener("drop", (event) => { event.preventDefault(); element.classList.remove("dropping"); send([...event.dataTransfer.files]); });
   }
 
   async function open(file) {
+    opened = file;
     element.classList.toggle("has-key", Boolean(file));
-    for (const link of body.querySelectorAll("a")) link.toggleAttribute("aria-current", file !== undefined && link.file === pathOf(file));
-    if (file) await preview(detail, { bucket, file, back: `${here}/${pathOf(prefix)}`, mayDelete, signal, again });
-    else fill(detail, mayPut && h("p", { class: "soft" }, "Choose a file to see it. To upload files, drop them anywhere on this page."));
+    for (const link of found.querySelectorAll("tbody a")) link.toggleAttribute("aria-current", Boolean(file) && link.getAttribute("href") === addressOf(file));
+    if (!file) {
+      fill(detail, mayPut && h("p", { class: "soft" }, "Choose a file to see it. To upload files, drop them anywhere on this page."));
+      return;
+    }
+    const parts = await describe({ bucket, file, back, signal, onDelete: drawList });
+    // The user may have chosen another file meanwhile.
+    if (opened === file) fill(detail, h("a", { class: "back", href: back }, "Back to the list"), h("h2", { class: "data name" }, show(file)), parts);
   }
 
-  await page();
-  await open(name);
-  return async ([otherBucket, otherPrefix = "", file]) => {
-    return decodePath(otherBucket ?? "") === bucket && decodePath(otherPrefix) === prefix && open(file && decodePath(file));
+  await refresh();
+  return async ([otherBucket = "", otherPrefix = "", file]) => {
+    const isSame = (path, value) => pathOf(decodePath(path)) === pathOf(value);
+    return isSame(otherBucket, bucket) && isSame(otherPrefix, prefix) && open(file && decodePath(file));
   };
 }
 
@@ -141,35 +157,34 @@ async function imageUrl(image, signal) {
   });
 }
 
-async function preview(element, { bucket, file, back, mayDelete, signal, again }) {
-  const head = await run("BLOB", "HEAD", bucket, file).catch((error) => error);
-  const closing = h("a", { class: "back", href: back }, "Back to the list");
-  const title = h("h2", { class: "data name" }, show(file));
-  if (head === null || head instanceof ServerError) {
-    fill(element, closing, title, empty("This file does not exist."));
-    return;
-  }
-  const url = urlOf(bucket, file);
-  const content = h("div", { class: "content" });
-  // A link cannot send the login, so a file is fetched first if there is one.
-  const save = isLoggedIn()
-    ? button("Save", async () => {
-      const data = await (await request(url)).blob();
-      // Without its stored type, the file cannot be opened as a document on the console's origin.
-      const address = URL.createObjectURL(new Blob([data], { type: "application/octet-stream" }));
-      h("a", { href: address, download: show(file).split("/").pop() }).click();
-      setTimeout(() => URL.revokeObjectURL(address), 60000);
-    })
-    : h("a", { class: "button", href: url, download: show(file).split("/").pop() }, "Save");
-  fill(element, closing, title, h("p", { class: "facts" }, h("span", {}, size(head.size)), h("span", {}, head.type || "no type"), h("span", {}, `modified ${moment(head.time)}`)),
-    h("div", { class: "buttons actions" }, save, mayDelete && button("Delete", async () => {
-      if (await showDialog({ title: `Delete ${show(file)}?`, text: "This cannot be undone.", action: "Delete", kind: "danger" }) && await act(() => run("BLOB", "DEL", bucket, file))) {
+/** The elements that describe a file, or say why that is not possible. */
+async function describe({ bucket, file, back, signal, onDelete }) {
+  try {
+    const [head, [mayDelete, mayEdit]] = await Promise.all([run("BLOB", "HEAD", bucket, file), may([["BLOB", "DEL", bucket, file], ["BLOB", "FIELD", bucket, file, "a", "a"]])]);
+    const [content, link] = [h("div", { class: "content" }), h("div", { class: "content link" })];
+    const remove = async () => {
+      if (await confirmAction(`Delete ${show(file)}?`, "Delete") && await attempt(() => run("BLOB", "DEL", bucket, file))) {
         location.hash = back;
-        again();
+        onDelete();
       }
-    }, "careful")), content);
+    };
+    if (hasUrl(file)) attempt(() => preview(content, urlOf(bucket, file), file, head, signal));
+    else fill(content, h("p", { class: "soft" }, "A browser cannot request a file with this name."));
+    return [
+      h("p", { class: "facts" }, h("span", {}, size(head.size)), h("span", {}, show(head.type) || "no type"), h("span", {}, `modified ${moment(head.time)}`)),
+      h("div", { class: "buttons actions" }, hasUrl(file) && [button("Save", () => attempt(() => save(bucket, file))), button("Share", () => attempt(() => share(link, bucket, file)))],
+        mayDelete && button("Delete", remove, "careful")),
+      link, await metadata(bucket, file, mayEdit), content,
+    ];
+  } catch (error) {
+    if (!(error instanceof ServerError)) throw error;
+    return error.code === "NOBLOB" ? empty("This file does not exist.") : h("p", { class: "wrong" }, error.message);
+  }
+}
 
-  if (head.type.startsWith("image/") && head.size <= PREVIEW.image) {
+async function preview(content, url, file, head, signal) {
+  const type = show(head.type);
+  if (type.startsWith("image/") && head.size <= PREVIEW.image) {
     const address = await imageUrl(await (await request(url, { signal })).blob(), signal);
     const picture = h("img", { src: address, alt: `Preview of ${show(file)}`, onerror: () => fill(content, h("p", { class: "soft" }, "This image cannot be shown.")) });
     fill(content, picture);

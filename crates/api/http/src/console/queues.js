@@ -1,11 +1,24 @@
-// The queue list with each queue's status, and the jobs of one queue.
+// The Queues page: the list of queues with their status, and one queue.
+//
+//   #/queues/NAME         one queue        queue_jobs.js, queue_publish.js
+//   #/queues//exchanges   the diagram      queue_exchanges.js, queue_topology.js
+//   #/queues//consumers                    queue_consumers.js
+//   #/queues//cron                         queue_cron.js
 
-import { showDialog, button, empty, every, fill, h, list, notice, setText } from "./dom.js";
-import { about, count, moment, pathOf, show, some, time, decodePath } from "./format.js";
-import { all, may, ServerError, run } from "./server.js";
+import { attempt } from "./attempt.js";
+import { button, confirmAction, empty, every, fill, h, notice, setText } from "./dom.js";
+import { tableOf } from "./form.js";
+import { about, count, pathOf, show, some, time, decodePath } from "./format.js";
+import { liveList } from "./paging.js";
+import { consumers, consumerTable } from "./queue_consumers.js";
+import { cron, cronJobs } from "./queue_cron.js";
+import { exchanges, routesOf } from "./queue_exchanges.js";
+import { jobList } from "./queue_jobs.js";
+import { addJob, publishCommand, publishMessage } from "./queue_publish.js";
+import { sectionHeader } from "./queue_sections.js";
+import { fieldText, readTopology } from "./queue_topology.js";
+import { all, may, ServerError, run, selected } from "./server.js";
 
-/** Queues that one page shows, and jobs. */
-const ROWS = 100;
 /** The previous QSTAT reply of each queue, for computing rates. */
 const before = new Map();
 
@@ -29,11 +42,11 @@ async function stats(found, signal) {
   const now = Date.now();
   return found.map((name, index) => ({ ...EMPTY, ...replies[index], name })).map((stat) => {
     const key = pathOf(stat.name);
-    const old = before.get(key);
+    const old = before.get(`${selected.db}/${key}`);
     const seconds = old && (now - old.now) / 1000;
     const rate = (field) => (old && seconds < 60 && stat[field] >= old[field] ? (stat[field] - old[field]) / seconds : null);
     const rates = seconds > 1 || !old ? { in: rate("jobs-in"), out: rate("jobs-out"), failed: rate("jobs-died") } : old.rates;
-    if (!old || seconds > 1) before.set(key, { ...stat, now, rates });
+    if (!old || seconds > 1) before.set(`${selected.db}/${key}`, { ...stat, now, rates });
     return { ...stat, key, rates, state: stateOf(stat, rates) };
   }).sort((one, other) => other.state.weight - one.state.weight || other.len - one.len || (one.key < other.key ? -1 : 1));
 }
@@ -66,51 +79,87 @@ export async function findWarnings() {
   });
 }
 
-export async function queues(element, [path], signal) {
+const SECTIONS = new Map([["exchanges", exchanges], ["consumers", consumers], ["cron", cron]]);
+
+export async function queues(element, [path, section, ...rest], signal) {
   if (path) return queue(element, decodePath(path), signal);
+  // Another database begins the page anew.
+  const redraw = () => dispatchEvent(new HashChangeEvent("hashchange"));
+  await (SECTIONS.get(section) ?? queueList)(element, rest, signal, redraw);
+}
+
+/** As `readTopology`, but a failure is returned, because job queues do not depend on AMQP. */
+async function tryTopology(...lists) {
+  try {
+    return { vhosts: await readTopology(...lists), problem: "" };
+  } catch (error) {
+    if (!(error instanceof ServerError)) throw error;
+    return { vhosts: [], problem: `AMQP declarations are not available: ${error.message}` };
+  }
+}
+
+/** The statistics of all queues. A declared queue without messages has no key, so QSCAN does not find it. */
+async function allStats() {
+  const [stored, { vhosts, problem }] = await Promise.all([names(), tryTopology("queues")]);
+  const declared = new Map(vhosts.flatMap((vhost) => vhost.queues.map((one) => [pathOf(one.key), one])));
+  const keys = new Map([...stored, ...[...declared.values()].map((one) => one.key)].map((name) => [pathOf(name), name]));
+  const found = await stats([...keys.values()]);
+  for (const stat of found) stat.declared = declared.get(stat.key);
+  return { found, problem };
+}
+
+async function queueList(element, _parts, signal, redraw) {
   const body = h("tbody");
-  const table = h("table", { class: "wide" }, h("thead", {}, h("tr", {},
-    ["Queue", "State"].map((name) => h("th", {}, name)),
-    ["Waiting", "In progress", "Oldest", "In", "Out"].map((name) => h("th", { class: "number" }, name)))), body);
+  const table = tableOf("Queues", ["Queue", "State", "Waiting#", "In progress#", "Consumers#", "Oldest#", "In#", "Out#"], body);
+  table.className = "wide";
+  const rows = liveList(body, (stat) => stat.key, queueRow);
   const find = h("input", { type: "search", "aria-label": "Find queues", placeholder: "Search queue names", oninput: () => draw() });
+  const search = h("div", { class: "find", hidden: true }, find);
   const summary = h("p", { class: "details" });
-  const rest = h("p", { class: "soft" });
-  const none = h("div");
-  fill(element, h("header", {}, h("div", { class: "row" }, h("h1", {}, "Queues"), h("div", { class: "find" }, find)), summary), h("div", { class: "scroll" }, table), none, rest);
+  const problem = h("p", { class: "wrong" });
+  const none = h("div", { class: "foot" });
   let found = [];
 
   function draw() {
     const text = find.value.toLowerCase();
     const shown = found.filter((stat) => show(stat.name).toLowerCase().includes(text));
     table.hidden = shown.length === 0;
-    find.hidden = found.length < 10;
+    search.hidden = found.length < 10 && text === "";
     const stuck = found.filter((stat) => stat.state.isStuck).length;
     const dead = found.reduce((sum, stat) => sum + stat.dead, 0);
     setText(summary, found.length === 0 ? "" : `${some(found.length, "queue")}. ${stuck > 0 ? `${stuck === 1 ? "One is" : `${stuck} are`} stuck.` : "None is stuck."}${dead > 0 ? ` ${some(dead, "dead job")}.` : ""}`);
-    list(body, shown.slice(0, ROWS), (stat) => stat.key, queueRow);
-    setText(rest, shown.length > ROWS ? `${count(shown.length - ROWS)} more are not shown. Search for them by name.` : "");
+    rows.draw(shown);
     fill(none, found.length === 0 ? empty("There are no queues.", h("p", {}, "A queue is created with its first job:"), h("pre", {}, "redis-cli ADDJOB mail welcome:7 0\ncurl -d welcome:7 localhost:8080/v1/queues/mail/jobs")) : shown.length === 0 && empty("No matching queues."));
   }
 
-  await every(3, signal, async () => {
+  async function update() {
     try {
-      found = await stats(await names(), signal);
+      const latest = await allStats();
+      found = latest.found;
+      setText(problem, latest.problem);
       draw();
     } catch (error) {
       if (!(error instanceof ServerError)) throw error;
-      setText(summary, error.message);
+      setText(problem, error.message);
     }
-  });
+  }
+
+  table.hidden = true;
+  const [[mayAdd]] = await Promise.all([may([["ADDJOB", "a", "", 0]]), every(3, signal, update)]);
+  fill(element, sectionHeader("", redraw, mayAdd && button("Add job", async () => await addJob() && update(), "main")),
+    h("section", { class: "content" }, h("div", { class: "row" }, summary, search), problem, h("div", { class: "scroll" }, table), none, rows.foot));
 }
 
 function queueRow({ name, key }) {
   const state = h("td", {});
-  const numbers = [0, 1, 2, 3, 4].map(() => h("td", { class: "number" }));
-  const row = h("tr", {}, h("th", { scope: "row" }, h("a", { class: "data", href: `#/queues/${key}` }, show(name))), state, numbers);
+  const numbers = [0, 1, 2, 3, 4, 5].map(() => h("td", { class: "number" }));
+  const tag = h("span", { class: "tag" }, "AMQP");
+  const row = h("tr", {}, h("th", { scope: "row", class: "word" }, h("a", { class: "data", href: `#/queues/${key}` }, show(name)), " ", tag), state, numbers);
   row.update = (stat) => {
     setText(state, stat.state.text);
     state.className = `state ${stat.state.kind}`;
-    const texts = [count(stat.len), count(stat.leased), stat.len > 0 ? time(stat.age) : "", perSecond(stat.rates.in), perSecond(stat.rates.out)];
+    tag.hidden = !stat.declared;
+    const texts = [count(stat.len), count(stat.leased), stat.declared ? count(stat.declared.consumers) : "", stat.len > 0 ? time(stat.age) : "", perSecond(stat.rates.in), perSecond(stat.rates.out)];
     numbers.forEach((cell, index) => setText(cell, texts[index]));
   };
   return row;
@@ -120,34 +169,47 @@ const perSecond = (rate) => (rate === null ? "" : rate === 0 ? "0" : `${rate < 1
 
 const STATES = [["dead", "Dead"], ["queued", "Waiting"], ["active", "In progress"], ["delayed", "Delayed"]];
 
-/** One queue: what it holds, and its jobs by their state. */
+/** How an AMQP client has declared a queue. */
+function declarationOf(vhost, declared) {
+  const facts = [`AMQP virtual host ${vhost.name}`, declared.durable ? "durable" : "transient", declared.exclusive && "exclusive", declared.auto_delete && "auto-delete",
+    declared.policy && `policy ${declared.policy}`, ...Object.entries(declared.arguments).map(([name, value]) => `${name}=${fieldText(value)}`)];
+  return h("p", { class: "buttons tags" }, facts.filter(Boolean).map((fact) => h("span", { class: "tag" }, show(fact))));
+}
+
+/** One queue: what it holds, its jobs by their state, and what is attached to it. */
 async function queue(element, name, signal) {
-  const exists = await run("QSTAT", name) !== null;
-  const [first] = await stats([name]);
-  const [mayRevive, mayDrop, mayPause, mayPurge] = await may([["QREVIVE", name], ["DELJOB", `D-0-${show(name)}`], ["PAUSE", name, "state"], ["QPURGE", name]]);
+  const [stored, [first], { vhosts }, [mayRevive, mayPause, mayPurge, mayAdd, mayPublish, mayListCron, mayAddCron]] = await Promise.all([
+    run("QSTAT", name), stats([name]), tryTopology("queues", "bindings", "consumers"),
+    may([["QREVIVE", name], ["PAUSE", name, "state"], ["QPURGE", name], ["ADDJOB", name, "", 0], publishCommand(name), ["QREPEAT", name], ["QREPEAT", name, "a", "OFF"]]),
+  ]);
+  const isIt = (one) => pathOf(one.key) === first.key;
+  const vhost = vhosts.find((one) => one.queues.some(isIt));
+  const declared = vhost?.queues.find(isIt);
   const back = h("a", { href: "#/queues" }, "All queues");
-  if (!exists) {
+  if (stored === null && !declared) {
     fill(element, h("header", {}, back, h("h1", { class: "data" }, show(name))), empty("This queue does not exist.", h("p", {}, "A queue is created with its first job.")));
     return;
   }
-  let state = first.dead > 0 ? "dead" : first.len > 0 ? "queued" : first.leased > 0 ? "active" : "queued";
+  let state = first.dead > 0 ? "dead" : first.len > 0 ? "queued" : first.leased > 0 ? "active" : first.delayed > 0 ? "delayed" : "queued";
+  let listing = new AbortController();
   const facts = h("p", { class: "details" });
   const condition = h("p");
   const tools = h("div", { class: "buttons" });
-  const tabs = h("div", { class: "tabs", role: "group", "aria-label": "Jobs by state" });
+  const tabs = h("div", { class: "tabs", role: "group", "aria-label": "Jobs by state" }, STATES.map(([key]) => button("", () => { state = key; drawJobs(); attempt(update); })));
   const jobs = h("div", { class: "jobs" });
-  fill(element, h("header", {}, back, h("h1", { class: "data" }, show(name)), condition, facts, tools), h("section", { class: "content" }, tabs, jobs));
+  const subscribed = consumerTable(declared && vhost.prefix + declared.name);
+  const noConsumers = h("p", { class: "soft" }, "This queue has no consumers.");
+  const scheduled = mayListCron && cronJobs(name, signal);
+  fill(element, h("header", {}, back, h("h1", { class: "data" }, show(name)), condition, facts, declared && declarationOf(vhost, declared), tools),
+    h("section", { class: "content" }, tabs, jobs),
+    declared && [h("section", { class: "content" }, h("h2", {}, "Consumers"), subscribed.element, noConsumers), routesOf(vhost, declared)],
+    scheduled && h("section", { class: "content" }, h("div", { class: "buttons" }, h("h2", {}, "Cron jobs"), mayAddCron && scheduled.add), scheduled.element));
+
+  const refresh = () => attempt(() => Promise.all([update(), drawJobs()]));
 
   async function act(text, ...args) {
-    try {
-      const reply = await run(...args);
-      notice(text(reply));
-    } catch (error) {
-      if (!(error instanceof ServerError)) throw error;
-      notice(error.message, "wrong");
-    }
-    await update();
-    await drawJobs();
+    await attempt(async () => notice(text(await run(...args))));
+    await refresh();
   }
 
   function draw(stat) {
@@ -155,61 +217,47 @@ async function queue(element, name, signal) {
     setText(condition, stat.state.text);
     condition.className = `state ${stat.state.kind}`;
     setText(facts, `${some(stat["jobs-in"], "job")} added, ${count(stat["jobs-done"])} completed.${stat.len > 0 ? ` The oldest has waited for ${time(stat.age)}.` : ""} ${stat.blocked === 0 ? "No worker is waiting" : some(stat.blocked, "worker is waiting", "workers are waiting")} for jobs.`);
-    const isPaused = stat.pause !== "none";
-    const wanted = `${stat.dead > 0} ${isPaused} ${stat.len > 0}`;
+    const [isPaused, hasRemovable] = [stat.pause !== "none", stat.len + stat.dead + stat.delayed > 0];
+    const wanted = `${stat.dead > 0} ${isPaused} ${hasRemovable}`;
     if (tools.dataset.for !== wanted) {
       tools.dataset.for = wanted;
       fill(tools,
         mayRevive && stat.dead > 0 && button("Retry all dead jobs", () => act((number) => `Requeued ${some(number, "job")}.`, "QREVIVE", name), "main"),
+        // The routing key of a message must be text.
+        declared && typeof name === "string"
+          ? mayPublish && button("Publish message", async () => await publishMessage(vhost, { queue: declared.name }) && refresh())
+          : mayAdd && button("Add job", async () => await addJob(name) && refresh()),
         mayPause && button(isPaused ? "Resume" : "Pause", () => act(() => (isPaused ? "Delivery resumed." : "Delivery is paused until you press Resume. Producers can still add jobs."), "PAUSE", name, isPaused ? "none" : "out")),
-        mayPurge && stat.len + stat.dead > 0 && button("Remove all jobs", async () => {
-          if (await showDialog({ title: `Remove all jobs of ${show(name)}?`, text: "Jobs in progress are kept. This cannot be undone.", action: "Remove", kind: "danger" })) act((number) => `Removed ${some(number, "job")}.`, "QPURGE", name);
+        mayPurge && hasRemovable && button("Remove all jobs", async () => {
+          if (await confirmAction(`Remove all jobs of ${show(name)}?`, "Remove", "Jobs in progress are kept. This cannot be undone.")) act((number) => `Removed ${some(number, "job")}.`, "QPURGE", name);
         }, "careful"));
     }
-    const labels = STATES.map(([key, label]) => `${label}: ${count(numbers[key])}`);
-    if (tabs.children.length === 0) tabs.append(...STATES.map(([key]) => h("button", { type: "button", onclick: () => { state = key; draw(stat); drawJobs(); } })));
-    [...tabs.children].forEach((tab, index) => {
-      setText(tab, labels[index]);
-      tab.setAttribute("aria-pressed", String(STATES[index][0] === state));
-    });
+    STATES.forEach(([key, label], index) => setText(tabs.children[index], `${label}: ${count(numbers[key])}`));
+  }
+
+  function drawConsumers(latest) {
+    noConsumers.hidden = subscribed.draw(latest) > 0;
   }
 
   async function update() {
-    const [stat] = await stats([name]);
-    if (stat) draw(stat);
+    const [[stat], latest] = await Promise.all([stats([name]), declared && readTopology("consumers")]);
+    draw(stat);
+    if (latest) drawConsumers(latest);
   }
 
-  async function drawJobs(more) {
-    const body = more?.body ?? h("tbody");
-    const foot = more?.foot ?? h("div", { class: "foot" });
-    let cursor = more?.cursor ?? "0";
-    const wanted = body.children.length + 50;
-    do {
-      const [next, found] = await run("JSCAN", cursor, "COUNT", 1000, "QUEUE", name, "STATE", state, "REPLY", "all");
-      cursor = next;
-      body.append(...found.slice(0, 200).map(jobRow));
-    } while (cursor !== "0" && body.children.length < wanted);
-    if (!more) {
-      fill(jobs, body.children.length === 0 ? h("p", { class: "soft" }, "No jobs.") : h("table", {}, h("thead", {}, h("tr", {}, h("th", {}, "Job"), h("th", {}, state === "dead" ? "Error" : "Created"), h("th", { class: "number" }, "Attempts"), h("th", {}, h("span", { class: "unseen" }, "Change")))), body), foot);
-      jobs.className = "jobs scroll";
-    }
-    fill(foot, cursor !== "0" && button("Show more", () => drawJobs({ body, foot, cursor })));
-  }
-
-  function jobRow(found) {
-    const job = Array.isArray(found) ? Object.fromEntries(Array.from({ length: found.length / 2 }, (_, index) => [found[2 * index], found[2 * index + 1]])) : found;
-    const after = state === "dead" ? h("span", { class: "state bad" }, show(job.error) || "Timed out") : [moment(job.ctime), job.error && h("small", {}, `last error: ${show(job.error)}`)];
-    return h("tr", {},
-      h("th", { scope: "row", class: "word" }, h("span", { class: "data" }, show(job.body).slice(0, 2000)), h("small", {}, job.id, job.worker ? `, worker ${show(job.worker)}` : "")),
-      h("td", { class: "word" }, after), h("td", { class: "number" }, count(job.attempts)),
-      h("td", { class: "tools" },
-        mayRevive && state === "dead" && button("Retry", () => act(() => "Requeued the job.", "ENQUEUE", job.id), "quiet"),
-        mayDrop && button("Delete", async () => {
-          if (await showDialog({ title: "Delete this job?", text: `${show(job.body).slice(0, 200)} will not be processed. This cannot be undone.`, action: "Delete", kind: "danger" })) act(() => "Deleted the job.", "DELJOB", job.id);
-        }, "quiet")));
+  function drawJobs() {
+    STATES.forEach(([key], index) => tabs.children[index].setAttribute("aria-pressed", String(key === state)));
+    listing.abort();
+    listing = new AbortController();
+    const found = jobList(name, state, AbortSignal.any([signal, listing.signal]), update);
+    fill(jobs, found.element);
+    return found.ready;
   }
 
   draw(first);
-  await drawJobs();
-  every(3, signal, () => update().catch(() => {}));
+  if (declared) drawConsumers(vhosts);
+  await Promise.all([drawJobs(), scheduled.ready]);
+  every(3, signal, () => update().catch((error) => {
+    if (!(error instanceof ServerError)) throw error;
+  }));
 }

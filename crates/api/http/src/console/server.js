@@ -47,9 +47,15 @@ export const isLoggedIn = () => authorization !== null;
 /** The current user name. Without a login, that is the user `default`. */
 export const userName = () => (authorization ? show(fromBytes(bytesOf({ base64: authorization.slice(6) }))).split(":")[0] : "default");
 
+/**
+ * Adds the login to the headers of a request.
+ * @type {(headers?: Record<string, string>) => Record<string, string>}
+ */
+export const withLogin = (headers) => ({ ...headers, ...(authorization && { authorization }) });
+
 /** A request to /v1. `credentials: "omit"` keeps the browser's own password dialog away. */
 export async function request(path, options = {}) {
-  const headers = { ...options.headers, ...(authorization && { authorization }) };
+  const headers = withLogin(options.headers);
   let response;
   try {
     response = await fetch(path, { ...options, headers, credentials: "omit", cache: "no-store" });

@@ -57,7 +57,7 @@ pub fn flag(request: &Request<'_>, name: &str) -> Result<bool, Refusal> {
 }
 
 /// A query parameter, unless it is absent or empty.
-fn parameter(request: &Request<'_>, name: &str) -> Result<Option<String>, Refusal> {
+pub fn parameter(request: &Request<'_>, name: &str) -> Result<Option<String>, Refusal> {
     let Some(value) = request.parameter(name) else { return Ok(None) };
     let value = value.ok().and_then(|value| String::from_utf8(value).ok());
     let value = value.ok_or_else(|| Refusal::precondition_failed(format_args!("{name} is not valid text")))?;

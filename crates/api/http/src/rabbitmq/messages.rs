@@ -34,7 +34,8 @@ pub async fn handle(ctx: &mut Context<'_>, vhost: &Arc<Vhost>, segments: &[&str]
     }
 }
 
-async fn publish(ctx: &mut Context<'_>, vhost: &Arc<Vhost>, exchange: &str) -> Result<Json, MethodError> {
+/// Publishes the message that the request's body describes.
+pub async fn publish(ctx: &mut Context<'_>, vhost: &Arc<Vhost>, exchange: &str) -> Result<Json, MethodError> {
     let body = Body::read(ctx.body)?;
     let payload = required(body.text("payload")?, "payload")?.as_bytes();
     let payload = match required(body.text("payload_encoding")?, "payload_encoding")? {
@@ -144,6 +145,15 @@ fn describe_properties(properties: &Properties<'_>) -> Map<String, Json> {
         ("cluster_id", string(properties.cluster_id)),
     ];
     all.into_iter().filter_map(|(name, value)| Some((name.to_owned(), value?))).collect()
+}
+
+/// The exchange, routing key and properties of a message.
+pub fn describe_envelope(message: &Received) -> Json {
+    json!({
+        "exchange": text(&message.exchange),
+        "routing_key": text(&message.key),
+        "properties": describe_properties(&Properties::decode(&message.properties).unwrap_or_default()),
+    })
 }
 
 fn describe(message: &Received, prefers_text: bool, payload_bytes_max: usize) -> Json {

@@ -11,7 +11,7 @@
 //! | `health/checks/*`, `aliveness-test/vhost` | health checks |
 //!
 //! Listings and totals include only what the user may see (`api_amqp::access`). `listing.rs` filters and paginates them.
-//! `shards.rs` asks the shards of detached databases.
+//! `shards.rs` asks the shards of detached databases. `native.rs` offers some of this in `/v1`.
 //!
 //! Deliberately not here: requests that make changes (`write.rs`, `messages.rs`, `vhosts.rs`), single users, and rates. `message_stats` has totals.
 //!
@@ -20,10 +20,12 @@
 mod definitions;
 mod listing;
 mod messages;
+pub mod native;
 mod shards;
 mod vhosts;
 mod write;
 
+pub use self::messages::describe_envelope;
 pub use self::shards::ShardManagement;
 
 use self::write::Changed;
@@ -260,6 +262,11 @@ async fn change(ctx: &mut Context<'_>, segments: &[&str]) -> Result<Answer, Call
             None => Ok(Some(Changed::Missing)),
         }
     };
+    answer_of(changed)
+}
+
+/// The response to a change. `None` means that there is no such request.
+fn answer_of(changed: Result<Option<Changed>, MethodError>) -> Result<Answer, CallError> {
     Ok(match changed {
         Ok(Some(Changed::Created)) => Answer::new(201, Json::Null),
         Ok(Some(Changed::Bound(key))) => {

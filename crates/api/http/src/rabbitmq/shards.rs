@@ -8,7 +8,7 @@
 //!
 //! Invariant: a listing is complete. If a shard that is not spread does not answer, the request fails and names it.
 
-use super::{Answer, Context, answer_here, segments_of, vhosts};
+use super::{Answer, Context, answer_here, native, segments_of, vhosts};
 use crate::problem::status_of;
 use crate::request::{Method, Request};
 use api_amqp::Broker;
@@ -66,7 +66,9 @@ async fn answer_question(broker: &Arc<Broker>, question: &[u8]) -> Option<Answer
     let segments = segments_of(&request);
     let segments: Vec<&str> = segments.iter().map(String::as_str).collect();
     let ctx = &mut Context { request: &request, executor: &mut executor, broker, body: reader.rest(), login };
-    let answer = match answer_here(ctx, &segments).await {
+    let is_native = request.path.starts_with("/v1/");
+    let answered = if is_native { native::answer_here(ctx).await } else { answer_here(ctx, &segments).await };
+    let answer = match answered {
         Ok(answer) => answer,
         Err(CallError::Reply(error)) => Answer::error(status_of(&error), "failed", &error.to_string()),
         Err(CallError::Ended(_)) => return None,

@@ -11,6 +11,8 @@
 //! | `kv.rs`           | strings as raw bytes                             |
 //! | `jobs.rs`         | adding and taking jobs                           |
 //! | `job_stream.rs`   | jobs as a stream                                 |
+//! | `broker.rs`       | AMQP declarations, publishing and properties     |
+//! | `share.rs`        | presigned URLs of blobs                          |
 //! | `blobs.rs`        | blobs, of any size                               |
 //! | `blob_page.rs`    | blob listings                                    |
 //! | `part_senders.rs` | detects concurrent senders of one upload         |
@@ -29,6 +31,7 @@
 mod blob_page;
 pub mod blobs;
 pub mod body;
+mod broker;
 mod cluster;
 mod command;
 pub mod conditions;
@@ -45,6 +48,7 @@ mod route;
 pub mod routes;
 pub mod routing;
 mod run;
+mod share;
 mod subscribe;
 mod validation;
 
@@ -222,6 +226,9 @@ pub async fn handle(found: RouteMatch, ctx: &mut RequestContext<'_>) -> Result<(
         Action::JobStream => Box::pin(job_stream::open(found, ctx)).await,
         Action::JobFail => Box::pin(jobs::fail(found, ctx)).await,
         Action::JobResult => Box::pin(jobs::result(found, ctx)).await,
+        Action::JobProperties => Box::pin(broker::properties(found, ctx)).await,
+        Action::Topology | Action::MessagePublish => Box::pin(crate::rabbitmq::native::handle(ctx)).await,
+        Action::BlobShare => Box::pin(share::create(found, ctx)).await,
         Action::BlobGet => Box::pin(blobs::get(BlobRef::of(found, ctx.request.path), ctx)).await,
         Action::BlobPut => unreachable!("it receives its body itself"),
         Action::BlobPost => Box::pin(blobs::post(BlobRef::of(found, ctx.request.path), ctx)).await,

@@ -59,7 +59,7 @@ fn request_origin(ctx: &RequestContext<'_>) -> String {
 }
 
 /// Whether the value of `Host` is safe inside a page and a shell command.
-fn is_host(host: &str) -> bool {
+pub(super) fn is_host(host: &str) -> bool {
     const HOST_BYTES_MAX: usize = 255;
     let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b".-_:[]".contains(&byte);
     (1..=HOST_BYTES_MAX).contains(&host.len()) && host.bytes().all(is_plain)
@@ -132,6 +132,8 @@ fn tag_of(route: &Route) -> &'static str {
     match route.path.split('/').nth(2).unwrap_or_default() {
         "" | "command" | "pipeline" | "multi-exec" | "batch" | "{words}" => "commands",
         "subscribe" | "psubscribe" | "changes" => "events",
+        "topology" | "messages" => "amqp",
+        "share" => "blobs",
         "openapi.json" | "docs" => "reference",
         resource => resource,
     }
@@ -394,6 +396,10 @@ fn body_of(route: &Route) -> (Json, Json) {
                 "additionalProperties": false,
             }),
             json!({ "commands": [["INCR", "visits"], ["GET", "visits"]], "atomic": true }),
+        ),
+        Action::MessagePublish => (
+            json!({ "type": "object", "required": ["routing_key", "payload", "payload_encoding"] }),
+            json!({ "routing_key": "mail", "payload": "hello", "payload_encoding": "string" }),
         ),
         Action::ListPush => elements(&argument),
         Action::Run(..) if route.body == Some("text/plain") => (json!({ "type": "number" }), json!(2.5)),

@@ -29,6 +29,14 @@ pub enum Action {
     JobFail,
     /// Returns how a job ended.
     JobResult,
+    /// Returns the AMQP properties of a job.
+    JobProperties,
+    /// Lists AMQP declarations and consumers.
+    Topology,
+    /// Publishes to an AMQP exchange.
+    MessagePublish,
+    /// Returns a presigned URL of a blob.
+    BlobShare,
     /// Returns a blob.
     BlobGet,
     /// Stores a blob.
@@ -70,7 +78,15 @@ pub enum Action {
 impl Action {
     /// Whether the last part of the path may have slashes.
     pub const fn is_open(self) -> bool {
-        matches!(self, Action::PathCommand | Action::BlobGet | Action::BlobPut | Action::BlobPost | Action::BlobDelete)
+        matches!(
+            self,
+            Action::PathCommand
+                | Action::BlobGet
+                | Action::BlobPut
+                | Action::BlobPost
+                | Action::BlobDelete
+                | Action::BlobShare
+        )
     }
 }
 

@@ -44,7 +44,7 @@ pub const COMMON_STATUSES: &[(u16, &str)] = &[
 ];
 
 /// Default values for rows.
-const ROW: Route = Route {
+pub(super) const ROW: Route = Route {
     method: Method::Get,
     path: "",
     action: Action::KvGet,
@@ -651,6 +651,10 @@ pub static ROUTES: &[Route] = &[
         statuses: DONE,
         ..ROW
     },
+    super::share::SHARE,
+    super::broker::TOPOLOGY,
+    super::broker::PUBLISH,
+    super::broker::ENVELOPE,
     Route {
         path: "/v1/jobs/{id}",
         action: Action::Run(&[Is("SHOW"), Path(0)], ReplyFormat::Json),
