@@ -334,3 +334,10 @@ def test_a_user_with_key_patterns_changes_only_those_keys(shared: Console) -> No
         answer(page, "Delete 3 keys")
         expect(page.get_by_text("Deleted 2 keys. The server refused to delete 1 key")).to_be_visible()
     assert keys(shared.server) == [b"secret"]
+
+
+def test_a_phone_shows_the_entries_of_a_stream(shared: Console) -> None:
+    shared.redis.xadd("orders", {"item": "honey"})
+    with shared.page("keys//orders", viewport={"width": 390, "height": 800}) as page:
+        expect(page.get_by_text("item: honey")).to_be_visible()
+        assert page.evaluate("document.documentElement.scrollWidth <= innerWidth")

@@ -226,7 +226,7 @@ async function text(element, { key, version, again }) {
 /** A stream: its entries, or its consumer groups. */
 async function stream(element, shown) {
   const { key, view, again } = shown;
-  const part = h("div", { class: "list" });
+  const part = h("div", { class: "fields" });
   const tab = (label, isGroups) => h("button", { type: "button", "aria-pressed": String(isGroups === Boolean(view.isGroups)), onclick: () => { view.isGroups = isGroups; again(); } }, label);
   fill(element, h("div", { class: "tabs", role: "group", "aria-label": "Show" }, tab("Entries", false), tab("Consumer groups", true)), part);
   await (view.isGroups ? consumerGroups(part, key, view, again) : collection(part, TYPES.stream, shown)).catch((error) => fill(part, h("p", { class: "wrong" }, messageOf(error))));
