@@ -1,4 +1,4 @@
-# Alerts for Prometheus.
+# Alerts for Prometheus. The annotation `finding` is the code in docs/health.md, and `larder doctor` prints the details.
 groups:
   - name: larder
     rules:
@@ -23,41 +23,131 @@ groups:
         annotations:
           summary: "No checkpoint for a day: the next start takes long. The log says why"
       - alert: LarderArchiveFailing
-        expr: larder_archive_failing > 0
+        expr: larder_archive_failing > 0 or max without (code) (larder_health_findings{code="archive-failing"}) > 0
         for: 5m
         annotations:
+          finding: archive-failing
           summary: "The journal cannot be archived, so the data directory grows. `INFO persistence` says why"
       - alert: LarderBackupFailing
         expr: larder_backup_failing > 0
         for: 15m
         annotations:
+          finding: backup-failing
           summary: "The scheduled backup fails. `INFO persistence` says why"
       - alert: LarderMemberLost
         expr: larder_cluster_members{state="DEAD"} > 0
         for: 5m
         annotations:
+          finding: member-down
           summary: "A member of the cluster is dead"
       - alert: LarderShardWithoutLeader
         expr: max by (job, shard) (larder_shard_leader) == 0
         for: 1m
         annotations:
+          finding: shard-no-quorum
           summary: "Shard {{ $labels.shard }} has no leader, so its keys are unavailable. `larder cluster shards` shows its replicas"
       - alert: LarderMemberDiverged
         expr: larder_cluster_member_diverged > 0
         annotations:
+          finding: member-diverged
           summary: "The data of member {{ $labels.member }} differs from the others. `larder cluster status` shows the remedy"
       - alert: LarderBlobFilesUnderReplicated
-        expr: larder_blob_files_under_replicated > 0
+        expr: larder_blob_files_under_replicated > 0 or max without (code) (larder_health_findings{code="blobs-under-replicated"}) > 0
         for: 1h
         annotations:
+          finding: blobs-under-replicated
           summary: "Blob files have too few copies. `larder cluster moves` shows the repair"
       - alert: LarderBlobFilesUnavailable
         expr: larder_blob_files_unavailable > 0
         for: 1m
         annotations:
+          finding: blobs-unavailable
           summary: "Blob files are on no member that answers. Start the members that are down"
       - alert: LarderClockSkewed
         expr: abs(larder_clock_skew_seconds) > 2
         for: 5m
         annotations:
+          finding: clock-skew
           summary: "The system clock of {{ $labels.instance }} differs from the time by which keys expire"
+      - alert: LarderNoQuorum
+        expr: larder_health_findings{code="no-quorum"} > 0
+        for: 30s
+        annotations:
+          finding: no-quorum
+          summary: "{{ $labels.instance }} has no contact with a leader. Start the members that are down, or repair the network"
+      - alert: LarderMemberLagging
+        expr: larder_health_findings{code="member-lagging"} > 0
+        for: 5m
+        annotations:
+          finding: member-lagging
+          summary: "A member is behind the leader {{ $labels.instance }}. Check its disk, network and load"
+      - alert: LarderDiskFull
+        expr: larder_health_findings{code="disk-full"} > 0
+        annotations:
+          finding: disk-full
+          summary: "The disk of {{ $labels.instance }} is full. Free disk space"
+      - alert: LarderDiskLow
+        expr: larder_health_findings{code="disk-low"} > 0
+        for: 5m
+        annotations:
+          finding: disk-low
+          summary: "The disk of {{ $labels.instance }} is nearly full. Free disk space or enlarge the disk"
+      - alert: LarderMemoryRefusing
+        expr: larder_health_findings{code="memory-full"} > 0
+        for: 1m
+        annotations:
+          finding: memory-full
+          summary: "{{ $labels.instance }} refuses commands because its memory is full. Raise maxmemory or delete keys"
+      - alert: LarderScriptBusy
+        expr: larder_health_findings{code="script-busy"} > 0
+        for: 30s
+        annotations:
+          finding: script-busy
+          summary: "A slow script blocks the clients of {{ $labels.instance }}. Run SCRIPT KILL or FUNCTION KILL"
+      - alert: LarderCheckpointFailing
+        expr: larder_health_findings{code="checkpoint-failing"} > 0
+        for: 15m
+        annotations:
+          finding: checkpoint-failing
+          summary: "The last checkpoint of {{ $labels.instance }} failed. The log says why"
+      - alert: LarderBackupOld
+        expr: larder_health_findings{code="backup-old"} > 0
+        for: 5m
+        annotations:
+          finding: backup-old
+          summary: "The newest scheduled backup of {{ $labels.instance }} is too old. Check backup-schedule and the log"
+      - alert: LarderCertificateExpiring
+        expr: larder_health_findings{code="certificate-expiring"} > 0
+        for: 5m
+        annotations:
+          finding: certificate-expiring
+          summary: "A TLS certificate of {{ $labels.instance }} expires soon. Renew it"
+      - alert: LarderCertificateExpired
+        expr: larder_health_findings{code="certificate-expired"} > 0
+        annotations:
+          finding: certificate-expired
+          summary: "A TLS certificate of {{ $labels.instance }} has expired. Replace it"
+      - alert: LarderConnectionsHigh
+        expr: larder_health_findings{code="connections-high"} > 0
+        for: 5m
+        annotations:
+          finding: connections-high
+          summary: "{{ $labels.instance }} has almost reached maxclients. Close connections or raise the limit"
+      - alert: LarderHealthIncomplete
+        expr: larder_health_findings{code="health-incomplete"} > 0
+        for: 30m
+        annotations:
+          finding: health-incomplete
+          summary: "{{ $labels.instance }} lacks the findings of another member. Check the network, or finish the upgrade"
+      - alert: LarderQueueStuck
+        expr: larder_health_findings{code="queue-stuck"} > 0
+        for: 5m
+        annotations:
+          finding: queue-stuck
+          summary: "Queues on {{ $labels.instance }} are stuck. Start or check their workers"
+      - alert: LarderJobsDead
+        expr: larder_health_findings{code="jobs-dead"} > 0
+        for: 5m
+        annotations:
+          finding: jobs-dead
+          summary: "Queues on {{ $labels.instance }} have dead jobs. Fix the cause, then retry or delete them"

@@ -9,6 +9,7 @@ from collections.abc import Iterator
 from tests.harness import Background, Cluster, Http, Node, Refused, run_larder, wait_until
 from tests.harness.catalog import change
 from tests.harness.features import clear_features, upgrade
+from tests.harness.health import findings, wait_for_finding
 
 REPLICAS_DIFFER = 11
 ORIGINAL, TAMPERED = b"ORIGINAL", b"TAMPERED"
@@ -217,10 +218,12 @@ def test_the_background_comparison_reports_a_diverged_member_until_it_is_replace
             wait_until(lambda: metric(node, name) == (member is bad), name)  # noqa: B023
         status = wait_until(lambda: node.cli("status").stdout, "the status")  # noqa: B023
         assert finding in status and f"`larder cluster remove {bad.number}`" in status
+        wait_for_finding(node, "member-diverged", member=bad.number)
     assert finding in run_verify(cluster.follower(), REPLICAS_DIFFER)
 
     cluster.remove(bad)
     cluster.add()
+    wait_until(lambda: "member-diverged" not in findings(cluster.leader()), "the finding clears")
     assert "All members have the same data" in run_verify(cluster.follower(), 0)
     assert "differs" not in cluster.leader().cli("status").stdout
 

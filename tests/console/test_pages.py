@@ -16,8 +16,8 @@ from tests.harness.console import Console
 from tests.harness.nodejs import node_program
 from tests.measure.console_speed import PLACES, measure_pages
 
-PAGES = ("", "keys", "queues", "blobs", "pubsub", "commands", "activity", "users", "nodes")
 SECTIONS = ("queues//exchanges/%2F/amq", "queues//cron", "blobs//keys", "blobs/files//note")
+PAGES = ("", "health", "keys", "queues", "blobs", "pubsub", "commands", "activity", "users", "nodes")
 # Names and values that would run if they ever became HTML.
 XSS_PAYLOADS = (
     "<img src=x onerror=hacked=1>",
@@ -41,6 +41,7 @@ def submit_dialog(page, **fields):
 
 
 def test_overview_shows_status_and_warnings(console):
+    console.redis.config_set("health-disk-free", 0)
     console.redis.set("greeting", "hello")
     with console.page() as page:
         expect(page.get_by_role("heading", level=1)).to_have_text("No problems detected.")

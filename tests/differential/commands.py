@@ -17,7 +17,7 @@ LEFT_OUT = {
     "subscribe unsubscribe psubscribe punsubscribe ssubscribe sunsubscribe monitor": "they change what the connection receives",
     "multi exec discard": "drawn as whole transactions",
     "command": "the tables differ; COMMAND GETKEYS is drawn with the commands themselves",
-    "info config debug latency slowlog commandlog memory lolwut time lastsave role": "they tell of the server, not of data",
+    "health info config debug latency slowlog commandlog memory lolwut time lastsave role": "they tell of the server, not of data",
     "backup save bgsave bgrewriteaof shutdown wait waitaof": "they are about the disk and the process",
     "cluster asking readonly readwrite failover psync replconf replicaof slaveof sync migrate module": "no cluster here",
     "restore restore-asking dump function|dump function|restore": "what is dumped is restored and compared when an episode ends",

@@ -16,7 +16,7 @@ class Console:
 
     def __init__(self, server: Server, browser: Browser) -> None:
         self.server, self.browser = server, browser
-        self.redis = redis.Redis(port=server.port, decode_responses=True)
+        self.redis = redis.Redis(port=server.port, password=server.password, decode_responses=True)
         # On a busy machine commands are slow, and the overview would warn about that.
         self.redis.config_set("slowlog-log-slower-than", "10000000")
         self.url = f"http://localhost:{server.http_port}"

@@ -58,7 +58,7 @@ TABLE = {
         GET /v1/subscribe; GET /v1/subscribe/{channel:news}; POST /v1/subscribe/{channel:news}
         POST /v1/psubscribe/{pattern:*}; GET /v1/changes
     """,
-    KEYLESS: "!GET /v1/cluster",
+    KEYLESS: "!GET /v1/cluster; GET /v1/health",
 }
 WITHOUT_HEAD = {"GET /v1/{words}"}
 

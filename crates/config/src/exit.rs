@@ -35,11 +35,15 @@ pub enum Exit {
     Incomplete = 10,
     /// `larder verify` or `larder cluster verify` found data that differs.
     ReplicasDiffer = 11,
+    /// `larder doctor` found warnings, but nothing critical.
+    HealthWarning = 12,
+    /// `larder doctor` found a critical problem.
+    HealthCritical = 13,
 }
 
 impl Exit {
     /// Every status, ordered by number. Help, documentation and tests use this list.
-    pub const ALL: [Exit; 12] = [
+    pub const ALL: [Exit; 14] = [
         Exit::Success,
         Exit::Failed,
         Exit::Usage,
@@ -52,6 +56,8 @@ impl Exit {
         Exit::DataDirVersion,
         Exit::Incomplete,
         Exit::ReplicasDiffer,
+        Exit::HealthWarning,
+        Exit::HealthCritical,
     ];
 
     /// The number the process ends with.
@@ -78,6 +84,8 @@ impl Exit {
             Exit::ReplicasDiffer => {
                 "`larder verify` or `larder cluster verify` found data that differs; the output lists it"
             }
+            Exit::HealthWarning => "`larder doctor` found warnings; the output says what to do",
+            Exit::HealthCritical => "`larder doctor` found a critical problem; the output says what to do",
         }
     }
 }

@@ -31,7 +31,7 @@ pub enum Kind {
         /// Largest allowed.
         max: i64,
     },
-    /// A byte count, or a percentage of the memory limit. A percentage is stored as a negative number.
+    /// A byte count, or a percentage of a limit that the setting names. A percentage is stored as a negative number.
     BytesOrPercent,
     /// One of a fixed set of values.
     Choice(&'static [Choice]),

@@ -13,6 +13,7 @@ use crate::kind::Kind;
 use crate::{Setting, special};
 
 mod cluster;
+mod health;
 mod replica;
 mod s3;
 
@@ -39,15 +40,14 @@ const MONITORING: Setting = Setting {
 
 /// Every setting that has an effect.
 pub static SETTINGS: &[Setting] = &{
-    let mut all =
-        [CLUSTER; NODE_SETTINGS.len() + s3::SETTINGS.len() + replica::SETTINGS.len() + cluster::SETTINGS.len()];
-    let (first, rest) = all.split_at_mut(NODE_SETTINGS.len());
-    first.copy_from_slice(NODE_SETTINGS);
-    let (second, rest) = rest.split_at_mut(s3::SETTINGS.len());
-    second.copy_from_slice(s3::SETTINGS);
-    let (third, rest) = rest.split_at_mut(replica::SETTINGS.len());
-    third.copy_from_slice(replica::SETTINGS);
-    rest.copy_from_slice(cluster::SETTINGS);
+    const PARTS: [&[Setting]; 5] =
+        [NODE_SETTINGS, health::SETTINGS, s3::SETTINGS, replica::SETTINGS, cluster::SETTINGS];
+    let mut all = [CLUSTER; PARTS[0].len() + PARTS[1].len() + PARTS[2].len() + PARTS[3].len() + PARTS[4].len()];
+    let (mut part, mut start) = (0, 0);
+    while part < PARTS.len() {
+        all.split_at_mut(start).1.split_at_mut(PARTS[part].len()).0.copy_from_slice(PARTS[part]);
+        (part, start) = (part + 1, start + PARTS[part].len());
+    }
     all
 };
 

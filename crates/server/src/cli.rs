@@ -23,6 +23,7 @@ use std::path::PathBuf;
 use tools::access_keys::KeysRequest;
 use tools::cluster::ClusterRequest;
 use tools::data_transfer::DataRequest;
+use tools::doctor::DoctorRequest;
 use tools::import::ImportRequest;
 use tools::inspect::RepairRequest;
 use tools::verify::VerifyRequest;
@@ -49,7 +50,12 @@ pub struct Actions {
     pub keys: Option<KeysAction>,
     /// Compares a Redis server with a Larder server, and writes the differences.
     pub verify: Option<VerifyAction>,
+    /// Asks a server for its health, and writes the findings.
+    pub doctor: Option<DoctorAction>,
 }
+
+/// Runs `larder doctor` with these settings and writes the findings.
+pub type DoctorAction = fn(&DoctorRequest, &Loaded, &mut dyn Write) -> Exit;
 
 /// Runs `larder verify` with these settings and writes the result.
 pub type VerifyAction = fn(&VerifyRequest, &Loaded, &mut dyn Write) -> Exit;
@@ -161,6 +167,7 @@ fn dispatch(name: &str, sub: &ArgMatches, loaded: Loaded, actions: Actions, out:
         "cluster" => actions.cluster.zip(ClusterRequest::of(sub)).map(|(run, request)| run(request, loaded, out)),
         "keys" => actions.keys.zip(KeysRequest::of(sub)).map(|(run, request)| run(request, loaded, out)),
         "verify" => actions.verify.zip(VerifyRequest::of(sub)).map(|(run, request)| run(&request, &loaded, out)),
+        "doctor" => actions.doctor.zip(DoctorRequest::of(sub)).map(|(run, request)| run(&request, &loaded, out)),
         "backup" | "restore" | "export" => actions
             .data_transfer
             .zip(DataRequest::of(name, sub))
@@ -238,6 +245,9 @@ pub fn command(actions: &Actions) -> Command {
         root = root.subcommand(
             with_data_dir(Command::new("check")).about("Check a data directory, backup or archive for corruption"),
         );
+    }
+    if actions.doctor.is_some() {
+        root = root.subcommand(DoctorRequest::command());
     }
     if actions.repair.is_some() {
         root = root.subcommand(RepairRequest::command());
@@ -350,6 +360,7 @@ mod tests {
         data_transfer: Some(print_data_request),
         keys: None,
         verify: None,
+        doctor: None,
     };
     const SERVE_ONLY: Actions = Actions {
         serve,
@@ -360,6 +371,7 @@ mod tests {
         data_transfer: None,
         keys: None,
         verify: None,
+        doctor: None,
     };
 
     #[test]

@@ -6,7 +6,7 @@ use server::allocator::Allocator;
 use server::cli::{self, Actions};
 use server::serve;
 use std::process::ExitCode;
-use tools::{access_keys, cluster, data_transfer, import, inspect, verify};
+use tools::{access_keys, cluster, data_transfer, doctor, import, inspect, verify};
 
 #[global_allocator]
 static ALLOCATOR: Allocator = Allocator;
@@ -27,6 +27,7 @@ fn main() -> ExitCode {
         data_transfer: Some(data_transfer::run),
         keys: Some(access_keys::run),
         verify: Some(verify::run),
+        doctor: Some(doctor::run),
     };
     cli::run(std::env::args_os(), std::env::vars_os().collect(), actions, &mut std::io::stdout().lock()).into()
 }

@@ -265,6 +265,7 @@ async fn serve_node(
             }
         }
     }
+    service::health::start(&server);
     // This node keeps sending heartbeats until the end of this function.
     let _lines = match begun.and_then(|lines| open_ports(&server, reserved, is_redis_style).map(|()| lines)) {
         Ok(lines) => lines,

@@ -18,6 +18,7 @@ use base::{DbId, TimeMs};
 use commands::acl::Users;
 use commands::acl::catalog::{Edit, Edited, Rows, version};
 use commands::engine::cluster::ClusterView;
+use commands::engine::health::{Finding, QueueFilter};
 use commands::engine::host::{
     Clients, CommandLog, Host, JobEvent, Latency, LatencyEvent, LatencyHistogram, LogKind, Memory, Upload, UsersChange,
     UsersFileKept,
@@ -76,6 +77,7 @@ pub struct ServerHost {
     pub(crate) rates: info::Rates,
     pub(crate) history: History,
     pub(crate) backups: Arc<crate::backup::Status>,
+    pub(crate) health: Arc<crate::health::Monitor>,
     baseline: Mutex<NodeCounts>,
 }
 
@@ -114,6 +116,7 @@ impl ServerHost {
             rates: info::Rates::default(),
             history: History::default(),
             backups: Arc::default(),
+            health: Arc::default(),
             baseline,
         }
     }
@@ -123,7 +126,7 @@ impl ServerHost {
         let (settings, clients) = (Arc::clone(&main.settings), Arc::clone(&main.clients));
         let host = ServerHost::new(node, settings, clients, Arc::clone(&main.statistics), Arc::clone(&main.users));
         let (shards, hot_keys) = (Arc::clone(&main.shards), Arc::clone(&main.hot_keys));
-        ServerHost { shard, shards, hot_keys, run_id: main.run_id.clone(), ..host }
+        ServerHost { shard, shards, hot_keys, health: Arc::clone(&main.health), run_id: main.run_id.clone(), ..host }
     }
 
     /// Applies a changed setting that has no hook.
@@ -481,6 +484,10 @@ impl Host for ServerHost {
             return self.shards.main()?.host().cluster();
         }
         self.gossip.view(&self.node, &self.settings)
+    }
+
+    fn health(&self, is_visible: QueueFilter<'_>) -> Vec<Finding> {
+        self.health.findings(is_visible)
     }
 
     fn invitation(&self) -> Result<String, String> {

@@ -11,6 +11,7 @@
 //! | backups and point-in-time recovery | [`backup`] |
 //! | following a Redis primary (REPLICAOF) | [`replica`] |
 //! | INFO, metrics, the slow log | [`stats`] |
+//! | the health checks | [`health`] |
 //!
 //! Deliberately not here: data (`keyspace`), what commands do (`commands`), the node's own threads (`node`).
 
@@ -18,12 +19,14 @@ pub mod backup;
 pub mod blob_io;
 pub mod browser;
 pub mod catalog;
+mod certificate;
 pub mod clients;
 pub mod cluster;
 pub mod data_dir;
 pub mod deleted_users;
 pub mod executor;
 pub mod feed;
+pub mod health;
 pub mod host;
 pub mod idle_uploads;
 pub mod lifecycle;

@@ -220,6 +220,11 @@ impl Server {
         self.node.must_forward()
     }
 
+    /// Whether this node leads, or hears from a leader. A single node is its own leader.
+    pub fn has_quorum(&self) -> bool {
+        self.node.cluster.as_ref().is_none_or(crate::cluster::has_quorum)
+    }
+
     /// Whether this node knows the leader of its cluster. A single node is its own leader.
     pub fn has_leader(&self) -> bool {
         self.node.cluster.as_ref().is_none_or(|cluster| cluster.leader().is_some())

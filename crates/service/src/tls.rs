@@ -16,7 +16,7 @@
 //! - A connection keeps the certificate with which it began.
 //! - No handshake takes longer than `HANDSHAKE_SECONDS_MAX`.
 
-use crate::pem_file;
+use crate::{certificate, pem_file};
 use config::{Port, SettingId, Settings, TlsAuthClients};
 use parking_lot::{Mutex, RwLock};
 use std::fmt;
@@ -116,6 +116,7 @@ pub struct Tls {
     /// Stamps of the files that were read last, whether they were usable or not. Locked while files are read.
     stamps: Mutex<[FileStamp; FILES.len()]>,
     failures: Mutex<FailureLog>,
+    expiries: Mutex<Vec<(&'static str, i64)>>,
 }
 
 /// What changes when a file is replaced or written: device, inode, size, and the time of the last change in seconds and
@@ -150,9 +151,16 @@ impl Tls {
         let is_wanted = Port::ALL.iter().any(has_port) || settings.admin_tls() || has_nodes;
         let config = is_wanted.then(|| configured(settings)).transpose()?;
         let connector = has_nodes.then(|| connector(settings)).transpose()?;
+        let expiries = if is_wanted { expiries(settings) } else { Vec::new() };
+        *self.expiries.lock() = expiries;
         *self.connector.write() = connector;
         *self.config.write() = config.map(Arc::new);
         Ok(())
+    }
+
+    /// The settings whose certificates are in use, each with the Unix time in seconds at which it must be renewed.
+    pub(crate) fn expiries(&self) -> Vec<(&'static str, i64)> {
+        self.expiries.lock().clone()
     }
 
     /// As [`Tls::load`], if a file has changed since. Unusable files are logged once.
@@ -256,6 +264,16 @@ fn failure_reason(error: &io::Error) -> Option<String> {
 fn describe_certificate_error(error: &CertificateError) -> String {
     let text = error.to_string();
     if text.contains("UnsupportedCertVersion") { "it is not an X.509 version 3 certificate".to_owned() } else { text }
+}
+
+/// A chain needs all its certificates. A CA file may keep old ones beside their successors, so its last one counts.
+fn expiries(settings: &Settings) -> Vec<(&'static str, i64)> {
+    let times = |id| {
+        let certificates = NamedFile::read(settings, id, "").and_then(|file| file.certificates());
+        certificates.unwrap_or_default().into_iter().filter_map(|der| certificate::expiry(&der))
+    };
+    let found = [(CERT_FILE, times(CERT_FILE).min()), (CA_FILE, times(CA_FILE).max())];
+    found.into_iter().filter_map(|(id, time)| Some((id.row().name, time?))).collect()
 }
 
 fn stamps_of(settings: &Settings) -> [FileStamp; FILES.len()] {

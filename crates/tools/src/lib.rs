@@ -6,6 +6,7 @@
 //! | `check`, `repair` | [`inspect`] |
 //! | `backup`, `restore` | [`data_transfer`], [`backup`] |
 //! | `keys`, `cluster` | [`access_keys`], [`cluster`] |
+//! | `doctor` | [`doctor`] |
 //! | `verify` | [`verify`] |
 //!
 //! [`remote`] connects to a running server. Offline tools open the data directory themselves.
@@ -14,6 +15,7 @@ pub mod access_keys;
 pub mod backup;
 pub mod cluster;
 pub mod data_transfer;
+pub mod doctor;
 pub mod export;
 pub mod import;
 pub mod inspect;

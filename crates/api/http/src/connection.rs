@@ -75,6 +75,8 @@ pub struct HttpConnection {
     is_forwarded: bool,
     /// This node has served a request with calls since the connection was last forwarded.
     has_called: bool,
+    /// [`placement::needs_no_commit`] holds for the current request, and for all whose responses are in `out`.
+    needs_no_commit: bool,
 }
 
 /// Which node of a cluster serves a request.
@@ -123,6 +125,7 @@ impl HttpConnection {
             head_deadline: None,
             has_routed: false,
             has_called: false,
+            needs_no_commit: false,
         }
     }
 
@@ -231,6 +234,8 @@ impl HttpConnection {
             if routing == Routing::Elsewhere {
                 return Ok(RequestsRun { bytes: start, closes: false, needs_forwarding: true });
             }
+            self.needs_no_commit =
+                (self.needs_no_commit || self.out.is_empty()) && placement::needs_no_commit(self.port, request.path);
             let (taken, is_whole) = match self.request(buffers, &head, &request, &input[after_head..]).await {
                 Err(End::Forwarded) => return Ok(RequestsRun { bytes: start, closes: false, needs_forwarding: true }),
                 served => served?,
@@ -521,7 +526,9 @@ impl HttpConnection {
         if self.out.is_empty() {
             return Ok(());
         }
-        if let Err(error) = self.executor.wait_committed().await {
+        if !self.needs_no_commit
+            && let Err(error) = self.executor.wait_committed().await
+        {
             // These responses may claim writes that the journal does not hold. None of them may be sent.
             let mut response = Response::new();
             let detail = match error {

@@ -19,6 +19,7 @@ use commands::engine::placement::Placement;
 use commands::groups::table;
 use config::Port;
 use service::Server;
+use wire::args::ArgsQueue;
 use wire::http::{BodyLength, Head};
 
 /// Largest body that is examined before the request is routed.
@@ -36,12 +37,34 @@ pub fn is_about_node(port: Port, head: &Head<'_>, request: &Request<'_>, after_h
     }
     let Match::Found(found) = routing::find(request.method, path) else { return Some(path.starts_with("/console/")) };
     Some(match (&found.route().action, head.body) {
-        (Action::Document | Action::Reference, _) => true,
+        (Action::Document | Action::Reference | Action::Run([ArgSource::Is("HEALTH")], _), _) => true,
         (Action::PathCommand, _) => names_node_command(found.capture(path, 0).split(|byte| *byte == b'/')),
         (Action::Command, BodyLength::Bytes(bytes)) if bytes <= BODY_BYTES_MAX as u64 && !head.expects_continue => {
             body::command(after_head.get(..bytes as usize)?).is_ok_and(|queue| names_node_command(queue.args(0).iter()))
         }
+        (Action::Batch, BodyLength::Bytes(bytes)) if bytes <= BODY_BYTES_MAX as u64 && !head.expects_continue => {
+            body::batch(after_head.get(..bytes as usize)?)
+                .is_ok_and(|(queue, is_atomic)| !is_atomic && has_only_reports(&queue))
+        }
         _ => false,
+    })
+}
+
+/// Whether a request is for the console's files or the health report. They reveal no write, so their responses need not wait for
+/// the leader to confirm its quorum.
+#[inline]
+pub fn needs_no_commit(port: Port, path: &str) -> bool {
+    (matches!(path, "/" | "/v1/health") || path.starts_with("/console/")) && has_v1(port)
+}
+
+/// Whether a batch only reads statistics of a node. Other commands could ask for the leader midway.
+fn has_only_reports(commands: &ArgsQueue) -> bool {
+    (0..commands.count()).map(|index| commands.args(index)).all(|args| {
+        let name = args.nth(0).unwrap_or_default();
+        ["cluster", "health", "info", "latency", "slowlog", "time"]
+            .iter()
+            .any(|known| name.eq_ignore_ascii_case(known.as_bytes()))
+            && Placement::of_names(table(), name, args.nth(1)) == Some(Placement::NodeReport)
     })
 }
 
@@ -51,12 +74,13 @@ fn names_node_command<'a>(mut args: impl Iterator<Item = &'a [u8]>) -> bool {
 }
 
 /// Whether the leader must serve a request that is not about a node. Only the leader hears from all members, so it serves
-/// `/v1/cluster`. Without a leader, any member does. Any member also serves reads at level ONE, and tries to
+/// `/v1/cluster`. Without a leader, any member serves that and `/v1/allowed`. Any member also serves reads at level ONE, and tries to
 /// serve reads on a volume port.
 pub fn needs_leader(server: &Server, port: Port, request: &Request<'_>) -> bool {
     let is_at_one = || request.header("larder-level").and_then(Level::named) == Some(Level::One);
     match request.path {
         "/v1/cluster" => server.has_leader(),
+        "/v1/allowed" => server.has_quorum(),
         _ if direct_reads::applies(server, port, request) => false,
         path => !(is_at_one() && server.is_readable() && v1::only_reads(request.method, path)),
     }

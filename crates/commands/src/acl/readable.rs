@@ -7,6 +7,7 @@ use super::vhosts::pattern_matches;
 use crate::engine::call::Call;
 use crate::engine::run::{self, Resolved};
 use crate::engine::session::Session;
+use base::DbId;
 use base::glob::{Case, glob_matches};
 use wire::args::Args;
 
@@ -22,11 +23,16 @@ pub enum ReadableKeys {
 impl ReadableKeys {
     /// The keys that are readable by the selectors that allow this command.
     pub fn of(session: &Session, resolved: Resolved, args: &Args<'_>) -> ReadableKeys {
+        ReadableKeys::in_database(session, resolved, args, session.db)
+    }
+
+    /// As [`ReadableKeys::of`], if the command ran in `db`.
+    pub(crate) fn in_database(session: &Session, resolved: Resolved, args: &Args<'_>, db: DbId) -> ReadableKeys {
         if !session.user.is_limited() {
             return ReadableKeys::All;
         }
         let (user, mut globs) = (session.user.user(), Vec::new());
-        for selector in user.selectors().filter(|one| check_selector(one, resolved, args, session.db).is_ok()) {
+        for selector in user.selectors().filter(|one| check_selector(one, resolved, args, db).is_ok()) {
             if selector.allows_reading_all() {
                 return ReadableKeys::All;
             }

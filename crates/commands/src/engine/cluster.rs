@@ -98,6 +98,16 @@ impl ClusterView {
         self.members.iter().find(|member| member.id == id)
     }
 
+    /// The role of a member in replies.
+    pub fn role_of(&self, member: &MemberView) -> &'static str {
+        match member.votes {
+            _ if self.leader == Some(member.id) => "leader",
+            true => "follower",
+            false if member.is_storage => "storage",
+            false => "joining",
+        }
+    }
+
     /// The leader, if this node knows one.
     pub fn leading(&self) -> Option<&MemberView> {
         self.leader.and_then(|id| self.member(id))

@@ -5,6 +5,7 @@
 use crate::acl::Users;
 use crate::acl::catalog::{Edit, Edited};
 use crate::engine::cluster::ClusterView;
+use crate::engine::health::{Finding, QueueFilter};
 use crate::engine::hot_keys::HotKeys;
 use crate::engine::role::{LinkView, Role, RoleChange};
 use crate::engine::session::Session;
@@ -217,6 +218,11 @@ pub trait Host: Send + Sync {
     /// The cluster that this node belongs to; `None` for a single node.
     fn cluster(&self) -> Option<ClusterView> {
         None
+    }
+
+    /// The problems that this node knows of, the most severe first. It does not wait, and locks no partition.
+    fn health(&self, _is_visible: QueueFilter<'_>) -> Vec<Finding> {
+        Vec::new()
     }
 
     /// The command that starts a new member of the cluster. It contains the cluster's secret. The error is a text for

@@ -12,6 +12,7 @@
 //! | `session.rs`     | the state of one connection                             |
 //! | `host.rs`        | the server as commands see it                           |
 //! | `cluster.rs`     | the cluster as commands see it                          |
+//! | `health.rs`      | the findings of the health checks                       |
 //! | `role.rs`        | what a replica of Redis refuses                         |
 //! | `migration.rs`   | what MIGRATE asks the server to do                      |
 //! | `level.rs`       | what a reply promises in a cluster                      |
@@ -37,6 +38,7 @@ pub mod error;
 mod exec;
 pub mod footprint;
 pub(crate) mod further_keys;
+pub mod health;
 pub mod help;
 pub mod host;
 pub mod hot_keys;

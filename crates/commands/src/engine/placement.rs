@@ -50,7 +50,7 @@ impl Placement {
         match (command, subcommand) {
             ("client", "tracking" | "unblock") | ("replconf" | "sync", _) => Placement::Leader,
             ("client", "list")
-            | ("info" | "lastsave" | "role" | "time" | "command" | "memory" | "module" | "sentinel", _)
+            | ("health" | "info" | "lastsave" | "role" | "time" | "command" | "memory" | "module" | "sentinel", _)
             | ("config" | "hotkeys", "get")
             | ("slowlog" | "commandlog", "get" | "len" | "why")
             | ("latency", "doctor" | "graph" | "histogram" | "history" | "latest")

@@ -52,6 +52,7 @@ pub static COMMANDS: &[Spec] = &[
     crate::server::command_log::COMMANDLOG,
     crate::server::config::CONFIG,
     crate::server::debug::DEBUG,
+    crate::server::health::HEALTH,
     crate::server::hotkeys::HOTKEYS,
     Spec {
         name: "info",

@@ -353,12 +353,7 @@ fn members(call: &mut Call<'_>) -> Result<Flow, Error> {
     let reply = &mut call.reply;
     reply.array(view.members.len());
     for member in &view.members {
-        let role: &[u8] = match member.votes {
-            _ if view.leader == Some(member.id) => b"leader",
-            true => b"follower",
-            false if member.is_storage => b"storage",
-            false => b"joining",
-        };
+        let role = view.role_of(member).as_bytes();
         reply.map(11);
         reply.bulk(b"member");
         reply.integer(member.id as i64);

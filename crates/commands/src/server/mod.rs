@@ -8,6 +8,7 @@
 //! | `syntax.rs`       | from the syntax in a row to its arguments                               |
 //! | `config.rs`       | CONFIG                                                                  |
 //! | `memory.rs`       | MEMORY                                                                  |
+//! | `health.rs`       | HEALTH                                                                  |
 //! | `hotkeys.rs`      | HOTKEYS                                                                 |
 //! | `latency.rs`      | LATENCY                                                                 |
 //! | `command_log.rs`  | SLOWLOG, COMMANDLOG                                                     |
@@ -26,6 +27,7 @@ mod command_docs;
 pub mod command_log;
 pub mod config;
 pub mod debug;
+mod health;
 mod hotkeys;
 pub mod latency;
 pub mod memory;

@@ -12,6 +12,7 @@ use super::error::{At, Error};
 use super::file_list::{LABEL_PATH, LIST_PATH};
 use super::jobs::POLL_INTERVAL;
 use super::log::{self, Backup};
+use super::status::BackupAge;
 use super::storage::Storage;
 use super::time::{end_of, name_of, second_of};
 use super::{DRAFT, write};
@@ -28,6 +29,8 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError};
 /// because those use space.
 const RETRY_SECONDS: i64 = 60;
 const DOUBLINGS_MAX: u32 = 20;
+/// The backups are overdue this long after the second missing one was due. A backup takes time, and the schedule may be dense.
+const OVERDUE_SECONDS: i64 = 3600;
 const SECONDS_PER_DAY: i64 = 86_400;
 
 /// When and where backups are written.
@@ -82,6 +85,7 @@ impl Schedule {
             if server.must_forward() {
                 // The leader reports on the backups.
                 status.lock().error = None;
+                *server.backups().backup_age.lock() = None;
                 due = i64::MIN;
             } else if due <= now() {
                 let done = self.write_if_due(server, now(), &mut incomplete_count);
@@ -96,6 +100,14 @@ impl Schedule {
                 };
             }
         }
+    }
+
+    /// Publishes the time of the newest complete backup for the health checks.
+    fn note_age(&self, server: &Server, newest: Option<i64>, now: i64) {
+        let mut age = server.backups().backup_age.lock();
+        let time = newest.or(age.filter(|age| !age.has_backup).map(|age| age.time)).unwrap_or(now);
+        let overdue_time = self.next_after(self.next_after(time)).saturating_add(OVERDUE_SECONDS);
+        *age = Some(BackupAge { has_backup: newest.is_some(), time, overdue_time });
     }
 
     /// Those of `backups` that lack no data.
@@ -113,6 +125,7 @@ impl Schedule {
     fn write_if_due(&self, server: &Server, now: i64, incomplete_count: &mut u32) -> Result<Option<i64>, Error> {
         let backups = Backup::own(&self.storage, &server.node)?;
         let newest = self.complete(&backups)?.pop().map(|backup| backup.taken);
+        self.note_age(server, newest, now);
         // With an archive, the archiver writes the backup after a split.
         let is_split = !self.has_archive && backups.last().is_some_and(|backup| backup.lacks_shards(server));
         let is_early = |newest| now < self.next_after(newest);
@@ -130,6 +143,7 @@ impl Schedule {
             return Err(Error::Refused(format!("{dir} lacks {what}, so no older backup was removed")));
         }
         *incomplete_count = 0;
+        self.note_age(server, Some(written.second), now);
         tracing::info!(backup = %written.dir.display(), "wrote a scheduled backup");
         self.remove_expired(server, server.now().0.div_euclid(1000))?;
         Ok(Some(written.second))

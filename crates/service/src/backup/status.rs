@@ -1,4 +1,4 @@
-//! The state of archiving and of scheduled backups, for INFO and the metrics.
+//! The state of archiving and of scheduled backups, for INFO, the metrics and the health checks.
 
 use super::error::Error;
 use parking_lot::Mutex;
@@ -10,6 +10,18 @@ pub struct Status {
     pub archive: Mutex<JobStatus>,
     /// Scheduled backups. Their time is that of the newest backup.
     pub backup: Mutex<JobStatus>,
+    /// `None` unless this node writes the scheduled backups and has listed the existing ones.
+    pub(crate) backup_age: Mutex<Option<BackupAge>>,
+}
+
+/// The age of the scheduled backups. Times are Unix times in seconds.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct BackupAge {
+    pub(crate) has_backup: bool,
+    /// The time of the newest complete backup, or else the time at which this node noticed that there is none.
+    pub(crate) time: i64,
+    /// When that is too long ago for the schedule.
+    pub(crate) overdue_time: i64,
 }
 
 /// The state of one background job.

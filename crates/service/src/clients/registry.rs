@@ -228,6 +228,11 @@ impl ClientRegistry {
         totals
     }
 
+    /// The number of open connections.
+    pub fn count(&self) -> usize {
+        self.connected.lock().clients.len()
+    }
+
     /// Closes connections for which too many bytes have waited for too long, and those that have been draining for too long.
     pub fn close_slow(&self) {
         let now_ns = env::monotonic_ns();

@@ -61,6 +61,8 @@ const LEADER_WAIT_MAX: Duration = Duration::from_secs(10);
 pub(super) const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 /// How long a former leader may be silent before its clients are disconnected, so that they reach the new one.
 const SILENCE_MAX: Duration = Duration::from_secs(1);
+/// How often a forwarded HTTP connection checks the quorum. It is recalled after two failed checks in a row.
+const QUORUM_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The result of forwarding a client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -117,11 +119,12 @@ pub async fn forward(executor: &mut Executor, socket: &mut Socket, port: Port, i
         };
     *input = Vec::new();
     client.set_forwarded(true);
+    let recall = await_recall(cluster, leader, protocol);
     if !has_frames {
-        unframed::relay(async { _ = cluster.await_new_leader(leader).await }, socket, upstream).await;
+        unframed::relay(recall, socket, upstream).await;
         return ForwardResult::Served;
     }
-    let Ok(Some(mut state)) = relay::relay(cluster, leader, executor, socket, upstream).await else {
+    let Ok(Some(mut state)) = relay::relay(recall, executor, socket, upstream).await else {
         return ForwardResult::Served;
     };
     client.set_forwarded(false);
@@ -131,6 +134,23 @@ pub async fn forward(executor: &mut Executor, socket: &mut Socket, port: Port, i
         executor.update_registry();
     }
     ForwardResult::HandedBack
+}
+
+/// Waits until another node leads. For HTTP, it also returns when this node has lost its quorum: browsers and proxies reuse
+/// their connections, and this node could not serve the console on one that waits for a leader that is gone.
+async fn await_recall(cluster: &Cluster, leader: MemberId, protocol: ClientProtocol) {
+    let no_quorum = async {
+        let mut missed_count = 0;
+        while missed_count < 2 {
+            tokio::time::sleep(QUORUM_POLL_INTERVAL).await;
+            missed_count = if super::has_quorum(cluster) { 0 } else { missed_count + 1 };
+        }
+    };
+    tokio::select! {
+        biased;
+        _ = cluster.await_new_leader(leader) => {}
+        () = no_quorum, if protocol == ClientProtocol::Http => {}
+    }
 }
 
 /// What a node sends first when it forwards a client.

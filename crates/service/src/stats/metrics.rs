@@ -24,6 +24,7 @@ const PREFIX: &str = "larder";
 #[expect(missing_docs, reason = "each is described by its row in `FAMILIES`")]
 pub enum Metric {
     UptimeSeconds,
+    HealthFindings,
     Connections,
     ConnectionsBlocked,
     ConnectionsAccepted,
@@ -131,6 +132,7 @@ const fn by(label: &'static str, family: Family) -> Family {
 /// Every metric once, in the order of `Metric`.
 pub static FAMILIES: &[Family] = &[
     gauge(Metric::UptimeSeconds, "uptime_seconds", "Seconds since the process started"),
+    by("code", gauge(Metric::HealthFindings, "health_findings", "Problems that this node's health checks have found")),
     gauge(Metric::Connections, "connections", "Open client connections"),
     gauge(Metric::ConnectionsBlocked, "connections_blocked", "Clients waiting in a blocking command"),
     counter(Metric::ConnectionsAccepted, "connections_accepted", "Client connections accepted"),

@@ -40,6 +40,7 @@ pub struct NodeMetrics {
     gossip: Arc<GossipState>,
     shards: Arc<Shards>,
     backups: Arc<crate::backup::Status>,
+    monitor: Arc<crate::health::Monitor>,
 }
 
 impl NodeMetrics {
@@ -55,6 +56,7 @@ impl NodeMetrics {
             gossip: Arc::clone(&server.server_host().gossip),
             backups: Arc::clone(server.backups()),
             shards: Arc::clone(server.shards()),
+            monitor: Arc::clone(&server.server_host().health),
         }
     }
 
@@ -193,6 +195,11 @@ impl MetricsSource for NodeMetrics {
         let journal_bytes = || self.shards.segment_sizes(node).iter().sum::<u64>() as f64;
         match metric {
             Metric::UptimeSeconds => readings.number(self.statistics.uptime_seconds()),
+            Metric::HealthFindings => {
+                for (code, count) in self.monitor.counts() {
+                    readings.labelled(code, count as f64);
+                }
+            }
             Metric::Connections => readings.number(self.clients.totals().connected as f64),
             Metric::ConnectionsBlocked => readings.number(self.clients.totals().blocked as f64),
             Metric::ConnectionsAccepted => readings.number(counted(Counter::Connections)),

@@ -147,17 +147,22 @@ const PAUSE = { factor: 20, longest: 10000 };
 export function every(seconds, signal, task) {
   let timer = null;
   let runs = false;
-  async function turn() {
+  async function turn(isFirst = false) {
     timer = null;
     if (signal.aborted || document.hidden || runs) return;
     runs = true;
     const begun = performance.now();
-    await task();
+    try {
+      await task();
+    } catch (error) {
+      // During an outage, the page keeps its data and tries again. `health.js` tells the user.
+      if (isFirst || (error.status !== 503 && error.code !== "CLUSTERDOWN")) throw error;
+    }
     runs = false;
     const pause = Math.max(seconds * 1000, Math.min(PAUSE.longest, (performance.now() - begun) * PAUSE.factor));
     if (!signal.aborted && timer === null) timer = setTimeout(turn, pause);
   }
   document.addEventListener("visibilitychange", () => timer === null && turn(), { signal });
   signal.addEventListener("abort", () => clearTimeout(timer));
-  return turn();
+  return turn(true);
 }

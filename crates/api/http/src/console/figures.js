@@ -27,8 +27,8 @@ export async function measure() {
   const seconds = before && (time - before.time) / 1000;
   const sample = {
     time,
-    // One request is the one that asks for this.
-    requests: before && Math.max(0, now.calls - before.calls - 2) / seconds,
+    // The console's own commands do not count.
+    requests: before && Math.max(0, now.calls - before.calls - 2 - (healthCalls(now) - healthCalls(before))) / seconds,
     ...(before && percentiles(before.buckets, buckets)),
     memory: Number(fields.used_memory),
     disk: Number(fields.aof_current_size),
@@ -39,6 +39,8 @@ export async function measure() {
   samples.splice(0, samples.length - KEPT);
   return { fields, commands: before ? busiest(before.commands, now.commands, seconds) : [] };
 }
+
+const healthCalls = (measured) => measured.commands.get("health")?.calls ?? 0;
 
 /** What the server has measured before somebody looked. */
 function past(fields) {
@@ -61,7 +63,7 @@ function commandsOf(fields) {
 }
 
 /** What the console itself runs for this page; it would only confuse. */
-const OWN = new Set(["info", "latency histogram"]);
+const OWN = new Set(["health", "info", "latency histogram"]);
 
 function busiest(before, now, seconds) {
   const rows = [];
@@ -82,7 +84,7 @@ function busiest(before, now, seconds) {
 function percentiles(before, now) {
   const counts = new Map();
   for (const [name, { histogram_usec: buckets }] of Object.entries(now)) {
-    if (name === "info" || name === "latency|histogram") continue;
+    if (OWN.has(name.replace("|", " "))) continue;
     const old = new Map(before[name]?.histogram_usec);
     let [sum, sumOld] = [0, 0];
     for (const [limit, count] of buckets) {

@@ -16,7 +16,8 @@ export function login(main, done) {
     event.preventDefault();
     logIn(user.value, password.value);
     try {
-      await request("/v1/allowed", { method: "POST", body: "[]" });
+      // This route needs no leader. Status 403 shows that the password is right, too.
+      await request("/v1/health").catch((error) => { if (error.status !== 403) throw error; });
     } catch (error) {
       logIn(null);
       setText(wrong, error.status === 401 ? "Invalid user name or password." : error.message);

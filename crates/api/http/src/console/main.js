@@ -1,6 +1,7 @@
 // Starts the console: chooses the page for the address, and keeps the menu.
 //
-//   main.js      this file                     overview.js  charts, warnings
+//   findings.js  the health report             health.js    the Health page, outages
+//   main.js      this file                     overview.js  findings, charts
 //   server.js    requests                      keys.js      finding keys        value.js  one key
 //   dom.js       elements, lists, dialogs      terminal.js  commands
 //   format.js    numbers, sizes, bytes         queues.js    queues and their jobs
@@ -16,6 +17,8 @@
 
 import { fill, h } from "./dom.js";
 import { isLoggedIn, logIn, ServerError, userName, watch } from "./server.js";
+import { currentHealth, lacksQuorum, onHealth, startPolling, stopPolling } from "./findings.js";
+import { health, healthIndicators, noQuorum } from "./health.js";
 import { login } from "./login.js";
 import { overview } from "./overview.js";
 import { keys } from "./keys.js";
@@ -29,6 +32,7 @@ import { activity } from "./activity.js";
 
 const PAGES = [
   ["", "Overview", overview],
+  ["health", "Health", health],
   ["keys", "Keys", keys],
   ["queues", "Queues", queues],
   ["blobs", "Blobs", blobs],
@@ -39,11 +43,18 @@ const PAGES = [
   ["nodes", "Nodes", nodes],
 ];
 
+/** The pages that work without a leader. They show the findings themselves. */
+const LOCAL_PAGES = [overview, health, nodes];
+
 const [main, nav, who] = ["main", "nav", "who"].map((id) => document.getElementById(id));
 const links = PAGES.map(([path, name]) => h("a", { href: `#/${path}` }, name));
 nav.append(...links);
 
+const banner = healthIndicators(links[PAGES.findIndex(([, , show]) => show === health)]);
+
 let page = new AbortController();
+/** The page has no data, so it is loaded again when the quorum returns. */
+let isEmpty = false;
 let shown = null;
 /** What a page has returned: a function for other parts of its own address. It returns false to begin anew. */
 let move = null;
@@ -66,16 +77,22 @@ async function open() {
   document.title = `${name} · Larder`;
   // The old page stays until the new one has something to show, so nothing flickers.
   const element = h("div", { class: `page ${path || "overview"}` });
+  let hasBanner = false;
   try {
-    const next = await show(element, parts, signal);
+    const needsLeader = !LOCAL_PAGES.includes(show);
+    const isBlocked = needsLeader && lacksQuorum(await currentHealth());
+    if (signal.aborted) return;
+    [isEmpty, hasBanner] = [isBlocked, needsLeader && !isBlocked];
+    const next = await (isBlocked ? noQuorum(element, name, signal) : show(element, parts, signal));
     if (!signal.aborted) move = next;
   } catch (error) {
     if (signal.aborted) return;
     if (!(error instanceof ServerError)) throw error;
+    isEmpty = true;
     fill(element, h("h1", {}, name), h("p", { class: "wrong" }, error.message));
   }
   if (!signal.aborted) {
-    fill(main, element);
+    fill(main, hasBanner && banner, element);
     main.ariaBusy = "false";
     scrollTo(0, 0);
   }
@@ -90,10 +107,12 @@ function showUser() {
 function start() {
   shown = null;
   showUser();
+  startPolling();
   open();
 }
 
 function showLogin() {
+  stopPolling();
   page.abort();
   shown = null;
   for (const link of links) link.removeAttribute("aria-current");
@@ -105,4 +124,14 @@ const lost = h("p", { class: "lost", hidden: true }, "The server is not respondi
 document.body.append(lost);
 watch({ login: showLogin, response: (isReachable) => { lost.hidden = isReachable; } });
 addEventListener("hashchange", open);
+let hadQuorum = true;
+onHealth((report) => {
+  if (report.status === "unknown" || hadQuorum !== lacksQuorum(report)) return;
+  hadQuorum = !hadQuorum;
+  // A page that shows data stays, because it may have unsaved input.
+  if (shown && !LOCAL_PAGES.includes(shown) && (isEmpty || main.ariaBusy === "true")) {
+    shown = null;
+    open();
+  }
+});
 start();

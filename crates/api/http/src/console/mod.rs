@@ -53,6 +53,7 @@ static FILES: &[File] = files! {
         "groups.js" "pubsub.js" "users.js" "userform.js"
         "value.js" "text.js" "terminal.js" "queues.js" "blobs.js" "nodes.js" "activity.js" "slow.js" "used.js"
         "shards.js";
+    "text/javascript; charset=utf-8": "findings.js" "health.js";
     "text/css; charset=utf-8": "style.css";
     "image/svg+xml": "icon.svg";
     "font/woff2": "next.woff2" "mono.woff2";

@@ -1,6 +1,7 @@
 // Nodes: the members of the cluster, their roles, their replication lag, their shards and their blob files.
 
 import { showDialog, button, empty, every, fill, h, list, notice, setText } from "./dom.js";
+import { currentHealth, findingList, lacksQuorum, onHealth, problemsOf } from "./findings.js";
 import { count, size, some, time } from "./format.js";
 import { all, may, ServerError, run } from "./server.js";
 import { shardGrid } from "./shards.js";
@@ -70,7 +71,10 @@ function blobFiles() {
 }
 
 export async function nodes(element, _, signal) {
-  const [members] = await all([["CLUSTER", "MEMBERS"]]);
+  let health = await currentHealth();
+  // This node's own view is there at once. The leader adds the replication lag later.
+  const members = health.members ?? (lacksQuorum(health) ? [] : (await all([["CLUSTER", "MEMBERS"]]))[0]);
+  if (members instanceof ServerError && members.code === "NOPERM") throw members;
   if (members instanceof ServerError) {
     fill(element, h("header", {}, h("h1", {}, "Nodes")), empty("This server is not in a cluster.",
       h("p", {}, "With three nodes, an acknowledged write is on the disks of two machines, so the data survives the loss of any one node."),
@@ -81,8 +85,10 @@ export async function nodes(element, _, signal) {
   const [mayInvite, mayRemove, mayTransfer, maySeeBlobs, maySeeShards] = await may([["CLUSTER", "INVITE"], ["CLUSTER", "FORGET", 1], ["CLUSTER", "FAILOVER"], ["CLUSTER", "BLOBS"], ["CLUSTER", "GROUPS"]]);
   const [blobs, shards] = [blobFiles(), shardGrid()];
   const summary = h("p", { class: "details" });
-  const body = h("tbody");
-  fill(element, h("header", {}, h("div", { class: "row" }, h("h1", {}, "Nodes"), mayInvite && button("Add a node", invite, "main")), summary),
+  const [body, findings] = [h("tbody"), findingList()];
+  const add = mayInvite && button("Add a node", invite, "main");
+  let groups = null;
+  fill(element, h("header", {}, h("div", { class: "row" }, h("h1", {}, "Nodes"), add), summary, findings.element),
     h("div", { class: "scroll" }, h("table", {}, h("thead", {}, h("tr", {}, ["Node", "Role", "State"].map((name) => h("th", {}, name)), h("th", { class: "number" }, "Replication lag"), h("th", {}, h("span", { class: "unseen" }, "Change")))), body)), shards.section, blobs.sections);
 
   async function invite() {
@@ -108,8 +114,8 @@ export async function nodes(element, _, signal) {
   function row({ member, role }) {
     const [state, behind] = [h("td"), h("td", { class: "number" })];
     const element = h("tr", {}, h("th", { scope: "row" }, h("strong", {}, `Node ${member} `), h("span", { class: "data" })), h("td", {}, role), state, behind, h("td", { class: "tools" },
-      mayTransfer && role === "follower" && button("Make leader", () => act(`Transferring leadership to node ${member}.`, "CLUSTER", "FAILOVER", "TO", member), "quiet"),
-      mayRemove && button("Remove", async () => {
+      mayTransfer && !lacksQuorum(health) && role === "follower" && button("Make leader", () => act(`Transferring leadership to node ${member}.`, "CLUSTER", "FAILOVER", "TO", member), "quiet"),
+      mayRemove && !lacksQuorum(health) && button("Remove", async () => {
         if (await showDialog({ title: `Remove node ${member}?`, text: "The node stops and can rejoin only with an empty data directory. The other nodes keep all data.", action: "Remove", kind: "danger" })) act(`Removed node ${member}.`, "CLUSTER", "FORGET", member);
       }, "quiet")));
     element.update = (now) => {
@@ -117,32 +123,42 @@ export async function nodes(element, _, signal) {
       setText(state, `${text}${now.state !== "ALIVE" && now["silent-ms"] > 0 ? ` for ${time(now["silent-ms"] / 1000)}` : ""}`);
       state.className = `state ${kind}`;
       setText(element.querySelector("th .data"), `${now.host}:${now.port}`);
-      setText(behind, now["entries-behind"] === null ? "" : now["entries-behind"] === 0 ? (now["lacks-blobs"] ? "fetching blobs" : "up to date") : some(now["entries-behind"], "entry", "entries"));
+      setText(behind, now.state !== "ALIVE" || (now["entries-behind"] ?? null) === null ? "" : now["entries-behind"] === 0 ? (now["lacks-blobs"] ? "fetching blobs" : "up to date") : some(now["entries-behind"], "entry", "entries"));
     };
     return element;
   }
 
-  function draw(found, groups) {
+  function draw(found) {
     const warning = shards.update(groups instanceof ServerError ? null : groups, found);
+    const hasProblems = problemsOf(health).length > 0 || found.some((member) => member.state !== "ALIVE");
     const voters = found.filter((member) => member.role === "leader" || member.role === "follower");
     const alive = voters.filter((member) => member.state === "ALIVE").length;
     const spare = alive - (Math.floor(voters.length / 2) + 1);
-    setText(summary, !found.some((member) => member.role === "leader") ? "The cluster has no leader. Commands wait until one is elected."
-      : spare > 0 ? warning ?? `The cluster is healthy: ${spare === 1 ? "one more node" : `${count(spare)} more nodes`} may fail without loss of quorum.`
+    setText(summary, lacksQuorum(health) ? `This is the view of node ${health.member}, which cannot reach a leader. Replication lag and blob files need one.`
+      : !found.some((member) => member.role === "leader") ? "The cluster has no leader. Commands wait until one is elected."
+      : spare > 0 ? warning ?? `The cluster ${hasProblems ? "has a quorum" : "is healthy"}: ${spare === 1 ? "one more node" : `${count(spare)} more nodes`} may fail without loss of quorum.`
         : voters.length < 3 ? "If a node fails, the cluster loses its quorum. Add nodes until there are three." : "If one more node fails, the cluster loses its quorum. Restore the unreachable nodes.");
-    list(body, found, (member) => `${member.member} ${member.role}`, row);
+    list(body, found, (member) => `${member.member} ${member.role} ${lacksQuorum(health)}`, row);
   }
 
   async function drawBlobs() {
-    const [report] = maySeeBlobs ? await all([["CLUSTER", "BLOBS"]]).catch(() => []) : [];
+    const [report] = maySeeBlobs && !lacksQuorum(health) ? await all([["CLUSTER", "BLOBS"]]).catch(() => []) : [];
     blobs.update(report instanceof ServerError ? null : report);
   }
 
   draw(members);
-  drawBlobs();
+  await onHealth((now) => {
+    health = now;
+    findings.draw(problemsOf(health).filter(({ code, member }) => member !== null || /quorum|blobs|health/.test(code)));
+    if (add) add.disabled = lacksQuorum(health);
+    if (!lacksQuorum(health)) return;
+    draw(health.members ?? []);
+    blobs.update(null);
+  }, signal);
   every(2, signal, drawBlobs);
   every(2, signal, async () => {
-    const [now, groups] = await all([["CLUSTER", "MEMBERS"], ...(maySeeShards ? [["CLUSTER", "GROUPS"]] : [])]).catch(() => []);
-    if (now && !(now instanceof ServerError)) draw(now, groups);
+    [groups] = maySeeShards ? await all([["CLUSTER", "GROUPS"]]).catch(() => []) : [];
+    const [now] = lacksQuorum(health) ? [] : await all([["CLUSTER", "MEMBERS"]]).catch(() => []);
+    if (now && !(now instanceof ServerError) && !lacksQuorum(health)) draw(now);
   });
 }

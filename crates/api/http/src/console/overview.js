@@ -5,8 +5,8 @@ import { every, fill, h, list, setText } from "./dom.js";
 import { measure, samples } from "./figures.js";
 import { about, count, duration, size, some, time } from "./format.js";
 import { scanPrefix, drawShares } from "./finder.js";
-import { findWarnings as queueWarnings } from "./queues.js";
-import { partsOf } from "./server.js";
+import { findingList, headline, lacksQuorum, onHealth } from "./findings.js";
+import { partsOf, ServerError } from "./server.js";
 import { findWarnings as commandWarnings } from "./slow.js";
 
 const CHARTS = [
@@ -22,46 +22,63 @@ const CHARTS = [
   { title: "Connections", lines: [{ of: (sample) => sample.clients }], format: count, least: 10 },
 ];
 
-const NUMBERS = ["No", "One", "Two", "Three", "Four", "Five", "Six", "Seven", "Eight", "Nine"];
+/** How long the page waits for its first figures, so that they do not move it. */
+const FIGURES_WAIT_MS = 500;
 
 export async function overview(element, _, signal) {
   const charts = CHARTS.map(chart);
   const summary = h("h1", {});
   const details = h("p", { class: "details" });
-  const warnings = h("ul", { class: "worries" });
+  const [unknown, findings] = [h("p", { class: "wrong" }), findingList()];
   const busy = h("tbody");
   const noneBusy = h("p", { class: "soft" }, "No commands are running.");
   const stored = h("div", { class: "shelf" });
   const fills = h("section", { hidden: true }, h("h2", {}, "Memory by prefix"), h("p", { class: "soft" }, "Keys grouped by name prefix."), stored);
-  let otherWarnings = [];
 
-  fill(element,
-    h("header", {}, summary, details, warnings),
+  const figures = h("div", { class: "page" },
     h("div", { class: "charts" }, charts.map((one) => one.element)),
     fills,
     h("section", {}, h("h2", {}, "Commands by CPU time"),
       h("table", { class: "busy" }, h("thead", {}, h("tr", {},
         h("th", {}, "Command"), h("th", { class: "number" }, "Per second"), h("th", { class: "number" }, "Average"), h("th", {}, "CPU (one core)"))), busy),
       noneBusy));
+  fill(element, h("header", {}, summary, unknown, details, findings.element), figures);
 
-  await every(2, signal, async () => {
+  let [report, hints] = [null, []];
+  function drawFindings() {
+    setText(summary, headline(report));
+    summary.className = report.status === "critical" ? "wrong" : "";
+    setText(unknown, report.error ?? "");
+    findings.draw([...report.findings, ...hints]);
+  }
+
+  // The findings must appear even if the figures are denied or late.
+  const measured = every(2, signal, async () => {
     const { fields, commands } = await measure().catch((error) => {
-      if (samples.length === 0) throw error;
+      if (!(error instanceof ServerError)) throw error;
+      if (samples.length === 0) setText(details, `The charts are not available: ${error.message}`);
       return {};
     });
+    figures.hidden = samples.length === 0;
     if (!fields) return;
     for (const one of charts) one.draw(samples);
-    const found = [...warningsOf(fields), ...otherWarnings];
-    setText(summary, found.length === 0 ? "No problems detected." : found.length === 1 ? "One thing needs attention." : `${NUMBERS[found.length] ?? found.length} things need attention.`);
     setText(details, sentence(fields));
-    list(warnings, found, (warning) => warning.title + warning.text, warningElement);
     list(busy, commands.slice(0, 6), (command) => command.name, busyRow);
     noneBusy.hidden = commands.length > 0;
   });
+  await onHealth((now) => {
+    report = now;
+    drawFindings();
+  }, signal);
+  await Promise.race([measured, new Promise((resolve) => setTimeout(resolve, FIGURES_WAIT_MS))]);
+  if (signal.aborted) return;
 
   every(20, signal, async () => {
-    otherWarnings = (await Promise.all([queueWarnings, commandWarnings].map((findWarnings) => findWarnings().catch(() => [])))).flat();
+    const slow = await commandWarnings().catch(() => []);
+    hints = slow.map(({ title, text }) => ({ code: "slow-commands", severity: "notice", summary: title, advice: text, detail: null, queues: [] }));
+    drawFindings();
   });
+  if (lacksQuorum(report)) return;
   scanPrefix("", { pages: 1 }).then((found) => { fills.hidden = !drawShares(stored, found); }).catch(() => {});
 }
 
@@ -70,40 +87,6 @@ function sentence(fields) {
   const keys = databases.reduce((sum, [, text]) => sum + Number(partsOf(text).keys), 0);
   const free = fields.disk_free_bytes ? ` The disk has ${size(Number(fields.disk_free_bytes))} free.` : "";
   return `${some(keys, "key")}, uptime ${time(Number(fields.uptime_in_seconds))}, version ${fields.larder_version}.${free}`;
-}
-
-/** What an operator should do something about, in the order of urgency. */
-function warningsOf(fields) {
-  const number = (name) => Number(fields[name]);
-  const warnings = [];
-  const add = (title, text, href) => warnings.push({ title, text, href });
-  if (fields.aof_last_write_status === "err") {
-    add("The disk is full.", "Writes are refused; reads and deletes work. Writes resume automatically when you free disk space.");
-  } else if (fields.disk_free_bytes && number("disk_free_bytes") < 2 ** 30) {
-    add("The disk is nearly full.", `${size(number("disk_free_bytes"))} are left. When it is full, writes are refused.`);
-  }
-  if (fields.rdb_last_bgsave_status === "err") {
-    add("The last checkpoint failed.", "The data is safe in the journal, but a restart takes longer. The server's log has the reason.");
-  }
-  const limit = number("maxmemory");
-  if (limit > 0 && number("used_memory") > 0.95 * limit) {
-    const after = {
-      spill: "Values spill to disk, and reading them takes longer.",
-      noeviction: "Commands that need more memory are refused.",
-    };
-    add("Memory is full.", `${after[fields.larder_maxmemory_policy] ?? "Keys are evicted."} To change that, raise maxmemory.`, "#/keys");
-  }
-  if (number("connected_clients") > 0.9 * number("maxclients")) {
-    add("The connection limit is almost reached.", `${count(number("connected_clients"))} of ${count(number("maxclients"))} are in use; connections beyond the limit are refused. Close some, or raise maxclients.`, "#/activity");
-  }
-  if (fields.paused_reason && fields.paused_reason !== "none") {
-    add("Clients are paused.", "CLIENT PAUSE is in effect. Run CLIENT UNPAUSE to resume.", "#/commands");
-  }
-  return warnings;
-}
-
-function warningElement(warning) {
-  return h("li", {}, h("strong", {}, warning.title), " ", warning.text, warning.href && [" ", h("a", { href: warning.href }, warning.link ?? "Details")]);
 }
 
 function busyRow({ name }) {

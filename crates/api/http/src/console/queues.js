@@ -61,24 +61,6 @@ function stateOf(stat, rates) {
   return { weight: 0, kind: "good", text: stat.len + stat.leased > 0 ? "Active" : "Idle" };
 }
 
-/** Queues that need attention, for the overview: one entry for each kind of trouble. */
-export async function findWarnings() {
-  const found = await stats(await names());
-  const kinds = [
-    [(stat) => stat.state.isStuck, "stuck", "No worker is taking jobs"],
-    [(stat) => stat.dead > 0 && !stat.state.isStuck, "failing", "There are dead jobs. Retry or delete them"],
-    [(stat) => stat.pause !== "none" && stat.dead === 0 && stat.len > 0, "paused", "Jobs are not delivered until you resume the queue"],
-  ];
-  return kinds.flatMap(([is, state, advice]) => {
-    const worst = found.filter(is);
-    if (worst.length === 0) return [];
-    const names = worst.slice(0, 3).map((stat) => show(stat.name)).join(", ");
-    const isOne = worst.length === 1;
-    const [title, href] = isOne ? [`The queue ${names} is ${state}.`, `#/queues/${worst[0].key}`] : [`${count(worst.length)} queues are ${state}.`, "#/queues"];
-    return [{ title, text: isOne ? `${advice}.` : `${advice}: ${names}${worst.length > 3 ? " …" : ""}.`, href, link: "View jobs" }];
-  });
-}
-
 const SECTIONS = new Map([["exchanges", exchanges], ["consumers", consumers], ["cron", cron]]);
 
 export async function queues(element, [path, section, ...rest], signal) {

@@ -62,7 +62,7 @@ export async function request(path, options = {}) {
   } catch (error) {
     if (error.name === "AbortError") throw error;
     onResponse(false);
-    throw new ServerError("The server is not responding.");
+    throw new ServerError("The server is not responding.", 503);
   }
   onResponse(true);
   if (response.status === 401) onLogin();

@@ -169,6 +169,17 @@ pub static ROUTES: &[Route] = &[
         ..ROW
     },
     Route {
+        path: "/v1/health",
+        action: Action::Run(&[Is("HEALTH")], ReplyFormat::Json),
+        summary: "Returns the problems that this node knows of, and what to do about each. It needs no quorum.",
+        parameters: &[],
+        statuses: &[(
+            200,
+            "`{\"status\": …, \"member\": …, \"findings\": […], \"members\": […]}`, also if there are problems.",
+        )],
+        ..ROW
+    },
+    Route {
         path: "/v1/cluster",
         action: Action::Cluster,
         summary: "Returns the members of the cluster with their roles, states (ALIVE, SUSPECT, DEAD), addresses and blob storage.",

@@ -8,8 +8,6 @@ use super::link::{Kind, Link, WINDOW_BYTES, invalid};
 use super::{ForwardedClient, SILENCE_MAX};
 use crate::executor::Executor;
 use crate::socket::{End, READ_BYTES, Received, Socket, Stream};
-use node::cluster::Cluster;
-use replication::MemberId;
 use std::future::poll_fn;
 use std::io;
 use std::pin::{Pin, pin};
@@ -44,24 +42,23 @@ struct Relay {
     has_replied: bool,
 }
 
-/// Lets `leader` serve a client. Returns the client's state if the connection is handed back, and `None` if it has ended.
+/// Lets the leader serve a client until `recall` is ready. Returns the client's state if the connection is handed back, and `None` if it has ended.
 pub(super) async fn relay(
-    cluster: &Cluster,
-    leader: MemberId,
+    recall: impl Future<Output = ()>,
     executor: &mut Executor,
     socket: &mut Socket,
     upstream: Stream,
 ) -> Result<Option<ForwardedClient>, End> {
     let (link, sending) = (Link::new(upstream), Sending::Everything);
     let mut relay = Relay { link, sending, in_flight_bytes: 0, is_writing: false, frames_count: 0, has_replied: false };
-    let mut new_leader = pin!(cluster.await_new_leader(leader));
+    let mut recall = pin!(recall);
     let mut is_recalled = false;
     loop {
         let frames_before = relay.frames_count;
         let kind = tokio::select! {
             biased;
             kind = poll_fn(|ctx| relay.poll(socket, ctx)) => kind?,
-            _ = &mut new_leader, if !is_recalled => {
+            () = &mut recall, if !is_recalled => {
                 is_recalled = true;
                 if relay.sending != Sending::Nothing {
                     relay.link.queue(Kind::Recall, &[]);

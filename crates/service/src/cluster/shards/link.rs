@@ -58,6 +58,8 @@ pub(super) enum Kind {
     Lease = 16,
     /// A message for a protocol (`protocols`).
     Message = 17,
+    /// Asks for the node's health report (`health`).
+    Health = 40,
 }
 
 impl Kind {
@@ -65,13 +67,13 @@ impl Kind {
         use Kind::{Answer, Broker, Call, Cancel, Events, Report, Step, Unwatch};
         [Answer, Call, Cancel, Unwatch, Report, Step, Events, Broker, Kind::Lease, Kind::Message]
             .into_iter()
-            .chain([Kind::Pin, Kind::PinnedBytes, Kind::Compare])
+            .chain([Kind::Pin, Kind::PinnedBytes, Kind::Compare, Kind::Health])
             .find(|kind| *kind as u8 == byte)
     }
 
     /// Whether it is sent on the link for bulk data.
     fn is_bulk(self) -> bool {
-        !matches!(self, Kind::Report | Kind::Step | Kind::Pin)
+        !matches!(self, Kind::Report | Kind::Step | Kind::Pin | Kind::Health)
     }
 }
 
@@ -250,6 +252,7 @@ fn answer(coordinator: Arc<Coordinator>, kind: Kind, body: Vec<u8>) -> BoxFuture
             Kind::Events => events::receive(&coordinator.server, &body).map_err(malformed),
             Kind::Lease => super::super::placed::lessor::answer(&coordinator, &body).await.map_err(malformed),
             Kind::Message => Ok(super::protocols::deliver(&coordinator.server, &body).await),
+            Kind::Health => Ok(crate::health::answer(&coordinator.server)),
             Kind::Step => steps::answer(&coordinator, &body).await.map_err(malformed),
             Kind::Broker => Ok(super::brokers::answer(&coordinator, &body).await),
             Kind::Pin | Kind::PinnedBytes => super::pins::answer(&coordinator, &body).await.map_err(malformed),

@@ -89,7 +89,7 @@ const NODE_BITS: u32 = 20;
 pub type RegisterProtocols = fn(&Arc<Server>);
 
 /// The node of a replica.
-pub(super) fn node_of(member: MemberId) -> NodeId {
+pub(crate) fn node_of(member: MemberId) -> NodeId {
     member.0 & ((1 << NODE_BITS) - 1)
 }
 
@@ -223,6 +223,11 @@ impl Shards {
     pub(super) async fn ask_to_compare(&self, shard: u32, request: Vec<u8>) -> io::Result<Vec<u8>> {
         let leader = self.leader_of(shard).ok_or_else(|| io::Error::other("it has no leader"))?;
         self.ask(leader, link::Kind::Compare, request).await
+    }
+
+    /// Fetches the health report of another node (`health::exchange`).
+    pub(crate) async fn ask_for_health(&self, node: NodeId) -> io::Result<Vec<u8>> {
+        self.ask(node, link::Kind::Health, Vec::new()).await
     }
 
     /// A number that no other watch in the cluster has.
