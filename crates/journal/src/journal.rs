@@ -357,6 +357,11 @@ impl Journal {
         tail.next.is_some() || tail.place(bytes, RecordKind::Batch, Reserve::Use) != Place::NoRoom
     }
 
+    /// Whether records of `bytes` in all can be appended now without waiting for the disk.
+    pub fn can_buffer(&self, bytes: u32) -> bool {
+        self.tail.lock().place(bytes, RecordKind::Batch, Reserve::Applied) == Place::Here
+    }
+
     /// Writes the bytes in flight and those in the buffer.
     pub(crate) fn write_buffered(&self, writer: &mut Writer) -> Result<(), Error> {
         self.write_in_flight(writer)?;

@@ -43,6 +43,22 @@ impl<'a> Window<'a> {
         Ok(Window { segment, end: end.min(file_bytes), buffer: Vec::new(), start: 0, filled: 0 })
     }
 
+    /// A window up to `end`, which was written. If the file is shorter, a record is damaged.
+    pub(crate) fn up_to(segment: &'a Segment, end: u32) -> Window<'a> {
+        Window { segment, end: u64::from(end), buffer: Vec::new(), start: 0, filled: 0 }
+    }
+
+    /// A window over a copy of the bytes from `start` on.
+    pub(crate) fn over(segment: &'a Segment, start: u32, buffer: Vec<u8>) -> Window<'a> {
+        let (start, filled) = (u64::from(start), buffer.len());
+        Window { segment, end: start + filled as u64, buffer, start, filled }
+    }
+
+    /// The segment that is read.
+    pub(crate) fn segment(&self) -> &'a Segment {
+        self.segment
+    }
+
     /// The end of the readable bytes.
     pub(crate) fn end(&self) -> u64 {
         self.end

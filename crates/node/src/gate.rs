@@ -76,7 +76,12 @@ impl Node {
     /// then unknown, and the connection must say so.
     pub async fn settle(&self, since: LeaderEpoch, revealed: Position) -> Result<u64, GateError> {
         if let Some(cluster) = &self.cluster {
-            run_other_tasks().await;
+            if revealed <= cluster.committed_end() {
+                run_other_tasks().await;
+            } else {
+                // This one wakes no other worker, which would only find nothing to do.
+                tokio::task::yield_now().await;
+            }
             let begun_ns = env::monotonic_ns();
             cluster.settle(since, revealed).await.map_err(|LeadershipLost| GateError::Deposed)?;
             return Ok(env::monotonic_ns().saturating_sub(begun_ns));

@@ -28,7 +28,7 @@ fn every_range_between_two_records_holds_exactly_what_lies_between_them() {
 }
 
 #[test]
-fn a_range_is_written_before_it_is_read_and_marks_and_seals_are_left_out() {
+fn a_range_may_end_in_the_buffer_and_marks_and_seals_are_left_out() {
     let rig = Rig::new();
     let first = rig.append(b"first");
     rig.idle();
@@ -37,6 +37,20 @@ fn a_range_is_written_before_it_is_read_and_marks_and_seals_are_left_out() {
     assert!(rig.journal.written() < second.end);
     assert_eq!(bodies_in(&rig, first.start..second.end), [b"first".to_vec(), b"second".to_vec()]);
     assert!(bodies_in(&rig, second.end..second.end).is_empty());
+}
+
+#[test]
+fn a_short_range_at_the_end_is_read_without_being_written() {
+    for (bytes, is_remembered) in [(10, true), (1000, false)] {
+        let (rig, body) = (Rig::new(), vec![1; bytes]);
+        let first = rig.append(&body);
+        rig.journal.write_through(first.end).unwrap();
+        let (second, _) = (rig.append(b"second"), rig.append(b"third"));
+        assert_eq!(bodies_in(&rig, second.start..second.end), [b"second"]);
+        assert_eq!(rig.journal.written(), first.end);
+        assert_eq!(bodies_in(&rig, first.start..second.end), [body, b"second".to_vec()]);
+        assert_eq!(rig.journal.written() == first.end, is_remembered);
+    }
 }
 
 #[test]

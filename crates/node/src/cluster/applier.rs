@@ -7,7 +7,6 @@
 //! Invariant: a follower shows nothing that is not committed.
 
 use super::Cluster;
-use super::driver::Message;
 use crate::node::Node;
 use crate::open::{self, OpenError};
 use journal::{BoxError, Position, ReadMode, Record};
@@ -18,6 +17,9 @@ use replication::{Entry, Event};
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, mpsc};
 use std::time::Duration;
+
+/// Under load, the applier sleeps this long between rounds. Waking it for each entry would cost more than applying a small one.
+const PAUSE: Duration = Duration::from_millis(4);
 
 /// A message to the applier thread.
 pub(super) enum Job {
@@ -30,12 +32,13 @@ pub(super) enum Job {
 pub(super) fn run(node: &Arc<Node>, jobs: &mpsc::Receiver<Job>) {
     let cluster = node.cluster.as_ref().expect("only members apply entries");
     let mut applier = Applier { node, cluster, start: Position::ZERO, is_fresh: true, garbage: Vec::new() };
-    while let Ok(job) = jobs.recv() {
+    let mut next = jobs.recv().ok();
+    while let Some(job) = next {
         // Everything before what was just applied is committed, too.
-        let (done, certain, result) = match job {
-            Job::Load { job, entries } => (job, Position::from_raw(u64::MAX), applier.load(&entries)),
+        let (done, entries, certain, result) = match &job {
+            Job::Load { job, entries } => (*job, entries, Position::from_raw(u64::MAX), applier.load(entries)),
             Job::Apply { job, entries } => {
-                (job, entries.last().map_or(Position::ZERO, |entry| entry.end), applier.apply(&entries))
+                (*job, entries, entries.last().map_or(Position::ZERO, |entry| entry.end), applier.apply(entries))
             }
             Job::Stop => return,
         };
@@ -45,7 +48,12 @@ pub(super) fn run(node: &Arc<Node>, jobs: &mpsc::Receiver<Job>) {
             node.journal.stop(error);
             return;
         }
-        cluster.send(Message::Event(Event::Applied { job: done }));
+        cluster.applied_index.store(entries.last().map_or(0, |entry| entry.index), Ordering::Release);
+        next = jobs.try_recv().ok().or_else(|| {
+            cluster.notify(Event::Applied { job: done });
+            std::thread::sleep(PAUSE);
+            jobs.recv().ok()
+        });
     }
 }
 

@@ -1,34 +1,40 @@
-//! The driver thread: passes events to the replication driver, and performs its actions in order.
+//! Passes events to the replication driver, which is behind a lock (ADR 0046).
 //!
-//! Deliberately not on this thread: syncing, applying and sending, which may take long. Heartbeats must not wait for them.
+//! The thread on which an event occurs handles it, or else the one that has the lock. So a write wakes no thread for that. The
+//! *driver thread* handles the rest: timers, requests, and whatever may have to wait.
+//!
+//! # Invariants
+//! - Only the driver thread waits for the lock.
+//! - Events are handled in the order in which they were reported, and before any later request.
+//! - All actions of an event are performed, in order, before the next event is handled.
 
-use super::applier::Job;
+use super::actions::{Performer, Stopped, is_quick};
 use super::disk_full::DiskFullWatch;
 use super::status::{CopiesRequest, StatusPublisher};
 use super::{Cluster, View};
-use crate::manifest::Features;
 use crate::node::Node;
-use base::Version;
-use env::Clock;
-use journal::{Position, Record, RecordHead, RecordKind, Reserve};
-use keyspace::batch::{self, Batch};
-use keyspace::replay::{Order, replay_record};
-use replication::{Action, Driver, Event, FEATURES_PATH, LogEnd, MEMBERS_PATH, Refused, VOTE_PATH};
-use std::cell::Cell;
-use std::sync::atomic::Ordering;
+use journal::Journal;
+use replication::{Action, Driver, Event, LogEnd, Refused};
+use std::collections::VecDeque;
+use std::ops::ControlFlow;
 use std::sync::{Arc, mpsc};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-/// Between the begin of a transfer and the last command that ran here: less than what is left of a lease that is relied on.
-const HANDOVER_NS_MAX: u64 = 100_000_000;
-/// So long a transfer waits for the commands that run. The other members hear nothing from this node meanwhile.
-const COMMANDS_TIME_MAX: Duration = Duration::from_nanos(HANDOVER_NS_MAX / 2);
+/// Longer frames are left to the driver thread, because other connections would wait while they are checked and appended.
+const QUICK_FRAME_BYTES_MAX: usize = 64 << 10;
+/// The records of a frame take at most this many times its length in the journal.
+const RECORD_BYTES_FACTOR: usize = 5;
+/// Any event can append the record of an entry, which is shorter than this.
+const ENTRY_RECORD_BYTES: u32 = 256;
+/// After this many events, another thread returns to its own work.
+const QUICK_INPUTS_MAX: usize = 16;
 
 /// A message to the driver thread.
 pub(super) enum Message {
-    Event(Event),
-    /// The journal has grown, and somebody waits for it to be committed.
-    JournalGrew,
+    /// Another thread has left events or an action to the driver thread.
+    Resume,
+    /// The gate has a new deadline.
+    Deadline,
     /// An operator's request. The reply says whether it was refused.
     Request(Event, mpsc::SyncSender<Result<(), Refused>>),
     View(mpsc::SyncSender<View>),
@@ -41,337 +47,243 @@ pub(super) enum Message {
     Stop,
 }
 
-/// Runs the driver thread: passes each message to the driver and performs its actions until the node stops.
-pub(super) fn run(
-    node: &Arc<Node>,
-    mut driver: Driver,
-    messages: &mpsc::Receiver<Message>,
-    syncs: mpsc::Sender<Position>,
-) {
-    let cluster = node.cluster.as_ref().expect("only members have a driver");
-    let thread = DriverThread { node, cluster, syncs, is_transfer_blocked: Cell::new(false) };
-    let tick = Duration::from_nanos(driver.tick_ns());
-    // Before the others hear from this node.
-    let mut lacks_pieces = node.blobs.store.wanted_count() != Some(0);
-    drop(driver.step(env::monotonic_ns(), Event::Pieces { lacks: lacks_pieces }));
-    if thread.perform_all(&mut driver).is_err() {
-        return;
+/// The replication driver of a member that takes part.
+pub(super) struct Active {
+    node: Arc<Node>,
+    driver: Driver,
+    publisher: StatusPublisher,
+    /// What another thread has left to the driver thread: the next action, or the end.
+    left: Option<Result<Action, Stopped>>,
+}
+
+/// An event that waits for the lock.
+pub(super) enum Input {
+    Event(Event),
+    /// The journal has grown, and somebody waits for it to be committed.
+    Proposal,
+}
+
+impl Input {
+    /// Whether it is handled in little time, and without waiting for the disk.
+    fn is_quick(&self, journal: &Journal) -> bool {
+        let Input::Event(Event::Frame(frame)) = self else { return journal.can_buffer(ENTRY_RECORD_BYTES) };
+        frame.len() <= QUICK_FRAME_BYTES_MAX && journal.can_buffer((RECORD_BYTES_FACTOR * frame.len()) as u32)
     }
-    let (mut last_tick, mut disk_full) = (Instant::now(), DiskFullWatch::default());
-    let mut publisher = StatusPublisher::new(env::monotonic_ns());
-    loop {
-        publisher.update(cluster, &driver, env::monotonic_ns());
-        if tick <= last_tick.elapsed() {
-            last_tick = Instant::now();
-            // Writers that nobody waits for (CLIENT REPLY OFF) are replicated at the next tick, whatever else happens.
-            if cluster.serves() {
-                cluster.notify_growth();
-            }
-            let lacks = node.blobs.store.wanted_count() != Some(0);
-            let changed = (lacks != lacks_pieces).then_some(Event::Pieces { lacks });
-            lacks_pieces = lacks;
-            if let Some(event) = changed.or_else(|| disk_full.poll(node, || view(&driver))) {
-                thread.record_transfer(&event);
-                if let Err(refused) = driver.step(env::monotonic_ns(), event) {
-                    tracing::warn!(%refused, "cluster");
-                }
-                if thread.perform_all(&mut driver).is_err() {
-                    return;
-                }
-                thread.is_transfer_blocked.set(false);
-            }
+}
+
+impl Cluster {
+    /// Reports an event. This thread may perform its actions, so it must not have locked a partition.
+    pub(super) fn notify(&self, event: Event) {
+        self.push(Input::Event(event));
+        self.handle_inputs();
+    }
+
+    /// Proposes what has been journaled; as [`Cluster::notify`].
+    pub(super) fn propose(&self) {
+        self.push(Input::Proposal);
+        self.handle_inputs();
+    }
+
+    fn push(&self, input: Input) {
+        if let Some(inputs) = &mut *self.inputs.lock()
+            && !matches!((&input, inputs.back()), (Input::Proposal, Some(Input::Proposal)))
+        {
+            inputs.push_back(input);
         }
-        let event = match messages.recv_timeout(tick) {
-            Ok(Message::Event(event)) => event,
-            Ok(Message::JournalGrew) => {
-                // Before the journal's end is read, so that the next append notifies the driver again.
-                cluster.has_grown.store(false, Ordering::Release);
-                Event::Journaled { end: node.journal.effects_end() }
+    }
+
+    fn input_count(&self) -> usize {
+        self.inputs.lock().as_ref().map_or(0, VecDeque::len)
+    }
+
+    fn pop_if(&self, is_wanted: impl FnOnce(&mut Input) -> bool) -> Option<Input> {
+        self.inputs.lock().as_mut()?.pop_front_if(is_wanted)
+    }
+
+    /// Handles the queued events, unless another thread has the lock. Each thread checks the queue after it has unlocked.
+    fn handle_inputs(&self) {
+        let mut handled_count = 0;
+        while 0 < self.input_count() {
+            let Some(mut active) = self.active.try_lock() else { return };
+            let Some(active) = active.as_mut().filter(|active| active.left.is_none()) else { return };
+            match self.pop_if(|input| handled_count < QUICK_INPUTS_MAX && input.is_quick(&active.node.journal)) {
+                Some(input) => active.step_quickly(self, input),
+                None if self.input_count() == 0 => {}
+                None => return self.send(Message::Resume),
             }
-            Ok(Message::Request(Event::Transfer { .. }, reply)) if cluster.hooks().has_long_script() => {
-                let _ = reply.send(Err(Refused::Busy)); // The requester may have timed out.
-                continue;
-            }
-            Ok(Message::Request(event, reply)) => {
-                thread.record_transfer(&event);
-                let result = driver.step(env::monotonic_ns(), event);
-                let performed = thread.perform_all(&mut driver);
-                let result = if thread.is_transfer_blocked.take() { Err(Refused::Busy) } else { result };
-                // The requester may have timed out.
-                drop(reply.send(result));
-                if performed.is_err() {
-                    return;
-                }
-                continue;
-            }
-            Ok(Message::View(reply)) => {
-                drop(reply.send(view(&driver)));
-                continue;
-            }
-            Ok(Message::AwaitCopies(request)) => {
-                publisher.add_request(request);
-                continue;
-            }
-            Ok(Message::Withdraw(reply)) => {
-                // What was synced since is not acknowledged any more.
-                let _ = reply.send(driver.last()); // The requester waits for it.
-                return;
-            }
-            Ok(Message::Close(reply)) => {
-                if cluster.gate.leader_epoch().leads() {
-                    thread.stop_serving();
-                }
-                cluster.follow(None);
-                let _ = reply.send(driver.last()); // The requester waits for it.
-                return;
-            }
-            Err(mpsc::RecvTimeoutError::Timeout) => Event::Time,
-            Ok(Message::Stop) | Err(mpsc::RecvTimeoutError::Disconnected) => return,
+            handled_count += 1;
+        }
+    }
+}
+
+impl Active {
+    fn step(&mut self, cluster: &Cluster, input: Input) {
+        let event = match input {
+            Input::Event(event) => event,
+            Input::Proposal => Event::Journaled { end: cluster.gate.begin_proposal(&self.node.journal) },
         };
-        if let Err(refused) = driver.step(env::monotonic_ns(), event) {
+        if let Err(refused) = self.driver.step(env::monotonic_ns(), event) {
             tracing::warn!(%refused, "cluster");
         }
-        if thread.perform_all(&mut driver).is_err() {
-            return;
-        }
     }
-}
 
-fn view(driver: &Driver) -> View {
-    View { leader: driver.leader(), members: driver.status(), last: driver.last(), applied: driver.applied() }
-}
-
-/// The syncer's thread.
-pub(super) fn sync(node: &Node, requests: &mpsc::Receiver<Position>) {
-    let cluster = node.cluster.as_ref().expect("only members sync for others");
-    while let Ok(mut end) = requests.recv() {
-        while let Ok(later) = requests.try_recv() {
-            end = end.max(later);
-        }
-        while node.journal.durable() < end {
-            if node.journal.sync().is_err() {
-                if node.is_stopping() {
-                    return;
-                }
-                // The device has no room. What waits in memory is not acknowledged until there is some.
-                std::thread::sleep(Duration::from_millis(journal::RETRY_MS));
+    /// Handles an event up to the first action that may wait.
+    fn step_quickly(&mut self, cluster: &Cluster, input: Input) {
+        self.step(cluster, input);
+        let performer = Performer::new(&self.node);
+        while let Some(action) = self.driver.next_action() {
+            self.left = if is_quick(&action) {
+                performer.perform(&mut self.driver, action).err().map(Err)
+            } else {
+                Some(Ok(action))
+            };
+            if self.left.is_some() {
+                return cluster.send(Message::Resume);
             }
         }
-        cluster.send(Message::Event(Event::Synced { end: node.journal.durable() }));
+        self.publisher.update(cluster, &self.driver, env::monotonic_ns());
+    }
+
+    /// Performs all actions that are due.
+    fn perform_all(&mut self, performer: &Performer<'_>) -> Result<(), Stopped> {
+        if let Some(action) = self.left.take() {
+            performer.perform(&mut self.driver, action?)?;
+        }
+        while let Some(action) = self.driver.next_action() {
+            performer.perform(&mut self.driver, action)?;
+        }
+        Ok(())
     }
 }
 
-/// The journal has stopped, and the process with it.
-struct Stopped;
-
-impl From<journal::Error> for Stopped {
-    fn from(_: journal::Error) -> Stopped {
-        Stopped
+/// Runs the driver thread until the node stops or withdraws.
+pub(super) fn run(node: &Arc<Node>, mut driver: Driver, messages: &mpsc::Receiver<Message>) {
+    let cluster = node.cluster.as_ref().expect("only members have a driver");
+    let (tick_ns, now_ns) = (driver.tick_ns(), env::monotonic_ns());
+    // Before the others hear from this node.
+    let lacks_pieces = node.blobs.store.wanted_count() != Some(0);
+    drop(driver.step(now_ns, Event::Pieces { lacks: lacks_pieces }));
+    let mut thread = DriverThread {
+        node,
+        cluster,
+        performer: Performer::new(node),
+        tick_ns,
+        next_tick_ns: now_ns + tick_ns,
+        lacks_pieces,
+        disk_full: DiskFullWatch::default(),
+    };
+    let mut active = Active { node: Arc::clone(node), driver, publisher: StatusPublisher::new(now_ns), left: None };
+    if active.perform_all(&thread.performer).is_ok() {
+        *cluster.active.lock() = Some(active);
+        loop {
+            cluster.handle_inputs();
+            let message = thread.receive(messages);
+            let mut guard = cluster.active.lock();
+            let active = guard.as_mut().expect("only this thread removes it");
+            if !matches!(thread.handle(active, message), Ok(ControlFlow::Continue(()))) {
+                // Under the same lock, so that nothing is acknowledged after a withdrawal.
+                *guard = None;
+                break;
+            }
+        }
     }
+    *cluster.inputs.lock() = None;
+    cluster.syncer.stop();
 }
 
 struct DriverThread<'n> {
-    node: &'n Arc<Node>,
+    node: &'n Node,
     cluster: &'n Cluster,
-    syncs: mpsc::Sender<Position>,
-    /// A transfer was given up because a command did not end soon.
-    is_transfer_blocked: Cell<bool>,
-}
-
-/// Closes the partitions, as at the end of leadership.
-#[cfg(test)]
-pub(super) fn close(node: &Arc<Node>) {
-    let cluster = node.cluster.as_ref().expect("only members close partitions");
-    DriverThread { node, cluster, syncs: mpsc::channel().0, is_transfer_blocked: Cell::new(false) }.set_closed(true);
+    performer: Performer<'n>,
+    tick_ns: u64,
+    next_tick_ns: u64,
+    lacks_pieces: bool,
+    disk_full: DiskFullWatch,
 }
 
 impl DriverThread<'_> {
-    /// Does all that the driver asks for.
-    fn perform_all(&self, driver: &mut Driver) -> Result<(), Stopped> {
-        while let Some(action) = driver.next_action() {
-            self.perform(driver, action)?;
-        }
-        Ok(())
-    }
-
-    fn perform(&self, driver: &mut Driver, action: Action) -> Result<(), Stopped> {
-        let (node, cluster) = (self.node, self.cluster);
-        match action {
-            Action::SaveVote(vote) => self.save(VOTE_PATH, &vote.encode())?,
-            Action::SaveMembers(members) => {
-                self.save(MEMBERS_PATH, &members.encode())?;
-                cluster.hooks().members_changed(&members);
-                *cluster.members.lock() = members;
-            }
-            Action::EnableFeatures(bits) => {
-                let features = Features::from_bits(bits);
-                self.save_with(FEATURES_PATH, || node.enable_features(features))?;
-                tracing::info!(features = ?features.names(), "the cluster is upgraded");
-            }
-            Action::Append(append) => driver.appended(append.write(&node.journal, node.clock.wall_ms())?),
-            Action::Sync { end } => drop(self.syncs.send(end)),
-            Action::Send(frame) => cluster.hooks().send(frame),
-            Action::Serve { term, raise } => self.serve(term, raise)?,
-            Action::Hold if !self.try_close() => {
-                self.is_transfer_blocked.set(true);
-                driver.not_held();
-            }
-            Action::Hold => {
-                if cluster.gate.is_transfer_leased(env::monotonic_ns()) {
-                    cluster.gate.mark_lease_held();
-                }
-                driver.stopped(node.journal.effects_end());
-            }
-            Action::Stop => {
-                self.stop_serving();
-                driver.stopped(node.journal.effects_end());
-            }
-            Action::Follow { leader } => cluster.follow(leader),
-            Action::Load { job, entries } => {
-                cluster.loads_wanted.fetch_add(1, Ordering::AcqRel);
-                cluster.update_drafts(|drafts| drafts.loads += 1);
-                drop(cluster.jobs.send(Job::Load { job, entries }));
-            }
-            Action::Apply { job, entries } => drop(cluster.jobs.send(Job::Apply { job, entries })),
-            Action::Committed { end } => cluster.gate.commit(end),
-            Action::Confirmed { read } => cluster.gate.confirm(read),
-            Action::GiveFiles { to } => cluster.hooks().offer_files(to),
-            Action::TakeCheckpoint => cluster.update_drafts(|drafts| drafts.may_take = true),
-            Action::ForgetBefore { start } => {
-                cluster.log_start.store(start.to_raw(), Ordering::Release);
-                cluster.update_drafts(|drafts| drafts.may_forget = true);
-            }
-            Action::Removed => cluster.hooks().removed(),
-            Action::Retire(fault) => cluster.hooks().retired(fault),
-            Action::DeleteLog(members) => cluster.hooks().delete_log(members),
-        }
-        Ok(())
-    }
-
-    fn stop_serving(&self) {
-        let (node, cluster) = (self.node, self.cluster);
-        cluster.hooks().end_scripts(true);
-        self.set_closed(true);
-        cluster.hooks().end_scripts(false);
-        // What is not committed yet may never be. An entry behind it decides it, or the state is loaded.
-        cluster.uncommitted_tail.begin(cluster.gate.committed(), node.journal.effects_end());
-        node.blobs.store.end_era();
-        cluster.gate.end_epoch();
-        cluster.hooks().end_serving();
-        tracing::info!("this node is no longer the leader");
-    }
-
-    /// Notes whether the lease will hold for as long as commands may run after a transfer has begun, which ends it.
-    fn record_transfer(&self, event: &Event) {
-        if matches!(event, Event::Transfer { .. }) {
-            let now_ns = env::monotonic_ns();
-            let is_leased = self.cluster.lease.holds(now_ns + HANDOVER_NS_MAX);
-            self.cluster.gate.record_transfer(if is_leased { now_ns + HANDOVER_NS_MAX } else { 0 });
-        }
-    }
-
-    /// Writes a file that later actions rest on. Without room on the device, or without file descriptors, it waits:
-    /// until then this member takes no part.
-    fn save(&self, path: &str, bytes: &[u8]) -> Result<(), Stopped> {
-        self.save_with(path, || env::write_whole(&*self.node.disk, path, bytes))
-    }
-
-    /// As [`Self::save`], for a file that `write` writes.
-    fn save_with(&self, path: &str, write: impl Fn() -> std::io::Result<()>) -> Result<(), Stopped> {
-        let mut has_waited = false;
+    /// Waits for the next message. Returns `None` if a tick is due.
+    fn receive(&self, messages: &mpsc::Receiver<Message>) -> Option<Message> {
         loop {
-            let Err(source) = write() else { return Ok(()) };
-            if !journal::is_space(&source) && !env::is_out_of_descriptors(&source) {
-                self.node.journal.stop(journal::Error::SyncFailed { file: path.to_owned(), source });
-                return Err(Stopped);
+            let (now_ns, deadline_ns) = (env::monotonic_ns(), self.cluster.gate.deadline_ns().unwrap_or(u64::MAX));
+            if self.next_tick_ns <= now_ns {
+                return None;
             }
-            if self.node.is_stopping() {
-                return Err(Stopped);
+            if deadline_ns <= now_ns {
+                self.cluster.push(Input::Proposal);
+                return Some(Message::Resume);
             }
-            if !std::mem::replace(&mut has_waited, true) {
-                tracing::error!(file = path, %source, "cannot write the cluster state; this node neither votes nor replicates until the write succeeds");
+            match messages.recv_timeout(Duration::from_nanos(deadline_ns.min(self.next_tick_ns) - now_ns)) {
+                Ok(Message::Deadline) | Err(mpsc::RecvTimeoutError::Timeout) => {}
+                Ok(message) => return Some(message),
+                Err(mpsc::RecvTimeoutError::Disconnected) => return Some(Message::Stop),
             }
-            std::thread::sleep(Duration::from_millis(journal::RETRY_MS));
         }
     }
 
-    /// Closes all partitions at one moment, in which no command runs. Returns false if that does not come soon: then nothing has
-    /// changed.
-    fn try_close(&self) -> bool {
-        let (node, cluster, begun) = (self.node, self.cluster, Instant::now());
-        let lock = |id| node.keyspace.lock_within(id, COMMANDS_TIME_MAX.saturating_sub(begun.elapsed()));
-        let partitions: Option<Vec<_>> = node.keyspace.ids().map(lock).collect();
-        let Some(mut partitions) = partitions else { return false };
-        cluster.applied_end.fetch_max(node.journal.effects_end().to_raw(), Ordering::AcqRel);
-        cluster.is_open.store(false, Ordering::Release);
-        for partition in &mut partitions {
-            partition.is_closed = true;
+    fn handle(&mut self, active: &mut Active, message: Option<Message>) -> Result<ControlFlow<()>, Stopped> {
+        let cluster = self.cluster;
+        active.perform_all(&self.performer)?;
+        for input in std::iter::from_fn(|| cluster.pop_if(|_| true)).take(cluster.input_count()) {
+            active.step(cluster, input);
+            active.perform_all(&self.performer)?;
         }
-        true
-    }
-
-    /// Opens or closes every partition, each under its lock: what ran there is over then.
-    fn set_closed(&self, is_closed: bool) {
-        let (node, cluster) = (self.node, self.cluster);
-        let note_end = || {
-            if is_closed {
-                // What the live state shows lies before this, until something else is applied or loaded.
-                cluster.applied_end.fetch_max(node.journal.effects_end().to_raw(), Ordering::AcqRel);
+        match message {
+            None => self.tick(active)?,
+            Some(Message::Resume | Message::Deadline) => {}
+            Some(Message::Request(Event::Transfer { .. }, reply)) if cluster.hooks().has_long_script() => {
+                let _ = reply.send(Err(Refused::Busy)); // The requester may have timed out.
             }
-        };
-        // Once the partitions are closed, checkpoints begin there. Segments before may be gone, so this cannot wait for a slow script.
-        note_end();
-        cluster.is_open.store(false, Ordering::Release);
-        for id in node.keyspace.ids() {
-            node.keyspace.lock(id).is_closed = is_closed;
+            Some(Message::Request(event, reply)) => {
+                self.performer.record_transfer(&event);
+                let result = active.driver.step(env::monotonic_ns(), event);
+                let performed = active.perform_all(&self.performer);
+                let result = if self.performer.is_transfer_blocked.take() { Err(Refused::Busy) } else { result };
+                // The requester may have timed out.
+                drop(reply.send(result));
+                performed?;
+            }
+            Some(Message::View(reply)) => drop(reply.send(view(cluster, &active.driver))),
+            Some(Message::AwaitCopies(request)) => active.publisher.add_request(request),
+            Some(Message::Withdraw(reply)) => {
+                // What was synced since is not acknowledged any more.
+                let _ = reply.send(active.driver.last()); // The requester waits for it.
+                return Ok(ControlFlow::Break(()));
+            }
+            Some(Message::Close(reply)) => {
+                if cluster.gate.leader_epoch().leads() {
+                    self.performer.stop_serving();
+                }
+                cluster.follow(None);
+                let _ = reply.send(active.driver.last()); // The requester waits for it.
+                return Ok(ControlFlow::Break(()));
+            }
+            Some(Message::Stop) => return Ok(ControlFlow::Break(())),
         }
-        note_end();
-        cluster.is_open.store(!is_closed, Ordering::Release);
+        active.perform_all(&self.performer)?;
+        active.publisher.update(cluster, &active.driver, env::monotonic_ns());
+        Ok(ControlFlow::Continue(()))
     }
 
-    fn serve(&self, term: u64, raise: u64) -> Result<(), Stopped> {
-        let (node, cluster) = (self.node, self.cluster);
-        node.clock.begin_leading();
-        node.journal.set_term(term);
-        // The versions of a shard that is being filled must follow the parent's. Its activation raises them.
-        if 0 < raise && !node.is_being_filled() {
-            self.raise_versions(term, raise)?;
+    fn tick(&mut self, active: &mut Active) -> Result<(), Stopped> {
+        // Writers that nobody waits for (CLIENT REPLY OFF) are replicated at the next tick, whatever else happens.
+        if self.cluster.serves() {
+            self.cluster.push(Input::Proposal);
         }
-        if node.keyspace.ids().any(|id| node.keyspace.lock(id).has_annotations()) {
-            node.keyspace.follow_annotations();
-        }
-        if !cluster.gate.leader_epoch().leads() {
-            cluster.gate.begin_epoch();
-        }
-        cluster.hooks().begin_serving();
-        cluster.gate.resume();
-        self.set_closed(false);
-        tracing::info!(term, "this node is now the leader");
-        // Wakes the commands that wait for a leader.
-        cluster.follow(Some(cluster.me));
-        cluster.notify_growth();
+        let lacks = self.node.blobs.store.wanted_count() != Some(0);
+        let changed = (std::mem::replace(&mut self.lacks_pieces, lacks) != lacks).then_some(Event::Pieces { lacks });
+        let event = changed.or_else(|| self.disk_full.poll(self.node, || view(self.cluster, &active.driver)));
+        let event = event.unwrap_or(Event::Time);
+        self.performer.record_transfer(&event);
+        active.step(self.cluster, Input::Event(event));
+        active.perform_all(&self.performer)?;
+        self.performer.is_transfer_blocked.set(false);
+        self.next_tick_ns = env::monotonic_ns() + self.tick_ns;
         Ok(())
     }
+}
 
-    /// So that no version ever names two contents: a leader before may have given some to batches that were lost.
-    fn raise_versions(&self, term: u64, raise: u64) -> Result<(), Stopped> {
-        let node = self.node;
-        let raised = |partition| {
-            let version = node.keyspace.lock(partition).version();
-            Batch { partition, version: Version(version.0 + raise), effects: b"" }
-        };
-        let batches: Vec<Batch<'_>> = node.keyspace.ids().map(raised).collect();
-        let Batch { partition, version, effects } = batches[0];
-        let (kind, body) = match batches.len() {
-            1 => (RecordKind::Batch, effects.to_vec()),
-            _ => (RecordKind::MultiBatch, batch::encode_several(batches.into_iter())),
-        };
-        let head = RecordHead { kind, partition, version, time: node.clock.wall_ms(), term };
-        let at = node.journal.append(&head, &body, Reserve::Applied)?.start;
-        let record = Record { head, frontier: Position::ZERO, body: &body };
-        let mut fetch = |_: &_| unreachable!("nothing is changed in place");
-        replay_record(&node.keyspace, at, &record, Order::Replicated, &mut fetch, &mut Vec::new())
-            .expect("these batches were just made");
-        Ok(())
-    }
+fn view(cluster: &Cluster, driver: &Driver) -> View {
+    let applied = cluster.applied_index(driver);
+    View { leader: driver.leader(), members: driver.status(), last: driver.last(), applied }
 }

@@ -11,8 +11,9 @@
 //! - A follower shows only committed data, so its replies need not wait.
 //! - A leader answers a read only if it was still the leader *after* the command ran. Its lease or a majority confirms that.
 
+use super::group_commit::{Decision, GroupCommit};
 use super::{Cluster, Message};
-use journal::Position;
+use journal::{Journal, Position};
 use parking_lot::Mutex;
 use replication::Event;
 use std::collections::{BTreeMap, BTreeSet};
@@ -75,6 +76,7 @@ struct Waiting {
     last_read: u64,
     /// The value of `held_from` that each running backup asks for.
     holds: Vec<u64>,
+    group: GroupCommit,
 }
 
 /// The result of checking a reply at the gate.
@@ -94,6 +96,7 @@ impl Gate {
     /// This node leads from now on.
     pub(super) fn begin_epoch(&self) {
         assert!(!self.leader_epoch().leads(), "only a follower becomes the leader");
+        self.waiting.lock().group = GroupCommit::default();
         self.epoch.fetch_add(1, Ordering::AcqRel);
     }
 
@@ -140,9 +143,25 @@ impl Gate {
         let passed = {
             let mut waiting = self.waiting.lock();
             let later = waiting.commits.split_off(&(end.to_raw() + 1, 0));
-            std::mem::replace(&mut waiting.commits, later)
+            let passed = std::mem::replace(&mut waiting.commits, later);
+            waiting.group.commit(end, passed.len(), env::monotonic_ns());
+            passed
         };
         passed.into_values().for_each(Waker::wake);
+    }
+
+    /// Returns the end of the writes that are about to be proposed.
+    pub(super) fn begin_proposal(&self, journal: &Journal) -> Position {
+        // Read under the lock, so that it includes the writes of every client that relies on the deadline.
+        let mut waiting = self.waiting.lock();
+        let end = journal.effects_end();
+        waiting.group.propose(end, self.committed(), env::monotonic_ns());
+        end
+    }
+
+    /// When the writes that clients wait for must be proposed.
+    pub(super) fn deadline_ns(&self) -> Option<u64> {
+        self.waiting.lock().group.deadline_ns()
     }
 
     pub(super) fn committed(&self) -> Position {
@@ -217,6 +236,11 @@ impl Cluster {
         self.gate.check(since, revealed, || self.lease.holds(env::monotonic_ns()))
     }
 
+    /// Whether [`Cluster::settle`] would succeed without waiting.
+    pub fn passes(&self, since: LeaderEpoch, revealed: Position) -> bool {
+        matches!(self.check(since, revealed), Verdict::Passes)
+    }
+
     /// Waits until a reply may leave that reveals everything before `revealed` and whose commands began in the epoch
     /// `since`.
     ///
@@ -239,7 +263,7 @@ impl Cluster {
 
     /// Returns when something before `revealed` may have been committed, or leadership has ended.
     async fn committed(&self, since: LeaderEpoch, revealed: Position) {
-        self.notify_growth();
+        let mut has_joined = false;
         poll_fn(|ctx| {
             let mut waiting = self.gate.waiting.lock();
             // Under the lock that `commit` takes after the frontier has moved, so that no call is missed.
@@ -247,6 +271,15 @@ impl Cluster {
                 return Poll::Ready(());
             }
             waiting.commits.insert((revealed.to_raw(), ctx.waker().data().addr()), ctx.waker().clone());
+            if !std::mem::replace(&mut has_joined, true) {
+                let decision = waiting.group.join(revealed, env::monotonic_ns());
+                drop(waiting);
+                match decision {
+                    Decision::Propose => self.propose(),
+                    Decision::StartTimer => self.send(Message::Deadline),
+                    Decision::Wait => {}
+                }
+            }
             Poll::Pending
         })
         .await;
@@ -283,7 +316,7 @@ impl Cluster {
                 waiting.reads.insert(read, ctx.waker().clone());
             }
             if !std::mem::replace(&mut is_asked, true) {
-                self.send(Message::Event(Event::Confirm { read }));
+                self.notify(Event::Confirm { read });
             }
             Poll::Pending
         })

@@ -10,8 +10,10 @@
 //! | file | contents |
 //! |---|---|
 //! | `gate` | holds replies back until the writes that they reveal are committed |
-//! | `driver` | the driver thread: events in, actions out |
-//! | `applier` | the applier thread |
+//! | `group_commit` | decides when waiting writes are proposed |
+//! | `driver` | passes events to the driver; the driver thread |
+//! | `actions` | performs the driver's actions |
+//! | `applier`, `syncer` | these two threads |
 //! | `uncommitted_tail` | the writes of a former leader that may never be committed |
 //! | `files` | forms a cluster, and lists the files of a snapshot |
 //! | `checksums` | computes the checksums by which replicas are compared |
@@ -25,6 +27,7 @@
 //!
 //! Deliberately not here: sockets. Frames are sent through [`ClusterHooks`].
 
+mod actions;
 mod applier;
 pub mod checksums;
 mod damage;
@@ -32,7 +35,9 @@ mod disk_full;
 mod driver;
 pub mod files;
 mod gate;
+mod group_commit;
 mod status;
+mod syncer;
 #[cfg(test)]
 mod tests;
 mod uncommitted_tail;
@@ -42,17 +47,19 @@ use crate::node::{Node, spawn};
 use crate::open::{self, OpenError, OpenedMember};
 use applier::Job;
 use bytes::Bytes;
-use driver::Message;
+use driver::{Active, Input, Message};
 use journal::Position;
 use keyspace::Keyspace;
 use parking_lot::{Condvar, Mutex, MutexGuard};
 use replication::{
     Change, Driver, Event, Frame, Lease, LogEnd, LogFault, MemberId, MemberStatus, Members, Refused, Settings,
 };
+use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock, mpsc};
 use std::thread::JoinHandle;
 use std::time::Duration;
+use syncer::Syncer;
 use tokio::sync::watch;
 use uncommitted_tail::UncommittedTail;
 
@@ -63,7 +70,8 @@ pub const ELECTION: Duration = Duration::from_secs(1);
 /// Journal kept for members that are behind, before they get files instead.
 const LOG_KEEP_BYTES: u64 = 1 << 30;
 
-/// What a member needs from the process around it. Called on the node's own threads; must not wait for long.
+/// What a member needs from the process around it. Called on the node's own threads, and `send` on any; must
+/// not wait for long.
 pub trait ClusterHooks: Send + Sync {
     /// Sends a frame to another member. It may be lost.
     fn send(&self, frame: Frame);
@@ -98,7 +106,7 @@ pub struct View {
     pub members: Vec<MemberStatus>,
     /// The end of this node's log.
     pub last: LogEnd,
-    /// The last entry that this node's live state certainly shows; 0 while it changes.
+    /// The last entry that this node's live state certainly shows; 0 while it is being loaded.
     pub applied: u64,
 }
 
@@ -108,9 +116,12 @@ pub struct Cluster {
     has_log: bool,
     pub(crate) gate: Gate,
     lease: Lease,
+    /// `None` before the driver thread has started, and after it has ended.
+    active: Mutex<Option<Active>>,
     messages: mpsc::Sender<Message>,
-    /// The driver has yet to hear that the journal has grown.
-    has_grown: AtomicBool,
+    /// `None` after the driver thread has ended.
+    inputs: Mutex<Option<VecDeque<Input>>>,
+    syncer: Syncer,
     jobs: mpsc::Sender<Job>,
     /// Until the threads start.
     start: Mutex<Option<Start>>,
@@ -130,6 +141,8 @@ pub struct Cluster {
     refuses_growth: AtomicBool,
     /// Where a checkpoint begins unless this node serves.
     applied_end: AtomicU64,
+    /// The last entry that the applier has finished.
+    applied_index: AtomicU64,
     /// Held by a checkpoint cycle, a merge, or the applier while it loads the live state.
     maintenance: Mutex<()>,
     drafts: Mutex<Drafts>,
@@ -164,8 +177,10 @@ impl Cluster {
             has_log: driver.has_log(),
             gate: Gate::default(),
             lease: driver.lease(),
+            active: Mutex::new(None),
             messages,
-            has_grown: AtomicBool::new(false),
+            inputs: Mutex::new(Some(VecDeque::new())),
+            syncer: Syncer::default(),
             jobs,
             start: Mutex::new(Some(Start { driver, messages: messages_receiver, jobs: jobs_receiver })),
             threads: Mutex::default(),
@@ -179,6 +194,7 @@ impl Cluster {
             uncommitted_tail: UncommittedTail::default(),
             refuses_growth: AtomicBool::new(false),
             applied_end: AtomicU64::new(Position::ZERO.to_raw()),
+            applied_index: AtomicU64::new(0),
             maintenance: Mutex::default(),
             drafts: Mutex::default(),
             drafts_changed: Condvar::new(),
@@ -251,12 +267,12 @@ impl Cluster {
 
     /// Bytes that another member sent, as [`Frame::write`] made them.
     pub fn receive(&self, frame: Bytes) {
-        self.send(Message::Event(Event::Frame(frame)));
+        self.notify(Event::Frame(frame));
     }
 
     /// Reports that the connection for entries to `member` has failed, and that the frames on it are lost.
     pub fn report_unreachable(&self, member: MemberId) {
-        self.send(Message::Event(Event::Unreachable { member }));
+        self.notify(Event::Unreachable { member });
     }
 
     /// Adds, promotes or removes a member. On the leader only. Returns when the change has begun, not when it is done.
@@ -334,13 +350,6 @@ impl Cluster {
         drop(self.messages.send(message));
     }
 
-    /// The driver is to hear that the journal has grown: somebody waits for it to be committed.
-    fn notify_growth(&self) {
-        if !self.has_grown.swap(true, Ordering::AcqRel) {
-            self.send(Message::JournalGrew);
-        }
-    }
-
     fn hooks(&self) -> &dyn ClusterHooks {
         &**self.hooks.get().expect("the hooks are set before the threads start")
     }
@@ -359,6 +368,14 @@ impl Cluster {
         Position::from_raw(self.applied_end.load(Ordering::Acquire))
     }
 
+    /// See [`View::applied`]. Under load the applier always has work, and then the driver does not know.
+    fn applied_index(&self, driver: &Driver) -> u64 {
+        match driver.applied() {
+            0 if self.is_readable() => self.applied_index.load(Ordering::Acquire),
+            applied => applied,
+        }
+    }
+
     /// How often the live state was loaded.
     pub(crate) fn loads(&self) -> u64 {
         self.drafts.lock().loads
@@ -370,7 +387,7 @@ impl Cluster {
         const QUIET_WAIT: Duration = Duration::from_millis(200);
         const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(2);
         self.drafts.lock().may_take = false;
-        self.send(Message::Event(Event::Drafted { shown }));
+        self.notify(Event::Drafted { shown });
         let is_awaited = |drafts: &mut Drafts| !drafts.may_take && drafts.loads == loads;
         let mut drafts = self.drafts.lock();
         let mut waits = |time| self.drafts_changed.wait_while_for(&mut drafts, is_awaited, time).timed_out();
@@ -388,7 +405,7 @@ impl Cluster {
     /// A checkpoint took effect. Waits until the log has forgotten what it does not need any more.
     pub(crate) fn checkpoint_taken(&self, start: Position, keep: Position) {
         self.drafts.lock().may_forget = false;
-        self.send(Message::Event(Event::CheckpointTaken { start, keep }));
+        self.notify(Event::CheckpointTaken { start, keep });
         let mut drafts = self.drafts.lock();
         while !drafts.may_forget {
             if self.drafts_changed.wait_for(&mut drafts, ELECTION).timed_out() {
@@ -433,12 +450,11 @@ impl Node {
         let Start { driver, messages, jobs } = cluster.start.lock().take().expect("a member begins once");
         hooks.members_changed(driver.members());
         assert!(cluster.hooks.set(hooks).is_ok(), "a member begins once");
-        let (syncs, synced) = mpsc::channel();
         let [one, two, three] = [(); 3].map(|()| Arc::clone(self));
         cluster.threads.lock().extend([
-            spawn("driver", Box::new(move || driver::run(&one, driver, &messages, syncs))),
+            spawn("driver", Box::new(move || driver::run(&one, driver, &messages))),
             spawn("applier", Box::new(move || applier::run(&two, &jobs))),
-            spawn("syncer", Box::new(move || driver::sync(&three, &synced))),
+            spawn("syncer", Box::new(move || syncer::run(&three))),
         ]);
     }
 

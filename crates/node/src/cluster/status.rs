@@ -18,7 +18,7 @@ pub(super) struct CopiesRequest {
     reply: oneshot::Sender<usize>,
 }
 
-/// Publishes the driver's state. The driver thread owns it.
+/// Publishes the driver's state. It is behind the driver's lock.
 pub(super) struct StatusPublisher {
     leader: Option<MemberId>,
     since_ns: u64,
@@ -43,7 +43,7 @@ impl StatusPublisher {
             let members =
                 driver.status().into_iter().map(|status| self.with_silence(cluster.me, status, now_ns)).collect();
             *cluster.cached_view.lock() =
-                Arc::new(View { leader, members, last: driver.last(), applied: driver.applied() });
+                Arc::new(View { leader, members, last: driver.last(), applied: cluster.applied_index(driver) });
         }
         if !self.requests.is_empty() {
             self.reply_to_requests(cluster.me, driver);
@@ -105,7 +105,7 @@ impl Cluster {
     /// not lead, it waits forever.
     pub async fn copies(&self, end: Position, wanted: usize) -> usize {
         let (reply, counted) = oneshot::channel();
-        self.notify_growth();
+        self.propose();
         self.send(Message::AwaitCopies(CopiesRequest { end, wanted, reply }));
         counted.await.unwrap_or(0)
     }

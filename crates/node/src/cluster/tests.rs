@@ -109,7 +109,7 @@ fn a_checkpoint_during_step_down_does_not_begin_at_the_start_of_the_epoch() {
     std::thread::scope(|scope| {
         // As a slow script does.
         let held = node.keyspace.lock(base::PartitionId(3));
-        let closing = scope.spawn(|| driver::close(&node));
+        let closing = scope.spawn(|| actions::close(&node));
         while cluster.serves() {
             std::thread::yield_now();
         }
@@ -127,7 +127,7 @@ fn a_withdrawn_member_reports_its_log_end_and_acknowledges_nothing_more() {
     let before = cluster.view().expect("it takes part").last;
     assert!(cluster.withdraw().is_some_and(|last| before <= last));
     put(&node, b"key");
-    cluster.notify_growth();
+    cluster.propose();
     assert_eq!((cluster.view(), cluster.withdraw()), (None, None));
     cluster.stop();
 }

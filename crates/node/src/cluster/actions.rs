@@ -1,0 +1,246 @@
+//! Performs the actions that the replication driver asks for.
+//!
+//! Deliberately not here: syncing the journal and applying entries, which may take long. Heartbeats must not wait for them.
+
+use super::Cluster;
+use super::applier::Job;
+use crate::manifest::Features;
+use crate::node::Node;
+use base::Version;
+use env::Clock;
+use journal::{Position, Record, RecordHead, RecordKind, Reserve};
+use keyspace::batch::{self, Batch};
+use keyspace::replay::{Order, replay_record};
+use replication::{Action, Driver, Event, FEATURES_PATH, MEMBERS_PATH, VOTE_PATH};
+use std::cell::Cell;
+use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
+
+/// Between the begin of a transfer and the last command that ran here: less than what is left of a lease that is relied on.
+const HANDOVER_NS_MAX: u64 = 100_000_000;
+/// So long a transfer waits for the commands that run. The other members hear nothing from this node meanwhile.
+const COMMANDS_TIME_MAX: Duration = Duration::from_nanos(HANDOVER_NS_MAX / 2);
+
+/// The journal has stopped, and the process with it.
+pub(super) struct Stopped;
+
+impl From<journal::Error> for Stopped {
+    fn from(_: journal::Error) -> Stopped {
+        Stopped
+    }
+}
+
+/// Performs the actions of the replication driver.
+pub(super) struct Performer<'n> {
+    node: &'n Node,
+    cluster: &'n Cluster,
+    /// A transfer was given up because a command did not end soon.
+    pub(super) is_transfer_blocked: Cell<bool>,
+}
+
+/// Closes the partitions, as at the end of leadership.
+#[cfg(test)]
+pub(super) fn close(node: &Node) {
+    Performer::new(node).set_closed(true);
+}
+
+/// Whether an action neither waits for a partition nor syncs a file, so that any thread may perform it.
+pub(super) fn is_quick(action: &Action) -> bool {
+    matches!(
+        action,
+        Action::Append(_)
+            | Action::Sync { .. }
+            | Action::Send(_)
+            | Action::Apply { .. }
+            | Action::Committed { .. }
+            | Action::Confirmed { .. }
+    )
+}
+
+impl<'n> Performer<'n> {
+    pub(super) fn new(node: &'n Node) -> Performer<'n> {
+        let cluster = node.cluster.as_ref().expect("only members have a driver");
+        Performer { node, cluster, is_transfer_blocked: Cell::new(false) }
+    }
+
+    pub(super) fn perform(&self, driver: &mut Driver, action: Action) -> Result<(), Stopped> {
+        let (node, cluster) = (self.node, self.cluster);
+        match action {
+            Action::SaveVote(vote) => self.save(VOTE_PATH, &vote.encode())?,
+            Action::SaveMembers(members) => {
+                self.save(MEMBERS_PATH, &members.encode())?;
+                cluster.hooks().members_changed(&members);
+                *cluster.members.lock() = members;
+            }
+            Action::EnableFeatures(bits) => {
+                let features = Features::from_bits(bits);
+                self.save_with(FEATURES_PATH, || node.enable_features(features))?;
+                tracing::info!(features = ?features.names(), "the cluster is upgraded");
+            }
+            Action::Append(append) => driver.appended(append.write(&node.journal, node.clock.wall_ms())?),
+            Action::Sync { end } => cluster.syncer.request(end),
+            Action::Send(frame) => cluster.hooks().send(frame),
+            Action::Serve { term, raise } => self.serve(term, raise)?,
+            Action::Hold if !self.try_close() => {
+                self.is_transfer_blocked.set(true);
+                driver.not_held();
+            }
+            Action::Hold => {
+                if cluster.gate.is_transfer_leased(env::monotonic_ns()) {
+                    cluster.gate.mark_lease_held();
+                }
+                driver.stopped(node.journal.effects_end());
+            }
+            Action::Stop => {
+                self.stop_serving();
+                driver.stopped(node.journal.effects_end());
+            }
+            Action::Follow { leader } => cluster.follow(leader),
+            Action::Load { job, entries } => {
+                cluster.loads_wanted.fetch_add(1, Ordering::AcqRel);
+                cluster.update_drafts(|drafts| drafts.loads += 1);
+                drop(cluster.jobs.send(Job::Load { job, entries }));
+            }
+            Action::Apply { job, entries } => drop(cluster.jobs.send(Job::Apply { job, entries })),
+            Action::Committed { end } => cluster.gate.commit(end),
+            Action::Confirmed { read } => cluster.gate.confirm(read),
+            Action::GiveFiles { to } => cluster.hooks().offer_files(to),
+            Action::TakeCheckpoint => cluster.update_drafts(|drafts| drafts.may_take = true),
+            Action::ForgetBefore { start } => {
+                cluster.log_start.store(start.to_raw(), Ordering::Release);
+                cluster.update_drafts(|drafts| drafts.may_forget = true);
+            }
+            Action::Removed => cluster.hooks().removed(),
+            Action::Retire(fault) => cluster.hooks().retired(fault),
+            Action::DeleteLog(members) => cluster.hooks().delete_log(members),
+        }
+        Ok(())
+    }
+
+    pub(super) fn stop_serving(&self) {
+        let (node, cluster) = (self.node, self.cluster);
+        cluster.hooks().end_scripts(true);
+        self.set_closed(true);
+        cluster.hooks().end_scripts(false);
+        // What is not committed yet may never be. An entry behind it decides it, or the state is loaded.
+        cluster.uncommitted_tail.begin(cluster.gate.committed(), node.journal.effects_end());
+        node.blobs.store.end_era();
+        cluster.gate.end_epoch();
+        cluster.hooks().end_serving();
+        tracing::info!("this node is no longer the leader");
+    }
+
+    /// Notes whether the lease will hold for as long as commands may run after a transfer has begun, which ends it.
+    pub(super) fn record_transfer(&self, event: &Event) {
+        if matches!(event, Event::Transfer { .. }) {
+            let now_ns = env::monotonic_ns();
+            let is_leased = self.cluster.lease.holds(now_ns + HANDOVER_NS_MAX);
+            self.cluster.gate.record_transfer(if is_leased { now_ns + HANDOVER_NS_MAX } else { 0 });
+        }
+    }
+
+    /// Writes a file that later actions rest on. Without room on the device, or without file descriptors, it waits:
+    /// until then this member takes no part.
+    fn save(&self, path: &str, bytes: &[u8]) -> Result<(), Stopped> {
+        self.save_with(path, || env::write_whole(&*self.node.disk, path, bytes))
+    }
+
+    /// As [`Self::save`], for a file that `write` writes.
+    fn save_with(&self, path: &str, write: impl Fn() -> std::io::Result<()>) -> Result<(), Stopped> {
+        let mut has_waited = false;
+        loop {
+            let Err(source) = write() else { return Ok(()) };
+            if !journal::is_space(&source) && !env::is_out_of_descriptors(&source) {
+                self.node.journal.stop(journal::Error::SyncFailed { file: path.to_owned(), source });
+                return Err(Stopped);
+            }
+            if self.node.is_stopping() {
+                return Err(Stopped);
+            }
+            if !std::mem::replace(&mut has_waited, true) {
+                tracing::error!(file = path, %source, "cannot write the cluster state; this node neither votes nor replicates until the write succeeds");
+            }
+            std::thread::sleep(Duration::from_millis(journal::RETRY_MS));
+        }
+    }
+
+    /// Closes all partitions at one moment, in which no command runs. Returns false if that does not come soon: then nothing has
+    /// changed.
+    fn try_close(&self) -> bool {
+        let (node, cluster, begun) = (self.node, self.cluster, Instant::now());
+        let lock = |id| node.keyspace.lock_within(id, COMMANDS_TIME_MAX.saturating_sub(begun.elapsed()));
+        let partitions: Option<Vec<_>> = node.keyspace.ids().map(lock).collect();
+        let Some(mut partitions) = partitions else { return false };
+        cluster.applied_end.fetch_max(node.journal.effects_end().to_raw(), Ordering::AcqRel);
+        cluster.is_open.store(false, Ordering::Release);
+        for partition in &mut partitions {
+            partition.is_closed = true;
+        }
+        true
+    }
+
+    /// Opens or closes every partition, each under its lock: what ran there is over then.
+    fn set_closed(&self, is_closed: bool) {
+        let (node, cluster) = (self.node, self.cluster);
+        let note_end = || {
+            if is_closed {
+                // What the live state shows lies before this, until something else is applied or loaded.
+                cluster.applied_end.fetch_max(node.journal.effects_end().to_raw(), Ordering::AcqRel);
+            }
+        };
+        // Once the partitions are closed, checkpoints begin there. Segments before may be gone, so this cannot wait for a slow script.
+        note_end();
+        cluster.is_open.store(false, Ordering::Release);
+        for id in node.keyspace.ids() {
+            node.keyspace.lock(id).is_closed = is_closed;
+        }
+        note_end();
+        cluster.is_open.store(!is_closed, Ordering::Release);
+    }
+
+    fn serve(&self, term: u64, raise: u64) -> Result<(), Stopped> {
+        let (node, cluster) = (self.node, self.cluster);
+        node.clock.begin_leading();
+        node.journal.set_term(term);
+        // The versions of a shard that is being filled must follow the parent's. Its activation raises them.
+        if 0 < raise && !node.is_being_filled() {
+            self.raise_versions(term, raise)?;
+        }
+        if node.keyspace.ids().any(|id| node.keyspace.lock(id).has_annotations()) {
+            node.keyspace.follow_annotations();
+        }
+        if !cluster.gate.leader_epoch().leads() {
+            cluster.gate.begin_epoch();
+        }
+        cluster.hooks().begin_serving();
+        cluster.gate.resume();
+        self.set_closed(false);
+        tracing::info!(term, "this node is now the leader");
+        // Wakes the commands that wait for a leader.
+        cluster.follow(Some(cluster.me));
+        cluster.propose();
+        Ok(())
+    }
+
+    /// So that no version ever names two contents: a leader before may have given some to batches that were lost.
+    fn raise_versions(&self, term: u64, raise: u64) -> Result<(), Stopped> {
+        let node = self.node;
+        let raised = |partition| {
+            let version = node.keyspace.lock(partition).version();
+            Batch { partition, version: Version(version.0 + raise), effects: b"" }
+        };
+        let batches: Vec<Batch<'_>> = node.keyspace.ids().map(raised).collect();
+        let Batch { partition, version, effects } = batches[0];
+        let (kind, body) = match batches.len() {
+            1 => (RecordKind::Batch, effects.to_vec()),
+            _ => (RecordKind::MultiBatch, batch::encode_several(batches.into_iter())),
+        };
+        let head = RecordHead { kind, partition, version, time: node.clock.wall_ms(), term };
+        let at = node.journal.append(&head, &body, Reserve::Applied)?.start;
+        let record = Record { head, frontier: Position::ZERO, body: &body };
+        let mut fetch = |_: &_| unreachable!("nothing is changed in place");
+        replay_record(&node.keyspace, at, &record, Order::Replicated, &mut fetch, &mut Vec::new())
+            .expect("these batches were just made");
+        Ok(())
+    }
+}
