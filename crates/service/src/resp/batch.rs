@@ -36,10 +36,10 @@ pub(super) struct Command {
 impl Command {
     /// This command's row, if it is also that of the next one. Most pipelines repeat a command, and this saves the lookup.
     #[inline]
-    fn row_for(&self, input: &[u8], next: &Args<'_>) -> Option<Resolved> {
+    fn row_for(&self, input: &[u8], next: &Args<'_>) -> Option<&Resolved> {
         let resolved = self.resolved.as_ref().ok()?;
         let args = self.ranges.args(&input[self.start..self.start + self.bytes]);
-        (args.at(0) == next.at(0) && resolved.fits(next)).then_some(*resolved)
+        (args.at(0) == next.at(0) && resolved.fits(next)).then_some(resolved)
     }
 }
 
@@ -76,10 +76,11 @@ impl Connection {
                 Ok(Parsed::Command { bytes }) => {
                     (command.start, command.bytes) = (start, bytes);
                     let args = command.ranges.args(&input[start..start + bytes]);
-                    command.resolved = match before.last().and_then(|previous| previous.row_for(input, &args)) {
-                        Some(resolved) => Ok(resolved),
-                        None => run::resolve(table(), &args),
-                    };
+                    // Each arm writes in place. A common temporary would be read before its stores have finished.
+                    match before.last().and_then(|previous| previous.row_for(input, &args)) {
+                        Some(resolved) => command.resolved = Ok(*resolved),
+                        None => command.resolved = run::resolve(table(), &args),
+                    }
                     start += bytes;
                     batch.count += 1;
                 }
