@@ -91,6 +91,31 @@ def test_a_pipeline_keeps_its_order(cluster):
 
 
 @needs_stable_leader
+def test_forwarded_clients_share_a_connection_but_neither_replies_nor_waits(cluster):
+    leader, follower = cluster.leader(), cluster.follower()
+    value = bytes(range(256)) * 8192
+    blocked, deaf, *others = clients = [forwarded(follower) for _ in range(12)]
+    ids = [client.call("CLIENT", "ID") for client in clients]
+    listed = leader.connect().call("CLIENT", "LIST", "ID", *ids).splitlines()
+    assert len(listed) == len(clients)
+    assert len({field for line in listed for field in line.split() if field.startswith(b"fd=")}) == 1
+
+    assert deaf.call("SET", "shared:large", value) == b"OK"
+    blocked.send(encode("BLPOP", "shared:list", 0))
+    deaf.send(encode("GET", "shared:large") * 10)
+    killed = others.pop()
+    assert leader.connect().call("CLIENT", "KILL", "ID", ids[-1]) == 1
+    with pytest.raises(Closed):
+        killed.call("GET", "missing")
+    for number, client in enumerate(others):
+        client.send(encode("INCRBY", f"shared:{number}", number))
+    assert [client.read() for client in others] == list(range(len(others)))
+    others[0].call("RPUSH", "shared:list", "element")
+    assert blocked.read() == [b"shared:list", b"element"]
+    assert all(deaf.read() == value for _ in range(10))
+
+
+@needs_stable_leader
 def test_a_client_that_has_stopped_sending_gets_all_replies(cluster):
     follower = cluster.follower()
     with socket.create_connection((follower.host, follower.port)) as client:

@@ -2,6 +2,7 @@
 
 use crate::clients::ClientRegistry;
 use crate::cluster::Credentials;
+use crate::cluster::SharedConnection;
 use crate::cluster::placed::Placer;
 use crate::cluster::shards::Shards;
 use crate::cluster::verify::Verifier;
@@ -55,6 +56,7 @@ pub struct Server {
     tracked_ns: AtomicU64,
     pub(crate) verifier: Arc<Verifier>,
     pub(crate) placer: Arc<Placer>,
+    pub(crate) shared_connection: SharedConnection,
     /// Certificates and keys.
     pub tls: Arc<Tls>,
     pub(crate) listeners: Mutex<Vec<ActiveListener>>,
@@ -100,6 +102,7 @@ impl Server {
             tracked_ns: AtomicU64::new(0),
             verifier: Arc::default(),
             placer: Arc::default(),
+            shared_connection: SharedConnection::default(),
             tls,
             listeners: Mutex::new(Vec::new()),
         }

@@ -5,14 +5,17 @@
 //! | `socket/stream.rs` | TCP with or without TLS, or a Unix socket |
 //! | `socket/send.rs` | sending with a minimum rate |
 //! | `socket/duplex.rs` | sending and receiving at the same time |
+//! | `socket/multiplex.rs` | many streams over one connection |
 //!
 //! Deliberately not here: what the bytes mean, and when a response may be sent (`executor/commit.rs`).
 
 mod duplex;
+mod multiplex;
 mod send;
 mod stream;
 
 pub use self::duplex::Unsent;
+pub(crate) use self::multiplex::Multiplexer;
 pub(crate) use self::send::TURN_BYTES_MAX;
 pub use self::send::{CLIENT_MIN_RATE, MinRate};
 pub use self::stream::Stream;

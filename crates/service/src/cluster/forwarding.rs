@@ -17,6 +17,7 @@
 //! | `forwarding/call.rs` | a command for the first node, and its answer |
 //! | `forwarding/relay.rs` | the first node's end of a link |
 //! | `forwarding/stream.rs` | the leader's end of a link |
+//! | `forwarding/shared.rs` | the connection that carries the links of all RESP clients |
 //! | `forwarding/unframed.rs` | forwarding without frames |
 //! | `forwarding/to_shard.rs` | forwarding to the leader of a database's shard |
 //!
@@ -26,12 +27,15 @@ mod call;
 mod client;
 mod link;
 mod relay;
+mod shared;
 mod stream;
 pub(super) mod to_shard;
 mod unframed;
 
 pub(crate) use self::call::{Answer, Call};
 pub use self::client::ForwardedClient;
+pub(crate) use self::shared::SharedConnection;
+pub(super) use self::shared::serve as serve_shared;
 pub use self::stream::ForwardedStream;
 
 use self::client::ClientProtocol;
@@ -48,6 +52,8 @@ use node::manifest::Features;
 use replication::MemberId;
 use std::future::poll_fn;
 use std::io;
+use std::net::SocketAddr;
+use std::os::fd::{AsRawFd, RawFd};
 use std::sync::Arc;
 use std::task::Poll;
 use std::time::Duration;
@@ -110,7 +116,7 @@ pub async fn forward(executor: &mut Executor, socket: &mut Socket, port: Port, i
     let has_frames = matches!(protocol, ClientProtocol::Resp | ClientProtocol::Http)
         && executor.session.hops == 0
         && server.node.features.is_enabled(Features::FRAMED_FORWARDING);
-    let opening = Opening { state, protocol, has_frames };
+    let opening = Opening { state, protocol, has_frames, shared: &server.shared_connection };
     let (leader, upstream) =
         match tokio::time::timeout(LEADER_WAIT_MAX, opening.send(cluster, credentials, &client)).await {
             Ok(Ok(reached)) => reached,
@@ -154,13 +160,14 @@ async fn await_recall(cluster: &Cluster, leader: MemberId, protocol: ClientProto
 }
 
 /// What a node sends first when it forwards a client.
-struct Opening {
+struct Opening<'s> {
     state: ForwardedClient,
     protocol: ClientProtocol,
     has_frames: bool,
+    shared: &'s SharedConnection,
 }
 
-impl Opening {
+impl Opening<'_> {
     /// Tries until a leader is reached. Returns it, and the connection to it.
     async fn send(
         self,
@@ -197,7 +204,14 @@ impl Opening {
         } else {
             (Purpose::Client, self.state.encode(self.protocol))
         };
-        let mut upstream = dial_member(cluster, leader, credentials, purpose).await?;
+        let is_shared = self.has_frames && self.protocol == ClientProtocol::Resp;
+        let channel = if is_shared { Some(self.shared.open(cluster, leader, credentials).await) } else { None };
+        // A leader that does not know shared connections refuses the handshake.
+        let is_refused = |error: &io::Error| error.kind() == io::ErrorKind::PermissionDenied;
+        let mut upstream = match channel.filter(|channel| !channel.as_ref().is_err_and(is_refused)) {
+            Some(channel) => channel?,
+            None => dial_member(cluster, leader, credentials, purpose).await?,
+        };
         upstream.write_all(&state).await?;
         upstream.flush().await?;
         if self.protocol == ClientProtocol::Amqp {
@@ -222,35 +236,51 @@ pub(super) async fn dial_member(
 /// Serves a client that another node forwards without frames.
 pub(super) async fn serve(coordinator: &Coordinator, mut stream: Stream) -> io::Result<()> {
     let (forwarded, port) = ForwardedClient::read(&mut stream).await?;
-    serve_client(Arc::clone(&coordinator.server), stream, forwarded, port, false).await
+    let upstream = Upstream::of(&stream)?;
+    serve_client(Arc::clone(&coordinator.server), stream, upstream, forwarded, port, false).await;
+    Ok(())
 }
 
 /// Serves a client that another node forwards in frames.
 pub(super) async fn serve_framed(coordinator: &Coordinator, mut stream: Stream) -> io::Result<()> {
     let (forwarded, port) = ForwardedClient::read_framed(&mut stream).await?;
     let stream = Stream::Forwarded(Box::new(ForwardedStream::new(stream)));
-    serve_client(Arc::clone(&coordinator.server), stream, forwarded, port, false).await
+    let upstream = Upstream::of(&stream)?;
+    serve_client(Arc::clone(&coordinator.server), stream, upstream, forwarded, port, false).await;
+    Ok(())
+}
+
+/// The TCP connection on which a client is forwarded.
+#[derive(Clone, Copy)]
+struct Upstream {
+    peer: SocketAddr,
+    local: SocketAddr,
+    descriptor: RawFd,
+}
+
+impl Upstream {
+    fn of(stream: &Stream) -> io::Result<Upstream> {
+        let tcp = stream.tcp();
+        Ok(Upstream { peer: tcp.peer_addr()?, local: tcp.local_addr()?, descriptor: tcp.as_raw_fd() })
+    }
 }
 
 async fn serve_client(
     server: Arc<Server>,
     stream: Stream,
+    upstream: Upstream,
     mut forwarded: ForwardedClient,
     port: Port,
     is_replayed: bool,
-) -> io::Result<()> {
-    let tcp = stream.tcp();
-    let peer = forwarded.address().map_or_else(|| tcp.peer_addr(), Ok)?;
+) {
+    let peer = forwarded.address().unwrap_or(upstream.peer);
     // HTTP APIs build URLs of this node from the local address.
     let (id, local) = forwarded.origin().filter(|_| port == Port::Resp).unzip();
-    let local = local.map_or_else(|| tcp.local_addr(), Ok)?;
-    let Some(client) = server.clients.register_as(id, peer, local, tcp, server.settings.clients_max()) else {
-        return Ok(());
-    };
+    let (local, clients_max) = (local.unwrap_or(upstream.local), server.settings.clients_max());
+    let Some(client) = server.clients.register_as(id, peer, local, &upstream.descriptor, clients_max) else { return };
     let (clients, id) = (Arc::clone(&server.clients), client.id());
     let mut socket = Socket::new(stream, client);
     socket.read_ahead = forwarded.take_input();
     Accepted { server, port, socket, forwarded: Some(forwarded), is_replayed }.serve().await;
     clients.unregister(id);
-    Ok(())
 }

@@ -91,6 +91,8 @@ pub(super) enum Purpose {
     Digests = 18,
     /// Asks for a node's state, or asks the leader to remove a member that is being replaced.
     Discovery = 19,
+    /// Many RESP clients that another node accepted, each in frames.
+    SharedClients = 25,
 }
 
 impl Purpose {
@@ -115,6 +117,7 @@ impl Purpose {
             17 => Some(Purpose::FramedClient),
             18 => Some(Purpose::Digests),
             19 => Some(Purpose::Discovery),
+            25 => Some(Purpose::SharedClients),
             _ => None,
         }
     }
@@ -139,6 +142,7 @@ impl Purpose {
             Purpose::Copy
                 | Purpose::Client
                 | Purpose::FramedClient
+                | Purpose::SharedClients
                 | Purpose::Address
                 | Purpose::Catalog
                 | Purpose::Gossip
@@ -236,13 +240,14 @@ fn refused(why: &str) -> io::Error {
 /// disk, and there may be many: they fail within a minute, and only if the machine does not answer.
 fn set_keepalive(stream: &TcpStream, purpose: Purpose) -> io::Result<()> {
     let socket = SockRef::from(stream);
-    let is_urgent = purpose.has_frames() || matches!(purpose, Purpose::ShardFrames | Purpose::Requests);
+    let is_shared = matches!(purpose, Purpose::Requests | Purpose::SharedClients);
+    let is_urgent = purpose.has_frames() || purpose == Purpose::ShardFrames || is_shared;
     let pause = Duration::from_secs(if is_urgent { 1 } else { 15 });
     socket.set_tcp_keepalive(&TcpKeepalive::new().with_time(pause).with_interval(pause).with_retries(3))?;
     #[cfg(target_os = "linux")]
     if purpose.is_timely() {
         socket.set_tcp_user_timeout(Some(SILENCE_MAX))?;
-    } else if purpose == Purpose::Requests {
+    } else if is_shared {
         // Many clients share this connection, so it must work again soon after a partition.
         socket.set_tcp_user_timeout(Some(3 * SILENCE_MAX))?;
     }
@@ -539,7 +544,7 @@ mod tests {
         for byte in 0..=u8::MAX {
             assert_eq!(
                 Purpose::decode(byte).map(|purpose| purpose as u8),
-                matches!(byte, 1..=14 | 16..=19 | 24).then_some(byte)
+                matches!(byte, 1..=14 | 16..=19 | 24 | 25).then_some(byte)
             );
         }
     }

@@ -85,7 +85,7 @@ mod view;
 pub use coordinator::start;
 pub use copy::settle_incoming;
 pub use forwarding::to_shard::forward_to_shard;
-pub(crate) use forwarding::{Answer, Call};
+pub(crate) use forwarding::{Answer, Call, SharedConnection};
 pub use forwarding::{ForwardResult, ForwardedClient, ForwardedStream, forward};
 pub use handshake::Credentials;
 pub use placed::direct::{DirectReads, MemberVolume, VolumeApi};

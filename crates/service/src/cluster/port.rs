@@ -23,7 +23,7 @@ use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::io::AsyncReadExt;
+use tokio::io::{AsyncReadExt, BufReader};
 use tokio::net::TcpListener;
 use tokio::runtime::Handle;
 use tokio::task::{AbortHandle, JoinHandle};
@@ -152,6 +152,7 @@ async fn serve(coordinator: Arc<Coordinator>, stream: Stream, peer: SocketAddr, 
             Purpose::Copy => copy::receive_snapshot(&coordinator, stream).await,
             Purpose::Client => forwarding::serve(&coordinator, stream).await,
             Purpose::FramedClient => forwarding::serve_framed(&coordinator, stream).await,
+            Purpose::SharedClients => forwarding::serve_shared(&coordinator, stream).await,
             Purpose::Address => own_address::serve(&coordinator, stream).await,
             Purpose::Pieces => pieces::serve(&coordinator, stream).await,
             Purpose::Features => upgrade::serve(&coordinator.node, stream).await,
@@ -169,7 +170,8 @@ async fn serve(coordinator: Arc<Coordinator>, stream: Stream, peer: SocketAddr, 
 }
 
 /// Passes frames to `deliver`, until that returns false or the other node disconnects.
-pub(super) async fn receive_frames(mut stream: Stream, deliver: impl Fn(Bytes) -> bool) -> io::Result<()> {
+pub(super) async fn receive_frames(stream: Stream, deliver: impl Fn(Bytes) -> bool) -> io::Result<()> {
+    let mut stream = BufReader::new(stream);
     loop {
         let bytes = stream.read_u32_le().await?;
         if FRAME_BYTES_MAX < bytes {

@@ -78,7 +78,11 @@ impl Executor {
         if self.is_settled {
             return Ok(());
         }
-        let held_ns = self.server.node.settle(self.epoch, self.session.revealed).await?;
+        let (node, revealed) = (&self.server.node, self.session.revealed);
+        // Forwarded clients share a connection, whose task gathers their replies.
+        let is_ready = self.session.has_first_node
+            && node.cluster.as_ref().is_some_and(|cluster| cluster.passes(self.epoch, revealed));
+        let held_ns = if is_ready { 0 } else { node.settle(self.epoch, revealed).await? };
         if held_ns != 0 {
             let wait = if self.server.node.cluster.is_some() { Wait::Network } else { Wait::Sync };
             self.server.statistics.record_commit_wait(wait, held_ns, &self.client);

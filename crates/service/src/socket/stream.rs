@@ -2,6 +2,7 @@
 //!
 //! It is an enum and not a type parameter, so that each protocol is compiled once and not once for each kind of stream.
 
+use super::multiplex::Channel;
 use crate::cluster::ForwardedStream;
 use std::io;
 use std::pin::Pin;
@@ -21,6 +22,8 @@ pub enum Stream {
     Unix(UnixStream),
     /// A client's bytes, which another node forwards in frames.
     Forwarded(Box<ForwardedStream>),
+    /// One of many streams over a connection between two nodes.
+    Channel(Channel),
 }
 
 impl Stream {
@@ -31,6 +34,7 @@ impl Stream {
             Stream::Tls(stream) => stream.get_ref().0,
             Stream::Forwarded(stream) => stream.tcp(),
             Stream::Unix(_) => unreachable!("nodes connect to each other over TCP"),
+            Stream::Channel(_) => unreachable!("only RESP clients use channels, and they need no TCP options"),
         }
     }
 
@@ -39,7 +43,7 @@ impl Stream {
     pub(crate) fn forwarded(&mut self) -> Option<&mut ForwardedStream> {
         match self {
             Stream::Forwarded(stream) => Some(stream),
-            Stream::Plain(_) | Stream::Tls(_) | Stream::Unix(_) => None,
+            Stream::Plain(_) | Stream::Tls(_) | Stream::Unix(_) | Stream::Channel(_) => None,
         }
     }
 
@@ -50,7 +54,7 @@ impl Stream {
             Stream::Tls(stream) => Pin::new(&mut **stream)
                 .poll_fill_buf(ctx)
                 .map_ok(|bytes| buffer.put_slice(&bytes[..bytes.len().min(buffer.remaining())])),
-            Stream::Unix(_) | Stream::Forwarded(_) => Poll::Ready(Ok(())),
+            Stream::Unix(_) | Stream::Forwarded(_) | Stream::Channel(_) => Poll::Ready(Ok(())),
         }
     }
 
@@ -58,7 +62,7 @@ impl Stream {
     pub(crate) fn move_to_current_runtime(self) -> io::Result<Stream> {
         match self {
             Stream::Plain(stream) => TcpStream::from_std(stream.into_std()?).map(Stream::Plain),
-            Stream::Tls(_) | Stream::Unix(_) | Stream::Forwarded(_) => Ok(self),
+            Stream::Tls(_) | Stream::Unix(_) | Stream::Forwarded(_) | Stream::Channel(_) => Ok(self),
         }
     }
 }
@@ -70,6 +74,7 @@ impl AsyncRead for Stream {
             Stream::Plain(stream) => Pin::new(stream).poll_read(ctx, buffer),
             Stream::Unix(stream) => Pin::new(stream).poll_read(ctx, buffer),
             Stream::Forwarded(stream) => Pin::new(stream).poll_read(ctx, buffer),
+            Stream::Channel(stream) => Pin::new(stream).poll_read(ctx, buffer),
             Stream::Tls(stream) => {
                 // TLS may hold back the end of a request. Its answer would never come.
                 if let Poll::Ready(Err(error)) = Pin::new(&mut *stream).poll_flush(ctx) {
@@ -89,6 +94,7 @@ impl AsyncWrite for Stream {
             Stream::Unix(stream) => Pin::new(stream).poll_write(ctx, bytes),
             Stream::Tls(stream) => Pin::new(stream).poll_write(ctx, bytes),
             Stream::Forwarded(stream) => Pin::new(stream).poll_write(ctx, bytes),
+            Stream::Channel(stream) => Pin::new(stream).poll_write(ctx, bytes),
         }
     }
 
@@ -102,6 +108,7 @@ impl AsyncWrite for Stream {
             Stream::Unix(stream) => Pin::new(stream).poll_write_vectored(ctx, parts),
             Stream::Tls(stream) => Pin::new(stream).poll_write_vectored(ctx, parts),
             Stream::Forwarded(stream) => Pin::new(stream).poll_write_vectored(ctx, parts),
+            Stream::Channel(stream) => Pin::new(stream).poll_write_vectored(ctx, parts),
         }
     }
 
@@ -111,6 +118,7 @@ impl AsyncWrite for Stream {
             Stream::Unix(stream) => stream.is_write_vectored(),
             Stream::Tls(stream) => stream.is_write_vectored(),
             Stream::Forwarded(stream) => stream.is_write_vectored(),
+            Stream::Channel(stream) => stream.is_write_vectored(),
         }
     }
 
@@ -121,6 +129,7 @@ impl AsyncWrite for Stream {
             Stream::Unix(stream) => Pin::new(stream).poll_flush(ctx),
             Stream::Tls(stream) => Pin::new(stream).poll_flush(ctx),
             Stream::Forwarded(stream) => Pin::new(stream).poll_flush(ctx),
+            Stream::Channel(stream) => Pin::new(stream).poll_flush(ctx),
         }
     }
 
@@ -130,6 +139,7 @@ impl AsyncWrite for Stream {
             Stream::Unix(stream) => Pin::new(stream).poll_shutdown(ctx),
             Stream::Tls(stream) => Pin::new(stream).poll_shutdown(ctx),
             Stream::Forwarded(stream) => Pin::new(stream).poll_shutdown(ctx),
+            Stream::Channel(stream) => Pin::new(stream).poll_shutdown(ctx),
         }
     }
 }

@@ -8,7 +8,7 @@ use super::super::coordinator::Coordinator;
 use super::super::handshake::Purpose;
 use super::super::shards::{DIAL_TIME_MAX, Search};
 use super::client::ClientProtocol;
-use super::{ForwardedClient, HOPS_MAX, dial_member, serve_client, unframed};
+use super::{ForwardedClient, HOPS_MAX, Upstream, dial_member, serve_client, unframed};
 use crate::Server;
 use crate::executor::Executor;
 use crate::protocol::Accepted;
@@ -104,5 +104,7 @@ pub(in crate::cluster) async fn serve(coordinator: &Coordinator, mut stream: Str
     if !matches!(port, Port::Amqp | Port::Gearman) {
         return Err(io::ErrorKind::InvalidData.into());
     }
-    serve_client(server, stream, forwarded, port, true).await
+    let upstream = Upstream::of(&stream)?;
+    serve_client(server, stream, upstream, forwarded, port, true).await;
+    Ok(())
 }
