@@ -100,3 +100,12 @@ def test_every_member_shares_while_database_0_is_detached(start_cluster):
         cluster.leader().call(*command)
     for node in cluster.nodes:
         assert download(share(node, "a").json()["url"]).body == b"text"
+
+
+def test_metadata_name_that_is_no_header_name_is_left_out(shared):
+    shared.call("BLOB", "PUT", "files", "odd", "text", "META", "a: 1\r\nplanted", "1", "META", "owner", "ada")
+    shared.call("BLOB", "FIELD", "files", "odd", "a b", "1")
+    reply = shared.http().request("GET", "/v1/blobs/files/odd")
+    assert [name for name in reply.headers if "meta" in name or "planted" in name] == ["larder-meta-owner"]
+    assert (reply.body, "sandbox" in reply.headers["content-security-policy"]) == (b"text", True)
+    assert shared.client().get_object(Bucket="files", Key="odd")["Metadata"] == {"owner": "ada"}

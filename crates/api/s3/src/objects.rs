@@ -281,8 +281,11 @@ macro_rules! describe {
     }};
 }
 
+/// The metadata that headers can carry. BLOB commands can store any bytes as a name.
 fn metadata_of(blob: &BlobInfo) -> Metadata {
-    Properties::of(blob).metadata.unwrap_or_default()
+    let mut metadata = Properties::of(blob).metadata.unwrap_or_default();
+    metadata.retain(|name, _| name.is_empty() || HeaderName::from_bytes(name.as_bytes()).is_ok());
+    metadata
 }
 
 /// The header `Expires` if its value is not a date, which the outputs of `s3s` cannot hold.

@@ -614,7 +614,10 @@ fn put_headers(ctx: &mut RequestContext<'_>, blob: &BlobInfo) {
     put_date(blob.modified_ms.div_euclid(1_000), &mut modified);
     ctx.response.header("etag", &blob.etag).header("last-modified", modified).lines("accept-ranges: bytes\r\n");
     media_type::put_of_blob(ctx.response, &blob.media_type);
-    for (name, value) in blob.fields.iter().filter(|(name, _)| !is_property(name)) {
+    // Commands can store any bytes as a name. One that is not a token (RFC 9110 §5.6.2) would corrupt the response.
+    let is_token =
+        |name: &[u8]| name.iter().all(|byte| byte.is_ascii_alphanumeric() || b"!#$%&'*+-.^_`|~".contains(byte));
+    for (name, value) in blob.fields.iter().filter(|(name, _)| !is_property(name) && is_token(name)) {
         ctx.response.header(&format!("{FIELD_PREFIX}{}", String::from_utf8_lossy(name)), value);
     }
 }
