@@ -57,14 +57,35 @@ pub fn crc32c_of(parts: &[&[u8]]) -> u32 {
 
 /// CRC-32, as in zip files, of two inputs in a row, from the checksum of each and the length of the second.
 pub fn crc32_joined(first: u32, second: u32, second_bytes: u64) -> u32 {
-    let algorithm = crc_fast::CrcAlgorithm::Crc32IsoHdlc;
-    crc_fast::checksum_combine(algorithm, first.into(), second.into(), second_bytes) as u32
+    shifted(first.into(), second_bytes, 0xEDB8_8320) as u32 ^ second
 }
 
 /// As [`crc32_joined`], for CRC-32C.
 pub fn crc32c_joined(first: u32, second: u32, second_bytes: u64) -> u32 {
-    let algorithm = crc_fast::CrcAlgorithm::Crc32Iscsi;
-    crc_fast::checksum_combine(algorithm, first.into(), second.into(), second_bytes) as u32
+    shifted(first.into(), second_bytes, 0x82F6_3B78) as u32 ^ second
+}
+
+/// Multiplies a CRC by x^(8 × `bytes`) modulo its reflected polynomial, whose highest bit stands for x^0.
+///
+/// The library's function squares matrices and takes 0.25 ms, and an upload can have 10,000 parts.
+fn shifted(mut crc: u64, mut bytes: u64, polynomial: u64) -> u64 {
+    let top = polynomial.ilog2();
+    let multiply = |one: u64, mut other: u64| {
+        let mut product = 0;
+        for bit in (0..=top).rev() {
+            product ^= other * ((one >> bit) & 1);
+            other = (other >> 1) ^ (polynomial * (other & 1));
+        }
+        product
+    };
+    let mut power = 1 << (top - 8);
+    while bytes != 0 {
+        if bytes & 1 == 1 {
+            crc = multiply(crc, power);
+        }
+        (power, bytes) = (multiply(power, power), bytes >> 1);
+    }
+    crc
 }
 
 /// CRC-64/NVME of bytes that arrive one after the other.
@@ -88,7 +109,7 @@ impl Crc64 {
 
     /// The checksum of two inputs in a row, from the checksum of each and the length of the second.
     pub fn joined(first: u64, second: u64, second_bytes: u64) -> u64 {
-        crc_fast::checksum_combine(crc_fast::CrcAlgorithm::Crc64Nvme, first, second, second_bytes)
+        shifted(first, second_bytes, 0x9A6C_9329_AC4B_C9B5) ^ second
     }
 }
 
@@ -106,6 +127,21 @@ mod tests {
     fn crc32c_matches_the_published_check_value() {
         assert_eq!(crc32c(b"123456789"), 0xE306_9283);
         assert_eq!(crc32c(b""), 0);
+    }
+
+    #[test]
+    fn joined_checksums_are_those_of_the_library() {
+        use crc_fast::CrcAlgorithm::{Crc32Iscsi, Crc32IsoHdlc, Crc64Nvme};
+        let (first, second) = (0x0123_4567_89AB_CDEF_u64, 0xFEDC_BA98_7654_3210_u64);
+        for bytes in [1, 2, 255, 5 << 20, (5 << 40) + 3] {
+            let short = |algorithm| crc_fast::checksum_combine(algorithm, first >> 32, second >> 32, bytes) as u32;
+            assert_eq!(crc32_joined((first >> 32) as u32, (second >> 32) as u32, bytes), short(Crc32IsoHdlc));
+            assert_eq!(crc32c_joined((first >> 32) as u32, (second >> 32) as u32, bytes), short(Crc32Iscsi));
+            assert_eq!(
+                Crc64::joined(first, second, bytes),
+                crc_fast::checksum_combine(Crc64Nvme, first, second, bytes)
+            );
+        }
     }
 
     #[test]
