@@ -1,5 +1,6 @@
-"""The pages Users, Pub/Sub, Activity and Command line."""
+"""The pages Users, Pub/Sub, Activity, Command line and Nodes."""
 
+import contextlib
 import re
 
 import pytest
@@ -171,3 +172,22 @@ def test_a_destructive_command_asks_first_however_it_is_typed(shared: Console) -
         answer(page, "Run")
         expect(page.get_by_role("log")).to_contain_text("OK")
     assert shared.redis.dbsize() == 0
+
+
+def test_a_node_is_invited_and_removed(start_cluster, browser) -> None:
+    cluster = start_cluster("--partitions 4")
+    cluster.wait_for_voters()
+    gone = cluster.follower()
+    node = next(node for node in cluster.nodes if node is not gone)
+    member = cluster.member_id(gone)
+    with contextlib.closing(Console(node, browser)) as console, console.page("nodes") as page:
+        press(page, "Add a node")
+        secret = (node.dir / "CLUSTER-SECRET").read_text().strip()
+        expect(page.get_by_role("dialog").get_by_label("Command")).to_have_value(re.compile(f"--join .*{re.escape(secret)}"))
+        answer(page, "Done")
+        row = page.get_by_role("row", name=f"{gone.host}:{gone.port}")
+        press(row, "Remove")
+        answer(page, "Remove")
+        expect(row).to_have_count(0)
+        wait_until(lambda: member not in node.members(), "the member is removed")
+        gone.wait()

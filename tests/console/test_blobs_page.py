@@ -293,6 +293,19 @@ def test_access_keys_are_listed_created_and_deleted(console):
     server.call("ACL", "DELUSER", "app")
 
 
+def test_user_of_another_database_uploads_and_previews(console, s3):
+    console.server.call("ACL", "SETUSER", "third", "on", ">pw", "~*", "+@all", "resetdbs", "db=3")
+    with console.page_as("third", "pw", "keys") as page:
+        page.get_by_label("Database").select_option("3")
+        expect(page.get_by_text("There are no keys in this database.")).to_be_visible()
+        console.show(page, "blobs/files")
+        choose(page, {"note": b"text"})
+        names(page).click()
+        expect(page.get_by_label("Beginning of the file")).to_have_text("text")
+    assert contents(s3) == {"note": b"text"}
+    console.server.call("ACL", "DELUSER", "third")
+
+
 def test_restricted_user_reads_and_shares_only_its_folder(console, s3):
     server = console.server
     store(console, ["ann/note", "secret"])

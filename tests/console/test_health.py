@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 from playwright.sync_api import Page, expect
 
-from tests.harness import Cluster, Server, wait_until
+from tests.harness import Background, Cluster, Server, wait_until
 from tests.harness.catalog import change
 from tests.harness.certificates import EXPIRED, VALID, Authority
 from tests.harness.clock import Clock
@@ -171,6 +171,18 @@ def test_findings_of_a_single_node(start_server, browser, tmp_path):
         expect(page.get_by_role("heading", level=1)).to_have_text("The health of the server is unknown.")
         server.start()
         expect_healthy(page)
+
+
+def test_the_console_loads_during_a_long_script(start_server, browser):
+    server = start_server(QUIET_DISK, "--busy-reply-threshold 100", http=True)
+    with contextlib.closing(Console(server, browser)) as console:
+        script = Background(server.call, "EVAL", "while true do end", 0)
+        wait_until(lambda: str(server.call("GET", "key")).startswith("BUSY"), "the script blocks other commands")
+        with console.page() as page:
+            expect(finding(page, "script-busy")).to_contain_text("SCRIPT KILL", timeout=SECONDS_MAX * 1000)
+            assert server.call("SCRIPT", "KILL") == b"OK"
+            script.result()
+            expect_healthy(page)
 
 
 @pytest.fixture(scope="module")

@@ -52,6 +52,35 @@ def test_a_pattern_matches_the_whole_name_and_text_any_part(shared: Console) -> 
             expect_listed(page, *names)
 
 
+def test_a_name_that_looks_like_a_pattern_is_found(shared: Console) -> None:
+    names = ["a:[1]", "a:1", "/page?id=1", 'cache["x",{"y":[2]}]']
+    shared.redis.mset(dict.fromkeys(names, "v"))
+    with shared.page("keys") as page:
+        for name in names:
+            search(page, name)
+            expect(page.locator(".detail h2")).to_have_text(name)
+
+
+def test_an_empty_database_can_be_chosen_and_shows_nothing_of_the_previous_one(shared: Console) -> None:
+    shared.redis.mset({"old:1": "v", "other": "v"})
+    with shared.page("keys/=old", locale="en") as page:
+        expect_listed(page, "old:1")
+        page.get_by_label("Database").select_option("9")
+        expect(page.get_by_text("There are no keys in this database.")).to_be_visible()
+        expect(page.get_by_label("Find keys")).to_have_value("")
+        press(page, "New key")
+        answer(page, "Create", {"Name": "new", "Value": "v"})
+        expect(page.locator(".detail h2")).to_have_text("new")
+        page.get_by_role("link", name="All keys").click()
+        press(page, "Find the largest keys")
+        expect(page.locator(".detail tbody a")).to_have_text(["new"])
+        page.get_by_label("Database").select_option("0")
+        expect_listed(page, "old:1", "other")
+        expect(page.locator(".detail tbody a")).to_have_count(0)
+    page.context.close()
+    assert shared.redis.info("keyspace")["db9"]["keys"] == 1
+
+
 def test_long_lists_continue_and_the_largest_keys_are_found(shared: Console) -> None:
     shared.redis.mset({f"k{number}": "v" for number in range(3500)} | {"k7": "v" * 9000, "other": "v" * 90_000})
     with shared.page("keys") as page:

@@ -99,6 +99,8 @@ def test_queue_is_filled_paused_and_purged(console, name):
     server.call("GETJOB", "FROM", name)
     with console.page("queues") as page:
         page.locator("tbody a").click()
+        # The list has a button with the same label.
+        expect(page.get_by_role("group", name="Jobs by state")).to_be_visible()
         press(page, "Add job")
         answer(page, "Add", {"Body": "now\nü"})
         expect_notice(page, "Added the job.")
@@ -147,6 +149,46 @@ def test_list_has_all_queues_and_empty_declared_ones(console):
         expect(job_rows(page)).to_have_count(1)
     with open_channel(server) as channel:
         assert channel.basic_get("idle", auto_ack=True)[2] == b"hello"
+
+
+def test_the_health_report_decides_which_queues_are_stuck(console, request):
+    server = console.server
+    request.addfinalizer(lambda: server.call("CONFIG", "SET", "health-queue-wait", 60))
+    server.call("CONFIG", "SET", "health-queue-wait", 1)
+    for command in (("ADDJOB", b"idle\xff", "x", 0), ("ADDJOB", "held", "x", 0), ("PAUSE", "held", "out")):
+        server.call(*command)
+    with console.page("queues") as page:
+        summary, states = page.locator("main .details"), page.locator("td.state")
+        expect(states).to_have_text(["Stuck: no active workers", "Paused: not delivering jobs"])
+        expect(summary).to_have_text("2 queues. One is stuck.")
+        # A finding lists only 20 queues.
+        for number in range(20):
+            server.call("ADDJOB", f"more:{number}", "x", 0)
+        expect(summary).to_have_text("22 queues. At least 20 are stuck.")
+        expect(states.last).to_have_text("Jobs are waiting")
+
+
+def test_a_queue_without_statistics_is_not_shown_as_idle(console):
+    console.server.call("ADDJOB", "mail", "x", 0)
+    console.server.call("ACL", "SETUSER", "blind", "on", ">pw", "~*", "+@all", "-qstat")
+    with console.page_as("blind", "pw", "queues") as page:
+        expect(page.locator("td.state")).to_have_text(re.compile("Unknown: .*qstat"))
+        expect(page.locator("main .details")).to_have_text("1 queue.")
+
+
+def test_a_queue_names_its_database_before_it_is_purged(console):
+    with contextlib.closing(console.server.connect()) as resp, console.page("queues", locale="en") as page:
+        resp.pipeline([("ADDJOB", "mail", "x", 0), ("SELECT", 3), ("ADDJOB", "mail", "x", 0), ("ADDJOB", "third", "x", 0)])
+        page.get_by_label("Database").select_option("3")
+        expect(page.get_by_role("link", name="third")).to_be_visible()
+        page.get_by_role("link", name="mail").click()
+        expect(page.get_by_role("link", name="All queues of database 3")).to_be_visible()
+        press(page, "Remove all jobs")
+        expect(page.get_by_role("dialog")).to_contain_text("mail in database 3?")
+        answer(page, "Remove")
+        expect_notice(page, "Removed 1 job.")
+        assert (resp.call("QLEN", "mail"), console.server.call("QLEN", "mail")) == (0, 1)
+    page.context.close()
 
 
 def test_diagram_shows_bindings_and_publishes_through_them(console):

@@ -1,8 +1,8 @@
 // Lists, creates and deletes the access keys of the S3 API. A secret is shown once, when its key is created.
 
-import { attempt, submitForm } from "./attempt.js";
 import { copyable, ownEndpoint } from "./blob_share.js";
 import { button, confirmAction, empty, fill, h } from "./dom.js";
+import { attempt, submitForm } from "./form.js";
 import { moment, show } from "./format.js";
 import { liveList, stackedTable } from "./paging.js";
 import { all, may, run, userName } from "./server.js";

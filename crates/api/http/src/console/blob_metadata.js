@@ -1,7 +1,7 @@
 // Shows the metadata of a blob, and edits its user-defined fields.
 
-import { attempt, submitForm } from "./attempt.js";
 import { button, confirmAction, fill, h } from "./dom.js";
+import { attempt, submitForm } from "./form.js";
 import { show } from "./format.js";
 import { run, runExact, ServerError } from "./server.js";
 

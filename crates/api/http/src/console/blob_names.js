@@ -1,6 +1,7 @@
 // Names of blobs, which are bytes and need not be text.
 
 import { bytesOf, fromBytes, pathOf } from "./format.js";
+import { selected } from "./server.js";
 
 /** @typedef {string | {base64: string}} Name */
 
@@ -27,5 +28,8 @@ export function foldersOf(prefix) {
  */
 export const hasUrl = (name) => name !== "." && name !== "..";
 
-/** @type {(bucket: Name, name: Name) => string} */
-export const urlOf = (bucket, name) => `/v1/blobs/${pathOf(bucket)}/${pathOf(name)}`;
+/**
+ * All databases have the same blobs, but a user may be limited to the selected one.
+ * @type {(bucket: Name, name: Name) => string}
+ */
+export const urlOf = (bucket, name) => `/v1/blobs/${pathOf(bucket)}/${pathOf(name)}${selected.db === 0 ? "" : `?db=${selected.db}`}`;

@@ -1,9 +1,9 @@
 // Selects several files and folders, and saves or deletes them.
 
-import { attempt } from "./attempt.js";
 import { hasUrl } from "./blob_names.js";
 import { save } from "./blob_transfer.js";
 import { button, confirmAction, h, notice } from "./dom.js";
+import { attempt } from "./form.js";
 import { count, show, some } from "./format.js";
 import { all, run, ServerError } from "./server.js";
 

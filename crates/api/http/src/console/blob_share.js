@@ -1,7 +1,7 @@
 // Creates share links: presigned S3 URLs, which the server signs with an access key of the user.
 
-import { submitForm } from "./attempt.js";
 import { button, fill, h, notice } from "./dom.js";
+import { submitForm } from "./form.js";
 import { moment, pathOf, show } from "./format.js";
 import { all, request, ServerError } from "./server.js";
 

@@ -1,8 +1,8 @@
 // Uploads files with progress, and saves blobs. An upload continues while the user visits other pages of the console.
 
-import { attempt } from "./attempt.js";
 import { joinName, urlOf } from "./blob_names.js";
 import { button, confirmAction, h, notice, showDialog } from "./dom.js";
+import { attempt } from "./form.js";
 import { show, size, some } from "./format.js";
 import { all, isLoggedIn, request, ServerError, withLogin } from "./server.js";
 

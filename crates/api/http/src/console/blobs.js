@@ -4,7 +4,6 @@
 //   #/blobs/BUCKET/PREFIX/NAME   one file      blob_metadata.js, blob_share.js
 //   #/blobs//keys                access keys   blob_access_keys.js
 
-import { attempt, submitForm } from "./attempt.js";
 import { accessKeys, blobsHeader } from "./blob_access_keys.js";
 import { listing } from "./blob_listing.js";
 import { metadata } from "./blob_metadata.js";
@@ -13,7 +12,7 @@ import { selection } from "./blob_selection.js";
 import { share } from "./blob_share.js";
 import { save, upload, uploads } from "./blob_transfer.js";
 import { button, confirmAction, empty, fill, h } from "./dom.js";
-import { tableOf } from "./form.js";
+import { attempt, submitForm, tableOf } from "./form.js";
 import { count, moment, pathOf, show, size, decodePath } from "./format.js";
 import { known, pagedList } from "./paging.js";
 import { all, may, ServerError, request, run } from "./server.js";

@@ -25,6 +25,8 @@ import { request, select, ServerError } from "./server.js";
 
 const POLL_MS = 2000;
 const TIMEOUT_MS = 6000;
+/** The server lists at most this many queues in a finding. */
+const QUEUES_LISTED_MAX = 20;
 const NUMBERS = ["No", "One", "Two", "Three", "Four", "Five", "Six", "Seven", "Eight", "Nine"];
 /** The page with more about a finding, by a word of its code. */
 const LINKS = [[/quorum|member|blobs|health/, "#/nodes", "View nodes"], [/memory|connections|slow/, "#/activity", "View activity"]];
@@ -92,6 +94,17 @@ export async function onHealth(listener, signal) {
 /** @type {(health: Health) => boolean} */
 export const lacksQuorum = (health) => health.findings.some((finding) => finding.code === "no-quorum");
 
+/**
+ * The stuck queues of a database. `isComplete` is false if there may be others.
+ * @param {Health} health
+ * @param {number} db
+ */
+export function stuckQueues(health, db) {
+  const listed = health.findings.find((finding) => finding.code === "queue-stuck")?.queues ?? [];
+  const paths = new Set(listed.filter((queue) => queue.db === db).map((queue) => pathOf(queue.name)));
+  return { paths, isComplete: health.status !== "unknown" && listed.length < QUEUES_LISTED_MAX };
+}
+
 /** @type {(health: Health) => Finding[]} */
 export const problemsOf = (health) => health.findings.filter((finding) => finding.severity !== "notice");
 
@@ -114,7 +127,7 @@ const queueLink = ({ db, name }, text) => h("a", { href: `#/queues/${pathOf(name
 /** @type {(finding: Finding, isFull: boolean) => unknown} */
 function links({ code, queues }, isFull) {
   if (queues.length === 1) return queueLink(queues[0], "View jobs");
-  if (queues.length > 1 && isFull) return h("span", { class: "queue-links" }, queues.map((queue) => queueLink(queue, show(queue.name))));
+  if (queues.length > 1 && isFull) return h("span", { class: "queue-links" }, queues.map((queue) => queueLink(queue, `${show(queue.name)}${queue.db === 0 ? "" : ` (database ${queue.db})`}`)));
   if (queues.length > 1) return h("a", { href: "#/health" }, "View queues");
   const [, href, text] = LINKS.find(([pattern]) => code.match(pattern)) ?? [];
   return href && h("a", { href }, text);
@@ -149,7 +162,7 @@ export function findingList(isFull = false) {
   /** @param {Finding[]} findings */
   function draw(findings) {
     element.hidden = findings.length === 0;
-    const keyOf = (/** @type {Finding} */ finding) => `${finding.code} ${findings.filter(({ code }) => code === finding.code).indexOf(finding)}`;
+    const keyOf = (/** @type {Finding} */ finding) => `${finding.code} ${findings.filter(({ code }) => code === finding.code).indexOf(finding)} ${finding.advice}`;
     list(element, findings, keyOf, (/** @type {Finding} */ finding) => findingElement(finding, isFull));
   }
   return { element, draw };

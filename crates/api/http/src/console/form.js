@@ -1,7 +1,9 @@
-// Forms that send commands. If the server refuses them, the form stays open and shows the error.
+// Buttons and forms that send commands, and show why the server refuses them. A refused form stays open.
 
 import { button, h, notice, setText } from "./dom.js";
 import { ServerError } from "./server.js";
+
+/** @import { Field } from "./dom.js" */
 
 /**
  * Returns the message of a refusal, or "" for a canceled request. Throws any other error.
@@ -23,12 +25,27 @@ export function explain(error) {
 }
 
 /**
+ * Runs a task. A refusal becomes a notification.
+ * @param {() => unknown} task
+ * @returns {Promise<boolean>} False if it was refused or aborted.
+ */
+export async function attempt(task) {
+  try {
+    await task();
+    return true;
+  } catch (error) {
+    explain(error);
+    return false;
+  }
+}
+
+/**
  * A button that shows a refusal of its task as a notification.
  * @param {string} label
  * @param {() => Promise<unknown>} task
  * @param {string} [kind]
  */
-export const actionButton = (label, task, kind) => button(label, () => task().catch(explain), kind);
+export const actionButton = (label, task, kind) => button(label, () => attempt(task), kind);
 
 /**
  * A single-line input for a name or a value.
@@ -100,4 +117,22 @@ export function showForm({ title, body, action, submit }) {
     document.body.append(dialog);
     dialog.showModal();
   });
+}
+
+/** @param {Field} field */
+function inputOf({ value, options, large, required, placeholder, type, min }) {
+  if (options) return h("select", {}, options.map(([option, label]) => h("option", { value: option, selected: option === value }, label)));
+  return large ? h("textarea", { rows: 3, spellcheck: "false", value }) : textInput({ value, required, placeholder, type, min });
+}
+
+/**
+ * Shows a form with these fields until `task` accepts its values.
+ * @param {{title: string, text?: string, fields: Field[], action: string}} form
+ * @param {(values: Record<string, string>) => Promise<boolean | void>} task As `submit` of `showForm`.
+ * @returns {Promise<boolean>} False if the user cancelled.
+ */
+export function submitForm({ title, text, fields, action }, task) {
+  const inputs = fields.map(inputOf);
+  const body = [text && h("p", {}, text), fields.map((field, index) => labeled(field.label, inputs[index], field.note))];
+  return showForm({ title, body, action, submit: () => task(Object.fromEntries(fields.map((field, index) => [field.name, inputs[index].value]))) });
 }

@@ -8,8 +8,8 @@ import { actionButton, explain, messageOf } from "./form.js";
 import { about, pathOf, show, size, some, time, decodePath } from "./format.js";
 import { createKey } from "./keycreate.js";
 import { deleteMatching } from "./keydelete.js";
-import { editableName, isPattern, parseName, prefixPattern, searchPattern } from "./names.js";
-import { all, fieldsOf, may, partsOf, run, select, selected } from "./server.js";
+import { editableName, parseName, prefixPattern, searchPattern } from "./names.js";
+import { all, DATABASES, fieldsOf, may, partsOf, run, select, selected } from "./server.js";
 import { value } from "./value.js";
 
 const TYPES = [["", "All types"], ["string", "Strings"], ["hash", "Hashes"], ["list", "Lists"], ["set", "Sets"], ["zset", "Sorted sets"], ["stream", "Streams"], ["queue", "Queues"]];
@@ -24,7 +24,7 @@ export async function keys(element, parts, signal) {
   let rows = ROWS;
   let opened = null;
 
-  const databases = h("select", { "aria-label": "Database", onchange: () => { select(Number(databases.value)); location.hash = "#/keys"; place = ""; refresh(); } });
+  const databases = h("select", { "aria-label": "Database", onchange: changeDatabase });
   const find = h("input", { type: "search", "aria-label": "Find keys", placeholder: "Text, or a pattern: user:7*", spellcheck: "false", autocapitalize: "none" });
   const types = h("select", { "aria-label": "Type", onchange: refresh }, TYPES.map(([type, label]) => h("option", { value: type }, label)));
   const create = actionButton("New key", async () => {
@@ -49,11 +49,23 @@ export async function keys(element, parts, signal) {
     h("header", { class: "row" }, h("h1", {}, "Keys"), databases, h("form", { role: "search", onsubmit: submit }, find, types), create),
     h("div", { class: "panes" }, h("section", { class: "list" }, h("div", { class: "row" }, trail, deleteAll), shares, table, none, foot), detail));
 
+  /** Nothing of the previous database stays on the page. */
+  function changeDatabase() {
+    select(Number(databases.value));
+    location.hash = "#/keys";
+    place = find.value = "";
+    fill(body);
+    fill(none);
+    openKey("");
+    refresh();
+  }
+
   async function submit(event) {
     event.preventDefault();
     const text = find.value.trim();
     const name = parseName(text);
-    const isKey = text && !isPattern(text) && await run("EXISTS", name).catch(() => 0) === 1;
+    // Many names contain brackets or a question mark.
+    const isKey = text && !text.includes("*") && await run("EXISTS", name).catch(() => 0) === 1;
     const address = isKey ? `#/keys//${pathOf(name)}` : text ? `#/keys/=${pathOf(text)}` : "#/keys";
     if (location.hash === address) refresh();
     else location.hash = address;
@@ -166,7 +178,7 @@ export async function keys(element, parts, signal) {
       start.disabled = true;
       table.hidden = false;
       await largest(patternOf(found), {
-        signal,
+        signal: closeKey.signal,
         progress: (best, share) => {
           setText(state, share === 1 ? "Scan complete." : `Scanned ${Math.round(share * 100)} % of the keys.`);
           list(body, best, (item) => pathOf(item.name), (item) => h("tr", {}, h("th", { scope: "row" }, h("a", { class: "data", href: `#/keys/${place}/${pathOf(item.name)}` }, show(item.name))), h("td", { class: "number" }, size(item.bytes))));
@@ -200,8 +212,7 @@ export async function keys(element, parts, signal) {
 
   async function drawDatabases() {
     const fields = fieldsOf(await run("INFO", "keyspace").catch(() => ""));
-    const numbers = new Set([0, selected.db, ...Object.keys(fields).map((name) => Number(name.slice(2)))]);
-    fill(databases, [...numbers].sort((one, other) => one - other).map((db) => h("option", { value: db }, `Database ${db}${fields[`db${db}`] ? `: ${about(Number(partsOf(fields[`db${db}`]).keys))}${partsOf(fields[`db${db}`]).missing_shards ? ", partly unavailable" : ""}` : ""}`)));
+    fill(databases, DATABASES.map((db) => h("option", { value: db }, `Database ${db}${fields[`db${db}`] ? `: ${about(Number(partsOf(fields[`db${db}`]).keys))}${partsOf(fields[`db${db}`]).missing_shards ? ", partly unavailable" : ""}` : ""}`)));
     databases.value = selected.db;
   }
 

@@ -45,7 +45,7 @@ const PAGE: File = File { path: "/", content_type: "text/html; charset=utf-8", b
 
 static FILES: &[File] = files! {
     "text/javascript; charset=utf-8":
-        "attempt.js" "paging.js" "queue_consumers.js" "queue_cron.js" "queue_exchanges.js" "queue_jobs.js"
+        "paging.js" "queue_consumers.js" "queue_cron.js" "queue_exchanges.js" "queue_jobs.js"
         "queue_publish.js" "queue_sections.js" "queue_topology.js" "blob_access_keys.js" "blob_listing.js"
         "blob_metadata.js" "blob_names.js" "blob_selection.js" "blob_share.js" "blob_transfer.js"
         "main.js" "server.js" "dom.js" "format.js" "chart.js" "figures.js" "login.js" "overview.js" "finder.js" "keys.js"

@@ -2,6 +2,7 @@
 
 import { showDialog, button, empty, every, fill, h, list, notice, setText } from "./dom.js";
 import { currentHealth, findingList, lacksQuorum, onHealth, problemsOf } from "./findings.js";
+import { actionButton } from "./form.js";
 import { count, size, some, time } from "./format.js";
 import { all, may, ServerError, run } from "./server.js";
 import { shardGrid } from "./shards.js";
@@ -86,13 +87,13 @@ export async function nodes(element, _, signal) {
   const [blobs, shards] = [blobFiles(), shardGrid()];
   const summary = h("p", { class: "details" });
   const [body, findings] = [h("tbody"), findingList()];
-  const add = mayInvite && button("Add a node", invite, "main");
+  const add = mayInvite && actionButton("Add a node", invite, "main");
   let groups = null;
   fill(element, h("header", {}, h("div", { class: "row" }, h("h1", {}, "Nodes"), add), summary, findings.element),
     h("div", { class: "scroll" }, h("table", {}, h("thead", {}, h("tr", {}, ["Node", "Role", "State"].map((name) => h("th", {}, name)), h("th", { class: "number" }, "Replication lag"), h("th", {}, h("span", { class: "unseen" }, "Change")))), body)), shards.section, blobs.sections);
 
   async function invite() {
-    const command = await run("CLUSTER", "INVITE").catch((error) => error.message);
+    const command = await run("CLUSTER", "INVITE");
     await showDialog({ title: "Add a node", text: "Run this command on another machine, with an empty data directory. It contains the cluster's secret.", action: "Done", fields: [{ name: "command", label: "Command", large: true, value: Array.isArray(command) ? command.join(" ") : command }] });
   }
 

@@ -1,7 +1,7 @@
 // Lists, adds and deletes cron jobs, of all queues or of one.
 
-import { attempt, submitForm } from "./attempt.js";
 import { button, confirmAction, empty, fill, h, notice } from "./dom.js";
+import { attempt, submitForm } from "./form.js";
 import { moment, pathOf, show } from "./format.js";
 import { pagedList, stackedTable } from "./paging.js";
 import { sectionHeader } from "./queue_sections.js";

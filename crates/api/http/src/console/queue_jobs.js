@@ -1,7 +1,7 @@
 // The jobs of one queue in one state, and the headers of each.
 
-import { attempt } from "./attempt.js";
 import { button, confirmAction, h, notice } from "./dom.js";
+import { attempt } from "./form.js";
 import { count, moment, pathOf, show, time } from "./format.js";
 import { PAGE, pagedList, stackedTable } from "./paging.js";
 import { fieldText } from "./queue_topology.js";

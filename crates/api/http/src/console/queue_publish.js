@@ -1,7 +1,7 @@
 // The forms that publish a test message and add a job.
 
-import { submitForm } from "./attempt.js";
 import { notice } from "./dom.js";
+import { submitForm } from "./form.js";
 import { show } from "./format.js";
 import { request, run, selected, ServerError } from "./server.js";
 

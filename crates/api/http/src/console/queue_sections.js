@@ -1,9 +1,8 @@
 // The header of the Queues page: its sections, and the choice of the database.
 
 import { h } from "./dom.js";
-import { select, selected } from "./server.js";
+import { DATABASES, select, selected } from "./server.js";
 
-const DATABASES = 16;
 const SECTIONS = [["", "Queues"], ["exchanges", "Exchanges"], ["consumers", "Consumers"], ["cron", "Cron jobs"]];
 
 /**
@@ -13,7 +12,7 @@ const SECTIONS = [["", "Queues"], ["exchanges", "Exchanges"], ["consumers", "Con
  */
 export function sectionHeader(current, redraw, ...controls) {
   const databases = h("select", { "aria-label": "Database", onchange: () => { select(Number(databases.value)); redraw(); } },
-    Array.from({ length: DATABASES }, (_, db) => h("option", { value: db, selected: db === selected.db }, `Database ${db}`)));
+    DATABASES.map((db) => h("option", { value: db, selected: db === selected.db }, `Database ${db}`)));
   const links = SECTIONS.map(([path, name]) => h("a", { href: path ? `#/queues//${path}` : "#/queues", "aria-current": path === current && "page" }, name));
   return h("header", {},
     h("div", { class: "row" }, h("h1", {}, "Queues"), h("div", { class: "buttons" }, databases, controls)),

@@ -5,9 +5,9 @@
 //   #/queues//consumers                    queue_consumers.js
 //   #/queues//cron                         queue_cron.js
 
-import { attempt } from "./attempt.js";
 import { button, confirmAction, empty, every, fill, h, notice, setText } from "./dom.js";
-import { tableOf } from "./form.js";
+import { currentHealth, stuckQueues } from "./findings.js";
+import { attempt, tableOf } from "./form.js";
 import { about, count, pathOf, show, some, time, decodePath } from "./format.js";
 import { liveList } from "./paging.js";
 import { consumers, consumerTable } from "./queue_consumers.js";
@@ -38,27 +38,39 @@ async function names() {
 const EMPTY = { len: 0, leased: 0, delayed: 0, dead: 0, age: 0, blocked: 0, "jobs-in": 0, "jobs-out": 0, "jobs-done": 0, "jobs-died": 0, pause: "none" };
 
 async function stats(found, signal) {
-  const replies = await all(found.map((name) => ["QSTAT", name]), signal);
-  const now = Date.now();
-  return found.map((name, index) => ({ ...EMPTY, ...replies[index], name })).map((stat) => {
+  const [replies, health] = await Promise.all([all(found.map((name) => ["QSTAT", name]), signal), currentHealth()]);
+  const [now, stuck] = [Date.now(), stuckQueues(health, selected.db)];
+  const fieldsOf = (reply) => (reply instanceof ServerError ? { refusal: reply.message } : reply);
+  return found.map((name, index) => ({ ...EMPTY, ...fieldsOf(replies[index]), name })).map((stat) => {
     const key = pathOf(stat.name);
     const old = before.get(`${selected.db}/${key}`);
     const seconds = old && (now - old.now) / 1000;
     const rate = (field) => (old && seconds < 60 && stat[field] >= old[field] ? (stat[field] - old[field]) / seconds : null);
     const rates = seconds > 1 || !old ? { in: rate("jobs-in"), out: rate("jobs-out"), failed: rate("jobs-died") } : old.rates;
     if (!old || seconds > 1) before.set(`${selected.db}/${key}`, { ...stat, now, rates });
-    return { ...stat, key, rates, state: stateOf(stat, rates) };
+    return { ...stat, key, rates, state: stateOf(stat, stuck.paths.has(key), stuck.isComplete) };
   }).sort((one, other) => other.state.weight - one.state.weight || other.len - one.len || (one.key < other.key ? -1 : 1));
 }
 
-/** What is wrong with a queue, in words. */
-function stateOf(stat, rates) {
+/** What is wrong with a queue, in words. The server's health report decides whether it is stuck. */
+function stateOf(stat, isReportedStuck, isReportComplete) {
+  if (stat.refusal) return { weight: 5, kind: "bad", text: `Unknown: ${stat.refusal}`, mayBeStuck: true };
   const paused = { in: "Paused: not accepting jobs", out: "Paused: not delivering jobs", all: "Paused" }[stat.pause];
-  if (stat.len > 0 && stat.age > 60 && !rates.out && stat.leased === 0 && !paused) return { weight: 4, kind: "bad", text: stat.blocked > 0 ? "Stuck" : "Stuck: no active workers", isStuck: true };
-  if (stat.dead > 0) return { weight: 3, kind: "bad", text: some(stat.dead, "dead job") };
-  if (paused) return { weight: 2, kind: "watch", text: paused };
-  if (stat.len > 0 && stat.age > 300) return { weight: 1, kind: "watch", text: "Slow: jobs wait for minutes" };
+  // The report is a few seconds older than the statistics.
+  const isWaiting = stat.len > 0 && stat.pause !== "out" && stat.pause !== "all";
+  if (isWaiting && isReportedStuck) return { weight: 4, kind: "bad", text: stat.blocked + stat.leased > 0 ? "Stuck" : "Stuck: no active workers", isStuck: true };
+  const mayBeStuck = isWaiting && !isReportComplete;
+  if (stat.dead > 0) return { weight: 3, kind: "bad", text: some(stat.dead, "dead job"), mayBeStuck };
+  if (paused) return { weight: 2, kind: "watch", text: paused, mayBeStuck };
+  if (mayBeStuck) return { weight: 1, kind: "", text: "Jobs are waiting", mayBeStuck };
   return { weight: 0, kind: "good", text: stat.len + stat.leased > 0 ? "Active" : "Idle" };
+}
+
+/** A sentence about the stuck queues among these. It is empty if nothing is known. */
+function stuckSentence(found) {
+  const stuck = found.filter((stat) => stat.state.isStuck).length;
+  if (found.some((stat) => stat.state.mayBeStuck)) return stuck === 0 ? "" : `At least ${stuck === 1 ? "one is" : `${stuck} are`} stuck.`;
+  return stuck === 0 ? "None is stuck." : `${stuck === 1 ? "One is" : `${stuck} are`} stuck.`;
 }
 
 const SECTIONS = new Map([["exchanges", exchanges], ["consumers", consumers], ["cron", cron]]);
@@ -107,9 +119,8 @@ async function queueList(element, _parts, signal, redraw) {
     const shown = found.filter((stat) => show(stat.name).toLowerCase().includes(text));
     table.hidden = shown.length === 0;
     search.hidden = found.length < 10 && text === "";
-    const stuck = found.filter((stat) => stat.state.isStuck).length;
     const dead = found.reduce((sum, stat) => sum + stat.dead, 0);
-    setText(summary, found.length === 0 ? "" : `${some(found.length, "queue")}. ${stuck > 0 ? `${stuck === 1 ? "One is" : `${stuck} are`} stuck.` : "None is stuck."}${dead > 0 ? ` ${some(dead, "dead job")}.` : ""}`);
+    setText(summary, found.length === 0 ? "" : [`${some(found.length, "queue")}.`, stuckSentence(found), dead > 0 && `${some(dead, "dead job")}.`].filter(Boolean).join(" "));
     rows.draw(shown);
     fill(none, found.length === 0 ? empty("There are no queues.", h("p", {}, "A queue is created with its first job:"), h("pre", {}, "redis-cli ADDJOB mail welcome:7 0\ncurl -d welcome:7 localhost:8080/v1/queues/mail/jobs")) : shown.length === 0 && empty("No matching queues."));
   }
@@ -142,7 +153,7 @@ function queueRow({ name, key }) {
     state.className = `state ${stat.state.kind}`;
     tag.hidden = !stat.declared;
     const texts = [count(stat.len), count(stat.leased), stat.declared ? count(stat.declared.consumers) : "", stat.len > 0 ? time(stat.age) : "", perSecond(stat.rates.in), perSecond(stat.rates.out)];
-    numbers.forEach((cell, index) => setText(cell, texts[index]));
+    numbers.forEach((cell, index) => setText(cell, stat.refusal ? "" : texts[index]));
   };
   return row;
 }
@@ -167,7 +178,8 @@ async function queue(element, name, signal) {
   const isIt = (one) => pathOf(one.key) === first.key;
   const vhost = vhosts.find((one) => one.queues.some(isIt));
   const declared = vhost?.queues.find(isIt);
-  const back = h("a", { href: "#/queues" }, "All queues");
+  // The address does not name the database, and another one can have a queue of the same name.
+  const back = h("a", { href: "#/queues" }, `All queues of database ${selected.db}`);
   if (stored === null && !declared) {
     fill(element, h("header", {}, back, h("h1", { class: "data" }, show(name))), empty("This queue does not exist.", h("p", {}, "A queue is created with its first job.")));
     return;
@@ -198,6 +210,7 @@ async function queue(element, name, signal) {
     const numbers = { dead: stat.dead, queued: stat.len, active: stat.leased, delayed: stat.delayed };
     setText(condition, stat.state.text);
     condition.className = `state ${stat.state.kind}`;
+    if (stat.refusal) return;
     setText(facts, `${some(stat["jobs-in"], "job")} added, ${count(stat["jobs-done"])} completed.${stat.len > 0 ? ` The oldest has waited for ${time(stat.age)}.` : ""} ${stat.blocked === 0 ? "No worker is waiting" : some(stat.blocked, "worker is waiting", "workers are waiting")} for jobs.`);
     const [isPaused, hasRemovable] = [stat.pause !== "none", stat.len + stat.dead + stat.delayed > 0];
     const wanted = `${stat.dead > 0} ${isPaused} ${hasRemovable}`;
@@ -211,7 +224,7 @@ async function queue(element, name, signal) {
           : mayAdd && button("Add job", async () => await addJob(name) && refresh()),
         mayPause && button(isPaused ? "Resume" : "Pause", () => act(() => (isPaused ? "Delivery resumed." : "Delivery is paused until you press Resume. Producers can still add jobs."), "PAUSE", name, isPaused ? "none" : "out")),
         mayPurge && hasRemovable && button("Remove all jobs", async () => {
-          if (await confirmAction(`Remove all jobs of ${show(name)}?`, "Remove", "Jobs in progress are kept. This cannot be undone.")) act((number) => `Removed ${some(number, "job")}.`, "QPURGE", name);
+          if (await confirmAction(`Remove all jobs of ${show(name)} in database ${selected.db}?`, "Remove", "Jobs in progress are kept. This cannot be undone.")) act((number) => `Removed ${some(number, "job")}.`, "QPURGE", name);
         }, "careful"));
     }
     STATES.forEach(([key, label], index) => setText(tabs.children[index], `${label}: ${count(numbers[key])}`));

@@ -10,6 +10,9 @@ let authorization = sessionStorage.getItem(KEPT);
 let onLogin = () => {};
 let onResponse = () => {};
 
+/** The numbers of all databases. */
+export const DATABASES = Array.from({ length: 16 }, (_, db) => db);
+
 /** The database that commands use. */
 export const selected = { db: Number(sessionStorage.getItem("larder-db") ?? 0) };
 
