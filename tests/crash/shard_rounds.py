@@ -4,6 +4,9 @@ The clients, the faults and the checks are those of `cluster_rounds.py`. Each ro
 weights of the nodes so that replicas move. Two further clients check that a pipeline runs in order, and that SCAN misses no key.
 
 With `--old`, each cluster is created by an earlier release, and upgraded node by node in its first round.
+
+With `--resize`, a cluster with eight shards instead grows from three nodes to six and back, by one node in each round, and a node is
+killed while the replicas move.
 """
 
 import contextlib
@@ -23,11 +26,12 @@ from tests.harness.catalog import change
 from tests.harness.features import upgrade
 from tests.harness.modules import argument_parser
 from tests.harness.network import enter_namespace
-from tests.harness.shards import TRANSIENT, node_of, request, shards_of, wait_for_shards
+from tests.harness.shards import TRANSIENT, node_of, request, shards_of, spread, wait_for_shards
 
 ROUNDS_PER_CLUSTER = 10
 FIXED_KEYS = {b"fixed-%d" % number for number in range(300)}
 LIST_COUNT, PIPELINE_DEPTH = 4, 20
+RESIZED_SHARD_COUNT = 8
 # About as long as a split or a move takes.
 CHANGE_S = 1.0
 FAULTS = "kill_leader pause_leader kill_one restart_leader kill_all kill_two kill_again"
@@ -121,6 +125,23 @@ def during_change(fault: Callable[..., None], shard_count: int, *, moves: bool) 
     return run
 
 
+def grow(cluster: ShardedCluster, rng: random.Random) -> None:
+    """Adds a node, and kills any node while replicas move to it."""
+    cluster.add()
+    time.sleep(rng.random() * CHANGE_S)
+    cluster_rounds.kill_one(cluster, rng)
+
+
+def shrink(cluster: ShardedCluster, rng: random.Random) -> None:
+    """Removes a node, and kills another one while the replicas move away."""
+    leaving, killed = rng.sample(cluster.nodes, 2)
+    cluster.leader().try_call("CLUSTER", "FORGET", cluster.member_id(leaving))
+    time.sleep(rng.random() * CHANGE_S)
+    killed.kill()
+    killed.start()
+    cluster.remove(leaving)
+
+
 def run_round(cluster: ShardedCluster, name: str, faults: tuple, shard_count: int, counts: Counter) -> list[str]:
     """Returns the problems."""
     rng, over = random.Random(name), threading.Event()
@@ -165,18 +186,39 @@ def run_cluster(indexes: range, seed: int, old: str | None, counts: Counter) -> 
     return True
 
 
+def run_resized_cluster(indexes: range, seed: int, counts: Counter) -> bool:
+    """As `run_cluster`, for `--resize`."""
+    with ShardedCluster(cluster_rounds.FLAGS) as cluster:
+        change(cluster.nodes[0], "MSET", *(part for key in FIXED_KEYS for part in (key, 1)))
+        spread(cluster, 0, RESIZED_SHARD_COUNT)
+        for index, fault in zip(indexes, itertools.cycle([grow] * 3 + [shrink] * 3)):
+            problems = run_round(cluster, f"s{seed}r{index}", (fault,), RESIZED_SHARD_COUNT, counts)
+            print(f"round {index:3} {fault.__name__:6} to {len(cluster.nodes)} nodes", flush=True)
+            if problems:
+                print("\n".join(f"  PROBLEM {one}" for one in problems[:10]), [node.home for node in cluster.nodes])
+                cluster.close(keep=True)
+                return False
+    return True
+
+
 def main() -> int:
     """Returns the exit status."""
     parser = argument_parser(__doc__)
     parser.add_argument("--rounds", type=int, default=200)
     parser.add_argument("--seed", type=int, default=random.getrandbits(32))
-    parser.add_argument("--old", help="a build of an earlier release")
+    variants = parser.add_mutually_exclusive_group()
+    variants.add_argument("--old", help="a build of an earlier release")
+    variants.add_argument("--resize", action="store_true", help="grow and shrink the cluster")
     options, counts = parser.parse_args(), Counter[str]()
     enter_namespace()
     print(f"seed {options.seed}", flush=True)
     for first in range(0, options.rounds, ROUNDS_PER_CLUSTER):
         indexes = range(first, min(first + ROUNDS_PER_CLUSTER, options.rounds))
-        if not run_cluster(indexes, options.seed, options.old, counts):
+        if not (
+            run_resized_cluster(indexes, options.seed, counts)
+            if options.resize
+            else run_cluster(indexes, options.seed, options.old, counts)
+        ):
             return 1
     print(f"{options.rounds} rounds without a problem: {dict(counts)}")
     return 0
