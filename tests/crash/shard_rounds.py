@@ -135,11 +135,11 @@ def grow(cluster: ShardedCluster, rng: random.Random) -> None:
 def shrink(cluster: ShardedCluster, rng: random.Random) -> None:
     """Removes a node, and kills another one while the replicas move away."""
     leaving, killed = rng.sample(cluster.nodes, 2)
-    cluster.leader().try_call("CLUSTER", "FORGET", cluster.member_id(leaving))
-    time.sleep(rng.random() * CHANGE_S)
+    removal = Background(cluster.remove, leaving)
+    time.sleep((0.2 + rng.random()) * CHANGE_S)
     killed.kill()
     killed.start()
-    cluster.remove(leaving)
+    removal.result()
 
 
 def run_round(cluster: ShardedCluster, name: str, faults: tuple, shard_count: int, counts: Counter) -> list[str]:
