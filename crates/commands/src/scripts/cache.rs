@@ -36,7 +36,7 @@ pub trait Surroundings: Send + Sync {
     /// Milliseconds after which a script is slow (`busy-reply-threshold`); 0 is never.
     fn slow_after_ms(&self) -> u64;
 
-    /// The script on this thread is slow, so another thread should take over the other tasks of this one. Called
+    /// The script on this thread runs long, so another thread should take over the other tasks of this one. Called
     /// repeatedly.
     fn step_aside(&self);
 
@@ -451,15 +451,15 @@ impl Running {
         let surroundings = self.scripts.surroundings.get()?;
         let slow_after_ms = surroundings.slow_after_ms();
         let duration_ms = self.duration_ms();
-        if slow_after_ms > 0 && slow_after_ms <= duration_ms {
-            if !self.is_slow.swap(true, Ordering::Relaxed) {
-                self.scripts.slow_count.fetch_add(1, Ordering::Relaxed);
-                surroundings.turn_away(true);
-            }
-            if self.aside_at_ms.load(Ordering::Relaxed) <= duration_ms {
-                self.aside_at_ms.store(duration_ms + ASIDE_EVERY_MS, Ordering::Relaxed);
-                surroundings.step_aside();
-            }
+        let is_slow = slow_after_ms > 0 && slow_after_ms <= duration_ms;
+        if is_slow && !self.is_slow.swap(true, Ordering::Relaxed) {
+            self.scripts.slow_count.fetch_add(1, Ordering::Relaxed);
+            surroundings.turn_away(true);
+        }
+        // Also before it is slow: one task of this thread may serve all forwarded clients.
+        if (is_slow || ASIDE_EVERY_MS <= duration_ms) && self.aside_at_ms.load(Ordering::Relaxed) <= duration_ms {
+            self.aside_at_ms.store(duration_ms + ASIDE_EVERY_MS, Ordering::Relaxed);
+            surroundings.step_aside();
         }
         let is_stopped = self.scripts.stopping.load(Ordering::Relaxed) && !self.has_written.load(Ordering::Relaxed);
         let is_killed = self.is_killed.load(Ordering::Relaxed) || self.scripts.is_deposed.load(Ordering::Relaxed);
@@ -569,6 +569,34 @@ mod tests {
         fn step_aside(&self) {}
 
         fn turn_away(&self, _turns_away: bool) {}
+    }
+
+    #[test]
+    fn a_long_script_frees_its_thread_although_it_is_not_slow() {
+        struct NeverSlow(Arc<[AtomicU64; 2]>);
+        impl Surroundings for NeverSlow {
+            fn monotonic_ms(&self) -> u64 {
+                self.0[0].load(Ordering::Relaxed)
+            }
+
+            fn slow_after_ms(&self) -> u64 {
+                0
+            }
+
+            fn step_aside(&self) {
+                self.0[1].fetch_add(1, Ordering::Relaxed);
+            }
+
+            fn turn_away(&self, _turns_away: bool) {}
+        }
+        let (scripts, shared) = (Arc::new(Scripts::default()), Arc::<[AtomicU64; 2]>::default());
+        scripts.surround(Box::new(NeverSlow(Arc::clone(&shared))));
+        let ([now_ms, aside_count], running) = (&*shared, scripts.watch(About::default()));
+        for (ms, count) in [(ASIDE_EVERY_MS - 1, 0), (ASIDE_EVERY_MS, 1), (ASIDE_EVERY_MS + 1, 1)] {
+            now_ms.store(ms, Ordering::Relaxed);
+            assert_eq!((running.tick(), aside_count.load(Ordering::Relaxed)), (None, count));
+        }
+        assert!(!scripts.is_busy());
     }
 
     #[test]
