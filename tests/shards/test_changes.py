@@ -223,7 +223,7 @@ def test_shards_follow_the_nodes_and_fail_one_by_one(start_cluster):
     for node in cluster.nodes:
         member = cluster.member_id(node)
         own = [shard for shard in shards if member in [replica["member"] for replica in shard["replicas"]]]
-        assert 0 < sum(shard["last-slot"] + 1 - shard["first-slot"] for shard in own) <= 16384 * 5 // 8
+        assert 0 < sum(shard["last-slot"] + 1 - shard["first-slot"] for shard in own) <= 16384 * 0.6
         numbers = {shard["shard"] for shard in own}
         wait_until(lambda node=node, numbers=numbers: replica_numbers(node) == numbers, "other replicas are deleted")
 

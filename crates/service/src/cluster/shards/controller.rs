@@ -32,6 +32,8 @@ const TICK: Duration = Duration::from_millis(50);
 const IDLE_TICK: Duration = Duration::from_millis(200);
 /// What an empty replica counts for in the balance.
 const REPLICA_BYTES: u64 = 16 << 20;
+/// The same for shard 0. It is less, so that an empty shard 0 does not pass for a shard with keys.
+const MAIN_REPLICA_BYTES: u64 = REPLICA_BYTES / 2;
 /// Most splits at a time. Each holds its keys in memory twice.
 const SPLITS_MAX: usize = 4;
 /// Pause after a canceled split. It doubles with each further one.
@@ -134,7 +136,7 @@ fn groups(map: &ShardMap, reports: &Reports, is_splitting: bool) -> Vec<Group> {
             learners: lead.members.nodes(false),
             caught_up: lead.caught_up.clone(),
             leader: reports.led(shard).map(|led| led.node),
-            bytes: lead.sizes.used_bytes + REPLICA_BYTES,
+            bytes: lead.sizes.used_bytes + if shard == 0 { MAIN_REPLICA_BYTES } else { REPLICA_BYTES },
             // A move would change the leader, which cancels a split.
             is_pinned: shard == 0 || is_splitting,
         })
