@@ -57,6 +57,23 @@ def test_sigterm_is_clean_as_soon_as_the_port_is_open(start_server: StartServer)
         assert server.stop() == 0
 
 
+def test_a_server_is_ready_by_its_first_reply(start_server: StartServer, tmp_path):
+    server = start_server("--archive", tmp_path, start=False, admin=True, http=True, s3=True, amqp=True, gearman=True)
+    for _ in range(20):
+        server.spawn()
+        client = None
+        # Without pauses, to be the first client.
+        while client is None:
+            assert server.process.poll() is None
+            with contextlib.suppress(ConnectionRefusedError):
+                client = server.connect()
+        with client, socket.create_connection((server.host, server.admin_port)) as admin:
+            assert re.search(b"archive_status:(?!off)", client.call("INFO", "persistence"))
+            admin.sendall(b"GET /health/ready HTTP/1.0\r\n\r\n")
+            assert b" 200 " in admin.recv(100)
+        server.kill()
+
+
 def test_sigterm_stops_a_server_that_cannot_write(server: Server):
     """A file size limit makes writes fail, as a full copy-on-write file system does."""
     client = server.connect()

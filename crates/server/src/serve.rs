@@ -29,7 +29,7 @@ use service::data_dir;
 use service::deleted_users;
 use service::host::ServerHost;
 use service::idle_uploads;
-use service::listener::{self, Reserved, Unavailable};
+use service::listener::{self, Listening, Reserved, Unavailable};
 use service::live_settings::follow_settings;
 use service::open::directory_refused;
 use service::replica;
@@ -267,17 +267,20 @@ async fn serve_node(
     }
     service::health::start(&server);
     // This node keeps sending heartbeats until the end of this function.
-    let _lines = match begun.and_then(|lines| open_ports(&server, reserved, is_redis_style).map(|()| lines)) {
-        Ok(lines) => lines,
+    let (_lines, ports) = match begun.and_then(|lines| Ok((lines, listen(&server, reserved, is_redis_style)?))) {
+        Ok(opened) => opened,
         Err(refused) => {
             tracing::error!("{refused}");
             return failed(Exit::AddressUnavailable, true);
         }
     };
-    if let Some(Err(error)) = unix_socket.as_ref().map(|socket| socket.listen(&server)) {
-        tracing::error!(%error, "cannot listen on the Unix socket");
-        return failed(Exit::AddressUnavailable, true);
-    }
+    let accept_unix = match unix_socket.as_ref().map(|socket| socket.listen(&server)).transpose() {
+        Ok(task) => task,
+        Err(error) => {
+            tracing::error!(%error, "cannot listen on the Unix socket");
+            return failed(Exit::AddressUnavailable, true);
+        }
+    };
     backups.start(&server);
     replica::start(&server);
     tokio::spawn(listener::sweep(Arc::clone(&server)));
@@ -289,6 +292,9 @@ async fn serve_node(
     tokio::spawn(service::lifecycle::follow(Arc::downgrade(&server)));
     tokio::spawn(Arc::clone(&server.tls).follow(Arc::clone(&server.settings)));
     opening.done(Arc::new(service::host::NodeMetrics::new(&server)));
+    // Last, so that a client with a reply also finds the server ready, and its metrics and INFO complete.
+    listener::open(&server, ports);
+    accept_unix.map(tokio::spawn);
     supervisor::notify(supervisor::State::Ready);
     let exit = wait_for_stop(&server, signals).await;
     supervisor::notify(supervisor::State::Stopping);
@@ -384,12 +390,14 @@ fn continues_without(unavailable: &Unavailable, settings: &Settings) -> bool {
 }
 
 /// Listens on the reserved ports. Two servers that start together can both reserve the default HTTP port.
-fn open_ports(server: &Arc<Server>, reserved: Vec<Reserved>, is_redis_style: bool) -> Result<(), Unavailable> {
+fn listen(server: &Server, reserved: Vec<Reserved>, is_redis_style: bool) -> Result<Vec<Listening>, Unavailable> {
     let (optional, required) = reserved.into_iter().partition(|one| is_redis_style && one.port() == Port::Http);
-    match listener::open(server, optional) {
-        Err(unavailable) if !continues_without(&unavailable, &server.settings) => Err(unavailable),
-        _ => listener::open(server, required),
-    }
+    let mut ports = match listener::listen_on_reserved(optional) {
+        Err(unavailable) if !continues_without(&unavailable, &server.settings) => return Err(unavailable),
+        ports => ports.unwrap_or_default(),
+    };
+    ports.extend(listener::listen_on_reserved(required)?);
+    Ok(ports)
 }
 
 /// Creates the Unix socket. A file of `--config` may name the socket of a Redis that still runs, or a directory that only

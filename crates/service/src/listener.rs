@@ -109,11 +109,18 @@ impl Reserved {
         self.port
     }
 
-    fn listen(self) -> Result<(Port, SocketAddr, Arc<TcpListener>), Unavailable> {
+    fn listen(self) -> Result<Listening, Unavailable> {
         let Reserved { port, address, socket } = self;
         let refused = |error| Unavailable { setting: port.setting().row().name, address, error };
-        Ok((port, address, Arc::new(listen_on(socket).map_err(refused)?)))
+        Ok(Listening { port, address, socket: Arc::new(listen_on(socket).map_err(refused)?) })
     }
+}
+
+/// An address on which the system queues connections, until [`open`] accepts them.
+pub struct Listening {
+    port: Port,
+    address: SocketAddr,
+    socket: Arc<TcpListener>,
 }
 
 /// The RESP reply when there are too many clients.
@@ -144,23 +151,22 @@ pub fn reserve(
 /// Listens on the reserved addresses.
 ///
 /// # Errors
-/// The address that another process took in between. Nothing is opened then.
-pub fn open(server: &Arc<Server>, reserved: Vec<Reserved>) -> Result<(), Unavailable> {
-    open_additional(server, &mut server.listeners.lock(), reserved)
+/// The address that another process took in between. All of them are closed then.
+pub fn listen_on_reserved(reserved: Vec<Reserved>) -> Result<Vec<Listening>, Unavailable> {
+    reserved.into_iter().map(Reserved::listen).collect()
 }
 
-fn open_additional(
-    server: &Arc<Server>,
-    listeners: &mut Vec<ActiveListener>,
-    reserved: Vec<Reserved>,
-) -> Result<(), Unavailable> {
-    let added: Vec<_> = reserved.into_iter().map(Reserved::listen).collect::<Result<_, _>>()?;
-    for (port, address, socket) in added {
+/// Begins to accept connections.
+pub fn open(server: &Arc<Server>, added: Vec<Listening>) {
+    open_additional(server, &mut server.listeners.lock(), added);
+}
+
+fn open_additional(server: &Arc<Server>, listeners: &mut Vec<ActiveListener>, added: Vec<Listening>) {
+    for Listening { port, address, socket } in added {
         tracing::info!(%address, "listening for {}", port.name());
         let task = tokio::spawn(accept(Arc::clone(server), Arc::clone(&socket), port)).abort_handle();
         listeners.push(ActiveListener { port, address, socket, task });
     }
-    Ok(())
 }
 
 /// Opens `ports` on all addresses in the settings, and closes them on all others. Listeners that stay are not
@@ -172,7 +178,7 @@ pub fn listen(server: &Arc<Server>, ports: &[Port]) -> Result<(), Unavailable> {
     let mut listeners = server.listeners.lock();
     let is_new = |port, address: &SocketAddr| listeners.iter().all(|old| (old.port, old.address) != (port, *address));
     let reserved = reserve(&server.settings, ports, is_new)?;
-    open_additional(server, &mut listeners, reserved)?;
+    open_additional(server, &mut listeners, listen_on_reserved(reserved)?);
     let is_old = |old: &mut ActiveListener| {
         ports.contains(&old.port) && !addresses(old.port, &server.settings).contains(&old.address)
     };

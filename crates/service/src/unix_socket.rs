@@ -53,13 +53,12 @@ impl UnixSocket {
         Ok(bound)
     }
 
-    /// Begins to serve clients. Must be called inside the runtime.
-    pub fn listen(&self, server: &Arc<Server>) -> io::Result<()> {
+    /// Lets the system queue connections, and returns the task that accepts them. Must be called inside the runtime.
+    pub fn listen(&self, server: &Arc<Server>) -> io::Result<impl Future<Output = ()> + use<>> {
         self.socket.listen(BACKLOG)?;
         let listener = UnixListener::from_std(std::os::fd::OwnedFd::from(self.socket.try_clone()?).into())?;
         tracing::info!(path = %self.path.display(), "listening on a Unix socket");
-        tokio::spawn(accept(Arc::clone(server), listener, self.path.clone()));
-        Ok(())
+        Ok(accept(Arc::clone(server), listener, self.path.clone()))
     }
 }
 
