@@ -345,7 +345,7 @@ impl Journal {
         Catalog::delete(&*self.disk, id)
     }
 
-    /// Whether the device had no space for the next segment at the last attempt. One relaxed load.
+    /// Whether the device had no space for the next segment, or for a write, at the last attempt. One relaxed load.
     #[inline]
     pub fn is_full(&self) -> bool {
         self.full.load(Ordering::Relaxed)
@@ -503,19 +503,27 @@ impl Journal {
 
     /// Prepares the next segment before it is needed. This is the flusher's task; appenders do it if it is late.
     pub(crate) fn prepare_ahead(&self) -> Result<(), Error> {
+        // A device can refuse writes to allocated space, too. Then the journal is full until they succeed.
+        if self.stuck.load(Ordering::Acquire) {
+            self.write_buffered(&mut self.writer.lock())?;
+        }
         let prepare = self.prepare.lock();
-        self.full.store(false, Ordering::Relaxed);
-        self.prepare_next(&prepare).map(drop)
+        let next = self.ensure_next(&prepare);
+        self.full.store(matches!(next, Err(Error::Full)) || self.stuck.load(Ordering::Acquire), Ordering::Relaxed);
+        next.map(drop)
     }
 
-    fn prepare_next(&self, _prepare: &MutexGuard<'_, ()>) -> Result<Arc<Segment>, Error> {
+    /// As [`Journal::ensure_next`], but does not ask a full device again.
+    fn prepare_next(&self, prepare: &MutexGuard<'_, ()>) -> Result<Arc<Segment>, Error> {
+        if self.is_full() { self.tail.lock().next.clone().ok_or(Error::Full) } else { self.ensure_next(prepare) }
+    }
+
+    /// Returns the next segment, and creates it if necessary.
+    fn ensure_next(&self, _prepare: &MutexGuard<'_, ()>) -> Result<Arc<Segment>, Error> {
         let id = {
             let tail = self.tail.lock();
             if let Some(next) = &tail.next {
                 return Ok(Arc::clone(next));
-            }
-            if self.is_full() {
-                return Err(Error::Full);
             }
             tail.segment.id.next()
         };

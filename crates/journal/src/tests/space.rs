@@ -155,6 +155,22 @@ fn a_write_without_space_is_kept_told_and_done_later() {
 }
 
 #[test]
+fn the_journal_is_full_until_a_refused_write_succeeds() {
+    let rig = Rig::open_at(&SimDisk::new(), SyncMode::Os, None).unwrap();
+    rig.journal.flusher_turn().unwrap();
+    rig.disk.inject(Fault::WriteSpace);
+    let appended = append(&rig, Reserve::Keep).unwrap();
+    assert!(matches!(rig.journal.write_through(appended.end), Err(Error::Full)));
+    rig.clock.advance_ms(RETRY_MS);
+    drop(rig.journal.flusher_turn());
+    assert!(rig.journal.is_full());
+    rig.disk.heal(Fault::WriteSpace);
+    rig.clock.advance_ms(RETRY_MS);
+    rig.journal.flusher_turn().unwrap();
+    assert!(!rig.journal.is_full() && appended.end <= rig.journal.written());
+}
+
+#[test]
 fn closing_without_space_for_the_last_record_ends_the_journal_and_keeps_those_before() {
     let rig = Rig::new();
     let kept = append(&rig, Reserve::Keep).unwrap();
