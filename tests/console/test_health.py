@@ -45,8 +45,9 @@ def causing(page: Page, texts: dict[str, str]) -> Iterator[None]:
 
 
 def expect_healthy(page: Page) -> None:
+    # First, because its failure shows the findings.
+    expect(page.locator(".finding:not([data-code=slow-commands])")).to_have_text([])
     expect(page.get_by_role("heading", level=1)).to_have_text("No problems detected.")
-    expect(page.locator(".finding:not([data-code=slow-commands])")).to_have_count(0)
 
 
 @contextlib.contextmanager
@@ -71,9 +72,15 @@ def aside(directory: Path) -> Path:
     return directory.with_suffix(".aside")
 
 
-def limit_file_size(server: Server, size: int) -> None:
-    """A small limit makes writes fail as on a full disk."""
-    resource.prlimit(server.pid, resource.RLIMIT_FSIZE, (size, resource.RLIM_INFINITY))
+@contextlib.contextmanager
+def full_disk(server: Server) -> Iterator[None]:
+    """Limits the size of files, which makes writes fail as on a full disk."""
+    before = resource.prlimit(server.pid, resource.RLIMIT_FSIZE)
+    resource.prlimit(server.pid, resource.RLIMIT_FSIZE, (1, before[1]))
+    try:
+        yield
+    finally:
+        resource.prlimit(server.pid, resource.RLIMIT_FSIZE, before)
 
 
 def configure(server: Server, *settings: object) -> None:
@@ -164,7 +171,6 @@ def test_findings_of_a_single_node(start_server, browser, tmp_path):
             configure(server, "maxmemory-policy", "spill")
         configure(server, "maxmemory", 0)
         use_certificate("last", VALID)
-        change(server, "BGSAVE")
         expect_healthy(page)
 
         server.kill()
@@ -220,11 +226,12 @@ def test_a_lagging_member_and_a_dead_member(cluster, browser):
     member = cluster.member_id(victim)
     with logged_in(storage, browser) as (_, page):
         expect_healthy(page)
-        with causing(page, {"disk-full": f"The disk of node {member} is full", "member-lagging": f"Node {member} is .* behind"}):
-            limit_file_size(victim, 1)
-            cluster.write("key")
-        assert counts(victim)["disk-full"] == 1 and counts(storage)["disk-full"] == 0, "only its own metric counts it"
-        limit_file_size(victim, resource.RLIM_INFINITY)
+        full = {"disk-full": f"The disk of node {member} is full", "member-lagging": f"Node {member} is .* behind"}
+        with contextlib.ExitStack() as faults:
+            with causing(page, full):
+                faults.enter_context(full_disk(victim))
+                cluster.write("key")
+            assert (counts(victim)["disk-full"], counts(storage)["disk-full"]) == (1, 0), "only its own metric counts it"
         expect_healthy(page)
 
         lost = {

@@ -36,6 +36,10 @@ const BLOCK_BYTES: usize = 64 << 10;
 const WRITE_BYTES: usize = 64 << 10;
 /// How often the housekeeper checks whether there is work.
 const LOOK_INTERVAL: Duration = Duration::from_millis(100);
+/// A failed cycle is repeated after this pause, or after `RETRY_FACTOR` times its duration if that is longer: each attempt
+/// may fill the disk.
+const RETRY_PAUSE_MIN: Duration = Duration::from_secs(5);
+const RETRY_FACTOR: u32 = 100;
 
 /// After this many checks without a write, a checkpoint disturbs no client, and a tail of this size is worth one,
 /// because it makes the next start faster. If the last cycle wrote much, the tail must be larger in proportion.
@@ -160,8 +164,10 @@ pub(crate) struct Cycles {
     wanted: bool,
     begun: u64,
     ended: u64,
-    /// The last cycle that did not fail.
+    /// The last cycle that was completed.
     succeeded: u64,
+    /// The last cycle that ended with an error. A cycle can also be abandoned, which is neither.
+    failed: u64,
 }
 
 impl Cycles {
@@ -175,9 +181,9 @@ impl Cycles {
         self.ended < self.begun
     }
 
-    /// Whether the last finished cycle failed.
+    /// Whether a cycle has failed, and none was completed since.
     fn failed(&self) -> bool {
-        self.succeeded < self.ended
+        self.succeeded < self.failed
     }
 
     fn begin(&mut self) {
@@ -186,11 +192,13 @@ impl Cycles {
         self.wanted = false;
     }
 
-    fn end(&mut self, has_succeeded: bool) {
+    fn end(&mut self, result: &Result<(), CheckpointError>) {
         assert!(self.is_running(), "what ends has begun");
         self.ended = self.begun;
-        if has_succeeded {
-            self.succeeded = self.ended;
+        match result {
+            Ok(()) => self.succeeded = self.ended,
+            Err(CheckpointError::Stopping | CheckpointError::Void) => {}
+            Err(CheckpointError::Io(_) | CheckpointError::Journal(_)) => self.failed = self.ended,
         }
     }
 }
@@ -291,7 +299,7 @@ impl Node {
 
     /// The housekeeper's thread.
     pub(crate) fn run_housekeeper(&self) {
-        let (mut quiet_looks, mut tail_last) = (0, Position::ZERO);
+        let (mut quiet_looks, mut tail_last, mut retry_ns) = (0, Position::ZERO, None);
         while !self.is_stopping() {
             let wanted = {
                 let mut state = self.house.state.lock();
@@ -309,8 +317,11 @@ impl Node {
                 || (quiet_looks == QUIET_LOOKS && is_more_than(&self.checkpoints.tail_bytes_due_quiet));
             let merged = self.merge_turn(0 < quiet_looks);
             self.blobs_turn();
-            if wanted || is_due || merged {
+            let is_retry_due = retry_ns.is_some_and(|retry_ns| retry_ns <= self.clock.monotonic_ns());
+            if wanted || is_due || merged || is_retry_due {
                 self.checkpoint_or_report();
+                let pause = RETRY_PAUSE_MIN.max(self.checkpoint_took().unwrap_or_default() * RETRY_FACTOR);
+                retry_ns = self.checkpoint_failed().then(|| self.clock.monotonic_ns() + pause.as_nanos() as u64);
             }
         }
     }
@@ -347,7 +358,7 @@ impl Node {
             self.keyspace.ids().for_each(|id| self.keyspace.lock(id).forget_pieces());
             self.remove_drafts();
         }
-        self.house.state.lock().cycles.end(result.is_ok());
+        self.house.state.lock().cycles.end(&result);
         self.house.changed.notify_all();
         result
     }
@@ -602,16 +613,18 @@ impl Sink {
 mod tests {
     use super::*;
 
+    const FAILURE: Result<(), CheckpointError> = Err(CheckpointError::Journal(journal::Error::Full));
+
     #[test]
     fn a_cycle_that_was_under_way_is_not_the_one_that_was_asked_for() {
         let mut cycles = Cycles::default();
         cycles.begin();
         let awaited = cycles.schedule();
-        cycles.end(true);
+        cycles.end(&Ok(()));
         assert!(cycles.ended < awaited && cycles.wanted);
         cycles.begin();
         assert!(cycles.is_running() && !cycles.wanted);
-        cycles.end(true);
+        cycles.end(&Ok(()));
         assert!(awaited <= cycles.succeeded);
         assert_eq!(cycles.schedule(), awaited + 1);
     }
@@ -620,14 +633,22 @@ mod tests {
     fn failures_before_and_after_the_cycle_asked_for_are_not_its_own() {
         let mut cycles = Cycles::default();
         cycles.begin();
-        cycles.end(false);
+        cycles.end(&FAILURE);
         assert!(cycles.failed());
         let awaited = cycles.schedule();
         cycles.begin();
-        cycles.end(true);
+        cycles.end(&Ok(()));
         assert!(!cycles.failed());
         cycles.begin();
-        cycles.end(false);
+        cycles.end(&FAILURE);
         assert!(cycles.failed() && awaited <= cycles.succeeded);
+    }
+
+    #[test]
+    fn an_abandoned_cycle_is_neither_a_failure_nor_a_success() {
+        let mut cycles = Cycles::default();
+        cycles.begin();
+        cycles.end(&Err(CheckpointError::Void));
+        assert!(!cycles.failed() && cycles.succeeded == 0);
     }
 }
