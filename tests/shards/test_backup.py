@@ -15,7 +15,17 @@ import pytest
 from tests.harness import Cluster, Server, ServerDied, run_larder, wait_until
 from tests.harness.placement import check_readable, upload
 from tests.harness.s3_server import KEY, SECRET, S3Server
-from tests.harness.shards import TRANSIENT, detach, key_in, node_of, request, shards_of, spread, wait_until_settled
+from tests.harness.shards import (
+    TRANSIENT,
+    detach,
+    groups,
+    key_in,
+    node_of,
+    request,
+    shards_of,
+    spread,
+    wait_until_settled,
+)
 from tests.operations.recovery import mark, restored, wait_for_base, wait_until_archived
 
 MAIN, DETACHED, SPREAD = 0, 1, 2
@@ -111,6 +121,7 @@ def test_a_restored_node_has_every_shard_and_other_nodes_join_it(sharded, backup
         first = cluster.create_node()
         assert "It has all 4 shards" in run_larder("restore", backup, "--data-dir", first.dir, check=True).stdout
         first.start()
+        assert len(groups(first)["shards"]) == 4, "its first reply lists them"
         cluster.wait_until_serving()
         assert read(first, keys) == [b"kept"] * 4
         second = cluster.add()

@@ -31,7 +31,7 @@ use commands::acl::catalog::{
 use commands::engine::run::NO_SPACE;
 use commands::groups::table;
 use config::SettingId;
-use keyspace::{Barred, Begin, CATALOG_PARTITION, Needs, Partition, Tx};
+use keyspace::{Barred, Begin, CATALOG_PARTITION, Needs, Partition, Share, Tx};
 use node::manifest::Features;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
@@ -611,10 +611,12 @@ pub async fn begin(server: &Arc<Server>) -> Result<(), String> {
 }
 
 /// Waits until a member has the users of its cluster, so that it never accepts those of its own configuration.
+/// A restored node also waits for the map of its shards.
 pub async fn await_first_copy(server: &Server) {
     let host = server.server_host();
+    let lacks_map = || host.node.keyspace.share() != Share::WHOLE && host.committed_rows().is_empty();
     let received = async || {
-        while host.node.cluster.is_some() && host.uses_catalog() && !host.follows_catalog() {
+        while host.node.cluster.is_some() && host.uses_catalog() && (!host.follows_catalog() || lacks_map()) {
             tokio::time::sleep(POLL_INTERVAL / 5).await;
         }
     };

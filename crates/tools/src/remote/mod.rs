@@ -121,18 +121,16 @@ impl Connection {
         }
     }
 
-    /// The reply to INFO KEYSPACE. With several shards, INFO may be late or lack a shard, so each database other than the
-    /// `skipped` ones is asked instead. Another database may be selected afterwards.
+    /// The reply to INFO KEYSPACE. In a cluster, INFO may be late or lack a shard, so each database other than the `skipped`
+    /// ones is asked instead. Another database may be selected afterwards.
     ///
     /// # Errors
     /// See [`Failure`]. A shard that does not answer is an error.
     pub fn keyspace_info(&mut self, skipped: &[u8]) -> Result<Value, Failure> {
         let info = self.reported_keyspace()?;
         let may_have_shards = match self.execute(&[b"CLUSTER", b"GROUPS"]) {
-            Ok(groups) => {
-                let shards = groups.elements().chunks_exact(2).find(|pair| pair[0].as_bytes() == Some(b"shards"));
-                shards.is_none_or(|pair| 1 < pair[1].elements().len())
-            }
+            // Even if it lists one shard: a node that has just started, or is behind, does not know the others yet.
+            Ok(_) => true,
             Err(Failure::Refused(why)) => why.starts_with("NOPERM"),
             Err(failure) => return Err(failure),
         };
