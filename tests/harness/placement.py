@@ -97,7 +97,11 @@ def wait_for_copies(cluster: Cluster, file_count: int, copies: int = 3) -> dict[
     """Waits until the running nodes have exactly these copies, and the leader has nothing to move. Returns the holders."""
 
     def settled() -> list[dict[str, set[Node]]] | None:
-        is_idle = report(cluster.leader())["state"] in ("balanced", "degraded")
+        status = report(cluster.leader())
+        # The state is also "degraded" until the leader has polled a new member. Files move after that.
+        up_count = sum(member["state"] not in ("away", "down") for member in status["members"])
+        awake_count = sum(not node.is_paused for node in cluster.running())
+        is_idle = status["state"] == "balanced" or (status["state"] == "degraded" and awake_count <= up_count)
         found = holders(cluster.running())
         return [found] if is_idle and sorted(map(len, found.values())) == [copies] * file_count else None
 
