@@ -32,6 +32,17 @@ def pytest_configure(config: pytest.Config) -> None:
         os.environ[DENY_WRITES] = "1"
 
 
+def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter) -> None:
+    """Prints the output of the failed tests after all tracebacks, so that long server logs do not hide a failure."""
+    failed = {report.nodeid for kind in ("failed", "error") for report in terminalreporter.getreports(kind)}
+    # The report of the teardown has the output of all phases.
+    for report in [*terminalreporter.getreports(""), *terminalreporter.getreports("error")]:
+        if report.nodeid in failed and report.when in ("teardown", "collect"):
+            for title, text in report.sections:
+                terminalreporter.write_sep("-", f"{report.nodeid}: {title}")
+                terminalreporter.write_line(text)
+
+
 @pytest.hookimpl(tryfirst=True)
 def pytest_pyfunc_call(pyfuncitem: pytest.Function) -> bool | None:
     """Runs a test with the marker `netns` in a child process that has private namespaces.
