@@ -390,6 +390,17 @@ def test_a_forwarded_client_cannot_become_the_open_default_user_of_the_leader(st
     check(cluster, is_upgraded=True)
 
 
+def test_a_follower_without_a_quorum_closes_the_connections_to_a_frozen_leader(start_cluster):
+    cluster = start_cluster()
+    follower = cluster.follower()
+    with forwarded(follower) as client:
+        for node in set(cluster.nodes) - {follower}:
+            node.pause()
+        client.send(encode("BLPOP", "missing", 0))
+        with pytest.raises(Closed):
+            client.read()
+
+
 def test_a_follower_outlives_its_amqp_clients(start_cluster):
     cluster = start_cluster(amqp=True)
     follower = cluster.follower()

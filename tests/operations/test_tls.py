@@ -145,6 +145,13 @@ def test_slow_reader_gets_all_of_a_large_reply(tls: TlsSetup):
         assert stream.recv(7) == b"+PONG\r\n"
 
 
+def test_a_long_pipeline_can_be_sent_before_its_replies_are_read(tls: TlsSetup):
+    bulk = f"${BIG}\r\n{'x' * BIG}\r\n".encode()
+    with tls.connect(tls.good) as stream:
+        stream.sendall((b"*2\r\n$4\r\nECHO\r\n" + bulk) * 16)
+        assert stream.makefile("rb").read(16 * len(bulk)) == 16 * bulk
+
+
 def test_quit_sends_close_notify(tls: TlsSetup):
     with tls.connect(tls.good) as stream:
         stream.sendall(b"QUIT\r\n")

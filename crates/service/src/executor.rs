@@ -262,6 +262,11 @@ impl Executor {
         &mut self.session
     }
 
+    /// How many bytes of commands are received while the client accepts no replies.
+    pub(crate) fn read_ahead_bytes_max(&self) -> usize {
+        if self.session.is_authenticated { self.server.settings.query_bytes_max() } else { 0 }
+    }
+
     /// Makes CLIENT LIST show the session as it is now.
     pub fn update_registry(&self) {
         self.server.clients.update(&self.session);

@@ -5,8 +5,8 @@
 //! ```
 //!
 //! Each connection is one task. Commands run on that task, under the locks of their partitions; nothing is passed to another
-//! thread. While a client does not read its replies, the connection reads no further commands: at most
-//! `REPLIES_BYTES_MAX` and one more reply wait in memory.
+//! thread. While a client does not read its replies, the connection runs no further commands: at most
+//! `REPLIES_BYTES_MAX` and one more reply wait in memory. It still receives them (`socket/read_ahead.rs`).
 //!
 //! | file | what it does |
 //! |---|---|
@@ -96,7 +96,7 @@ pub(crate) async fn serve(Accepted { server, mut socket, forwarded, .. }: Accept
         executor.session.has_first_node = socket.has_first_node();
         executor.update_registry();
     }
-    let input = std::mem::take(&mut socket.read_ahead);
+    let input = std::mem::take(&mut socket.read_ahead).into();
     Connection { executor, link: RespTransport(socket), input, done: 0, parser: RequestParser::new() }.serve().await;
 }
 
@@ -138,15 +138,7 @@ impl Connection {
             self.input.clear();
             self.done = 0;
         }
-        if self.link.0.read_ahead.is_empty() {
-            return next;
-        }
-        // What arrived while a command waited follows what was there before.
-        self.input.extend_from_slice(&std::mem::take(&mut self.link.0.read_ahead));
-        match next {
-            Ok(Next::NeedsInput { .. }) => Ok(Next::Flush),
-            next => next,
-        }
+        next
     }
 
     /// Parses and runs the commands in `input`, batch after batch.

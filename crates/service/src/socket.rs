@@ -4,6 +4,7 @@
 //! |---|---|
 //! | `socket/stream.rs` | TCP with or without TLS, or a Unix socket |
 //! | `socket/send.rs` | sending with a minimum rate |
+//! | `socket/read_ahead.rs` | receiving while a command or a write waits |
 //! | `socket/duplex.rs` | sending and receiving at the same time |
 //! | `socket/multiplex.rs` | many streams over one connection |
 //!
@@ -11,16 +12,19 @@
 
 mod duplex;
 mod multiplex;
+mod read_ahead;
 mod send;
 mod stream;
 
 pub use self::duplex::Unsent;
 pub(crate) use self::multiplex::Multiplexer;
+pub(crate) use self::read_ahead::Stall;
 pub(crate) use self::send::TURN_BYTES_MAX;
 pub use self::send::{CLIENT_MIN_RATE, MinRate};
 pub use self::stream::Stream;
 
 use crate::clients::Client;
+use std::collections::VecDeque;
 use std::future::poll_fn;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -33,8 +37,6 @@ use tokio::time::Instant;
 
 /// Bytes requested in one read.
 pub(crate) const READ_BYTES: usize = 16 << 10;
-/// Most bytes that are read ahead while a command waits.
-const READ_AHEAD_BYTES_MAX: usize = 64 << 10;
 /// How long a client may take to accept TLS's `close_notify`.
 const CLOSE_TIME_MAX: Duration = Duration::from_secs(1);
 
@@ -77,7 +79,7 @@ pub struct Socket {
     pub(crate) stream: Stream,
     pub(crate) client: Arc<Client>,
     /// Bytes that were received but not processed. The next read returns them first.
-    pub(crate) read_ahead: Vec<u8>,
+    pub(crate) read_ahead: VecDeque<u8>,
     /// Something was read, and nothing was written since. Only [`Socket::exchange`] uses it.
     owes_ack: bool,
 }
@@ -85,7 +87,7 @@ pub struct Socket {
 impl Socket {
     /// The socket of a registered client.
     pub(crate) fn new(stream: Stream, client: Arc<Client>) -> Socket {
-        Socket { stream, client, read_ahead: Vec::new(), owes_ack: false }
+        Socket { stream, client, read_ahead: VecDeque::new(), owes_ack: false }
     }
 
     /// The connection as other connections see it.
@@ -116,9 +118,7 @@ impl Socket {
         deadline: Option<Instant>,
     ) -> Result<Received, End> {
         if !self.read_ahead.is_empty() {
-            let bytes = self.read_ahead.len();
-            input.append(&mut self.read_ahead);
-            return Ok(Received::Bytes(bytes));
+            return Ok(Received::Bytes(self.take_read_ahead(input, usize::MAX)));
         }
         input.reserve(bytes_wanted);
         let (client, stream) = (&self.client, &mut self.stream);
@@ -169,8 +169,8 @@ impl Socket {
     /// Takes back bytes that follow a request's body. The next read returns them again.
     pub fn unread(&mut self, bytes: &[u8]) {
         let late = std::mem::take(&mut self.read_ahead);
-        self.read_ahead.extend_from_slice(bytes);
-        self.read_ahead.extend_from_slice(&late);
+        self.read_ahead.extend(bytes);
+        self.read_ahead.extend(late);
     }
 
     /// Closes the sending side.
@@ -193,21 +193,6 @@ impl Socket {
     /// Sets the buffer sizes that CLIENT LIST shows.
     pub fn report_buffers(&self, input: &Vec<u8>, output_bytes: usize) {
         self.client.set_buffers(input.len(), input.capacity() - input.len(), output_bytes);
-    }
-
-    /// Reads ahead, and returns when the client has disconnected. Beyond `READ_AHEAD_BYTES_MAX`, a disconnect is noticed
-    /// only later.
-    pub(crate) fn poll_disconnect(&mut self, ctx: &mut Context<'_>) -> Poll<End> {
-        while self.read_ahead.len() < READ_AHEAD_BYTES_MAX {
-            self.read_ahead.reserve(READ_BYTES);
-            match poll_read_into(Pin::new(&mut self.stream), ctx, &mut self.read_ahead) {
-                Poll::Ready(Ok(0)) => return Poll::Ready(End::Closed),
-                Poll::Ready(Ok(count)) => self.client.count_in(count),
-                Poll::Ready(Err(error)) => return Poll::Ready(error.into()),
-                Poll::Pending => break,
-            }
-        }
-        Poll::Pending
     }
 
     /// Waits for the first bytes of a connection, and copies some without consuming them. Returns how many.

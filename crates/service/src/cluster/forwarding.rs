@@ -67,8 +67,10 @@ const LEADER_WAIT_MAX: Duration = Duration::from_secs(10);
 pub(super) const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 /// How long a former leader may be silent before its clients are disconnected, so that they reach the new one.
 const SILENCE_MAX: Duration = Duration::from_secs(1);
-/// How often a forwarded HTTP connection checks the quorum. It is recalled after two failed checks in a row.
-const QUORUM_POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// How often a forwarded connection checks the quorum. It is recalled after two failed checks in a row.
+const QUORUM_POLL_INTERVAL: Duration = Duration::from_secs(5);
+/// The same for HTTP. Browsers and proxies reuse their connections, and need them for this node's console.
+const HTTP_QUORUM_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The result of forwarding a client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -86,7 +88,7 @@ pub enum ForwardResult {
 /// Forwards a client to the leader, or hands it back to its first node. `input` is what the client has sent and has no response
 /// to yet.
 pub async fn forward(executor: &mut Executor, socket: &mut Socket, port: Port, input: &mut Vec<u8>) -> ForwardResult {
-    input.append(&mut socket.read_ahead);
+    socket.take_read_ahead(input, usize::MAX);
     let (server, client) = (Arc::clone(&executor.server), Arc::clone(&socket.client));
     if let Some(stream) = socket.stream.forwarded() {
         let state = |input: &[u8]| ForwardedClient::new(&server, &executor.session, &client, input);
@@ -130,7 +132,8 @@ pub async fn forward(executor: &mut Executor, socket: &mut Socket, port: Port, i
         unframed::relay(recall, socket, upstream).await;
         return ForwardResult::Served;
     }
-    let Ok(Some(mut state)) = relay::relay(recall, executor, socket, upstream).await else {
+    let reads_ahead = protocol == ClientProtocol::Resp;
+    let Ok(Some(mut state)) = relay::relay(recall, executor, socket, upstream, reads_ahead).await else {
         return ForwardResult::Served;
     };
     client.set_forwarded(false);
@@ -142,20 +145,20 @@ pub async fn forward(executor: &mut Executor, socket: &mut Socket, port: Port, i
     ForwardResult::HandedBack
 }
 
-/// Waits until another node leads. For HTTP, it also returns when this node has lost its quorum: browsers and proxies reuse
-/// their connections, and this node could not serve the console on one that waits for a leader that is gone.
+/// Waits until another node leads, or this node has lost its quorum. A leader that is frozen or cut off closes no connection.
 async fn await_recall(cluster: &Cluster, leader: MemberId, protocol: ClientProtocol) {
+    let interval = if protocol == ClientProtocol::Http { HTTP_QUORUM_POLL_INTERVAL } else { QUORUM_POLL_INTERVAL };
     let no_quorum = async {
         let mut missed_count = 0;
         while missed_count < 2 {
-            tokio::time::sleep(QUORUM_POLL_INTERVAL).await;
+            tokio::time::sleep(interval).await;
             missed_count = if super::has_quorum(cluster) { 0 } else { missed_count + 1 };
         }
     };
     tokio::select! {
         biased;
         _ = cluster.await_new_leader(leader) => {}
-        () = no_quorum, if protocol == ClientProtocol::Http => {}
+        () = no_quorum => {}
     }
 }
 
@@ -280,7 +283,7 @@ async fn serve_client(
     let Some(client) = server.clients.register_as(id, peer, local, &upstream.descriptor, clients_max) else { return };
     let (clients, id) = (Arc::clone(&server.clients), client.id());
     let mut socket = Socket::new(stream, client);
-    socket.read_ahead = forwarded.take_input();
+    socket.read_ahead = forwarded.take_input().into();
     Accepted { server, port, socket, forwarded: Some(forwarded), is_replayed }.serve().await;
     clients.unregister(id);
 }

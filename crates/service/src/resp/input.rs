@@ -4,7 +4,7 @@
 //! read ─► input ─► shared while its commands run ─► taken back, unless a key now refers to it
 //! ```
 //!
-//! Deliberately not here: parsing (`wire::request`), and reading while a command waits (`socket.rs`).
+//! Deliberately not here: parsing (`wire::request`), and reading while a command waits (`socket/read_ahead.rs`).
 //!
 //! Invariant: bytes that a key refers to are never overwritten. Bytes that follow them go to a new buffer.
 
@@ -81,7 +81,7 @@ impl Connection {
             self.executor.server.statistics.count(Counter::QueryLimitReached, 1);
             return Err(End::OverLimit);
         }
-        let (client, stream, input) = (&self.executor.client, &mut self.link.0.stream, &mut self.input);
+        let (client, socket, input) = (&self.executor.client, &mut self.link.0, &mut self.input);
         let count = poll_fn(|ctx| {
             let told = |is_killed: bool| match (is_killed, client.feed.is_waiting()) {
                 (true, _) => Poll::Ready(Err(End::Killed)),
@@ -91,8 +91,16 @@ impl Connection {
             if let Poll::Ready(told) = told(client.was_killed()) {
                 return Poll::Ready(told);
             }
+            if !socket.read_ahead.is_empty() {
+                return Poll::Ready(Ok(Some(socket.take_read_ahead(input, input.capacity() - input.len()))));
+            }
+            let stream = &mut socket.stream;
             match poll_read_into(Pin::new(&mut *stream), ctx, input) {
-                Poll::Ready(read) => Poll::Ready(read.map(Some).map_err(End::from)),
+                Poll::Ready(read) => {
+                    let count = read?;
+                    client.count_in(count);
+                    Poll::Ready(Ok(Some(count)))
+                }
                 Poll::Pending if stream.forwarded().is_some_and(|stream| stream.is_recalled()) => {
                     Poll::Ready(Err(End::Forwarded))
                 }
@@ -108,7 +116,6 @@ impl Connection {
         if count == 0 {
             return Err(End::Closed);
         }
-        self.executor.client.count_in(count);
         Ok(())
     }
 

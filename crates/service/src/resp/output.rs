@@ -14,12 +14,12 @@
 
 use crate::clients::Client;
 use crate::executor::{Executor, IDLE_BUFFER_BYTES_MAX};
-use crate::socket::{End, Socket, Stream, TURN_BYTES_MAX};
+use crate::socket::{End, Socket, Stall, Stream, TURN_BYTES_MAX};
 use base::SharedBytes;
 use node::gate::GateError;
 use std::future::poll_fn;
 use std::pin::Pin;
-use std::task::Poll;
+use std::task::{Context, Poll};
 use tokio::io::AsyncWrite;
 
 /// Bytes to send, from several buffers.
@@ -92,9 +92,9 @@ pub(super) async fn flush(executor: &mut Executor, socket: &mut Socket) -> Resul
 }
 
 async fn write(executor: &mut Executor, socket: &mut Socket) -> Result<(), End> {
-    let apart = executor.scratch.apart.take();
+    let (apart, bytes_max) = (executor.scratch.apart.take(), executor.read_ahead_bytes_max());
     let mut buffers = WriteBuffers::new(&executor.out, apart);
-    while !write_slice(&executor.client, &mut socket.stream, &mut buffers).await? {
+    while !write_slice(socket, &mut buffers, bytes_max).await? {
         tokio::task::yield_now().await;
     }
     executor.client.count_out(buffers.bytes);
@@ -108,33 +108,54 @@ async fn write(executor: &mut Executor, socket: &mut Socket) -> Result<(), End> 
     Ok(())
 }
 
-/// Writes until the stream has taken everything or the turn is over. Returns whether everything was sent.
-async fn write_slice(client: &Client, stream: &mut Stream, buffers: &mut WriteBuffers<'_>) -> Result<bool, End> {
-    let turn_end = buffers.bytes + TURN_BYTES_MAX;
+/// Writes until the stream has taken everything or the turn is over. Returns whether everything was sent. While it is blocked,
+/// up to `bytes_max` are read ahead.
+async fn write_slice(socket: &mut Socket, buffers: &mut WriteBuffers<'_>, bytes_max: usize) -> Result<bool, End> {
+    let (turn_end, mut stall) = (buffers.bytes + TURN_BYTES_MAX, Stall::default());
     poll_fn(|ctx| {
-        while !buffers.rest().is_empty() && !client.was_aborted() {
-            if turn_end <= buffers.bytes {
-                return Poll::Ready(Ok(false));
+        let bytes_before = buffers.bytes;
+        let written = poll_write(&socket.client, &mut socket.stream, buffers, turn_end, ctx);
+        // The first node of a forwarded client reads ahead itself.
+        if written.is_pending() && !socket.has_first_node() {
+            if bytes_before < buffers.bytes {
+                stall = Stall::default();
             }
-            let rest = buffers.rest();
-            match Pin::new(&mut *stream).poll_write(ctx, &rest[..rest.len().min(TURN_BYTES_MAX)]) {
-                Poll::Ready(Ok(0)) => return Poll::Ready(Err(End::Closed)),
-                Poll::Ready(Ok(count)) => buffers.advance(count),
-                Poll::Ready(Err(error)) => return Poll::Ready(Err(error.into())),
-                Poll::Pending if client.is_aborted(ctx) => break,
-                Poll::Pending => return Poll::Pending,
-            }
+            socket.read_while_blocked(&mut stall, ctx, bytes_max);
         }
-        if !buffers.rest().is_empty() {
-            return Poll::Ready(Err(End::Killed));
-        }
-        // A stream may hold bytes back, as TLS does.
-        match Pin::new(&mut *stream).poll_flush(ctx) {
-            Poll::Pending if client.is_aborted(ctx) => Poll::Ready(Err(End::Killed)),
-            flushed => flushed.map_ok(|()| true).map_err(End::from),
-        }
+        written
     })
     .await
+}
+
+#[inline]
+fn poll_write(
+    client: &Client,
+    stream: &mut Stream,
+    buffers: &mut WriteBuffers<'_>,
+    turn_end: usize,
+    ctx: &mut Context<'_>,
+) -> Poll<Result<bool, End>> {
+    while !buffers.rest().is_empty() && !client.was_aborted() {
+        if turn_end <= buffers.bytes {
+            return Poll::Ready(Ok(false));
+        }
+        let rest = buffers.rest();
+        match Pin::new(&mut *stream).poll_write(ctx, &rest[..rest.len().min(TURN_BYTES_MAX)]) {
+            Poll::Ready(Ok(0)) => return Poll::Ready(Err(End::Closed)),
+            Poll::Ready(Ok(count)) => buffers.advance(count),
+            Poll::Ready(Err(error)) => return Poll::Ready(Err(error.into())),
+            Poll::Pending if client.is_aborted(ctx) => break,
+            Poll::Pending => return Poll::Pending,
+        }
+    }
+    if !buffers.rest().is_empty() {
+        return Poll::Ready(Err(End::Killed));
+    }
+    // A stream may hold bytes back, as TLS does.
+    match Pin::new(&mut *stream).poll_flush(ctx) {
+        Poll::Pending if client.is_aborted(ctx) => Poll::Ready(Err(End::Killed)),
+        flushed => flushed.map_ok(|()| true).map_err(End::from),
+    }
 }
 
 #[cfg(test)]

@@ -108,9 +108,7 @@ impl Socket {
     ) -> Result<usize, End> {
         // Bytes that arrived while a command waited come first.
         if bytes_wanted != 0 && !self.read_ahead.is_empty() {
-            let count = self.read_ahead.len();
-            input.append(&mut self.read_ahead);
-            return Ok(count);
+            return Ok(self.take_read_ahead(input, usize::MAX));
         }
         input.reserve(bytes_wanted);
         let Socket { client, stream, owes_ack, .. } = self;

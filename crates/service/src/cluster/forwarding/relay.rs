@@ -4,10 +4,10 @@
 //! them, and replies stay in order when the connection is handed back.
 
 use super::call::{Answer, Call};
-use super::link::{Kind, Link, WINDOW_BYTES, invalid};
+use super::link::{DATA_BYTES_MAX, Kind, Link, WINDOW_BYTES, invalid};
 use super::{ForwardedClient, SILENCE_MAX};
 use crate::executor::Executor;
-use crate::socket::{End, READ_BYTES, Received, Socket, Stream};
+use crate::socket::{End, READ_BYTES, Received, Socket, Stall, Stream};
 use std::future::poll_fn;
 use std::io;
 use std::pin::{Pin, pin};
@@ -40,24 +40,36 @@ struct Relay {
     /// Frames that have arrived.
     frames_count: u64,
     has_replied: bool,
+    stall: Stall,
 }
 
 /// Lets the leader serve a client until `recall` is ready. Returns the client's state if the connection is handed back, and `None` if it has ended.
+/// With `reads_ahead`, it also receives requests while the client accepts no replies.
 pub(super) async fn relay(
     recall: impl Future<Output = ()>,
     executor: &mut Executor,
     socket: &mut Socket,
     upstream: Stream,
+    reads_ahead: bool,
 ) -> Result<Option<ForwardedClient>, End> {
     let (link, sending) = (Link::new(upstream), Sending::Everything);
-    let mut relay = Relay { link, sending, in_flight_bytes: 0, is_writing: false, frames_count: 0, has_replied: false };
+    let mut relay = Relay {
+        link,
+        sending,
+        in_flight_bytes: 0,
+        is_writing: false,
+        frames_count: 0,
+        has_replied: false,
+        stall: Stall::default(),
+    };
     let mut recall = pin!(recall);
     let mut is_recalled = false;
     loop {
         let frames_before = relay.frames_count;
+        let ahead_bytes_max = if reads_ahead { executor.read_ahead_bytes_max() } else { 0 };
         let kind = tokio::select! {
             biased;
-            kind = poll_fn(|ctx| relay.poll(socket, ctx)) => kind?,
+            kind = poll_fn(|ctx| relay.poll(socket, ctx, ahead_bytes_max)) => kind?,
             () = &mut recall, if !is_recalled => {
                 is_recalled = true;
                 if relay.sending != Sending::Nothing {
@@ -103,13 +115,21 @@ pub(super) async fn relay(
 impl Relay {
     /// Copies bytes in both directions. Returns when a frame for the first node itself has arrived, or `None` when the leader has
     /// closed the link.
-    fn poll(&mut self, socket: &mut Socket, ctx: &mut Context<'_>) -> Poll<Result<Option<Kind>, End>> {
+    fn poll(
+        &mut self,
+        socket: &mut Socket,
+        ctx: &mut Context<'_>,
+        ahead_bytes_max: usize,
+    ) -> Poll<Result<Option<Kind>, End>> {
         if socket.client.is_aborted(ctx) {
             return Poll::Ready(Err(End::Killed));
         }
         self.send_requests(socket, ctx)?;
         loop {
-            ready!(self.poll_write_reply(socket, ctx))?;
+            if self.poll_write_reply(socket, ctx)?.is_pending() {
+                socket.read_while_blocked(&mut self.stall, ctx, ahead_bytes_max);
+                return Poll::Pending;
+            }
             let Ok(kind) = ready!(self.link.poll_frame(ctx)) else { return Poll::Ready(Ok(None)) };
             self.frames_count += 1;
             match kind {
@@ -139,16 +159,20 @@ impl Relay {
             // If the connection drains, the leader replies to what it has received, and then closes the link.
             let bytes = if socket.client.was_killed() {
                 0
-            } else {
+            } else if socket.read_ahead.is_empty() {
                 let Poll::Ready(read) = self.link.poll_queue_from(&mut socket.stream, ctx) else { return Ok(()) };
-                read?
+                read.inspect(|bytes| socket.client.count_in(*bytes))?
+            } else {
+                let mut requests = Vec::new();
+                socket.take_read_ahead(&mut requests, DATA_BYTES_MAX);
+                self.link.queue(Kind::Data, &requests);
+                requests.len()
             };
             if bytes == 0 {
                 self.link.queue(Kind::End, &[]);
                 self.sending = Sending::NoRequests;
             }
             self.in_flight_bytes += bytes;
-            socket.client.count_in(bytes);
             socket.client.wait_in_command(env::monotonic_ns());
         }
     }
@@ -163,6 +187,7 @@ impl Relay {
                 return Poll::Ready(Err(io::ErrorKind::WriteZero.into()));
             }
             self.link.consume(bytes);
+            self.stall = Stall::default();
             socket.client.count_out(bytes);
         }
         ready!(Pin::new(&mut socket.stream).poll_flush(ctx))?;

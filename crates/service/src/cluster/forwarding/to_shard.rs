@@ -36,7 +36,7 @@ pub async fn forward_to_shard(
     if HOPS_MAX <= executor.session.hops {
         return Err(Box::new((socket, format!("the leader of database {} keeps changing", db.0))));
     }
-    input.append(&mut socket.read_ahead);
+    socket.take_read_ahead(&mut input, usize::MAX);
     let protocol = ClientProtocol::of(port);
     let mut state = match protocol {
         ClientProtocol::Amqp => ForwardedClient::new(&server, &executor.session, &client, &input),
@@ -47,7 +47,7 @@ pub async fn forward_to_shard(
         if let Some(leading) = server.leading_server(db)
             && let Some(serving) = leading.protocol_of(port)
         {
-            socket.read_ahead = state.take_input();
+            socket.read_ahead = state.take_input().into();
             state.count_hop();
             serving.serve(Accepted { server: leading, port, socket, forwarded: Some(state), is_replayed: true }).await;
             return Ok(());
