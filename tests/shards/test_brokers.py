@@ -340,3 +340,16 @@ def test_a_node_without_a_replica_forwards_and_other_shards_outlive_one(start_cl
                 pass
         cluster.heal()
         wait_until_settled(cluster)
+
+
+def test_a_node_without_a_quorum_closes_the_connections_to_frozen_leaders(start_cluster):
+    cluster = start_cluster("--partitions 4", amqp=True)
+    detach(cluster, SHOP)
+    leaders = {leader_of(cluster, SHOP), cluster.leader()}
+    node = next(node for node in cluster.nodes if node not in leaders)
+    parameters = [pika.ConnectionParameters(node.host, node.amqp_port, str(db), heartbeat=0) for db in (SHOP, MAIN)]
+    channels = [pika.BlockingConnection(one).channel() for one in parameters]
+    for other in set(cluster.nodes) - {node}:
+        other.pause()
+    for channel in channels:
+        wait_until_closed(channel)

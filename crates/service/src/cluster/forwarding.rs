@@ -88,8 +88,16 @@ pub enum ForwardResult {
 /// Forwards a client to the leader, or hands it back to its first node. `input` is what the client has sent and has no response
 /// to yet.
 pub async fn forward(executor: &mut Executor, socket: &mut Socket, port: Port, input: &mut Vec<u8>) -> ForwardResult {
-    socket.take_read_ahead(input, usize::MAX);
     let (server, client) = (Arc::clone(&executor.server), Arc::clone(&socket.client));
+    let protocol = ClientProtocol::of(port);
+    let has_frames = matches!(protocol, ClientProtocol::Resp | ClientProtocol::Http)
+        && executor.session.hops == 0
+        && server.node.features.is_enabled(Features::FRAMED_FORWARDING);
+    // A RESP client may be far ahead. Its first node sends that in frames, not with the state.
+    let reads_ahead = has_frames && protocol == ClientProtocol::Resp && !socket.has_first_node();
+    if !reads_ahead {
+        socket.take_read_ahead(input, usize::MAX);
+    }
     if let Some(stream) = socket.stream.forwarded() {
         let state = |input: &[u8]| ForwardedClient::new(&server, &executor.session, &client, input);
         // If this fails, the first node closes the client's connection.
@@ -110,14 +118,10 @@ pub async fn forward(executor: &mut Executor, socket: &mut Socket, port: Port, i
         }
         tokio::time::sleep(RETRY_INTERVAL).await;
     }
-    let protocol = ClientProtocol::of(port);
     let state = match protocol {
         ClientProtocol::Resp | ClientProtocol::Amqp => ForwardedClient::new(&server, &executor.session, &client, input),
         _ => ForwardedClient::before_login(&server, &executor.session, &client, input),
     };
-    let has_frames = matches!(protocol, ClientProtocol::Resp | ClientProtocol::Http)
-        && executor.session.hops == 0
-        && server.node.features.is_enabled(Features::FRAMED_FORWARDING);
     let opening = Opening { state, protocol, has_frames, shared: &server.shared_connection };
     let (leader, upstream) =
         match tokio::time::timeout(LEADER_WAIT_MAX, opening.send(cluster, credentials, &client)).await {
@@ -132,7 +136,6 @@ pub async fn forward(executor: &mut Executor, socket: &mut Socket, port: Port, i
         unframed::relay(recall, socket, upstream).await;
         return ForwardResult::Served;
     }
-    let reads_ahead = protocol == ClientProtocol::Resp;
     let Ok(Some(mut state)) = relay::relay(recall, executor, socket, upstream, reads_ahead).await else {
         return ForwardResult::Served;
     };
@@ -148,17 +151,18 @@ pub async fn forward(executor: &mut Executor, socket: &mut Socket, port: Port, i
 /// Waits until another node leads, or this node has lost its quorum. A leader that is frozen or cut off closes no connection.
 async fn await_recall(cluster: &Cluster, leader: MemberId, protocol: ClientProtocol) {
     let interval = if protocol == ClientProtocol::Http { HTTP_QUORUM_POLL_INTERVAL } else { QUORUM_POLL_INTERVAL };
-    let no_quorum = async {
-        let mut missed_count = 0;
-        while missed_count < 2 {
-            tokio::time::sleep(interval).await;
-            missed_count = if super::has_quorum(cluster) { 0 } else { missed_count + 1 };
-        }
-    };
     tokio::select! {
         biased;
         _ = cluster.await_new_leader(leader) => {}
-        () = no_quorum => {}
+        () = await_no_quorum(cluster, interval) => {}
+    }
+}
+
+async fn await_no_quorum(cluster: &Cluster, interval: Duration) {
+    let mut missed_count = 0;
+    while missed_count < 2 {
+        tokio::time::sleep(interval).await;
+        missed_count = if super::has_quorum(cluster) { 0 } else { missed_count + 1 };
     }
 }
 

@@ -58,7 +58,7 @@ pub async fn forward_to_shard(
         {
             drop((state, input));
             client.set_forwarded(true);
-            unframed::relay(await_other_leader(&server, shard, node), &mut socket, upstream).await;
+            unframed::relay(await_recall(&server, shard, node, protocol), &mut socket, upstream).await;
             socket.close().await;
             return Ok(());
         }
@@ -85,10 +85,15 @@ async fn offer(server: &Server, node: NodeId, db: DbId, state: &[u8]) -> io::Res
     Ok(upstream)
 }
 
-async fn await_other_leader(server: &Server, shard: u32, node: NodeId) {
-    let mut changes = server.shards().subscribe();
-    while server.shards().leader_of(shard).is_none_or(|leader| leader == node) {
-        // Not every election in shard 0 is announced here.
+/// Waits until another node leads the shard, or it has had no leader for too long.
+async fn await_recall(server: &Server, shard: u32, node: NodeId, protocol: ClientProtocol) {
+    let (shards, main) = (server.shards(), server.shards().main());
+    if let Some(cluster) = main.as_ref().and_then(|main| main.node.cluster.as_ref()).filter(|_| shard == 0) {
+        return super::await_recall(cluster, MemberId(node), protocol).await;
+    }
+    let mut changes = shards.subscribe();
+    while shards.leader_of(shard).map_or_else(|| !shards.is_down(shard), |leader| leader == node) {
+        // The mere passing of time is not announced.
         let _ = timeout(super::SILENCE_MAX, changes.changed()).await;
     }
 }
