@@ -1,11 +1,12 @@
 """Clients that send a whole pipeline before they read a reply, as redis-py and Jedis do."""
 
+import re
 import socket
 
 import pytest
 import redis
 
-from tests.harness import encode
+from tests.harness import encode, wait_until
 from tests.harness.cluster import needs_stable_leader
 
 # Far more than the system's buffers hold, in both directions.
@@ -31,6 +32,35 @@ def test_a_single_node_answers_all_commands_in_order(server):
 @needs_stable_leader
 def test_a_follower_answers_all_commands_in_order(cluster):
     check_pipeline(cluster.follower())
+
+
+def test_the_commands_that_wait_are_reported(server):
+    with server.connect() as client:
+        client.send(b"".join(encode("ECHO", value) for value in VALUES))
+        wait_until(lambda: 30 << 20 < int(server.info()["client_recent_max_input_buffer"]), "they are received")
+        assert 30 << 20 < int(server.info()["mem_clients_normal"])
+        assert 30 << 20 < max(map(int, re.findall(rb"qbuf=(\d+)", server.call("CLIENT", "LIST"))))
+        assert [client.read() for _ in VALUES] == VALUES
+        wait_until(lambda: int(server.info()["mem_clients_normal"]) < 1 << 20, "the buffers are released")
+
+
+def test_the_script_debugger_gets_what_arrived_while_its_output_waited(server):
+    script = "for i = 1, 60000 do redis.debug(string.rep('x', 200)) end\nredis.breakpoint()\nlocal a = 1\nreturn 42"
+
+    def received_bytes():
+        return int(re.search(rb"tot-net-in=(\d+)", server.call("CLIENT", "LIST", "ID", client_id))[1])
+
+    with server.connect() as client:
+        client_id = client.call("CLIENT", "ID")
+        assert client.call("SCRIPT", "DEBUG", "YES") == b"OK"
+        client.call("EVAL", script, 0)
+        client.send(encode("c"))
+        client.socket.recv(1, socket.MSG_PEEK)
+        before = received_bytes()
+        client.send(encode("c"))
+        wait_until(lambda: before < received_bytes(), "the server has received the second command")
+        client.socket.settimeout(30)
+        assert [client.read() for _ in range(3)][1:] == [[b"<endsession>"], 42]
 
 
 @pytest.mark.parametrize("flags", ["--client-query-buffer-limit 1mb", "--requirepass unknown"])

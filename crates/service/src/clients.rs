@@ -155,6 +155,8 @@ pub struct Client {
     /// When [`Client::drain`] was called; 0 if it was not, or if the connection was killed since.
     draining_since_ns: AtomicU64,
     limits: Arc<FeedLimits>,
+    /// Received bytes that are not in the query buffer yet. They are reported as part of it.
+    read_ahead_bytes: AtomicUsize,
 }
 
 const _: () = assert!(std::mem::offset_of!(Client, waker) == 64, "what every command writes is one cache line");
@@ -187,6 +189,7 @@ impl Client {
             received_bytes: AtomicU64::new(0),
             sent_bytes: AtomicU64::new(0),
             query_bytes: AtomicUsize::new(0),
+            read_ahead_bytes: AtomicUsize::new(0),
             query_free_bytes: AtomicUsize::new(0),
             output_bytes: AtomicUsize::new(0),
             queued_next: AtomicUsize::new(0),
@@ -269,6 +272,15 @@ impl Client {
         self.query_bytes.store(query_bytes, Ordering::Relaxed);
         self.query_free_bytes.store(query_free_bytes, Ordering::Relaxed);
         self.output_bytes.store(output_bytes, Ordering::Relaxed);
+    }
+
+    /// Records how many bytes were read ahead.
+    pub(crate) fn set_read_ahead_bytes(&self, bytes: usize) {
+        self.read_ahead_bytes.store(bytes, Ordering::Relaxed);
+    }
+
+    fn unprocessed_bytes(&self) -> usize {
+        self.query_bytes.load(Ordering::Relaxed) + self.read_ahead_bytes.load(Ordering::Relaxed)
     }
 
     /// Whether CLIENT LIST shows a transaction for this connection.
@@ -448,7 +460,8 @@ impl Client {
     }
 
     fn memory_bytes(&self) -> usize {
-        let buffers = [&self.query_bytes, &self.query_free_bytes, &self.output_bytes, &self.queued_bytes];
+        let buffers =
+            [&self.query_bytes, &self.read_ahead_bytes, &self.query_free_bytes, &self.output_bytes, &self.queued_bytes];
         CLIENT_BYTES + self.feed.bytes() + buffers.iter().map(|bytes| bytes.load(Ordering::Relaxed)).sum::<usize>()
     }
 
@@ -485,7 +498,7 @@ impl Client {
             subscriptions,
             tracking,
             capabilities: if modes.redirects { "r".to_owned() } else { String::new() },
-            query_bytes: self.query_bytes.load(Ordering::Relaxed),
+            query_bytes: self.unprocessed_bytes(),
             query_free_bytes: self.query_free_bytes.load(Ordering::Relaxed),
             output_bytes: self.output_bytes.load(Ordering::Relaxed) + self.feed.bytes(),
             memory_bytes: self.memory_bytes(),

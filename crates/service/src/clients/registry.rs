@@ -60,7 +60,7 @@ impl ClientTotals {
         self.watching += usize::from(watched_count != 0);
         self.watched_count += watched_count;
         self.memory_bytes += client.memory_bytes();
-        self.query_bytes_max = self.query_bytes_max.max(client.query_bytes.load(Ordering::Relaxed));
+        self.query_bytes_max = self.query_bytes_max.max(client.unprocessed_bytes());
         self.output_bytes_max = self.output_bytes_max.max(client.output_bytes.load(Ordering::Relaxed));
         self.add_traffic(client);
     }

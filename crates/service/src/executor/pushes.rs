@@ -22,7 +22,7 @@ impl Executor {
     pub async fn wait_for_pushes(&mut self, socket: &mut Socket, quiet: Duration) -> Result<bool, End> {
         let quiet = std::pin::pin!(tokio::time::sleep(quiet));
         let is_quiet = self.unless_killed_or_pushed(socket, quiet).await?.is_some();
-        socket.read_ahead.clear();
+        socket.take_read_ahead(&mut Vec::new(), usize::MAX);
         if !is_quiet {
             self.take_feed();
         }

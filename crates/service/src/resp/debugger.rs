@@ -21,17 +21,16 @@ use super::output::flush;
 use crate::Server;
 use crate::clients::Client;
 use crate::executor::{Executor, NestedObserver};
-use crate::socket::{End, READ_BYTES, Socket, poll_read_into};
+use crate::socket::{End, READ_BYTES, Socket};
 use commands::engine::run::Engine;
 use commands::groups::table;
 use commands::{DebugLine, DebugMode, Debugging, Session};
 use journal::Position;
 use std::cell::Cell;
 use std::future::poll_fn;
-use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::task::Poll;
+use std::task::{Poll, ready};
 use tokio::sync::mpsc;
 
 /// Bytes from the client that may wait for the script. A client that sends more is not waiting for answers, and is
@@ -160,9 +159,8 @@ async fn relay(
     waiting_bytes: &AtomicUsize,
     told: &mut mpsc::Receiver<ScriptOutput>,
 ) -> Result<Option<ScriptOutput>, End> {
-    let (client, stream) = (&socket.client, &mut socket.stream);
     poll_fn(|ctx| {
-        if client.is_killed(ctx) {
+        if socket.client.is_killed(ctx) {
             return Poll::Ready(Err(End::Killed));
         }
         loop {
@@ -170,13 +168,10 @@ async fn relay(
                 return Poll::Ready(Ok(told));
             }
             let mut bytes = Vec::with_capacity(READ_BYTES);
-            let count = match poll_read_into(Pin::new(&mut *stream), ctx, &mut bytes) {
-                Poll::Ready(Ok(0)) => return Poll::Ready(Err(End::Closed)),
-                Poll::Ready(Ok(count)) => count,
-                Poll::Ready(Err(error)) => return Poll::Ready(Err(error.into())),
-                Poll::Pending => return Poll::Pending,
-            };
-            client.count_in(count);
+            let count = ready!(socket.poll_receive(ctx, &mut bytes))?;
+            if count == 0 {
+                return Poll::Ready(Err(End::Closed));
+            }
             bytes.shrink_to_fit();
             let more = count + READ_OVERHEAD_BYTES;
             if WAITING_BYTES_MAX < waiting_bytes.fetch_add(more, Ordering::Relaxed) + more {

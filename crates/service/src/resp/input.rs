@@ -10,12 +10,11 @@
 
 use super::Connection;
 use crate::executor::IDLE_BUFFER_BYTES_MAX;
-use crate::socket::{End, READ_BYTES, poll_read_into};
+use crate::socket::{End, READ_BYTES};
 use crate::stats::statistics::Counter;
 use keyspace::SHARED_BYTES_MIN;
 use std::future::poll_fn;
 use std::ops::Deref;
-use std::pin::Pin;
 use std::sync::Arc;
 use std::task::Poll;
 
@@ -91,17 +90,9 @@ impl Connection {
             if let Poll::Ready(told) = told(client.was_killed()) {
                 return Poll::Ready(told);
             }
-            if !socket.read_ahead.is_empty() {
-                return Poll::Ready(Ok(Some(socket.take_read_ahead(input, input.capacity() - input.len()))));
-            }
-            let stream = &mut socket.stream;
-            match poll_read_into(Pin::new(&mut *stream), ctx, input) {
-                Poll::Ready(read) => {
-                    let count = read?;
-                    client.count_in(count);
-                    Poll::Ready(Ok(Some(count)))
-                }
-                Poll::Pending if stream.forwarded().is_some_and(|stream| stream.is_recalled()) => {
+            match socket.poll_receive(ctx, input) {
+                Poll::Ready(read) => Poll::Ready(read.map(Some).map_err(End::from)),
+                Poll::Pending if socket.stream.forwarded().is_some_and(|stream| stream.is_recalled()) => {
                     Poll::Ready(Err(End::Forwarded))
                 }
                 // Pushes that arrive from here on wake this task.

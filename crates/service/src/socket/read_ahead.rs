@@ -3,7 +3,8 @@
 //! Many clients send a whole pipeline before they read a reply. If the server only waited for them to read, both sides would
 //! wait forever once the system's buffers are full.
 
-use super::{End, READ_BYTES, Socket};
+use super::{End, READ_BYTES, Socket, poll_read_into};
+use std::io;
 use std::mem::MaybeUninit;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
@@ -48,8 +49,20 @@ impl Socket {
                 Err(error) => return Poll::Ready(error.into()),
             }
             self.client.count_in(buffer.filled().len());
+            self.client.set_read_ahead_bytes(self.read_ahead.len());
         }
         Poll::Pending
+    }
+
+    /// Reads into the spare capacity of `input`, first what was read ahead. Returns 0 at the end of the client's input.
+    #[inline]
+    pub(crate) fn poll_receive(&mut self, ctx: &mut Context<'_>, input: &mut Vec<u8>) -> Poll<io::Result<usize>> {
+        if !self.read_ahead.is_empty() {
+            return Poll::Ready(Ok(self.take_read_ahead(input, input.capacity() - input.len())));
+        }
+        let count = ready!(poll_read_into(Pin::new(&mut self.stream), ctx, input))?;
+        self.client.count_in(count);
+        Poll::Ready(Ok(count))
     }
 
     /// Moves at most `bytes_max` of the bytes that were read ahead to the end of `input`. Returns how many.
@@ -58,6 +71,7 @@ impl Socket {
         input.extend_from_slice(&front[..count.min(front.len())]);
         input.extend_from_slice(&back[..count.saturating_sub(front.len())]);
         self.read_ahead.drain(..count);
+        self.client.set_read_ahead_bytes(self.read_ahead.len());
         if self.read_ahead.is_empty() {
             self.read_ahead.shrink_to(READ_BYTES);
         }
