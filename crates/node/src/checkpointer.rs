@@ -36,8 +36,8 @@ const BLOCK_BYTES: usize = 64 << 10;
 const WRITE_BYTES: usize = 64 << 10;
 /// How often the housekeeper checks whether there is work.
 const LOOK_INTERVAL: Duration = Duration::from_millis(100);
-/// Even if none is due, a failed cycle is repeated after this pause, or after `RETRY_FACTOR` times its duration if that is longer: each attempt
-/// may fill the disk.
+/// Even if none is due, a failed cycle is repeated after this pause, or after `RETRY_FACTOR` times its duration if that
+/// is longer: each attempt may fill the disk.
 const RETRY_PAUSE_MIN: Duration = Duration::from_secs(5);
 const RETRY_FACTOR: u32 = 100;
 
