@@ -1,11 +1,11 @@
-//! Redirects cluster-aware clients to the leader. Other clients are forwarded to the leader (`resp/forward.rs`).
+//! Redirects cluster-aware clients to the leader of shard 0. Other clients are forwarded to it (`resp/forward.rs`).
 //!
 //! ```text
 //! cluster-enabled yes      -MOVED slot host:port     for commands with keys
 //! CLIENT CAPA redirect     -REDIRECT host:port       for commands that read or write data
 //! ```
-//! The keys of a command may be in several slots, because every member holds all slots. The reply has the slot of the
-//! first key.
+//! The keys of a command may be in several slots, because shard 0 holds all slots of its databases. The reply has the
+//! slot of the first key. `route.rs` handles the commands for other shards, including their `MOVED`.
 
 use super::{Executor, Origin};
 use crate::cluster;

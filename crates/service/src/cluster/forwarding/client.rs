@@ -5,7 +5,8 @@
 //! ```
 //! On a connection with frames, `id:u64 redirects:u8 bytes:u32 local_address` follows. Numbers are big-endian.
 //!
-//! Users belong to each node. A forwarded client has the permissions that the leader gives to its user.
+//! Only the user's name is sent, so a forwarded client has the permissions that the receiving node gives to that user.
+//! The catalog replicates users, but nodes can differ while one is behind, or before the feature `catalog` is enabled.
 //!
 //! Invariants:
 //! - Forwarding never turns one user into another.
