@@ -303,8 +303,8 @@ def test_server_with_only_a_tls_port(tls: TlsSetup, start_server: StartServer):
 
 
 def test_documented_commands_create_working_certificates(tls: TlsSetup):
-    """Runs the commands in `docs/operations.md` as written."""
-    section = (ROOT / "docs/operations.md").read_text().partition("\n## TLS\n")[2].partition("\n## ")[0]
+    """Runs the commands in `docs/security.md` as written."""
+    section = (ROOT / "docs/security.md").read_text().partition("\n## TLS\n")[2].partition("\n## ")[0]
     script, usage = re.findall(r"```sh\n(.*?)```", section, re.DOTALL)
     with tempfile.TemporaryDirectory() as home:
         made = subprocess.run(["bash", "-ec", script], cwd=home, capture_output=True, text=True, check=False)
