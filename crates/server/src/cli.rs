@@ -13,7 +13,7 @@ use commands::connection::hello::REDIS_VERSION;
 use config::exit::Exit;
 use config::flags::{config_flag, flag, with_data_dir};
 use config::{
-    ConfigError, ConfigFile, FILE_VARIABLE, Group, Inputs, Loaded, RedisCommandLine, SettingId, effective_toml, load,
+    ConfigError, ConfigFile, FILE_VARIABLE, Inputs, Loaded, RedisCommandLine, SettingId, effective_toml, load,
     sample_toml, variables_as_text,
 };
 use std::ffi::OsString;
@@ -28,8 +28,41 @@ use tools::import::ImportRequest;
 use tools::inspect::RepairRequest;
 use tools::verify::VerifyRequest;
 
-/// The version of this release.
-pub const VERSION: &str = env!("CARGO_PKG_VERSION");
+/// The version of this release, followed by `+COMMIT` if the build knows its commit.
+pub const VERSION: &str = env!("BUILD_VERSION");
+
+/// The settings that `--help` lists.
+const COMMON_SETTINGS: &[&str] = &[
+    "bind",
+    "port",
+    "http-port",
+    "amqp-port",
+    "s3-port",
+    "admin-port",
+    "data-dir",
+    "sync",
+    "maxmemory",
+    "maxmemory-policy",
+    "requirepass",
+    "aclfile",
+    "cluster-peers",
+    "cluster-secret",
+    "log-level",
+];
+
+/// Which flags the help lists. All of them are accepted either way.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Help {
+    Common,
+    All,
+}
+
+impl Help {
+    /// clap prints the help while it parses, so the choice is made before.
+    fn of(arguments: &[OsString]) -> Help {
+        if arguments.iter().any(|argument| argument == "--help-all") { Help::All } else { Help::Common }
+    }
+}
 
 /// The functions that do the work of each subcommand.
 #[derive(Clone, Copy)]
@@ -83,7 +116,7 @@ pub fn run(
     if let Some(rest) = redis_server::named_arguments(&arguments) {
         return run_as_redis_server("serve", rest, variables, actions, out);
     }
-    let matches = match command(&actions).try_get_matches_from(&arguments) {
+    let matches = match command(&actions, Help::of(&arguments)).try_get_matches_from(&arguments) {
         Ok(matches) => matches,
         Err(error) => {
             let (name, rest) = match arguments.get(1).and_then(|first| first.to_str()) {
@@ -99,10 +132,10 @@ pub fn run(
     let (name, sub) = matches.subcommand().unwrap_or(("serve", &matches));
     match name {
         "version" => return exit_status(writeln!(out, "larder {VERSION}")),
-        "manual" => return exit_status(packaging::manual(command(&actions), out)),
+        "manual" => return exit_status(packaging::manual(command(&actions, Help::All), out)),
         "completions" => {
             let shell = sub.get_one::<Shell>("shell").copied().unwrap_or(Shell::Bash);
-            return exit_status(packaging::completions(command(&actions), shell, out));
+            return exit_status(packaging::completions(command(&actions, Help::All), shell, out));
         }
         "config" if sub.get_flag("sample") => return exit_status(out.write_all(sample_toml().as_bytes())),
         _ => {}
@@ -131,7 +164,9 @@ fn run_as_redis_server(
         Some("-v" | "--version") => {
             return exit_status(writeln!(out, "Larder server v={REDIS_VERSION} larder={VERSION}"));
         }
-        Some("-h" | "--help") => return exit_status(write!(out, "{}", command(&actions).render_long_help())),
+        Some("-h" | "--help" | "--help-all") => {
+            return exit_status(write!(out, "{}", command(&actions, Help::of(arguments)).render_long_help()));
+        }
         _ => {}
     }
     match load_redis_settings(arguments, variables) {
@@ -222,17 +257,17 @@ fn flags_of(matches: &ArgMatches) -> Vec<(SettingId, String)> {
 }
 
 /// The whole command line. Subcommands without a function are left out.
-pub fn command(actions: &Actions) -> Command {
-    let mut root = with_settings(Command::new("larder"))
+fn command(actions: &Actions, help: Help) -> Command {
+    let mut root = with_settings(Command::new("larder"), help)
         .version(VERSION)
         .about("A durable, Redis-compatible database in a single binary")
         .long_about(ABOUT)
-        .after_help(examples())
+        .after_help(examples(help))
         .subcommand_help_heading("Commands")
         .subcommand_value_name("COMMAND")
-        .subcommand(with_settings(Command::new("serve")).about("Run the server (the default command)"))
+        .subcommand(with_settings(Command::new("serve"), help).about("Run the server (the default command)"))
         .subcommand(
-            with_settings(Command::new("config"))
+            with_settings(Command::new("config"), help)
                 .about("Print the effective configuration and the source of each value")
                 .arg(
                     Arg::new("sample")
@@ -273,22 +308,30 @@ pub fn command(actions: &Actions) -> Command {
         .subcommand(Command::new("version").about("Print the version"))
 }
 
-fn with_settings(command: Command) -> Command {
-    let flags = SettingId::all().map(SettingId::row).filter(|row| row.is_real()).map(flag);
-    command.arg(config_flag()).args(flags)
+fn with_settings(command: Command, help: Help) -> Command {
+    let rows = SettingId::all().map(SettingId::row).filter(|row| row.is_real());
+    let flags = rows.map(|row| flag(row).hide(help == Help::Common && !COMMON_SETTINGS.contains(&row.name)));
+    let help_all = Arg::new("help-all").long("help-all").action(ArgAction::HelpLong).help("Print help with all flags");
+    let command = command.arg(config_flag()).arg(help_all).args(flags);
+    match help {
+        Help::Common => command.after_help(COMMON_ONLY),
+        Help::All => command,
+    }
 }
+
+const COMMON_ONLY: &str = "These are the common flags. --help-all lists all.";
 
 const ABOUT: &str = "\
 Larder is a durable, Redis-compatible key-value database in a single binary. \
 Every acknowledged write survives a process crash; --sync controls whether it also survives a power failure. \
 At the memory limit, values spill to disk and no data is lost.
 
-No configuration is required. Each setting below is available as a flag (--log-level), an environment variable \
+No configuration is required. Each setting is available as a flag (--log-level), an environment variable \
 (LARDER_LOG_LEVEL), a key in the TOML file (log-level = \"info\") and a parameter of CONFIG GET and CONFIG SET. \
 Flags take precedence over environment variables, which take precedence over the file. \
 To read a secret from a file, append _FILE to its variable (LARDER_REQUIREPASS_FILE).";
 
-fn examples() -> String {
+fn examples(help: Help) -> String {
     let mut text = String::from(
         "Examples:
   larder                                        listen on 127.0.0.1:6379, store data in ./larder-data
@@ -305,8 +348,9 @@ Exit statuses:
     for exit in Exit::ALL {
         let _ = writeln!(text, "  {}  {}", exit.status(), exit.meaning());
     }
-    let groups: Vec<&str> = Group::ALL.iter().take(Group::ALL.len() - 1).map(|group| group.title()).collect();
-    let _ = write!(text, "\nAll settings ({}) are in docs/configuration.md.", groups.join(", ").to_lowercase());
+    if help == Help::Common {
+        let _ = write!(text, "\n{COMMON_ONLY}");
+    }
     text
 }
 
@@ -376,7 +420,8 @@ mod tests {
 
     #[test]
     fn the_definition_is_consistent() {
-        command(&ALL).debug_assert();
+        command(&ALL, Help::Common).debug_assert();
+        command(&ALL, Help::All).debug_assert();
     }
 
     #[test]
@@ -543,7 +588,7 @@ mod tests {
 
     #[test]
     fn help_names_every_setting_group_and_status() {
-        let (exit, help) = run_cli("larder --help", &[], ALL);
+        let (exit, help) = run_cli("larder --help-all", &[], ALL);
         assert_eq!(exit, Exit::Success);
         for id in SettingId::all().filter(|id| id.row().is_real()) {
             assert!(help.contains(&format!("--{}", id.row().name)), "{}", id.row().name);
@@ -551,6 +596,14 @@ mod tests {
         }
         assert!(Exit::ALL.iter().all(|exit| help.contains(exit.meaning())));
         assert_eq!(run_cli("larder version", &[], ALL).1, format!("larder {VERSION}\n"));
+    }
+
+    #[test]
+    fn the_common_settings_exist() {
+        let help = run_cli("larder serve --help", &[], ALL).1;
+        for name in COMMON_SETTINGS {
+            assert!(help.contains(&format!("--{name} <")), "{name}");
+        }
     }
 
     #[test]

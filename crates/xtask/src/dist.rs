@@ -38,7 +38,8 @@ pub fn dist(program: Option<PathBuf>) -> Result<(), Failure> {
     let out = target().join("dist");
     clear(&out)?;
     let version = output(Command::new(&built).arg("version"))?;
-    let version = version.trim().trim_start_matches("larder ");
+    // Without the commit: Debian orders packages by their versions, and commits have no order.
+    let version = version.trim().trim_start_matches("larder ").split('+').next().unwrap_or_default();
     let (arch, debian_arch) = architecture();
 
     let tree = out.join("tree");
