@@ -19,11 +19,13 @@ const SAMPLES_MAX: usize = 4000;
 /// A member that has been silent for longer is down, not lagging.
 const SILENCE_MAX: Duration = Duration::from_secs(2);
 
-/// A member that is too far behind, in the shard where it is furthest behind.
+/// The lag of a member, in the shard where it is furthest behind.
 pub(super) struct Lag {
-    member: u64,
+    pub(super) member: u64,
     shard: u32,
-    seconds: u64,
+    pub(super) seconds: u64,
+    /// The member answers, and its lag has reached `health-member-lag`.
+    is_finding: bool,
 }
 
 /// For each shard that this node leads: the last index of its log at earlier times, ascending.
@@ -48,20 +50,19 @@ impl Tracker {
                 let is_heard = status.silent_ns.is_some_and(|silent_ns| Duration::from_nanos(silent_ns) < SILENCE_MAX);
                 let lacked = samples.get(samples.partition_point(|(index, _)| *index <= status.stored));
                 let seconds = lacked.map_or(0, |(_, time)| time.elapsed().as_secs());
-                if is_heard && seconds_max <= seconds {
-                    lags.push(Lag { member: node_of(status.member.id), shard, seconds });
-                }
+                let is_finding = is_heard && seconds_max <= seconds;
+                lags.push(Lag { member: node_of(status.member.id), shard, seconds, is_finding });
             }
             self.0.insert(shard, samples);
         }
-        lags.sort_by_key(|lag| (lag.member, std::cmp::Reverse(lag.seconds)));
+        lags.sort_by_key(|lag| (lag.member, std::cmp::Reverse((lag.is_finding, lag.seconds))));
         lags.dedup_by_key(|lag| lag.member);
         *monitor.lags.lock() = lags;
     }
 }
 
 pub(super) fn check(lags: &[Lag], report: &mut Report) {
-    for Lag { member, shard, seconds } in lags {
+    for Lag { member, shard, seconds, .. } in lags.iter().filter(|lag| lag.is_finding) {
         let of_shard = if *shard == 0 { String::new() } else { format!(" of shard {shard}") };
         let summary = format!("Node {member} is {} behind the leader{of_shard}.", duration(*seconds));
         report.add(Code::MemberLagging, Some(*member), summary);

@@ -107,6 +107,11 @@ impl Monitor {
         report
     }
 
+    /// Each member and its lag in seconds, in the shards that this node leads.
+    pub fn lag_seconds(&self) -> Vec<(u64, u64)> {
+        self.lags.lock().iter().map(|lag| (lag.member, lag.seconds)).collect()
+    }
+
     /// This node's report, with its view of the cluster.
     fn observations(&self, server: &Arc<Server>) -> Report {
         let mut report = self.own_report(server);

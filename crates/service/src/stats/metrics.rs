@@ -3,7 +3,8 @@
 //! Deliberately not here: counting. Each part of the server counts for itself. `MetricsSource` reads the numbers when
 //! Prometheus asks, so metrics cost nothing in between.
 //!
-//! To add a metric, add a variant and a row. The compiler then requires each source to provide it.
+//! To add a metric, add a variant and a row. The compiler then requires each source to provide it. Then regenerate
+//! `docs/metrics.md`.
 //!
 //! Source: the OpenMetrics text format and the naming practices of Prometheus (base units, `_total` by the encoder).
 
@@ -62,6 +63,7 @@ pub enum Metric {
     ClockSkewSeconds,
     ClusterMembers,
     ClusterLeads,
+    ClusterMemberLagSeconds,
     ClusterMemberDiverged,
     ClusterVerifyTimestampSeconds,
     BlobFilesWanted,
@@ -182,6 +184,14 @@ pub static FAMILIES: &[Family] = &[
     gauge(Metric::ClockSkewSeconds, "clock_skew_seconds", "System clock minus the server time, by which keys expire"),
     by("state", gauge(Metric::ClusterMembers, "cluster_members", "Cluster members by state, as seen by this node")),
     gauge(Metric::ClusterLeads, "cluster_leads", "1 on the cluster leader, 0 on other members"),
+    by(
+        "member",
+        gauge(
+            Metric::ClusterMemberLagSeconds,
+            "cluster_member_lag_seconds",
+            "Replication lag: age of the oldest write that a member lacks, in the shards that this node leads",
+        ),
+    ),
     by(
         "member",
         gauge(

@@ -242,6 +242,11 @@ impl MetricsSource for NodeMetrics {
                 }
             }
             Metric::ClusterMembers => self.read_members(readings),
+            Metric::ClusterMemberLagSeconds => {
+                for (member, seconds) in self.monitor.lag_seconds() {
+                    readings.labelled(&member.to_string(), seconds as f64);
+                }
+            }
             Metric::ClusterMemberDiverged => self.read_divergence(readings),
             Metric::ClusterVerifyTimestampSeconds => {
                 if let Some(report) = self.verifier.report() {
