@@ -223,7 +223,7 @@ pub fn run(setup: &Setup, flags: &Flags) -> Result<(), Error> {
          page cache and into the socket; `sendfile` avoids both copies.",
         bytes >> 20
     );
-    let mut page = Page::beside(setup, ("nginx", &setup.nginx_command), "blobs", "Blobs", &method);
+    let mut page = Page::beside(setup, ("nginx", &setup.nginx_command), "blobs", "A large file over HTTP", &method);
     page.checks(&[
         ratio("upload ÷ nginx's", &samples.larder_up, &samples.nginx_up),
         ratio("upload ÷ write and sync", &samples.larder_up, &samples.synced),

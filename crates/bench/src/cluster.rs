@@ -156,7 +156,7 @@ impl Cell {
     }
 }
 
-/// Measures and writes `cluster.md` and its plot.
+/// Measures and writes the section `cluster` and its plot.
 pub fn run(setup: &Setup, flags: &Flags) -> Result<(), Error> {
     let etcd = Command::new(&setup.etcd_command).arg("--version").output();
     etcd.map_err(|source| wrk::unavailable(source, &setup.etcd_command, "etcd-server"))?;

@@ -64,7 +64,7 @@ pub struct Flags {
     /// Requests per run without pipelining [default: 100000; 8 times that with]
     #[arg(long)]
     requests: Option<u64>,
-    /// Name of the page and its plots
+    /// Name of the section and its plots
     #[arg(long, default_value = "compare", value_name = "NAME")]
     page: String,
     /// Measure SET and GET with redis-benchmark as well, to check this load generator
@@ -151,7 +151,7 @@ impl Cell {
     }
 }
 
-/// Measures and writes `compare.md` and a plot per sync mode.
+/// Measures and writes the section `compare` and a plot per sync mode.
 pub fn run(setup: &Setup, flags: &Flags) -> Result<(), Error> {
     peer::identify(setup)?;
     let mut cells = Vec::new();

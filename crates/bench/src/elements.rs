@@ -135,7 +135,7 @@ pub fn fill(server: &Server, collection: Collection, key: &str, count: u64) -> R
     Err(Error::WrongAnswer { detail: format!("{count} elements were sent, {added} were added") })
 }
 
-/// Measures and writes `elements.md` and its plot.
+/// Measures and writes the section `elements` and its plot.
 pub fn run(setup: &Setup, flags: &Flags) -> Result<(), Error> {
     peer::identify(setup)?;
     let count = setup.scaled(flags.elements);

@@ -126,7 +126,7 @@ impl Size {
     }
 }
 
-/// Measures and writes `engine.md` and its plot.
+/// Measures and writes the section `engine` and its plot.
 pub fn run(setup: &Setup, flags: &Flags) -> Result<(), Error> {
     let mut sizes = Vec::new();
     for value_bytes in flags.value_bytes.iter().copied() {

@@ -63,8 +63,10 @@ impl fmt::Display for Error {
             Self::WrongAnswer { detail } => write!(f, "wrong answer: {detail}"),
             Self::NotResp { byte } => write!(f, "a reply started with byte {byte:#04x}, which is not RESP"),
             Self::Engine { op, source } => write!(f, "cannot {op}: {source}"),
-            Self::NoPage { page, dir } => write!(f, "{} has no {page}.md: run `larder-bench {page}`", dir.display()),
-            Self::NotOnPage { page, what } => write!(f, "{page}.md lacks {what}, which the chart needs"),
+            Self::NoPage { page, dir } => {
+                write!(f, "{} lacks the measurement {page}: run `larder-bench {page}`", dir.display())
+            }
+            Self::NotOnPage { page, what } => write!(f, "the measurement {page} lacks {what}, which the chart needs"),
             Self::NoField { file, field } => write!(f, "{} has no field {field}", file.display()),
         }
     }

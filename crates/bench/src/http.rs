@@ -163,7 +163,7 @@ impl Asked {
     }
 }
 
-/// Measures and writes `http.md` and its plots.
+/// Measures and writes the section `http` and its plots.
 pub fn run(setup: &Setup, flags: &Flags) -> Result<(), Error> {
     peer::identify(setup)?;
     let versions = versions(setup)?;

@@ -10,7 +10,7 @@
 //! - `s3`: requests of the S3 API, compared with MinIO
 //! - `queues`: jobs, beside RabbitMQ and beanstalkd
 //! - `engine`: the engine without a server, in this process
-//! - `stats`, `report`, `svg`: from samples to pages; `chart`: from pages to the chart in README
+//! - `stats`, `report`, `section`, `svg`: from samples to pages; `chart`: from pages to the chart in README
 //!
 //! Deliberately shares no code with the server, `engine` aside: a bench that used the server's own parser could not see
 //! its faults.
@@ -39,6 +39,7 @@ mod report;
 mod resp;
 mod restart;
 mod s3;
+mod section;
 mod server;
 mod setup;
 mod shards;
@@ -63,7 +64,7 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 /// Measures Larder against Valkey on this machine and writes docs/benchmarks.
 ///
 /// Build the server first (cargo build --release -p server) and let nothing else run: servers are pinned to one core,
-/// the load to another. Every measurement writes a Markdown page with its plots; it names the machine, the versions and
+/// the load to another. Every measurement writes its section of a Markdown page, and its plots; it names the machine, the versions and
 /// the command that repeats it.
 #[derive(Parser)]
 #[command(name = "larder-bench", version, after_help = "Run it from the root of the repository.")]
@@ -170,7 +171,7 @@ enum Task {
         #[command(flatten)]
         flags: queues::Flags,
     },
-    /// Draw the chart of README from the pages compare, cluster, queues and s3; measures nothing
+    /// Draw the chart of README from the measurements compare, cluster, queues and s3; measures nothing
     Chart {
         /// Where the pages are, and where the chart goes
         #[arg(long, default_value = "docs/benchmarks", value_name = "DIR")]

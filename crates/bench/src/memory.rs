@@ -71,7 +71,7 @@ impl Sample {
     }
 }
 
-/// Measures and writes `memory.md` and its plot.
+/// Measures and writes the section `memory` and its plot.
 pub fn run(setup: &Setup, flags: &Flags) -> Result<(), Error> {
     peer::identify(setup)?;
     let keys = setup.scaled(flags.keys);

@@ -135,7 +135,7 @@ struct Sample {
 /// Samples by contestant, event and round.
 type Samples = [[Vec<Sample>; EVENTS.len()]; CONTESTANTS.len()];
 
-/// Measures and writes `pauses.md` and its plot.
+/// Measures and writes the section `pauses` and its plot.
 pub fn run(setup: &Setup, flags: &Flags) -> Result<(), Error> {
     peer::identify(setup)?;
     let mut samples = Samples::default();

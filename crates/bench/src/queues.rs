@@ -149,7 +149,7 @@ impl Compared {
     }
 }
 
-/// Measures and writes `queues.md`.
+/// Measures and writes the section `queues`.
 pub fn run(setup: &Setup, flags: &Flags) -> Result<(), Error> {
     if flags.peers.contains(&Broker::Bullmq) {
         peer::identify(setup)?;

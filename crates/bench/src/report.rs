@@ -1,11 +1,13 @@
-//! Writes the results: a Markdown page with the figures, the machine and the command that repeats them, and the plots.
+//! Writes the results: a section of a Markdown page with the figures, the machine and the command that repeats them, and the plots.
 
 use std::fmt::{self, Write};
 use std::fs;
+use std::io::ErrorKind;
 use std::process::Command;
 
 use crate::error::Error;
 use crate::peer;
+use crate::section;
 use crate::server::Contestant;
 use crate::setup::Setup;
 use crate::stats::{Spread, decimals};
@@ -88,7 +90,7 @@ pub struct Target {
     pub p99_us: [Spread; 2],
 }
 
-/// One page under construction.
+/// The report of one measurement, under construction. It becomes a section of a file.
 pub struct Page {
     name: String,
     body: String,
@@ -96,7 +98,7 @@ pub struct Page {
 }
 
 impl Page {
-    /// A page that compares Larder with Valkey. `name` becomes the file name, `title` the headline, `method` the
+    /// A page that compares Larder with Valkey. `name` selects the file and the section, `title` the headline, `method` the
     /// paragraph under it.
     pub fn new(setup: &Setup, name: &str, title: &str, method: &str) -> Self {
         Self::beside(setup, (peer::name(), &setup.valkey_command), name, title, method)
@@ -109,7 +111,7 @@ impl Page {
 
     /// A page that lists the name and version of each program that ran besides Larder.
     pub fn with_versions(setup: &Setup, others: &[(&str, String)], name: &str, title: &str, method: &str) -> Self {
-        let mut body = format!("# {title}\n\n{method}\n\n{}", machine(setup, others));
+        let mut body = format!("## {title}\n\n{method}\n\n{}", machine(setup, others));
         if setup.quick {
             body.push_str("\nThis is a quick run: its figures show that the bench works and little else.\n");
         }
@@ -119,7 +121,7 @@ impl Page {
     /// Appends a table under a heading, with a sentence about it.
     pub fn table(&mut self, heading: &str, about: &str, table: &Table) {
         let about = if about.is_empty() { String::new() } else { format!("{about}\n\n") };
-        let _ = write!(self.body, "\n## {heading}\n\n{about}{table}");
+        let _ = write!(self.body, "\n### {heading}\n\n{about}{table}");
     }
 
     /// Appends the list of promises; nothing when there are none.
@@ -175,8 +177,13 @@ impl Page {
         for (file, figure) in &self.figures {
             fs::write(dir.join(file), figure.render()).map_err(Error::io("write a plot"))?;
         }
-        let file = dir.join(format!("{}.md", self.name));
-        fs::write(&file, &self.body).map_err(Error::io("write a page"))?;
+        let file = dir.join(section::file_of(&self.name));
+        let mut text = match fs::read_to_string(&file) {
+            Err(error) if error.kind() == ErrorKind::NotFound => String::new(),
+            read => read.map_err(Error::io("read a page"))?,
+        };
+        section::put(&mut text, &self.name, &self.body);
+        fs::write(&file, text).map_err(Error::io("write a page"))?;
         println!("{}\nwritten to {}", self.body, file.display());
         Ok(())
     }

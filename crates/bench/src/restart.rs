@@ -70,7 +70,7 @@ struct Sample {
 /// Samples by contestant, moment and round.
 type Samples = [[Vec<Sample>; MOMENTS.len()]; CONTESTANTS.len()];
 
-/// Measures and writes `restart.md` and its plot.
+/// Measures and writes the section `restart` and its plot.
 pub fn run(setup: &Setup, flags: &Flags) -> Result<(), Error> {
     peer::identify(setup)?;
     let keys = setup.scaled(flags.keys);

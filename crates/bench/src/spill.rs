@@ -42,7 +42,7 @@ struct Phase {
     disk_bytes: u64,
 }
 
-/// Measures once, because it writes gigabytes, and writes `spill.md`.
+/// Measures once, because it writes gigabytes, and writes the section `spill`.
 pub fn run(setup: &Setup, flags: &Flags) -> Result<(), Error> {
     let maxmemory_mib = setup.scaled(flags.maxmemory_mib);
     let keys = (setup.scaled(flags.data_mib) << 20) / flags.value_bytes as u64;

@@ -5,19 +5,21 @@ use std::io::ErrorKind;
 use std::path::Path;
 
 use crate::error::Error;
+use crate::section;
 
-/// The text of one page.
+/// The text of one measurement.
 pub struct Published {
     name: &'static str,
     text: String,
 }
 
 impl Published {
-    /// Reads `<name>.md` in `dir`.
+    /// Reads the measurement `name` from its page in `dir`.
     pub fn read(dir: &Path, name: &'static str) -> Result<Self, Error> {
-        match fs::read_to_string(dir.join(format!("{name}.md"))) {
-            Ok(text) => Ok(Self { name, text }),
-            Err(source) if source.kind() == ErrorKind::NotFound => Err(Error::NoPage { page: name, dir: dir.into() }),
+        let missing = || Error::NoPage { page: name, dir: dir.into() };
+        match fs::read_to_string(dir.join(section::file_of(name))) {
+            Ok(page) => Ok(Self { name, text: page[section::find(&page, name).ok_or_else(missing)?].to_owned() }),
+            Err(source) if source.kind() == ErrorKind::NotFound => Err(missing()),
             Err(source) => Err(Error::Io { op: "read a page", source }),
         }
     }
@@ -43,8 +45,8 @@ impl Published {
 
     /// The rows of the table under `heading`, beginning with its head.
     fn table(&self, heading: &str) -> Vec<Vec<&str>> {
-        let section = self.text.lines().skip_while(|line| line.strip_prefix("## ") != Some(heading)).skip(1);
-        let rows = section.take_while(|line| !line.starts_with("## ")).filter(|line| line.starts_with("| "));
+        let section = self.text.lines().skip_while(|line| line.strip_prefix("### ") != Some(heading)).skip(1);
+        let rows = section.take_while(|line| !line.starts_with("### ")).filter(|line| line.starts_with("| "));
         rows.map(|row| row.trim_matches('|').split('|').map(str::trim).collect()).collect()
     }
 
@@ -70,8 +72,8 @@ mod tests {
     use super::*;
 
     const TEXT: &str = "- valkey: Valkey server v=9.1.0 sha=30d8:0\n- minio: minio version RELEASE.2025-01-20T14-49-07Z\n\
-                        - beanstalkd: beanstalkd\n\n## One\n\nAbout.\n\n| a | b | µs |\n|---|---:|---:|\n\
-                        | 1 | x | 2.50 (2.00..3.00) |\n| 16 | x | too short |\n\n## Two\n\n| a | µs |\n|---|---:|\n| 7 | 9 |\n";
+                        - beanstalkd: beanstalkd\n\n### One\n\nAbout.\n\n| a | b | µs |\n|---|---:|---:|\n\
+                        | 1 | x | 2.50 (2.00..3.00) |\n| 16 | x | too short |\n\n### Two\n\n| a | µs |\n|---|---:|\n| 7 | 9 |\n";
 
     #[test]
     fn versions_are_the_numbers_in_the_programs_own_lines() {

@@ -8,7 +8,7 @@ use crate::setup::Setup;
 use crate::stats::Spread;
 use crate::svg::{Figure, Panel};
 
-/// Writes `cluster.md` and its plot.
+/// Writes the section `cluster` and its plot.
 pub fn write(setup: &Setup, flags: &Flags, busy: f64, writes: &[Cell], reads: &[Cell]) -> Result<(), Error> {
     let cores = std::thread::available_parallelism().map_or(1, std::num::NonZero::get);
     let load = |side| Spread::of(writes.iter().flat_map(|cell| cell.values(side, |s| s.load_us)));
@@ -31,7 +31,7 @@ pub fn write(setup: &Setup, flags: &Flags, busy: f64, writes: &[Cell], reads: &[
     );
     let mut versions = vec![("etcd", report::version(&setup.etcd_command))];
     versions.extend(flags.baseline.version());
-    let mut page = Page::with_versions(setup, &versions, "cluster", "Clusters: Larder and etcd", &method);
+    let mut page = Page::with_versions(setup, &versions, "cluster", "Replicated writes", &method);
     page.targets(&targets(writes, reads));
     page.figure("", figure(writes));
     for of_size in writes.chunk_by(|one, next| one.value_bytes == next.value_bytes) {

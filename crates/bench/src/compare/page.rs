@@ -22,13 +22,17 @@ pub fn write(setup: &Setup, flags: &Flags, cells: &[Cell], scalings: &[Scaling])
          and the echo floor, and each has its core to itself. The echo floor is a tokio server that parses and replies \
          but stores nothing. CPU is user and system time of all threads of the server process, per request. Figures are \
          medians with their range; ratios are taken within a round. Larder writes a checkpoint between runs, and \
-         {peer}'s append-only file is not rewritten. [Pauses](pauses.md) shows what checkpoints and rewrites cost.",
+         {peer}'s append-only file is not rewritten. [Pauses](latency.md#pauses) shows what checkpoints and rewrites cost.",
         flags.connections
     );
     let mut versions = vec![(peer::name(), report::version(&setup.valkey_command))];
     versions.extend(flags.baseline.version());
-    let title = format!("Larder, {peer} and the echo floor");
-    let mut page = Page::with_versions(setup, &versions, &flags.page, &title, &method);
+    let title = match flags.page.as_str() {
+        "sync" => "Other sync modes",
+        "types" => "Other data types",
+        _ => "SET, GET and INCR",
+    };
+    let mut page = Page::with_versions(setup, &versions, &flags.page, title, &method);
     page.targets(&cells.iter().flat_map(targets).collect::<Vec<_>>());
     for sync in &flags.sync {
         let of_sync: Vec<&Cell> = cells.iter().filter(|cell| cell.sync == *sync).collect();

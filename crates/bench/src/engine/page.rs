@@ -39,7 +39,7 @@ impl Operation {
     }
 }
 
-/// Writes `engine.md` and its plot.
+/// Writes the section `engine` and its plot.
 pub fn write(setup: &Setup, flags: &Flags, sizes: &[Size], synced: &[Synced; 2]) -> Result<(), Error> {
     let method = format!(
         "The engine runs in the process of the benchmark, without sockets, parsing and replies: a node of 64 \

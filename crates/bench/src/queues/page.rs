@@ -10,7 +10,7 @@ use crate::report::{self, Bound, Check, Page, Table};
 use crate::setup::Setup;
 use crate::stats::Spread;
 
-/// Writes `queues.md`.
+/// Writes the section `queues`.
 pub fn write(setup: &Setup, flags: &Flags, busy: f64, compared: &[Compared], sync_us: &Spread) -> Result<(), Error> {
     let sync = Spread { median: sync_us.median / 1e3, min: sync_us.min / 1e3, max: sync_us.max / 1e3 };
     let method = format!(
@@ -28,7 +28,7 @@ pub fn write(setup: &Setup, flags: &Flags, busy: f64, compared: &[Compared], syn
         bullmq = Broker::Bullmq.name(),
         seconds = flags.time(setup).as_secs_f64(),
     );
-    let title = "Queues: Larder, RabbitMQ, beanstalkd, BullMQ and NATS";
+    let title = "Jobs added, taken and acknowledged";
     let mut page = Page::with_versions(setup, &versions(setup, flags), "queues", title, &method);
     page.checks(&checks(flags, compared));
     for body_bytes in &flags.body_bytes {
