@@ -1,5 +1,5 @@
-//! Rules on documents: every link to a file of this repository leads to an existing file, and the changelog has its
-//! sections.
+//! Rules on documents: every link within this repository leads to an existing file and heading, and the changelog has
+//! its sections.
 //!
 //! Deliberately not here: links to other sites, because a test must not depend on the network.
 
@@ -8,13 +8,13 @@ use crate::step::{Failure, at, root};
 use std::fs;
 use std::path::Path;
 
-/// The sections of each release in the changelog, in order.
-const SECTIONS: &[&str] = &["safety", "features", "internals"];
+/// The sections that a release in the changelog can have, in order.
+const SECTIONS: &[&str] = &["Added", "Changed", "Fixed"];
 
-/// Every document: Markdown at the root, under `docs/` and under the crates.
+/// Every document: Markdown at the root, and under the folders of the manual, the code and the examples.
 pub fn documents() -> Result<Vec<Source>, Failure> {
     let mut documents = Vec::new();
-    for folder in ["docs", "crates", "tests"] {
+    for folder in ["docs", "crates", "tests", "contrib", "examples"] {
         collect(&at(folder), "md", &mut documents)?;
     }
     let io = |source| Failure::Io { what: root().display().to_string(), source };
@@ -33,7 +33,7 @@ pub fn problems(documents: &[Source]) -> Vec<String> {
     let mut problems = Vec::new();
     for document in documents {
         for target in targets(&document.text) {
-            if !leads_somewhere(&document.path, target) {
+            if !leads_somewhere(document, target) {
                 problems.push(format!("{}: the link to {target} leads nowhere", document.path.display()));
             }
         }
@@ -44,39 +44,64 @@ pub fn problems(documents: &[Source]) -> Vec<String> {
     problems
 }
 
-/// The targets of inline links, outside of code blocks.
-fn targets(text: &str) -> Vec<&str> {
-    let mut targets = Vec::new();
+/// The lines outside of code blocks.
+fn prose(text: &str) -> impl Iterator<Item = &str> {
     let mut in_code = false;
-    for line in text.lines() {
+    text.lines().filter(move |line| {
         in_code ^= line.trim_start().starts_with("```");
-        if !in_code {
-            let after_links = line.split("](").skip(1);
-            targets.extend(after_links.filter_map(|rest| rest.split_once(')')).map(|(target, _)| target));
+        !in_code
+    })
+}
+
+/// The targets of inline links.
+fn targets(text: &str) -> impl Iterator<Item = &str> {
+    let after_links = prose(text).flat_map(|line| line.split("](").skip(1));
+    after_links.filter_map(|rest| rest.split_once(')')).map(|(target, _)| target)
+}
+
+/// The anchors of the headings, as GitHub makes them. A repeated heading gets `-1`, `-2` and so on.
+fn anchors(text: &str) -> Vec<String> {
+    let mut anchors: Vec<String> = Vec::new();
+    let headings = prose(text).filter_map(|line| line.strip_prefix('#')?.trim_start_matches('#').strip_prefix(' '));
+    for heading in headings {
+        let mut plain = heading.trim().to_lowercase().replace(' ', "-");
+        plain.retain(|letter| letter.is_alphanumeric() || matches!(letter, '-' | '_'));
+        let (mut anchor, mut repeat_count) = (plain.clone(), 0);
+        while anchors.contains(&anchor) {
+            repeat_count += 1;
+            anchor = format!("{plain}-{repeat_count}");
         }
+        anchors.push(anchor);
     }
-    targets
+    anchors
 }
 
-fn leads_somewhere(document: &Path, target: &str) -> bool {
-    let file = target.split('#').next().unwrap_or_default();
-    let outside = target.contains("://") || target.starts_with("mailto:");
-    outside || file.is_empty() || root().join(document.parent().unwrap_or(Path::new(""))).join(file).exists()
+fn leads_somewhere(document: &Source, target: &str) -> bool {
+    if target.contains("://") || target.starts_with("mailto:") {
+        return true;
+    }
+    let (file, anchor) = target.split_once('#').unwrap_or((target, ""));
+    let has_anchor = |text: &str| anchors(text).iter().any(|found| found == anchor);
+    if file.is_empty() {
+        return has_anchor(&document.text);
+    }
+    let path = root().join(document.path.parent().unwrap_or(Path::new(""))).join(file);
+    if anchor.is_empty() || path.extension().is_none_or(|extension| extension != "md") {
+        return path.exists();
+    }
+    fs::read_to_string(path).is_ok_and(|text| has_anchor(&text))
 }
 
-/// Each release (`## `) has the sections of [`SECTIONS`] (`### `), in that order, and no others. Before the first release
-/// there are no sections.
+/// Each release (`## `) has some of the sections of [`SECTIONS`] (`### `), in that order, and no others.
 fn changelog_problems(text: &str) -> Vec<String> {
     text.split("\n## ")
         .skip(1)
         .filter_map(|release| {
             let name = release.lines().next().unwrap_or_default();
-            let sections: Vec<String> =
-                release.lines().filter_map(|line| line.strip_prefix("### ")).map(str::to_lowercase).collect();
-            let shaped = sections.len() == SECTIONS.len()
-                && sections.iter().zip(SECTIONS).all(|(section, wanted)| section.starts_with(wanted));
-            (!shaped)
-                .then(|| format!("CHANGELOG.md: release {name:?} must have the sections {SECTIONS:?}, in that order"))
+            let sections: Vec<&str> = release.lines().filter_map(|line| line.strip_prefix("### ")).collect();
+            let wanted: Vec<&str> = SECTIONS.iter().copied().filter(|section| sections.contains(section)).collect();
+            (sections.is_empty() || sections != wanted)
+                .then(|| format!("CHANGELOG.md: release {name:?} must have sections of {SECTIONS:?}, in that order"))
         })
         .collect()
 }
@@ -92,7 +117,7 @@ mod tests {
 
     #[test]
     fn links_are_followed_from_the_document_they_are_in() {
-        assert!(said("README.md", "[a](Cargo.toml) [b](crates/xtask/src/links.rs#L1) [c](#here)").is_empty());
+        assert!(said("README.md", "[a](Cargo.toml) [b](crates/xtask/src/links.rs#L1)").is_empty());
         assert!(said("docs/x.md", "[a](../Cargo.toml) [b](https://example.org/none)").is_empty());
         assert_eq!(said("docs/x.md", "[a](Cargo.toml) and [b](../nowhere.md)").len(), 2);
     }
@@ -104,11 +129,21 @@ mod tests {
     }
 
     #[test]
-    fn a_release_has_its_three_sections_in_order() {
-        let good = "# Changelog\n\n## 0.1.0\n\n### Safety and performance\n\n### Features\n\n### Internals\n";
+    fn an_anchor_names_a_heading() {
+        let page = "# A `redis.conf`, again\n## Twice\n## Twice\n```\n# comment\n```\n";
+        let with = |links: &str| said("docs/x.md", &format!("{page}{links}")).len();
+        assert_eq!(with("[a](#a-redisconf-again) [b](#twice) [c](#twice-1) [d](../README.md#larder)"), 0);
+        assert_eq!(with("[a](#twice-2) [b](#comment) [c](../README.md#nowhere) [d](nowhere.md#twice)"), 4);
+    }
+
+    #[test]
+    fn a_release_has_known_sections_in_order() {
+        let good = "# Changelog\n\n## 0.2.0\n\n### Added\n\n### Changed\n\n### Fixed\n";
         assert!(said("CHANGELOG.md", good).is_empty());
-        assert!(said("CHANGELOG.md", "# Changelog\n\nNothing has been released yet.\n").is_empty());
-        assert_eq!(said("CHANGELOG.md", &good.replace("### Internals", "")).len(), 1);
-        assert_eq!(said("CHANGELOG.md", &good.replace("### Features", "### Internals")).len(), 1);
+        assert!(said("CHANGELOG.md", &good.replace("### Changed", "")).is_empty());
+        for section in ["Internals", "Fixed", "Added"] {
+            assert_eq!(said("CHANGELOG.md", &good.replace("Changed", section)).len(), 1, "{section}");
+        }
+        assert_eq!(said("CHANGELOG.md", "# Changelog\n\n## 0.2.0\n\n- Something.\n").len(), 1);
     }
 }

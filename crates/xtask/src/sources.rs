@@ -50,7 +50,7 @@ pub fn collect(folder: &Path, extension: &str, sources: &mut Vec<Source>) -> Res
     for entry in fs::read_dir(folder).map_err(io)? {
         let path = entry.map_err(io)?.path();
         if path.is_dir() {
-            if !path.ends_with("target") && !path.ends_with("node_modules") {
+            if !["target", "node_modules", ".venv"].iter().any(|name| path.ends_with(name)) {
                 collect(&path, extension, sources)?;
             }
         } else if path.extension().is_some_and(|found| found == extension) {
