@@ -46,9 +46,8 @@ SET_INTERFACE_FLAGS, INTERFACE_UP = 0x8914, 1
 # Where the suites expect a server.
 PORT = 5672
 TEST_S_MAX, SUITE_S_MAX = 30, 1200
-# Tests that fail on Larder only, by the end of their names; docs/compatibility.md says why.
+# Tests that fail on Larder only, by the end of their names; docs/test-suites.md says why.
 KNOWN = (
-    "Connect API: serverProperties",
     "test_leak_unclosed_channel[connect]",
     "test_wrong_credentials[connect]",
 )

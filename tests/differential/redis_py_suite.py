@@ -44,8 +44,8 @@ LEFT_OUT = ("maint_notifications", "test_http", "test_multidb", "test_observabil
 LEFT_OUT_GLOBS = ("*cluster*", "*sentinel*", "*ssl*", "*json*", "*search*", "*timeseries*", "*bloom*")
 # They also make clients of their own, for localhost:6379.
 LEFT_OUT_NAMES = "not client_setinfo"
-# Tests that fail against Larder, by the end of their names; docs/compatibility.md says why.
-KNOWN = ("test_get_moveable_keys", "test_lolwut", "test_readonly_invalid_cluster_state")
+# Tests that fail against Larder, by the end of their names; docs/test-suites.md says why.
+KNOWN = ("test_lolwut", "test_readonly_invalid_cluster_state")
 
 
 def pinned() -> str:

@@ -1,16 +1,18 @@
 """The redis-cli and curl sessions printed in the README and the manual match the server's replies.
 
-Each page runs on its own server. The server is killed and restarted between blocks, so the data must survive that.
+README and the tour share one server, as they do for a new user. Every other page has its own. The server
+is killed and restarted between blocks, so the data must survive that.
 """
 
+import os
 import re
 import subprocess
 
 import pytest
 
-from tests.harness import ROOT, StartServer
+from tests.harness import LARDER, ROOT, Connection, StartServer
 
-PAGES = ("README.md", "docs/tour.md", "docs/http.md", "docs/queues.md", "docs/blobs.md", "docs/hustdb.md")
+PAGES = ("README.md docs/tour.md", "docs/tour.md", "docs/http.md", "docs/queues.md", "docs/blobs.md", "docs/hustdb.md")
 PROMPT = re.compile(r"^127\.0\.0\.1:6379(?:\(TX\))?> ", re.MULTILINE)
 BLOCK = re.compile(r"```(?:text|console)\n((?:127\.0\.0\.1:6379> |\$ (?:redis-cli|curl) ).*?)```", re.DOTALL)
 # What differs from run to run: ids of stream entries, and the date of a response.
@@ -50,9 +52,9 @@ def repeat_shell(block: str, ports: dict[str, str]) -> None:
 
 
 @pytest.mark.crash
-@pytest.mark.parametrize("page", PAGES)
-def test_documented_sessions(start_server: StartServer, page: str):
-    blocks = BLOCK.findall((ROOT / page).read_text())
+@pytest.mark.parametrize("pages", PAGES)
+def test_documented_sessions(start_server: StartServer, pages: str):
+    blocks = [block for page in pages.split() for block in BLOCK.findall((ROOT / page).read_text())]
     server = start_server(http=True, ports=["json", "hustmq-ha"], start=False)
     ports = {
         "redis-cli": f"redis-cli --no-raw -p {server.port}",
@@ -68,3 +70,23 @@ def test_documented_sessions(start_server: StartServer, page: str):
             repeat_prompt(block, server.port)
         server.kill()
     assert blocks, "the page has no session to repeat"
+
+
+@pytest.mark.parametrize("page", ["README.md", "docs/tour.md"])
+def test_every_client_command_is_in_a_session(page: str):
+    other_blocks = BLOCK.sub("", (ROOT / page).read_text()).split("```")[1::2]
+    assert not [block for block in other_blocks if re.search(r"redis-cli|curl|127\.0\.0\.1:6379", block)]
+
+
+def test_the_cluster_of_the_readme(tmp_path):
+    start, stop = re.findall(r"scripts/cluster\.sh [^`\n]+", (ROOT / "README.md").read_text())
+
+    def run(command: str) -> str:
+        words, variables = command.replace("/tmp/three", str(tmp_path)).split(), os.environ | {"LARDER": str(LARDER)}
+        return subprocess.run(words, env=variables, cwd=ROOT, stdout=subprocess.PIPE, text=True, check=True).stdout
+
+    try:
+        nodes = [Connection(int(port)) for port in re.findall(r"resp=(\d+)", run(start))]
+        assert [node.call("INCR", "visits") for node in nodes] == [1, 2, 3]
+    finally:
+        run(stop)

@@ -34,7 +34,7 @@
 //! In a cluster, only the leader of a virtual host's database serves its clients; other nodes forward them
 //! (`cluster/forwarding.rs`). When that leader changes, connections are closed and clients reconnect.
 //!
-//! `docs/compatibility.md` lists the deliberate differences from RabbitMQ.
+//! `docs/compatibility-rabbitmq.md` lists the deliberate differences from RabbitMQ.
 //!
 //! Source: the AMQP 0-9-1 specification, and the behaviour of RabbitMQ 3.10.8 where it differs.
 
