@@ -2,6 +2,7 @@
 
 import os
 import re
+import subprocess
 from typing import NamedTuple
 
 import pytest
@@ -94,7 +95,7 @@ def test_the_leader_reports_the_replication_lag(start_cluster: StartCluster):
 
 def help_of(*words: str) -> str:
     """The help is wrapped to the terminal, so the width is fixed here."""
-    ran = run_larder(*words, env={"COLUMNS": "120"})
+    ran = run_larder(*words, env={"COLUMNS": "120"}, stdin=subprocess.DEVNULL)
     assert ran.returncode == 0, ran
     return "".join(f"{line.rstrip()}\n" for line in ran.stdout.splitlines())
 
