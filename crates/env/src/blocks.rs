@@ -11,7 +11,7 @@
 use rustix::mm::{MapFlags, MremapFlags, ProtFlags};
 use std::ffi::c_void;
 
-/// The alignment of blocks.
+/// The alignment of blocks. No kernel has smaller pages.
 pub const BLOCK_ALIGN: usize = 4096;
 
 /// Allocates a block of `bytes` zeros. Null if the system has no memory left.

@@ -30,7 +30,7 @@ pub use disk::{DirLock, Disk, File, LockError, ReadMode, write_whole};
 pub use entropy::{Entropy, RealEntropy};
 pub use file_size::{OVER_FILE_SIZE_SIGNAL, file_bytes_max};
 pub use pace::{Pace, in_background};
-pub use pages::{give_back_pages, take_pages};
+pub use pages::{give_back_pages, page_bytes, take_pages};
 pub use real::{RealDisk, sync_dir};
 pub use slices::{Slices, take_slices};
 pub use waits::{carry_waits, waiting, waits_since};

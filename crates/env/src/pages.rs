@@ -9,6 +9,12 @@ use std::alloc::Layout;
 use std::ffi::c_void;
 use std::ptr::NonNull;
 
+/// The size of a page of memory: 4 KiB on x86-64, and 4, 16 or 64 KiB on AArch64, as the kernel was configured.
+pub fn page_bytes() -> usize {
+    // SAFETY: this only reads a constant of the process.
+    usize::try_from(unsafe { libc::sysconf(libc::_SC_PAGESIZE) }).expect("Linux has a page size")
+}
+
 /// Allocates `layout.size()` bytes of zeros, aligned to `layout.align()`. They are never returned as a whole, and cost
 /// nothing until they are written. `None` if the system has no memory left.
 ///
@@ -46,6 +52,8 @@ pub fn take_pages(layout: Layout) -> Option<NonNull<u8>> {
 /// The range is private heap memory of this process in whole pages. Only the caller uses it, and does not read it
 /// before writing it again.
 pub unsafe fn give_back_pages(start: NonNull<u8>, bytes: usize) {
+    // The kernel would round the length up, and discard what follows the range.
+    assert!((start.addr().get() | bytes).is_multiple_of(page_bytes()), "only whole pages can be returned");
     // SAFETY: the caller vouches that nobody needs the contents.
     unsafe { advise(start, bytes, Advice::LinuxDontNeed) }
 }

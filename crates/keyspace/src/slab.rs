@@ -21,6 +21,9 @@
 //! Blocks freed at random leave slabs half empty. The index can empty one: it learns which blocks are in use and moves
 //! them, because only the index knows the pointers to them.
 //!
+//! The operating system takes memory back in whole pages. Where a page is larger than a slab, it is returned only when all
+//! its slabs are free.
+//!
 //! Deliberately not here: what a block holds, when slabs are emptied, and locks except the pool's.
 //!
 //! Invariants: a slab with room is in the list `partial` of its class; one without room, or one that is being emptied,
@@ -31,6 +34,7 @@
 
 use parking_lot::Mutex;
 use std::alloc::{Layout, alloc, dealloc, handle_alloc_error};
+use std::collections::BTreeSet;
 use std::ptr::NonNull;
 
 /// Size and alignment of a slab.
@@ -114,7 +118,7 @@ struct Head {
 type Link = Option<Slab>;
 
 /// A slab, by the address of its head.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Slab(NonNull<Head>);
 
 // SAFETY: a slab belongs to one `Slabs` or to the pool, and its memory is tied to no thread.
@@ -133,6 +137,11 @@ impl Slab {
     fn block(self, offset: u16) -> NonNull<u8> {
         // SAFETY: offsets lie within the slab.
         unsafe { self.0.cast::<u8>().add(usize::from(offset)) }
+    }
+
+    /// The slab `count` slabs after this one in the same region.
+    fn after(self, count: usize) -> Slab {
+        Slab(self.0.map_addr(|address| address.saturating_add(count * SLAB_BYTES)))
     }
 
     /// Its head.
@@ -154,10 +163,22 @@ impl Slab {
     }
 }
 
+/// How the operating system takes memory back. Tests simulate other page sizes.
+#[derive(Clone, Copy)]
+struct Pages {
+    bytes: fn() -> usize,
+    give_back: unsafe fn(NonNull<u8>, usize),
+}
+
+const SYSTEM_PAGES: Pages = Pages { bytes: env::page_bytes, give_back: env::give_back_pages };
+
 /// Free slabs, of all indexes.
 struct Pool {
+    pages: Pages,
     /// Their pages are in memory.
     warm: Vec<Slab>,
+    /// Each shares its page with a slab that is not in this set, so the page is still in memory.
+    stranded: BTreeSet<Slab>,
     /// Their pages were returned to the operating system.
     cold: Vec<Slab>,
     /// The part of the newest region that is not cut into slabs yet.
@@ -166,15 +187,36 @@ struct Pool {
 }
 
 /// The pool of the process.
-static POOL: Mutex<Pool> = Pool::empty();
+static POOL: Mutex<Pool> = Pool::empty(SYSTEM_PAGES);
 
 impl Pool {
-    const fn empty() -> Mutex<Pool> {
-        Mutex::new(Pool { warm: Vec::new(), cold: Vec::new(), uncut: None, uncut_count: 0 })
+    const fn empty(pages: Pages) -> Mutex<Pool> {
+        Mutex::new(Pool {
+            pages,
+            warm: Vec::new(),
+            stranded: BTreeSet::new(),
+            cold: Vec::new(),
+            uncut: None,
+            uncut_count: 0,
+        })
     }
 
     fn take(&mut self) -> Slab {
-        self.warm.pop().or_else(|| self.cold.pop()).unwrap_or_else(|| self.cut())
+        self.warm.pop().or_else(|| self.stranded.pop_first()).or_else(|| self.cold.pop()).unwrap_or_else(|| self.cut())
+    }
+
+    /// Adds a free slab. If that frees a whole page, removes the page's slabs and returns the first one and their number.
+    fn strand(&mut self, slab: Slab) -> Option<(Slab, usize)> {
+        let bytes = (self.pages.bytes)().max(SLAB_BYTES);
+        assert!(REGION_BYTES.is_multiple_of(bytes), "a region is cut into whole pages");
+        let first = Slab(NonNull::new(slab.0.as_ptr().map_addr(|address| address & !(bytes - 1)))?);
+        let count = bytes / SLAB_BYTES;
+        let mut others = (0..count).map(|index| first.after(index)).filter(|other| *other != slab);
+        if !others.clone().all(|other| self.stranded.contains(&other)) {
+            self.stranded.insert(slab);
+            return None;
+        }
+        others.all(|other| self.stranded.remove(&other)).then_some((first, count))
     }
 
     fn cut(&mut self) -> Slab {
@@ -188,8 +230,7 @@ impl Pool {
             }
         };
         self.uncut_count -= 1;
-        // SAFETY: the region holds `uncut_count` more slabs; one past its end is not used.
-        self.uncut = Some(Slab(unsafe { slab.0.cast::<u8>().add(SLAB_BYTES) }.cast()));
+        self.uncut = Some(slab.after(1));
         slab
     }
 }
@@ -201,10 +242,13 @@ fn release(pool: &Mutex<Pool>, slab: Slab) {
         locked.warm.push(slab);
         return;
     }
+    let Some((first, count)) = locked.strand(slab) else { return };
+    let give_back = locked.pages.give_back;
     drop(locked); // Nobody should wait for the system call.
-    // SAFETY: the slab is in no list, so nobody else knows it, and `init` writes its head before anyone reads it.
-    unsafe { env::give_back_pages(slab.0.cast(), SLAB_BYTES) };
-    pool.lock().cold.push(slab);
+    // SAFETY: these slabs are whole pages and in no list, so nobody else knows them, and `init` writes a head before
+    // anyone reads it.
+    unsafe { give_back(first.0.cast(), count * SLAB_BYTES) };
+    pool.lock().cold.extend((0..count).map(|index| first.after(index)));
 }
 
 /// A whole slab without head and blocks, for a table. Dropping it returns it to the pool.
@@ -579,9 +623,41 @@ mod tests {
         assert_eq!((slabs.held_bytes(), slabs.idle_bytes()), (0, 0));
     }
 
+    /// Pages of `BYTES` bytes. As Linux does, the simulated kernel ignores a range that begins inside a page, rounds its
+    /// length up, and fills the pages with zeros.
+    const fn simulated<const BYTES: usize>() -> Pages {
+        unsafe fn give_back<const BYTES: usize>(start: NonNull<u8>, bytes: usize) {
+            if start.addr().get().is_multiple_of(BYTES) {
+                // SAFETY: a region consists of whole pages.
+                unsafe { start.write_bytes(0, bytes.next_multiple_of(BYTES)) };
+            }
+        }
+        Pages { bytes: || BYTES, give_back: give_back::<BYTES> }
+    }
+
+    #[test]
+    fn a_page_larger_than_a_slab_is_returned_only_when_all_its_slabs_are_free() {
+        static POOLS: [Mutex<Pool>; 3] =
+            [Pool::empty(simulated::<4096>()), Pool::empty(simulated::<16384>()), Pool::empty(simulated::<65536>())];
+        const SLAB_COUNT: usize = 160;
+        for pool in &POOLS {
+            let (mut slabs, mut state) = (Slabs::of(pool), 7);
+            let count = SLAB_COUNT * DIVIDED_BLOCKS_MIN;
+            let mut held: Vec<Filled> = (0..count).map(|_| fill(&mut slabs, BLOCK_BYTES_MAX, 0xA5)).collect();
+            while !held.is_empty() {
+                let filled = held.swap_remove(next(&mut state) as usize % held.len());
+                check_and_free(&mut slabs, filled);
+            }
+            let pool = pool.lock();
+            assert_eq!(pool.warm.len() + pool.stranded.len() + pool.cold.len(), SLAB_COUNT);
+            // Only the pages of warm slabs stay in memory.
+            assert!(pool.stranded.len() <= WARM_COUNT_MAX * ((pool.pages.bytes)().div_ceil(SLAB_BYTES) - 1));
+        }
+    }
+
     #[test]
     fn slabs_given_back_serve_another_owner_and_class() {
-        static OWN: Mutex<Pool> = Pool::empty();
+        static OWN: Mutex<Pool> = Pool::empty(SYSTEM_PAGES);
         let count = if cfg!(miri) { 2_000 } else { 20_000 };
         let mut first = Slabs::of(&OWN);
         for number in 0..count {
@@ -591,7 +667,7 @@ mod tests {
         assert!(WARM_COUNT_MAX < slab_count);
         let counts = || {
             let pool = OWN.lock();
-            (pool.warm.len(), pool.cold.len(), pool.uncut_count)
+            (pool.warm.len(), pool.stranded.len() + pool.cold.len(), pool.uncut_count)
         };
         let (.., uncut_count) = counts();
         drop(first);
