@@ -16,8 +16,8 @@
 use crate::reply::Reply;
 use base::number::{parse_f64, parse_i64};
 
-/// Deepest nesting of aggregates. Redis's own replies stay under 10.
-pub const DEPTH_MAX: usize = 128;
+/// Deepest nesting of aggregates. The reply of a script has up to 256 levels, and EXEC adds one.
+pub const DEPTH_MAX: usize = 264;
 /// Largest bulk in a reply: 1 GiB, twice the limit of a request.
 pub const VALUE_BULK_BYTES_MAX: usize = 1 << 30;
 /// Longest line of a simple string, error, number or length.
@@ -128,7 +128,7 @@ impl Value {
     /// # Cost
     /// O(bytes of the reply); copies every string.
     pub fn decode(buffer: &[u8]) -> Result<Decoded, DecodeError> {
-        let mut cursor = Cursor { buffer, position: 0 };
+        let mut cursor = Cursor { buffer, position: 0, is_own: false };
         match cursor.value(0) {
             Ok(value) => Ok(Decoded::Value { value, bytes: cursor.position }),
             Err(Stop::Missing(bytes_missing)) => Ok(Decoded::Incomplete { bytes_missing }),
@@ -137,14 +137,24 @@ impl Value {
     }
 
     /// Decodes a reply of this server.
+    pub fn of_reply(mut reply: &[u8]) -> Value {
+        Value::take_from_reply(&mut reply)
+    }
+
+    /// Decodes the first value of `replies`, which this server has written, and removes it.
     ///
-    /// # Panics
-    /// If `reply` is not exactly one valid reply.
-    pub fn of_reply(reply: &[u8]) -> Value {
-        match Value::decode(reply) {
-            Ok(Decoded::Value { value, bytes }) if bytes == reply.len() => value,
-            other => panic!("a reply is one value, not {other:?}"),
-        }
+    /// A script can return lines of any length, and any text as a big number, which becomes a string. If the bytes are no
+    /// value, the result is an error reply and nothing is left: no reply is worth stopping the server for.
+    pub fn take_from_reply(replies: &mut &[u8]) -> Value {
+        let mut cursor = Cursor { buffer: replies, position: 0, is_own: true };
+        let (value, bytes) = match cursor.value(0) {
+            Ok(value) => (value, cursor.position),
+            Err(_) => {
+                (Value::Error(b"ERR the command has run, but its reply cannot be decoded".to_vec()), replies.len())
+            }
+        };
+        *replies = &replies[bytes..];
+        value
     }
 
     /// The number, or 0 if this is not an integer.
@@ -241,6 +251,8 @@ enum Length {
 struct Cursor<'a> {
     buffer: &'a [u8],
     position: usize,
+    /// Whether this server has written the bytes.
+    is_own: bool,
 }
 
 impl<'a> Cursor<'a> {
@@ -253,7 +265,7 @@ impl<'a> Cursor<'a> {
             b':' => Value::Integer(integer(self.line()?)?),
             b',' => Value::Double(double(self.line()?)?),
             b'#' => Value::Boolean(boolean(self.line()?)?),
-            b'(' => Value::BigNumber(big_number(self.line()?)?),
+            b'(' => self.big_number()?,
             b'_' if self.line()?.is_empty() => Value::Null,
             b'_' => return Err(DecodeError::Scalar.into()),
             b'$' => self.bulk()?.map_or(Value::Null, |bytes| Value::Bulk(bytes.to_vec())),
@@ -271,7 +283,7 @@ impl<'a> Cursor<'a> {
     /// The next line without its end. Moves behind it.
     fn line(&mut self) -> Result<&'a [u8], Stop> {
         let rest = &self.buffer[self.position..];
-        let within = &rest[..rest.len().min(VALUE_LINE_BYTES_MAX)];
+        let within = if self.is_own { rest } else { &rest[..rest.len().min(VALUE_LINE_BYTES_MAX)] };
         let Some(line_bytes) = memchr::memchr(b'\r', within) else {
             return Err(if within.len() < VALUE_LINE_BYTES_MAX {
                 Stop::Missing(2)
@@ -287,6 +299,15 @@ impl<'a> Cursor<'a> {
             }
             Some(_) => Err(DecodeError::LineEnd.into()),
         }
+    }
+
+    fn big_number(&mut self) -> Result<Value, Stop> {
+        let text = self.line()?;
+        let digits = text.strip_prefix(b"-").or(text.strip_prefix(b"+")).unwrap_or(text);
+        if !digits.is_empty() && digits.iter().all(u8::is_ascii_digit) {
+            return Ok(Value::BigNumber(text.to_vec()));
+        }
+        if self.is_own { Ok(Value::Bulk(text.to_vec())) } else { Err(DecodeError::Scalar.into()) }
     }
 
     fn length(&mut self, length_max: usize) -> Result<Length, Stop> {
@@ -389,12 +410,6 @@ fn boolean(text: &[u8]) -> Result<bool, DecodeError> {
         b"f" => Ok(false),
         _ => Err(DecodeError::Scalar),
     }
-}
-
-fn big_number(text: &[u8]) -> Result<Vec<u8>, DecodeError> {
-    let digits = text.strip_prefix(b"-").or(text.strip_prefix(b"+")).unwrap_or(text);
-    let valid = !digits.is_empty() && digits.iter().all(u8::is_ascii_digit);
-    valid.then(|| text.to_vec()).ok_or(DecodeError::Scalar)
 }
 
 fn verbatim(bytes: &[u8]) -> Result<Value, DecodeError> {

@@ -4,7 +4,7 @@ use base::base64;
 use base::json::put_string;
 use std::io::Write;
 use std::ops::Range;
-use wire::value::{Decoded, Value};
+use wire::value::Value;
 
 /// Replies of at least this size are converted in turns.
 const LARGE_BYTES_MIN: usize = 128 << 10;
@@ -79,10 +79,10 @@ async fn put_in_slices(out: &mut Vec<u8>, reply: &[u8], bytes: Bytes) -> Option<
             out.push(b',');
         }
         if is_map {
-            put_string(out, std::str::from_utf8(take_value(&mut rest).as_bytes()?).ok()?);
+            put_string(out, std::str::from_utf8(Value::take_from_reply(&mut rest).as_bytes()?).ok()?);
             out.push(b':');
         }
-        put_json(out, &take_value(&mut rest), bytes);
+        put_json(out, &Value::take_from_reply(&mut rest), bytes);
         if turn_ends <= index || TURN_BYTES_MAX <= bytes_left - rest.len() {
             tokio::task::yield_now().await;
             (turn_ends, bytes_left) = (index + TURN_COUNT_MAX, rest.len());
@@ -90,17 +90,6 @@ async fn put_in_slices(out: &mut Vec<u8>, reply: &[u8], bytes: Bytes) -> Option<
     }
     out.push(if is_map { b'}' } else { b']' });
     Some(())
-}
-
-/// Removes the first value from `rest` and returns it.
-fn take_value(rest: &mut &[u8]) -> Value {
-    match Value::decode(rest) {
-        Ok(Decoded::Value { value, bytes }) => {
-            *rest = &rest[bytes..];
-            value
-        }
-        other => panic!("a reply holds what its header says, not {other:?}"),
-    }
 }
 
 /// Writes a value as JSON. Errors inside it become `{"error": …}`. Numbers that JSON does not have become strings.
@@ -117,6 +106,10 @@ pub fn put_json(out: &mut Vec<u8>, value: &Value, bytes: Bytes) {
         Value::Double(number) if number.is_finite() => _ = write!(out, "{number}"),
         Value::Double(number) => _ = write!(out, "\"{number}\""),
         Value::Boolean(is_true) => _ = write!(out, "{is_true}"),
+        // JSON has no plus sign and no leading zeros.
+        Value::BigNumber(digits) if matches!(digits[..], [b'+', ..] | [b'0', _, ..] | [b'-', b'0', _, ..]) => {
+            put_bytes(out, digits, Bytes::Marked);
+        }
         Value::BigNumber(digits) => out.extend_from_slice(digits),
         Value::Array(values) | Value::Set(values) | Value::Push(values) => {
             put_list(out, values, *b"[]", |out, value| put_json(out, value, bytes));
