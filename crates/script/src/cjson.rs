@@ -5,6 +5,7 @@
 //! positive integers and few are missing.
 
 use crate::engine::Shared;
+use crate::limits::{Budget, DEPTH_MAX};
 use crate::native::{Given, Native, Params, Problem, function, one};
 use crate::number::{format_general, parse_prefix};
 use mlua::{LightUserData, Lua, MultiValue, Result as LuaResult, Table, Value};
@@ -183,7 +184,7 @@ fn encode(lua: &Lua, shared: &Shared, params: &Params) -> Given {
     }
     let mut out = Vec::new();
     let value = params.get(1).unwrap_or(&Value::Nil);
-    put(&mut out, &shared.cjson.borrow(), value, 0)?;
+    put(&mut out, &mut Budget::new(lua), &shared.cjson.borrow(), value, 0)?;
     Ok(one(Value::String(lua.create_string(out)?)))
 }
 
@@ -191,14 +192,21 @@ fn cannot(what: &str, why: &str) -> Problem {
     Problem::Text(format!("Cannot serialise {what}: {why}"))
 }
 
-fn put(out: &mut Vec<u8>, settings: &Settings, value: &Value, depth: usize) -> Result<(), Problem> {
+fn put(
+    out: &mut Vec<u8>,
+    budget: &mut Budget,
+    settings: &Settings,
+    value: &Value,
+    depth: usize,
+) -> Result<(), Problem> {
+    budget.spend_on(value)?;
     match value {
         Value::Nil | Value::LightUserData(NULL) => out.extend_from_slice(b"null"),
         Value::Boolean(value) => out.extend_from_slice(if *value { b"true" } else { b"false" }),
         Value::Integer(number) => put_number(out, settings, *number as f64)?,
         Value::Number(number) => put_number(out, settings, *number)?,
         Value::String(text) => put_string(out, &text.as_bytes()),
-        Value::Table(table) => put_table(out, settings, table, depth + 1)?,
+        Value::Table(table) => put_table(out, budget, settings, table, depth + 1)?,
         other => return Err(cannot(other.type_name(), "type not supported")),
     }
     Ok(())
@@ -239,8 +247,14 @@ fn put_string(out: &mut Vec<u8>, text: &[u8]) {
     out.push(b'"');
 }
 
-fn put_table(out: &mut Vec<u8>, settings: &Settings, table: &Table, depth: usize) -> Result<(), Problem> {
-    if depth > settings.encode_depth_max {
+fn put_table(
+    out: &mut Vec<u8>,
+    budget: &mut Budget,
+    settings: &Settings,
+    table: &Table,
+    depth: usize,
+) -> Result<(), Problem> {
+    if depth > settings.encode_depth_max.min(DEPTH_MAX) {
         return Err(format!("Cannot serialise, excessive depth ({depth})").into());
     }
     if let Some(count) = array_count(settings, table)? {
@@ -249,7 +263,7 @@ fn put_table(out: &mut Vec<u8>, settings: &Settings, table: &Table, depth: usize
             if index > 1 {
                 out.push(b',');
             }
-            put(out, settings, &table.raw_get(index)?, depth)?;
+            put(out, budget, settings, &table.raw_get(index)?, depth)?;
         }
         out.push(b']');
         return Ok(());
@@ -261,6 +275,7 @@ fn put_table(out: &mut Vec<u8>, settings: &Settings, table: &Table, depth: usize
         if !std::mem::take(&mut is_first) {
             out.push(b',');
         }
+        budget.spend_on(&key)?;
         match &key {
             Value::String(text) => put_string(out, &text.as_bytes()),
             Value::Integer(number) => {
@@ -276,7 +291,7 @@ fn put_table(out: &mut Vec<u8>, settings: &Settings, table: &Table, depth: usize
             other => return Err(cannot(other.type_name(), "table key must be a number or string")),
         }
         out.push(b':');
-        put(out, settings, &value, depth)?;
+        put(out, budget, settings, &value, depth)?;
     }
     out.push(b'}');
     Ok(())
@@ -468,7 +483,7 @@ impl Parser<'_> {
 
     fn descend(&mut self) -> Result<(), Problem> {
         self.depth += 1;
-        if self.depth > self.settings.decode_depth_max {
+        if self.depth > self.settings.decode_depth_max.min(DEPTH_MAX) {
             let (depth, at) = (self.depth, self.at);
             return Err(format!("Found too many nested data structures ({depth}) at character {at}").into());
         }
@@ -553,7 +568,7 @@ mod tests {
         let parsed = parser.token().and_then(|(token, start)| parser.value(token, start));
         let encoded = parsed.and_then(|value| {
             let mut out = Vec::new();
-            put(&mut out, &settings, &value, 0).map(|()| out)
+            put(&mut out, &mut Budget::new(&lua), &settings, &value, 0).map(|()| out)
         });
         match encoded {
             Ok(out) => String::from_utf8(out).expect("text"),

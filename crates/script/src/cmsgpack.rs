@@ -4,6 +4,7 @@
 //! 1, 2, … n is an array. Anything nested deeper than 16 tables becomes nil.
 
 use crate::engine::Shared;
+use crate::limits::Budget;
 use crate::native::{Given, Native, Params, Problem, one};
 use mlua::{Lua, MultiValue, Result as LuaResult, Table, Value};
 
@@ -27,20 +28,21 @@ fn pack(lua: &Lua, _: &Shared, params: &Params) -> Given {
     if params.count() == 0 {
         return Err("bad argument #0 to 'pack' (MessagePack pack needs input.)".into());
     }
-    let mut out = Vec::new();
+    let (mut out, mut budget) = (Vec::new(), Budget::new(lua));
     for value in params.values() {
-        put(&mut out, value, 0)?;
+        put(&mut out, &mut budget, value, 0)?;
     }
     Ok(one(Value::String(lua.create_string(out)?)))
 }
 
-fn put(out: &mut Vec<u8>, value: &Value, depth: usize) -> Result<(), Problem> {
+fn put(out: &mut Vec<u8>, budget: &mut Budget, value: &Value, depth: usize) -> Result<(), Problem> {
+    budget.spend_on(value)?;
     match value {
         Value::String(text) => put_bytes(out, &text.as_bytes()),
         Value::Boolean(value) => out.push(if *value { 0xC3 } else { 0xC2 }),
         Value::Integer(number) => put_integer(out, *number),
         Value::Number(number) => put_number(out, *number),
-        Value::Table(table) if depth < DEPTH_MAX => put_table(out, table, depth + 1)?,
+        Value::Table(table) if depth < DEPTH_MAX => put_table(out, budget, table, depth + 1)?,
         _ => out.push(0xC0),
     }
     Ok(())
@@ -96,7 +98,7 @@ fn put_count(out: &mut Vec<u8>, count: usize, short: u8, long: u8) {
     }
 }
 
-fn put_table(out: &mut Vec<u8>, table: &Table, depth: usize) -> Result<(), Problem> {
+fn put_table(out: &mut Vec<u8>, budget: &mut Budget, table: &Table, depth: usize) -> Result<(), Problem> {
     let (mut count, mut highest, mut is_array) = (0, 0, true);
     for pair in table.pairs::<Value, Value>() {
         match pair?.0 {
@@ -108,15 +110,15 @@ fn put_table(out: &mut Vec<u8>, table: &Table, depth: usize) -> Result<(), Probl
     if is_array && highest == count as i64 {
         put_count(out, count, 0x90, 0xDC);
         for index in 1..=highest {
-            put(out, &table.raw_get(index)?, depth)?;
+            put(out, budget, &table.raw_get(index)?, depth)?;
         }
         return Ok(());
     }
     put_count(out, count, 0x80, 0xDE);
     for pair in table.pairs::<Value, Value>() {
         let (key, value) = pair?;
-        put(out, &key, depth)?;
-        put(out, &value, depth)?;
+        put(out, budget, &key, depth)?;
+        put(out, budget, &value, depth)?;
     }
     Ok(())
 }

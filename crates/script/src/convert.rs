@@ -14,6 +14,7 @@
 //! Deliberately not for foreign bytes: the replies read here were written by this server.
 
 use crate::engine::Outcome;
+use crate::limits::Budget;
 use crate::native;
 use mlua::{Lua, LuaString, Result as LuaResult, Table, Value};
 use wire::args::Ranges;
@@ -21,6 +22,7 @@ use wire::reply::{Protocol, Reply};
 
 /// Deepest nesting of tables in a reply. Anything deeper is replaced by an error.
 pub const REPLY_DEPTH_MAX: usize = 256;
+const _: () = assert!(REPLY_DEPTH_MAX < wire::value::DEPTH_MAX, "the reply of a script inside EXEC must be decodable");
 /// Memory of the reply buffer that is kept from one call to the next.
 const REPLY_KEPT_BYTES_MAX: usize = 1 << 20;
 
@@ -114,6 +116,7 @@ pub(crate) fn double(text: &[u8]) -> f64 {
 /// Writes what a script returned. `protocol` is the version that the script has chosen for itself; the reply uses the
 /// client's version.
 pub(crate) fn write_reply(
+    lua: &Lua,
     names: &Names,
     value: &Value,
     protocol: Protocol,
@@ -126,23 +129,8 @@ pub(crate) fn write_reply(
         outcome.is_error = true;
         outcome.was_counted = matches!(table.raw_get(&names.counted)?, Value::Boolean(true));
     }
-    write(names, value, protocol, reply, 0)?;
+    Writer { names, protocol, reply, budget: Budget::new(lua) }.value(value, 0)?;
     Ok(outcome)
-}
-
-fn write(names: &Names, value: &Value, protocol: Protocol, reply: &mut Reply<'_>, depth: usize) -> LuaResult<()> {
-    match value {
-        Value::String(text) => reply.bulk(&text.as_bytes()),
-        Value::Boolean(value) if protocol == Protocol::Resp3 => reply.boolean(*value),
-        Value::Boolean(true) => reply.integer(1),
-        Value::Boolean(false) => reply.null(),
-        Value::Integer(value) => reply.integer(*value),
-        Value::Number(value) => reply.integer(truncated(*value)),
-        Value::Table(_) if depth == REPLY_DEPTH_MAX => reply.error("ERR reached lua stack limit"),
-        Value::Table(table) => write_table(names, table, protocol, reply, depth + 1)?,
-        _ => reply.null(),
-    }
-    Ok(())
 }
 
 fn truncated(value: f64) -> i64 {
@@ -150,70 +138,101 @@ fn truncated(value: f64) -> i64 {
     if (-LIMIT..LIMIT).contains(&value) { value as i64 } else { i64::MIN }
 }
 
-fn write_table(names: &Names, table: &Table, protocol: Protocol, reply: &mut Reply<'_>, depth: usize) -> LuaResult<()> {
-    if let Value::String(text) = table.raw_get(&names.err)? {
-        reply.error(text.as_bytes());
-        return Ok(());
+/// Writes one Lua value as a reply.
+struct Writer<'w, 'r> {
+    names: &'w Names,
+    protocol: Protocol,
+    reply: &'w mut Reply<'r>,
+    budget: Budget,
+}
+
+impl Writer<'_, '_> {
+    fn value(&mut self, value: &Value, depth: usize) -> LuaResult<()> {
+        self.budget.spend_on(value)?;
+        match value {
+            Value::String(text) => self.reply.bulk(&text.as_bytes()),
+            Value::Boolean(value) if self.protocol == Protocol::Resp3 => self.reply.boolean(*value),
+            Value::Boolean(true) => self.reply.integer(1),
+            Value::Boolean(false) => self.reply.null(),
+            Value::Integer(value) => self.reply.integer(*value),
+            Value::Number(value) => self.reply.integer(truncated(*value)),
+            Value::Table(_) if depth == REPLY_DEPTH_MAX => self.reply.error("ERR reached lua stack limit"),
+            Value::Table(table) => {
+                if !self.scalar(table)? {
+                    self.aggregate(table, depth + 1)?;
+                }
+            }
+            _ => self.reply.null(),
+        }
+        Ok(())
     }
-    if let Value::String(text) = table.raw_get(&names.ok)? {
-        reply.simple_bytes(&text.as_bytes());
-        return Ok(());
+
+    /// The field of a table, if it is a string.
+    fn string(&mut self, table: &Table, name: &LuaString) -> LuaResult<Option<LuaString>> {
+        let Value::String(text) = table.raw_get(name)? else { return Ok(None) };
+        self.budget.spend(text.as_bytes().len())?;
+        Ok(Some(text))
     }
-    match table.raw_get(&names.double)? {
-        Value::Number(value) => {
-            reply.double(value);
+
+    /// Writes a table that stands for a single value. Returns false for any other table.
+    fn scalar(&mut self, table: &Table) -> LuaResult<bool> {
+        let names = self.names;
+        let number = |value: Value| value.as_number().or(value.as_integer().map(|integer| integer as f64));
+        if let Some(text) = self.string(table, &names.err)? {
+            self.reply.error(text.as_bytes());
+        } else if let Some(text) = self.string(table, &names.ok)? {
+            self.reply.simple_bytes(&text.as_bytes());
+        } else if let Some(value) = number(table.raw_get(&names.double)?) {
+            self.reply.double(value);
+        } else if let Some(digits) = self.string(table, &names.big_number)? {
+            let digits: Vec<u8> =
+                digits.as_bytes().iter().map(|byte| if matches!(byte, b'\r' | b'\n') { b' ' } else { *byte }).collect();
+            self.reply.big_number(&digits);
+        } else if let Value::Table(verbatim) = table.raw_get(&names.verbatim)?
+            && let Some(format) = self.string(&verbatim, &names.format)?
+            && let Some(text) = self.string(&verbatim, &names.string)?
+        {
+            let mut letters = [b' '; 3];
+            letters.iter_mut().zip(format.as_bytes().iter()).for_each(|(letter, given)| *letter = *given);
+            self.reply.verbatim(letters, &text.as_bytes());
+        } else {
+            return Ok(false);
+        }
+        Ok(true)
+    }
+
+    /// Writes a map, a set or an array.
+    fn aggregate(&mut self, table: &Table, depth: usize) -> LuaResult<()> {
+        let start = self.reply.mark();
+        let mut count = 0;
+        if let Value::Table(map) = table.raw_get(&self.names.map)? {
+            each(&map, |key, value| {
+                count += 1;
+                self.value(key, depth)?;
+                self.value(value, depth)
+            })?;
+            self.reply.map_since(start, count);
             return Ok(());
         }
-        Value::Integer(value) => {
-            reply.double(value as f64);
+        if let Value::Table(set) = table.raw_get(&self.names.set)? {
+            each(&set, |key, _| {
+                count += 1;
+                self.value(key, depth)
+            })?;
+            self.reply.set_since(start, count);
             return Ok(());
         }
-        _ => {}
-    }
-    if let Value::String(digits) = table.raw_get(&names.big_number)? {
-        let digits: Vec<u8> =
-            digits.as_bytes().iter().map(|byte| if matches!(byte, b'\r' | b'\n') { b' ' } else { *byte }).collect();
-        reply.big_number(&digits);
-        return Ok(());
-    }
-    if let Value::Table(verbatim) = table.raw_get(&names.verbatim)?
-        && let Value::String(format) = verbatim.raw_get(&names.format)?
-        && let Value::String(text) = verbatim.raw_get(&names.string)?
-    {
-        let mut letters = [b' '; 3];
-        letters.iter_mut().zip(format.as_bytes().iter()).for_each(|(letter, given)| *letter = *given);
-        reply.verbatim(letters, &text.as_bytes());
-        return Ok(());
-    }
-    let start = reply.mark();
-    let mut count = 0;
-    if let Value::Table(map) = table.raw_get(&names.map)? {
-        each(&map, |key, value| {
+        loop {
+            let value: Value = table.raw_get(count + 1)?;
+            if value.is_nil() {
+                break;
+            }
             count += 1;
-            write(names, key, protocol, reply, depth)?;
-            write(names, value, protocol, reply, depth)
-        })?;
-        reply.map_since(start, count);
-        return Ok(());
-    }
-    if let Value::Table(set) = table.raw_get(&names.set)? {
-        each(&set, |key, _| {
-            count += 1;
-            write(names, key, protocol, reply, depth)
-        })?;
-        reply.set_since(start, count);
-        return Ok(());
-    }
-    loop {
-        let value: Value = table.raw_get(count + 1)?;
-        if value.is_nil() {
-            break;
+            self.value(&value, depth)?;
         }
-        count += 1;
-        write(names, &value, protocol, reply, depth)?;
+        self.reply.array_since(start, count);
+        Ok(())
     }
-    reply.array_since(start, count);
-    Ok(())
 }
 
 fn each(table: &Table, mut each: impl FnMut(&Value, &Value) -> LuaResult<()>) -> LuaResult<()> {

@@ -6,9 +6,11 @@
 //! Invariants: `redis.call` reaches the host of the current run only. Once a run must stop, every further line raises
 //! an error.
 
+use crate::calls::{CallSite, call_sites};
 use crate::convert::{Names, Replies, write_reply};
 use crate::debugger::{Debugger, frames};
 use crate::library::{Declared, declared};
+use crate::limits::with_stack;
 use crate::native;
 use crate::raw::{self, Reach};
 use crate::sha1::Digest;
@@ -37,8 +39,6 @@ pub enum Called {
     Refused,
     /// The reply was appended, and is an error: the command did not run.
     Declined,
-    /// The script must stop. It may be run again later.
-    Abandoned,
 }
 
 /// What a script can reach outside of Lua.
@@ -61,8 +61,6 @@ pub trait ScriptHost {
 pub enum Stop {
     /// SCRIPT KILL, FUNCTION KILL, or the server stops.
     Killed,
-    /// The host has abandoned it; see [`Called::Abandoned`].
-    Abandoned,
     /// Loading a library took too long, or code that a debugger's client runs.
     TimedOut,
 }
@@ -155,6 +153,8 @@ pub(crate) struct Shared {
     pub(crate) cjson: RefCell<crate::cjson::Settings>,
     /// Whether a debugger's hook raised the last error. The handler of such an error must not be interrupted.
     pub(crate) is_raised: Cell<bool>,
+    /// Whether a native function is running. Only a finalizer can call another one meanwhile.
+    pub(crate) is_in_native: Cell<bool>,
     /// The debugger, if there is one.
     pub(crate) debugger: OnceCell<Rc<Debugger>>,
 }
@@ -223,6 +223,7 @@ impl Engine {
             seed: Cell::new(options.seed),
             cjson: RefCell::default(),
             is_raised: Cell::new(false),
+            is_in_native: Cell::new(false),
             debugger: OnceCell::new(),
         });
         let functions = native::functions(&lua, &shared, options)?;
@@ -263,11 +264,15 @@ impl Engine {
         self.libraries.len()
     }
 
-    /// Compiles a script and keeps it.
+    /// Compiles a script and keeps it. Returns all its calls of commands, or `None` if they cannot be determined.
     ///
     /// # Errors
     /// `Refused`: it does not compile.
-    pub fn compile(&mut self, sha: &Digest, body: &[u8]) -> Result<(), Failure> {
+    pub fn compile(&mut self, sha: &Digest, body: &[u8]) -> Result<Option<Vec<CallSite>>, Failure> {
+        with_stack(|| Ok(call_sites(&self.keep_chunk(sha, body)?, Kind::Script)))
+    }
+
+    fn keep_chunk(&mut self, sha: &Digest, body: &[u8]) -> Result<Function, Failure> {
         let header = script_header(body).map_err(Failure::Refused)?;
         let refuse = |error: &Error| {
             Failure::Refused(format!("Error compiling script (new function): {}", native::text_of(error)))
@@ -279,9 +284,9 @@ impl Engine {
         let chunk = self.lua.load(&body[header.bytes..]).set_name("@user_script").set_mode(ChunkMode::Text);
         let chunk = chunk.into_function().map_err(|error| refuse(&error))?;
         let name = self.lua.create_string(sha).map_err(|error| refuse(&error))?;
-        self.keep.call::<()>((name, chunk)).map_err(|error| refuse(&error))?;
+        self.keep.call::<()>((name, &chunk)).map_err(|error| refuse(&error))?;
         self.chunk_count += 1;
-        Ok(())
+        Ok(chunk)
     }
 
     /// Loads a library and replaces any other one of its name. Returns what it registered.
@@ -289,6 +294,16 @@ impl Engine {
     /// # Errors
     /// `Refused`; `Stopped` if `caller` asks for it.
     pub fn load(
+        &mut self,
+        name: &[u8],
+        stamp: u64,
+        code: &[u8],
+        caller: &mut dyn ScriptHost,
+    ) -> Result<Declared, Failure> {
+        with_stack(|| self.load_here(name, stamp, code, caller))
+    }
+
+    fn load_here(
         &mut self,
         name: &[u8],
         stamp: u64,
@@ -363,27 +378,38 @@ impl Engine {
         caller: &mut dyn ScriptHost,
         reply: &mut Reply<'_>,
     ) -> Result<Outcome, Failure> {
+        with_stack(|| self.run_here(run, caller, reply))
+    }
+
+    fn run_here(
+        &mut self,
+        run: &Run<'_>,
+        caller: &mut dyn ScriptHost,
+        reply: &mut Reply<'_>,
+    ) -> Result<Outcome, Failure> {
         if let Target::Function { library, stamp, code, .. } = run.target
             && self.libraries.get(library) != Some(&stamp)
         {
-            self.load(library, stamp, code, caller)?;
+            self.load_here(library, stamp, code, caller)?;
         }
         self.begin();
         let mut result = self.call(run, caller);
         if let (Ok(None), Target::Script { sha, body }) = (&result, run.target) {
-            self.compile(sha, body)?;
+            self.keep_chunk(sha, body)?;
             result = self.call(run, caller);
         }
         let ended = self.end();
         if let Some(stop) = self.shared.stop.take() {
             return Err(Failure::Stopped(stop));
         }
+        let start = reply.mark();
         let written = result
             .and_then(|ended| ended.ok_or_else(|| Error::runtime("the script was kept and is gone")))
             .and_then(|(ok, value)| self.write(run, ok, &value, reply));
         match written.and_then(|outcome| ended.map(|()| outcome)) {
             Ok(outcome) => Ok(outcome),
             Err(error) => {
+                reply.rewind(start);
                 reply.error(format!("ERR Error running script, {}", native::text_of(&error)));
                 Ok(Outcome { is_error: true, was_counted: false })
             }
@@ -418,7 +444,7 @@ impl Engine {
 
     fn write(&self, run: &Run<'_>, ok: bool, value: &Value, reply: &mut Reply<'_>) -> LuaResult<Outcome> {
         if ok {
-            return write_reply(&self.names, value, self.shared.protocol.get(), reply);
+            return write_reply(&self.lua, &self.names, value, self.shared.protocol.get(), reply);
         }
         let Value::Table(error) = value else {
             reply.error(format!("ERR Error running script, {}", native::text_of_value(value)));

@@ -11,15 +11,18 @@
 //! Invariants:
 //! - No script sees what another one has left behind, except in a state that the caller discards afterwards.
 //! - A script that was stopped runs no further command. It ends at the next check of the clock, whatever it catches.
-//! - The memory of each state stays below [`HEAP_BYTES_MAX`].
+//! - The memory of each state stays below [`HEAP_BYTES_MAX`], and `limits.rs` bounds its stack.
 
 mod bit;
+mod bytecode;
+mod calls;
 mod cjson;
 mod cmsgpack;
 mod convert;
 mod debugger;
 mod engine;
 mod library;
+mod limits;
 mod native;
 mod number;
 mod raw;
@@ -27,9 +30,11 @@ mod sha1;
 mod shebang;
 mod structs;
 
+pub use calls::{CallSite, Operand};
 pub use debugger::{Console, Debugger};
 pub use engine::{Called, Engine, Failure, Kind, Options, Outcome, Run, ScriptHost, Stop, Target};
 pub use library::{Declared, LibraryFunction};
+pub use limits::THREAD_STACK_BYTES;
 pub use sha1::{Digest, sha1_hex};
 pub use shebang::{Header, ScriptFlags, library_header, script_header};
 

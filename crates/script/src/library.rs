@@ -2,7 +2,9 @@
 //!
 //! Deliberately not here: checking them. `sandbox.lua` has done that while the library was loaded.
 
+use crate::calls::{CallSite, call_sites};
 use crate::convert::lossy;
+use crate::engine::Kind;
 use crate::native;
 use crate::shebang::ScriptFlags;
 use mlua::{Result as LuaResult, Table, Value};
@@ -16,6 +18,8 @@ pub struct LibraryFunction {
     pub description: Option<Vec<u8>>,
     /// Its declared flags.
     pub flags: ScriptFlags,
+    /// All its calls of commands, or `None` if they cannot be determined.
+    pub calls: Option<Vec<CallSite>>,
 }
 
 /// The functions of a library, in the order in which they were registered.
@@ -40,6 +44,7 @@ pub(crate) fn declared(registered: &Table) -> LuaResult<Declared> {
             name: native::bytes_of_value(&entry.raw_get("name")?),
             description: (!description.is_nil()).then(|| native::bytes_of_value(&description)),
             flags,
+            calls: call_sites(&entry.raw_get("callback")?, Kind::Function),
         });
     }
     Ok(Declared { functions })

@@ -4,6 +4,7 @@
 //! line in front.
 
 use crate::engine::{Options, Shared};
+use crate::limits::Budget;
 use crate::{bit, cjson, cmsgpack, structs};
 use mlua::{Error, Function, Lua, LuaString, MultiValue, Result as LuaResult, Table, Value};
 use std::rc::Rc;
@@ -165,7 +166,16 @@ pub(crate) fn function(
     native: impl Fn(&Lua, &Shared, &Params) -> Given + 'static,
 ) -> LuaResult<Function> {
     let shared = Rc::clone(shared);
-    let given = move |lua: &Lua, values: MultiValue| match native(lua, &shared, &Params { name, values }) {
+    // Nested native functions would add up their stacks, and share the settings of cjson.
+    let alone = move |lua: &Lua, params: &Params| {
+        if shared.is_in_native.replace(true) {
+            return Err(format!("'{name}' cannot be called from this finalizer").into());
+        }
+        let given = native(lua, &shared, params);
+        shared.is_in_native.set(false);
+        given
+    };
+    let given = move |lua: &Lua, values: MultiValue| match alone(lua, &Params { name, values }) {
         Ok(mut given) => {
             given.push_front(Value::Boolean(true));
             Ok(given)
@@ -206,8 +216,8 @@ pub(crate) fn functions(lua: &Lua, shared: &Rc<Shared>, options: &Options) -> Lu
     };
     native.raw_set("log", lua.create_function(log)?)?;
     let asking = Rc::clone(shared);
-    let permitted = move |_: &Lua, values: MultiValue| {
-        let args = arguments(&values)?;
+    let permitted = move |lua: &Lua, values: MultiValue| {
+        let args = arguments(&values, Budget::new(lua))?;
         Ok(asking.reach.with(|caller| caller.permitted(args.args(&[]))).flatten())
     };
     native.raw_set("permitted", lua.create_function(permitted)?)?;
@@ -232,10 +242,11 @@ pub(crate) fn functions(lua: &Lua, shared: &Rc<Shared>, options: &Options) -> Lu
 }
 
 /// Lua values as the arguments of a command.
-fn arguments(values: &MultiValue) -> LuaResult<Ranges> {
+fn arguments(values: &MultiValue, mut budget: Budget) -> LuaResult<Ranges> {
     let mut args = Ranges::new();
     args.begin_own();
     for value in values {
+        budget.spend_on(value)?;
         match value {
             Value::String(text) => args.add(&text.as_bytes()),
             Value::Integer(number) => args.add(&base::number::format_i64(*number)),

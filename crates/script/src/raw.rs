@@ -17,7 +17,7 @@
 #![expect(unsafe_code, reason = "the way that every call of a script takes goes past mlua")]
 
 use crate::convert::{Replies, Source};
-use crate::engine::{Called, Run, ScriptHost, Shared, Stop, Target};
+use crate::engine::{Called, Run, ScriptHost, Shared, Target};
 use mlua::ffi::{self, lua_State};
 use mlua::{Function, LightUserData, Lua, Result as LuaResult, Value};
 use std::cell::Cell;
@@ -245,10 +245,6 @@ unsafe fn ask(state: *mut lua_State, shared: &Shared) -> Answer {
                 is_declined = true;
                 Answer::Refused(true)
             }
-            Some(Called::Abandoned) => {
-                shared.stop.set(Some(Stop::Abandoned));
-                Answer::Stopped
-            }
             None => {
                 bytes.extend_from_slice(NOT_RUNNING);
                 Answer::Refused(false)
@@ -275,11 +271,17 @@ unsafe fn arguments(state: *mut lua_State, args: &mut Ranges) -> Result<(), &'st
             return Err(b"-ERR Please specify at least one argument for this redis lib call\r\n");
         }
         args.begin_own();
+        // The same string can be passed many times.
+        let mut total_bytes = 0;
         for index in 1..=count {
             match ffi::lua_type(state, index) {
                 ffi::LUA_TSTRING => {
                     let mut bytes = 0;
                     let start = ffi::lua_tolstring(state, index, &raw mut bytes);
+                    total_bytes += bytes;
+                    if crate::HEAP_BYTES_MAX < total_bytes {
+                        return Err(b"-ERR Lua redis lib command arguments are too large\r\n");
+                    }
                     args.add(std::slice::from_raw_parts(start.cast(), bytes));
                 }
                 ffi::LUA_TNUMBER => args.add(&base::number::format_f64(ffi::lua_tonumber(state, index))),

@@ -416,7 +416,7 @@ local function add(registered, name, callback, description, flags)
         local what = called == "server.register_function" and "Function" or "Library"
         fail(what .. " names can only contain letters, numbers, or underscores(_) and must be at least one character long")
     end
-    local entry = { name = name, description = description, flags = flags }
+    local entry = { name = name, callback = callback, description = description, flags = flags }
     if registered.callbacks[name] then
         fail("Function already exists in the library")
     end

@@ -23,7 +23,7 @@ impl ScriptFlags {
     pub const ALLOW_CROSS_SLOT: ScriptFlags = ScriptFlags(1 << 4);
     /// It has no such first line. Then only the flags of its commands count, as before scripts had flags.
     pub const COMPATIBLE: ScriptFlags = ScriptFlags(1 << 5);
-    /// It uses only the keys that it declares. Hosted Redis services lock only those. Larder learns it instead.
+    /// It uses only the keys that it declares. Hosted Redis services lock only those. Larder analyzes the script instead.
     pub const ALLOW_KEY_LOCKING: ScriptFlags = ScriptFlags(1 << 6);
 
     const NAMES: [(ScriptFlags, &str); 6] = [

@@ -15,6 +15,7 @@
 //! Source: <http://www.inf.puc-rio.br/~roberto/struct/>, which Redis includes.
 
 use crate::engine::Shared;
+use crate::limits::Budget;
 use crate::native::{Given, Native, Params, Problem, one};
 use mlua::{Lua, MultiValue, Value};
 
@@ -141,13 +142,14 @@ fn pack(lua: &Lua, _: &Shared, params: &Params) -> Given {
     let text = text.as_bytes();
     let mut format = Format::new(&text);
     let mut out = Vec::new();
-    let mut index = 2;
+    let (mut index, mut budget) = (2, Budget::new(lua));
     while let Some(item) = format.next()? {
         out.resize(out.len() + format.padding(item, out.len()), 0);
         if item == Item::Padding {
             out.push(0);
             continue;
         }
+        params.get(index).map_or(Ok(()), |value| budget.spend_on(value))?;
         match item {
             Item::Integer { bytes, .. } => {
                 let number = params.number(index)?;
@@ -209,7 +211,7 @@ fn unpack(lua: &Lua, _: &Shared, params: &Params) -> Given {
     let text = text.as_bytes();
     let data = params.string(lua, 2)?;
     let data = data.as_bytes();
-    let offset = params.number_or(3, 1.0)? as i64 - 1;
+    let offset = (params.number_or(3, 1.0)? as i64).saturating_sub(1);
     let mut at = usize::try_from(offset).map_err(|_| params.bad(3, "offset must be 1 or greater"))?;
     let mut format = Format::new(&text);
     let mut values = MultiValue::new();

@@ -41,7 +41,6 @@ impl ScriptHost for Server {
                 reply.bulk(b"a");
                 reply.null();
             }
-            "abandon" => return Called::Abandoned,
             _ => {
                 reply.error("ERR no such command here");
                 return Called::Refused;
@@ -400,9 +399,9 @@ fn a_stopped_script_stops_whatever_it_catches() {
         assert_eq!(bench.eval("for i = 1, 1000000 do end return 'next'"), "$4 next", "the state is as good as new");
     }
     let mut bench = Bench::new();
-    let outcome = bench.run("pcall(redis.call, 'abandon') redis.call('ping')", 0).0;
-    assert_eq!(outcome, Err(Failure::Stopped(Stop::Abandoned)));
-    assert_eq!(bench.server.calls, ["abandon"]);
+    let outcome = bench.run("redis.call('echo', 'a') pcall(function() while true do end end) redis.call('ping')", 2).0;
+    assert_eq!(outcome, Err(Failure::Stopped(Stop::Killed)));
+    assert_eq!(bench.server.calls, ["echo a"]);
 }
 
 #[test]

@@ -107,6 +107,7 @@ pub fn serve(loaded: Loaded) -> Exit {
     }
     let threads = tokio::runtime::Builder::new_multi_thread()
         .enable_all()
+        .thread_stack_size(commands::THREAD_STACK_BYTES)
         .on_thread_start(|| env::take_slices(env::Slices::Short))
         .build();
     let runtime = match threads {

@@ -8,7 +8,7 @@ use keyspace::Tx;
 use wire::args::Args;
 
 /// The further keys of a command. Empty if its named keys are not locked.
-pub(crate) fn further_keys(tx: &mut Tx<'_>, resolved: Resolved, args: &Args<'_>) -> Vec<Vec<u8>> {
+fn further_keys(tx: &mut Tx<'_>, resolved: Resolved, args: &Args<'_>) -> Vec<Vec<u8>> {
     resolved.row.spec.touches.further_keys.map_or_else(Vec::new, |find| find(tx, resolved.spec, args))
 }
 

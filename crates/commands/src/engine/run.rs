@@ -119,8 +119,8 @@ pub enum Ran {
     },
     /// It was queued for EXEC, and the reply says so.
     Queued,
-    /// Nothing was changed. The command can run again once these values have been read. The list is empty if a script
-    /// or a BLOB command only needs more locks.
+    /// Nothing was changed. The command can run again once these values have been read. The list is empty if a BLOB
+    /// command only needs more locks.
     Spilled(Vec<Spilled>),
     /// Nothing was changed: another node of the cluster leads, or none does now, or the keys belong to another shard.
     Elsewhere,

@@ -326,7 +326,7 @@ pub enum Scope {
     Each,
     /// All of them.
     Whole,
-    /// Those that the script is known to use, or all of them.
+    /// Those of the declared keys if the script can reach no others, or all of them.
     Script,
     /// Those of the commands queued since MULTI, and of the watched keys (EXEC).
     Queued,

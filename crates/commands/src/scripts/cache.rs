@@ -7,10 +7,11 @@
 //! killed only if its node stops leading a cluster.
 
 use crate::engine::error::Error;
+use crate::scripts::declared_keys::uses_only_declared_keys;
 use crate::scripts::libraries::Libraries;
-use script::{Digest, Kind, ScriptFlags, Stop};
+use script::{CallSite, Digest, Kind, ScriptFlags, Stop};
 use std::collections::HashMap;
-use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU32, AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
 
 /// Most scripts of EVAL. Beyond it, the least recently used one is removed. Scripts of SCRIPT LOAD stay.
@@ -44,25 +45,6 @@ pub trait Surroundings: Send + Sync {
     fn turn_away(&self, turns_away: bool);
 }
 
-/// Whether a script uses only the keys that it declares, as far as is known.
-#[derive(Debug, Default)]
-pub struct Habit(AtomicU8);
-
-impl Habit {
-    const KEEPS: u8 = 1;
-    const STRAYS: u8 = 2;
-
-    /// Whether it has only ever used partitions of its declared keys.
-    pub fn keeps(&self) -> bool {
-        self.0.load(Ordering::Relaxed) == Self::KEEPS
-    }
-
-    /// Records a run. A script that once used other partitions is never trusted again.
-    pub fn note(&self, strayed: bool) {
-        self.0.fetch_max(if strayed { Self::STRAYS } else { Self::KEEPS }, Ordering::Relaxed);
-    }
-}
-
 /// One script.
 #[derive(Debug)]
 pub struct Script {
@@ -72,8 +54,8 @@ pub struct Script {
     pub body: Box<[u8]>,
     /// Its declared flags.
     pub flags: ScriptFlags,
-    /// Which keys it uses.
-    pub habit: Habit,
+    /// Whether its code can reach no keys but the declared ones.
+    pub uses_only_declared_keys: bool,
     /// It was added by SCRIPT LOAD.
     is_loaded: AtomicBool,
     used: AtomicU64,
@@ -214,7 +196,14 @@ impl Scripts {
     ///
     /// # Cost
     /// If another script must be removed, a walk over all scripts.
-    pub fn add(&self, sha: &Digest, body: &[u8], flags: ScriptFlags, is_loaded: bool) -> Arc<Script> {
+    pub fn add(
+        &self,
+        sha: &Digest,
+        body: &[u8],
+        flags: ScriptFlags,
+        calls: Option<&[CallSite]>,
+        is_loaded: bool,
+    ) -> Arc<Script> {
         let known = &mut *held(&self.known);
         if let Some(script) = known.scripts.get(sha) {
             if is_loaded && !script.is_loaded.swap(true, Ordering::Relaxed) {
@@ -232,7 +221,7 @@ impl Scripts {
             sha: *sha,
             body: body.into(),
             flags,
-            habit: Habit::default(),
+            uses_only_declared_keys: uses_only_declared_keys(calls),
             is_loaded: AtomicBool::new(is_loaded),
             used: AtomicU64::new(0),
             is_gone: AtomicBool::new(false),
@@ -487,7 +476,7 @@ mod tests {
     fn add(scripts: &Scripts, number: usize, is_loaded: bool) -> Digest {
         let body = format!("return {number}").into_bytes();
         let sha = sha1_hex(&body);
-        scripts.add(&sha, &body, ScriptFlags::COMPATIBLE, is_loaded);
+        scripts.add(&sha, &body, ScriptFlags::COMPATIBLE, None, is_loaded);
         sha
     }
 
@@ -513,17 +502,6 @@ mod tests {
             scripts.figures(),
             ScriptFigures { count: 0, bytes: 0, evicted_count: 1, lua_bytes: 0, functions_lua_bytes: 0 }
         );
-    }
-
-    #[test]
-    fn who_strayed_once_is_not_trusted_again() {
-        let habit = Habit::default();
-        assert!(!habit.keeps());
-        habit.note(false);
-        assert!(habit.keeps());
-        habit.note(true);
-        habit.note(false);
-        assert!(!habit.keeps());
     }
 
     #[test]

@@ -222,11 +222,12 @@ impl Debugging {
         let sha = sha1_hex(body);
         let run = Run { target: Target::Script { sha: &sha, body }, params: args.skip(3), key_count };
         let mut lua = Lua::new(&lua_options(host, Kind::Script));
-        if let Err(failure) = lua.compile(&sha, body) {
-            return outcome_of(Err(failure), Kind::Script, reply);
-        }
+        let calls = match lua.compile(&sha, body) {
+            Ok(calls) => calls,
+            Err(failure) => return outcome_of(Err(failure), Kind::Script, reply),
+        };
         if self.mode == DebugMode::Sync {
-            host.scripts().add(&sha, body, header.flags, false);
+            host.scripts().add(&sha, body, header.flags, calls.as_deref(), false);
         }
         let ended = lua.debug(&run, debugger, stage, &mut Reply::new(reply, protocol));
         outcome_of(ended, Kind::Script, reply)

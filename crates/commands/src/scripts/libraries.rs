@@ -16,7 +16,8 @@
 use crate::engine::error::Error;
 use crate::engine::host::Host;
 use crate::refuse;
-use crate::scripts::cache::{Habit, next_stamp};
+use crate::scripts::cache::next_stamp;
+use crate::scripts::declared_keys::uses_only_declared_keys;
 use crate::scripts::run::load_library;
 use journal::{Journal, Position};
 use keyspace::fetch::ReadError;
@@ -30,8 +31,8 @@ use std::sync::{Arc, OnceLock, PoisonError, RwLock, RwLockReadGuard};
 pub struct Function {
     /// Its registration.
     pub declared: LibraryFunction,
-    /// Which keys it uses.
-    pub habit: Habit,
+    /// Whether its code can reach no keys but the declared ones.
+    pub uses_only_declared_keys: bool,
 }
 
 /// A library.
@@ -197,7 +198,10 @@ pub fn name_of(code: &[u8]) -> Result<Vec<u8>, Error> {
 pub fn make(host: &dyn Host, name: Vec<u8>, code: &[u8], time_max_ms: Option<u64>) -> Result<Arc<Library>, Error> {
     let stamp = next_stamp();
     let declared = load_library(host, &name, stamp, code, time_max_ms)?;
-    let function = |declared| Function { declared, habit: Habit::default() };
+    let function = |declared: LibraryFunction| Function {
+        uses_only_declared_keys: uses_only_declared_keys(declared.calls.as_deref()),
+        declared,
+    };
     let functions = declared.functions.into_iter().map(function).collect();
     Ok(Arc::new(Library { name, code: code.into(), stamp, functions }))
 }
@@ -236,8 +240,9 @@ mod tests {
             name: name.as_bytes().to_vec(),
             description: None,
             flags: ScriptFlags::NONE,
+            calls: None,
         };
-        let function = |name| Function { declared: declared(name), habit: Habit::default() };
+        let function = |name| Function { declared: declared(name), uses_only_declared_keys: false };
         let functions = functions.iter().map(function).collect();
         Arc::new(Library { name: name.into(), code: b"code"[..].into(), stamp: next_stamp(), functions })
     }

@@ -5,12 +5,14 @@
 //! | `eval.rs`      | EVAL, EVALSHA, SCRIPT                            |
 //! | `functions.rs` | FUNCTION, FCALL                                  |
 //! | `run.rs`       | runs a script                                    |
+//! | `declared_keys.rs` | which partitions a script must lock          |
 //! | `cache.rs`     | the scripts that the server knows                |
 //! | `libraries.rs` | the functions that libraries registered, by name |
 //! | `debug.rs`     | SCRIPT DEBUG                                     |
 
 pub(crate) mod cache;
 pub(crate) mod debug;
+mod declared_keys;
 pub mod eval;
 pub mod functions;
 pub mod libraries;

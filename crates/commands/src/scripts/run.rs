@@ -1,12 +1,12 @@
 //! Runs a script inside a command: takes its locks, runs its commands and writes its reply.
 //!
 //! ```text
-//! take locks ─► read spilled values of its keys ─► script ─► redis.call: look up, check, lock, run ─► … ─► reply
+//! take locks ─► read spilled values of its keys ─► script ─► redis.call: look up, check, run ─► … ─► reply
 //! ```
 //!
-//! A script's commands run in one transaction (`engine/nested.rs`), so all their changes are one batch. If earlier runs
-//! have used only partitions of the declared keys, only these are locked. Before that is known, or if a run has used
-//! others, all partitions are locked. See docs/adr/0012-scripts-and-their-locks.md.
+//! A script's commands run in one transaction (`engine/nested.rs`), so all their changes are one batch. All locks are taken
+//! before the script begins: the partitions of its declared keys if its code can reach no others (`declared_keys.rs`), and
+//! otherwise all partitions. See docs/adr/0012-scripts-and-their-locks.md.
 //!
 //! Each thread has its own Lua states, so a script runs on the thread of its connection. Deliberately not here: the
 //! script cache (`cache.rs`).
@@ -14,14 +14,13 @@
 use crate::acl::{self, Context};
 use crate::engine::call::{Call, Flow};
 use crate::engine::error::Error;
-use crate::engine::further_keys::further_keys;
 use crate::engine::host::Host;
 use crate::engine::run::{self, Engine, Resolved};
 use crate::engine::session::Session;
 use crate::engine::spec::{Flags, Scope, Spec};
 use crate::engine::table::Table;
 use crate::refuse;
-use crate::scripts::cache::{About, Habit, Running, Script, Scripts};
+use crate::scripts::cache::{About, Running, Script, Scripts};
 use crate::scripts::debug;
 use crate::scripts::libraries::FoundFunction;
 use base::PartitionId;
@@ -44,9 +43,6 @@ use wire::reply::{Protocol, Reply};
 
 /// The Redis version that scripts see.
 const VERSION: &str = "7.2.4";
-/// If a script needs a partition that it did not lock, and another thread holds it, the script tries this many times
-/// and then fails.
-const STRAY_TRIES_MAX: u32 = 10_000;
 /// Most arguments, and most bytes of each, that are kept of a command that runs a script.
 const SHOWN_ARGS_COUNT_MAX: usize = 32;
 const SHOWN_ARG_BYTES_MAX: usize = 128;
@@ -77,12 +73,11 @@ pub enum Located {
 
 impl Located {
     /// Whether it is known to use only its declared keys.
-    fn keeps(&self) -> bool {
+    fn uses_only_declared_keys(&self) -> bool {
         match self {
-            Located::Script { script, .. } => script.as_ref().is_some_and(|script| script.habit.keeps()),
+            Located::Script { script, .. } => script.as_ref().is_some_and(|script| script.uses_only_declared_keys),
             Located::Function { found, revealed } => {
-                let keeps = |found: &FoundFunction| found.function().habit.keeps();
-                revealed.is_some() && found.as_ref().is_some_and(keeps)
+                revealed.is_some() && found.as_ref().is_some_and(|found| found.function().uses_only_declared_keys)
             }
         }
     }
@@ -164,14 +159,10 @@ pub(crate) fn locks(
     } else {
         locate(engine.host.scripts(), is_by_sha(spec), args.at(1))
     };
-    if session.located.as_ref().is_some_and(Located::keeps) {
-        declared(engine.keyspace, spec, args)
-    } else {
-        engine.keyspace.ids().collect()
+    let keyspace = engine.keyspace;
+    if !session.located.as_ref().is_some_and(Located::uses_only_declared_keys) {
+        return keyspace.ids().collect();
     }
-}
-
-fn declared(keyspace: &Keyspace, spec: &Spec, args: &Args<'_>) -> SmallVec<[PartitionId; 4]> {
     let mut ids = SmallVec::new();
     spec.keys.each_name(args, |key| ids.push(keyspace.partition_of(key)));
     ids.sort_unstable();
@@ -234,7 +225,7 @@ pub(crate) fn register(host: &dyn Host, sha: &Digest, body: &[u8], is_loaded: bo
     let compiled = of_thread.lua.compile(sha, body);
     give_back(of_thread);
     match compiled {
-        Ok(()) => Ok(host.scripts().add(sha, body, header.flags, is_loaded)),
+        Ok(calls) => Ok(host.scripts().add(sha, body, header.flags, calls.as_deref(), is_loaded)),
         Err(Failure::Refused(text)) => Err(refuse!("ERR {text}")),
         Err(Failure::Stopped(_)) => unreachable!("compiling runs nothing"),
     }
@@ -338,11 +329,7 @@ pub(crate) fn eval(call: &mut Call<'_>, spec: &Spec) -> Result<Flow, Error> {
         _ => return Err(NO_SCRIPT),
     };
     let target = Target::Script { sha: &script.sha, body: &script.body };
-    run_program(
-        call,
-        spec,
-        &Program { target, name: &script.sha, flags: script.flags, habit: &script.habit, key_count },
-    )
+    run_program(call, spec, &Program { target, name: &script.sha, flags: script.flags, key_count })
 }
 
 /// Runs FCALL and FCALL_RO.
@@ -361,7 +348,7 @@ pub(crate) fn fcall(call: &mut Call<'_>, spec: &Spec) -> Result<Flow, Error> {
     let name = &function.declared.name[..];
     let target = Target::Function { library: &library.name, stamp: library.stamp, code: &library.code, function: name };
     let flags = function.declared.flags;
-    run_program(call, spec, &Program { target, name, flags, habit: &function.habit, key_count })
+    run_program(call, spec, &Program { target, name, flags, key_count })
 }
 
 /// A script or function to run.
@@ -369,12 +356,11 @@ struct Program<'p> {
     target: Target<'p>,
     name: &'p [u8],
     flags: ScriptFlags,
-    habit: &'p Habit,
     key_count: usize,
 }
 
 fn run_program(call: &mut Call<'_>, spec: &Spec, program: &Program<'_>) -> Result<Flow, Error> {
-    let Program { target, name, flags, habit, key_count } = *program;
+    let Program { target, name, flags, key_count } = *program;
     let kind = if is_of_function(spec) { Kind::Function } else { Kind::Script };
     let read_only = spec.flags.has(Flags::READONLY);
     may_begin(call.refuse_growth, flags, read_only)?;
@@ -391,18 +377,12 @@ fn run_program(call: &mut Call<'_>, spec: &Spec, program: &Program<'_>) -> Resul
     let OfThread { lua, reply, .. } = &mut of_thread;
     reply.clear();
     let (protocol, db) = (call.reply.protocol(), call.session.db);
-    let has_all = call.tx.has_locked_all();
-    let declared = if has_all { declared(call.tx.keyspace(), spec, &call.args) } else { SmallVec::new() };
     let command = call.args;
     let mut within = Within {
         may_write: !read_only && !flags.has(ScriptFlags::NO_WRITES),
         may_grow: flags.has(ScriptFlags::ALLOW_OOM),
-        has_all,
-        may_begin_anew: call.may_wait,
-        strayed: false,
         remembers_all: false,
         keys: HashSet::new(),
-        declared,
         has_written: false,
         running: None,
         name,
@@ -414,7 +394,6 @@ fn run_program(call: &mut Call<'_>, spec: &Spec, program: &Program<'_>) -> Resul
     };
     let run = Run { target, params, key_count };
     let ended = lua.run(&run, &mut within, &mut Reply::new(reply, protocol));
-    habit.note(within.strayed);
     call.session.db = db;
     call.tx.set_db(db);
     let outcome = outcome_of(ended, kind, reply).map(|()| {
@@ -434,7 +413,6 @@ pub(crate) fn outcome_of(ended: Result<Outcome, Failure>, kind: Kind, reply: &[u
         }
         Ok(_) => Ok(()),
         Err(Failure::Refused(text)) => Err(refuse!("ERR {text}")),
-        Err(Failure::Stopped(Stop::Abandoned)) => Err(Error::Spilled),
         Err(Failure::Stopped(Stop::Killed | Stop::TimedOut)) => Err(Error::text(match kind {
             Kind::Script => "ERR Script killed by user with SCRIPT KILL.",
             Kind::Function => "ERR Script killed by user with FUNCTION KILL.",
@@ -458,15 +436,9 @@ struct Within<'w, 'c> {
     may_write: bool,
     /// It may use more memory even if the limit is reached.
     may_grow: bool,
-    has_all: bool,
-    /// It can be started again, as long as it has changed nothing.
-    may_begin_anew: bool,
-    strayed: bool,
     /// For a connection with tracking: whether all declared keys are remembered. If not yet, all of them will be.
     remembers_all: bool,
     keys: HashSet<&'c [u8]>,
-    /// If everything is locked: the partitions of the declared keys.
-    declared: SmallVec<[PartitionId; 4]>,
 }
 
 /// Looks up a command and checks whether the script may run it. The script may be read-only, or must not use more
@@ -500,26 +472,16 @@ pub(crate) fn resolve_within(
     }
 }
 
-/// Why a command of a script does not run.
-enum Refusal {
-    Reply(Error),
-    Abandon,
-}
-
 impl ScriptHost for Within<'_, '_> {
     fn call(&mut self, args: Args<'_>, protocol: Protocol, reply: &mut Vec<u8>) -> Called {
         let ready = self.resolve(&args).and_then(|resolved| {
             acl::permit_again(self.call.host, self.call.session, resolved, &args, Context::Script)?;
-            Ok(resolved)
-        });
-        let ready = ready.map_err(Refusal::Reply).and_then(|resolved| {
-            self.lock(resolved, &args)?;
+            self.ensure_locked(resolved, &args)?;
             Ok(resolved)
         });
         let resolved = match ready {
             Ok(resolved) => resolved,
-            Err(Refusal::Abandon) => return Called::Abandoned,
-            Err(Refusal::Reply(error)) => {
+            Err(error) => {
                 self.call.observer.refused(&args, error.reply());
                 Reply::new(reply, protocol).error(error.reply());
                 return Called::Declined;
@@ -591,58 +553,19 @@ impl Within<'_, '_> {
         }
     }
 
-    /// Ensures that the partitions which a command uses are locked.
-    fn lock(&mut self, resolved: Resolved, args: &Args<'_>) -> Result<(), Refusal> {
-        let spec = resolved.spec;
-        let needs_all = match spec.scope {
-            Scope::Nothing | Scope::Queued => return Ok(()),
-            Scope::Each | Scope::Whole | Scope::Script => true,
-            Scope::Keys => !further_keys(&mut self.call.tx, resolved, args).is_empty(),
-        };
-        if needs_all {
-            self.strayed = true;
-        } else {
-            let (tx, declared) = (&self.call.tx, &self.declared);
-            let mut strays = false;
-            spec.keys.each_name(args, |key| {
-                strays |= if self.has_all {
-                    !declared.contains(&tx.keyspace().partition_of(key))
-                } else {
-                    !tx.has_locked(key)
-                };
-            });
-            if !strays {
-                return Ok(());
-            }
-            self.strayed = true;
-        }
-        if self.has_all {
+    /// Refuses a command whose partitions are not locked. A script gets here only through a function that another script
+    /// has left in a table of the sandbox.
+    fn ensure_locked(&self, Resolved { row, spec }: Resolved, args: &Args<'_>) -> Result<(), Error> {
+        let tx = &self.call.tx;
+        if tx.has_locked_all() || spec.scope == Scope::Nothing {
             return Ok(());
         }
-        if self.may_begin_anew && !self.call.tx.has_changes() {
-            return Err(Refusal::Abandon);
-        }
-        self.lock_more(spec, args, needs_all)
-    }
-
-    /// The script has already changed something, so it cannot start again. Waits briefly for the missing partitions.
-    #[cold]
-    fn lock_more(&mut self, spec: &Spec, args: &Args<'_>, needs_all: bool) -> Result<(), Refusal> {
-        let mut wanted: SmallVec<[PartitionId; 4]> = if needs_all {
-            self.call.tx.keyspace().ids().collect()
+        let mut is_locked = spec.scope == Scope::Keys && row.spec.touches.further_keys.is_none();
+        spec.keys.each_name(args, |key| is_locked &= tx.has_locked(key));
+        if is_locked {
+            Ok(())
         } else {
-            declared(self.call.tx.keyspace(), spec, args)
-        };
-        for _ in 0..STRAY_TRIES_MAX {
-            wanted.retain(|id| !self.call.tx.lock_partition_also(*id));
-            if wanted.is_empty() {
-                self.has_all = needs_all;
-                return Ok(());
-            }
-            std::thread::yield_now();
+            Err(Error::text("ERR Script attempted to access a key that it did not declare"))
         }
-        Err(Refusal::Reply(Error::text(
-            "TRYAGAIN The script touched keys that it did not declare and that are in use; what it did before remains",
-        )))
     }
 }
