@@ -253,6 +253,7 @@ async fn serve_node(
         tracing::error!("{problem}");
         return failed(Exit::DataCorrupt, false);
     }
+    users::warn_at_startup(&server);
     if let Err(problem) = register_protocols(&server) {
         tracing::error!("{problem}");
         return failed(Exit::Usage, true);

@@ -227,7 +227,9 @@ impl Host for ServerHost {
     }
 
     fn read_users_file(&self) -> Result<String, String> {
-        users::read(&self.settings.text(SettingId::of("aclfile")))
+        let has_password = self.settings.password().is_some_and(|password| !password.is_empty());
+        let text = users::read(&self.settings.text(SettingId::of("aclfile")));
+        text.inspect(|text| users::warn_if_default_is_missing(&self.settings, text, has_password))
     }
 
     fn write_users_file(&self, text: &[u8]) -> Result<(), UsersFileKept> {

@@ -4,7 +4,7 @@
 //! Deliberately not here: what users may do (`commands::acl`). Deliberately strict: if a file cannot be read in full,
 //! the server does not start, because it would enforce fewer rules.
 
-use crate::data_dir;
+use crate::{Server, data_dir};
 use commands::acl::catalog::{Rows, USER, password_row, user_row};
 use commands::acl::{Defaults, NamedUser, User, Users, foreign_rules, parse_users};
 use commands::groups::table;
@@ -45,6 +45,28 @@ pub fn load(settings: &Settings) -> Result<Users, String> {
              it; set a password or disable the user, or pass --allow-unprotected if the network is trusted"
         )),
         _ => Ok(users),
+    }
+}
+
+/// Warns if the ACL file with this text leaves the server open by omission, as an empty file does. `has_password` says
+/// whether the user `default` needs a password if the file does not define it.
+pub(crate) fn warn_if_default_is_missing(settings: &Settings, text: &str, has_password: bool) {
+    let defines_default = text.lines().any(|line| line.split_whitespace().nth(1) == Some("default"));
+    if !defines_default && !has_password {
+        tracing::warn!(
+            path = settings.text(ACLFILE),
+            "clients need no password, because `aclfile` does not define the user `default`; add a line for it, such as \
+             `user default off`, or set `requirepass`"
+        );
+    }
+}
+
+/// As [`warn_if_default_is_missing`], for a server that has loaded its users.
+pub fn warn_at_startup(server: &Server) {
+    let file = server.settings.text(ACLFILE);
+    if let Some(text) = Some(file).filter(|file| !file.is_empty()).and_then(|file| text_file::read(file.as_ref()).ok())
+    {
+        warn_if_default_is_missing(&server.settings, &text, !server.host().users().default_is_open());
     }
 }
 

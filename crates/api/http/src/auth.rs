@@ -5,12 +5,13 @@
 //! ```
 //!
 //! A header without a user name means the user `default`, and so does a missing header if that user has no password.
-//! The connection remembers the last header it checked. The same header again costs only a comparison, and stays valid
-//! as long as a login over RESP does.
+//! The connection remembers the last header it checked. The same header again costs only a comparison, until any user
+//! changes. So each request needs credentials that are valid at its own time.
 //!
 //! Deliberately not: sessions, cookies, or tokens.
 
 use base::base64;
+use commands::acl::users_generation;
 use service::executor::{Executor, OrEnded};
 use service::socket::End;
 
@@ -18,10 +19,18 @@ use service::socket::End;
 const HEADER_BYTES_MAX: usize = 8 << 10;
 
 /// The login that a connection has checked last.
-#[derive(Default)]
 pub struct Login {
     /// The header that the session's user came from; `None` without a header.
     checked: Option<Vec<u8>>,
+    /// The [`users_generation`] before that check.
+    generation: u64,
+}
+
+impl Default for Login {
+    /// A login that is checked at the next request.
+    fn default() -> Login {
+        Login { checked: None, generation: u64::MAX }
+    }
 }
 
 /// The result of authentication.
@@ -36,13 +45,15 @@ pub enum AuthResult {
 }
 
 impl Login {
-    /// Whether the session already has the request's user, because the header is the same as before.
+    /// Whether the session already has the request's user, because the header and the users are the same as before.
     ///
     /// # Cost
     /// A comparison.
     #[inline]
     pub fn is_known(&self, executor: &mut Executor, authorization: Option<&[u8]>) -> bool {
-        self.checked.as_deref() == authorization && executor.session().is_authenticated
+        self.generation == users_generation()
+            && self.checked.as_deref() == authorization
+            && executor.session().is_authenticated
     }
 
     /// Sets the session's user to that of the request.
@@ -61,9 +72,11 @@ impl Login {
 
     #[cold]
     async fn authenticate(&mut self, executor: &mut Executor, authorization: Option<&[u8]>) -> Result<AuthResult, End> {
-        self.checked = None;
+        *self = Login::default();
+        let generation = users_generation();
         executor.log_out();
         let Some(header) = authorization else {
+            self.generation = generation;
             let is_open = executor.session().is_authenticated;
             return Ok(if is_open { AuthResult::Yes } else { AuthResult::Missing });
         };
@@ -73,7 +86,7 @@ impl Login {
         if !is_right {
             return Ok(AuthResult::Invalid);
         }
-        self.checked = Some(header.to_vec());
+        *self = Login { checked: Some(header.to_vec()), generation };
         executor.remember_credentials(user, password);
         Ok(AuthResult::Yes)
     }

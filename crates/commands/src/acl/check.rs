@@ -140,6 +140,8 @@ fn check_dbs(selector: &Selector, spec: &Spec, args: &Args<'_>, db: DbId) -> Res
             let may = (0..DB_COUNT as u32).all(|db| selector.allows_db(db));
             return if may { Ok(()) } else { denied(0) };
         }
+        // Blobs belong to database 0, whichever is selected.
+        _ if spec.group == Group::Blob => return if selector.allows_db(0) { Ok(()) } else { denied(0) },
         Dbs::Selected => has_keys || Categories::denying(spec).overlap(Categories::OF_KEYS),
         Dbs::At(_) | Dbs::Behind { .. } => has_keys,
     };
@@ -256,6 +258,9 @@ mod tests {
             ("+@all ~* db=0,1", 0, "flushall", Err((Reason::Database, 0))),
             ("+@all ~* db=0,1", 0, "flushdb", Ok(())),
             ("+@all ~* db=1", 0, "flushdb", Err((Reason::Database, 0))),
+            ("+@all ~* db=2", 2, "blob get b a", Err((Reason::Database, 0))),
+            ("+@all ~* db=2", 2, "blob buckets", Err((Reason::Database, 0))),
+            ("+@all ~* db=0,2", 2, "blob get b a", Ok(())),
         ] {
             assert_eq!(outcome(rules, db, command), expected, "{rules}: {command}");
         }

@@ -49,7 +49,7 @@ pub use readable::ReadableKeys;
 pub(crate) use rows::{ACL, reply_saved, submit};
 pub use text::{NamedUser, parse_users, print_users};
 pub use user::{Defaults, RuleError, User};
-pub use users::{Account, DeniedCounts, Users};
+pub use users::{Account, DeniedCounts, Users, users_generation};
 pub use vhosts::{VHOST_PREFIX, pattern_in_vhost, split_vhost};
 
 /// The hash that stores the AMQP exchanges, queues, bindings and policies of a database. Key patterns treat it specially.

@@ -72,6 +72,7 @@ pub const ACL: Spec = Spec {
             summary: "Returns whether a user may run a command, without running it.",
             syntax: "username command [arg [arg ...]]",
             handler: dryrun,
+            touches: Touches::secrets(Secrets::OfCommandAt(3)),
             ..USERS
         },
         Spec {

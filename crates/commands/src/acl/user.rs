@@ -166,6 +166,11 @@ impl User {
         self.selectors().any(|selector| selector.allows_db(u32::from(db.0)))
     }
 
+    /// Whether one selector allows this database and reading any key.
+    pub fn may_read_all_keys(&self, db: base::DbId) -> bool {
+        self.selectors().any(|selector| selector.allows_db(u32::from(db.0)) && selector.allows_reading_all())
+    }
+
     /// Whether the user may open an AMQP virtual host. `prefix` begins its keys, and is empty for a numbered one.
     ///
     /// A named one needs a pattern for some of its keys. So does a numbered one, if the user has patterns for named ones.

@@ -21,6 +21,16 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 /// The user with which connections begin.
 pub(crate) const DEFAULT: &[u8] = b"default";
 
+/// Counts the changes of accounts in this process.
+static CHANGE_COUNT: AtomicU64 = AtomicU64::new(0);
+
+/// Returns a number that changes after the rules or the passwords of any user have changed. A login that was checked after
+/// reading it is valid for as long as it stays the same.
+#[inline]
+pub fn users_generation() -> u64 {
+    CHANGE_COUNT.load(Ordering::Acquire)
+}
+
 /// The account that a connection is logged in to.
 #[derive(Debug)]
 pub struct Account {
@@ -70,7 +80,9 @@ impl Account {
     fn set(&self, user: User) -> Arc<User> {
         let mut current = self.user.write();
         self.is_limited.store(!user.is_unlimited(), Ordering::Relaxed);
-        std::mem::replace(&mut current, Arc::new(user))
+        let before = std::mem::replace(&mut *current, Arc::new(user));
+        CHANGE_COUNT.fetch_add(1, Ordering::Release);
+        before
     }
 
     fn close(&self, table: &'static Table) {

@@ -90,6 +90,7 @@ pub static COMMANDS: &[Spec] = &[
         summary: "Sets the consistency level in a cluster, for the connection or for one command. Without arguments, returns it.",
         syntax: "[<ONE | QUORUM | ALL | STRONG> [command [arg [arg ...]]]]",
         handler: level,
+        touches: Touches::secrets(Secrets::OfCommandAt(2)),
         ..ROW
     },
     Spec {

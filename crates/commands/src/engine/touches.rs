@@ -133,6 +133,8 @@ pub enum Secrets {
     TargetLogin,
     /// The values of secret settings. Names and values alternate from argument 2 on.
     Settings,
+    /// Those of the command that begins at this argument.
+    OfCommandAt(u8),
 }
 
 /// Finds the keys that a subcommand touches although its arguments do not name them; see `further_keys.rs`.

@@ -8,7 +8,7 @@ use crate::engine::error::Error;
 use crate::engine::help::HELP;
 use crate::engine::spec::{Arity, Flags, Keys, ROW, Share, Spec};
 use crate::engine::table::Table;
-use crate::engine::touches::{KeyUse, KeyUses, Touches};
+use crate::engine::touches::{KeyUse, KeyUses, Secrets, Touches};
 use crate::server::command_docs::docs;
 use base::glob::{Case, glob_matches};
 use base::number::parse_u64;
@@ -56,6 +56,7 @@ pub const COMMAND: Spec = Spec {
             summary: "Returns the keys of a command.",
             syntax: "command [arg [arg ...]]",
             handler: getkeys,
+            touches: Touches { secrets: Secrets::OfCommandAt(2), ..CLIENTS.touches },
             ..CLIENTS
         },
         Spec {
@@ -66,6 +67,7 @@ pub const COMMAND: Spec = Spec {
             summary: "Returns the keys of a command and what it does with them.",
             syntax: "command [arg [arg ...]]",
             handler: getkeysandflags,
+            touches: Touches { secrets: Secrets::OfCommandAt(2), ..CLIENTS.touches },
             ..CLIENTS
         },
         Spec { touches: CLIENTS.touches, ..HELP },

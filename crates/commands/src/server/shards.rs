@@ -45,6 +45,14 @@ pub(super) fn groups(call: &mut Call<'_>) -> Result<Flow, Error> {
     if !view.has_reports {
         view.count_locally(&call.tx.figures());
     }
+    for DatabaseView { db, trial, .. } in &mut view.databases {
+        // A refusal can quote the keys of any user. Its error code remains.
+        if let Some((_, Some(count))) = trial
+            && !call.session.user.user().may_read_all_keys(*db)
+        {
+            count.last_error.truncate(count.last_error.find(' ').unwrap_or(0));
+        }
+    }
     let reply = &mut call.reply;
     reply.map(3);
     reply.bulk(b"settled");

@@ -46,7 +46,7 @@ impl MonitoredCommand<'_> {
         let secrets = redact::secrets_of(table(), self.args);
         for (index, arg) in self.args.iter().enumerate() {
             line.push(b' ');
-            put_quoted(if secrets.have(self.args, index) { redact::REPLACEMENT } else { arg }, &mut line);
+            put_quoted(if secrets.contains(index) { redact::REPLACEMENT } else { arg }, &mut line);
         }
         line.extend_from_slice(b"\r\n");
         line

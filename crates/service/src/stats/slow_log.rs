@@ -10,8 +10,7 @@
 use crate::clients::Client;
 use base::Waits;
 use commands::engine::host::{CommandLog, LogEntry};
-use commands::engine::redact;
-use commands::engine::touches::Secrets;
+use commands::engine::redact::{self, SecretArgs};
 use commands::groups::table;
 use parking_lot::Mutex;
 use std::collections::VecDeque;
@@ -73,9 +72,9 @@ fn shortened(args: &Args<'_>) -> Vec<Vec<u8>> {
     list
 }
 
-fn shortened_arg(args: &Args<'_>, index: usize, secrets: Secrets) -> Vec<u8> {
+fn shortened_arg(args: &Args<'_>, index: usize, secrets: SecretArgs<'_>) -> Vec<u8> {
     let arg = args.at(index);
-    if secrets.have(args, index) {
+    if secrets.contains(index) {
         return redact::REPLACEMENT.to_vec();
     }
     if arg.len() <= ARG_BYTES_MAX {
@@ -153,6 +152,17 @@ mod tests {
         assert_eq!(newest(&log)[1], [b'A'; 128]);
         record(&log, &[b"echo", &[b'A'; 129]], 9);
         assert_eq!(newest(&log)[1], [&[b'A'; 128][..], b"... (1 more bytes)"].concat());
+    }
+
+    #[test]
+    fn every_secret_setting_is_redacted() {
+        let log = SlowLog::default();
+        for setting in config::SettingId::all().map(config::SettingId::row).filter(|setting| setting.is_secret()) {
+            for name in setting.also.iter().chain([&setting.name]) {
+                record(&log, &[b"CONFIG", b"SET", name.as_bytes(), b"hush"], 9);
+                assert_eq!(newest(&log)[3], b"(redacted)", "{name}");
+            }
+        }
     }
 
     #[test]

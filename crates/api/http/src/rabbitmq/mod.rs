@@ -93,10 +93,6 @@ impl Answer {
 /// [`CallError::Ended`] if the connection must close.
 pub async fn admit(ctx: &mut RequestContext<'_>) -> Result<Admission, CallError> {
     let header = ctx.request.header("authorization");
-    if header.is_none() {
-        // The previous request may have logged in as `guest`, which `ctx.login` does not remember.
-        ctx.executor.log_out();
-    }
     let mut is_known = ctx.login.check(ctx.executor, header).await? == AuthResult::Yes;
     // As over AMQP, `guest` may be the default user.
     if !is_known && let Some((name, password)) = header.and_then(credentials) {
