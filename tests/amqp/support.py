@@ -1,9 +1,12 @@
 """Helpers for tests that use pika channels."""
 
+import contextlib
 from collections.abc import Callable
 from typing import Any, NamedTuple
 
-from tests.harness import wait_until
+from tests.harness import Http, Server, wait_until
+from tests.harness.broker import basic
+from tests.harness.http import Reply
 
 DLX, DLK = "x-dead-letter-exchange", "x-dead-letter-routing-key"
 QUORUM = {"x-queue-type": "quorum"}
@@ -53,3 +56,9 @@ def publish(channel: Any, queue: str, total: int) -> list[bytes]:
     for body in bodies:
         channel.basic_publish("", queue, body)
     return bodies
+
+
+def manage(server: Server, method: str, path: str, body: Any = None, login: str = "guest:guest") -> Reply:
+    """Sends one request to the management API, on a connection of its own."""
+    with contextlib.closing(Http(server.ports["amqp-http"], host=server.host)) as http:
+        return http.request(method, f"/api/{path}", body, authorization=basic(login))

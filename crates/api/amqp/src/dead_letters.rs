@@ -63,6 +63,16 @@ pub const RETRY: Duration = Duration::from_secs(1);
 pub const IDS_MAX: usize = 1000;
 /// A message that this many queues in a row have refused with `reject-publish-dlx` is dropped.
 const REFUSALS_MAX: usize = 16;
+/// So is one that has been refused this often in all. Full queues that dead-letter to each other would otherwise refuse it in
+/// every possible order.
+const REFUSED_COPIES_MAX: usize = 1000;
+
+/// How often queues with `reject-publish-dlx` have refused one message and its copies.
+#[derive(Default)]
+pub struct Refusals {
+    in_a_row: usize,
+    total: usize,
+}
 
 /// Moves messages from one queue to its dead-letter exchange.
 pub struct DeadLetterRouter<'u> {
@@ -195,7 +205,7 @@ pub async fn retry_held(broker: &Arc<Broker>, vhost: &Vhost, queue: &Name, polic
         // After an error, the key is no longer a queue, or another node leads.
         let Ok(reply) = router.executor.call(&args).await.map(<[u8]>::to_vec) else { return };
         for message in MessageReader::read(&reply).into_iter().flatten() {
-            let is_gone = match router.republish(reason, &message, 0).await {
+            let is_gone = match router.republish(reason, &message, &mut Refusals::default()).await {
                 MoveResult::Moved => true,
                 // A named policy has changed the strategy.
                 MoveResult::Unroutable if !policy.holds_dead_letters() => {
@@ -266,7 +276,7 @@ impl<'u> DeadLetterRouter<'u> {
             // RabbitMQ would have dropped it on arrival, before it could expire.
             let never_fits = self.policy.drops() && !self.policy.has_room_for(1, message.body.len());
             let reason = if reason == Reason::Expired && never_fits { Reason::MaxLength } else { reason };
-            match self.republish(reason, message, 0).await {
+            match self.republish(reason, message, &mut Refusals::default()).await {
                 MoveResult::Moved => {}
                 MoveResult::Unroutable => unroutable.push(message.id),
                 MoveResult::RetryLater => stuck.push(message.id),
@@ -300,17 +310,23 @@ impl<'u> DeadLetterRouter<'u> {
         self.broker.schedule(self.vhost, self.queue, at);
     }
 
-    /// Dead-letters a message that the queue has refused, and therefore does not contain. `refusals` is the number of
-    /// queues that have refused it just before.
-    pub fn copy_refused<'f>(&'f mut self, message: &'f QueuedMessage<'_>, refusals: usize) -> BoxFuture<'f, ()> {
+    /// Dead-letters a message that the queue has refused, and therefore does not contain.
+    pub fn copy_refused<'f>(
+        &'f mut self,
+        message: &'f QueuedMessage<'_>,
+        refusals: &'f mut Refusals,
+    ) -> BoxFuture<'f, ()> {
         Box::pin(async move {
-            if refusals < REFUSALS_MAX {
-                self.republish(Reason::MaxLength, &QueuedMessage { id: b"", ..*message }, refusals + 1).await;
+            if refusals.in_a_row < REFUSALS_MAX && refusals.total < REFUSED_COPIES_MAX {
+                refusals.in_a_row += 1;
+                refusals.total += 1;
+                self.republish(Reason::MaxLength, &QueuedMessage { id: b"", ..*message }, refusals).await;
+                refusals.in_a_row -= 1;
             }
         })
     }
 
-    async fn republish(&mut self, reason: Reason, message: &QueuedMessage<'_>, refusals: usize) -> MoveResult {
+    async fn republish(&mut self, reason: Reason, message: &QueuedMessage<'_>, refusals: &mut Refusals) -> MoveResult {
         let Some(exchange) = &self.policy.dead_letter_exchange else { return MoveResult::Unroutable };
         let key = self.policy.dead_letter_key.as_deref().unwrap_or(message.envelope.key);
         let old = Properties::decode(message.envelope.properties).unwrap_or_default();

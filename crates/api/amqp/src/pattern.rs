@@ -3,12 +3,17 @@
 //! RabbitMQ uses PCRE. Most patterns are matched in linear time; only look-around and backreferences need backtracking.
 
 use crate::refusal::Refusal;
-use fancy_regex::BytesMode;
+use fancy_regex::{BytesMode, Expr};
 
 /// Memory that one pattern may need.
 const PATTERN_BYTES_MAX: usize = 1 << 20;
 /// After this many backtracking steps, a name counts as not matching.
 const BACKTRACKS_MAX: usize = 100_000;
+/// The most parts, and the deepest nesting, of a backtracking pattern once its repetitions and subroutine calls are expanded.
+const PARTS_MAX: usize = 20_000;
+const DEPTH_MAX: usize = 256;
+/// How often the compiler expands a group within itself.
+const RECURSIONS_MAX: usize = 19;
 
 /// A compiled regular expression, which matches bytes.
 #[derive(Clone, Debug)]
@@ -29,6 +34,11 @@ impl Pattern {
         if let Ok(regex) = linear.unicode(false).case_insensitive(ignores_case).size_limit(PATTERN_BYTES_MAX).build() {
             return Ok(Pattern::Linear(regex));
         }
+        let invalid = |error| Refusal::precondition_failed(format_args!("invalid pattern: {error}"));
+        // No flags, as in `BytesMode::Ascii`.
+        if !Expansion::fits(&Expr::parse_tree_with_flags(text, 0).map_err(invalid)?.expr) {
+            return Err(Refusal::precondition_failed("invalid pattern: it is too large or nested too deeply"));
+        }
         fancy_regex::RegexBuilder::new(text)
             .bytes_mode(BytesMode::Ascii)
             .case_insensitive(ignores_case)
@@ -36,7 +46,7 @@ impl Pattern {
             .backtrack_limit(BACKTRACKS_MAX)
             .build()
             .map(|regex| Pattern::Backtracking(Box::new(regex)))
-            .map_err(|error| Refusal::precondition_failed(format_args!("invalid pattern: {error}")))
+            .map_err(invalid)
     }
 
     /// Whether a part of the name matches.
@@ -44,6 +54,52 @@ impl Pattern {
         match self {
             Pattern::Linear(regex) => regex.is_match(name),
             Pattern::Backtracking(regex) => regex.is_match(name).unwrap_or(false),
+        }
+    }
+}
+
+/// Measures what the compiler of backtracking patterns would expand. It has no limit of its own for the stack or the memory that
+/// this takes.
+struct Expansion<'e> {
+    /// The whole pattern, followed by its groups.
+    groups: Vec<&'e Expr>,
+    /// The groups whose calls are being expanded.
+    calls: Vec<usize>,
+    parts: usize,
+}
+
+impl<'e> Expansion<'e> {
+    fn fits(pattern: &'e Expr) -> bool {
+        let (mut groups, mut unvisited) = (vec![pattern], vec![pattern]);
+        while let Some(part) = unvisited.pop() {
+            groups.extend(matches!(part, Expr::Group(_)).then_some(part));
+            let first = unvisited.len();
+            unvisited.extend(part.children_iter());
+            unvisited[first..].reverse();
+        }
+        Expansion { groups, calls: Vec::new(), parts: 0 }.add(pattern, 1, 0)
+    }
+
+    /// Counts `copies` of a part. Returns false once a limit is exceeded.
+    fn add(&mut self, part: &Expr, copies: usize, depth: usize) -> bool {
+        self.parts = self.parts.saturating_add(copies);
+        if PARTS_MAX < self.parts || DEPTH_MAX < depth {
+            return false;
+        }
+        match part {
+            Expr::SubroutineCall(group) => {
+                let is_expanded = self.calls.iter().filter(|call| *call == group).count() < RECURSIONS_MAX;
+                let Some(called) = self.groups.get(*group).copied().filter(|_| is_expanded) else { return true };
+                self.calls.push(*group);
+                let fits = self.add(called, copies, depth + 1);
+                self.calls.pop();
+                fits
+            }
+            Expr::Repeat { child, lo, hi, .. } => {
+                let count = if *hi == usize::MAX { *lo } else { *hi.max(lo) };
+                self.add(child, copies.saturating_mul(count.max(1)), depth + 1)
+            }
+            _ => part.children_iter().all(|child| self.add(child, copies, depth + 1)),
         }
     }
 }

@@ -12,7 +12,7 @@ use crate::broker::{Broker, Mailbox, Notification, Vhost};
 use crate::changes;
 use crate::channel::{Incoming, Transaction};
 use crate::connection::AmqpConnection;
-use crate::dead_letters::{self, DeadLetterRouter};
+use crate::dead_letters::{self, DeadLetterRouter, Refusals};
 use crate::message::{Envelope, QueuedMessage, cc_keys, visible_properties};
 use crate::refusal::{MethodError, Refusal};
 use crate::topology::{Name, Route, Routed};
@@ -170,7 +170,7 @@ pub async fn dead_letter_refused(
         }
     }
     for one in full {
-        one.router(broker, vhost).copy_refused(message, 0).await;
+        one.router(broker, vhost).copy_refused(message, &mut Refusals::default()).await;
     }
 }
 
