@@ -300,6 +300,13 @@ def test_two_masters_are_compared_and_fail_over(pair):
     )
 
 
+def test_internal_requests_that_no_peer_would_send_are_refused(pair):
+    assert request(pair.nodes[2].hustdb_port, "GET", "/hustdb/ha/pass/3/put?key=a&val=v")[0] == 421
+    name = ",".join(master.address for master in pair.masters)
+    for master in pair.masters:
+        assert request(master.hustdb_port, "POST", f"/hustdb/ha/lead?pair={name}&term=-1")[0] == 400
+
+
 def test_the_table_is_replaced_at_run_time(pair):
     """`get_table` and `set_table`: a new server takes the place of a master, and gets its items."""
     apis = [Api(node.ha_port, "/") for node in pair.nodes]

@@ -111,6 +111,14 @@ def test_kalavara_redirects_to_third_party_volumes(start_server):
         assert (follow_redirects(master, "GET", "/store/a")[0], other.values) == (404, {})
 
 
+def test_kalavara_accepts_any_key_count_in_its_list_of_volumes(start_server):
+    server = start_server(ports=["kalavara"])
+    assert server.call("BLOB", "CREATE", "kalavara-volumes") == b"OK"
+    server.call("BLOB", "PUT", "kalavara-volumes", "list", f"http://127.0.0.1:{free_port()} {2**64 - 1}\n" * 2)
+    with contextlib.closing(Http(server.ports["kalavara"])) as client:
+        assert client.request("PUT", "/store/a", b"x").status == 307
+
+
 def test_kalavara_registers_a_volume_only_from_its_own_address(start_server):
     """Otherwise one client could receive the values of all others. Both addresses are volumes of this test."""
     master = free_port()

@@ -137,7 +137,8 @@ async fn choose(ctx: &mut RequestContext<'_>) -> Result<Option<String>, CallErro
     if volumes.0.is_empty() {
         return Ok(own);
     }
-    let foreign_count: u64 = volumes.0.iter().map(|volume| volume.key_count).sum();
+    // The counts are in a blob, which clients can write.
+    let foreign_count = volumes.0.iter().map(|volume| volume.key_count).fold(0, u64::saturating_add);
     if let Some(url) = own.clone() {
         let key_count = bucket_count(ctx).await?.saturating_sub(foreign_count);
         volumes.0.push(Volume { url, key_count });
@@ -152,7 +153,7 @@ async fn choose(ctx: &mut RequestContext<'_>) -> Result<Option<String>, CallErro
             return Ok(own);
         }
     }
-    volumes.0[index].key_count += 1;
+    volumes.0[index].key_count = volumes.0[index].key_count.saturating_add(1);
     ensure_bucket(ctx, BUCKET).await?;
     begin(BlobRef::named(BUCKET, key_of(ctx.request.path)), ctx, b"PUT");
     ctx.arguments.add(b"").add(b"META").add(VOLUME_FIELD.as_bytes()).add(url.as_bytes());

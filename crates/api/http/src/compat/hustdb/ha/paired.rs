@@ -86,6 +86,11 @@ pub(super) async fn item(
         }
         let subject = Subject::of(&ctx.arguments.args());
         let pair = &pairing.pairs[pairing.placement.place(&subject.route)];
+        // The sender has another table, in which this server is one of the masters.
+        if hops == Hops::StandIn && pair.place.is_none() {
+            ctx.response.status(NO_LEADER);
+            return Ok(());
+        }
         if pair.leads() || hops == Hops::StandIn {
             if is_both {
                 return both(pair, name, kind, ctx).await;

@@ -255,8 +255,8 @@ impl Pair {
     }
 
     async fn lead_after(&self, role: &mut Role) {
-        let next = role.term + 1;
-        let term = if self.is_own(next) { next } else { next + 1 };
+        let next = role.term.saturating_add(1);
+        let term = if self.is_own(next) { next } else { next.saturating_add(1) };
         *role = Role { term, connection_id: 0 };
         self.store_field("term", &term.to_string()).await;
         self.is_in_sync.store(false, Ordering::Release);

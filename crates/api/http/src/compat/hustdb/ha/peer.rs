@@ -15,7 +15,7 @@
 //! Invariant: a write from an earlier term or connection is refused, so a delayed write cannot replace a newer one.
 
 use super::super::parameters::Parameters;
-use super::super::{NOT_FOUND, unauthorized};
+use super::super::{BAD_REQUEST, NOT_FOUND, unauthorized};
 use super::paired::Hops;
 use super::pairing::{Pair, Role};
 use super::resync::{MasterStatus, command, pulled, pulled_item};
@@ -97,7 +97,10 @@ pub async fn handle(path: PeerPath, ctx: &mut RequestContext<'_>) -> Result<(), 
         ctx.response.status(NOT_FOUND);
         return Ok(());
     };
-    let term = parameters.number("term", 0) as u64;
+    let Ok(term) = u64::try_from(parameters.number("term", 0)) else {
+        ctx.response.status(BAD_REQUEST);
+        return Ok(());
+    };
     let body = ctx.arguments.body();
     let response_body = match name {
         "hello" => Some(MasterStatus::of(pair).await.text().into_bytes()),
