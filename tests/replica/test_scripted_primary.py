@@ -133,8 +133,10 @@ def test_incomplete_snapshot_is_neither_read_nor_promoted(server, primary):
     server.restart()
     assert primary.accept()[1] == [b"?", b"-1"]
     assert str(server.call("GET", "theirs")).startswith("LOADING")
+    assert server.info("persistence")["loading"] == "1"
     assert "FORCE" in str(server.call("REPLICAOF", "NO", "ONE"))
     assert (server.call("REPLICAOF", "NO", "ONE", "FORCE"), server.call("SET", "mine", 1)) == (b"OK", b"OK")
+    assert server.info("persistence")["loading"] == "0"
 
 
 def test_empty_replica_is_loading_before_the_snapshot_begins(start_server, primary, tmp_path):

@@ -7,7 +7,7 @@ import ssl
 
 import pytest
 
-from tests.harness import ROOT, Authority, Http, run_larder, wait_until
+from tests.harness import ROOT, Authority, Http, free_port, run_larder, wait_until
 from tests.harness.buckets import configure, notification, take_events
 from tests.harness.programs import run_program
 from tests.harness.s3_requests import contents, error_of, presign, send, send_form, send_signed, url_of
@@ -181,6 +181,21 @@ def test_health_checks(shared):
     assert send(shared, "GET", "/minio/health/cluster?maintenance=true").status == 501
     admin = send_signed(shared, "GET", "/minio/admin/v3/info", headers={"User-Agent": "MinIO (linux) madmin-go/3"})
     assert (admin.status, "ACL SETUSER" in admin.json()["Message"]) == (501, True)
+
+
+def test_the_check_of_writes_fails_while_they_are_refused(start_server):
+    server = start_server("--maxmemory-policy noeviction", s3=True)
+
+    def statuses():
+        return [health(server.s3_port, check) for check in CHECKS]
+
+    assert server.call("CONFIG", "SET", "maxmemory", 1) == b"OK"
+    wait_until(lambda: str(server.call("BLOB", "CREATE", "box")).startswith("OOM"), "writes are refused")
+    assert statuses() == [200, 200, 503, 200]
+    assert server.call("CONFIG", "SET", "maxmemory", 0) == b"OK"
+    wait_until(lambda: statuses() == [200] * 4, "the check passes again")
+    assert server.call("REPLICAOF", "127.0.0.1", free_port(), "REPLACE") == b"OK"
+    assert statuses() == [200, 200, 503, 200]
 
 
 def test_health_checks_hide_no_object(shared):

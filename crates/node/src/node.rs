@@ -327,6 +327,11 @@ impl Node {
         }
     }
 
+    /// The number of [`Node::discard`] calls whose values are not freed yet.
+    pub fn pending_discard_count(&self) -> usize {
+        self.graves_count.load(Ordering::Relaxed)
+    }
+
     /// The reaper's thread. It pauses regularly, unless it falls behind or the node is stopping.
     fn run_reaper(self: Arc<Self>, graves: mpsc::Receiver<Vec<Garbage>>) {
         let node = Arc::clone(&self);

@@ -48,6 +48,11 @@ pub(crate) struct ActiveListener {
 }
 
 impl ActiveListener {
+    /// Its protocol and its port number.
+    pub(crate) fn port(&self) -> (Port, u16) {
+        (self.port, self.address.port())
+    }
+
     /// Closes the port at once, so that another socket can listen there next.
     fn stop(&self) {
         // The task closes the socket, perhaps later. `shutdown` fails if it no longer listens, which is fine.

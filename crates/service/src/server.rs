@@ -217,6 +217,16 @@ impl Server {
         self.node.cluster.is_some()
     }
 
+    /// The number of this node in its cluster; `None` for a single node.
+    pub fn member(&self) -> Option<u64> {
+        self.node.cluster.as_ref().map(|cluster| cluster.me().0)
+    }
+
+    /// The protocol and the port number of each listener for clients. Only the server of shard 0 has any.
+    pub fn ports(&self) -> Vec<(Port, u16)> {
+        self.listeners.lock().iter().map(ActiveListener::port).collect()
+    }
+
     /// Whether commands must run on another node, or wait until there is a leader.
     #[inline]
     pub fn must_forward(&self) -> bool {

@@ -159,7 +159,7 @@ impl Tls {
     }
 
     /// The settings whose certificates are in use, each with the Unix time in seconds at which it must be renewed.
-    pub(crate) fn expiries(&self) -> Vec<(&'static str, i64)> {
+    pub fn expiries(&self) -> Vec<(&'static str, i64)> {
         self.expiries.lock().clone()
     }
 

@@ -171,7 +171,8 @@ impl GearmanConnection {
             None => None,
         };
         match reply {
-            Some(Err(error)) if error.code() == ErrorCode::NoPerm || error.is_out_of_space() => {
+            // The other errors say that the handle names no job.
+            Some(Err(error)) if !matches!(error.code(), ErrorCode::Err | ErrorCode::Other | ErrorCode::WrongType) => {
                 self.write_error(&error);
             }
             Some(Ok(count)) if count.integer() == 1 => self.write_text(format_args!("OK\r\n")),

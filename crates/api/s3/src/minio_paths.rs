@@ -3,7 +3,7 @@
 //! | path under `/minio/health/` | status 200 if |
 //! |---|---|
 //! | `live` | the process answers |
-//! | `ready` | this node accepts writes, or would with a quorum |
+//! | `ready` | this node's disk has room, and it would serve with a quorum |
 //! | `cluster` | writes succeed; `mc ready` asks this |
 //! | `cluster/read` | reads succeed, which they also do with a full disk |
 //!
@@ -19,6 +19,7 @@ use hyper::header::{ALLOW, CACHE_CONTROL, CONTENT_TYPE, HeaderValue, USER_AGENT}
 use hyper::http::request::Parts;
 use hyper::{Method, Response, StatusCode};
 use s3s::Body;
+use service::health::write_refusal;
 use service::host::NodeMetrics;
 use service::stats::metrics::{Health, MetricsSource};
 
@@ -85,10 +86,11 @@ async fn problem(api: &Api, buckets: &StartupBuckets, check: Check) -> Option<St
     let server = &api.server;
     match (check, NodeMetrics::new(server).health()) {
         (Check::Live, _) | (Check::Ready, Health::NoQuorum | Health::Joining) => None,
-        (Check::Reads, Health::NotReady(_)) if server.has_leader() => None,
+        (Check::Reads, Health::NotReady(_)) if server.has_quorum() => None,
         (_, Health::NotReady(why)) => Some(why),
         (_, Health::NoQuorum) => Some("this node is not in contact with a leader".to_owned()),
         (_, Health::Joining) => Some("this node is still joining its cluster".to_owned()),
+        (Check::Writes, Health::Ready) if let Some(why) = write_refusal(server) => Some(why.to_owned()),
         (_, Health::Ready) if server.must_forward() || buckets.ensure(server).await => None,
         (_, Health::Ready) => Some("the buckets of `s3-buckets` cannot be created; see the server's log".to_owned()),
     }

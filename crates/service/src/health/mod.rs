@@ -15,11 +15,13 @@
 //! | `lag` | measures how far members are behind |
 //! | `queues` | finds stuck queues and dead jobs |
 //! | `exchange` | fetches the reports of the other members |
+//! | `alarms` | why writes are refused, for the health checks of RabbitMQ and MinIO |
 //! | `text` | numbers in messages |
 //!
 //! Invariant: a request reads only memory, locks no partition and waits for no other node. So it is answered without a quorum,
 //! during a long script and on a disk that hangs. Everything else is sampled in the background.
 
+mod alarms;
 mod code;
 mod exchange;
 mod lag;
@@ -28,6 +30,8 @@ mod members;
 mod queues;
 mod report;
 mod text;
+
+pub use self::alarms::{Resource, alarms, write_refusal};
 
 use crate::Server;
 use code::Code;

@@ -15,6 +15,7 @@ use crate::stats::statistics::{Counter, Totals};
 use commands::connection::hello::{REDIS_VERSION, SERVER_NAME, VERSION};
 use commands::engine::cluster::{ClusterView, MemberView};
 use commands::engine::host::{Host, Memory, PauseMode};
+use commands::engine::role::Role;
 use commands::groups::table;
 use commands::messages::channels::ChannelKind;
 use commands::scripts::libraries::Catalog;
@@ -108,6 +109,7 @@ fn server(ctx: &InfoContext<'_>, out: &mut String) {
     let host = ctx.host;
     let uptime_seconds = host.statistics.uptime_seconds() as u64;
     let executable = std::env::current_exe().map(|path| path.display().to_string()).unwrap_or_default();
+    let is_supervised = std::env::var_os("NOTIFY_SOCKET").is_some_and(|name| !name.is_empty());
     fields! { out,
         "redis_version": REDIS_VERSION,
         "server_name": SERVER_NAME,
@@ -119,7 +121,7 @@ fn server(ctx: &InfoContext<'_>, out: &mut String) {
         "arch_bits": usize::BITS,
         "multiplexing_api": "epoll",
         "process_id": std::process::id(),
-        "process_supervised": "no",
+        "process_supervised": if is_supervised { "systemd" } else { "no" },
         "run_id": host.run_id,
         "tcp_port": if host.settings.port() == 0 { host.settings.tls_port() } else { host.settings.port() },
         "server_time_usec": host.wall_us(),
@@ -169,6 +171,7 @@ fn memory(ctx: &InfoContext<'_>, out: &mut String) {
     let libraries =
         |count: fn(&commands::scripts::libraries::Catalog) -> usize| ctx.host.scripts.libraries().read(count);
     let policy = ctx.host.setting("maxmemory-policy").unwrap_or_default();
+    let nodes = ctx.host.shards.local_nodes(&ctx.host.node);
     let Memory { used_bytes, peak_bytes, process_bytes, clients_bytes, limit_bytes, .. } = memory;
     fields! { out,
         "used_memory": used_bytes,
@@ -221,21 +224,21 @@ fn memory(ctx: &InfoContext<'_>, out: &mut String) {
         "mem_allocator": "mimalloc",
         "mem_overhead_db_hashtable_rehashing": 0,
         "active_defrag_running": 0,
-        "lazyfree_pending_objects": 0,
+        "lazyfree_pending_objects": nodes.iter().map(|node| node.pending_discard_count()).sum::<usize>(),
     }
 }
 
 fn persistence(ctx: &InfoContext<'_>, out: &mut String) {
     let node = &ctx.host.node;
-    let is_running = node.is_checkpointing();
-    let status = if node.checkpoint_failed() { "err" } else { "ok" };
+    let (is_running, nodes) = (node.is_checkpointing(), ctx.host.shards.local_nodes(node));
+    let status = if nodes.iter().any(|node| node.checkpoint_failed()) { "err" } else { "ok" };
     let seconds = |duration: Option<Duration>| duration.map_or(-1, |duration| duration.as_secs() as i64);
     let (took, runs_for) = (seconds(node.checkpoint_took()), seconds(node.checkpoint_runs_for()));
     let segments = ctx.host.shards.segment_sizes(node);
     let load = |counter: &std::sync::atomic::AtomicU64| counter.load(std::sync::atomic::Ordering::Relaxed);
     let (archive, backup) = (ctx.host.backups.archive.lock().clone(), ctx.host.backups.backup.lock().clone());
     fields! { out,
-        "loading": 0,
+        "loading": flag(ctx.host.role() == Role::Loading),
         "async_loading": 0,
         "current_save_keys_processed": 0,
         "current_save_keys_total": 0,
@@ -253,7 +256,7 @@ fn persistence(ctx: &InfoContext<'_>, out: &mut String) {
         "aof_last_rewrite_time_sec": took,
         "aof_current_rewrite_time_sec": runs_for,
         "aof_last_bgrewrite_status": status,
-        "aof_last_write_status": if node.journal.is_full() { "err" } else { "ok" },
+        "aof_last_write_status": if nodes.iter().any(|node| node.journal.is_full()) { "err" } else { "ok" },
         "aof_last_cow_size": 0,
         "module_fork_in_progress": 0,
         "module_fork_last_cow_size": 0,
@@ -346,7 +349,7 @@ fn replication(ctx: &InfoContext<'_>, out: &mut String) {
     let followed = ctx.host.replica.write_role_info(&ctx.host.node, out);
     match &view {
         _ if followed.is_some() => {}
-        Some(view) if !view.leads() => replica(view, out),
+        Some(view) if !view.leads() => replica(ctx.host, view, out),
         Some(view) => leader(view, out),
         None => {
             fields! { out, "role": "master", "connected_slaves": 0, }
@@ -396,7 +399,10 @@ fn leader(view: &ClusterView, out: &mut String) {
     }
 }
 
-fn replica(view: &ClusterView, out: &mut String) {
+fn replica(server: &ServerHost, view: &ClusterView, out: &mut String) {
+    let (votes, cluster) = (view.member(view.me).is_some_and(|me| me.votes), server.node.cluster.as_ref());
+    // A member that does not vote remembers a leader that is gone.
+    let is_up = view.leader.is_some() && (votes || cluster.is_some_and(crate::cluster::has_quorum));
     let (host, port) = view.leading().map_or(("", 0), |leader| (leader.host.as_str(), leader.port));
     let silent_ms = view.leading().and_then(|leader| leader.silent_ms);
     if view.member(view.me).is_some_and(|me| me.is_storage) {
@@ -406,12 +412,12 @@ fn replica(view: &ClusterView, out: &mut String) {
         "role": "slave",
         "master_host": host,
         "master_port": port,
-        "master_link_status": if view.leader.is_some() { "up" } else { "down" },
+        "master_link_status": if is_up { "up" } else { "down" },
         "master_last_io_seconds_ago": silent_ms.map_or(-1, |silent_ms| silent_ms as i64 / 1000),
-        "master_sync_in_progress": 0,
+        "master_sync_in_progress": flag(cluster.is_some_and(crate::cluster::is_joining)),
         "slave_read_repl_offset": view.last,
         "slave_repl_offset": view.last,
-        "slave_priority": 100,
+        "slave_priority": if votes { 100 } else { 0 },
         "slave_read_only": 1,
         "replica_announced": 1,
         "connected_slaves": 0,
