@@ -6,6 +6,8 @@
 //!
 //! Invariant: a stored document was valid when it was stored.
 
+pub use super::document::ConfigKind;
+
 use super::document::Invalid;
 use super::lifecycle::Lifecycle;
 use super::notifications::Notifications;
@@ -23,32 +25,7 @@ pub const POLICY_SINCE_ROW: &str = "Policy-since";
 /// The most bytes of documents of one kind that a thread keeps parsed.
 const CACHED_BYTES_MAX: usize = 1 << 20;
 
-/// A kind of document.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum ConfigKind {
-    /// Who may do what.
-    Policy,
-    /// When blobs and uploads expire.
-    Lifecycle,
-    /// Which queues receive events.
-    Notification,
-}
-
 impl ConfigKind {
-    /// The name of its row. In any case, it is also the keyword of the commands.
-    pub const fn row(self) -> &'static str {
-        match self {
-            ConfigKind::Policy => "Policy",
-            ConfigKind::Lifecycle => "Lifecycle",
-            ConfigKind::Notification => "Notification",
-        }
-    }
-
-    pub(super) fn named(keyword: &[u8]) -> Option<ConfigKind> {
-        let all = [ConfigKind::Policy, ConfigKind::Lifecycle, ConfigKind::Notification];
-        all.into_iter().find(|kind| keyword.eq_ignore_ascii_case(kind.row().as_bytes()))
-    }
-
     /// How the error about an invalid document begins, after its code.
     pub const fn error_prefix(self) -> &'static str {
         match self {

@@ -2,6 +2,33 @@
 
 use serde_json::{Map, Value};
 
+/// A kind of document.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ConfigKind {
+    /// Who may do what.
+    Policy,
+    /// When blobs and uploads expire.
+    Lifecycle,
+    /// Which queues receive events.
+    Notification,
+}
+
+impl ConfigKind {
+    /// The name of its row. In any case, it is also the keyword of the commands.
+    pub const fn row(self) -> &'static str {
+        match self {
+            ConfigKind::Policy => "Policy",
+            ConfigKind::Lifecycle => "Lifecycle",
+            ConfigKind::Notification => "Notification",
+        }
+    }
+
+    pub(super) fn named(keyword: &[u8]) -> Option<ConfigKind> {
+        let all = [ConfigKind::Policy, ConfigKind::Lifecycle, ConfigKind::Notification];
+        all.into_iter().find(|kind| keyword.eq_ignore_ascii_case(kind.row().as_bytes()))
+    }
+}
+
 /// Why a document is invalid, as a sentence for the client.
 pub(super) type Invalid = String;
 

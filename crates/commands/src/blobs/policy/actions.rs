@@ -1,8 +1,7 @@
 //! The actions that a policy can name, and the actions that each BLOB command performs.
 
 use super::pattern::{Pattern, Syntax};
-use crate::blobs::config::ConfigKind;
-use crate::blobs::document::Invalid;
+use crate::blobs::document::{ConfigKind, Invalid};
 
 /// A set of actions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
