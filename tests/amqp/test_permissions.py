@@ -282,5 +282,5 @@ def test_the_management_api_lists_only_what_the_user_may_see(broker):
             assert b"their" not in body, path
         assert [connection["user"] for connection in manage(broker, "GET", "connections").json()] == ["ann"]
         totals = manage(broker, "GET", "overview").json()["object_totals"]
-        assert totals == {"connections": 1, "exchanges": 1, "queues": 1, "consumers": 1}
+        assert totals == {"connections": 1, "channels": 1, "exchanges": 1, "queues": 1, "consumers": 1}
     assert manage(broker, "GET", "whoami").json()["tags"] == ["management"]

@@ -2,6 +2,7 @@
 
 import contextlib
 import dataclasses
+import itertools
 import json
 import re
 import socket
@@ -123,7 +124,8 @@ UNEXPECTED = [
 ROUTES = {
     LOGIN: """
         GET overview; GET whoami; GET nodes; GET cluster-name; GET vhosts; GET health/checks/{check:alarms}
-        GET vhosts/{vhost:%2F}
+        GET vhosts/{vhost:%2F}; GET nodes/{name:rabbit@larder}; GET channels
+        GET vhosts/{vhost:%2F}/connections; GET vhosts/{vhost:%2F}/channels
         GET aliveness-test/{vhost:%2F}; GET connections; GET queues/{vhost:%2F}/{name:other-queue}/bindings
         GET bindings/{vhost:%2F}/e/{source:exchange}/{kind:q}/{name:queue}
     """,
@@ -152,6 +154,14 @@ ROUTES = {
         DELETE connections/{name:$connection}; PUT vhosts/{vhost:new} {}; DELETE vhosts/{vhost:old}
         GET definitions; GET definitions/{vhost:%2F}; POST definitions {"vhosts":[{"name":"new"}]}
         POST definitions/{vhost:%2F} {"queues":[{"name":"new"}]}
+        GET connections/{name:$connection}; GET connections/{name:$connection}/channels
+        GET channels/{name:$connection%20(1)}
+        GET users; GET users/without-permissions; GET users/{name:rabbit}; GET users/{name:rabbit}/permissions
+        GET users/{name:rabbit}/topic-permissions; GET permissions; GET permissions/{vhost:%2F}/{name:rabbit}
+        GET vhosts/{vhost:%2F}/permissions; PUT users/{name:rabbit} {"password":"new","tags":""}
+        DELETE users/{name:rabbit}; POST users/bulk-delete {"users":["rabbit"]}
+        PUT permissions/{vhost:%2F}/{name:rabbit} {"configure":".*","write":".*","read":".*"}
+        DELETE permissions/{vhost:%2F}/{name:rabbit}
     """,
 }
 
@@ -220,14 +230,23 @@ class Management(HttpProtocol):
     rows = tuple(dataclasses.replace(row, operation=re.sub(r"\{\w+\}", "*", row.operation)) for row in parse(ROUTES))
 
     def operations(self, world: World) -> set[str]:
-        def path(pattern: str) -> str:
-            return "/".join(part.strip('"') if part[0] == '"' else "*" for part in pattern.split(", "))
+        def paths(arm: str) -> set[str]:
+            """A pattern that ends with `..`, or that begins with a variable, only passes a request on."""
+            found = set()
+            for pattern in re.findall(r'\[(".*?)\]', arm):
+                parts = [re.findall(r'"(.*?)"', part) if part[0] == '"' else ["*"] for part in pattern.split(", ")]
+                found |= set() if pattern.endswith("..") else set(map("/".join, itertools.product(*parts)))
+            return found
 
-        found = find_in_source("rabbitmq/*.rs", r"\(Method::(\w+), (\[.*?\])\)")
-        changes = [(one[0], pattern) for one in found for pattern in re.findall(r"\[(.*?)\]", one[1])]
-        arms = find_in_source("rabbitmq/*.rs", r'\n +(\[".*?\]) =>')
-        reads = {f"GET {path(pattern)}" for arm in arms for pattern in re.findall(r"\[(.*?)\]", arm)}
-        return reads | {f"{change[0].upper()} {path(change[1])}" for change in changes}
+        def reads(file_name: str) -> set[str]:
+            return {path for arm in find_in_source(file_name, r'\n +(\[".*?\]) =>') for path in paths(arm)}
+
+        checks = reads("rabbitmq/health.rs")
+        found = {f"GET {path}" for path in reads("rabbitmq/*.rs") - checks} | {"GET health/checks/*"}
+        for methods, arm in find_in_source("rabbitmq/*.rs", r"\((Method::[\w:| ]+), (\[.*?\])\)"):
+            names = set(re.findall(r"::(\w+)", methods)) - {"Head"}
+            found |= {f"{name.upper()} {path}" for name in names for path in paths(arm)}
+        return found
 
     def run(self, world: World, user: str, row: Row) -> tuple[Outcome, bytes]:
         with self.consumer(world):
@@ -258,6 +277,8 @@ class Management(HttpProtocol):
         if any(one["name"] == "new" for one in manage("GET", "vhosts")):
             manage("DELETE", "vhosts/new")
         manage("PUT", "vhosts/old")
+        manage("PUT", "users/rabbit", json.dumps({"password": PASSWORD, "tags": ""}))
+        manage("PUT", "permissions/%2F/rabbit", json.dumps({"configure": "", "write": "", "read": ".*"}))
         world.reset()
         assert converse(world, ADMIN, TOPOLOGY)[0] is Outcome.OK
         for name, pattern in (("policy", "^queue"), (CANARY, f"^{CANARY}")):

@@ -177,6 +177,25 @@ def test_definitions_are_imported_into_their_shards(sharded):
 
 
 @repeated_after_elections
+def test_users_permissions_and_channels_reach_a_detached_virtual_host(sharded):
+    node, everything = sharded.follower(), {"configure": ".*", "write": ".*", "read": ".*"}
+    api(node, "DELETE", "users/eve")
+    assert api(node, "PUT", "vhosts/brief", {"database": SHOP}).status in (201, 204)
+    assert api(node, "PUT", "users/eve", {"password": "secret", "tags": ""}).status == 201
+    assert [api(node, "PUT", f"permissions/{name}/eve", everything).status for name in ("brief", SPREAD)] == [201, 400]
+    permission = {"user": "eve", "vhost": "brief", **everything}
+    assert api(node, "GET", "permissions/brief/eve").json() == permission
+    for path in ("permissions", "users/eve/permissions", "vhosts/brief/permissions"):
+        wait_until(lambda path=path: permission in api(node, "GET", path).json(), f"{path} lists it")
+    with open_channel(node, "brief", "eve:secret"):
+        (channel,) = (one for one in api(node, "GET", "channels").json() if one["user"] == "eve")
+        assert api(node, "GET", f"connections/{channel['connection_details']['name']}/channels").json() == [channel]
+    assert api(node, "GET", "health/checks/virtual-hosts").status == 200
+    assert api(node, "DELETE", "vhosts/brief").status == 204
+    assert "eve" in [one["name"] for one in api(node, "GET", "users/without-permissions").json()]
+
+
+@repeated_after_elections
 def test_amqp_and_spread_databases_exclude_each_other(sharded):
     for node in sharded.nodes:
         with pytest.raises(AMQPConnectionError, match=f"database {SPREAD} is spread"), open_channel(node, str(SPREAD)):

@@ -150,6 +150,38 @@ impl Mailbox {
     }
 }
 
+/// An open channel, as the management API lists it.
+#[derive(Clone, Copy, Debug)]
+pub struct ChannelInfo {
+    /// Its number.
+    pub number: u16,
+    /// It has publisher confirms.
+    pub has_confirms: bool,
+    /// It has transactions.
+    pub is_transactional: bool,
+    /// The number of its consumers.
+    pub consumer_count: usize,
+    /// The prefetch limit for new consumers; 0 is unlimited.
+    pub prefetch: u32,
+    /// The prefetch limit that all consumers share; 0 is unlimited.
+    pub shared_prefetch: u16,
+    /// The number of delivered messages that are not settled.
+    pub unacked_count: usize,
+    /// The number of published messages that wait for tx.commit.
+    pub uncommitted_message_count: usize,
+    /// The number of acknowledgements and rejections that wait for tx.commit.
+    pub uncommitted_ack_count: usize,
+}
+
+/// The state of a connection when it last sent its output.
+#[derive(Clone, Debug, Default)]
+pub struct Activity {
+    /// A message waits for memory or disk space.
+    pub is_blocked: bool,
+    /// Its open channels.
+    pub channels: Vec<ChannelInfo>,
+}
+
 /// An open connection, as the management API lists it.
 #[derive(Clone)]
 pub struct ConnectionInfo {
@@ -163,6 +195,8 @@ pub struct ConnectionInfo {
     pub vhost: String,
     /// The client properties, as an encoded field table.
     pub properties: Vec<u8>,
+    /// What the connection reports of itself.
+    pub activity: Arc<Mutex<Activity>>,
     /// The connection's mailbox.
     pub mailbox: Arc<Mailbox>,
     /// The secret part of the connection's direct reply-to addresses.

@@ -5,6 +5,7 @@
 //! - A consumer in the state [`ConsumerState::Queued`] is in exactly one of `ready`, `starved` and `paused`.
 
 use crate::access::Resource;
+use crate::broker::ChannelInfo;
 use crate::publish::Destination;
 use crate::topology::Name;
 use base::TimeMs;
@@ -218,6 +219,22 @@ impl Channel {
     /// A channel that waits for channel.close-ok.
     pub fn closing() -> Channel {
         Channel { is_closing: true, ..Channel::default() }
+    }
+
+    /// The channel as the management API lists it.
+    pub fn info(&self, number: u16) -> ChannelInfo {
+        let transaction = self.transaction.as_ref();
+        ChannelInfo {
+            number,
+            has_confirms: self.confirms.is_some(),
+            is_transactional: transaction.is_some(),
+            consumer_count: self.consumers.len() + usize::from(self.reply_consumer.is_some()),
+            prefetch: self.prefetch,
+            shared_prefetch: u16::try_from(self.shared_prefetch.limit).unwrap_or(0),
+            unacked_count: self.unacked.len(),
+            uncommitted_message_count: transaction.map_or(0, |one| one.message_count + one.replies.len()),
+            uncommitted_ack_count: transaction.map_or(0, |one| one.settled.len()),
+        }
     }
 
     /// Adds a parked consumer.

@@ -15,13 +15,14 @@
 //! connection ends for any reason, its unacknowledged messages are requeued.
 
 use crate::access::Access;
-use crate::broker::{Broker, Mailbox, Notification, Vhost};
+use crate::broker::{Activity, Broker, Mailbox, Notification, Vhost};
 use crate::changes;
 use crate::channel::{Channel, Incoming};
 use crate::refusal::{Refusal, logged};
 use base::DbId;
 use commands::engine::credit::Allowance;
 use config::Port;
+use parking_lot::Mutex;
 use service::cluster::shards::DepartureGuard;
 use service::cluster::{ForwardResult, forward, forward_to_shard};
 use service::executor::{CallError, ErrorCode, Executor, root};
@@ -78,6 +79,7 @@ pub struct AmqpConnection {
     pub(super) executor: Executor,
     socket: Socket,
     pub(super) mailbox: Arc<Mailbox>,
+    pub(super) activity: Arc<Mutex<Activity>>,
     pub(super) out: Vec<u8>,
     pub(super) channels: BTreeMap<u16, Channel>,
     pub(super) frame_bytes_max: usize,
@@ -148,6 +150,7 @@ impl AmqpConnection {
             executor: accepted.executor("amqp").pinned(),
             socket: accepted.socket,
             mailbox: Arc::default(),
+            activity: Arc::default(),
             out: Vec::new(),
             channels: BTreeMap::new(),
             frame_bytes_max: crate::handshake::FRAME_BYTES_MAX as usize,
@@ -315,9 +318,19 @@ impl AmqpConnection {
             self.handle_woken_consumers().await?;
         }
         let has_messages = self.stage == Stage::Ready && !self.is_deferring && Box::pin(self.serve_consumers()).await?;
+        self.report_activity();
         self.flush().await?;
         let is_due = (has_messages && !self.reads_slowly()) || (has_frames && self.may_read());
         self.wait_for_event(input, is_due).await
+    }
+
+    /// Updates what the management API shows of this connection.
+    fn report_activity(&self) {
+        let open = self.channels.iter().filter(|(_, channel)| !channel.is_closing);
+        let mut activity = self.activity.lock();
+        activity.is_blocked = self.blocked_publish.is_some();
+        activity.channels.clear();
+        activity.channels.extend(open.map(|(number, channel)| channel.info(*number)));
     }
 
     /// Handles the frames that have arrived. Returns whether some may be left.

@@ -169,6 +169,7 @@ impl AmqpConnection {
             account: Arc::clone(&self.executor.session().user),
             vhost: vhost.name.clone(),
             properties: std::mem::take(&mut self.properties),
+            activity: Arc::clone(&self.activity),
             mailbox: Arc::clone(&self.mailbox),
             reply_secret: self.reply_secret,
             reply_channels: BTreeSet::new(),

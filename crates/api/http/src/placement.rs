@@ -8,6 +8,7 @@
 use crate::apis::has_v1;
 use crate::compat::direct_reads;
 use crate::compat::hustdb::parameters::Parameters;
+use crate::rabbitmq::is_health_check;
 use crate::request::{Method, Request};
 use crate::v1::routes::{Action, ArgSource};
 use crate::v1::routing::{self, Match};
@@ -29,7 +30,7 @@ const BODY_BYTES_MAX: usize = 4 << 10;
 /// not arrived yet.
 pub fn is_about_node(port: Port, head: &Head<'_>, request: &Request<'_>, after_head: &[u8]) -> Option<bool> {
     let path = request.path;
-    if matches!(path, "/" | "/status.html") {
+    if matches!(path, "/" | "/status.html") || is_health_check(port, path) {
         return Some(true);
     }
     if !has_v1(port) {
@@ -50,11 +51,12 @@ pub fn is_about_node(port: Port, head: &Head<'_>, request: &Request<'_>, after_h
     })
 }
 
-/// Whether a request is for the console's files or the health report. They reveal no write, so their responses need not wait for
+/// Whether a request is for the console's files, the health report or a health check. They reveal no write, so their responses need not wait for
 /// the leader to confirm its quorum.
 #[inline]
 pub fn needs_no_commit(port: Port, path: &str) -> bool {
-    (matches!(path, "/" | "/v1/health") || path.starts_with("/console/")) && has_v1(port)
+    ((matches!(path, "/" | "/v1/health") || path.starts_with("/console/")) && has_v1(port))
+        || is_health_check(port, path)
 }
 
 /// Whether a batch only reads statistics of a node. Other commands could ask for the leader midway.

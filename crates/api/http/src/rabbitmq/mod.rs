@@ -2,32 +2,39 @@
 //!
 //! | GET under `/api/` | |
 //! |---|---|
-//! | `overview`, `whoami`, `nodes`, `cluster-name` | the server |
+//! | `overview`, `whoami`, `cluster-name` | the server |
 //! | `vhosts[/name]` | virtual hosts |
 //! | `queues[/vhost[/name]]`, `exchanges[/vhost[/name]]`, `bindings[/vhost]` | the topology |
 //! | `policies[/vhost[/name]]` | policies, which apply to queues and exchanges by name |
-//! | `connections`, `consumers[/vhost]` | clients |
+//! | `connections[/name]`, `channels[/name]`, `consumers[/vhost]` | clients (`clients.rs`) |
+//! | `users[/name]`, `permissions[/vhost/user]` | users (`users.rs`) |
 //! | `definitions[/vhost]` | an export (`definitions/`) |
-//! | `health/checks/*`, `aliveness-test/vhost` | health checks |
+//! | `nodes[/name]`, `health/checks/*`, `aliveness-test/vhost` | alarms and health checks (`health.rs`) |
 //!
 //! Listings and totals include only what the user may see (`api_amqp::access`). `listing.rs` filters and paginates them.
 //! `shards.rs` asks the shards of detached databases. `native.rs` offers some of this in `/v1`.
 //!
-//! Deliberately not here: requests that make changes (`write.rs`, `messages.rs`, `vhosts.rs`), single users, and rates. `message_stats` has totals.
+//! Deliberately not here: requests that make changes (`write.rs`, `messages.rs`, `vhosts.rs`) and rates. `message_stats` has totals.
 //!
 //! Source: RabbitMQ's description of its HTTP API, and the responses of 3.10.8.
 
+mod clients;
 mod definitions;
+mod health;
 mod listing;
 mod messages;
 pub mod native;
 mod shards;
+mod users;
 mod vhosts;
 mod write;
 
+pub use self::health::is_health_check;
 pub use self::messages::describe_envelope;
 pub use self::shards::ShardManagement;
 
+use self::clients::connections;
+use self::health::own_node;
 use self::write::Changed;
 use crate::apis::{Admission, Api, RequestContext};
 use crate::auth::{AuthResult, credentials};
@@ -35,13 +42,13 @@ use crate::problem::status_of;
 use crate::request::{Method, Request};
 use api_amqp::Broker;
 use api_amqp::access::{Access, Permission, resource_of};
-use api_amqp::broker::{ConnectionInfo, Vhost};
+use api_amqp::broker::Vhost;
 use api_amqp::login::{authenticate, is_barred};
 use api_amqp::refusal::{MethodError, Refusal};
 use api_amqp::topology::{Binding, Consumer, Exchange, ExchangeKind, Name, Queue, Target};
 use percent_encoding::{percent_decode_str, utf8_percent_encode};
 use serde_json::{Map, Value as Json, json};
-use service::executor::{BoxFuture, CallError, Executor, OrEnded, may};
+use service::executor::{BoxFuture, CallError, Executor, OrEnded};
 use std::sync::Arc;
 use wire::amqp::{FieldValue, Table};
 use wire::http::ESCAPED;
@@ -50,6 +57,9 @@ use wire::value::Value;
 
 /// Largest body of a request.
 const BODY_BYTES_MAX: usize = 1 << 20;
+/// The resources of RabbitMQ that Larder does not have. Their listings are empty, and none can be created.
+const ABSENT: [&str; 6] =
+    ["global-parameters", "operator-policies", "parameters", "topic-permissions", "user-limits", "vhost-limits"];
 
 /// A request of a user that has logged in, in the shard that handles it.
 pub(crate) struct Context<'v> {
@@ -137,6 +147,12 @@ fn only_reads(request: &Request<'_>) -> bool {
 pub async fn handle(http: &mut RequestContext<'_>) -> Result<(), CallError> {
     let (request, broker, segments) = (http.request, http.broker, segments_of(http.request));
     let segments: Vec<&str> = segments.iter().map(String::as_str).collect();
+    if let ["health", "checks", check @ ..] = &segments[..] {
+        let answer =
+            if only_reads(request) { health::check(http.executor.server(), check) } else { answer_of(Ok(None))? };
+        respond(http, answer);
+        return Ok(());
+    }
     if !broker.load().await {
         respond(http, Answer::unavailable("another node leads"));
         return Ok(());
@@ -153,6 +169,10 @@ pub async fn handle(http: &mut RequestContext<'_>) -> Result<(), CallError> {
     } else {
         Box::pin(shards::answer(ctx, &segments)).await?
     };
+    // Only this shard can change users. The virtual host may have been in another.
+    if let (Method::Delete, ["vhosts", name], 204) = (request.method, &segments[..], answer.status) {
+        Box::pin(users::forget_vhost(ctx, name)).await?;
+    }
     if let Some(items) = answer.body.as_array_mut().filter(|_| only_reads(request)) {
         answer = match listing::arrange(request, std::mem::take(items)) {
             Ok(listing) => Answer::new(200, listing),
@@ -165,9 +185,15 @@ pub async fn handle(http: &mut RequestContext<'_>) -> Result<(), CallError> {
 
 /// Answers a request from the virtual hosts of one shard.
 fn answer_here<'f>(ctx: &'f mut Context<'_>, segments: &'f [&str]) -> BoxFuture<'f, Result<Answer, CallError>> {
-    Box::pin(
-        async move { if only_reads(ctx.request) { read(ctx, segments).await } else { change(ctx, segments).await } },
-    )
+    Box::pin(async move {
+        match segments {
+            ["users" | "permissions", ..] | ["vhosts", _, "permissions"] => {
+                answer_of(Box::pin(users::handle(ctx, segments)).await)
+            }
+            _ if only_reads(ctx.request) => read(ctx, segments).await,
+            _ => change(ctx, segments).await,
+        }
+    })
 }
 
 /// Handles a request that changes nothing. A listing is not filtered, sorted or paginated yet.
@@ -180,22 +206,27 @@ async fn read(ctx: &mut Context<'_>, segments: &[&str]) -> Result<Answer, CallEr
             let tag = if Access::is_administrator(session) { "administrator" } else { "management" };
             Some(json!({"name": text(session.user.name()), "tags": [tag]}))
         }
-        ["nodes"] => {
-            Some(json!([{"name": NODE, "type": "disc", "running": true, "mem_alarm": false, "disk_free_alarm": false}]))
-        }
+        ["nodes"] => Some(Json::Array(health::nodes(ctx))),
+        ["nodes", name] => health::nodes(ctx).into_iter().find(|one| one["name"] == name),
         ["cluster-name"] => Some(json!({"name": "larder"})),
-        ["vhosts"] => Some(vhosts.iter().map(|access| vhosts::describe(access.vhost())).collect()),
-        ["vhosts", _] => vhosts.first().map(|access| vhosts::describe(access.vhost())),
+        ["vhosts"] => Some(Json::Array(vhosts_with_counts(ctx, &vhosts).await?)),
+        ["vhosts", _] => vhosts_with_counts(ctx, &vhosts).await?.pop(),
+        ["vhosts", _, "connections" | "channels"] => vhosts.first().map(|access| {
+            let all = if segments[2] == "channels" { clients::channels(ctx) } else { connections(ctx) };
+            all.into_iter().filter(|one| one["vhost"] == access.vhost().name).collect()
+        }),
         ["definitions"] | ["definitions", _] => {
             if let Err(refusal) = vhosts::check_administrator(ctx) {
                 return Ok(Answer::error(403, "not_authorised", &refusal.text));
             }
             definitions::export(ctx, segments.get(1).copied())
         }
-        ["health", "checks", ..] => Some(json!({"status": "ok"})),
-        ["aliveness-test", _] => vhosts.first().map(|_| json!({"status": "ok"})),
-        ["connections"] => Some(Json::Array(connections(ctx))),
-        ["queues" | "exchanges" | "bindings" | "consumers" | "policies", ..] if vhosts.is_empty() => None,
+        ["aliveness-test", _] => {
+            return Ok(vhosts.first().map_or_else(Answer::missing, |_| health::aliveness(ctx.executor.server())));
+        }
+        ["connections" | "channels", ..] => clients::read(ctx, segments),
+        [resource] | [resource, _] if ABSENT.contains(&resource) => Some(json!([])),
+        ["queues" | "exchanges" | "bindings" | "consumers" | "policies", _, ..] if vhosts.is_empty() => None,
         ["queues"] | ["queues", _] => {
             let mut all = Vec::new();
             for access in &vhosts {
@@ -250,6 +281,10 @@ async fn change(ctx: &mut Context<'_>, segments: &[&str]) -> Result<Answer, Call
         closed
             .map(|is_closed| Some(if is_closed { Changed::Done } else { Changed::Missing }))
             .map_err(MethodError::from)
+    } else if let (Method::Put, [resource, ..]) = (ctx.request.method, segments)
+        && ABSENT.contains(resource)
+    {
+        Err(Refusal::precondition_failed(format_args!("Larder has no {resource}")).into())
     } else if let Some(changed) = Box::pin(vhosts::change(ctx, segments)).await.transpose() {
         changed.map(Some)
     } else {
@@ -269,7 +304,7 @@ fn answer_of(changed: Result<Option<Changed>, MethodError>) -> Result<Answer, Ca
             Answer { status: 201, location: Some(utf8_percent_encode(&key, ESCAPED).to_string()), body: Json::Null }
         }
         Ok(Some(Changed::Answered(json))) => Answer::new(200, json),
-        Ok(Some(Changed::Failed(answer))) => answer,
+        Ok(Some(Changed::Responded(answer))) => answer,
         Ok(Some(Changed::Done)) => Answer::new(204, Json::Null),
         Ok(Some(Changed::Missing)) => Answer::missing(),
         Ok(None) => Answer::error(405, "method_not_allowed", "nothing here does this"),
@@ -279,9 +314,6 @@ fn answer_of(changed: Result<Option<Changed>, MethodError>) -> Result<Answer, Ca
         Err(MethodError::Ended(end)) => return Err(end.into()),
     })
 }
-
-/// The name of the node that clients see.
-const NODE: &str = "rabbit@larder";
 
 /// The name of a binding in paths. Several bindings between the same two have different ones.
 fn properties_key(binding: &Binding) -> String {
@@ -327,26 +359,41 @@ async fn overview(ctx: &mut Context<'_>, vhosts: &[Access]) -> Result<Json, Call
     let (ready, unacknowledged) = (sum("messages_ready"), sum("messages_unacknowledged"));
     // The default exchange is not counted.
     let exchange_count: usize = vhosts.iter().map(|access| exchanges(access).len() - 1).sum();
-    let connection_count = connections(ctx).len();
+    let connections = connections(ctx);
+    let channel_count: u64 = connections.iter().filter_map(|connection| connection["channels"].as_u64()).sum();
     Ok(json!({
         "management_version": "3.10.8",
         "rabbitmq_version": "3.10.8",
         "product_name": "Larder",
         "product_version": env!("CARGO_PKG_VERSION"),
         "cluster_name": "larder",
-        "node": NODE,
+        "node": own_node(ctx.executor.server()),
         "queue_totals": {
             "messages": ready + unacknowledged,
             "messages_ready": ready,
             "messages_unacknowledged": unacknowledged,
         },
         "object_totals": {
-            "connections": connection_count,
+            "connections": connections.len(),
+            "channels": channel_count,
             "exchanges": exchange_count,
             "queues": all.len(),
             "consumers": sum("consumers"),
         },
     }))
+}
+
+/// Virtual hosts, with the numbers of messages in the queues that the user may see.
+async fn vhosts_with_counts(ctx: &mut Context<'_>, vhosts: &[Access]) -> Result<Vec<Json>, CallError> {
+    let mut all = Vec::with_capacity(vhosts.len());
+    for access in vhosts {
+        let (mut described, queues) = (vhosts::describe(access.vhost()), queues(ctx, access, None).await?);
+        for field in ["messages", "messages_ready", "messages_unacknowledged"] {
+            described[field] = queues.iter().filter_map(|queue| queue[field].as_i64()).sum::<i64>().into();
+        }
+        all.push(described);
+    }
+    Ok(all)
 }
 
 /// The queues of a virtual host, or one of them, that the user may see.
@@ -361,12 +408,13 @@ async fn queues(ctx: &mut Context<'_>, access: &Access, only: Option<&str>) -> R
     };
     declared.sort_by(|(one, ..), (other, ..)| one.cmp(other));
     ctx.executor.session().db = vhost.db;
-    let mut all = Vec::with_capacity(declared.len());
+    let (mut all, node) = (Vec::with_capacity(declared.len()), own_node(ctx.executor.server()));
     for (name, queue, rule) in declared {
         // The user may not read it, or the key is no longer a queue.
         let Ok(statistics) = ctx.executor.query(&[b"QSTAT", &vhost.key(&name)]).await.or_ended()? else { continue };
         let number = |name: &str| statistics.field(name).map_or(0, Value::integer);
         let (ready, leased) = (number("len"), number("leased"));
+        let is_paused = statistics.field("pause").and_then(Value::as_bytes).is_some_and(|pause| pause != b"none");
         all.push(json!({
             "name": text(&name),
             "vhost": vhost.name,
@@ -376,8 +424,8 @@ async fn queues(ctx: &mut Context<'_>, access: &Access, only: Option<&str>) -> R
             "arguments": object(&queue.arguments),
             "policy": rule,
             "type": if queue.policy.is_quorum { "quorum" } else { "classic" },
-            "state": "running",
-            "node": NODE,
+            "state": if is_paused { "stopped" } else { "running" },
+            "node": node,
             "consumers": queue.consumers.len(),
             "messages": ready + leased,
             "messages_ready": ready,
@@ -501,25 +549,4 @@ fn consumers(access: &Access) -> Vec<Json> {
         })
     };
     rows.map(row).collect()
-}
-
-/// The user's own connections, or all of them if it may run CLIENT LIST.
-fn connections(ctx: &mut Context<'_>) -> Vec<Json> {
-    let mut connections = ctx.broker.connections.lock().clone();
-    let session = ctx.executor.session();
-    if !may(session, &[b"CLIENT", b"LIST"]) {
-        connections.retain(|_, shown| Arc::ptr_eq(&shown.account, &session.user));
-    }
-    let row = |(id, shown): (u64, ConnectionInfo)| {
-        json!({
-            "name": shown.address,
-            "pid": id,
-            "user": shown.user,
-            "vhost": shown.vhost,
-            "protocol": "AMQP 0-9-1",
-            "state": "running",
-            "client_properties": object(&shown.properties),
-        })
-    };
-    connections.into_iter().map(row).collect()
 }

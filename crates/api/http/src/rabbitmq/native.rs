@@ -4,9 +4,10 @@
 //!
 //! Invariant: listings show what the management API shows to the same user, and nothing else.
 
+use super::clients::connections;
 use super::listing::parameter;
 use super::write::Changed;
-use super::{Answer, Context, answer_of, bindings, connections, consumers, exchanges, messages, object, shards, text};
+use super::{Answer, Context, answer_of, bindings, consumers, exchanges, messages, object, shards, text};
 use crate::apis::RequestContext;
 use crate::problem::refuse;
 use crate::request::Method;
@@ -70,7 +71,7 @@ async fn publish(ctx: &mut Context<'_>, db: DbId) -> Result<Changed, MethodError
     // A user does not learn the names of other users' virtual hosts.
     let vhost =
         vhost.filter(|vhost| !vhost.is_named() || Access::new(&server, ctx.executor.session(), vhost).allows_vhost());
-    let missing = |reason: &str| Changed::Failed(Answer::error(404, "not_found", reason));
+    let missing = |reason: &str| Changed::Responded(Answer::error(404, "not_found", reason));
     let Some(vhost) = vhost else { return Ok(missing("this database has no such virtual host")) };
     match messages::publish(ctx, &vhost, &exchange).await {
         Err(MethodError::Refused(Refusal { code: 404, text })) => Ok(missing(&text)),

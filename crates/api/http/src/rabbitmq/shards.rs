@@ -126,9 +126,13 @@ pub async fn answer(ctx: &mut Context<'_>, segments: &[&str]) -> Result<Answer, 
                 Err(answer) => return Ok(answer),
             }
         }
-        (Method::Delete, ["connections", _]) => return answer_everywhere(ctx, segments).await,
+        (Method::Delete, ["connections", _])
+        | (Method::Get | Method::Head, ["connections" | "channels", _, ..] | ["users", _, "permissions"]) => {
+            return answer_everywhere(ctx, segments).await;
+        }
         (Method::Get | Method::Head, [resource])
-            if OF_VHOST.contains(resource) || ["connections", "overview"].contains(resource) =>
+            if OF_VHOST.contains(resource)
+                || ["channels", "connections", "overview", "permissions"].contains(resource) =>
         {
             return answer_everywhere(ctx, segments).await;
         }

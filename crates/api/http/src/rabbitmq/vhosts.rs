@@ -1,7 +1,7 @@
 //! The management API's requests that need an administrator: PUT and DELETE `/api/vhosts/name`, and POST
 //! `/api/definitions[/vhost]`.
 
-use super::definitions;
+use super::definitions::{self, file::tags_of};
 use super::messages::number;
 use super::write::{Body, Changed, wrong_type};
 use crate::rabbitmq::Context;
@@ -120,21 +120,9 @@ pub fn metadata_of(json: &Json) -> Result<Option<Metadata>, Refusal> {
         Json::String(text) => text.clone(),
         _ => return Err(wrong_type("description", "a string")),
     };
-    let tags = tags_of(field("tags"))?;
+    let tags = tags_of(field("tags")).ok_or_else(|| wrong_type("tags", "a list of strings"))?;
     if METADATA_BYTES_MAX < description.len() + tags.iter().map(|tag| tag.len() + 1).sum::<usize>() {
         return Err(wrong_type("the description with the tags", "at most 4 KiB"));
     }
     Ok(Some(Metadata { description, tags }))
-}
-
-/// Tags, which are a list or one comma-separated string.
-pub fn tags_of(json: &Json) -> Result<Vec<String>, Refusal> {
-    let tags: Option<Vec<&str>> = match json {
-        Json::Null => Some(Vec::new()),
-        Json::String(text) => Some(text.split(',').collect()),
-        Json::Array(tags) => tags.iter().map(Json::as_str).collect(),
-        _ => None,
-    };
-    let tags = tags.ok_or_else(|| wrong_type("tags", "a list of strings"))?;
-    Ok(tags.into_iter().map(str::trim).filter(|tag| !tag.is_empty()).map(str::to_owned).collect())
 }

@@ -40,8 +40,8 @@ pub enum Changed {
     Done,
     /// The request has this response.
     Answered(Json),
-    /// Another shard has failed with this response.
-    Failed(Answer),
+    /// The request has this response, with its own status.
+    Responded(Answer),
     /// The resource does not exist.
     Missing,
 }

@@ -3,11 +3,12 @@
 use super::access_of;
 use super::globs::{self, Glob};
 use crate::rabbitmq::Context;
+use crate::rabbitmq::users::accounts;
 use crate::rabbitmq::{bindings, exchanges, object, policies, text, vhosts};
 use api_amqp::access::{Access, Permission};
 use api_amqp::vhosts::Vhost;
 use base::{base64, hex};
-use commands::acl::User;
+use commands::acl::{Account, User};
 use serde_json::{Value as Json, json};
 use service::executor::root;
 use std::sync::Arc;
@@ -77,23 +78,24 @@ fn explicit_bindings(access: &Access) -> Vec<Json> {
 
 /// The sections `users` and `permissions`.
 fn users(ctx: &mut Context<'_>, hosts: &[Arc<Vhost>]) -> (Json, Json) {
-    let server = Arc::clone(ctx.executor.server());
     let (mut users, mut permissions) = (Vec::new(), Vec::new());
-    for (name, user) in server.host().users().all() {
-        let Some(account) = server.host().users().find(&name).filter(|_| name != b"default") else { continue };
-        let mut session = ctx.executor.session().clone();
-        session.user = Arc::clone(&account);
-        users.push(json!({
-            "name": text(&name),
-            "password_hash": password_hash(&user).unwrap_or_default(),
-            "hashing_algorithm": "rabbit_password_hashing_sha256",
-            "tags": [if Access::is_administrator(&session) { "administrator" } else { "management" }],
-        }));
-        for vhost in hosts.iter().filter(|vhost| user.allows_vhost(vhost.db, &vhost.prefix)) {
-            permissions.extend(permission(&text(&name), &Access::new(&server, &session, vhost)));
-        }
+    for account in accounts(ctx).iter().filter(|account| account.name() != b"default") {
+        users.push(describe_user(ctx, account));
+        permissions.extend(hosts.iter().filter_map(|vhost| permission_of(ctx, account, vhost)));
     }
     (Json::Array(users), Json::Array(permissions))
+}
+
+/// An account as an item of `users`.
+pub fn describe_user(ctx: &mut Context<'_>, account: &Arc<Account>) -> Json {
+    let mut session = ctx.executor.session().clone();
+    session.user = Arc::clone(account);
+    json!({
+        "name": text(account.name()),
+        "password_hash": password_hash(&account.user()).unwrap_or_default(),
+        "hashing_algorithm": "rabbit_password_hashing_sha256",
+        "tags": [if Access::is_administrator(&session) { "administrator" } else { "management" }],
+    })
 }
 
 /// A password in RabbitMQ's format, which needs a salt. Without one, the user cannot log in there.
@@ -102,7 +104,9 @@ fn password_hash(user: &User) -> Option<String> {
     Some(base64::encode(&hex::decode(salted.replace(':', "").as_bytes())?))
 }
 
-fn permission(user: &str, access: &Access) -> Option<Json> {
+/// What an account may do in a virtual host, as an item of `permissions`. `None` if that is nothing.
+pub fn permission_of(ctx: &mut Context<'_>, account: &Arc<Account>, vhost: &Arc<Vhost>) -> Option<Json> {
+    let access = Some(access_of(ctx, account, vhost)).filter(Access::allows_vhost)?;
     let globs = |permission| access.patterns(permission).iter().filter_map(|one| Glob::parse(one)).collect::<Vec<_>>();
     let (write, read) = (globs(Permission::Write), globs(Permission::Consume));
     if write.is_empty() && read.is_empty() {
@@ -113,7 +117,7 @@ fn permission(user: &str, access: &Access) -> Option<Json> {
     let reaches_all = write.iter().any(|glob| glob.matches(b"amq.default")) && !write.iter().any(Glob::is_everything);
     let exception = if reaches_all { r"(?!amq\.default$)" } else { "" };
     Some(json!({
-        "user": user,
+        "user": text(account.name()),
         "vhost": access.vhost().name,
         "configure": globs::to_regex(&configure),
         "write": exception.to_owned() + &globs::to_regex(&write),

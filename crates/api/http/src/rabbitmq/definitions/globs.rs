@@ -156,7 +156,7 @@ impl Glob {
 
     fn to_regex(&self) -> String {
         let escaped = |byte: &u8| match char::from(*byte) {
-            letter if letter.is_ascii_graphic() => regex::escape(&letter.to_string()),
+            letter if letter.is_ascii_graphic() => regex_syntax::escape(&letter.to_string()),
             _ => format!("\\x{byte:02x}"),
         };
         let all = |bytes: &[u8]| bytes.iter().map(escaped).collect::<String>();

@@ -3,6 +3,7 @@
 //! A file with the wrong structure changes nothing. An item that is refused is listed in the response and in the log, and
 //! the others are imported. A failure of the server, such as a full disk, ends the import.
 
+use super::file::{Report, SERVER, TOPOLOGY, items, validate};
 use super::policies::Policies;
 use super::{access_of, users};
 use crate::rabbitmq::shards::{self, Place};
@@ -16,62 +17,32 @@ use api_amqp::refusal::{MethodError, Refusal};
 use api_amqp::topology::Binding;
 use api_amqp::vhosts::Vhost;
 use base::DbId;
-use serde_json::{Map, Value as Json, json};
+use serde_json::{Value as Json, json};
 use service::executor::root;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-/// The sections about one virtual host, in the order of their import.
-const TOPOLOGY: [&str; 4] = ["policies", "exchanges", "queues", "bindings"];
-/// The sections about the whole server.
-const SERVER: [&str; 4] = ["vhosts", "users", "permissions", "topic_permissions"];
-/// The fields that identify an item in the list of what was skipped.
-const IDENTIFYING: [&str; 8] =
-    ["vhost", "name", "user", "exchange", "source", "destination", "routing_key", "component"];
-
-/// The result of an import.
-#[derive(Default)]
-pub struct Report {
-    imported: BTreeMap<&'static str, u64>,
-    skipped: Vec<Json>,
+/// Counts an item, or lists it if it was refused.
+fn record(
+    report: &mut Report,
+    section: &'static str,
+    item: &Json,
+    result: Result<(), MethodError>,
+) -> Result<(), MethodError> {
+    match result {
+        Ok(()) => report.count(section),
+        Err(MethodError::Refused(refusal)) => report.skip(section, item, refusal.text),
+        Err(error) => return Err(error),
+    }
+    Ok(())
 }
 
-impl Report {
-    /// Counts an item that was imported, wholly or in part.
-    pub fn count(&mut self, section: &'static str) {
-        *self.imported.entry(section).or_default() += 1;
-    }
-
-    /// Lists an item, or a part of one, that was not imported.
-    pub fn skip(&mut self, section: &str, item: &Json, reason: impl std::fmt::Display) {
-        let known = IDENTIFYING.iter().filter_map(|field| Some(((*field).to_owned(), item.get(field)?.clone())));
-        let mut entry = Json::Object(known.collect());
-        (entry["section"], entry["reason"]) = (section.into(), reason.to_string().into());
-        // `rabbitmqadmin` does not show the response.
+/// Logs what was skipped, because `rabbitmqadmin` does not show the response.
+pub fn log_skipped(report: &Report) {
+    for entry in &report.skipped {
         tracing::warn!("definitions: not imported: {entry}");
-        self.skipped.push(entry);
     }
-
-    /// Counts an item, or lists it if it was refused.
-    fn record(
-        &mut self,
-        section: &'static str,
-        item: &Json,
-        result: Result<(), MethodError>,
-    ) -> Result<(), MethodError> {
-        match result {
-            Ok(()) => self.count(section),
-            Err(MethodError::Refused(refusal)) => self.skip(section, item, refusal.text),
-            Err(error) => return Err(error),
-        }
-        Ok(())
-    }
-}
-
-/// The items of a section.
-pub fn items<'f>(file: &'f Json, section: &str) -> &'f [Json] {
-    file[section].as_array().map_or(&[], Vec::as_slice)
 }
 
 /// A field that must be a string.
@@ -104,7 +75,7 @@ pub async fn import(ctx: &mut Context<'_>, only: Option<&str>) -> Result<Changed
         return Ok(Changed::Missing);
     }
     let (target, mut file) = (target.flatten(), Body::read(ctx.body)?.json);
-    let sections = validate(&file)?;
+    let sections = validate(&file).map_err(Refusal::precondition_failed)?;
     let (mut report, mut hosts) = (Report::default(), Hosts { refused: BTreeSet::new(), remote: BTreeMap::new() });
     for section in sections.keys().filter(|section| !TOPOLOGY.contains(&section.as_str())) {
         let reason = match (SERVER.contains(&section.as_str()), &target) {
@@ -123,7 +94,7 @@ pub async fn import(ctx: &mut Context<'_>, only: Option<&str>) -> Result<Changed
             && ctx.broker.databases() != u16::MAX
             && let Err(answer) = import_detached(ctx, &mut file, &mut hosts, &mut report).await
         {
-            return Ok(Changed::Failed(answer));
+            return Ok(Changed::Responded(answer));
         }
         import_vhosts(ctx, &file, &mut hosts, &mut report).await?;
         list_aliases(ctx, &file, &hosts, &mut report);
@@ -140,10 +111,11 @@ pub async fn import(ctx: &mut Context<'_>, only: Option<&str>) -> Result<Changed
                 Ok(vhost) => import_item(ctx, &vhost, section, item).await,
                 Err(refusal) => Err(refusal.into()),
             };
-            report.record(section, item, result)?;
+            record(&mut report, section, item, result)?;
         }
     }
     let stored = if target.is_none() { users::import(ctx, &file, &hosts, &mut report).await? } else { Json::Null };
+    log_skipped(&report);
     let mut answer = json!({"imported": report.imported, "skipped": report.skipped, "users": stored});
     if !is_main && target.is_none() {
         answer["refused"] = json!(hosts.refused);
@@ -208,24 +180,6 @@ async fn import_detached(
     Ok(())
 }
 
-/// Refuses a file whose sections are not lists of objects, or that has none.
-fn validate(file: &Json) -> Result<&Map<String, Json>, Refusal> {
-    let mut known = TOPOLOGY.iter().chain(&SERVER);
-    for section in known.clone().filter(|section| !file[**section].is_null()) {
-        if !file[*section].as_array().is_some_and(|items| items.iter().all(Json::is_object)) {
-            return Err(wrong_type(section, "a list of objects"));
-        }
-    }
-    // A restriction that cannot be assigned would be lost.
-    for item in items(file, "topic_permissions") {
-        for field in ["user", "vhost", "exchange"] {
-            required(item, field)?;
-        }
-    }
-    let sections = file.as_object().filter(|_| known.any(|section| file[*section].is_array()));
-    sections.ok_or_else(|| Refusal::precondition_failed("the body has no definitions"))
-}
-
 async fn import_vhosts(
     ctx: &mut Context<'_>,
     file: &Json,
@@ -266,7 +220,7 @@ async fn import_vhosts(
         } else if item["limits"].as_array().is_some_and(|limits| !limits.is_empty()) {
             report.skip("vhosts", item, "it was created without its limits");
         }
-        report.record("vhosts", item, result)?;
+        record(report, "vhosts", item, result)?;
     }
     Ok(())
 }

@@ -2,22 +2,26 @@
 //!
 //! | file | what it does |
 //! |---|---|
+//! | `file.rs` | the structure of a file, and the report |
 //! | `import.rs` | creates virtual hosts, exchanges, queues and bindings, and lists what it has skipped |
 //! | `policies.rs` | creates policies, without the keys that are refused |
-//! | `users.rs` | creates users, and converts their permissions to ACL rules |
+//! | `rules.rs` | converts users and permissions to ACL rules |
+//! | `users.rs` | creates and changes users |
 //! | `export.rs` | the opposite direction |
 //! | `globs.rs` | converts between regular expressions and key patterns |
 //!
 //! Invariant: in neither direction does a user get a permission that it did not have.
 
 mod export;
+pub mod file;
 mod globs;
 mod import;
 mod policies;
-mod users;
+pub mod rules;
+pub mod users;
 
-pub use self::export::export;
-pub use self::import::import;
+pub use self::export::{describe_user, export, permission_of};
+pub use self::import::{import, log_skipped};
 
 use crate::rabbitmq::Context;
 use api_amqp::access::Access;

@@ -5,7 +5,8 @@
 //! the policies below it in its virtual host lose the keys that discard messages.
 
 use super::access_of;
-use super::import::{Report, required};
+use super::file::Report;
+use super::import::required;
 use crate::rabbitmq::Context;
 use crate::rabbitmq::write::{Body, name_of, priority_of, rule_of, wrong_type};
 use api_amqp::changes::{self, Changes};
