@@ -47,6 +47,7 @@ def use_every_protocol(cluster):
         with contextlib.closing(node.connect()) as client:
             assert client.call("SET", name, "x") == b"OK"
         if not node.has_keys():
+            assert node.info("replication")["slave_priority"] == "0"
             # A member with keys would answer these itself.
             with contextlib.closing(node.connect()) as client:
                 assert [client.call("READONLY"), client.call("GET", name)] == [b"OK", b"x"]

@@ -392,3 +392,11 @@ def test_every_member_of_a_cluster_serves_gearman(cluster):
         check_running_nodes()
     finally:
         is_over.set()
+
+
+def test_a_job_that_cannot_be_canceled_is_not_called_unknown(start_server):
+    server = start_server(gearman=True)
+    with contextlib.closing(Gearman(server.gearman_port)) as client:
+        handle = client.submit(SUBMIT_JOB_BG, "f", "", "x").decode()
+        assert server.call("REPLICAOF", "127.0.0.1", free_port(), "REPLACE") == b"OK"
+        assert client.line(f"cancel job {handle}").startswith("ERR SERVER_ERROR READONLY")
