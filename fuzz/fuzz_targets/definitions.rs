@@ -57,7 +57,8 @@ fn check_selector(selector: &str, scopes: &[Scope]) {
             continue;
         };
         let (prefix, names) = acl::split_vhost(pattern.as_bytes());
-        let is_its = |scope: &Scope| scope.prefix.as_bytes() == prefix && inside.contains(&format!(" db={} ", scope.db));
+        let is_its =
+            |scope: &Scope| scope.prefix.as_bytes() == prefix && inside.contains(&format!(" db={} ", scope.db));
         assert!(pattern != "*" && scopes.iter().any(is_its), "{selector}");
         // The export converts it back.
         globs::to_regex(Glob::parse(names).as_slice());
