@@ -7,7 +7,7 @@
 //! | any other | the first segment of the path (path style) |
 
 use crate::api::Api;
-use crate::region::ESCAPED_IN_PATHS;
+use crate::signature_v4::ESCAPED_IN_PATHS;
 use config::{Port, SettingId};
 use hyper::HeaderMap;
 use hyper::header::HOST;

@@ -22,7 +22,7 @@ use crate::signature::{self, Signing};
 use crate::startup::StartupBuckets;
 use crate::table::Table;
 use crate::withheld::{self, SecondPass};
-use crate::{browsers, forms, minio_paths, region, root_key, workarounds, xml_body};
+use crate::{browsers, forms, minio_paths, root_key, signature_v4, workarounds, xml_body};
 use hyper::body::Incoming;
 use hyper::header::{CONNECTION, HeaderName, HeaderValue};
 use hyper::http::request::Parts;
@@ -274,7 +274,7 @@ async fn prepare(api: &Arc<Api>, parts: &mut Parts, is_form: bool) -> S3Result<Q
     signature::prepare(parts, &query, signing)?;
     guard::check(&parts.headers, signing)?;
     workarounds::request(parts);
-    region::normalize(api, parts, &query, signing).await?;
+    signature_v4::normalize(api, parts, &query, signing).await?;
     Ok(query)
 }
 

@@ -16,7 +16,7 @@
 //! | `admission.rs`, `options.rs` | checks before each operation; the options that it accepts |
 //! | `browsers.rs` | refuses foreign web pages, and sandboxes stored content |
 //! | `workarounds.rs` | workarounds for small differences between `s3s` and S3 |
-//! | `region.rs`, `withheld.rs` | region names and header values that `s3s` refuses |
+//! | `signature_v4.rs`, `withheld.rs` | region names and header values that `s3s` refuses |
 //! | `api.rs` | runs commands, as the user whose access key has signed |
 //! | `access.rs` | access keys and permissions |
 //! | `table.rs` | the handler of each operation |
@@ -60,11 +60,11 @@ mod policy;
 mod properties;
 mod query;
 mod receive;
-mod region;
 mod remove;
 mod root_key;
 mod send;
 mod signature;
+mod signature_v4;
 mod startup;
 mod table;
 mod uploads;

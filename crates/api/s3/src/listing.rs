@@ -5,7 +5,7 @@
 use crate::access::RequiredAccess;
 use crate::api::{Api, ArgsBuilder};
 use crate::objects::{strong_etag, timestamp};
-use crate::region::ESCAPED_IN_PATHS;
+use crate::signature_v4::ESCAPED_IN_PATHS;
 use crate::workarounds::{echoed, is_forbidden_in_xml};
 use percent_encoding::{percent_decode_str, utf8_percent_encode};
 use s3s::dto::{
