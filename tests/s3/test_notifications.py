@@ -5,6 +5,7 @@ import hashlib
 import itertools
 import json
 import re
+from urllib.parse import unquote_plus
 
 import pika
 import pytest
@@ -148,6 +149,24 @@ def test_filters_choose_the_queues_and_each_gets_an_event_once(server, s3, box):
     s3.put_object(Bucket=box, Key="a")
     assert "QueueConfigurations" not in s3.get_bucket_notification_configuration(Bucket=box)
     assert take_events(server, f"{box}q") == []
+
+
+@pytest.mark.parametrize(
+    ("name", "value", "keys"),
+    [
+        ("prefix", "year%3D2026/", ["year=2026/a", "year%3D2026/a"]),
+        ("prefix", "my+photos/", ["my photos/a", "my+photos/a"]),
+        ("suffix", "%C3%BC%2B", ["aü+"]),
+        ("prefix", "100%", ["100%a"]),
+    ],
+)
+def test_a_filter_matches_literally_and_in_the_encoding_of_s3(server, s3, box, name, value, keys):
+    rule = notification(f"{box}q", Id="a", Filter={"Key": {"FilterRules": [{"Name": name, "Value": value}]}})
+    notify(s3, box, rule)
+    assert s3.get_bucket_notification_configuration(Bucket=box)["QueueConfigurations"] == [rule]
+    for key in (*keys, "other"):
+        s3.put_object(Bucket=box, Key=key)
+    assert [unquote_plus(key) for _, key in summary(take_events(server, f"{box}q"))] == keys
 
 
 def test_waiting_consumers_get_events_over_resp_http_and_amqp(server, s3, box):

@@ -17,6 +17,7 @@ use base::checksum::Crc64;
 use base::{DbId, TimeMs};
 use commands::acl::Users;
 use commands::acl::catalog::{Edit, Edited, Rows, version};
+use commands::blobs::listeners::Listeners;
 use commands::engine::cluster::ClusterView;
 use commands::engine::health::{Finding, QueueFilter};
 use commands::engine::host::{
@@ -73,6 +74,7 @@ pub struct ServerHost {
     pub(crate) shard: u32,
     pub(crate) shards: Arc<Shards>,
     hot_keys: Arc<HotKeys>,
+    bucket_listeners: Arc<Listeners>,
     pub(crate) run_id: String,
     pub(crate) rates: info::Rates,
     pub(crate) history: History,
@@ -112,6 +114,7 @@ impl ServerHost {
             shard: 0,
             shards: Arc::default(),
             hot_keys: Arc::default(),
+            bucket_listeners: Arc::default(),
             run_id,
             rates: info::Rates::default(),
             history: History::default(),
@@ -355,6 +358,10 @@ impl Host for ServerHost {
 
     fn clients(&self) -> &dyn Clients {
         &*self.clients
+    }
+
+    fn bucket_listeners(&self) -> Option<&Arc<Listeners>> {
+        Some(&self.bucket_listeners)
     }
 
     fn channels(&self) -> &Channels {

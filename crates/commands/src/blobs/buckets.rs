@@ -1,6 +1,8 @@
 //! Creating, listing and removing buckets.
 
 use super::bucket::Bucket;
+use super::events::publish_bucket_event;
+use super::listeners::StreamEvent;
 use super::{bucket_of, settings, uploads};
 use crate::acl::ReadableKeys;
 use crate::engine::call::{Call, Flow};
@@ -32,6 +34,7 @@ pub(super) fn create(call: &mut Call<'_>) -> Result<Flow, Error> {
     let settings = settings::read_pairs(call, 3)?;
     call.tx.put_bucket(name, &bucket.encode());
     settings::put(call, name, &settings);
+    publish_bucket_event(call, StreamEvent::BUCKET_CREATED, name);
     call.reply.ok();
     Ok(Flow::Done)
 }
@@ -50,6 +53,7 @@ pub(super) fn drop_bucket(call: &mut Call<'_>) -> Result<Flow, Error> {
     let files = uploads::remove_all(call, name)?;
     call.tx.remove_bucket(name);
     call.tx.change_pieces(name, &[], &files);
+    publish_bucket_event(call, StreamEvent::BUCKET_REMOVED, name);
     call.reply.integer(1);
     Ok(Flow::Done)
 }

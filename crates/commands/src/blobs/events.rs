@@ -4,6 +4,8 @@
 //! reserve: lock the queues, check that they take a job ─► the command changes the blob ─► add: cannot fail
 //! ```
 //!
+//! `add` also gives each event to the clients that listen to the bucket (`listeners.rs`).
+//!
 //! The queues are [further keys](crate::engine::further_keys) of the commands.
 //!
 //! Invariant: a change and its events are in one journal record. If a queue takes no job, the change is refused.
@@ -11,6 +13,7 @@
 //! Source: Amazon S3 User Guide, "Event message structure", version 2.1.
 
 use super::access;
+use super::listeners::StreamEvent;
 use super::notifications::{EventType, Notifications, Rule, Target};
 use super::record::Record;
 use super::{blob_of, settings};
@@ -27,6 +30,9 @@ use keyspace::{Stop, Tx};
 use serde_json::json;
 use std::sync::Arc;
 use wire::args::Args;
+
+/// The `configurationId` of the events for listeners, as in MinIO.
+const STREAM_RULE_ID: &str = "Config";
 
 /// The events of one command on one bucket.
 pub(super) struct Events<'b> {
@@ -95,7 +101,8 @@ impl<'b> Events<'b> {
     pub(super) fn of(call: &mut Call<'_>, bucket: &'b [u8]) -> Result<Events<'b>, Error> {
         let rows = call.tx.bucket_settings(bucket)?;
         let notifications = Notifications::stored(&rows)?;
-        let owner = notifications.as_ref().map(|_| settings::find(&rows, "owner").unwrap_or(b"default"));
+        let has_receivers = notifications.is_some() || call.host.bucket_listeners().is_some_and(|all| !all.is_empty());
+        let owner = has_receivers.then(|| settings::find(&rows, "owner").unwrap_or(b"default"));
         let owner = String::from_utf8_lossy(owner.unwrap_or_default()).into_owned();
         Ok(Events { bucket, notifications, owner, reserved_rules: Vec::new() })
     }
@@ -136,19 +143,27 @@ impl<'b> Events<'b> {
     pub(super) fn add(&self, call: &mut Call<'_>, reserved: Reserved, name: &[u8], record: Option<&Record>) {
         for (index, number, expires) in reserved.jobs {
             let Rule { id, target, .. } = &self.rules()[index];
-            let body = self.message(call, reserved.event, id, self.object(call, number, name, record));
+            let object = self.object(call, number.0 % BATCH_JOBS_MAX, encode_key(name), record);
+            let body = self.message(call, Some(reserved.event), reserved.event.name(), id, object);
             let terms = Terms { expires, ..Terms::default() };
             let job = NewJob { number, priority: 0, added_at: call.now(), terms, body: body.as_bytes() };
             in_database(call, target, |call| call.tx.queue_add(&target.queue, &job));
             call.host.count_jobs(target.db, &target.queue, JobEvent::Added, 1);
         }
+        if let Some((listeners, event)) = call.host.bucket_listeners().zip(StreamEvent::of(reserved.event)) {
+            listeners.publish(event, self.bucket, name, || {
+                // MinIO's clients expect the name as it is.
+                let object = self.object(call, 0, String::from_utf8_lossy(name).into_owned(), record);
+                self.message(call, Some(reserved.event), event.name(), STREAM_RULE_ID, object)
+            });
+        }
     }
 
-    fn object(&self, call: &Call<'_>, job: JobNumber, name: &[u8], record: Option<&Record>) -> serde_json::Value {
+    fn object(&self, call: &Call<'_>, job_index: u64, key: String, record: Option<&Record>) -> serde_json::Value {
         // The version of the bucket's partition orders transactions, and the end of a job's number orders their jobs.
         let partition = call.tx.partition(call.tx.keyspace().partition_of(self.bucket)).expect("the bucket is locked");
-        let sequencer = format!("{:016X}{:04X}", partition.version().next().0, job.0 % BATCH_JOBS_MAX);
-        let mut object = json!({"key": encode_key(name), "sequencer": sequencer});
+        let sequencer = format!("{:016X}{job_index:04X}", partition.version().next().0);
+        let mut object = json!({"key": key, "sequencer": sequencer});
         if let Some(record) = record {
             object["size"] = record.bytes.into();
             object["eTag"] = record.etag().into();
@@ -157,10 +172,17 @@ impl<'b> Events<'b> {
         object
     }
 
-    fn message(&self, call: &Call<'_>, event: EventType, rule_id: &str, object: serde_json::Value) -> String {
+    fn message(
+        &self,
+        call: &Call<'_>,
+        event: Option<EventType>,
+        name: &str,
+        rule_id: &str,
+        object: serde_json::Value,
+    ) -> String {
         let (session, bucket) = (&*call.session, String::from_utf8_lossy(self.bucket));
         let principal = match access::sender(session) {
-            _ if event == EventType::Expired => "lifecycle".into(),
+            _ if event == Some(EventType::Expired) => "lifecycle".into(),
             Some(user) if user.is_server() => "root".into(),
             Some(user) => String::from_utf8_lossy(user.name()),
             None => "anonymous".into(),
@@ -174,7 +196,7 @@ impl<'b> Events<'b> {
             "eventSource": "aws:s3",
             "awsRegion": "us-east-1",
             "eventTime": format!("{time:.3}"),
-            "eventName": event.name(),
+            "eventName": name,
             "userIdentity": {"principalId": principal},
             "requestParameters": {"sourceIPAddress": address.unwrap_or_default()},
             "responseElements": {
@@ -194,6 +216,15 @@ impl<'b> Events<'b> {
         });
         format!("{{\"Records\":[{record}]}}")
     }
+}
+
+/// Tells listeners that a bucket was created or removed.
+pub(super) fn publish_bucket_event(call: &Call<'_>, event: StreamEvent, bucket: &[u8]) {
+    let Some(listeners) = call.host.bucket_listeners() else { return };
+    listeners.publish(event, bucket, b"", || {
+        let events = Events { bucket, notifications: None, owner: String::new(), reserved_rules: Vec::new() };
+        events.message(call, None, event.name(), STREAM_RULE_ID, events.object(call, 0, String::new(), None))
+    });
 }
 
 /// BLOB ACCESSED bucket name <GET | HEAD>. The commands that read cannot add events themselves, because they must not write.

@@ -83,8 +83,8 @@ pub(super) struct Rule {
     pub(super) target: Target,
     /// One bit for each of [`EVENT_NAMES`].
     events: u16,
-    prefix: Vec<u8>,
-    suffix: Vec<u8>,
+    prefixes: Vec<Vec<u8>>,
+    suffixes: Vec<Vec<u8>>,
 }
 
 /// A parsed configuration.
@@ -140,6 +140,15 @@ fn parse_event(name: &str) -> Result<u16, Invalid> {
     }
 }
 
+/// What the value of a filter stands for. MinIO takes it literally, and S3 decodes it as a form value, so both match.
+fn meanings(value: &str) -> Vec<Vec<u8>> {
+    let mut decoded = Vec::new();
+    match wire::http::query_decode(value.as_bytes(), &mut decoded) {
+        Some(()) if decoded != value.as_bytes() => vec![value.into(), decoded],
+        _ => vec![value.into()],
+    }
+}
+
 impl Rule {
     fn parse(rule: Object<'_>) -> Result<Rule, Invalid> {
         let names = document::texts(rule.member("Events").ok_or("Events is missing")?, "Events")?;
@@ -159,13 +168,15 @@ impl Rule {
             id: rule.text("Id")?.unwrap_or_default().to_owned(),
             target: Target::parse(rule.required_text("QueueArn")?)?,
             events,
-            prefix: prefix.unwrap_or_default().into(),
-            suffix: suffix.unwrap_or_default().into(),
+            prefixes: meanings(prefix.unwrap_or_default()),
+            suffixes: meanings(suffix.unwrap_or_default()),
         })
     }
 
     pub(super) fn matches(&self, event: EventType, name: &[u8]) -> bool {
-        self.events >> event as u16 & 1 != 0 && name.starts_with(&self.prefix) && name.ends_with(&self.suffix)
+        self.events >> event as u16 & 1 != 0
+            && self.prefixes.iter().any(|prefix| name.starts_with(prefix))
+            && self.suffixes.iter().any(|suffix| name.ends_with(suffix))
     }
 }
 

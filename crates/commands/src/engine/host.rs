@@ -4,6 +4,7 @@
 
 use crate::acl::Users;
 use crate::acl::catalog::{Edit, Edited};
+use crate::blobs::listeners::Listeners;
 use crate::engine::cluster::ClusterView;
 use crate::engine::health::{Finding, QueueFilter};
 use crate::engine::hot_keys::HotKeys;
@@ -123,6 +124,11 @@ pub trait Host: Send + Sync {
 
     /// The receiver of messages for a connection; `None` when the connection is closing.
     fn receiver(&self, id: u64) -> Option<Arc<dyn Receiver>>;
+
+    /// The clients that listen to the events of buckets.
+    fn bucket_listeners(&self) -> Option<&Arc<Listeners>> {
+        None
+    }
 
     /// Which connections track which keys.
     fn tracking(&self) -> &Tracking;
