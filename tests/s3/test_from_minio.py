@@ -10,12 +10,11 @@ import os
 import random
 import re
 import shutil
-import subprocess
 
 import pytest
 
 from tests.harness import ROOT
-from tests.harness.programs import run_program
+from tests.harness.programs import has_mc, run_program
 from tests.harness.s3_requests import contents, send, send_chunked, send_signed, url_of
 from tests.harness.s3_server import KEY, SECRET, RootKeyServer
 
@@ -30,14 +29,6 @@ HEADERS = {
 TAGS = [{"Key": "a", "Value": "1"}, {"Key": "b", "Value": "x y"}]
 # The second is above the size from which both tools use a multipart upload here.
 BODIES = {"small": gzip.compress(b"x"), "dir/large": gzip.compress(random.Random(1).randbytes(17 << 20), 0)}
-
-
-def has_mc():
-    """Midnight Commander has the same name."""
-    return (
-        bool(shutil.which("mc"))
-        and b"MinIO" in subprocess.run(["mc", "--version"], capture_output=True, check=False).stdout
-    )
 
 
 needs_mc = pytest.mark.skipif(not has_mc(), reason="MinIO's client mc is not installed")

@@ -1,4 +1,4 @@
-"""An option that changes the meaning of a request is implemented or refused."""
+"""An option is refused only if ignoring it would break a promise to the caller."""
 
 import base64
 import hashlib
@@ -21,7 +21,10 @@ UNSUPPORTED = [
     ("PUT", "/box/a?future", {}),
     ("PUT", "/box/a?partNumber=1", {}),
     ("PUT", "/box/a?uploadId=1", {}),
-    ("PUT", "/box/a", {"x-amz-future": "1"}),
+    ("PUT", "/box/a?append=true&position=4", {}),
+    ("PUT", "/box/a", {"x-amz-object-lock-legal-hold": "ON"}),
+    ("POST", "/box/a?uploads", {"If-None-Match": "*"}),
+    ("POST", "/box/a?uploads", {"x-amz-meta-snowball-auto-extract": "true"}),
     ("PUT", "/box/a", {"x-amz-checksum-sha512": "AAAA"}),
     ("PUT", "/box/a", {"x-amz-checksum-md5": "AAAA"}),
     ("PUT", "/box/a", {"x-amz-sdk-checksum-algorithm": "XXHASH3"}),
@@ -42,8 +45,27 @@ UNSUPPORTED = [
     ("DELETE", "/box/a?uploadId=1", {"x-amz-if-match-initiated-time": "Thu, 01 Jan 2015 00:00:00 GMT"}),
     ("DELETE", "/box?metadataConfiguration", {}),
     ("GET", "/box?metadataConfiguration", {}),
-    ("GET", "/box/a?future", {}),
+    ("GET", "/box/a?lambdaArn=a", {}),
     ("GET", "/box/a", {"x-amz-server-side-encryption-customer-algorithm": "AES256"}),
+]
+IGNORED = [
+    ("PUT", "/box/b", {"x-amz-future": "1"}),
+    ("PUT", "/box/b?v=1&v=2", {}),
+    ("PUT", "/box/b", {"x-amz-metadata-directive": "REPLACE", "x-amz-tagging-directive": "COPY"}),
+    ("PUT", "/box/b", {"x-amz-object-lock-legal-hold": "OFF", "x-amz-checksum-mode": "ENABLED"}),
+    ("PUT", "/box/b", {"x-amz-acl": "aws-exec-read", "x-amz-server-side-encryption-bucket-key-enabled": "true"}),
+    ("PUT", "/box/b", COPY | {"x-amz-checksum-type": "FULL_OBJECT"}),
+    ("POST", "/box/b?uploads", COPY | {"x-amz-metadata-directive": "REPLACE"}),
+    (
+        "GET",
+        "/box/a?future&session=1&location=a",
+        {"x-amz-checksum-mode": "enabled", "x-amz-acl": "any", "x-amz-meta-a": "b"},
+    ),
+    ("HEAD", "/box/a", {"x-amz-checksum-mode": "enabled", "x-amz-tagging-directive": "COPY"}),
+    ("GET", "/box?allow-unordered=true&bucket=box&key=a", {"x-amz-storage-class": "STANDARD"}),
+    ("GET", "/?delimiter=-&format=xml", {}),
+    ("PUT", "/box?acl", {"x-amz-acl": "log-delivery-write"}),
+    ("DELETE", "/box/b?versionId=", {"x-amz-acl": "private", "x-amz-checksum-algorithm": "CRC32"}),
 ]
 
 
@@ -77,6 +99,16 @@ def test_unsupported_options_are_refused_and_change_nothing(server, s3):
     assert [bucket["Name"] for bucket in s3.list_buckets()["Buckets"]] == ["box"]
 
 
+def test_other_options_are_ignored(server, s3):
+    answers = [(*request, send_signed(server, *request[:2], headers=request[2]).status) for request in IGNORED]
+    assert [answer for answer in answers if answer[-1] not in (200, 204)] == []
+    assert contents(s3, "box") == UNCHANGED
+    upload = s3.create_multipart_upload(**A)["UploadId"]
+    repeated = {"x-amz-acl": "private", "x-amz-meta-a": "b", "x-amz-storage-class": "STANDARD"}
+    assert send_signed(server, "PUT", f"/box/a?partNumber=1&uploadId={upload}", b"x", repeated).status == 200
+    assert send_form(server, "/box", {"key": "b", "x-amz-future": "1"}).status == 204
+
+
 def test_what_clients_add_by_themselves_is_accepted(server):
     headers = {"x-amz-user-agent": "a", "x-amz-te": "append-md5", "x-amz-api-version": "2006-03-01"}
     assert send_signed(server, "GET", "/box/a?x-id=GetObject", headers=headers).body == b"kept"
@@ -91,8 +123,10 @@ def test_xml_bodies_are_verified(server, s3):
     unknown = DELETE.replace(b"</Object>", b"</Object><Future>1</Future>")
     assert send_signed(server, "POST", "/box?delete", unknown).status == 501
     tagged = {"Tags": [{"Key": "a", "Value": "b"}]}
-    assert error_of(s3.create_bucket, Bucket="new", CreateBucketConfiguration=tagged) == "NotImplemented"
-    s3.create_bucket(Bucket="new", CreateBucketConfiguration={"LocationConstraint": "eu-west-1"})
+    assert error_of(s3.create_bucket, Bucket="box", CreateBucketConfiguration=tagged) == "BucketAlreadyOwnedByYou"
+    s3.create_bucket(Bucket="new", CreateBucketConfiguration={"LocationConstraint": "eu-west-1"} | tagged)
+    assert s3.get_bucket_tagging(Bucket="new")["TagSet"] == tagged["Tags"]
+    assert send_signed(server, "POST", "/box?delete", DELETE.replace(b">a<", b">a<![CDATA[b]]><")).status == 501
     assert contents(s3, "box") == UNCHANGED
 
 

@@ -2,13 +2,21 @@
 
 import base64
 import hashlib
+import hmac
+import random
+import subprocess
 import zlib
+from datetime import datetime, timedelta, timezone
+from email.utils import format_datetime
 from urllib.parse import quote, urlencode
 
 import pytest
+from botocore.auth import SigV4Auth
+from botocore.awsrequest import AWSRequest
+from botocore.credentials import Credentials
 
-from tests.harness.s3_requests import contents, presign, send, send_form, send_signed
-from tests.harness.s3_server import S3Server
+from tests.harness.s3_requests import contents, error_of, presign, send, send_form, send_signed, url_of
+from tests.harness.s3_server import KEY, SECRET, S3Server
 
 ADDED = [{"x-amz-copy-source": "box/secret"}, {"x-amz-acl": "public-read"}, {"X-Amz-Meta-A": "b"}]
 UNCHANGED = {"secret": b"private"}
@@ -62,7 +70,7 @@ def test_a_version_2_url_cannot_become_another_operation(server):
     assert send(server, "GET", f"{url}&acl&acl").status == 400
     url = url_for(server, "s3", Key="secret")
     for changed in (url, url.replace("Signature=", "Sign%61ture=")):
-        assert send(server, "PUT", f"{changed}&renameObject").status == 400
+        assert send(server, "PUT", f"{changed}&renameObject").status == 501
     assert contents(server.client(), "box") == UNCHANGED
 
 
@@ -134,3 +142,87 @@ def test_a_checksum_in_a_url_is_verified_unless_the_sdk_had_no_body(server):
 def test_a_url_is_valid_for_at_most_a_week(server, version):
     urls = [url_for(server, version, "get_object", weeks * WEEK_SECONDS, Key="secret") for weeks in (1, 2, 52)]
     assert [send(server, "GET", url).status for url in urls] == [200, 403, 403]
+
+
+def test_a_form_cannot_sign_another_operation(server):
+    form = server.client(config={"signature_version": "s3v4"}).generate_presigned_post("box", "new")
+    kind = {"Content-Type": 'multipart/form-data; boundary=x; a="ü"'.encode().decode("latin-1")}
+    assert send_form(server, "/box/other?uploads", form["fields"], kind).status == 400
+    assert "Uploads" not in server.client().list_multipart_uploads(Bucket="box")
+
+
+def test_boto3_works_with_version_2(server):
+    s3 = server.client(config={"signature_version": "s3"})
+    s3.create_bucket(Bucket="old")
+    s3.put_object(Bucket="old", Key="a b+ü", Body=b"x", Metadata={"a": "b"}, ContentType="text/csv")
+    s3.copy_object(Bucket="old", Key="copy", CopySource="old/a b+ü")
+    upload = {"Bucket": "old", "Key": "parts"}
+    upload["UploadId"] = s3.create_multipart_upload(**upload)["UploadId"]
+    part = {"PartNumber": 1, "ETag": s3.upload_part(**upload, PartNumber=1, Body=b"y")["ETag"]}
+    s3.complete_multipart_upload(**upload, MultipartUpload={"Parts": [part]})
+    s3.put_bucket_acl(Bucket="old", ACL="private")
+    s3.delete_objects(Bucket="old", Delete={"Objects": [{"Key": "copy"}]})
+    assert [entry["Key"] for entry in s3.list_objects(Bucket="old")["Contents"]] == ["a b+ü", "parts"]
+    assert contents(server.client(), "old") == {"a b+ü": b"x", "parts": b"y"}
+    assert [bucket["Name"] for bucket in s3.list_buckets()["Buckets"]] == ["box", "old"]
+    for method, operation, key in (("GET", "list_objects", {}), ("POST", "create_multipart_upload", {"Key": "a"})):
+        assert send(server, method, s3.generate_presigned_url(operation, {"Bucket": "old", **key})).status == 200
+    wrong = server.client(secret="wrong", config={"signature_version": "s3"})
+    assert error_of(wrong.list_objects, Bucket="old") == "SignatureDoesNotMatch"
+    assert error_of(wrong.get_object, Bucket="old", Key="parts") == "SignatureDoesNotMatch"
+
+
+def test_a_version_2_header_covers_the_time_and_the_options(server):
+    def put(minutes=0, name="Date", added=None):
+        time = format_datetime(datetime.now(timezone(timedelta(hours=2))) + timedelta(minutes=minutes))
+        text = f"PUT\n\n\n{time}\n/box/new" if name == "Date" else f"PUT\n\n\n\n{name}:{time}\n/box/new"
+        signature = base64.b64encode(hmac.digest(SECRET.encode(), text.encode(), "sha1")).decode()
+        headers = {name: time, "Authorization": f"AWS {KEY}:{signature}", **(added or {})}
+        return send(server, "PUT", "/box/new", b"x", headers).status
+
+    now = format_datetime(datetime.now(timezone(timedelta(0))))
+    assert [put(minutes, name) for minutes in (-20, 20) for name in ("Date", "x-amz-date")] == [403] * 4
+    assert put(-20, "x-amz-date", {"Date": now}) == put(-20, "Date", {"x-amz-date": now}) == 403
+    assert [put(added=added) for added in ADDED] == [403] * len(ADDED)
+    assert put(added={"Content-Type": "text/html; \xff"}) == 400
+    assert contents(server.client(), "box") == UNCHANGED
+    assert put() == put(name="x-amz-date") == 200
+
+
+def test_curl_signs_requests(server, tmp_path):
+    def curl(path, *options, secret=SECRET):
+        signing = ["--aws-sigv4", "aws:amz:us-east-1:s3", "--user", f"{KEY}:{secret}"]
+        command = ["curl", "-q", "-sS", "--noproxy", "*", "-w", "%{http_code}", *signing, *options]
+        output = subprocess.run([*command, url_of(server, path)], capture_output=True, check=True).stdout
+        return int(output[-3:]), output[:-3]
+
+    body, file = random.Random(1).randbytes(2 << 20), tmp_path / "file"
+    file.write_bytes(body)
+    uploads = {
+        "file": ["-T", file],
+        "data": ["-X", "PUT", "--data-binary", f"@{file}"],
+        "unsigned": ["-T", file, "-H", "x-amz-content-sha256: UNSIGNED-PAYLOAD"],
+    }
+    assert curl("/new", "-X", "PUT")[0] == 200
+    for key, options in uploads.items():
+        assert curl(f"/new/{key}", *options, secret="wrong")[0] == 403
+        assert curl(f"/new/{key}", *options) == (200, b"")
+        assert curl(f"/new/{key}") == (200, body)
+    for options in ([], uploads["unsigned"][2:]):
+        assert b"<KeyCount>1<" in curl("/new?prefix=f&list-type=2&delimiter=/", *options)[1]
+    assert curl("/new?delete", "-d", "<Delete><Object><Key>data</Key></Object></Delete>")[0] == 200
+    assert curl("/new/file", "-X", "DELETE")[0] == 204
+    assert list(contents(server.client(), "new")) == ["unsigned"]
+
+
+def test_a_signature_without_the_header_for_the_hash_still_covers_the_body(server):
+    def headers(method, path, body):
+        request = AWSRequest(method, url_of(server, path), data=body)
+        SigV4Auth(Credentials(KEY, SECRET), "s3", "us-east-1").add_auth(request)
+        return dict(request.headers)
+
+    delete = b"<Delete><Object><Key>secret</Key></Object></Delete>"
+    assert send(server, "PUT", "/box/new", b"y", headers("PUT", "/box/new", b"x")).status == 403
+    assert send(server, "POST", "/box?delete", delete, headers("POST", "/box?delete", b"")).status == 403
+    assert contents(server.client(), "box") == UNCHANGED
+    assert send(server, "PUT", "/box/new", b"x", headers("PUT", "/box/new", b"x")).status == 200

@@ -226,12 +226,15 @@ impl Api {
     }
 
     /// Creates a bucket, which the requester then owns.
-    pub(super) async fn create_bucket(&self, bucket: &str, acl: &str, is_enforced: bool) -> S3Result<()> {
+    pub(super) async fn create_bucket(&self, bucket: &str, acl: &str, tags: &str, is_enforced: bool) -> S3Result<()> {
         let Some(account) = self.requester().account else { return Err(s3_error!(AccessDenied)) };
         let mut args: Vec<&[u8]> = vec![b"BLOB", b"CREATE", bucket.as_bytes(), b"acl", acl.as_bytes()];
         // The root key is not a user, so its buckets have no owner.
         if !Arc::ptr_eq(&account, root()) {
             args.extend([b"owner", account.name()]);
+        }
+        if !tags.is_empty() {
+            args.extend([b"tags", tags.as_bytes()]);
         }
         if is_enforced {
             args.extend([b"ownership", OWNER_ENFORCED.as_bytes()]);
@@ -250,17 +253,33 @@ impl Api {
         }
     }
 
+    /// Whether the ACL rules of the requester allow a command.
+    pub(super) fn has_acl_permission(&self, args: &[&[u8]]) -> bool {
+        self.requester().account.is_some_and(|account| self.may(&account, args))
+    }
+
+    /// Refuses a requester that may not learn the names of buckets.
+    pub(super) fn ensure_may_list_buckets(&self) -> S3Result<()> {
+        if self.has_acl_permission(&[b"BLOB", b"BUCKETS"]) { Ok(()) } else { Err(s3_error!(AccessDenied)) }
+    }
+
+    /// Whether a key pattern or ownership lets the requester list a prefix of a bucket. Ignores the policy.
+    pub(super) async fn is_listed_bucket(&self, bucket: &str, prefix: &str) -> S3Result<bool> {
+        let Some(account) = self.requester().account else { return Ok(false) };
+        let list: [&[u8]; 4] = [b"BLOB", b"LIST", bucket.as_bytes(), prefix.as_bytes()];
+        Ok(self.may(&account, &list) || (self.may_as_owner(&account, &list) && self.still_owns(bucket).await?))
+    }
+
     /// The names of the buckets that the requester may list.
     pub(super) async fn own_buckets(&self) -> S3Result<Vec<String>> {
-        let Some(account) = self.requester().account else { return Ok(Vec::new()) };
-        if !self.may(&account, &[b"BLOB", b"BUCKETS"]) {
-            return Err(s3_error!(AccessDenied));
+        if !self.requester().has_user() {
+            return Ok(Vec::new());
         }
+        self.ensure_may_list_buckets()?;
         let mut own = Vec::new();
         for name in self.call_as(root(), &[b"BLOB", b"BUCKETS"]).await?.elements() {
             let name = String::from_utf8_lossy(&name.to_bytes()).into_owned();
-            let list: [&[u8]; 4] = [b"BLOB", b"LIST", name.as_bytes(), b""];
-            if self.may(&account, &list) || (self.may_as_owner(&account, &list) && self.still_owns(&name).await?) {
+            if self.is_listed_bucket(&name, "").await? {
                 own.push(name);
             }
         }
@@ -331,9 +350,14 @@ impl Api {
     /// Resets the state for a new request, whose signature is not verified yet.
     pub(super) fn begin_request(&self) {
         *self.request_id.lock() = random_id(&self.server).to_string();
+        self.refresh_unsigned_requester();
+        *self.address.lock() = Address::default();
+    }
+
+    /// Gives the requester the permissions that an unsigned request has now.
+    pub(super) fn refresh_unsigned_requester(&self) {
         let users = self.server.host().users();
         let account = (!self.needs_password && users.default_is_open()).then(|| Arc::clone(users.default()));
         *self.requester.lock() = Requester { account, ..Requester::default() };
-        *self.address.lock() = Address::default();
     }
 }

@@ -105,6 +105,13 @@ impl Api {
         reply.map_err(|error| map_error(&error))
     }
 
+    /// Waits until all writes of this node so far are committed.
+    pub(super) async fn wait_for_all_writes(&self) -> S3Result<()> {
+        let mut executor = self.executor.lock().await;
+        executor.depend_on_all_writes();
+        wait_committed(&mut executor).await
+    }
+
     /// Runs the commands of `work` without waiting for each commit, and then waits once for all. They are not atomic.
     /// On a follower, each call waits for its commit, so `work` should make them concurrently.
     pub(super) async fn pipelined<T>(&self, work: impl Future<Output = S3Result<T>>) -> S3Result<T> {

@@ -6,6 +6,7 @@ use crate::checksums::PART_CHECKSUMS_BYTES_MAX;
 use crate::listing::owner_named;
 use crate::objects::timestamp;
 use crate::properties::{tagging, tags_text};
+use crate::xml_body;
 use s3s::dto::{
     AccessControlPolicy, Bucket, BucketCannedACL, CreateBucketInput, CreateBucketOutput, DeleteBucketInput,
     DeleteBucketOutput, DeleteBucketTaggingInput, DeleteBucketTaggingOutput, DeleteObjectTaggingInput,
@@ -27,6 +28,8 @@ const AUTHENTICATED_USERS: &str = "http://acs.amazonaws.com/groups/global/Authen
 fn canned(name: &str) -> S3Result<&str> {
     match name {
         "private" | "bucket-owner-read" | "bucket-owner-full-control" => Ok(""),
+        // These grant access to services of AWS.
+        "aws-exec-read" | "log-delivery-write" => Ok(""),
         "public-read" | "public-read-write" | "authenticated-read" => Ok(name),
         _ => Err(s3_error!(InvalidArgument, "there is no such canned ACL")),
     }
@@ -106,6 +109,7 @@ fn of_owner(owner: Option<&String>) -> Owner {
 }
 
 pub async fn create(api: &Api, request: S3Request<CreateBucketInput>) -> S3Result<S3Response<CreateBucketOutput>> {
+    let tags = tags_text(&xml_body::bucket_tags(&request)?)?;
     let input = request.input;
     let acl = canned(input.acl.as_ref().map_or("private", BucketCannedACL::as_str))?;
     // Such a name is not a valid host name. A bucket that was created over another API keeps working.
@@ -118,7 +122,7 @@ pub async fn create(api: &Api, request: S3Request<CreateBucketInput>) -> S3Resul
     if is_enforced && !acl.is_empty() {
         return Err(bad_request("InvalidBucketAclWithObjectOwnership", "a bucket with BucketOwnerEnforced has no ACL"));
     }
-    match api.create_bucket(&input.bucket, acl, is_enforced).await {
+    match api.create_bucket(&input.bucket, acl, &tags, is_enforced).await {
         Ok(()) => {}
         Err(error) if *error.code() == S3ErrorCode::BucketAlreadyExists => {
             // Creating one's own bucket again changes nothing.
@@ -126,8 +130,12 @@ pub async fn create(api: &Api, request: S3Request<CreateBucketInput>) -> S3Resul
             if !api.is_own_bucket(&input.bucket, &settings).await? {
                 return Err(error);
             }
-            if settings.get("acl").map_or("", String::as_str) != acl {
-                return Err(s3_error!(BucketAlreadyOwnedByYou, "you already own this bucket; it keeps its ACL"));
+            let setting = |name: &str| settings.get(name).map_or("", String::as_str);
+            if setting("acl") != acl || (!tags.is_empty() && setting("tags") != tags) {
+                return Err(s3_error!(
+                    BucketAlreadyOwnedByYou,
+                    "you already own this bucket; it keeps its ACL and tags"
+                ));
             }
         }
         Err(error) => return Err(error),

@@ -3,8 +3,8 @@
 //! Each request runs in its own task. If the client disconnects, the request still finishes and leaves no file behind.
 //!
 //! A follower serves a connection itself, and sends only commands to the leader (ADR 0044). If the leader does not agree, the
-//! follower forwards the connection, unless it is a health check. When the leader changes, the connections that it has served
-//! end after the current request, and clients reconnect.
+//! follower forwards the connection, unless it is a health check. It also forwards one that begins with a request for the event
+//! stream. When the leader changes, the connections that it has served end after the current request, and clients reconnect.
 //!
 //! Limits: a request head has at most [`HEAD_BYTES_MAX`] and must arrive within [`HEAD_SECONDS_MAX`]; XML has at most
 //! [`XML_BYTES_MAX`]. Request and response bodies have the same minimum transfer rate as in the HTTP API.
@@ -17,12 +17,13 @@ use crate::cors::CorsRequest;
 use crate::forms::Form;
 use crate::guard::{self, Chunked};
 use crate::interim::Interim;
+use crate::listen::{self, Listen};
 use crate::query::Query;
 use crate::signature::{self, Signing};
 use crate::startup::StartupBuckets;
 use crate::table::Table;
 use crate::withheld::{self, SecondPass};
-use crate::{browsers, forms, minio_paths, root_key, signature_v4, workarounds, xml_body};
+use crate::{browsers, forms, minio_paths, root_key, signature_v2, signature_v4, workarounds, xml_body};
 use hyper::body::Incoming;
 use hyper::header::{CONNECTION, HeaderName, HeaderValue};
 use hyper::http::request::Parts;
@@ -43,6 +44,7 @@ use std::sync::{Arc, LazyLock};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::sync::SemaphorePermit;
 use tokio::time::{Sleep, sleep, timeout};
 
 /// Maximum size of a request head.
@@ -146,11 +148,12 @@ impl AsyncWrite for ClientStream {
     }
 }
 
-/// Whether the first request of a connection is a health check. `None` if the client sends nothing.
-async fn is_health_check(socket: &mut Socket) -> Option<bool> {
-    let mut start = [0; minio_paths::START_BYTES];
+/// The first bytes of a connection. `None` if the client sends nothing.
+async fn first_bytes(socket: &mut Socket) -> Option<Vec<u8>> {
+    let mut start = vec![0; listen::START_BYTES];
     let bytes = timeout(Duration::from_secs(HEAD_SECONDS_MAX), socket.peek(&mut start)).await.ok()?.ok()?;
-    (0 < bytes).then(|| minio_paths::begins_health_check(&start[..bytes]))
+    start.truncate(bytes);
+    (0 < bytes).then_some(start)
 }
 
 /// Serves a client until its connection ends.
@@ -161,12 +164,15 @@ pub async fn serve(accepted: Accepted, buckets: Arc<StartupBuckets>) {
     executor.session().needs_password |= root_key::is_set(&server.settings);
     let (mut is_local_check, mut calls_leader) = (false, false);
     if server.must_forward() {
-        let Some(is_check) = is_health_check(&mut socket).await else { return };
-        is_local_check = is_check;
-        calls_leader = !is_check && forwarded.is_none() && server.blob_io().may_serve(Some(0), Duration::ZERO).await;
+        let Some(start) = first_bytes(&mut socket).await else { return };
+        is_local_check = minio_paths::begins_health_check(&start);
+        calls_leader = !is_local_check
+            && !listen::begins_request(&start)
+            && forwarded.is_none()
+            && server.blob_io().may_serve(Some(0), Duration::ZERO).await;
         if calls_leader {
             server.tell_leader(config::Port::S3, &[], LEADER_WAIT_MAX).await;
-        } else if !is_check
+        } else if !is_local_check
             && forward(&mut executor, &mut socket, port, &mut Vec::new()).await != ForwardResult::BecameLeader
         {
             return;
@@ -184,7 +190,8 @@ pub async fn serve(accepted: Accepted, buckets: Arc<StartupBuckets>) {
             if let Some(continued) = continued {
                 _ = continued.await;
             }
-            task.await.expect("a request does not panic")
+            // The task is cancelled when the server stops.
+            task.await.unwrap_or_else(|error| Err(HttpError::new(Box::new(error))))
         }
     });
     let served = http1::Builder::new()
@@ -219,6 +226,13 @@ fn error_response(error: S3Error) -> Result<Response<Body>, HttpError> {
     Ok(response)
 }
 
+/// The response to a request that this connection cannot serve, because another node leads.
+fn ask_to_reconnect() -> Result<Response<Body>, HttpError> {
+    let mut response = error_response(s3_error!(ServiceUnavailable, "another node leads now; connect again"))?;
+    response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
+    Ok(response)
+}
+
 async fn respond(
     api: Arc<Api>,
     buckets: Arc<StartupBuckets>,
@@ -231,9 +245,7 @@ async fn respond(
     let mut response = if let Some(response) = minio_paths::respond(&api, &buckets, &parts).await {
         response
     } else if api.server.must_forward() && !may_serve_as_follower(&api, &parts).await {
-        let mut response = error_response(s3_error!(ServiceUnavailable, "another node leads now; connect again"))?;
-        response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
-        response
+        ask_to_reconnect()?
     } else {
         if !api.server.must_forward() {
             buckets.ensure(&api.server).await;
@@ -245,7 +257,7 @@ async fn respond(
                 if parts.method == Method::OPTIONS {
                     preflight(&api, &address.bucket, cors_request.as_ref()).await?
                 } else {
-                    call(&api, service, parts, body, &address).await?
+                    call(&api, service, parts, Body::from(body), &address).await?
                 }
             }
         }
@@ -267,15 +279,25 @@ async fn may_serve_as_follower(api: &Api, parts: &Parts) -> bool {
     api.calls_leader && api.server.blob_io().may_serve(upload_bytes, LEADER_WAIT_MAX).await
 }
 
-/// Checks the head of a request, and completes it for `s3s`.
-async fn prepare(api: &Arc<Api>, parts: &mut Parts, is_form: bool) -> S3Result<Query> {
+/// Checks the head of a request, and completes it for `s3s`. Also returns the permit for a body that is now in memory.
+async fn prepare(
+    api: &Arc<Api>,
+    parts: &mut Parts,
+    body: &mut Body,
+    address: &Address,
+    is_form: bool,
+) -> S3Result<(Query, Option<SemaphorePermit<'static>>)> {
+    if !is_form {
+        forms::ensure_no_form(parts)?;
+    }
     let query = Query::of(&parts.uri)?;
     let signing = Signing::of(&parts.headers, &query, is_form);
     signature::prepare(parts, &query, signing)?;
     guard::check(&parts.headers, signing)?;
     workarounds::request(parts);
-    signature_v4::normalize(api, parts, &query, signing).await?;
-    Ok(query)
+    signature_v2::normalize(api, parts, &query, signing, address).await?;
+    let permit = signature_v4::normalize(api, parts, body, &query, signing).await?;
+    Ok((query, permit))
 }
 
 /// Lets `s3s` answer a request.
@@ -283,20 +305,26 @@ async fn call(
     api: &Arc<Api>,
     mut service: S3Service,
     mut parts: Parts,
-    body: Incoming,
+    mut body: Body,
     address: &Address,
 ) -> Result<Response<Body>, HttpError> {
     let boundary = forms::boundary_of(&parts);
-    let query = match prepare(api, &mut parts, boundary.is_some()).await {
-        Ok(query) => query,
+    let (query, mut _permit) = match prepare(api, &mut parts, &mut body, address, boundary.is_some()).await {
+        Ok(prepared) => prepared,
         Err(error) => return error_response(api.annotate_error(error)),
     };
-    if boundary.is_none() && withheld::is_needed(&parts.method, &parts.headers, &query) {
+    if listen::is_request(&parts.method, address, &query) {
+        if api.server.must_forward() {
+            return ask_to_reconnect();
+        }
+        let mut builder = builder_of(api, &CONFIG);
+        builder.set_route(Listen(Arc::clone(api)));
+        service = builder.build();
+    } else if boundary.is_none() && withheld::is_needed(&parts.method, &parts.headers, &query) {
         let mut first_pass = builder_of(api, &CONFIG);
         first_pass.set_route(SecondPass(service));
         service = first_pass.build();
     }
-    let mut _permit = None;
     let body = if guard::is_chunked(&parts.headers) {
         Body::http_body(Chunked::new(body))
     } else if let Some(boundary) = boundary {

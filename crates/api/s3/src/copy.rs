@@ -74,7 +74,8 @@ async fn linked(api: &Api, blob: &BlobInfo) -> S3Result<Option<Vec<Unnamed>>> {
     }
 }
 
-fn read_error(error: &ReadError) -> s3s::S3Error {
+/// Maps an error while reading the files of an object.
+pub fn read_error(error: &ReadError) -> s3s::S3Error {
     if let ReadError::Io(error) = error {
         return write_error(error);
     }

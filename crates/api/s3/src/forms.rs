@@ -19,7 +19,7 @@ use crate::api::Api;
 use crate::properties::tags_text;
 use crate::{objects, options};
 use http_body_util::BodyExt;
-use hyper::body::{Bytes, Frame, Incoming};
+use hyper::body::{Bytes, Frame};
 use hyper::header::{CONTENT_LENGTH, CONTENT_TYPE, ETAG, HeaderName, HeaderValue};
 use hyper::http::request::Parts;
 use s3s::dto::{ETag, ObjectCannedACL, PutObjectInput, PutObjectOutput, Tagging};
@@ -63,6 +63,18 @@ pub fn boundary_of(parts: &Parts) -> Option<String> {
     }
     let boundary = fields.find_map(|field| field.strip_prefix("boundary="))?.trim_matches('"');
     Some(boundary.to_owned()).filter(|boundary| !boundary.is_empty())
+}
+
+/// Refuses a request that is no form for [`boundary_of`], but might be one for `s3s`, which would accept its signature.
+pub fn ensure_no_form(parts: &Parts) -> S3Result<()> {
+    let is_form = |kind: &HeaderValue| {
+        let kind = kind.as_bytes().to_ascii_lowercase();
+        kind.starts_with(b"multipart/form-data") && kind.windows(8).any(|word| word == b"boundary")
+    };
+    if parts.method == hyper::Method::POST && parts.headers.get_all(CONTENT_TYPE).iter().any(is_form) {
+        return Err(s3_error!(MalformedPOSTRequest, "the Content-Type of the form cannot be read"));
+    }
+    Ok(())
 }
 
 /// The offset after the first match of `pattern` from `from` on.
@@ -118,7 +130,7 @@ impl Form {
 
     /// Refuses fields that stand for unsupported headers. The others belong to the web page.
     pub fn check_options(&self) -> S3Result<()> {
-        let mut fields = self.0.iter().filter(|(name, _)| name.starts_with("x-amz-"));
+        let mut fields = self.0.iter().filter(|(name, _)| name.starts_with("x-"));
         fields.try_for_each(|(name, value)| options::check_header("PostObject", name, value))?;
         // Unlike a header, a field can have any name. With a colon it would set a property, such as the checksum.
         let is_invalid =
@@ -158,7 +170,7 @@ impl Form {
 /// A form body whose first bytes have already been read.
 struct FormBody {
     start: Option<Bytes>,
-    rest: Incoming,
+    rest: Body,
     since: Instant,
     bytes: usize,
     /// The deadline for the next bytes.
@@ -182,14 +194,14 @@ impl hyper::body::Body for FormBody {
                     self.timeout.as_mut().reset(deadline);
                     Poll::Ready(Some(Ok(frame)))
                 }
-                polled => polled.map_err(StdError::from),
+                polled => polled,
             },
         }
     }
 }
 
 /// Receives the fields of a form, and returns its body for `s3s`.
-pub async fn receive(parts: &mut Parts, mut body: Incoming, boundary: &str, bucket: &str) -> S3Result<Body> {
+pub async fn receive(parts: &mut Parts, mut body: Body, boundary: &str, bucket: &str) -> S3Result<Body> {
     let length = parts.headers.get(CONTENT_LENGTH).and_then(|length| length.to_str().ok()?.parse::<u64>().ok());
     if length.is_some_and(|length| FILE_BYTES_MAX + FIELDS_BYTES_MAX as u64 <= length) {
         return Err(s3_error!(EntityTooLarge, "a form can send a file of at most {} MiB", FILE_BYTES_MAX >> 20));

@@ -1,5 +1,6 @@
-//! Refuses request bodies that `s3s` 0.14 would misread.
+//! Refuses requests that `s3s` 0.14 would misread, or on which it would panic.
 //!
+//! - Metadata cannot have the malformed encoded word `=?=`.
 //! - An empty Content-MD5 is invalid.
 //! - A chunked body must be signed as one, in the Authorization header. Otherwise `s3s` would store the chunk sizes as data.
 //! - A chunk has at most 16 MiB, because `s3s` keeps a chunk in memory until it has checked it.
@@ -20,11 +21,21 @@ pub fn is_chunked(headers: &HeaderMap) -> bool {
     headers.get("x-amz-content-sha256").is_some_and(|sum| sum.as_bytes().starts_with(b"STREAMING-"))
 }
 
+/// Whether `s3s` would panic when it decodes a value as RFC 2047 describes: the start and the end of a word overlap.
+fn has_overlapping_delimiters(value: &HeaderValue) -> bool {
+    let text = String::from_utf8_lossy(value.as_bytes());
+    text.trim().starts_with("=?") && text.trim().ends_with("?=") && text.split_whitespace().any(|word| word == "=?=")
+}
+
 /// Checks the headers that describe the body.
 pub fn check(headers: &HeaderMap, signing: Signing) -> S3Result<()> {
     let has_chunks = is_chunked(headers) || headers.contains_key("x-amz-decoded-content-length");
-    if has_chunks && !(is_chunked(headers) && signing == Signing::Header) {
+    if has_chunks && !(is_chunked(headers) && signing == Signing::HeaderV4) {
         return Err(s3_error!(InvalidRequest, "a body in chunks needs a signature for chunks"));
+    }
+    let mut metadata = headers.iter().filter(|(name, _)| name.as_str().starts_with("x-amz-meta-"));
+    if let Some((name, _)) = metadata.find(|(_, value)| has_overlapping_delimiters(value)) {
+        return Err(s3_error!(InvalidArgument, "the header {name} has a malformed encoded word"));
     }
     if headers.get("content-md5").is_some_and(HeaderValue::is_empty) {
         return Err(s3_error!(InvalidDigest, "Content-MD5 is empty"));
@@ -83,7 +94,7 @@ impl<B> Chunked<B> {
     }
 }
 
-impl<B: Body<Data = Bytes, Error = hyper::Error> + Unpin> Body for Chunked<B> {
+impl<B: Body<Data = Bytes, Error = StdError> + Unpin> Body for Chunked<B> {
     type Data = Bytes;
     type Error = StdError;
 
@@ -121,10 +132,10 @@ mod tests {
     fn chunks_need_a_signature_for_chunks() {
         let chunked = || Request::put("/b/k").header("x-amz-decoded-content-length", "5");
         let streaming = || chunked().header("x-amz-content-sha256", "STREAMING-UNSIGNED-PAYLOAD-TRAILER");
-        assert!(refused(chunked(), Signing::Header));
-        assert!(refused(chunked().header("x-amz-content-sha256", "UNSIGNED-PAYLOAD"), Signing::Header));
-        assert!(!refused(streaming(), Signing::Header) && refused(streaming(), Signing::Unsigned));
-        assert!(refused(Request::put("/b/k").header("content-md5", ""), Signing::Header));
+        assert!(refused(chunked(), Signing::HeaderV4));
+        assert!(refused(chunked().header("x-amz-content-sha256", "UNSIGNED-PAYLOAD"), Signing::HeaderV4));
+        assert!(!refused(streaming(), Signing::HeaderV4) && refused(streaming(), Signing::Unsigned));
+        assert!(refused(Request::put("/b/k").header("content-md5", ""), Signing::HeaderV4));
     }
 
     #[test]

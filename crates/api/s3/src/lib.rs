@@ -13,10 +13,11 @@
 //! | `address.rs`, `query.rs` | the bucket and the query parameters of a request |
 //! | `signature.rs` | what a signature must cover |
 //! | `guard.rs`, `xml_body.rs` | checks of request bodies that `s3s` omits |
-//! | `admission.rs`, `options.rs` | checks before each operation; the options that it accepts |
+//! | `admission.rs`, `options.rs` | checks before each operation; the options that it refuses |
 //! | `browsers.rs` | refuses foreign web pages, and sandboxes stored content |
 //! | `workarounds.rs` | workarounds for small differences between `s3s` and S3 |
-//! | `signature_v4.rs`, `withheld.rs` | region names and header values that `s3s` refuses |
+//! | `signature_v2.rs`, `signature_v4.rs` | signatures that `s3s` refuses, or checks too little |
+//! | `withheld.rs` | header values that `s3s` refuses |
 //! | `api.rs` | runs commands, as the user whose access key has signed |
 //! | `access.rs` | access keys and permissions |
 //! | `table.rs` | the handler of each operation |
@@ -24,6 +25,8 @@
 //! | `policy.rs`, `lifecycle.rs`, `notifications.rs`, `documents.rs` | the configuration of a bucket, and its JSON |
 //! | `listing.rs` | object listings |
 //! | `objects.rs`, `copy.rs`, `remove.rs` | storing, reading, copying and removing objects |
+//! | `snowball.rs`, `archive.rs` | uploads of tar archives that are unpacked |
+//! | `listen.rs` | MinIO's event stream |
 //! | `forms.rs` | browser-based uploads |
 //! | `properties.rs` | stored headers, metadata and tags |
 //! | `receive.rs`, `checksums.rs`, `send.rs` | object bodies and their checksums |
@@ -40,6 +43,7 @@ mod access;
 mod address;
 mod admission;
 mod api;
+mod archive;
 mod browsers;
 mod buckets;
 mod checksums;
@@ -51,6 +55,7 @@ mod forms;
 mod guard;
 mod interim;
 mod lifecycle;
+mod listen;
 mod listing;
 mod minio_paths;
 mod notifications;
@@ -64,7 +69,9 @@ mod remove;
 mod root_key;
 mod send;
 mod signature;
+mod signature_v2;
 mod signature_v4;
+mod snowball;
 mod startup;
 mod table;
 mod uploads;

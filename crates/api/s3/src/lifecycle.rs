@@ -4,7 +4,7 @@
 
 use crate::api::Api;
 use crate::documents::{compact, elements, text};
-use crate::objects::timestamp;
+use crate::objects::{TIME_MS_MAX, timestamp};
 use crate::properties::http_date;
 use base::TimeMs;
 use commands::blobs::config::ConfigKind;
@@ -21,9 +21,6 @@ use serde_json::{Value, json};
 use service::blob_io::blob_info::BlobInfo;
 use service::executor::root;
 use wire::http::ESCAPED;
-
-/// A year after 9999 cannot be written as a date.
-const TIME_MS_MAX: i64 = 253_402_214_400_000;
 
 fn tag_json(tag: Tag) -> Value {
     json!({"Key": tag.key, "Value": tag.value})

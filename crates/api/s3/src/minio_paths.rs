@@ -24,8 +24,6 @@ use service::host::NodeMetrics;
 use service::stats::metrics::{Health, MetricsSource};
 
 const HEALTH: &str = "/minio/health/";
-/// How many bytes [`begins_health_check`] needs.
-pub const START_BYTES: usize = "HEAD ".len() + HEALTH.len();
 /// The error in the format of the admin API, which `mc admin` prints.
 const NO_ADMIN_API: &str = r#"{"Code":"NotImplemented","Message":"Larder does not have MinIO's admin API; create users with ACL SETUSER and their access keys with ACCESSKEY ADD"}"#;
 

@@ -23,7 +23,9 @@ impl Api {
         let Ok(settings) = self.known_settings(bucket).await else { return };
         let document = settings.get(ConfigKind::Notification.row());
         let args: [&[u8]; 5] = [b"BLOB", b"ACCESSED", bucket.as_bytes(), key.as_bytes(), method.as_bytes()];
-        if document.is_some_and(|text| notifies_reads(text.as_bytes(), key.as_bytes()))
+        let listeners = self.server.host().bucket_listeners();
+        let has_listener = listeners.is_some_and(|all| all.wants_reads(bucket.as_bytes(), key.as_bytes()));
+        if (has_listener || document.is_some_and(|text| notifies_reads(text.as_bytes(), key.as_bytes())))
             && let Err(error) = self.call_as(root(), &args).await
         {
             tracing::debug!(%error, bucket, key, "cannot add the event for a read");

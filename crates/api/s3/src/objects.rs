@@ -13,6 +13,7 @@ use crate::checksums::StoredChecksum;
 use crate::properties::{self, Properties, checksum_of, part_checksum_of, properties};
 use crate::receive::{IncomingBody, Received, Stored, algorithm_of_trailer, expected_checksums};
 use crate::send;
+use crate::snowball::{self, Snowball};
 use crate::withheld::{Withheld, is_date};
 use hyper::HeaderMap;
 use hyper::header::{ETAG, EXPIRES, HeaderName, HeaderValue, IF_RANGE, LAST_MODIFIED};
@@ -24,15 +25,19 @@ use s3s::dto::{
 use s3s::{S3Error, S3ErrorCode, S3Request, S3Response, S3Result, s3_error};
 use service::blob_io::blob_info::BlobInfo;
 use service::blob_io::download::BlobReader;
+use service::blob_io::upload::run_blocking;
 use service::blob_io::{ReadError, Unnamed};
 use std::time::{Duration, SystemTime};
 
 /// How often a read is attempted if the object is replaced concurrently.
 pub const ATTEMPTS_MAX: usize = 5;
 
-/// Converts milliseconds since 1970 to a timestamp.
+/// A year after 9999 cannot be written as a date.
+pub const TIME_MS_MAX: i64 = 253_402_214_400_000;
+
+/// Converts milliseconds since 1970 to the nearest valid timestamp.
 pub fn timestamp(ms: i64) -> Timestamp {
-    Timestamp::from(SystemTime::UNIX_EPOCH + Duration::from_millis(ms.max(0) as u64))
+    Timestamp::from(SystemTime::UNIX_EPOCH + Duration::from_millis(ms.clamp(0, TIME_MS_MAX) as u64))
 }
 
 /// An ETag without its quotes.
@@ -127,10 +132,14 @@ impl Api {
 
 pub async fn put(api: &Api, request: S3Request<PutObjectInput>) -> S3Result<S3Response<PutObjectOutput>> {
     let S3Request { input, headers, trailing_headers, extensions, .. } = request;
-    let mut options = ArgsBuilder::default();
-    put_conditions(&mut options, input.if_match.as_ref(), input.if_none_match.as_ref());
-    properties!(input, extensions).put(&mut options)?;
-    let (bucket, key) = (&input.bucket, &input.key);
+    let (mut conditions, mut options) = (ArgsBuilder::default(), ArgsBuilder::default());
+    put_conditions(&mut conditions, input.if_match.as_ref(), input.if_none_match.as_ref());
+    let (bucket, key, properties) = (&input.bucket, &input.key, properties!(input, extensions));
+    let is_snowball = snowball::is_requested(&properties);
+    if !is_snowball {
+        options.append(&conditions);
+    }
+    properties.put(&mut options)?;
     // Check permissions and conditions first, so that a refused client need not send the body.
     let mut check = ArgsBuilder::blob("CHECK", bucket, key);
     match api.run(RequiredAccess::Write(bucket), &check.append(&options).slices()).await {
@@ -144,14 +153,21 @@ pub async fn put(api: &Api, request: S3Request<PutObjectInput>) -> S3Result<S3Re
         trailers: trailing_headers,
         announced: algorithm_of_trailer(&headers),
     };
-    let received = incoming.receive(api, true).await?;
+    let received = incoming.receive(api, !is_snowball).await?;
     let sum = received.sum.clone();
+    let mut output = PutObjectOutput { checksum_type: sum.as_ref().map(checksum_type), ..PutObjectOutput::default() };
+    set_checksum!(output, &sum);
+    if is_snowball {
+        let Stored::Files(files) = received.stored else { unreachable!("an archive is received into files") };
+        let unpacked = Box::pin(Snowball::new(api, bucket, &conditions, properties).unpack(&files)).await;
+        run_blocking(move || drop(files)).await;
+        output.e_tag = Some(strong_etag(&received.md5));
+        return unpacked.map(|()| S3Response::new(output));
+    }
     options.meta(":checksum", sum.as_ref().map(StoredChecksum::text));
     let etag = api.store(bucket, key, received, &options).await?;
-    let mut output = PutObjectOutput { e_tag: Some(strong_etag(&etag)), ..PutObjectOutput::default() };
-    output.checksum_type = sum.as_ref().map(checksum_type);
+    output.e_tag = Some(strong_etag(&etag));
     output.expiration = api.expiration_of_stored(bucket, key).await;
-    set_checksum!(output, &sum);
     Ok(S3Response::new(output))
 }
 
@@ -300,7 +316,7 @@ fn literal_expires(blob: &BlobInfo, is_overridden: bool, withheld: Option<&Withh
 /// # Errors
 /// The requester may not read them.
 async fn asks_for_tags(api: &Api, operation: &str, headers: &HeaderMap, bucket: &str, key: &str) -> S3Result<bool> {
-    if headers.get("x-amz-tagging-directive").is_none_or(HeaderValue::is_empty) {
+    if headers.get("x-amz-tagging-directive").is_none_or(|directive| directive != "ACCESS") {
         return Ok(false);
     }
     api.begin_operation("GetObjectTagging").await;

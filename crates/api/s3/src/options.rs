@@ -1,121 +1,95 @@
-//! The options that each operation accepts: headers, query parameters, form fields and XML elements.
+//! The options that each operation refuses: headers, query parameters, form fields and XML elements.
 //!
-//! `s3s` ignores what it does not know, and takes an unknown subresource for a plain read, write or delete. So everything that is
-//! not listed here is answered with 501, including options that S3 gains later.
+//! An option gets status 501 only if ignoring it would break a promise to the caller: a condition, encryption, retention, a
+//! grant, an append or a checksum. Like S3, the server ignores all other headers and query parameters, and the options of one
+//! operation when they are sent with another.
 //!
-//! Not checked: headers outside `x-amz-*` other than [`CONDITIONS`], and query parameters that begin with `x-`, which S3 reserves
-//! for logs. The URL of an object may also have other parameters, such as `?v=2`, which web pages add to defeat caches.
+//! `s3s` takes a subresource that it does not know for a plain read, write or delete. So these are refused, too: the known
+//! subresources, and for a write every other parameter without a value. S3 also refuses unknown XML elements.
 //!
-//! A list has names separated by spaces. `name*` is a prefix, and `name=a|b` accepts only these values.
+//! A list has entries separated by spaces. Of a list of rules, the first whose name matches decides:
 //!
-//! Invariant: a listed option is implemented, or has no effect on a server without versions, locks, annotations and billing.
+//! | rule | meaning |
+//! |---|---|
+//! | `name`, `prefix*` | refused |
+//! | `name=a\|b` | accepted with these values, otherwise refused |
+//! | `name=*` | accepted |
 
+use crate::checksums::Algorithm;
 use crate::query::Query;
 use crate::signature::{self, Signing};
 use hyper::header::HeaderName;
 use hyper::{HeaderMap, Method};
 use s3s::{S3Error, S3Result, s3_error};
 
-/// Standard headers that change what a write does.
-const CONDITIONS: [&str; 4] = ["if-match", "if-none-match", "if-unmodified-since", "content-range"];
-/// Subresources of an object. With one of them, a GET does not ask for the object's bytes.
-const SUBRESOURCES: &str = "acl annotation attributes encryption legal-hold part renameObject restore retention select \
-                            tagging torrent uploadId uploads";
+/// The query parameters that select an operation on an object, in S3 or MinIO. Buckets have some of them, too.
+const SUBRESOURCES: &str = "acl annotation attributes encryption lambdaArn legal-hold part partNumber renameObject restore \
+                            retention select tagging torrent uploadId uploads";
+/// The other parameters that select an operation. They mean nothing in the URL of an object, where web pages add their own.
+const OTHER_SUBRESOURCES: &str = "abac accelerate analytics append cors delete events intelligent-tiering inventory lifecycle \
+                                  location logging metadataConfiguration metadataInventoryTable metadataJournalTable \
+                                  metadataTable metrics notification object-lock ownershipControls policy policyStatus \
+                                  publicAccessBlock replication replication-check replication-metrics replication-reset \
+                                  replication-reset-status requestPayment session versioning versions website";
 
-/// Accepted by every operation. SDKs send `x-amz-api-version`, `x-amz-te` and `x-amz-user-agent` by themselves.
-const COMMON: &str = "x-amz-api-version x-amz-cf-id x-amz-content-sha256 x-amz-date x-amz-expected-bucket-owner \
-                      x-amz-request-payer x-amz-security-token x-amz-te x-amz-user-agent";
-const ACL: &str = "x-amz-acl=private|public-read|public-read-write|authenticated-read|bucket-owner-read|\
-                   bucket-owner-full-control";
-const PROPERTIES: &str = "x-amz-meta-* x-amz-storage-class x-amz-tagging x-amz-website-redirect-location \
-                          x-amz-server-side-encryption-bucket-key-enabled=false";
+/// Applies to every write, after the rules of its operation.
+const CONDITIONS: &str = "if-match if-none-match if-unmodified-since content-range x-amz-if-* x-amz-object-if-* \
+                          x-amz-rename-source* x-amz-write-offset-bytes";
+const IF_ETAG: &str = "if-match=* if-none-match=*";
+const ACL: &str = "x-amz-acl=private|public-read|public-read-write|authenticated-read|aws-exec-read|\
+                   bucket-owner-read|bucket-owner-full-control|log-delivery-write x-amz-grant-*";
+const ENCRYPTION: &str = "x-amz-server-side-encryption-bucket-key-enabled=* x-amz-server-side-encryption*";
+const CUSTOMER_KEY: &str = "x-amz-server-side-encryption-customer-*";
+const SOURCE_KEY: &str = "x-amz-copy-source-server-side-encryption-*";
+const LOCK: &str = "x-amz-object-lock-legal-hold=OFF x-amz-object-lock-*";
 const ALGORITHM: &str = "x-amz-checksum-algorithm=CRC32|CRC32C|CRC64NVME|SHA1|SHA256 \
                          x-amz-sdk-checksum-algorithm=CRC32|CRC32C|CRC64NVME|SHA1|SHA256";
-const CHECKSUM: &str =
-    "x-amz-checksum-crc32 x-amz-checksum-crc32c x-amz-checksum-crc64nvme x-amz-checksum-sha1 x-amz-checksum-sha256";
+const CHECKSUM: &str = "x-amz-checksum-crc32=* x-amz-checksum-crc32c=* x-amz-checksum-crc64nvme=* x-amz-checksum-sha1=* \
+                        x-amz-checksum-sha256=* x-amz-checksum-mode=* x-amz-checksum-type=* x-amz-checksum-*";
 const CHECKSUM_TYPE: &str = "x-amz-checksum-type=COMPOSITE|FULL_OBJECT";
-const CHUNKS: &str = "x-amz-decoded-content-length x-amz-trailer=x-amz-checksum-crc32|x-amz-checksum-crc32c|\
-                      x-amz-checksum-crc64nvme|x-amz-checksum-sha1|x-amz-checksum-sha256";
-const IF_ETAG: &str = "if-match if-none-match";
-const SOURCE: &str = "x-amz-copy-source x-amz-copy-source-if-match x-amz-copy-source-if-modified-since \
-                      x-amz-copy-source-if-none-match x-amz-copy-source-if-unmodified-since \
-                      x-amz-source-expected-bucket-owner";
-const DIRECTIVES: &str = "x-amz-metadata-directive=COPY|REPLACE x-amz-tagging-directive=COPY|REPLACE \
-                          x-amz-object-annotation-directive=COPY|EXCLUDE";
-const DELETION: &str = "x-amz-bypass-governance-retention x-amz-mfa";
-const LISTING: &str = "x-amz-optional-object-attributes";
-const BUCKET: &str = "x-amz-bucket-namespace=global x-amz-bucket-object-lock-enabled=false \
+const TRAILER: &str = "x-amz-trailer=x-amz-checksum-crc32|x-amz-checksum-crc32c|x-amz-checksum-crc64nvme|\
+                       x-amz-checksum-sha1|x-amz-checksum-sha256";
+const COPY: &str = "x-amz-metadata-directive=COPY|REPLACE x-amz-tagging-directive=COPY|REPLACE x-amz-copy-source-range";
+const BUCKET: &str = "x-amz-bucket-object-lock-enabled=false \
                       x-amz-object-ownership=BucketOwnerEnforced|BucketOwnerPreferred|ObjectWriter";
-const FORM_SIGNATURE: &str = "x-amz-algorithm x-amz-credential x-amz-signature";
+/// Only PutObject unpacks an archive.
+const NO_SNOWBALL: &str = "x-amz-meta-snowball-auto-extract=false";
 const XML_BODY: &[&str] = &[ALGORITHM, CHECKSUM];
 
-/// The headers and the query parameters of an operation. `None` if it is not implemented.
-fn accepted(operation: &str) -> Option<(&'static [&'static str], &'static str)> {
+/// The rules for the headers of an operation, and its subresources. `None` if it is not implemented.
+fn rules_of(operation: &str) -> Option<(&'static [&'static str], &'static str)> {
     Some(match operation {
-        "AbortMultipartUpload" => (&[], "uploadId"),
-        // MinIO's SDKs repeat the properties with which they created the upload.
-        "CompleteMultipartUpload" => {
-            (&[ACL, ALGORITHM, CHECKSUM, CHECKSUM_TYPE, IF_ETAG, PROPERTIES, "x-amz-mp-object-size"], "uploadId")
-        }
-        "CopyObject" => (&[ACL, ALGORITHM, DIRECTIVES, IF_ETAG, PROPERTIES, SOURCE], ""),
+        "AbortMultipartUpload" | "ListParts" => (&[], "uploadId"),
+        "CompleteMultipartUpload" => (&[ALGORITHM, CHECKSUM_TYPE, CHECKSUM, CUSTOMER_KEY, IF_ETAG], "uploadId"),
+        "CopyObject" => (&[ACL, ALGORITHM, COPY, ENCRYPTION, IF_ETAG, LOCK, SOURCE_KEY], ""),
         "CreateBucket" => (&[ACL, ALGORITHM, BUCKET, CHECKSUM], ""),
-        "CreateMultipartUpload" => (&[ACL, ALGORITHM, CHECKSUM_TYPE, PROPERTIES], "uploads"),
-        "DeleteBucket" | "HeadBucket" => (&[], ""),
+        "CreateMultipartUpload" => (&[ACL, ALGORITHM, CHECKSUM_TYPE, ENCRYPTION, LOCK, NO_SNOWBALL], "uploads"),
+        "DeleteBucket" | "HeadBucket" | "ListBuckets" | "ListObjects" | "ListObjectsV2" => (&[], ""),
         "DeleteBucketCors" | "GetBucketCors" => (&[], "cors"),
-        // With `withUpdatedAt`, MinIO's client asks for an extra header. It does without it, as it must with S3.
-        "DeleteBucketLifecycle" | "GetBucketLifecycleConfiguration" => (&[], "lifecycle withUpdatedAt"),
+        "DeleteBucketLifecycle" | "GetBucketLifecycleConfiguration" => (&[], "lifecycle"),
         "DeleteBucketPolicy" | "GetBucketPolicy" => (&[], "policy"),
-        "DeleteBucketTagging" | "GetBucketTagging" => (&[], "tagging"),
-        "DeleteObject" => (&[DELETION, "if-match x-amz-if-match-last-modified-time x-amz-if-match-size"], "versionId"),
-        "DeleteObjectTagging" | "GetObjectTagging" => (&[], "tagging versionId"),
-        "DeleteObjects" => (&[ALGORITHM, CHECKSUM, DELETION], "delete"),
-        "GetBucketAcl" => (&[], "acl"),
+        "DeleteBucketTagging" | "DeleteObjectTagging" | "GetBucketTagging" | "GetObjectTagging" => (&[], "tagging"),
+        "DeleteObject" => (&["if-match=* x-amz-if-match-last-modified-time=* x-amz-if-match-size=*"], ""),
+        "DeleteObjects" => (XML_BODY, "delete"),
+        "GetBucketAcl" | "GetObjectAcl" => (&[], "acl"),
         "GetBucketLocation" => (&[], "location"),
         "GetBucketNotificationConfiguration" => (&[], "notification"),
         "GetBucketPolicyStatus" => (&[], "policyStatus"),
         "GetBucketVersioning" => (&[], "versioning"),
-        // With the directive, `mc --preserve` asks for the tags, too.
-        "GetObject" | "HeadObject" => (
-            &["x-amz-checksum-mode=ENABLED x-amz-tagging-directive=ACCESS"],
-            "partNumber versionId response-cache-control response-content-disposition response-content-encoding \
-             response-content-language response-content-type response-expires",
-        ),
-        "GetObjectAcl" => (&[], "acl versionId"),
-        "GetObjectAttributes" => {
-            (&["x-amz-max-parts x-amz-object-attributes x-amz-part-number-marker"], "attributes versionId")
-        }
-        "ListBuckets" => (&[], "bucket-region continuation-token delimiter=/ max-buckets prefix"),
-        "ListMultipartUploads" => {
-            (&[], "uploads delimiter encoding-type key-marker max-uploads prefix upload-id-marker")
-        }
-        "ListObjectVersions" => {
-            (&[LISTING], "versions delimiter encoding-type key-marker max-keys metadata prefix version-id-marker")
-        }
-        "ListObjects" => (&[LISTING], "delimiter encoding-type list-type=1 marker max-keys prefix"),
-        // With `metadata`, MinIO's client asks for extra fields. It does without them, as it must with S3.
-        "ListObjectsV2" => (
-            &[LISTING],
-            "list-type continuation-token delimiter encoding-type fetch-owner max-keys metadata prefix start-after",
-        ),
-        "ListParts" => (&[], "uploadId encoding-type max-parts part-number-marker"),
-        "PostObject" => (&[ACL, ALGORITHM, CHECKSUM, FORM_SIGNATURE, PROPERTIES], ""),
-        "PutBucketAcl" => (&[ACL, ALGORITHM, CHECKSUM], "acl"),
+        "GetObject" | "HeadObject" => (&[CUSTOMER_KEY], "partNumber"),
+        "GetObjectAttributes" => (&[CUSTOMER_KEY], "attributes"),
+        "ListMultipartUploads" => (&[], "uploads"),
+        "ListObjectVersions" => (&[], "versions"),
+        "PostObject" => (&[ACL, ALGORITHM, CHECKSUM, ENCRYPTION, LOCK, NO_SNOWBALL, "x-minio-fanout-list"], ""),
+        "PutBucketAcl" | "PutObjectAcl" => (&[ACL, ALGORITHM, CHECKSUM], "acl"),
         "PutBucketCors" => (XML_BODY, "cors"),
-        "PutBucketLifecycleConfiguration" => {
-            (&[ALGORITHM, CHECKSUM, "x-amz-transition-default-minimum-object-size"], "lifecycle")
-        }
-        "PutBucketNotificationConfiguration" => {
-            (&[ALGORITHM, CHECKSUM, "x-amz-skip-destination-validation=false"], "notification")
-        }
-        "PutBucketPolicy" => (&[ALGORITHM, CHECKSUM, "x-amz-confirm-remove-self-bucket-access=false"], "policy"),
-        "PutBucketTagging" => (XML_BODY, "tagging"),
-        "PutObject" => {
-            (&[ACL, ALGORITHM, CHECKSUM, CHUNKS, IF_ETAG, PROPERTIES, "x-amz-checksum-type=FULL_OBJECT"], "")
-        }
-        "PutObjectAcl" => (&[ACL, ALGORITHM, CHECKSUM], "acl versionId"),
-        "PutObjectTagging" => (XML_BODY, "tagging versionId"),
-        "UploadPart" => (&[ALGORITHM, CHECKSUM, CHECKSUM_TYPE, CHUNKS], "partNumber uploadId"),
-        "UploadPartCopy" => (&[SOURCE, "x-amz-copy-source-range"], "partNumber uploadId"),
+        "PutBucketLifecycleConfiguration" => (XML_BODY, "lifecycle"),
+        "PutBucketNotificationConfiguration" => (XML_BODY, "notification"),
+        "PutBucketPolicy" => (XML_BODY, "policy"),
+        "PutBucketTagging" | "PutObjectTagging" => (XML_BODY, "tagging"),
+        "PutObject" => (&[ACL, ALGORITHM, CHECKSUM, ENCRYPTION, IF_ETAG, LOCK, TRAILER], ""),
+        "UploadPart" => (&[ALGORITHM, CHECKSUM, CUSTOMER_KEY, TRAILER], "partNumber uploadId"),
+        "UploadPartCopy" => (&[CUSTOMER_KEY, SOURCE_KEY], "partNumber uploadId"),
         _ => return None,
     })
 }
@@ -129,12 +103,12 @@ fn elements(root: &str) -> &'static str {
             "ChecksumCRC32 ChecksumCRC32C ChecksumCRC64NVME ChecksumSHA1 ChecksumSHA256 ETag Part PartNumber"
         }
         // The server has one location, which answers to the name of every region.
-        "CreateBucketConfiguration" => "LocationConstraint",
+        "CreateBucketConfiguration" => "Key LocationConstraint Tag Tags Value",
         "Delete" => "ETag Key LastModifiedTime Object Quiet Size VersionId",
         "BucketLifecycleConfiguration" | "LifecycleConfiguration" => {
             "AbortIncompleteMultipartUpload And Date Days DaysAfterInitiation Expiration ExpiredObjectDeleteMarker \
-             Filter ID Key NewerNoncurrentVersions NoncurrentDays NoncurrentVersionExpiration ObjectSizeGreaterThan \
-             ObjectSizeLessThan Prefix Rule Status Tag Value"
+             ExpiryUpdatedAt Filter ID Key NewerNoncurrentVersions NoncurrentDays NoncurrentVersionExpiration \
+             ObjectSizeGreaterThan ObjectSizeLessThan Prefix Rule Status Tag Value"
         }
         "NotificationConfiguration" => "Event Filter FilterRule Id Name Queue QueueConfiguration S3Key Value",
         "Tagging" => "Key Tag TagSet Value",
@@ -145,14 +119,26 @@ fn elements(root: &str) -> &'static str {
 /// Clients spell algorithms and booleans in either case. The operations compare all other values exactly.
 fn is_value(name: &str, listed: &str, value: &str) -> bool {
     let ignores_case = name.ends_with("-algorithm") || name == "x-amz-trailer" || listed == "false";
-    listed == value || (ignores_case && listed.eq_ignore_ascii_case(value))
+    listed == "*" || listed == value || (ignores_case && listed.eq_ignore_ascii_case(value))
 }
 
-fn lists(list: &str, name: &str, value: &str) -> bool {
-    list.split(' ').filter(|entry| !entry.is_empty()).any(|entry| match entry.split_once('=') {
-        Some((listed, values)) => listed == name && values.split('|').any(|listed| is_value(name, listed, value)),
-        None => entry.strip_suffix('*').map_or(entry == name, |prefix| name.starts_with(prefix)),
-    })
+/// Whether a rule accepts a header. `None` if it is about another.
+fn verdict(rule: &str, name: &str, value: &str) -> Option<bool> {
+    match rule.split_once('=') {
+        Some((listed, values)) => {
+            (listed == name).then(|| values.split('|').any(|listed| is_value(name, listed, value)))
+        }
+        None => rule.strip_suffix('*').map_or(rule == name, |prefix| name.starts_with(prefix)).then_some(false),
+    }
+}
+
+fn lists(list: &str, name: &str) -> bool {
+    list.split_ascii_whitespace().any(|entry| entry == name)
+}
+
+/// Whether a query parameter selects an operation.
+pub fn is_subresource(name: &str) -> bool {
+    lists(SUBRESOURCES, name) || lists(OTHER_SUBRESOURCES, name)
 }
 
 fn unsupported(operation: &str, kind: &str, name: &str) -> S3Error {
@@ -161,46 +147,49 @@ fn unsupported(operation: &str, kind: &str, name: &str) -> S3Error {
 
 /// Refuses a header, or the form field that stands for it. An empty one says nothing.
 pub fn check_header(operation: &str, name: &str, value: &str) -> S3Result<()> {
-    let (headers, _) = accepted(operation).unwrap_or_default();
-    if value.is_empty() || headers.iter().chain([&COMMON]).any(|list| lists(list, name, value)) {
-        Ok(())
-    } else if name == "x-amz-acl" && headers.contains(&ACL) {
-        Err(s3_error!(InvalidArgument, "there is no such canned ACL"))
-    } else {
-        Err(unsupported(operation, "option", name))
+    let (rules, _) = rules_of(operation).unwrap_or_default();
+    let is_read = ["Get", "Head", "List"].iter().any(|verb| operation.starts_with(verb));
+    let mut rules = rules.iter().copied().chain((!is_read).then_some(CONDITIONS)).flat_map(str::split_ascii_whitespace);
+    match rules.find_map(|rule| verdict(rule, name, value)).filter(|_| !value.is_empty()) {
+        None | Some(true) => Ok(()),
+        Some(false) if name == "x-amz-acl" => Err(s3_error!(InvalidArgument, "there is no such canned ACL")),
+        Some(false) => Err(unsupported(operation, "option", name)),
     }
 }
 
 /// Refuses an element of an XML body.
 pub fn check_element(root: &str, name: &str) -> S3Result<()> {
-    if lists(elements(root), name, "") { Ok(()) } else { Err(unsupported(root, "element", name)) }
+    if lists(elements(root), name) { Ok(()) } else { Err(unsupported(root, "element", name)) }
 }
 
-/// Refuses a request with a header or a query parameter that its operation does not support.
+/// Refuses a request with a header or a query parameter that its operation can neither honor nor ignore.
 pub fn check(operation: &str, method: &Method, headers: &HeaderMap, query: &Query, signing: Signing) -> S3Result<()> {
-    let Some((_, parameters)) = accepted(operation) else {
+    let Some((rules, subresources)) = rules_of(operation) else {
         return Err(s3_error!(NotImplemented, "{operation} is not supported"));
     };
-    let is_url = matches!(operation, "GetObject" | "HeadObject") && signing != Signing::Header;
-    for (name, value) in query.pairs() {
-        let is_elsewhere = signature::PARAMETERS.contains(&name) || signing.is_header(name);
-        let is_comment = name.starts_with("x-") || (is_url && !lists(SUBRESOURCES, name, value));
-        if !is_elsewhere && !is_comment && !lists(parameters, name, value) {
+    let reads_object = matches!(operation, "GetObject" | "HeadObject");
+    for (name, value) in query.pairs().filter(|(name, _)| !lists(subresources, name)) {
+        // S3 reserves the names that begin with `x-` for logs.
+        let is_known = signature::PARAMETERS.contains(&name) || signing.is_header(name) || name == "versionId";
+        let looks_like_subresource = value.is_empty() && !is_known && !name.starts_with("x-");
+        let is_listed = if reads_object { lists(SUBRESOURCES, name) } else { is_subresource(name) };
+        if is_listed || (looks_like_subresource && !method.is_safe()) {
             return Err(unsupported(operation, "query parameter", name));
         }
     }
-    for (name, value) in headers {
-        let name = name.as_str();
-        if name.starts_with("x-amz-") || (!method.is_safe() && CONDITIONS.contains(&name)) {
-            check_header(operation, name, &String::from_utf8_lossy(value.as_bytes()))?;
-        }
+    for (name, value) in headers.iter().filter(|(name, _)| may_have_rule(name.as_str())) {
+        check_header(operation, name.as_str(), &String::from_utf8_lossy(value.as_bytes()))?;
     }
-    check_one_checksum(headers.keys().map(HeaderName::as_str))
+    if rules.contains(&CHECKSUM) { check_one_checksum(headers.keys().map(HeaderName::as_str)) } else { Ok(()) }
+}
+
+fn may_have_rule(header: &str) -> bool {
+    header.starts_with("x-amz-") || header.starts_with("if-") || header == "content-range"
 }
 
 /// Refuses several checksums among these headers or form fields, because only one would be verified.
 pub fn check_one_checksum<'n>(names: impl Iterator<Item = &'n str>) -> S3Result<()> {
-    if 1 < names.filter(|name| lists(CHECKSUM, name, "")).count() {
+    if 1 < names.filter_map(Algorithm::of_header).count() {
         return Err(s3_error!(InvalidRequest, "a request has at most one x-amz-checksum-* value"));
     }
     Ok(())

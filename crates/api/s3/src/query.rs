@@ -1,16 +1,30 @@
 //! The query string of a request, decoded as `s3s` decodes it.
 //!
-//! Invariant: each name occurs once. `s3s` routes by a repeated parameter, but leaves it out of a version 2 signature.
+//! Invariant: a parameter that selects an operation or is part of a signature occurs once. `s3s` routes by a repeated
+//! parameter, but leaves it out of a version 2 signature.
 
+use crate::signature::{self, Signing};
+use crate::{listen, options};
 use hyper::Uri;
 use percent_encoding::utf8_percent_encode;
 use s3s::{S3Result, s3_error};
 use std::collections::BTreeMap;
 use wire::http::ESCAPED;
 
-/// Query parameters by name.
+/// Maximum parameters of a request. They can become headers, and a `HeaderMap` panics if it grows too large.
+const PARAMETERS_MAX: usize = 2000;
+
+/// The values of the query parameters by name.
 #[derive(Clone, Default)]
-pub struct Query(BTreeMap<String, String>);
+pub struct Query(BTreeMap<String, Vec<String>>);
+
+fn must_be_unique(name: &str) -> bool {
+    (options::is_subresource(name) && name != listen::EVENTS)
+        || matches!(name, "list-type" | "versionId")
+        || name.starts_with("response-")
+        || signature::PARAMETERS.contains(&name)
+        || Signing::UrlV4.is_header(name)
+}
 
 fn decoded(text: &str) -> String {
     let mut bytes = Vec::new();
@@ -32,20 +46,31 @@ fn decoded(text: &str) -> String {
 
 impl Query {
     /// # Errors
-    /// A parameter is repeated.
+    /// A parameter is repeated that must not be, or there are too many.
     pub fn of(uri: &Uri) -> S3Result<Query> {
-        let mut parameters = BTreeMap::new();
-        for pair in uri.query().unwrap_or_default().split('&').filter(|pair| !pair.is_empty()) {
+        let mut parameters = BTreeMap::<String, Vec<String>>::new();
+        for (index, pair) in uri.query().unwrap_or_default().split('&').filter(|pair| !pair.is_empty()).enumerate() {
+            if index == PARAMETERS_MAX {
+                return Err(s3_error!(InvalidArgument, "a request has at most {PARAMETERS_MAX} query parameters"));
+            }
             let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
-            if parameters.insert(decoded(name), decoded(value)).is_some() {
+            let values = parameters.entry(decoded(name)).or_default();
+            if !values.is_empty() && must_be_unique(&decoded(name)) {
                 return Err(s3_error!(InvalidArgument, "the query parameter {name} is repeated"));
             }
+            values.push(decoded(value));
         }
         Ok(Query(parameters))
     }
 
+    /// The first value of a parameter.
     pub fn get(&self, name: &str) -> Option<&str> {
-        self.0.get(name).map(String::as_str)
+        self.all(name).next()
+    }
+
+    /// All values of a parameter.
+    pub fn all(&self, name: &str) -> impl Iterator<Item = &str> + use<'_> {
+        self.0.get(name).into_iter().flatten().map(String::as_str)
     }
 
     pub fn has(&self, name: &str) -> bool {
@@ -53,7 +78,7 @@ impl Query {
     }
 
     pub fn set(&mut self, name: &str, value: &str) {
-        self.0.insert(name.to_owned(), value.to_owned());
+        self.0.insert(name.to_owned(), vec![value.to_owned()]);
     }
 
     pub fn remove(&mut self, name: &str) {
@@ -64,7 +89,7 @@ impl Query {
     pub fn canonical(&self) -> String {
         let encoded = |text| utf8_percent_encode(text, ESCAPED).to_string();
         let mut pairs: Vec<[String; 2]> = self.pairs().map(|(name, value)| [encoded(name), encoded(value)]).collect();
-        pairs.sort_unstable();
+        pairs.sort_by(|one, other| one[0].cmp(&other[0]));
         pairs.iter().map(|pair| pair.join("=")).collect::<Vec<_>>().join("&")
     }
 
@@ -79,6 +104,6 @@ impl Query {
 
     /// Names and values.
     pub fn pairs(&self) -> impl Iterator<Item = (&str, &str)> {
-        self.0.iter().map(|(name, value)| (name.as_str(), value.as_str()))
+        self.0.iter().flat_map(|(name, values)| values.iter().map(move |value| (name.as_str(), value.as_str())))
     }
 }

@@ -20,7 +20,7 @@ use std::io;
 use tokio::time::{Instant, timeout_at};
 
 /// Maximum size of a single upload, as in S3.
-const OBJECT_BYTES_MAX: u64 = 5 << 30;
+pub const OBJECT_BYTES_MAX: u64 = 5 << 30;
 
 /// The bytes of a body.
 pub enum Stored {
@@ -108,7 +108,8 @@ pub fn write_error(error: &io::Error) -> S3Error {
     s3_error!(InternalError, "the object cannot be written; see the server's log")
 }
 
-struct Reader {
+/// Reads a body, within the limits for its size and rate.
+pub struct Reader {
     body: Body,
     /// When the first part was asked for.
     begun: Option<Instant>,
@@ -116,7 +117,12 @@ struct Reader {
 }
 
 impl Reader {
-    async fn next(&mut self) -> S3Result<Option<Bytes>> {
+    pub fn new(body: Body) -> Reader {
+        Reader { body, begun: None, bytes: 0 }
+    }
+
+    /// The next bytes. `None` at the end.
+    pub async fn next(&mut self) -> S3Result<Option<Bytes>> {
         loop {
             let begun = *self.begun.get_or_insert_with(Instant::now);
             let deadline = CLIENT_MIN_RATE.deadline(begun, usize::try_from(self.bytes).unwrap_or(usize::MAX));
@@ -159,7 +165,7 @@ impl IncomingBody {
     pub async fn receive(self, api: &Api, may_be_small: bool) -> S3Result<Received> {
         let length = self.length()?;
         let body = self.body.map_or_else(Body::empty, Body::from);
-        let mut reader = Reader { body, begun: None, bytes: 0 };
+        let mut reader = Reader::new(body);
         let sums = BodyHasher::new(&self.wanted);
         let (stored, sums) = if may_be_small && length.is_some_and(|bytes| bytes <= INLINE_BYTES_MAX as u64) {
             small(&mut reader, sums).await?

@@ -4,23 +4,19 @@
 //! - A form signs only its fields, so it cannot have `x-amz-*` headers or query parameters.
 //! - An `x-amz-*` query parameter stands for the header of that name. SDKs move headers there when they presign a URL.
 //!   In a presigned URL, the same holds for the standard headers that describe an object.
-//! - Version 2 is accepted only in presigned URLs and forms, where boto3 still uses it by default. Such a URL can read, store
-//!   or delete an object, or upload a part.
 //! - A presigned URL is valid for at most 7 days.
 //!
 //! Invariant: the holder of a presigned URL cannot add an `x-amz-*` option to it.
 
 use crate::checksums::Algorithm;
 use crate::query::Query;
+use hyper::HeaderMap;
 use hyper::header::{AUTHORIZATION, HeaderName, HeaderValue};
 use hyper::http::request::Parts;
-use hyper::{HeaderMap, Method};
 use s3s::{S3Result, s3_error};
 
 /// Longest validity of a presigned URL, as in S3.
-const URL_SECONDS_MAX: i64 = 7 * 24 * 3600;
-/// How far the signer's clock may be ahead.
-const SKEW_SECONDS_MAX: i64 = 15 * 60;
+pub const URL_SECONDS_MAX: i64 = 7 * 24 * 3600;
 /// The query parameters that hold a signature, of version 2 and of version 4.
 pub const PARAMETERS: [&str; 9] = [
     "AWSAccessKeyId",
@@ -54,7 +50,8 @@ pub enum Signing {
     Form,
     UrlV2,
     UrlV4,
-    Header,
+    HeaderV2,
+    HeaderV4,
 }
 
 impl Signing {
@@ -64,10 +61,12 @@ impl Signing {
             Signing::Form
         } else if query.has("Signature") {
             Signing::UrlV2
+        } else if headers.get(AUTHORIZATION).is_some_and(|value| value.as_bytes().starts_with(b"AWS ")) {
+            Signing::HeaderV2
         } else if query.has("X-Amz-Signature") {
             Signing::UrlV4
         } else if headers.contains_key(AUTHORIZATION) {
-            Signing::Header
+            Signing::HeaderV4
         } else {
             Signing::Unsigned
         }
@@ -90,16 +89,15 @@ pub fn prepare(parts: &mut Parts, query: &Query, signing: Signing) -> S3Result<(
     let mut authorizations = parts.headers.get_all(AUTHORIZATION).iter();
     let authorization = authorizations.next().map(|value| String::from_utf8_lossy(value.as_bytes()).into_owned());
     let authorization = authorization.unwrap_or_default();
-    if authorizations.next().is_some() || authorization.starts_with("AWS ") {
-        return Err(s3_error!(InvalidRequest, "sign requests with AWS4-HMAC-SHA256, in one Authorization header"));
+    if authorizations.next().is_some() {
+        return Err(s3_error!(InvalidRequest, "a request has at most one Authorization header"));
     }
     match signing {
-        Signing::Unsigned => {}
+        Signing::Unsigned | Signing::HeaderV2 | Signing::UrlV2 => {}
         Signing::Form => {
             copy_to_headers(&mut parts.headers, query, signing)?;
             return ensure_covered(&parts.headers, "host");
         }
-        Signing::UrlV2 => check_v2_url(&parts.method, query)?,
         Signing::UrlV4 => {
             let seconds = query.get("X-Amz-Expires").and_then(|seconds| seconds.parse().ok());
             if !seconds.is_some_and(|seconds| (1..=URL_SECONDS_MAX).contains(&seconds)) {
@@ -108,7 +106,7 @@ pub fn prepare(parts: &mut Parts, query: &Query, signing: Signing) -> S3Result<(
             ensure_covered(&parts.headers, query.get("X-Amz-SignedHeaders").unwrap_or_default())?;
         }
         // `s3s` refuses a header that has no such list.
-        Signing::Header => {
+        Signing::HeaderV4 => {
             if let Some(signed) = signed_headers(&authorization) {
                 ensure_covered(&parts.headers, signed)?;
             }
@@ -140,25 +138,6 @@ fn ensure_covered(headers: &HeaderMap, signed: &str) -> S3Result<()> {
         Some(name) => Err(s3_error!(AccessDenied, "the request has a header that is not signed: {name}")),
         None => Ok(()),
     }
-}
-
-fn check_v2_url(method: &Method, query: &Query) -> S3Result<()> {
-    let is_simple = |name: &str| {
-        PARAMETERS.contains(&name) || matches!(name, "partNumber" | "uploadId") || Signing::UrlV2.is_header(name)
-    };
-    let is_accepted = match *method {
-        Method::GET | Method::HEAD => true,
-        Method::PUT | Method::DELETE => query.pairs().all(|(name, _)| is_simple(name)),
-        _ => false,
-    };
-    if !is_accepted {
-        return Err(s3_error!(InvalidRequest, "sign requests with AWS4-HMAC-SHA256"));
-    }
-    let latest = service::clients::wall_us() / 1_000_000 + URL_SECONDS_MAX + SKEW_SECONDS_MAX;
-    if query.get("Expires").and_then(|time| time.parse::<i64>().ok()).is_some_and(|time| latest < time) {
-        return Err(s3_error!(AccessDenied, "a presigned URL is valid for at most 7 days"));
-    }
-    Ok(())
 }
 
 /// Whether a parameter is the checksum that an SDK computed when it presigned the URL without a body. The JavaScript SDK adds

@@ -140,7 +140,7 @@ struct Upload {
 }
 
 fn property(fields: &[(Vec<u8>, Vec<u8>)], name: &str) -> Option<String> {
-    let found = fields.iter().find(|(found, _)| found == name.as_bytes());
+    let found = fields.iter().rfind(|(found, _)| found == name.as_bytes());
     found.map(|(_, value)| String::from_utf8_lossy(value).into_owned())
 }
 

@@ -7,11 +7,13 @@ use crate::checksums::{Algorithm, BodyHasher, ExpectedChecksums};
 use crate::options;
 use crate::query::Query;
 use http_body_util::BodyExt;
-use hyper::body::Incoming;
+use hyper::body::Body as _;
 use hyper::http::request::Parts;
 use hyper::{HeaderMap, Method};
 use parking_lot::Mutex;
 use quick_xml::events::Event;
+use s3s::dto::Tag;
+use s3s::xml::Deserializer;
 use s3s::{Body, S3Request, S3Result, s3_error};
 use service::blob_io::upload::Checksummer;
 use std::sync::Arc;
@@ -21,17 +23,21 @@ use std::sync::Arc;
 struct Recorded(Arc<Mutex<Vec<u8>>>);
 
 /// Returns the body for `s3s`, and records it if it is XML.
-pub fn record(parts: &mut Parts, body: Incoming, address: &Address, query: &Query) -> Body {
+pub fn record(parts: &mut Parts, body: Body, address: &Address, query: &Query) -> Body {
     let is_xml = match parts.method {
         Method::PUT => !address.has_key || query.has("acl") || query.has("tagging"),
         Method::POST => query.has("delete") || query.has("uploadId"),
         _ => false,
     };
     if !is_xml {
-        return Body::from(body);
+        return body;
     }
     let recorded = Recorded::default();
     parts.extensions.insert(recorded.clone());
+    // `map_frame` hides the length, which `s3s` needs if there is no Content-Length.
+    if body.is_end_stream() {
+        return body;
+    }
     Body::http_body(body.map_frame(move |frame| {
         if let Some(data) = frame.data_ref() {
             recorded.0.lock().extend_from_slice(data);
@@ -43,7 +49,7 @@ pub fn record(parts: &mut Parts, body: Incoming, address: &Address, query: &Quer
 /// Refuses a recorded body that is damaged or has an unsupported element.
 pub fn check<T>(request: &S3Request<T>, query: &Query) -> S3Result<()> {
     let Some(recorded) = request.extensions.get::<Recorded>() else { return Ok(()) };
-    let xml = std::mem::take(&mut *recorded.0.lock());
+    let xml = recorded.0.lock();
     // The checksum with which an upload is completed is that of the object.
     let wanted = wanted_of(&request.headers, !query.has("uploadId"));
     let mut sums = BodyHasher::new(&wanted);
@@ -51,6 +57,22 @@ pub fn check<T>(request: &S3Request<T>, query: &Query) -> S3Result<()> {
     sums.check(&wanted, None)?;
     // A policy is JSON.
     if query.has("policy") { Ok(()) } else { check_elements(&xml) }
+}
+
+/// The tags in the body of a CreateBucket request, which `s3s` skips.
+pub fn bucket_tags<T>(request: &S3Request<T>) -> S3Result<Vec<Tag>> {
+    let xml = request.extensions.get::<Recorded>().map(|recorded| recorded.0.lock().clone()).unwrap_or_default();
+    let mut tags = Vec::new();
+    if !xml.is_empty() {
+        let read = Deserializer::new(&xml).named_element("CreateBucketConfiguration", |children| {
+            children.for_each_element(|child, name| match name {
+                b"Tags" => child.list_content("Tag").map(|found| tags.extend(found)),
+                _ => child.text(|_| Ok(())),
+            })
+        });
+        read.map_err(|_| s3_error!(MalformedXML, "the tags cannot be read"))?;
+    }
+    Ok(tags)
 }
 
 fn wanted_of(headers: &HeaderMap, has_checksum: bool) -> ExpectedChecksums {
@@ -71,6 +93,8 @@ fn check_elements(xml: &[u8]) -> S3Result<()> {
                     None => root = Some(name),
                 }
             }
+            // `s3s` would leave its text out.
+            Event::CData(_) => return Err(s3_error!(NotImplemented, "CDATA sections are not supported")),
             Event::Eof => return Ok(()),
             _ => {}
         }

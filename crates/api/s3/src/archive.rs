@@ -1,0 +1,203 @@
+//! Reads a tar archive from blob files, plain or compressed with gzip.
+//!
+//! ```text
+//! files ─► a thread: gzip, tar ─► a short queue: entry, its bytes, entry, …
+//! ```
+//!
+//! Deliberately not here: what becomes of the entries (`snowball.rs`).
+//!
+//! Limits: an archive unpacks to at most [`OBJECT_BYTES_MAX`], and an entry has at most [`HEADER_BYTES_MAX`] of headers,
+//! which `tar` keeps in memory.
+
+use crate::api::Api;
+use crate::copy::read_error;
+use crate::receive::OBJECT_BYTES_MAX;
+use flate2::bufread::MultiGzDecoder;
+use hyper::body::{Buf, Bytes, Frame};
+use s3s::dto::StreamingBlob;
+use s3s::{S3Result, StdError, s3_error};
+use service::blob_io::download::BlobReader;
+use service::blob_io::{PART_BYTES_MAX, Unnamed};
+use std::cell::Cell;
+use std::io::{self, BufRead, BufReader, Read};
+use std::pin::Pin;
+use std::task::{Context, Poll};
+use tar::EntryType;
+use tokio::sync::mpsc;
+
+const HEADER_BYTES_MAX: u64 = 256 << 10;
+const GZIP: &[u8] = b"\x1f\x8b\x08";
+/// The first bytes of the other formats that MinIO unpacks.
+const UNSUPPORTED: [(&[u8], &str); 4] = [
+    (b"\xff\x06\x00\x00", "S2"),
+    (b"\x28\xb5\x2f\xfd", "Zstandard"),
+    (b"\x04\x22\x4d\x18", "LZ4"),
+    (b"BZh91AY", "bzip2"),
+];
+
+/// The type of an entry.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Kind {
+    File,
+    Directory,
+    /// A file whose bytes are not in the entry as they are: a hard link, or a sparse file in the PAX format.
+    Indirect,
+    /// A symbolic link, a device, or a header for the whole archive.
+    Other,
+}
+
+/// An entry of an archive.
+pub struct Entry {
+    pub path: Vec<u8>,
+    pub kind: Kind,
+    pub bytes: u64,
+    /// The keys and values of its PAX header.
+    pub records: Vec<(String, Vec<u8>)>,
+    /// Drop it to skip the entry.
+    pub body: StreamingBlob,
+}
+
+struct EntryBody(mpsc::Receiver<Bytes>);
+
+impl hyper::body::Body for EntryBody {
+    type Data = Bytes;
+    type Error = StdError;
+
+    fn poll_frame(mut self: Pin<&mut Self>, ctx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, StdError>>> {
+        self.0.poll_recv(ctx).map(|bytes| bytes.map(|bytes| Ok(Frame::data(bytes))))
+    }
+}
+
+/// The bytes of blob files, for a thread that may block. No bytes stand for the end.
+struct Files {
+    parts: mpsc::Receiver<io::Result<Bytes>>,
+    unread: Bytes,
+    has_ended: bool,
+}
+
+impl Files {
+    fn new(mut reader: BlobReader) -> Files {
+        let (sender, parts) = mpsc::channel(1);
+        tokio::spawn(async move {
+            loop {
+                let part = reader.next().await.map_err(|error| io::Error::other(error.to_string()));
+                let is_last = !matches!(part, Ok(Some(_)));
+                if sender.send(part.map(Option::unwrap_or_default)).await.is_err() || is_last {
+                    return;
+                }
+            }
+        });
+        Files { parts, unread: Bytes::new(), has_ended: false }
+    }
+}
+
+impl Read for Files {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        if self.unread.is_empty() && !self.has_ended {
+            self.unread = self.parts.blocking_recv().ok_or(io::ErrorKind::BrokenPipe)??;
+            self.has_ended = self.unread.is_empty();
+        }
+        let bytes = buffer.len().min(self.unread.len());
+        self.unread.copy_to_slice(&mut buffer[..bytes]);
+        Ok(bytes)
+    }
+}
+
+/// Fails when more is read than `left_bytes` allows.
+struct Limited<'l, R> {
+    source: R,
+    left_bytes: &'l Cell<u64>,
+}
+
+impl<R: Read> Read for Limited<'_, R> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        let bytes = self.source.read(buffer)?;
+        let left = self.left_bytes.get().checked_sub(bytes as u64);
+        self.left_bytes.set(left.ok_or_else(|| io::Error::other("it is too large, or has too long a header"))?);
+        Ok(bytes)
+    }
+}
+
+fn kind_of(stated: EntryType, path: &[u8], records: &[(String, Vec<u8>)]) -> Kind {
+    match stated {
+        _ if records.iter().any(|(key, _)| key.starts_with("GNU.sparse.")) => Kind::Indirect,
+        EntryType::Link => Kind::Indirect,
+        EntryType::Directory => Kind::Directory,
+        EntryType::Regular if path.ends_with(b"/") => Kind::Directory,
+        EntryType::Regular | EntryType::Continuous | EntryType::GNUSparse => Kind::File,
+        _ => Kind::Other,
+    }
+}
+
+/// Sends the entries of an uncompressed archive, until the receiver is dropped.
+fn send_entries(source: &mut dyn Read, entries: &mpsc::Sender<S3Result<Entry>>) -> io::Result<()> {
+    let (total_left, entry_left) = (Cell::new(OBJECT_BYTES_MAX), Cell::new(HEADER_BYTES_MAX));
+    let source = Limited { source: Limited { source, left_bytes: &total_left }, left_bytes: &entry_left };
+    let (mut archive, mut total_bytes) = (tar::Archive::new(source), 0_u64);
+    for entry in archive.entries()? {
+        let mut entry = entry?;
+        // The holes of a sparse file are not read from the source.
+        let (stated, bytes) = (entry.header().entry_type(), entry.size());
+        total_bytes = total_bytes.saturating_add(bytes);
+        if OBJECT_BYTES_MAX < total_bytes {
+            return Err(io::Error::other("it unpacks to more than 5 GiB"));
+        }
+        let mut records = Vec::new();
+        // For such an entry, `tar` would read the body as records.
+        if !stated.is_pax_global_extensions() && !stated.is_pax_local_extensions() {
+            for record in entry.pax_extensions()?.into_iter().flatten() {
+                let record = record?;
+                records.push((String::from_utf8_lossy(record.key_bytes()).into_owned(), record.value_bytes().to_vec()));
+            }
+        }
+        let (path, (sender, receiver)) = (entry.path_bytes().into_owned(), mpsc::channel(2));
+        let body = StreamingBlob::from(s3s::Body::http_body(EntryBody(receiver)));
+        let kind = kind_of(stated, &path, &records);
+        if entries.blocking_send(Ok(Entry { path, kind, bytes, records, body })).is_err() {
+            return Ok(());
+        }
+        entry_left.set(bytes);
+        let mut left_bytes = bytes;
+        while 0 < left_bytes && !entries.is_closed() {
+            let mut part = vec![0; left_bytes.min(PART_BYTES_MAX as u64) as usize];
+            entry.read_exact(&mut part)?;
+            left_bytes -= part.len() as u64;
+            _ = sender.blocking_send(part.into());
+        }
+        entry_left.set(HEADER_BYTES_MAX);
+    }
+    // The checksum of gzip comes last.
+    entry_left.set(u64::MAX);
+    io::copy(&mut archive.into_inner(), &mut io::sink()).map(drop)
+}
+
+fn unpack(files: Files, entries: &mpsc::Sender<S3Result<Entry>>) -> S3Result<()> {
+    let invalid = |error: io::Error| {
+        s3_error!(InvalidArgument, "cannot unpack the archive: {error:?}", error = error.to_string())
+    };
+    let mut source = BufReader::new(files);
+    let start = source.fill_buf().map_err(invalid)?;
+    if let Some((_, format)) = UNSUPPORTED.iter().find(|(magic, _)| start.starts_with(magic)) {
+        return Err(s3_error!(NotImplemented, "an archive can be compressed with gzip, but not with {format}"));
+    }
+    if start.starts_with(GZIP) {
+        send_entries(&mut MultiGzDecoder::new(source), entries).map_err(invalid)
+    } else {
+        send_entries(&mut source, entries).map_err(invalid)
+    }
+}
+
+/// Reads the archive in these files on another thread. Only the end of the queue shows that the archive is whole.
+pub async fn entries(api: &Api, files: &[Unnamed]) -> S3Result<mpsc::Receiver<S3Result<Entry>>> {
+    let pieces: Vec<_> = files.iter().map(|file| (file.id(), file.bytes())).collect();
+    let (pins, bytes) = (api.server.blob_io().pin(&pieces).await, files.iter().map(Unnamed::bytes).sum());
+    let reader = api.server.blob_io().read(pins, pieces, 0..bytes).await.map_err(|error| read_error(&error))?;
+    let files = Files::new(reader);
+    let (sender, receiver) = mpsc::channel(16);
+    tokio::task::spawn_blocking(move || {
+        if let Err(error) = unpack(files, &sender) {
+            _ = sender.blocking_send(Err(error));
+        }
+    });
+    Ok(receiver)
+}

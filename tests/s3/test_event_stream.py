@@ -1,0 +1,188 @@
+"""MinIO's event stream, ListenBucketNotification."""
+
+import contextlib
+import http.client
+import json
+import os
+import socket
+import subprocess
+from urllib.parse import quote, urlencode
+
+import pytest
+from botocore.auth import S3SigV4Auth
+from botocore.awsrequest import AWSRequest
+from botocore.credentials import Credentials
+
+from tests.harness import wait_until
+from tests.harness.buckets import EXPIRE_ALL, configure, policy, statement, summary
+from tests.harness.programs import has_mc
+from tests.harness.s3_requests import send, url_of
+from tests.harness.s3_server import KEY, SECRET, S3Server, s3_client
+
+CHANGES = ("s3:ObjectCreated:*", "s3:ObjectRemoved:*")
+PUT, DELETE = "s3:ObjectCreated:Put", "s3:ObjectRemoved:Delete"
+
+
+@pytest.fixture
+def server(start_server):
+    server = start_server(kind=S3Server, password="password")
+    server.client().create_bucket(Bucket="box")
+    return server
+
+
+@pytest.fixture
+def listen():
+    """A function that sends the request, and returns the response."""
+
+    def send_request(server, bucket="box", events=CHANGES, key=KEY, connection=None, **parameters):
+        path = f"/{bucket}?{urlencode({'events': sorted(events), **parameters}, doseq=True, quote_via=quote)}"
+        request = AWSRequest("GET", url_of(server, path))
+        S3SigV4Auth(Credentials(key, SECRET), "s3", "us-east-1").add_auth(request)
+        connection = connection or http.client.HTTPConnection(server.host, server.s3_port, timeout=60)
+        stack.callback(connection.close)
+        connection.request("GET", path, headers=dict(request.headers))
+        return connection.getresponse()
+
+    with contextlib.ExitStack() as stack:
+        yield send_request
+
+
+def take(stream, count):
+    assert stream.status == 200
+    records = []
+    while len(records) < count:
+        records += json.loads(stream.readline())["Records"] or []
+    return records
+
+
+def add_user(server, name, *rules):
+    server.call("ACL", "SETUSER", name, "on", "+@blob", *rules)
+    server.call("ACCESSKEY", "ADD", name, name.upper(), SECRET)
+
+
+def test_changes_over_every_protocol_arrive_in_order(server, listen):
+    s3, stream = server.client(), listen(server, events=[*CHANGES, "s3:ObjectAccessed:*", "s3:Replication:*"])
+    filtered = listen(server, events=[PUT], prefix="a b/", suffix="+.jpg")
+    s3.put_object(Bucket="box", Key="a b/ü+.png", Body=b"abc")
+    server.call("BLOB", "PUT", "box", "a b/ü+.jpg", "x")
+    s3.copy_object(Bucket="box", Key="copy", CopySource="box/a b/ü+.jpg")
+    s3.head_object(Bucket="box", Key="copy")
+    s3.delete_objects(Bucket="box", Delete={"Objects": [{"Key": "a b/ü+.png"}, {"Key": "a b/ü+.jpg"}]})
+    configure(server, "box", "LIFECYCLE", {"Rules": [EXPIRE_ALL]})
+    server.call("BLOB", "EXPIRE", "box", "o")
+    events = take(stream, 7)
+    assert summary(events) == [
+        (PUT, "a b/ü+.png"),
+        (PUT, "a b/ü+.jpg"),
+        ("s3:ObjectCreated:Copy", "copy"),
+        ("s3:ObjectAccessed:Head", "copy"),
+        (DELETE, "a b/ü+.png"),
+        (DELETE, "a b/ü+.jpg"),
+        (DELETE, "copy"),
+    ]
+    assert (events[0]["s3"]["bucket"]["name"], events[0]["s3"]["object"]["size"]) == ("box", 3)
+    assert summary(take(filtered, 1)) == [(PUT, "a b/ü+.jpg")]
+
+
+def test_an_idle_stream_has_pings_and_does_not_delay_a_shutdown(server, listen):
+    stream = listen(server, ping=1)
+    assert json.loads(stream.readline()) == {"Records": None}
+    assert server.stop() == 0
+
+
+def test_listening_needs_the_permission_to_list(server, listen):
+    add_user(server, "ann", "~box/ann/*")
+    assert send(server, "GET", f"/box?events={PUT}").status == send(server, "GET", f"/?events={PUT}").status == 403
+    assert [listen(server, key="ANN", prefix=prefix).status for prefix in ("", "bob/", "ann/")] == [403, 403, 200]
+    assert (listen(server, "absent").status, listen(server, events=["s3:Nonsense:*"]).status) == (404, 400)
+
+
+def test_a_stream_ends_with_the_permission(server, listen):
+    revocations = {
+        "off": ("ACL", "SETUSER", "off", "off"),
+        "keys": ("ACL", "SETUSER", "keys", "resetkeys"),
+        "removed": ("ACCESSKEY", "DEL", "REMOVED"),
+        "denied": ("BLOB", "SETCONFIG", "box", "POLICY", policy(statement("Deny", "denied", "ListBucket", "box"))),
+    }
+    for user, revocation in revocations.items():
+        add_user(server, user, "~box/*")
+        stream = listen(server, key=user.upper())
+        server.call("BLOB", "PUT", "box", "seen", "x")
+        assert summary(take(stream, 1)) == [(PUT, "seen")]
+        assert server.call(*revocation) in (b"OK", 1)
+        server.call("BLOB", "PUT", "box", "secret", "x")
+        assert stream.read().strip() == b"", user
+
+
+def test_a_stream_of_all_buckets_has_those_that_the_user_may_list(server, listen):
+    add_user(server, "ann", "~ann*")
+    stream = listen(server, "", [*CHANGES, "s3:BucketCreated:*", "s3:BucketRemoved:*"], "ANN")
+    for bucket in ("bobs", "anns"):
+        for command in (["CREATE"], ["PUT", "a", "x"], ["DEL", "a"], ["DROP"]):
+            server.call("BLOB", command[0], bucket, *command[1:])
+    assert [(event["eventName"], event["s3"]["bucket"]["name"]) for event in take(stream, 4)] == [
+        (name, "anns") for name in ("s3:BucketCreated:*", PUT, DELETE, "s3:BucketRemoved:*")
+    ]
+
+
+def test_a_client_that_does_not_read_is_disconnected_and_delays_no_write(server, listen):
+    stream, count = listen(server), 12_000
+    script = "for i = 1, ARGV[2] do redis.call('blob', 'put', KEYS[1], ARGV[1] .. i, 'x') end"
+    for batch in range(count // 1000):
+        assert server.call("EVAL", script, 1, "box", f"{batch:1000}/", 1000) is None
+    received = []
+    with pytest.raises((http.client.IncompleteRead, ConnectionError)):
+        while chunk := stream.read1(1 << 20):
+            received.append(chunk)
+    keys = [json.loads(line)["Records"][0]["s3"]["object"]["key"] for line in b"".join(received).split(b"\n")[:-1]]
+    assert 0 < len(keys) < count
+    assert keys == [f"{number // 1000:1000}/{number % 1000 + 1}" for number in range(len(keys))]
+
+
+def test_the_number_of_listeners_is_limited(server, listen):
+    connection = http.client.HTTPConnection(server.host, server.s3_port, timeout=60)
+    streams = [listen(server, connection=connection), *(listen(server) for _ in range(256))]
+    assert [stream.status for stream in streams] == [200] * 256 + [503]
+    connection.sock.shutdown(socket.SHUT_RDWR)
+    wait_until(lambda: listen(server).status == 200)
+
+
+def test_a_stream_from_a_follower_has_all_changes_and_ends_with_the_leader(start_cluster, listen):
+    cluster = start_cluster("--s3-root-user", KEY, "--s3-root-password", SECRET, s3=True)
+    leader, follower = cluster.leader(), cluster.follower()
+    s3_client(leader.s3_port).create_bucket(Bucket="box")
+    streams = [listen(node) for node in (leader, follower)]
+    for key, node in (("a", leader), ("b", follower)):
+        s3_client(node.s3_port).put_object(Bucket="box", Key=key)
+    assert [summary(take(stream, 2)) for stream in streams] == [[(PUT, "a"), (PUT, "b")]] * 2
+    cluster.make_leader(follower)
+    for stream in streams:
+        with contextlib.suppress(http.client.IncompleteRead, ConnectionError):
+            assert stream.read().strip() == b""
+
+
+@pytest.mark.skipif(not has_mc(), reason="MinIO's client mc is not installed")
+@pytest.mark.parametrize("bucket", ["/box", ""])
+def test_mc_mirror_follows_changes_through_a_follower(start_cluster, start_server, tmp_path, bucket):
+    cluster = start_cluster("--s3-root-user", KEY, "--s3-root-password", SECRET, s3=True)
+    follower, target = cluster.follower(), start_server(kind=S3Server)
+    source, copy = s3_client(follower.s3_port), target.client()
+    for s3 in (source, copy):
+        s3.create_bucket(Bucket="box")
+
+    def copied():
+        return [each["Key"] for each in copy.list_objects(Bucket="box").get("Contents", [])]
+
+    hosts = {"MC_HOST_a": follower, "MC_HOST_b": target}
+    env = os.environ | {name: f"http://{KEY}:{SECRET}@{host.host}:{host.s3_port}" for name, host in hosts.items()}
+    command = ["mc", "-C", tmp_path, "mirror", "--watch", "--remove", "--overwrite", f"a{bucket}", f"b{bucket}"]
+    with subprocess.Popen(command, env=env, stdout=subprocess.DEVNULL) as mirror:
+        try:
+            # Only the first object can be copied by the initial scan.
+            for key in ("first", "second"):
+                wait_until(lambda key=key: source.put_object(Bucket="box", Key=key) and key in copied())
+            source.put_object(Bucket="box", Key="a b/ü+%.txt", Body=b"1")
+            source.delete_object(Bucket="box", Key="first")
+            wait_until(lambda: copied() == ["a b/ü+%.txt", "second"])
+        finally:
+            mirror.kill()
