@@ -211,7 +211,9 @@ impl<'f> Frame<'f> {
             }
             Op::Close => self.registers.iter_mut().skip(a).for_each(|held| *held = held.closed()),
             Op::Closure => return only(self.closure(instruction, next)?),
-            Op::Vararg => self.clobber(a)?,
+            Op::Vararg if b == 0 => self.clobber(a)?,
+            // Its target can be a local variable, below others that are in use.
+            Op::Vararg => (a..a + b - 1).try_for_each(|register| self.set(register, Held::Unknown))?,
         }
         only(next)
     }
