@@ -57,6 +57,21 @@ def test_a_new_password_keeps_the_permissions(broker):
     assert manage(broker, "GET", "users/ann").json()["password_hash"] == hashed
 
 
+def test_a_user_that_is_read_and_written_back_keeps_its_password(broker):
+    manage(broker, "PUT", "users/ann", ANN)
+    assert manage(broker, "PUT", "users/ann", manage(broker, "GET", "users/ann").json()).status == 204
+    assert accepts(broker, "ann", "pw")
+
+
+def test_listings_and_responses_show_what_a_user_really_has(broker):
+    manage(broker, "PUT", "users/ann", ANN)
+    grant(broker, vhost="3")
+    assert [one["vhost"] for one in manage(broker, "GET", "users/ann/permissions").json()] == ["3"]
+    assert "allows nothing" in str(grant(broker, "").json()["skipped"])
+    assert broker.call("ACL", "SETUSER", "bob", "on", ">pw", "resetdbs", "(~* +qpurge)") == b"OK"
+    assert grant(broker, user="bob").status == 400
+
+
 def test_invalid_requests_change_nothing(broker):
     manage(broker, "PUT", "users/ann", ANN)
     assert broker.call("ACL", "SETUSER", "cache", "on", ">own", "~*", "+get") == b"OK"

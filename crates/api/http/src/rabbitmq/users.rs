@@ -10,7 +10,7 @@
 //! response and the log list the difference.
 
 use super::definitions::file::{Report, tags_of};
-use super::definitions::rules::{Change, password_rule};
+use super::definitions::rules::{Change, password_rule, salted_hash};
 use super::definitions::users::{CHANGING, begin, commit, scope_of, store};
 use super::definitions::{describe_user, log_skipped, permission_of};
 use super::shards::{self, Place};
@@ -76,7 +76,6 @@ async fn find_vhost(ctx: &mut Context<'_>, name: &str) -> Result<Option<Arc<Vhos
 }
 
 fn read(ctx: &mut Context<'_>, segments: &[&str]) -> Option<Json> {
-    let listed = |ctx: &Context<'_>| ctx.broker.vhosts().into_iter().filter(|vhost| vhosts::is_listed(vhost)).collect();
     let (accounts, hosts): (Vec<Arc<Account>>, Vec<Arc<Vhost>>) = match *segments {
         ["users"] => return Some(accounts(ctx).iter().map(|account| describe(ctx, account)).collect()),
         ["users", "without-permissions"] => {
@@ -85,13 +84,18 @@ fn read(ctx: &mut Context<'_>, segments: &[&str]) -> Option<Json> {
         }
         ["users", name] => return find_account(ctx, name).map(|account| describe(ctx, &account)),
         ["users", name, "topic-permissions"] => return find_account(ctx, name).map(|_| json!([])),
-        ["users", name, "permissions"] => (vec![find_account(ctx, name)?], listed(ctx)),
+        ["users", name, "permissions"] => (vec![find_account(ctx, name)?], ctx.broker.vhosts()),
         ["vhosts", name, "permissions"] => (accounts(ctx), vec![ctx.broker.vhost(name.as_bytes())?]),
-        ["permissions"] => (accounts(ctx), listed(ctx)),
+        ["permissions"] => (accounts(ctx), ctx.broker.vhosts()),
         _ => return None,
     };
     let pairs = accounts.iter().flat_map(|account| hosts.iter().map(move |vhost| (account, vhost)));
-    Some(pairs.filter_map(|(account, vhost)| permission_of(ctx, account, vhost)).collect())
+    // A user of the ACL commands usually has all databases, which would add every unused one as a virtual host.
+    let is_named = matches!(segments, ["vhosts", ..]);
+    let pairs = pairs
+        .filter(|(account, vhost)| is_named || vhosts::is_listed(vhost) || begin(ctx, &text(account.name())).is_ok());
+    let pairs: Vec<_> = pairs.collect();
+    Some(pairs.into_iter().filter_map(|(account, vhost)| permission_of(ctx, account, vhost)).collect())
 }
 
 /// An account as listings show it. An export lacks the tag `policymaker`, because it allows more in RabbitMQ.
@@ -142,8 +146,16 @@ async fn put_user(ctx: &mut Context<'_>, name: &str) -> Result<Changed, MethodEr
         return Err(Refusal::precondition_failed(problem).into());
     }
     let (mut change, mut report) = (begin_or_refuse(ctx, name)?, Report::default());
-    // Otherwise the report would name the virtual host that `rabbitmqadmin` adds to every body.
+    // Only a salted hash can be shown and exported, and clients send back what they have read.
+    let salt = (ctx.executor.server().host().random() as u32).to_le_bytes();
+    let password = body.text("password")?.filter(|password| has_salts && !password.is_empty());
+    let hash = password.map(|password| salted_hash(salt, password));
     if let Some(fields) = body.json.as_object_mut() {
+        if let Some(hash) = hash {
+            fields.insert("password_hash".to_owned(), hash.into());
+            fields.remove("hashing_algorithm");
+        }
+        // Otherwise the report would name the virtual host that `rabbitmqadmin` adds to every body.
         fields.remove("vhost");
         fields.insert("name".to_owned(), name.into());
     }

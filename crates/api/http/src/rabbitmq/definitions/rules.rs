@@ -116,7 +116,9 @@ impl Change {
             let selector = part.strip_suffix(')').ok_or(OTHER_RULES)?;
             if selector == NOTHING {
                 change.is_policymaker = true;
-            } else if [CONSUME, DELETE, WRITE].iter().any(|commands| selector.ends_with(commands)) {
+            } else if [CONSUME, DELETE, WRITE].iter().any(|commands| selector.ends_with(commands))
+                && scope_of_selector(selector).1.is_some()
+            {
                 let rules: Vec<&str> = selector.split(' ').filter(|rule| !is_policy_key(rule)).collect();
                 change.is_policymaker |= selector.split(' ').any(is_policy_key);
                 change.selectors.push(rules.join(" "));
@@ -208,13 +210,16 @@ impl Change {
             report.skip("permissions", permission, "setting policies needs all permissions for all names");
         }
         self.remove_permission(scope);
-        let Scope { prefix, db } = scope;
+        let (Scope { prefix, db }, count) = (scope, self.selectors.len());
         for (sign, globs, commands) in [("~", read, CONSUME), ("%W~", deletable, DELETE), ("%W~", writable, WRITE)] {
             let rules: Vec<String> =
                 globs.iter().filter_map(name_pattern).map(|pattern| format!("{sign}{prefix}{pattern}")).collect();
             if !rules.is_empty() {
                 self.selectors.push(format!("{} resetchannels db={db} {commands}", rules.join(" ")));
             }
+        }
+        if self.selectors.len() == count {
+            report.skip("permissions", permission, "it allows nothing, so it was not stored");
         }
     }
 
@@ -267,6 +272,12 @@ pub fn password_rule(user: &Json) -> Option<String> {
     let hash = base64::decode(user["password_hash"].as_str()?.as_bytes())?;
     (is_sha256 && hash.len() == HASH_BYTES)
         .then(|| format!("#{}:{}", hex::encode(&hash[..SALT_BYTES]), hex::encode(&hash[SALT_BYTES..])))
+}
+
+/// A password as `rabbit_password_hashing_sha256` stores it.
+pub fn salted_hash(salt: [u8; SALT_BYTES], password: &str) -> String {
+    let hash = ring::digest::digest(&ring::digest::SHA256, &[&salt, password.as_bytes()].concat());
+    base64::encode(&[&salt, hash.as_ref()].concat())
 }
 
 /// Splits the pattern of a rule into the prefix of its virtual host and the rest. `None` if it is not a rule for keys.
