@@ -12,8 +12,9 @@ use wire::{Protocol, Reply, Value};
 const CJSON: &str = "cjson.decode_max_depth(1e6) cjson.encode_max_depth(1e6)
     local value = cjson.decode(ARGV[1])
     return {value, pcall(cmsgpack.pack, value), pcall(cjson.encode, value)}";
+// With many results, `pcall` uses the spare slots of the stack, which the API checks of a debug build of Lua 5.1 report.
 const CMSGPACK: &str = "local value = {cmsgpack.unpack(ARGV[1])}
-    pcall(cmsgpack.unpack_limit, ARGV[1], ARGV[1]:byte(-1), ARGV[1]:byte(-2))
+    pcall(function() cmsgpack.unpack_limit(ARGV[1], ARGV[1]:byte(-1), ARGV[1]:byte(-2)) end)
     return {value, cmsgpack.pack(value), pcall(cjson.encode, value)}";
 
 struct NoServer;

@@ -57,7 +57,6 @@ def reader(start_server):
         ("return assert(loadstring(('('):rep(1e5)))", "too many syntax levels"),
         ("return #{cmsgpack.unpack(('\\161a'):rep(1e5))}", "ERR"),
         ("return #{struct.unpack(('c1'):rep(1e5), ('a'):rep(1e5))}", "ERR"),
-        ("return select('#', pcall(string.byte, ('x'):rep(100), 1, 100))", 101),
         ("return struct.unpack('b', 'a', -2^63)", "offset must be"),
         (DOUBLING + "return t", "too large"),
         ("local t = 1 for _ = 1, 60 do t = {t, t} end return cjson.encode(t)", "too large"),

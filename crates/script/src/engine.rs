@@ -214,8 +214,7 @@ impl Engine {
 
     fn open(options: &Options) -> LuaResult<Engine> {
         let libs = StdLib::TABLE | StdLib::STRING | StdLib::MATH | StdLib::OS;
-        // A panic ends the process, so scripts can have the `pcall` of Lua. That of mlua writes past a full stack frame.
-        let lua = Lua::new_with(libs, LuaOptions::new())?;
+        let lua = Lua::new_with(libs, LuaOptions::new().catch_rust_panics(false))?;
         let shared = Rc::new(Shared {
             reach: Reach::default(),
             stop: Cell::new(None),
