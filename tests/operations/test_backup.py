@@ -2,10 +2,12 @@
 
 import contextlib
 import json
+import os
 import pathlib
 import shutil
 import subprocess
 import tempfile
+import threading
 import time
 
 import pytest
@@ -314,3 +316,31 @@ def test_invalid_requests_are_refused_and_leave_no_files(server: Server, tmp_pat
     assert sorted(path.name for path in tmp_path.iterdir()) == ["taken"]
     server.stop()
     assert "already" in larder("restore", server.dir, "--data-dir", server.dir, status=2).stderr
+
+
+def test_a_backup_gets_its_share_of_a_busy_processor(server: Server, tmp_path: pathlib.Path):
+    with server.connect() as client:
+        client.pipeline([("SET", n, "v" * 200) for n in range(50_000)])
+    assert server.call("SAVE") == b"OK"
+    for thread in pathlib.Path(f"/proc/{server.pid}/task").iterdir():
+        with contextlib.suppress(ProcessLookupError):
+            os.sched_setaffinity(int(thread.name), {min(os.sched_getaffinity(0))})
+    is_done = threading.Event()
+
+    def keep_busy():
+        with server.connect() as client:
+            while not is_done.is_set():
+                client.pipeline([("EVAL_RO", "for _ = 1, 1e6 do end", 0)] * 20)
+
+    def cpu_seconds_during_backup(target: pathlib.Path) -> float:
+        before = server.cpu_seconds()
+        assert server.call("BACKUP", target)[0] == b"folder"
+        return server.cpu_seconds() - before
+
+    alone, busy = cpu_seconds_during_backup(tmp_path / "alone"), Background(keep_busy)
+    try:
+        # CPU time, because other processes stretch the real time.
+        assert cpu_seconds_during_backup(tmp_path / "busy") < 7 * alone + 0.3
+    finally:
+        is_done.set()
+    busy.result()

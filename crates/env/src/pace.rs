@@ -1,8 +1,8 @@
 //! Keeps a long job out of the way of commands.
 //!
 //! Commands wait for a busy disk even where they do not read it, because in a virtual machine the disk takes time of the
-//! processors. So the job rests between reads. It also gives way at once to a thread that serves a client. If all processors are
-//! busy for long, it gets a little of their time, and goes on slowly.
+//! processors. So the job rests between reads, and never preempts a thread that serves a client. If all processors are busy, it
+//! still gets its share of them.
 
 #![expect(unsafe_code, reason = "no safe library sets how a thread is scheduled")]
 
@@ -63,9 +63,10 @@ impl Pace {
 pub fn in_background<R: Send>(work: impl FnOnce() -> R + Send) -> io::Result<R> {
     let run = || {
         let parameters = libc::sched_param { sched_priority: 0 };
-        // If the system refuses, the work disturbs others more.
+        // Not SCHED_IDLE, under which one busy thread leaves the work 0.3% of a processor. If the system refuses, the work
+        // disturbs others more.
         // SAFETY: The kernel only reads `parameters`. 0 is the calling thread.
-        let _ = unsafe { libc::sched_setscheduler(0, libc::SCHED_IDLE, &raw const parameters) };
+        let _ = unsafe { libc::sched_setscheduler(0, libc::SCHED_BATCH, &raw const parameters) };
         work()
     };
     std::thread::scope(|scope| {
