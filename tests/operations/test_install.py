@@ -34,6 +34,7 @@ exec chroot {home}/root sh -ec '{script}'
 INSTALL = """
 ! command -v larder
 dpkg --install /larder.deb
+dpkg --status larder | grep ^Depends:.*ca-certificates
 test "$(stat --format %U /var/lib/larder /etc/larder/larder.toml | sort -u)" = larder
 systemd-analyze verify /usr/lib/systemd/system/larder.service
 man --warnings --local-file /usr/share/man/man1/larder.1.gz > /dev/null
@@ -116,3 +117,9 @@ def test_cargo_install():
 def test_containerfile_is_valid():
     """Uses the validator of Docker's language server. Building the image would need a registry."""
     run_program(*node_program("containerfile.js"), ROOT / "packaging/Containerfile")
+
+
+def test_the_image_has_ca_certificates():
+    """They verify S3 services. Debian's slim image has none."""
+    image = (ROOT / "packaging/Containerfile").read_text().rpartition("\nFROM ")[2]
+    assert any("apt-get install" in line and "ca-certificates" in line.split() for line in image.splitlines())

@@ -138,7 +138,7 @@ Version: {version}
 Architecture: {arch}
 Maintainer: The Larder developers <larder@localhost>
 Installed-Size: {}
-Depends: adduser, libc6 (>= 2.{libc}), libgcc-s1
+Depends: adduser, ca-certificates, libc6 (>= 2.{libc}), libgcc-s1
 Section: database
 Priority: optional
 Description: durable database and job queue that speaks the Redis protocol
