@@ -13,7 +13,16 @@ import pytest
 
 from tests.harness import Background, ServerDied, run_larder, wait_until
 from tests.harness.placement import BUCKET, body_of, request, retried
-from tests.operations.backups import DAMAGES, DATA_CORRUPT, SMALL, backups_in, restore, take_backup, write_keys
+from tests.operations.backups import (
+    DAMAGES,
+    DATA_CORRUPT,
+    INCOMPLETE,
+    SMALL,
+    backups_in,
+    restore,
+    take_backup,
+    write_keys,
+)
 from tests.operations.recovery import (
     BLOB_BYTES,
     Target,
@@ -264,3 +273,24 @@ def test_damage_is_reported_and_the_result_can_grow_into_a_cluster(start_cluster
     cluster.make_leader(second)
     assert second.call("DBSIZE") == 250
     assert_blobs(second, {"a": "a"})
+
+
+def test_an_archive_that_the_members_do_not_share_is_reported(start_cluster, tmp_path):
+    cluster = start_cluster(FLAGS, "--archive", tmp_path / "shared", size=1)
+    (leader,) = cluster.nodes
+    follower = cluster.add()
+    wait_for_base(leader)
+
+    def archive_in(name, status):
+        follower.flags[follower.flags.index("--archive") + 1] = str(tmp_path / name)
+        follower.restart()
+        cluster.wait_until_serving()
+        cluster.make_leader(leader)
+        for node in cluster.nodes:
+            wait_until(lambda node=node: node.info("persistence")["archive_status"] == status, f"it shows {status}")
+        return restore(tmp_path / "shared", tmp_path / "restored", *LATEST)
+
+    result = archive_in("own", "err")
+    assert (result.returncode, "not shared with member 2" in result.stdout) == (INCOMPLETE, True), result
+    assert "archive-failing" in str(leader.call("HEALTH"))
+    assert archive_in("shared", "ok").returncode == 0

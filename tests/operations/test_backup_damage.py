@@ -25,6 +25,7 @@ from tests.operations.backups import (
 )
 
 BLOB = bytes(range(256)) * 1000
+SEAL_BYTES = 48
 
 
 def put_blob(server):
@@ -34,8 +35,12 @@ def put_blob(server):
 
 
 def data_of(directory):
-    """Returns the files of a restored directory, except those with its random identity."""
-    return {name: data for name, data in files_in(directory).items() if name not in ("MANIFEST", "MEMBERS", "VOTE")}
+    """Returns the files of a restored directory, except its random identity and the raise of its versions."""
+    files = {name: data for name, data in files_in(directory).items() if name not in ("MANIFEST", "MEMBERS", "VOTE")}
+    # The raise seals the last segment, and begins another. Both depend on the time.
+    *_, sealed, raised = sorted(name for name in files if name.endswith(".seg"))
+    assert len(files.pop(raised).rstrip(b"\0")) < 512
+    return files | {sealed: files[sealed][:-SEAL_BYTES]}
 
 
 def damage_each_file(source, directory, damage, data_dir, *flags):

@@ -1,10 +1,13 @@
 """`s3://` as the target and the source of backups and archives. The S3 service is a second Larder."""
 
 import os
+import shutil
+import time
 
 import pytest
 
 from tests.harness import Authority, ServerDied, run_larder, wait_until
+from tests.harness.s3_proxy import S3Proxy
 from tests.harness.s3_server import KEY, SECRET, S3Server
 from tests.operations.backups import DATA_CORRUPT, SMALL, write_keys
 from tests.operations.recovery import (
@@ -42,6 +45,25 @@ def env(vault):
     """The variables with which Larder reaches the vault."""
     endpoint = f"http://127.0.0.1:{vault.s3_port}"
     return os.environ | {"AWS_ENDPOINT_URL": endpoint, "AWS_ACCESS_KEY_ID": KEY, "AWS_SECRET_ACCESS_KEY": SECRET}
+
+
+@pytest.fixture
+def proxy(vault, env):
+    """Makes `env` reach the vault through a proxy."""
+    with S3Proxy(vault.s3_port) as proxy:
+        env["AWS_ENDPOINT_URL"] = proxy.url
+        yield proxy
+
+
+def flip_bit(vault, key):
+    client = vault.client()
+    content = bytearray(client.get_object(Bucket="vault", Key=key)["Body"].read())
+    content[len(content) // 2] ^= 1
+    client.put_object(Bucket="vault", Key=key, Body=bytes(content))
+
+
+def check(url, env):
+    return run_larder("check", "--data-dir", url, env=env)
 
 
 def keys_in(vault):
@@ -99,8 +121,8 @@ def test_an_archive_survives_an_outage_and_a_crash(start_server, start_cluster, 
     write_keys(server, "last", 1)
     assert server.stop() == 0
     assert len(backup_names(vault)) == 1
-    for time, content, count in [(until, "first", 250), ("latest", "second", 1)]:
-        with restored(URL, "--until", time, env=env) as copy:
+    for point, content, count in [(until, "first", 250), ("latest", "second", 1)]:
+        with restored(URL, "--until", point, env=env) as copy:
             assert_blobs(copy, {"a": content})
             assert copy.call("DBSIZE") == count
 
@@ -158,3 +180,177 @@ def test_incomplete_settings_are_refused(start_server, tmp_path, env, url, unset
     assert (result.returncode, message in result.stderr) == (2, True), result
     with pytest.raises(ServerDied, match=message):
         start_server(f"--archive '{url}'", env=env)
+
+
+def test_damage_is_found_by_check_and_does_not_spread_to_later_backups(start_server, vault, env):
+    server = start_server(SMALL, http=True, env=env)
+    put(server, "a")
+    write_keys(server, "key", 150)
+    assert check(URL, env).returncode == 2
+    assert server.call("BACKUP", URL)[0] == b"folder"
+    assert check(URL, env).returncode == 0
+    damaged = [key for key in keys_in(vault) if key.endswith(("00000001.seg", only_blob_file(server)))]
+    assert len(damaged) == 2
+    for key in damaged:
+        flip_bit(vault, key)
+    assert server.call("BACKUP", URL)[0] == b"folder"
+    with restored(URL, env=env) as copy:
+        assert copy.call("DBSIZE") == 150
+        assert_blobs(copy, {"a": "a"})
+    first, second = backup_names(vault)
+    assert check(f"{URL}/{second}", env).returncode == 0
+    for url in (URL, f"{URL}/{first}"):
+        result = check(url, env)
+        assert (result.returncode, [key in result.stdout for key in damaged]) == (DATA_CORRUPT, [True, True]), result
+
+
+def test_check_reads_an_archive_in_a_bucket(start_server, vault, env):
+    server = start_server(SMALL, f"--archive-interval 1 --archive '{URL}'", http=True, env=env)
+    wait_for_base(server)
+    put(server, "a")
+    file = only_blob_file(server)
+    assert server.stop() == 0
+    result = check(URL, env)
+    assert (result.returncode, "these can be restored" in result.stdout) == (0, True), result
+    for suffix in (file, ".log"):
+        key = next(key for key in keys_in(vault) if key.endswith(suffix))
+        flip_bit(vault, key)
+        result = check(URL, env)
+        assert (result.returncode, key in result.stdout) == (DATA_CORRUPT, True), result
+
+
+@pytest.mark.parametrize("code", ["AccessDenied", "InternalError"])
+def test_a_copy_that_answers_200_with_an_error_is_replaced_by_an_upload(start_server, proxy, env, code):
+    server = start_server(SMALL, http=True, env=env)
+    put(server, "a")
+    write_keys(server, "key", 150)
+    assert server.call("BACKUP", URL)[0] == b"folder"
+    proxy.fault = lambda request: (200, code) if "x-amz-copy-source" in request.headers else None
+    assert server.call("BACKUP", URL)[4:] == [b"bytes-shared", 0]
+    with restored(URL, env=env) as copy:
+        assert copy.call("DBSIZE") == 150
+        assert_blobs(copy, {"a": "a"})
+
+
+def test_every_kind_of_request_is_repeated_and_has_a_checksum(start_server, proxy, env):
+    server, size = start_server(SMALL, http=True, env=env), 17 << 20
+    put(server, "large", size=size)
+    write_keys(server, "key", 10)
+    faults = {
+        "PUT": [(400, "RequestTimeout"), "corrupt", "lose"],
+        "POST": [(200, "InternalError"), "lose"],
+        "GET": [(503, "SlowDown"), "reset", "cut"],
+        "HEAD": [(500, "InternalError")],
+    }
+    remaining, file = {}, only_blob_file(server)
+
+    def fault(request):
+        if request.path.endswith((".seg", "BACKUP_CHECKSUMS")) or file in request.path or "list-type" in request.path:
+            return next(remaining.setdefault((request.method, request.path), iter(faults[request.method])), None)
+        return None
+
+    proxy.fault = fault
+    assert server.call("BACKUP", URL)[0] == b"folder"
+    with restored(URL, env=env) as copy:
+        assert copy.call("DBSIZE") == 10
+        assert_blobs(copy, {"large": "large"}, size)
+    uploads = [request for request in proxy.requests if request.method == "PUT"]
+    assert any("partNumber" in request.path for request in uploads)
+    assert all("content-md5" in request.headers for request in uploads)
+    assert any("range" in request.headers for request in proxy.requests)
+
+
+@pytest.mark.parametrize("seconds", [3, pytest.param(130, marks=[pytest.mark.slow, pytest.mark.timeout(600)])])
+def test_the_first_backup_of_an_archive_and_a_restore_outlast_an_outage(start_server, proxy, vault, env, seconds):
+    def fail_from(suffix):
+        ends = []
+
+        def fault(request):
+            if request.path.endswith(suffix):
+                ends.append(time.monotonic() + seconds)
+            return (503, "SlowDown") if ends and time.monotonic() < ends[0] else None
+
+        proxy.fault = fault
+
+    fail_from(".seg")
+    server = start_server(SMALL, f"--archive-interval 1 --archive '{URL}'", env=env)
+    write_keys(server, "key", 10)
+    wait_until(lambda: backup_names(vault), "the backup is complete", timeout=seconds + 60)
+    wait_until_archived(server)
+    assert server.info("persistence")["archive_status"] == "ok"
+    assert server.stop() == 0
+    labels = [request for request in proxy.requests if request.method == "PUT" and request.path.endswith("LABEL")]
+    assert len(labels) == 1
+    fail_from(".log")
+    server.flags = SMALL.split()
+    shutil.rmtree(server.dir)
+    result = run_larder("restore", URL, *LATEST, "--data-dir", server.dir, env=env, timeout=seconds + 60)
+    assert result.returncode == 0, result
+    server.start()
+    assert server.call("DBSIZE") == 10
+
+
+def test_a_silent_bucket_does_not_delay_a_stop(start_server, start_cluster, proxy, env):
+    def flags(prefix):
+        return SMALL, *EVERY_SECOND, f"--archive-interval 1 --archive s3://vault/{prefix}"
+
+    servers = [start_server(*flags("one"), env=env), start_cluster(*flags("two"), size=1, env=env).leader()]
+    for server in servers:
+        wait_for_base(server)
+    proxy.fault = lambda _: "silence"
+    with servers[0].connect() as client:
+        client.send(b"BACKUP s3://vault/manual\r\n")
+        wait_until(lambda: any("manual" in request.path for request in proxy.requests), "the backup has begun")
+        for server in servers:
+            write_keys(server, "key", 1)
+        begun = time.monotonic()
+        for server in servers:
+            server.process.terminate()
+        assert [server.wait() for server in servers] == [0, 0]
+        assert time.monotonic() - begun < 20
+    proxy.fault = lambda _: None
+    servers[0].start()
+    assert servers[0].stop() == 0
+    with restored("s3://vault/one", *LATEST, env=env) as copy:
+        assert copy.call("DBSIZE") == 1
+
+
+@pytest.mark.parametrize(
+    ("kind", "is_bucket"), [("copy", True), ("copy", False), ("snapshot", True), ("cluster", True)]
+)
+def test_a_copy_of_a_data_directory_keeps_the_backups_of_the_original(
+    start_server, start_cluster, vault, env, tmp_path, kind, is_bucket
+):
+    target, copy = URL if is_bucket else tmp_path / "backups", tmp_path / "copy"
+
+    def names():
+        return set(backup_names(vault) if is_bucket else (path.name for path in target.glob("2*Z")))
+
+    def wait_for_retention():
+        count = server.log().count("removed an expired backup")
+        wait_until(lambda: count + 1 < server.log().count("removed an expired backup"), "backups expire")
+
+    flags = (SMALL, *EVERY_SECOND, f"--backup-keep 1 --backup-dir '{target}'")
+    server = start_cluster(*flags, size=1, env=env).leader() if kind == "cluster" else start_server(*flags, env=env)
+    assert server.call("SET", "owner", "original") == b"OK"
+    assert server.stop() == 0
+    shutil.copytree(server.dir, copy)
+    server.start()
+    wait_for_retention()
+    assert server.stop() == 0
+    of_original = names()
+    result = run_larder("restore", target, "--data-dir", tmp_path / "alone", env=env)
+    assert (result.returncode, result.stderr) == (0, "")
+    # A snapshot of a volume has the same directory, with earlier contents.
+    for path in server.dir.iterdir() if kind == "snapshot" else [server.dir]:
+        (shutil.rmtree if path.is_dir() else os.unlink)(path)
+    shutil.copytree(copy, server.dir, dirs_exist_ok=True)
+    server.start()
+    wait_until(lambda: server.call("SET", "owner", "copy") == b"OK", "the copy serves")
+    wait_for_retention()
+    assert server.stop() == 0
+    assert of_original < names()
+    result = run_larder("restore", target, "--data-dir", tmp_path / "newest", env=env)
+    assert (result.returncode, "histories of several" in result.stderr) == (0, True), result
+    with restored(f"{target}/{max(of_original)}", env=env) as original:
+        assert original.call("GET", "owner") == b"original"

@@ -167,8 +167,10 @@ def test_another_history_does_not_overwrite_the_archive(server, target, tmp_path
     write_keys(server, "abandoned", 5)
     time = time_between_writes(server, target)
     assert server.stop() == 0
-    shutil.rmtree(server.dir)
-    shutil.copytree(tmp_path / "snapshot", server.dir)
+    # As with a volume snapshot, the directory itself stays. A new one would count as a copy.
+    for path in server.dir.iterdir():
+        (shutil.rmtree if path.is_dir() else type(path).unlink)(path)
+    shutil.copytree(tmp_path / "snapshot", server.dir, dirs_exist_ok=True)
     server.start()
     write_keys(server, "new", 20)
     assert server.stop() == 0

@@ -115,6 +115,23 @@ def test_every_backup_has_a_prefix_of_the_writes_to_alternating_shards(sharded, 
         assert earlier <= numbers[-1]
 
 
+def test_no_shard_repeats_a_version_after_a_restore(sharded, tmp_path):
+    node, keys = sharded.leader(), places(sharded, "versioned")
+
+    def versions(node):
+        return [call(node, db, "OBJECT", "VERSION", key) for db, key in keys]
+
+    write(node, keys, "saved")
+    saved, source = versions(node), back_up(node, tmp_path)
+    write(node, keys, "lost")
+    lost = versions(node)
+    with restored(source) as copy:
+        assert versions(copy) == saved
+        write(copy, keys, "new")
+        # The election alone raises them by 2^24, and the lost history may have had many.
+        assert all(old + (1 << 32) < new for old, new in zip(lost, versions(copy), strict=True))
+
+
 def test_a_restored_node_has_every_shard_and_other_nodes_join_it(sharded, backup):
     keys = places(sharded, "fixed")
     with Cluster(size=0) as cluster:

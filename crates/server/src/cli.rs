@@ -70,7 +70,7 @@ pub struct Actions {
     /// Serves until asked to stop.
     pub serve: fn(Loaded) -> Exit,
     /// Checks a data directory from end to end and writes a report. Changes nothing.
-    pub check: Option<fn(PathBuf, &mut dyn Write) -> Exit>,
+    pub check: Option<CheckAction>,
     /// Reports damage, or discards the damaged data. No server may use the directory.
     pub repair: Option<fn(RepairRequest, &mut dyn Write) -> Exit>,
     /// Imports a file of Redis or Valkey and writes a summary. No server may use the directory.
@@ -102,6 +102,8 @@ pub type DataAction = fn(DataRequest, Loaded, &mut dyn Write) -> Exit;
 /// Runs `larder cluster` with these settings and writes the result.
 pub type ClusterAction = fn(ClusterRequest, Loaded, &mut dyn Write) -> Exit;
 
+/// Checks a directory or a bucket.
+pub type CheckAction = fn(PathBuf, &Loaded, &mut dyn Write) -> Exit;
 /// Runs an import with these settings and writes its summary.
 pub type ImportAction = fn(ImportRequest, Loaded, &mut dyn Write) -> Exit;
 
@@ -194,6 +196,12 @@ fn file_in(variables: &[(OsString, OsString)]) -> Option<PathBuf> {
     variables.iter().find(|(name, _)| name == FILE_VARIABLE).map(|(_, path)| PathBuf::from(path))
 }
 
+/// What `check` reads: the data directory, or the URL in its flag, which the setting would take for a relative path.
+fn checked_location(sub: &ArgMatches, data_dir: PathBuf) -> PathBuf {
+    let flag = sub.try_get_raw("data-dir").ok().flatten().and_then(Iterator::last).map(PathBuf::from);
+    flag.filter(|flag| service::backup::as_url(flag).is_some()).unwrap_or(data_dir)
+}
+
 /// Runs the subcommand `name`, whose arguments are `sub`.
 fn dispatch(name: &str, sub: &ArgMatches, loaded: Loaded, actions: Actions, out: &mut dyn Write) -> Exit {
     let data_dir = loaded.settings.data_dir();
@@ -207,7 +215,7 @@ fn dispatch(name: &str, sub: &ArgMatches, loaded: Loaded, actions: Actions, out:
             .data_transfer
             .zip(DataRequest::of(name, sub))
             .map(|(data_transfer, request)| data_transfer(request, loaded, out)),
-        "check" => actions.check.map(|check| check(data_dir, out)),
+        "check" => actions.check.map(|check| check(checked_location(sub, data_dir), &loaded, out)),
         "repair" => actions.repair.map(|repair| repair(RepairRequest::of(sub, data_dir), out)),
         "config" => {
             for warning in &loaded.warnings {
@@ -278,7 +286,9 @@ fn command(actions: &Actions, help: Help) -> Command {
         );
     if actions.check.is_some() {
         root = root.subcommand(
-            with_data_dir(Command::new("check")).about("Check a data directory, backup or archive for corruption"),
+            with_data_dir(Command::new("check"))
+                .about("Check a data directory, backup or archive for corruption")
+                .after_help("For backups in a bucket, give --data-dir an s3:// URL."),
         );
     }
     if actions.doctor.is_some() {
@@ -370,7 +380,7 @@ mod tests {
         if loaded.settings.port() == 7000 { Exit::Success } else { Exit::Failed }
     }
 
-    fn check(data_dir: PathBuf, out: &mut dyn Write) -> Exit {
+    fn check(data_dir: PathBuf, _: &Loaded, out: &mut dyn Write) -> Exit {
         exit_status(writeln!(out, "{}", data_dir.display()))
     }
 

@@ -21,7 +21,7 @@ use config::exit::Exit;
 use config::{Loaded, LogLevel, Port, SettingId, Settings, Source};
 use node::{Node, OpenError};
 use service::Server;
-use service::backup::{Jobs, ensure_no_backups_in};
+use service::backup::{Jobs, as_url, ensure_no_backups_in};
 use service::catalog;
 use service::clients::ClientRegistry;
 use service::cluster::{self, Membership};
@@ -53,8 +53,13 @@ const SCRIPTS_TIME_MAX: Duration = Duration::from_secs(1);
 /// Longest wait for the leader to confirm that the end of the log is committed. Each heartbeat carries this
 /// confirmation.
 const COMMITS_TIME_MAX: Duration = Duration::from_millis(500);
-/// How long a stopping member archives. The other members have what it leaves.
-const ARCHIVE_TIME_MAX: Duration = Duration::from_secs(20);
+/// How long after the request to stop a member, or a node with a bucket, still archives. The next start or another member
+/// archives what it leaves.
+const ARCHIVE_TIME_MAX: Duration = Duration::from_secs(15);
+/// The same for the shards other than 0, which come first.
+const SHARD_ARCHIVES_TIME_MAX: Duration = Duration::from_secs(12);
+/// Shard 0 gets this long even if the last checkpoints of the other shards have taken all the time.
+const ARCHIVE_TIME_MIN: Duration = Duration::from_secs(3);
 
 /// When the server stops, scripts that have written have this long to finish. Others are stopped at once.
 const SCRIPTS_GRACE: Duration = Duration::from_secs(5);
@@ -142,9 +147,14 @@ pub fn serve(loaded: Loaded) -> Exit {
     let Stopped { exit, checkpoint, scripts, restarts } =
         runtime.block_on(serve_node(Arc::clone(&node), Arc::clone(&settings), users, tls, &opening, inputs));
     runtime.shutdown_timeout(DRAIN);
+    let closed = Instant::now();
     let have_scripts_ended = wait_for_scripts(&scripts);
+    let archive_time = match as_url(&settings.archive()) {
+        Some(_) => ARCHIVE_TIME_MAX.saturating_sub(closed.elapsed()),
+        None => Duration::MAX,
+    };
     // A script that still runs holds locks, which a backup would wait for.
-    backups.finish(if have_scripts_ended { Duration::MAX } else { SCRIPTS_GRACE });
+    backups.finish(if have_scripts_ended { archive_time } else { SCRIPTS_GRACE });
     if !have_scripts_ended {
         tracing::warn!(
             "a script that has written data did not finish; its changes are discarded, and no final checkpoint is \
@@ -299,6 +309,8 @@ async fn serve_node(
     accept_unix.map(tokio::spawn);
     supervisor::notify(supervisor::State::Ready);
     let exit = wait_for_stop(&server, signals).await;
+    let stopping = Instant::now();
+    let left_of = |time: Duration| time.saturating_sub(stopping.elapsed());
     supervisor::notify(supervisor::State::Stopping);
     if let Some(cluster) = &node.cluster {
         // Clients continue with another leader while this node finishes. A slow script would prevent that, and ends anyway.
@@ -320,10 +332,10 @@ async fn serve_node(
     if let Some(cluster) = &node.cluster {
         // The last checkpoint needs that, and is written after the connections to the other members have ended.
         cluster.await_commits(COMMITS_TIME_MAX).await;
-        backups.finish_shards(ARCHIVE_TIME_MAX);
+        backups.finish_shards(left_of(SHARD_ARCHIVES_TIME_MAX));
         cluster::shards::stop(&server, server.wants_checkpoint()).await;
         // While blob files can still be read from the other members. No task runs on this thread.
-        backups.finish(ARCHIVE_TIME_MAX);
+        backups.finish(left_of(ARCHIVE_TIME_MAX).max(ARCHIVE_TIME_MIN));
     }
     Stopped { exit, checkpoint: server.wants_checkpoint(), scripts, restarts: server.wants_restart() }
 }

@@ -43,6 +43,7 @@ pub fn open_node(settings: &Settings, memory: MemoryLimit) -> Result<Node, OpenE
             "this backup was verified and is now a data directory, no longer a backup; `larder restore` would have kept it"
         );
     }
+    backup::separate_copy(settings);
     if let Ok(false) = env::sync_dir(&data_dir) {
         tracing::warn!(
             dir = %data_dir.display(),

@@ -270,7 +270,10 @@ fn rescue(data_dir: &Path, out: &mut dyn Write) -> Exit {
         .and_then(|_| service::cluster::settle_incoming(data_dir))
         .and_then(|()| service::cluster::shards::offline::keep_replicas(data_dir))
         .and_then(|()| data_dir::existing(data_dir))
-        .and_then(|disk| node::cluster::files::rescue(&disk, &RealEntropy));
+        .and_then(|disk| node::cluster::files::rescue(&disk, &RealEntropy))
+        .and_then(|rescued| {
+            rescued.map(|rescued| service::backup::raise_versions(data_dir).map(|()| rescued)).transpose()
+        });
     match rescued {
         Ok(None) => failed(&format!("{dir} belongs to a single node, not to a member of a cluster")),
         Ok(Some((me, members))) => {

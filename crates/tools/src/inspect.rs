@@ -8,7 +8,7 @@ pub use args::{RepairRequest, Salvage};
 
 use commands::blobs::record::files_of;
 use config::exit::Exit;
-use config::shell_word;
+use config::{Loaded, shell_word};
 use env::{Entropy, RealEntropy};
 use node::inspect::{self, Report};
 use node::{OpenError, blob_files};
@@ -36,9 +36,10 @@ fn backup_refused(error: &backup::Error, dir: &Path) -> Exit {
     error.exit()
 }
 
-/// Checks a data directory, a backup, an archive or a directory with backups, and reports what is wrong. Changes nothing.
-pub fn check(dir: PathBuf, out: &mut dyn Write) -> Exit {
-    match verify::check(&dir) {
+/// Checks a data directory, a backup, an archive, or a directory or bucket with backups, and reports what is wrong. Changes
+/// nothing.
+pub fn check(dir: PathBuf, loaded: &Loaded, out: &mut dyn Write) -> Exit {
+    match verify::check(&dir, &loaded.settings) {
         Ok(Some(report)) => report_backups(report, &dir, out),
         Ok(None) => check_data_dir(&dir, out),
         Err(error) => backup_refused(&error, &dir),
@@ -70,14 +71,22 @@ fn repair_replicas(data_dir: &Path, salvage: Option<Salvage>) -> Result<Vec<Stri
         let report = inspect::check(&disk)?;
         let found = match salvage.filter(|_| !report.problems.is_empty()) {
             None => proposal(&report),
-            Some(salvage) => {
-                unshare(&dir)?;
-                inspect::repair(&disk, salvage_mode(salvage), RealEntropy.random_u64().unwrap_or(1))?
-            }
+            Some(salvage) => salvage_dir(&dir, salvage)?,
         };
         lines.extend(found.iter().map(|line| format!("{line} (shard {shard})")));
     }
     Ok(lines)
+}
+
+/// Discards the damaged data of a node or a replica. Returns what was done, one line each.
+fn salvage_dir(dir: &Path, salvage: Salvage) -> Result<Vec<String>, OpenError> {
+    unshare(dir)?;
+    let done =
+        inspect::repair(&data_dir::existing(dir)?, salvage_mode(salvage), RealEntropy.random_u64().unwrap_or(1))?;
+    if !done.is_empty() {
+        backup::raise_versions(dir)?;
+    }
+    Ok(done)
 }
 
 fn unshare(dir: &Path) -> Result<(), OpenError> {
@@ -165,12 +174,12 @@ pub fn repair(request: RepairRequest, out: &mut dyn Write) -> Exit {
         Some(salvage) => {
             // An intact shard 0 may have peers, which would refuse the repair of a rescued shard.
             if replica_dirs(&data_dir).is_empty() || !inspect::check(&disk)?.problems.is_empty() {
-                unshare(&data_dir)?;
-                lines.extend(inspect::repair(&disk, salvage_mode(salvage), RealEntropy.random_u64().unwrap_or(1))?);
+                lines.extend(salvage_dir(&data_dir, salvage)?);
             }
             lines.extend(repair_replicas(&data_dir, Some(salvage))?);
             if !mismatches.is_empty() {
                 backup::adopt_unverified(&data_dir)?;
+                backup::raise_versions(&data_dir)?;
                 lines.push(
                     "the intact part of this backup is now a data directory; some data may be missing".to_owned(),
                 );

@@ -1,15 +1,16 @@
 //! Turns a backup into a data directory in place, for a server that is started on it or on a copy of it.
 //!
 //! The server will change the files, so this is the last chance to compare them with the file list. Afterwards the list is
-//! removed, and the directory gets a node ID of its own, as after a restore. No archive continues it then, so a backup that
+//! removed, and the directory gets a node ID of its own and higher versions, as after a restore. No archive continues it then, so a backup that
 //! an archive continues is refused.
 
 use super::blob_archive::BLOBS_DIR;
 use super::catalog;
 use super::checksum::{Checksum, Extent};
 use super::error::Error;
-use super::file_list::{FileList, Kind};
-use super::{ensure_no_backups_in, read_manifest, write_manifest_of_new_node};
+use super::file_list::{FileList, Kind, NOTES};
+use super::{ensure_no_backups_in, read_manifest, versions, write_manifest_of_new_node};
+use crate::cluster::shards::replica_dirs;
 use crate::data_dir;
 use node::OpenError;
 use node::manifest::Features;
@@ -21,7 +22,9 @@ use std::path::Path;
 /// The backup is damaged or in use, or an archive continues it. Or `dir` is an archive, or a directory with backups.
 /// Nothing was changed then.
 pub fn adopt(dir: &Path) -> Result<bool, OpenError> {
-    ensure_no_backups_in(dir).and_then(|()| ensure_no_archive_needs(dir)).map_err(|error| open_error(error, dir))?;
+    ensure_no_backups_in(dir)
+        .and_then(|()| ensure_no_archive_needs(dir))
+        .map_err(|error| error.into_open_error(dir))?;
     if !FileList::exists(dir) {
         return Ok(false);
     }
@@ -30,11 +33,11 @@ pub fn adopt(dir: &Path) -> Result<bool, OpenError> {
         None => FileList::remove(dir).map(|()| false),
         Some(list) if list.kind == Kind::Backup => match list.mismatches(dir).next() {
             Some(mismatch) => Err(mismatch),
-            None => convert(dir).map(|()| true),
+            None => convert(dir).and_then(|()| raise_versions(dir)).map(|()| true),
         },
         Some(_) => Err(Error::Refused("it is an archive; recover from it with `larder restore --until`".to_owned())),
     });
-    adopted.map_err(|error| open_error(error, dir))
+    adopted.map_err(|error| error.into_open_error(dir))
 }
 
 /// Refuses a backup from which point-in-time recovery starts.
@@ -76,24 +79,17 @@ fn needed_by(archive: &str, dir: &Path) -> Error {
 /// The directory is in use or cannot be changed, or its manifest is damaged.
 pub fn adopt_unverified(dir: &Path) -> Result<(), OpenError> {
     let _lock = data_dir::lock(dir)?;
-    convert(dir).map_err(|error| open_error(error, dir))
+    convert(dir).map_err(|error| error.into_open_error(dir))
 }
 
 /// The new node ID invalidates the list, so a crash between the two steps does no harm.
 fn convert(dir: &Path) -> Result<(), Error> {
     write_manifest_of_new_node(read_manifest(dir)?, dir)?;
-    super::remove_if_exists(&dir.join(super::log::POSITION_PATH))?;
-    super::remove_if_exists(&dir.join(super::file_list::INCOMPLETE_PATH))?;
+    NOTES.iter().try_for_each(|name| super::remove_if_exists(&dir.join(name)))?;
     FileList::remove(dir)
 }
 
-fn open_error(error: Error, dir: &Path) -> OpenError {
-    match error {
-        Error::Open(error) => error,
-        Error::Damaged(what) => OpenError::DamagedBackup { what },
-        Error::Io { path, source } => OpenError::Io { op: "use", file: path.display().to_string(), source },
-        Error::Refused(why) => {
-            OpenError::Io { op: "open", file: dir.display().to_string(), source: std::io::Error::other(why) }
-        }
-    }
+fn raise_versions(dir: &Path) -> Result<(), Error> {
+    versions::raise(dir)?;
+    replica_dirs(dir).values().try_for_each(|replica| versions::raise(replica))
 }

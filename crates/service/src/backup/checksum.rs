@@ -4,7 +4,7 @@ use super::error::{At, Error};
 use base::checksum::Crc64;
 use env::Pace;
 use std::fs::File;
-use std::io::{Read, Write};
+use std::io::{self, Read, Write};
 use std::path::Path;
 
 const BUFFER_BYTES: usize = 64 << 10;
@@ -25,6 +25,33 @@ pub enum Extent {
     Whole,
     /// The checksum covers the start of a file that is appended to. The rest is ignored.
     Prefix,
+}
+
+/// Computes the checksum of what is written to it.
+pub struct Summer {
+    crc: Crc64,
+    bytes: u64,
+}
+
+impl Summer {
+    /// The checksum of what `fill` writes.
+    pub fn sum(fill: impl FnOnce(&mut Summer) -> io::Result<()>) -> io::Result<Checksum> {
+        let mut summer = Summer { crc: Crc64::new(), bytes: 0 };
+        fill(&mut summer)?;
+        Ok(Checksum { bytes: summer.bytes, crc: summer.crc.value() })
+    }
+}
+
+impl Write for Summer {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.crc.update(bytes);
+        self.bytes += bytes.len() as u64;
+        Ok(bytes.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
 }
 
 impl Checksum {

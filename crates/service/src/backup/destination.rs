@@ -59,6 +59,12 @@ impl Destination {
         Ok(path)
     }
 
+    /// Registers the segments of the shard in `relative` after something was appended, which may have created new ones.
+    pub fn add_segments(&mut self, relative: &Path) -> Result<(), Error> {
+        self.files.extend(super::catalog::entries_of(&self.dir.join(relative).join(journal::JOURNAL_DIR))?);
+        Ok(())
+    }
+
     fn create_dir(&mut self, dir: &Path) -> Result<(), Error> {
         self.created_dirs.extend(missing_dirs(dir));
         fs::create_dir_all(dir).at(dir)

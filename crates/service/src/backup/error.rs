@@ -35,6 +35,18 @@ impl Error {
         Error::damaged(path, "the file is missing")
     }
 
+    /// The same error for a caller that opens the data directory `dir`.
+    pub(super) fn into_open_error(self, dir: &Path) -> OpenError {
+        match self {
+            Error::Open(error) => error,
+            Error::Damaged(what) => OpenError::DamagedBackup { what },
+            Error::Io { path, source } => OpenError::Io { op: "use", file: path.display().to_string(), source },
+            Error::Refused(why) => {
+                OpenError::Io { op: "open", file: dir.display().to_string(), source: io::Error::other(why) }
+            }
+        }
+    }
+
     /// The exit status for this error.
     pub fn exit(&self) -> Exit {
         match self {

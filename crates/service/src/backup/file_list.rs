@@ -1,7 +1,7 @@
 //! The file list of a backup or an archive, with the length and checksum of each file. `docs/format.md` has the layout.
 //!
 //! Earlier releases wrote no list. To tell their directories from one that has lost its list, a second file, the label,
-//! says that a list is required. Only its existence counts.
+//! says that a list is required. Only its existence counts for that.
 //!
 //! | list | label | meaning |
 //! |---|---|---|
@@ -27,8 +27,13 @@ pub const LIST_PATH: &str = "BACKUP_CHECKSUMS";
 pub const LABEL_PATH: &str = "BACKUP_LABEL";
 /// An empty file in a backup that lacks blob files, or keys of a replica's primary.
 pub const INCOMPLETE_PATH: &str = "BACKUP_INCOMPLETE";
-/// The content of the label.
-pub const LABEL: &str = "This directory is a backup or an archive of Larder. BACKUP_CHECKSUMS lists its files.\n";
+/// An empty file in a backup that was written next to those of another copy of its data directory.
+pub const FORKED_PATH: &str = "BACKUP_FORKED";
+/// Listed files that describe a backup, and are no part of a data directory.
+pub const NOTES: [&str; 3] = [super::log::POSITION_PATH, INCOMPLETE_PATH, FORKED_PATH];
+/// The content of the label. Releases that do not record their backups (`origin.rs`) write only the first line.
+pub const LABEL: &str = "This directory is a backup or an archive of Larder. BACKUP_CHECKSUMS lists its files.\n\
+                         Only the server or cluster that wrote it removes it.\n";
 const FORMAT: u32 = 1;
 
 /// What a list describes.

@@ -3,6 +3,7 @@
 use super::archive::Archive;
 use super::error::Error;
 use super::log::LogArchive;
+use super::origin;
 use super::schedule::Schedule;
 use super::staging::Staging;
 use super::storage::Storage;
@@ -19,12 +20,19 @@ use std::time::{Duration, Instant};
 pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// The longest time until the next attempt after a round has failed.
 const RETRY_INTERVAL: Duration = Duration::from_secs(30);
+/// The same while a member waits for the archive to begin.
+const WAIT_INTERVAL: Duration = Duration::from_secs(3);
 
 /// One of the two kinds of archives.
 pub(super) trait Archiving {
     /// Archives everything that is committed now. `is_last` means that the server is stopping. Returns the last second that
     /// the archive has completely, if there is one.
     fn round(&mut self, is_last: bool) -> Result<Option<i64>, Error>;
+
+    /// Whether it waits for another member to begin the archive.
+    fn is_waiting(&self) -> bool {
+        false
+    }
 }
 
 /// The setting `archive-interval`.
@@ -79,7 +87,11 @@ impl Jobs {
     /// # Panics
     /// If the system gives no threads.
     pub fn start(&mut self, server: &Arc<Server>) {
-        if let Some(storage) = self.archive.take() {
+        if self.archive.is_some() || self.schedule.is_some() {
+            origin::record(server);
+        }
+        if let Some(mut storage) = self.archive.take() {
+            storage.observe_outages(server.backups().observer(|status| &status.archive));
             server.backups().archive.lock().is_enabled = true;
             if server.node.cluster.is_some() {
                 let (server, runtime) = (Arc::clone(server), tokio::runtime::Handle::current());
@@ -149,7 +161,10 @@ fn archive_shards(main: &Server, runtime: &tokio::runtime::Handle, stop: &Receiv
                 let (stop, ended) = spawn("archiver", move |stop| {
                     let _span = tracing::info_span!("shard", shard = server.shard()).entered();
                     match Storage::open(&server.settings.archive(), &server.settings) {
-                        Ok(storage) => archive(&server, &mut LogArchive::new(&server, storage, runtime), stop),
+                        Ok(mut storage) => {
+                            storage.observe_outages(server.backups().observer(|status| &status.archive));
+                            archive(&server, &mut LogArchive::new(&server, storage, runtime), stop);
+                        }
                         Err(error) => tracing::error!(%error, "the journal cannot be archived"),
                     }
                 });
@@ -169,11 +184,11 @@ fn archive(server: &Server, archive: &mut dyn Archiving, stop: &Receiver<()>) {
     let (node, status) = (&server.node, &server.backups().archive);
     // A complete segment, a change of the leader and a split make a round due at once.
     let state = || (node.journal.written().segment, node.must_forward(), server.shards().stable_numbers());
-    let mut round = |is_last| {
+    let round = |archive: &mut dyn Archiving, is_last| {
         ensure_outside(&server.settings.data_dir(), &server.settings.archive()).and_then(|()| archive.round(is_last))
     };
     'rounds: loop {
-        let (before, done) = (state(), round(false));
+        let (before, done) = (state(), round(archive, false));
         let was_failing = status.lock().note(&done);
         match &done {
             Ok(_) if was_failing => tracing::info!("the journal is archived again"),
@@ -187,6 +202,7 @@ fn archive(server: &Server, archive: &mut dyn Archiving, stop: &Receiver<()>) {
         let ended = Instant::now();
         let is_due = || match archive_interval(&server.settings) {
             interval if done.is_err() => interval.min(RETRY_INTERVAL) <= ended.elapsed(),
+            _ if archive.is_waiting() && WAIT_INTERVAL <= ended.elapsed() => true,
             interval => interval <= ended.elapsed() || before != state(),
         };
         loop {
@@ -198,7 +214,7 @@ fn archive(server: &Server, archive: &mut dyn Archiving, stop: &Receiver<()>) {
             }
         }
     }
-    if let Err(error) = round(true) {
+    if let Err(error) = round(archive, true) {
         tracing::error!(%error, "the archive was not finished: point-in-time recovery lacks the last writes");
     }
 }

@@ -19,11 +19,14 @@
 //! | `log/` | `--archive` in a cluster, or into a bucket: copies the committed batches |
 //! | `blob_archive.rs` | adds the blob files to either |
 //! | `schedule.rs` | scheduled backups and their retention |
+//! | `origin.rs` | tells the backups of this data directory from those of a copy |
 //! | `storage.rs`, `s3/`, `staging.rs` | a directory or a bucket as the target |
 //! | `file_list.rs`, `checksum.rs` | the lengths and checksums of the files |
 //! | `catalog.rs` | finds backups and archives, and the times that they can recover |
 //! | `restore.rs` | `larder restore` |
 //! | `destination.rs` | the data directory that a restore fills, or removes if it fails |
+//! | `appender.rs` | appends to its journal |
+//! | `versions.rs` | raises its versions above those of the lost writes |
 //! | `verify.rs` | the checks that `larder restore` and `larder check` share |
 //! | `adopt.rs` | turns a backup into a data directory in place |
 //! | `time.rs` | names of backups, and `--until` |
@@ -33,6 +36,7 @@
 //! harms no other.
 
 mod adopt;
+mod appender;
 mod archive;
 mod blob_archive;
 mod catalog;
@@ -42,6 +46,7 @@ mod error;
 mod file_list;
 mod jobs;
 mod log;
+mod origin;
 mod pieces;
 mod restore;
 mod s3;
@@ -52,16 +57,19 @@ mod status;
 mod storage;
 mod time;
 pub mod verify;
+mod versions;
 mod write;
 
 pub use adopt::{adopt, adopt_unverified};
 pub use error::Error;
 pub use jobs::Jobs;
 pub(crate) use log::await_applied;
+pub(crate) use origin::separate_copy;
 pub use restore::restore;
 pub use status::{JobStatus, Status};
 pub use storage::as_url;
 pub use time::Until;
+pub use versions::raise_versions;
 pub(crate) use write::copy_keys;
 pub(crate) use write::link_or_copy;
 pub use write::{Written, write};

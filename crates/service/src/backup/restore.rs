@@ -4,7 +4,8 @@
 //! copy the backup ─► add later segments ─► cut the journal at the target ─► write the manifest ─► read everything back
 //!                    └─────────────── only with --until ───────────────┘
 //! ```
-//! Every file is compared with its checksum while it is copied. The sources are only read.
+//! Every file is compared with its checksum while it is copied. The sources are only read. At last, the versions are
+//! raised (`versions.rs`).
 //!
 //! Invariant: the restore is complete, or it fails, names the file and leaves nothing behind. If the rest is worth
 //! having, it is restored with the status `Incomplete`: a blob was damaged before the backup was taken, `--until latest`
@@ -15,13 +16,13 @@ use super::catalog::{self, Catalog, Plan, Segment, Source, entries_of};
 use super::checksum::{Checksum, Extent};
 use super::destination::Destination;
 use super::error::{At, Error};
-use super::file_list::{FileList, LABEL_PATH, LIST_PATH};
+use super::file_list::{FileList, LABEL_PATH, LIST_PATH, NOTES};
 use super::log::{self, POSITION_PATH};
 use super::storage::Storage;
 use super::time::{Until, name_of};
 use super::verify::{self, no_list_notice};
-use super::{LOCK_PATH, read_manifest, shards, write_manifest_of_new_node};
-use crate::cluster::shards::SHARDS_DIR;
+use super::{LOCK_PATH, origin, read_manifest, shards, versions, write_manifest_of_new_node};
+use crate::cluster::shards::{SHARDS_DIR, dir_of, replica_dirs};
 use crate::data_dir;
 use base::PieceId;
 use base::TimeMs;
@@ -31,6 +32,7 @@ use config::shell_word;
 use env::{RealDisk, RealEntropy};
 use journal::{Offline, Position, SegmentId, segment_path};
 use node::OpenError;
+use node::inspect::SALVAGED_PATH;
 use node::manifest::{Features, MANIFEST_PATH, Manifest};
 use std::fmt::Write as _;
 use std::fs;
@@ -58,10 +60,16 @@ pub(super) struct Restored {
 /// directory with several, of which the newest is restored. With `until`, it must be such a directory. It may be an `s3://` URL.
 pub fn restore(source: &Path, until: Option<Until>, settings: &Settings, out: &mut dyn Write) -> Exit {
     let data_dir = &settings.data_dir();
-    let done = Storage::open(source, settings).and_then(|storage| match (&storage, until) {
-        (Storage::Bucket(_), _) => restore_from_bucket(&storage, until, data_dir),
-        (Storage::Dir(_), Some(until)) => recover(&storage, until, data_dir),
-        (Storage::Dir(_), None) => restore_backup(source, data_dir),
+    let done = Storage::open_for_tool(source, settings).and_then(|storage| {
+        let mut restored = match (&storage, until) {
+            (Storage::Bucket(_), _) => restore_from_bucket(&storage, until, data_dir),
+            (Storage::Dir(_), Some(until)) => recover(&storage, until, data_dir),
+            (Storage::Dir(_), None) => restore_backup(source, data_dir),
+        }?;
+        if let Err(error) = note_other_histories(&storage, until, &mut restored) {
+            restored.notices.push(format!("the other backups cannot be read: {error}"));
+        }
+        Ok(restored)
     });
     let done = done.and_then(|restored| match until {
         Some(Until::Millisecond(_)) => mark_recovered(data_dir).map(|()| restored),
@@ -97,6 +105,20 @@ pub fn restore(source: &Path, until: Option<Until>, settings: &Settings, out: &m
         Ok(()) => Exit::Incomplete,
         Err(_) => Exit::Failed,
     }
+}
+
+/// Notes that `storage` has the backups of several histories, or that other disks may have a part of this one.
+fn note_other_histories(storage: &Storage, until: Option<Until>, restored: &mut Restored) -> Result<(), Error> {
+    let backups = log::Backup::all(storage)?;
+    let unshared = backups.last().map(|newest| log::sharing::problem(storage, newest)).transpose()?.flatten();
+    match until {
+        Some(Until::Latest) => restored.gaps.extend(unshared),
+        None => restored.notices.extend(unshared),
+        // The archive has every write up to a time that it can recover.
+        Some(Until::Millisecond(_)) => {}
+    }
+    restored.notices.extend(origin::notices(storage, &backups)?);
+    Ok(())
 }
 
 fn mark_recovered(data_dir: &Path) -> Result<(), Error> {
@@ -282,8 +304,7 @@ pub(super) fn copy_backup(
     // The journal goes first: it keeps a server from taking an interrupted restore for a new directory.
     for (path, checksum) in files.into_iter().rev() {
         let from = backup.join(&path);
-        if [MANIFEST_PATH, POSITION_PATH, super::file_list::INCOMPLETE_PATH].iter().any(|name| path == Path::new(name))
-        {
+        if NOTES.iter().chain(&[MANIFEST_PATH]).any(|name| path == Path::new(name)) {
             checksum.map_or(Ok(()), |checksum| checksum.verify(&from, Extent::Whole, None))?;
         } else if [LOCK_PATH, LIST_PATH, LABEL_PATH].iter().all(|name| path != Path::new(name)) {
             copy_file(&from, checksum, Extent::Whole, &destination.add_file(path)?)?;
@@ -395,11 +416,23 @@ pub(super) fn finish(
         )));
     }
     restored.was_member = node::cluster::files::rescue(&destination.disk, &RealEntropy)?.is_some();
+    raise_versions(&mut destination)?;
     restored.lost_blobs.extend(content.lost_blobs);
     restored.gaps.extend(content.torn.map(|torn| format!("{}: {torn}", source.display())));
     restored.notices.extend(content.orphans);
     destination.keep();
     Ok(restored)
+}
+
+/// Raises the versions of every shard.
+fn raise_versions(destination: &mut Destination) -> Result<(), Error> {
+    destination.add_file(SALVAGED_PATH)?;
+    let others = replica_dirs(&destination.dir).into_keys().map(|shard| dir_of(Path::new(""), shard));
+    for relative in [PathBuf::new()].into_iter().chain(others) {
+        let raised = versions::raise(&destination.dir.join(&relative));
+        destination.add_segments(&relative).and(raised)?;
+    }
+    Ok(())
 }
 
 /// The notice that an archive next to `backup` has writes that the backup lacks.

@@ -5,8 +5,8 @@
 //!
 //! A backup that lacks data is neither the newest nor one of those to keep. It stays until it is older than all that are kept.
 //!
-//! Invariants: backups are removed only after a complete new one was written, and only those of this server or cluster. An
-//! archive is shortened only after the backups that needed it are gone.
+//! Invariants: backups are removed only after a complete new one was written, and only this server's own (`origin.rs`).
+//! An archive is shortened only after the backups that needed it are gone.
 
 use super::error::{At, Error};
 use super::file_list::{LABEL_PATH, LIST_PATH};
@@ -15,7 +15,7 @@ use super::log::{self, Backup};
 use super::status::BackupAge;
 use super::storage::Storage;
 use super::time::{end_of, name_of, second_of};
-use super::{DRAFT, write};
+use super::{DRAFT, origin, write};
 use crate::Server;
 use config::{SettingId, Settings};
 use croner::Cron;
@@ -74,7 +74,8 @@ impl Schedule {
     }
 
     /// Writes backups until `stop` disconnects. In a cluster, only the leader does.
-    pub fn run(&self, server: &Server, stop: &Receiver<()>) {
+    pub fn run(mut self, server: &Server, stop: &Receiver<()>) {
+        self.storage.observe_outages(server.backups().observer(|status| &status.backup));
         let (status, mut due) = (&server.backups().backup, i64::MIN);
         let mut incomplete_count: u32 = 0;
         let (now, mut shards) = (|| server.now().0.div_euclid(1000), Vec::new());
@@ -123,13 +124,13 @@ impl Schedule {
 
     /// Returns the second of the newest complete backup. `incomplete_count` counts the incomplete backups in a row.
     fn write_if_due(&self, server: &Server, now: i64, incomplete_count: &mut u32) -> Result<Option<i64>, Error> {
-        let backups = Backup::own(&self.storage, &server.node)?;
+        let (backups, foreign) = origin::split(server, &self.storage)?;
         let newest = self.complete(&backups)?.pop().map(|backup| backup.taken);
         self.note_age(server, newest, now);
         // With an archive, the archiver writes the backup after a split.
         let is_split = !self.has_archive && backups.last().is_some_and(|backup| backup.lacks_shards(server));
         let is_early = |newest| now < self.next_after(newest);
-        if !is_split && newest.map_or(self.has_archive && backups.is_empty(), is_early) {
+        if !is_split && newest.map_or(self.has_archive && backups.is_empty() && foreign.is_empty(), is_early) {
             *incomplete_count = 0;
             return Ok(newest);
         }
@@ -152,7 +153,7 @@ impl Schedule {
     fn remove_expired(&self, server: &Server, now: i64) -> Result<(), Error> {
         let (storage, settings) = (&self.storage, &server.settings);
         let _lock = if let Storage::Dir(dir) = storage { Some(write::lock(dir)?) } else { None };
-        let backups = Backup::own(storage, &server.node)?;
+        let (backups, foreign) = origin::split(server, storage)?;
         let count = settings.number(const { SettingId::of("backup-keep") }) as usize;
         let days = settings.number(const { SettingId::of("backup-keep-days") });
         let complete = self.complete(&backups)?;
@@ -163,19 +164,26 @@ impl Schedule {
         let (expired, kept) = backups.split_at(backups.partition_point(is_expired));
         for backup in expired {
             self.remove(&backup.name)?;
+            origin::remove(server, backup.taken);
             tracing::info!(backup = %storage.locate(&backup.name).display(), "removed an expired backup");
         }
         if let (Storage::Bucket(_), Some(oldest)) = (storage, kept.first()) {
-            // Interrupted uploads, and backups whose removal was interrupted.
-            for name in storage.list("")?.into_iter().filter(|name| is_before(name, oldest.taken)) {
-                if !storage.exists(&format!("{name}/{LIST_PATH}"))?
+            // Interrupted uploads, and backups whose removal was interrupted. A recent upload of another server may still run.
+            for name in storage.list("")? {
+                let second = second_of(&name).filter(|second| *second < oldest.taken && name_of(*second) == name);
+                if let Some(second) =
+                    second.filter(|second| *second < now - SECONDS_PER_DAY || origin::has(server, *second))
+                    && !storage.exists(&format!("{name}/{LIST_PATH}"))?
                     && storage.exists(&format!("{name}/{LABEL_PATH}"))?
                 {
                     self.remove(&name)?;
+                    origin::remove(server, second);
                 }
             }
         }
-        log::remove_unneeded(storage, log::stream_of(&server.node), kept)
+        let mut remaining = [kept, &foreign].concat();
+        remaining.sort_by_key(|backup| backup.taken);
+        log::remove_unneeded(storage, log::stream_of(&server.node), &remaining)
     }
 
     /// Removes a backup. Its first step makes it no backup, so that an interruption leaves no damaged one.
@@ -189,10 +197,6 @@ impl Schedule {
         storage.remove(&format!("{name}/{LIST_PATH}"))?;
         storage.remove_all(name)
     }
-}
-
-fn is_before(name: &str, limit: i64) -> bool {
-    second_of(name).is_some_and(|second| second < limit && name_of(second) == name)
 }
 
 /// How many of the `backups`, oldest first, may go. The last `count` stay, and those that recover the times from `since` on.

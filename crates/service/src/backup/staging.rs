@@ -2,6 +2,7 @@
 
 use super::error::{At, Error};
 use env::{Entropy, RealEntropy};
+use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
 const STAGING_DIR: &str = "staging";
@@ -14,6 +15,14 @@ impl Staging {
     pub fn new(data_dir: &Path) -> Result<Staging, Error> {
         let dir = data_dir.join(STAGING_DIR).join(format!("{:016x}", RealEntropy.random_u64().at(data_dir)?));
         std::fs::create_dir_all(&dir).at(&dir)?;
+        Ok(Staging(dir))
+    }
+
+    /// Creates one in the system's directory for temporary files, for a tool that has no data directory.
+    pub fn outside() -> Result<Staging, Error> {
+        let parent = std::env::temp_dir();
+        let dir = parent.join(format!("larder-{:016x}", RealEntropy.random_u64().at(&parent)?));
+        std::fs::DirBuilder::new().mode(0o700).create(&dir).at(&dir)?;
         Ok(Staging(dir))
     }
 

@@ -1,7 +1,13 @@
 //! The state of archiving and of scheduled backups, for INFO, the metrics and the health checks.
 
 use super::error::Error;
+use super::origin::Origin;
+use super::s3::Observer;
 use parking_lot::Mutex;
+use std::sync::Arc;
+
+/// Begins the error of an attempt that has not ended yet.
+const RETRYING: &str = "retrying: ";
 
 /// The state of both background jobs.
 #[derive(Default)]
@@ -12,6 +18,24 @@ pub struct Status {
     pub backup: Mutex<JobStatus>,
     /// `None` unless this node writes the scheduled backups and has listed the existing ones.
     pub(crate) backup_age: Mutex<Option<BackupAge>>,
+    /// `None` until it is needed.
+    pub(super) origin: Mutex<Option<Origin>>,
+}
+
+impl Status {
+    /// Shows the outages of a bucket as failures of `job`, while its requests are still repeated.
+    pub(super) fn observer(self: &Arc<Self>, job: fn(&Status) -> &Mutex<JobStatus>) -> Observer {
+        let status = Arc::clone(self);
+        Box::new(move |outage| {
+            let mut job = job(&status).lock();
+            if let Some(error) = outage {
+                job.failure_count += 1;
+                job.error.get_or_insert_with(|| format!("{RETRYING}{error}").replace(char::is_control, " "));
+            } else {
+                job.error.take_if(|error| error.starts_with(RETRYING));
+            }
+        })
+    }
 }
 
 /// The age of the scheduled backups. Times are Unix times in seconds.

@@ -4,7 +4,7 @@
 
 use super::catalog::entries_of;
 use super::error::{At, Error};
-use super::s3::Bucket;
+use super::s3::{Bucket, Observer};
 use config::Settings;
 use env::{Entropy, RealDisk, RealEntropy};
 use std::fs::{self, File};
@@ -34,6 +34,24 @@ impl Storage {
         match as_url(location) {
             Some(url) => Ok(Storage::Bucket(Box::new(Bucket::open(url, settings)?))),
             None => Ok(Storage::Dir(location.to_owned())),
+        }
+    }
+
+    /// As [`Storage::open`], for a subcommand. It prints a notice while it waits for a bucket.
+    pub fn open_for_tool(location: &Path, settings: &Settings) -> Result<Storage, Error> {
+        let mut storage = Storage::open(location, settings)?;
+        storage.observe_outages(Box::new(|error| {
+            if let Some(error) = error {
+                eprintln!("larder: notice: retrying: {error}");
+            }
+        }));
+        Ok(storage)
+    }
+
+    /// Reports the outages of a bucket, during which its operations block.
+    pub fn observe_outages(&mut self, observer: Observer) {
+        if let Storage::Bucket(bucket) = self {
+            bucket.retries.observer = Some(observer);
         }
     }
 

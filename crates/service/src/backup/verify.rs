@@ -9,9 +9,10 @@ use super::error::{At, Error};
 use super::file_list::{FileList, LIST_PATH};
 use super::storage::Storage;
 use super::time::{Until, name_of};
-use super::{log, read_manifest};
+use super::{log, origin, read_manifest, s3};
 use crate::data_dir;
 use commands::blobs::record::files_of;
+use config::Settings;
 use env::Disk;
 use journal::{JOURNAL_DIR, SegmentId, segment_path};
 use node::manifest::{Features, MANIFEST_PATH};
@@ -125,11 +126,16 @@ pub(super) fn no_list_notice(dir: &Path) -> String {
     )
 }
 
-/// Verifies a backup, an archive, or a directory with several. Returns `None` if `dir` is none of these. Writes only locks.
+/// Verifies a backup, an archive, or a directory or a bucket with several. Returns `None` if `dir` is none of these.
+/// Writes only locks.
 ///
 /// # Errors
 /// A file cannot be read or is of a later release, or a server uses the directory.
-pub fn check(dir: &Path) -> Result<Option<Report>, Error> {
+pub fn check(dir: &Path, settings: &Settings) -> Result<Option<Report>, Error> {
+    let storage = Storage::open_for_tool(dir, settings)?;
+    if let Storage::Bucket(bucket) = &storage {
+        return s3::check(&storage, bucket).map(Some);
+    }
     let mut report = Report::default();
     if !dir.is_dir() {
         return Ok(None);
@@ -169,6 +175,7 @@ fn check_all(dir: &Path, report: &mut Report) -> Result<bool, Error> {
         report.notices.push(format!("{} also contains a database, which check and restore ignore", dir.display()));
     }
     report.notices.extend(catalog.servers_notice(None));
+    report.notices.extend(origin::notices(&storage, &logs.backups)?);
     match catalog.plan(Until::Latest) {
         Err(Error::Refused(no_backup)) => report.problems.push(no_backup),
         planned => drop(report.note(planned)?),

@@ -11,14 +11,14 @@ use super::blob_archive::BLOBS_DIR;
 use super::catalog::segment_number;
 use super::checksum::{Checksum, Extent};
 use super::error::{At, Error};
-use super::file_list::{FileList, INCOMPLETE_PATH, Kind, LIST_PATH};
+use super::file_list::{FORKED_PATH, FileList, INCOMPLETE_PATH, Kind, LIST_PATH};
 use super::log::{self, Backup, POSITION_PATH};
 use super::s3::Bucket;
 use super::s3::upload::Upload;
 use super::staging::Staging;
 use super::storage::{Storage, as_url};
 use super::time::{name_of, second_of};
-use super::{DRAFT, LOCK_PATH, node_of, pieces, shards};
+use super::{DRAFT, LOCK_PATH, node_of, origin, pieces, shards};
 use crate::Server;
 use crate::cluster::placed::RemoteFiles;
 use crate::cluster::shards::{PinnedShard, cut, dir_of, pin_main_remotely};
@@ -138,13 +138,17 @@ fn write_dir(
     ensure_outside(data_dir, target)?;
     let _lock = lock(target)?;
     remove_drafts(target).at(target)?;
-    let previous = previous(storage, node).map(|(name, list)| (target.join(name), list));
+    let foreign = foreign_backups(server, storage)?;
+    let previous = previous(storage, node, &foreign).map(|(name, list)| (target.join(name), list));
     let (second, ()) = reserve_second(node, target, |name| Ok((!target.join(name).exists()).then_some(())))?;
     let draft_dir = target.join(name_of(second) + DRAFT);
-    let mut draft = Draft { previous, ..Draft::new(node, &draft_dir, data_dir, target, second) };
+    origin::add(server, second);
+    let mut draft =
+        Draft { previous, is_forked: !foreign.is_empty(), ..Draft::new(node, &draft_dir, data_dir, target, second) };
     draft.fill(server, remote).and_then(|()| draft.list.write(&draft_dir)).inspect_err(|_| {
         // What is left is removed before the next backup.
         let _ = fs::remove_dir_all(&draft_dir);
+        origin::remove(server, second);
     })?;
     fs::rename(&draft_dir, &draft.written.dir).at(&draft_dir)?;
     env::sync_dir(target).at(target)?;
@@ -159,10 +163,16 @@ fn write_bucket(
     bucket: &Bucket,
 ) -> Result<Written, Error> {
     let node = &*server.node;
-    let (staging, previous) = (Staging::new(data_dir)?, previous(storage, node));
+    let foreign = foreign_backups(server, storage)?;
+    let (staging, previous) = (Staging::new(data_dir)?, previous(storage, node, &foreign));
     let (second, upload) = reserve_second(node, &bucket.url, |name| Upload::begin(bucket, name, previous.clone()))?;
-    let mut draft = Draft { upload: Some(upload), ..Draft::new(node, &staging.0, data_dir, &bucket.url, second) };
-    draft.fill(server, remote)?;
+    origin::add(server, second);
+    let mut draft = Draft {
+        upload: Some(upload),
+        is_forked: !foreign.is_empty(),
+        ..Draft::new(node, &staging.0, data_dir, &bucket.url, second)
+    };
+    draft.fill(server, remote).inspect_err(|_| origin::remove(server, second))?;
     let Draft { list, written, upload, .. } = draft;
     let mut upload = upload.expect("the draft keeps its upload");
     upload.finish(&staging.0, &list)?;
@@ -173,9 +183,13 @@ fn write_bucket(
 /// neither synced nor verified.
 pub(crate) fn copy_keys(server: &Server, data_dir: &Path, dir: &Path) -> io::Result<()> {
     node::cluster::files::COPIED_DIRS.iter().try_for_each(|name| fs::create_dir_all(dir.join(name)))?;
+    // Before the checkpoints are pinned, because the next ones remove it.
+    let salvaged = fs::read(data_dir.join(inspect::SALVAGED_PATH)).ok();
+    salvaged.map(|text| fs::write(dir.join(inspect::SALVAGED_PATH), text)).transpose()?;
     let (files, pinned) = cut(server, || server.node.copy_files())?;
     // After the journal, so that they know every term and feature in there.
-    for path in OWN_FILES.into_iter().chain([node::manifest::MANIFEST_PATH]).filter(|path| data_dir.join(path).exists())
+    for path in
+        [replication::VOTE_PATH, node::manifest::MANIFEST_PATH].into_iter().filter(|path| data_dir.join(path).exists())
     {
         fs::copy(data_dir.join(path), dir.join(path))?;
     }
@@ -221,16 +235,38 @@ fn reserve_second<T>(
     Err(Error::Refused(format!("{} has a backup of this second already", target.display())))
 }
 
+/// The backups that another copy of this data directory has written.
+fn foreign_backups(server: &Server, storage: &Storage) -> Result<Vec<Backup>, Error> {
+    let foreign = match origin::split(server, storage) {
+        Ok((_, foreign)) => foreign,
+        Err(Error::Io { path, source }) if source.kind() == io::ErrorKind::TimedOut => {
+            return Err(Error::Io { path, source });
+        }
+        // The server may have only the permission to write.
+        Err(_) => Vec::new(),
+    };
+    if let Some(newest) = foreign.last() {
+        tracing::warn!(
+            backup = %storage.locate(&newest.name).display(),
+            count = foreign.len(),
+            "another copy of this data directory has backups in the same place, which this server never removes; give each \
+             copy its own place, or remove them if the directory was moved"
+        );
+    }
+    Ok(foreign)
+}
+
 /// The name of the newest backup of this node or its cluster, if it has a valid file list. Backups that lack data do not
 /// count: their damaged files match their checksums.
-fn previous(storage: &Storage, node: &Node) -> Option<(String, FileList)> {
+fn previous(storage: &Storage, node: &Node, foreign: &[Backup]) -> Option<(String, FileList)> {
     let (stream, node_id) = (log::stream_of(node), u128::from_be_bytes(node.manifest.node_id));
     let is_own = |backup: &Backup| match (backup.head, storage) {
         (None, Storage::Dir(dir)) => node_of(&dir.join(&backup.name)) == Some(node_id),
         (head, _) => head.is_some_and(|head| head.stream == stream),
     };
     let is_usable = |backup: &Backup| is_own(backup) && backup.lacks_data(storage).is_ok_and(|lacks| !lacks);
-    let name = Backup::all(storage).ok()?.into_iter().rfind(is_usable)?.name;
+    let is_foreign = |backup: &Backup| foreign.iter().any(|other| other.name == backup.name);
+    let name = Backup::all(storage).ok()?.into_iter().rfind(|backup| !is_foreign(backup) && is_usable(backup))?.name;
     let path = format!("{name}/{LIST_PATH}");
     let list = storage.read(&path).and_then(|bytes| FileList::decode(&bytes, &storage.locate(&path)));
     Some((name, list.ok()?))
@@ -273,6 +309,8 @@ pub(super) struct Draft<'d> {
     previous: Option<(PathBuf, FileList)>,
     /// Only for a bucket.
     upload: Option<Upload<'d>>,
+    /// Another copy of the data directory has backups in the same place.
+    is_forked: bool,
     list: FileList,
     written: Written,
 }
@@ -289,7 +327,7 @@ impl<'d> Draft<'d> {
             damaged_count: 0,
             was_loading: false,
         };
-        Draft { dir, data_dir, pace: Pace::default(), previous: None, upload: None, list, written }
+        Draft { dir, data_dir, pace: Pace::default(), previous: None, upload: None, is_forked: false, list, written }
     }
 
     fn fill(&mut self, server: &Server, remote: Option<&RemoteFiles>) -> Result<(), Error> {
@@ -315,6 +353,9 @@ impl<'d> Draft<'d> {
         }
         if remote.is_none() {
             pieces::add_lost(self)?;
+        }
+        if self.is_forked {
+            self.add_bytes(FORKED_PATH, b"")?;
         }
         if self.written.lacks_data() {
             self.add_bytes(INCOMPLETE_PATH, b"")?;

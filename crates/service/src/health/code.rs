@@ -67,7 +67,7 @@ codes! {
     CheckpointFailing, "checkpoint-failing", Warning,
         "See the server's log for the reason. The data is safe in the journal, but the journal grows and a restart takes longer.";
     ArchiveFailing, "archive-failing", Warning,
-        "Make the location in `archive` writable. Until then, the data directory grows and point-in-time recovery lacks new writes.";
+        "Make the location in `archive` writable, and share it between all members. Until then, the data directory grows and point-in-time recovery lacks new writes.";
     BackupFailing, "backup-failing", Warning,
         "Check the free space and the permissions of the backup location. The server retries automatically.";
     BackupOld, "backup-old", Warning,

@@ -138,6 +138,14 @@ impl Monitor {
         findings
     }
 
+    /// Why other members cannot archive, by their numbers.
+    pub(crate) fn archive_errors(&self) -> Vec<(u64, String)> {
+        let mut report = Report::default();
+        self.peers.add_reports(&mut report);
+        let failing = report.problems.into_iter().filter(|problem| problem.code == Code::ArchiveFailing);
+        failing.filter_map(|problem| problem.member.zip(problem.detail)).collect()
+    }
+
     /// The number of problems of each code that this node has observed itself. Prometheus scrapes the other members, too.
     pub(crate) fn counts(&self) -> Vec<(&'static str, usize)> {
         let Some(server) = self.server.get().and_then(Weak::upgrade) else { return Vec::new() };

@@ -48,7 +48,8 @@ pub(super) fn rescue_shards(data_dir: &Path, shard: Option<u32>, out: &mut dyn W
     };
     let rescued = service::backup::adopt(data_dir).and_then(|_| {
         let _lock = data_dir::lock(data_dir)?;
-        replicas.iter().try_for_each(|(shard, dir)| offline::rescue(dir, *shard, node))
+        replicas.iter().try_for_each(|(shard, dir)| offline::rescue(dir, *shard, node))?;
+        replicas.values().try_for_each(|dir| service::backup::raise_versions(dir))
     });
     if let Err(error) = rescued {
         eprintln!("larder: {}", data_dir::describe_error(&error, data_dir));

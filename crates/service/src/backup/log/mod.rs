@@ -16,6 +16,7 @@
 //! | `writer.rs` | archives them |
 //! | `restore.rs` | chooses a backup, and replays the archive into it |
 //! | `shards.rs` | what differs for the shards other than 0 |
+//! | `sharing.rs` | finds members that do not share the archive |
 //! | `verify.rs` | `larder check` |
 //!
 //! Invariants:
@@ -27,6 +28,7 @@ mod chunk;
 mod reader;
 pub mod restore;
 pub mod shards;
+pub mod sharing;
 pub mod verify;
 mod writer;
 
@@ -98,8 +100,8 @@ impl Backup {
         Ok(backups)
     }
 
-    /// The backups of this node, or of any member of its cluster, oldest first.
-    pub fn own(storage: &Storage, node: &Node) -> Result<Vec<Backup>, Error> {
+    /// The backups with the ID of this node or of its cluster, oldest first.
+    pub fn of_stream(storage: &Storage, node: &Node) -> Result<Vec<Backup>, Error> {
         let (mut backups, stream) = (Backup::all(storage)?, stream_of(node));
         backups.retain(|backup| match (backup.head, storage) {
             (Some(head), _) => head.stream == stream,

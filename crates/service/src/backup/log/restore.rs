@@ -6,33 +6,28 @@
 //! In the backup of a member, the batches become new entries after its last one. Changes of the membership are left out,
 //! because the result is the only member of a new cluster.
 
-use super::chunk::{Batch, Head};
-use super::{Backup, Chain, INCOMPLETE_PATH, POSITION_PATH, shards};
+use super::chunk::Head;
+use super::{Backup, Chain, POSITION_PATH, shards};
+use crate::backup::appender::Appender;
 use crate::backup::blob_archive::{self, Named};
-use crate::backup::catalog::{describe_ranges, entries_of};
+use crate::backup::catalog::describe_ranges;
 use crate::backup::checksum::Checksum;
 use crate::backup::destination::Destination;
 use crate::backup::error::{At, Error};
-use crate::backup::file_list::{FileList, LIST_PATH};
+use crate::backup::file_list::{FileList, LIST_PATH, NOTES};
 use crate::backup::restore::{Expected, Restored, copy_backup, finish};
 use crate::backup::storage::Storage;
 use crate::backup::time::{Until, name_of};
 use crate::backup::{decode_manifest, read_manifest, write_atomically};
 use crate::cluster::shards::{dir_of, replica_dirs};
 use base::{PieceId, TimeMs};
-use env::{Entropy, RealClock, RealEntropy};
-use journal::{JOURNAL_DIR, Journal, Options, Position, Record, RecordHead, Reserve, SegmentId, SyncMode};
 use node::OpenError;
 use node::manifest::{Features, MANIFEST_PATH, Manifest};
-use replication::{Append, FEATURES_PATH, LogEnd, decode_features, encode_features};
+use replication::{FEATURES_PATH, LogEnd, decode_features, encode_features};
 use std::collections::BTreeMap;
 use std::fs;
-use std::ops::Range;
 use std::path::Path;
-use std::sync::Arc;
 
-/// A new entry ends after so many bytes, so that it fits into a frame for members that join later.
-const ENTRY_BYTES_MAX: usize = 1 << 20;
 const EXPECTED: Expected = Expected { may_be_torn: false, may_lack_blobs: true };
 
 /// The backups and log archives in a storage.
@@ -265,11 +260,8 @@ fn fetch_backup(
         decode_manifest(&storage.read(&in_backup(MANIFEST_PATH))?, &storage.locate(&in_backup(MANIFEST_PATH)))?;
     let mut destination = Destination::create(data_dir)?;
     // The journal goes first: it keeps a server from taking an interrupted restore for a new directory.
-    for (path, checksum) in list
-        .files
-        .iter()
-        .rev()
-        .filter(|(path, _)| ![MANIFEST_PATH, POSITION_PATH, INCOMPLETE_PATH].contains(&path.as_str()))
+    for (path, checksum) in
+        list.files.iter().rev().filter(|(path, _)| *path != MANIFEST_PATH && !NOTES.contains(&path.as_str()))
     {
         let (from, to) = (in_backup(path), destination.add_file(path)?);
         storage.download(&from, &to)?;
@@ -316,13 +308,8 @@ impl Replay<'_> {
         destination: &mut Destination,
         relative: &Path,
     ) -> Result<(), Error> {
-        let dir = destination.dir.join(relative);
-        let appended = self.append(base, time, &dir);
-        // A failed restore removes the new segments, too.
-        for segment in entries_of(&dir.join(JOURNAL_DIR))? {
-            destination.add_file(relative.join(JOURNAL_DIR).join(segment.file_name().unwrap_or_default()))?;
-        }
-        appended
+        let appended = self.append(base, time, &destination.dir.join(relative));
+        destination.add_segments(relative).and(appended)
     }
 
     /// Appends the batches after `base`, up to the first one that is later than `time`.
@@ -343,7 +330,7 @@ impl Replay<'_> {
                     break 'chunks;
                 }
                 shards::ensure_no_split(&batch)?;
-                out.push(&batch).map_err(OpenError::from)?;
+                out.push(batch.head, batch.body).map_err(OpenError::from)?;
                 let mut named = Named::default();
                 named.note(&batch.head, batch.body);
                 self.found.chunks.extend(named.kept.iter().map(|id| (*id, start)));
@@ -375,57 +362,5 @@ impl Replay<'_> {
             }
         }
         Ok(())
-    }
-}
-
-/// Appends batches to the journal of a directory that no server uses.
-struct Appender {
-    journal: Arc<Journal>,
-    /// For a member: the end of its log.
-    log_end: Option<LogEnd>,
-    /// The batches that are in no entry yet, and their size.
-    open: Option<Range<Position>>,
-    open_bytes: usize,
-}
-
-impl Appender {
-    fn open(dir: &Path, log_end: Option<LogEnd>) -> Result<Appender, Error> {
-        let options = Options {
-            segment_bytes: journal::SEGMENT_BYTES_DEFAULT,
-            sync: SyncMode::Os,
-            salt: RealEntropy.random_u64().at(dir)?,
-            clock: Arc::new(RealClock::default()),
-            // The call that fails returns the error, too.
-            fatal: Box::new(|_| {}),
-        };
-        let last = crate::backup::catalog::segments_in(dir)?.pop();
-        let start = last.map(|number| Position { segment: SegmentId(number), offset: journal::HEADER_BYTES });
-        let mut skip = |_: Position, _: &Record<'_>| -> Result<(), journal::BoxError> { Ok(()) };
-        let opened = Journal::open(crate::data_dir::existing(dir)?, options, start, &mut skip);
-        Ok(Appender { journal: opened.map_err(OpenError::from)?.0, log_end, open: None, open_bytes: 0 })
-    }
-
-    fn push(&mut self, batch: &Batch<'_>) -> Result<(), journal::Error> {
-        let head = RecordHead { term: self.log_end.map_or(0, |end| end.term), ..batch.head };
-        let appended = self.journal.append(&head, batch.body, Reserve::Use)?;
-        self.open.get_or_insert(appended.start..appended.end).end = appended.end;
-        self.open_bytes += journal::record_bytes(batch.body.len() as u32) as usize;
-        if ENTRY_BYTES_MAX <= self.open_bytes { self.end_entry() } else { Ok(()) }
-    }
-
-    fn end_entry(&mut self) -> Result<(), journal::Error> {
-        self.open_bytes = 0;
-        if let (Some(end), Some(batches)) = (&mut self.log_end, self.open.take()) {
-            // The time of an entry would only raise the clock of the restored server.
-            Append::recovered(*end, batches).write(&self.journal, TimeMs(0))?;
-            end.index += 1;
-        }
-        Ok(())
-    }
-
-    fn close(mut self) -> Result<(), journal::Error> {
-        self.end_entry()?;
-        self.journal.sync()?;
-        self.journal.close()
     }
 }

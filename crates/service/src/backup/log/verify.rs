@@ -1,15 +1,21 @@
 //! The part of `larder check` that reads log archives: every chunk, every blob file, and the links between chunks.
 
-use super::Chain;
 use super::restore::Catalog;
+use super::{Chain, sharing};
 use crate::backup::blob_archive::{self, Named};
 use crate::backup::error::{At, Error};
+use crate::backup::staging::Staging;
+use crate::backup::storage::Storage;
 use crate::backup::time::name_of;
 use crate::backup::verify::Report;
+use base::PieceId;
 
 impl Catalog<'_> {
-    /// Verifies the log archives in a directory.
+    /// Verifies the log archives.
     pub fn check(&self, report: &mut Report) -> Result<(), Error> {
+        if let Some(newest) = self.backups.last() {
+            report.problems.extend(sharing::problem(self.storage, newest)?);
+        }
         for chain in &self.chains {
             let dir = self.storage.locate(&chain.dir);
             report.note(chain.damage.clone().map_or(Ok(()), |damage| Err(Error::Damaged(damage))))?;
@@ -36,14 +42,25 @@ impl Catalog<'_> {
             let mut named = Named::default();
             chunk.batches().for_each(|batch| named.note(&batch.head, batch.body));
             for id in named.kept {
-                let path = storage.locate(&format!("{}/{id}", chain.blobs_dir(*start)));
-                match report.note(path.metadata().required_at(&path))? {
-                    Some(found) if found.len() == 0 => report.notices.push(blob_archive::lost_notice(&path)),
-                    Some(_) => drop(report.note(blob_archive::verify(id, &path, &path))?),
-                    None => {}
-                }
+                let checked = check_blob(storage, id, &format!("{}/{id}", chain.blobs_dir(*start)));
+                let notice = report.note(checked)?.flatten();
+                report.notices.extend(notice);
             }
         }
         Ok(())
     }
+}
+
+/// Verifies an archived blob file. Returns a notice if the server had lost it.
+fn check_blob(storage: &Storage, id: PieceId, path: &str) -> Result<Option<String>, Error> {
+    let source = storage.locate(path);
+    let staging = matches!(storage, Storage::Bucket(_)).then(Staging::outside).transpose()?;
+    let file = staging.as_ref().map_or_else(|| source.clone(), |staging| staging.0.join(id.to_string()));
+    if staging.is_some() {
+        storage.download(path, &file)?;
+    }
+    if file.metadata().required_at(&source)?.len() == 0 {
+        return Ok(Some(blob_archive::lost_notice(&source)));
+    }
+    blob_archive::verify(id, &file, &source).map(|()| None)
 }

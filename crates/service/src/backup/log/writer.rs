@@ -10,11 +10,13 @@
 
 use super::chunk::{Chunk, Head};
 use super::reader::{EntryReader, await_applied, features_of, other_history, read_journal};
+use super::sharing::{self, Watch};
 use super::{Backup, Chain, POSITION_PATH, read_chunk, shards, stream_of};
 use crate::Server;
 use crate::backup::blob_archive::{Named, Retained, store_all};
 use crate::backup::error::{At, Error};
 use crate::backup::jobs::{Archiving, archive_interval};
+use crate::backup::origin;
 use crate::backup::storage::Storage;
 use crate::backup::time::end_of;
 use crate::backup::write::{BUSY, Written, write_to};
@@ -46,21 +48,68 @@ pub struct LogArchive<'s> {
     retained: Retained,
     /// The time of the tip, and since when it has been that.
     seen: Option<(i64, Instant)>,
+    /// On a follower whose last round could use the storage.
+    watch: Option<Watch>,
 }
 
 impl Archiving for LogArchive<'_> {
     fn round(&mut self, is_last: bool) -> Result<Option<i64>, Error> {
-        let (server, stream) = (self.server, stream_of(&self.server.node));
+        let server = self.server;
         if server.shard() != 0 {
             return self.round_of_shard(is_last);
         }
-        let newest = Chain::list(&self.storage, 0)?.into_iter().rfind(|chain| chain.stream == stream);
+        let watch = self.watch.take();
+        let newest = Chain::list(&self.storage, 0)?.into_iter().rfind(|chain| chain.stream == stream_of(&server.node));
         let mut chain = newest.map(|chain| chain.load(&self.storage)).transpose()?;
+        let found = chain.as_ref().map(|chain| chain.tip);
         // After the tip was read, so that a leader has everything up to the tip.
         let horizon = self.horizon(is_last)?;
+        let reached = self.round_of_main(&mut chain, horizon, is_last)?;
+        let leads = horizon.until_ms.is_some();
+        let marked = sharing::update_markers(server, &self.storage, leads);
+        // The last round has archived all that it can.
+        if is_last {
+            return Ok(reached);
+        }
+        marked?;
+        if let Some(cluster) = server.node.cluster.as_ref().filter(|_| !leads) {
+            let leader = cluster.leader().filter(|leader| *leader != cluster.me());
+            let watch = self.watch.insert(Watch::after(watch, leader, found, chain.map(|chain| chain.tip)));
+            watch.ensure_leader_writes(&self.storage, archive_interval(&server.settings) * STALLED_INTERVALS)?;
+        }
+        Ok(reached)
+    }
+
+    fn is_waiting(&self) -> bool {
+        self.watch.as_ref().is_some_and(Watch::is_waiting)
+    }
+}
+
+impl<'s> LogArchive<'s> {
+    /// A writer that has done nothing yet. `runtime` is that of the server.
+    pub fn new(server: &'s Server, storage: Storage, runtime: Handle) -> LogArchive<'s> {
+        LogArchive { server, storage, runtime, reader: None, retained: Retained::default(), seen: None, watch: None }
+    }
+
+    /// The directory of the node or the replica.
+    fn dir(&self) -> PathBuf {
+        match (self.server.shard(), self.server.settings.data_dir()) {
+            (0, data_dir) => data_dir,
+            (shard, data_dir) => dir_of(&data_dir, shard),
+        }
+    }
+
+    /// A round of shard 0. Returns the last second that all shards have archived.
+    fn round_of_main(
+        &mut self,
+        chain: &mut Option<Chain>,
+        horizon: Horizon,
+        is_last: bool,
+    ) -> Result<Option<i64>, Error> {
+        let server = self.server;
         if horizon.until_ms.is_some() {
-            chain = Some(self.lead(chain, horizon, is_last)?);
-        } else if let Some(chain) = &mut chain {
+            *chain = Some(self.lead(chain.take(), horizon, is_last)?);
+        } else if let Some(chain) = chain {
             match self.follow(chain, horizon, is_last) {
                 // The leader continues the archive, or starts a new one.
                 Err(Error::Damaged(_)) => self.reader = None,
@@ -74,27 +123,12 @@ impl Archiving for LogArchive<'_> {
             // An archive that begins now needs nothing earlier.
             server.node.keep_segments_from(server.node.journal.durable().segment);
         }
-        let until_ms = chain.map(|chain| chain.tip.until_ms);
+        let until_ms = chain.as_ref().map(|chain| chain.tip.until_ms);
         self.retained.release(&server.node, until_ms.unwrap_or(server.now().0)).at(&server.settings.data_dir())?;
         // A time can be recovered only if every shard has archived it.
         let numbers: Vec<u32> = server.shards().map().active().skip(1).map(|(number, _)| number).collect();
         let reach_ms = until_ms.zip(shards::reach_ms(&self.storage, &numbers)?).map(|(own, others)| own.min(others));
         Ok(reach_ms.map(|until_ms| (until_ms + 1).div_euclid(1000) - 1))
-    }
-}
-
-impl<'s> LogArchive<'s> {
-    /// A writer that has done nothing yet. `runtime` is that of the server.
-    pub fn new(server: &'s Server, storage: Storage, runtime: Handle) -> LogArchive<'s> {
-        LogArchive { server, storage, runtime, reader: None, retained: Retained::default(), seen: None }
-    }
-
-    /// The directory of the node or the replica.
-    fn dir(&self) -> PathBuf {
-        match (self.server.shard(), self.server.settings.data_dir()) {
-            (0, data_dir) => data_dir,
-            (shard, data_dir) => dir_of(&data_dir, shard),
-        }
     }
 
     /// A round of a shard other than 0. Until it has a chain, its replicas keep their whole journal.
@@ -208,7 +242,8 @@ impl<'s> LogArchive<'s> {
                 requests.push(path);
             }
         }
-        if !requests.is_empty() || newest.lacks_shards(self.server) {
+        // A copy of the cluster continues the same chain, and only its backups tell a restore of that.
+        if !requests.is_empty() || newest.lacks_shards(self.server) || origin::is_unknown_copy(self.server) {
             match self.write_base() {
                 // The next round sees whether that backup is enough.
                 Err(Error::Refused(why)) if why.starts_with(BUSY) => return Ok(()),

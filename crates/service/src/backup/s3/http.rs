@@ -1,13 +1,17 @@
 //! The HTTP client through which `object_store` sends its requests: HTTP/1.1 from hyper, over rustls.
 //!
+//! It adds a checksum to every body, and turns the responses that ask for another attempt into errors. Their kinds are:
+//! `Connect` if nothing listens, `Request` or `Interrupted` if another attempt may succeed, and otherwise `Unknown`.
+//!
 //! Invariant: it connects to the configured endpoint and to nothing else. It follows no redirect and uses no proxy.
 
 use async_trait::async_trait;
-use http_body_util::BodyExt;
-use hyper::Uri;
+use http_body_util::{BodyExt, Full};
 use hyper::client::conn::http1::{self, SendRequest};
 use hyper::header::{HOST, HeaderValue};
+use hyper::{Method, StatusCode, Uri};
 use hyper_util::rt::TokioIo;
+use md5::{Digest, Md5};
 use object_store::ClientOptions;
 use object_store::client::{
     HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpRequestBody, HttpResponse, HttpResponseBody,
@@ -28,6 +32,18 @@ use tokio_rustls::rustls::{ClientConfig, RootCertStore};
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// A connection is not reused after this time, because the server may have closed it.
 const IDLE_MAX: Duration = Duration::from_secs(2);
+/// Error codes that ask for another attempt, whatever their status is. Those about the body mean that it changed on its way.
+const TRANSIENT_CODES: [&str; 9] = [
+    "BadDigest",
+    "ConditionalRequestConflict",
+    "IncompleteBody",
+    "InternalError",
+    "OperationAborted",
+    "RequestTimeout",
+    "ServiceUnavailable",
+    "SlowDown",
+    "XAmzContentSHA256Mismatch",
+];
 
 type Sender = SendRequest<HttpRequestBody>;
 
@@ -59,14 +75,23 @@ impl Client {
         Ok(Client { host, port: authority.port_u16().unwrap_or(port), tls, idle: Arc::default() })
     }
 
-    async fn sender(&self) -> io::Result<Sender> {
+    async fn sender(&self) -> Result<Sender, HttpError> {
         let idle = self.idle.lock().take().filter(|(_, since)| since.elapsed() < IDLE_MAX);
         if let Some((mut sender, _)) = idle
             && sender.ready().await.is_ok()
         {
             return Ok(sender);
         }
-        let stream = TcpStream::connect((self.host.as_str(), self.port)).await?;
+        let stream = TcpStream::connect((self.host.as_str(), self.port)).await;
+        let stream = stream.map_err(|error| HttpError::new(HttpErrorKind::Connect, error))?;
+        self.begin(stream).await.map_err(|error| {
+            // That is how rustls refuses a certificate.
+            let is_refused = error.kind() == io::ErrorKind::InvalidData;
+            HttpError::new(if is_refused { HttpErrorKind::Unknown } else { HttpErrorKind::Request }, error)
+        })
+    }
+
+    async fn begin(&self, stream: TcpStream) -> io::Result<Sender> {
         stream.set_nodelay(true)?;
         let Some(tls) = &self.tls else { return handshake(stream).await };
         let name = ServerName::try_from(self.host.clone()).map_err(io::Error::other)?;
@@ -114,12 +139,55 @@ impl HttpService for Client {
             request.headers_mut().entry(HOST).or_insert(host);
         }
         *request.uri_mut() = uri.path_and_query().cloned().map(Uri::from).unwrap_or_default();
-        let connected = tokio::time::timeout(CONNECT_TIMEOUT, self.sender()).await.map_err(io::Error::from);
-        let mut sender = connected.flatten().map_err(|error| HttpError::new(HttpErrorKind::Connect, error))?;
+        if request.method() == Method::PUT && 0 < request.body().content_length() {
+            let digest = content_md5(request.body().clone()).await?;
+            request.headers_mut().insert("content-md5", digest);
+        }
+        let (is_read, is_copy) = (request.method().is_safe(), request.headers().contains_key("x-amz-copy-source"));
+        let connected = tokio::time::timeout(CONNECT_TIMEOUT, self.sender()).await;
+        let mut sender = connected.map_err(|error| HttpError::new(HttpErrorKind::Connect, error))??;
         let response = sender.send_request(request).await;
         let response = response.map_err(|error| HttpError::new(HttpErrorKind::Request, error))?;
         *self.idle.lock() = Some((sender, Instant::now()));
         let interrupted = |error| HttpError::new(HttpErrorKind::Interrupted, error);
-        Ok(response.map(|body| HttpResponseBody::new(body.map_err(interrupted))))
+        if is_read && response.status().is_success() {
+            return Ok(response.map(|body| HttpResponseBody::new(body.map_err(interrupted))));
+        }
+        let (head, body) = response.into_parts();
+        let body = body.collect().await.map_err(interrupted)?.to_bytes();
+        let text = String::from_utf8_lossy(&body);
+        if let Some(kind) = failure_of(head.status, &text, is_copy) {
+            return Err(HttpError::new(kind, io::Error::other(format!("{}: {}", head.status, text.trim()))));
+        }
+        Ok(HttpResponse::from_parts(head, HttpResponseBody::new(Full::new(body).map_err(|never| match never {}))))
     }
+}
+
+/// The one checksum that every S3 service accepts, also for parts. The signature need not cover it.
+async fn content_md5(mut body: HttpRequestBody) -> Result<HeaderValue, HttpError> {
+    let mut md5 = Md5::new();
+    while let Some(frame) = body.frame().await {
+        md5.update(frame?.into_data().unwrap_or_default());
+    }
+    HeaderValue::try_from(base::base64::encode(&md5.finalize()))
+        .map_err(|error| HttpError::new(HttpErrorKind::Unknown, error))
+}
+
+/// The kind of error for a response that the library would not retry, or would take for a success.
+fn failure_of(status: StatusCode, body: &str, is_copy: bool) -> Option<HttpErrorKind> {
+    let root = body.split_once("?>").map_or(body, |(_declaration, root)| root).trim_start();
+    let is_error = root.starts_with("<Error>") || root.starts_with("<Error ");
+    let has_transient_code =
+        is_error && TRANSIENT_CODES.iter().any(|code| root.contains(&format!("<Code>{code}</Code>")));
+    if status.is_success() {
+        // A long operation sends its status first. After a failed copy, the caller uploads the file.
+        return is_error.then_some(if has_transient_code && !is_copy {
+            HttpErrorKind::Request
+        } else {
+            HttpErrorKind::Unknown
+        });
+    }
+    let is_overloaded = status.is_server_error() && status != StatusCode::NOT_IMPLEMENTED
+        || matches!(status, StatusCode::REQUEST_TIMEOUT | StatusCode::TOO_MANY_REQUESTS);
+    (is_overloaded || has_transient_code).then_some(HttpErrorKind::Request)
 }

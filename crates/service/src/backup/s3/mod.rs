@@ -3,20 +3,30 @@
 //! | file | what it does |
 //! |---|---|
 //! | `http.rs` | the HTTP client |
+//! | `retry.rs` | repeats requests during an outage |
 //! | `upload.rs` | uploads a backup |
+//! | `check.rs` | `larder check` |
 //!
 //! Invariant: the endpoint and the credentials come from the settings or from the `AWS_*` variables that are named here.
 //! The library always gets both, so it never asks an instance metadata service.
 
+mod check;
 mod http;
+mod retry;
 pub mod upload;
 
+pub use check::check;
+pub use retry::Observer;
+
+use self::retry::{Failure, Retries};
+use super::checksum::{Checksum, Extent, Summer};
 use super::error::{At, Error};
 use config::{SettingId, Settings};
 use futures_util::{StreamExt, TryStreamExt};
 use object_store::aws::{AmazonS3, AmazonS3Builder};
+use object_store::multipart::MultipartStore;
 use object_store::path::Path as Key;
-use object_store::{ObjectStore, ObjectStoreExt, PutMode, RetryConfig};
+use object_store::{GetOptions, GetRange, MultipartId, ObjectStore, ObjectStoreExt, PutMode, PutPayload, RetryConfig};
 use std::fs::File;
 use std::io::{self, Read, Write};
 use std::path::{Path, PathBuf};
@@ -27,15 +37,18 @@ use tokio::runtime::{Builder, Runtime};
 pub const SCHEME: &str = "s3://";
 /// Larger files use multipart uploads, with parts of this size.
 const PART_BYTES: u64 = 16 << 20;
-/// A request has this long, and more time for its body at the lowest rate.
-const REQUEST_TIMEOUT: Duration = Duration::from_mins(2);
-const BYTES_PER_SECOND_MIN: usize = 256 << 10;
-const RETRIES_MAX: usize = 3;
+/// An attempt has this long, and more time for its body at the lowest rate.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
+const BYTES_PER_SECOND_MIN: u64 = 256 << 10;
+/// The same for a listing, with all its pages.
+const LIST_TIMEOUT: Duration = Duration::from_mins(2);
 
 /// A prefix in a bucket. Its methods block, so do not call them in an async task.
 pub struct Bucket {
     /// `s3://BUCKET/PREFIX`, for messages.
     pub url: PathBuf,
+    /// Repeats its requests.
+    pub retries: Retries,
     prefix: Key,
     store: AmazonS3,
     /// Its own runtime, because the last writes are archived after that of the server has stopped.
@@ -77,8 +90,14 @@ fn builder(settings: &Settings) -> Result<AmazonS3Builder, String> {
         .with_region(region.as_deref().unwrap_or("us-east-1"))
         .with_access_key_id(key)
         .with_secret_access_key(secret)
-        .with_retry(RetryConfig { max_retries: RETRIES_MAX, ..RetryConfig::default() });
+        // `Retries` repeats them, with a new signature.
+        .with_retry(RetryConfig { max_retries: 0, ..RetryConfig::default() });
     Ok(token.into_iter().fold(builder, AmazonS3Builder::with_token))
+}
+
+/// The time for an attempt that moves `bytes`.
+fn timeout_for(bytes: u64) -> Duration {
+    REQUEST_TIMEOUT + Duration::from_secs(bytes / BYTES_PER_SECOND_MIN)
 }
 
 fn is_graphic(text: &str) -> bool {
@@ -102,54 +121,79 @@ impl Bucket {
         let store = store.map_err(|error| refused(error.to_string()))?;
         let url = PathBuf::from(url.trim_end_matches('/'));
         let runtime = Builder::new_current_thread().enable_all().build().at(&url)?;
-        Ok(Bucket { url, prefix, store, runtime })
+        Ok(Bucket { url, retries: Retries::default(), prefix, store, runtime })
     }
 
     fn key(&self, path: &str) -> Key {
         self.prefix.parts().chain(Key::from(path).parts()).collect()
     }
 
-    /// Waits for a request that sends `bytes`.
-    fn run<T>(&self, bytes: usize, request: impl Future<Output = object_store::Result<T>>) -> io::Result<T> {
-        let timeout = REQUEST_TIMEOUT + Duration::from_secs((bytes / BYTES_PER_SECOND_MIN) as u64);
-        self.runtime.block_on(async { tokio::time::timeout(timeout, request).await })?.map_err(|error| {
-            let kind = match error {
-                object_store::Error::NotFound { .. } => io::ErrorKind::NotFound,
-                object_store::Error::AlreadyExists { .. } => io::ErrorKind::AlreadyExists,
-                _ => io::ErrorKind::Other,
-            };
-            io::Error::new(kind, error)
-        })
+    /// Waits for one attempt.
+    fn attempt<T>(
+        &self,
+        timeout: Duration,
+        request: impl Future<Output = object_store::Result<T>>,
+    ) -> Result<T, Failure> {
+        let silent = |_| Failure::Transient(io::Error::new(io::ErrorKind::TimedOut, "the S3 service does not answer"));
+        Ok(self.runtime.block_on(async { tokio::time::timeout(timeout, request).await }).map_err(silent)??)
+    }
+
+    /// Sends a request, and repeats it during an outage.
+    fn run<T, F>(&self, timeout: Duration, request: impl Fn() -> F) -> io::Result<T>
+    where
+        F: Future<Output = object_store::Result<T>>,
+    {
+        self.retries.run(|| self.attempt(timeout, request()))
     }
 
     /// The names of the objects and prefixes directly below `dir`.
     pub fn list(&self, dir: &str) -> io::Result<Vec<String>> {
-        let found = self.run(0, self.store.list_with_delimiter(Some(&self.key(dir))))?;
+        let key = self.key(dir);
+        let found = self.run(LIST_TIMEOUT, || self.store.list_with_delimiter(Some(&key)))?;
         let keys = found.common_prefixes.iter().chain(found.objects.iter().map(|object| &object.location));
         Ok(keys.filter_map(Key::filename).map(str::to_owned).collect())
     }
 
     /// Whether an object exists.
     pub fn exists(&self, path: &str) -> io::Result<bool> {
-        match self.run(0, self.store.head(&self.key(path))) {
+        let key = self.key(path);
+        match self.run(REQUEST_TIMEOUT, || self.store.head(&key)) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
             found => found.map(|_| true),
         }
     }
 
-    /// Writes the content of an object to `out`.
+    /// Writes the content of an object to `out`. An interrupted download continues where it has ended.
     pub fn get(&self, path: &str, out: &mut dyn Write) -> io::Result<()> {
-        let mut body = self.run(0, self.store.get(&self.key(path)))?.into_stream();
-        while let Some(bytes) = self.run(0, body.try_next())? {
-            out.write_all(&bytes)?;
-        }
-        Ok(())
+        let (key, mut offset, mut e_tag) = (self.key(path), 0, None);
+        self.retries.run(|| {
+            let mut options = GetOptions::default();
+            if 0 < offset {
+                (options.range, options.if_match) = (Some(GetRange::Offset(offset)), e_tag.clone());
+            }
+            let found = self.attempt(REQUEST_TIMEOUT, self.store.get_opts(&key, options))?;
+            e_tag.clone_from(&found.meta.e_tag);
+            let mut body = found.into_stream();
+            while let Some(bytes) = self.attempt(REQUEST_TIMEOUT, body.try_next())? {
+                out.write_all(&bytes)?;
+                offset += bytes.len() as u64;
+                self.retries.note_progress();
+            }
+            Ok(())
+        })
     }
 
-    /// Stores an object. Unless `may_replace`, it fails with `AlreadyExists` if there is one.
+    /// Reads an object, and returns its checksum.
+    pub fn checksum(&self, path: &str) -> io::Result<Checksum> {
+        Summer::sum(|out| self.get(path, out))
+    }
+
+    /// Stores an object. Unless `may_replace`, it fails with `AlreadyExists` if there is one. That may be the object of an
+    /// earlier attempt, whose response was lost.
     pub fn put(&self, path: &str, bytes: Vec<u8>, may_replace: bool) -> io::Result<()> {
         let mode = if may_replace { PutMode::Overwrite } else { PutMode::Create };
-        self.run(bytes.len(), self.store.put_opts(&self.key(path), bytes.into(), mode.into())).map(drop)
+        let (key, timeout, payload) = (self.key(path), timeout_for(bytes.len() as u64), PutPayload::from(bytes));
+        self.run(timeout, || self.store.put_opts(&key, payload.clone(), mode.clone().into())).map(drop)
     }
 
     /// Stores a file as an object.
@@ -158,33 +202,52 @@ impl Bucket {
         if file.metadata()?.len() <= PART_BYTES {
             return self.put(path, std::fs::read(from)?, true);
         }
-        let mut upload = self.run(0, self.store.put_multipart(&self.key(path)))?;
-        let mut send_parts = || loop {
-            let mut part = Vec::new();
-            if (&file).take(PART_BYTES).read_to_end(&mut part)? == 0 {
-                return self.run(0, upload.complete()).map(drop);
-            }
-            self.run(part.len(), upload.put_part(part.into()))?;
-        };
+        let key = self.key(path);
+        let id = self.run(REQUEST_TIMEOUT, || self.store.create_multipart(&key))?;
+        let Err(error) = self.put_parts(&key, &id, &file) else { return Ok(()) };
+        // If the response to the completion was lost, the next attempt finds no upload.
+        if error.kind() == io::ErrorKind::NotFound
+            && self.checksum(path).is_ok_and(|found| found.verify(from, Extent::Whole, None).is_ok())
+        {
+            return Ok(());
+        }
         // The first error is the one to report.
-        send_parts().inspect_err(|_| drop(self.run(0, upload.abort())))
+        drop(self.run(REQUEST_TIMEOUT, || self.store.abort_multipart(&key, &id)));
+        Err(error)
     }
 
-    /// Copies an object within the bucket, without transferring it.
-    pub fn copy(&self, from: &str, to: &str) -> io::Result<()> {
-        self.run(0, self.store.copy(&self.key(from), &self.key(to)))
+    fn put_parts(&self, key: &Key, id: &MultipartId, file: &File) -> io::Result<()> {
+        let mut parts = Vec::new();
+        loop {
+            let mut part = Vec::new();
+            if file.take(PART_BYTES).read_to_end(&mut part)? == 0 {
+                let timeout = timeout_for(file.metadata()?.len());
+                return self.run(timeout, || self.store.complete_multipart(key, id, parts.clone())).map(drop);
+            }
+            let (index, payload) = (parts.len(), PutPayload::from(part));
+            parts.push(self.run(timeout_for(PART_BYTES), || self.store.put_part(key, id, index, payload.clone()))?);
+        }
+    }
+
+    /// Copies an object of that size within the bucket, without transferring it.
+    pub fn copy(&self, from: &str, to: &str, bytes: u64) -> io::Result<()> {
+        let (from, to) = (self.key(from), self.key(to));
+        self.run(timeout_for(bytes), || self.store.copy(&from, &to))
     }
 
     /// Removes an object, if it exists.
     pub fn remove(&self, path: &str) -> io::Result<()> {
-        self.run(0, self.store.delete(&self.key(path)))
+        let key = self.key(path);
+        self.run(REQUEST_TIMEOUT, || self.store.delete(&key))
     }
 
     /// Removes all objects below `dir`.
     pub fn remove_all(&self, dir: &str) -> io::Result<()> {
-        let keys = self.store.list(Some(&self.key(dir))).map_ok(|object| object.location);
-        let mut removed = self.store.delete_stream(keys.boxed());
-        while self.run(0, removed.try_next())?.is_some() {}
-        Ok(())
+        self.retries.run(|| {
+            let keys = self.store.list(Some(&self.key(dir))).map_ok(|object| object.location);
+            let mut removed = self.store.delete_stream(keys.boxed());
+            while self.attempt(LIST_TIMEOUT, removed.try_next())?.is_some() {}
+            Ok(())
+        })
     }
 }

@@ -4,7 +4,7 @@
 //! label, which reserves the name ─► files ─► file list, which completes the backup
 //! ```
 //! Files that the previous backup has are copied within the bucket. So only new data is sent, and removing one backup harms
-//! no other.
+//! no other. Each copy is read back, so damage does not spread to new backups.
 
 use super::Bucket;
 use crate::backup::checksum::Checksum;
@@ -43,11 +43,29 @@ impl<'b> Upload<'b> {
         Ok(Some(Upload { bucket, name, previous, stored, is_finished: false, sent_bytes: 0, reused_bytes: 0 }))
     }
 
-    /// Copies the file `from` of the previous backup to `to`, if it has the `expected` checksum. Returns its checksum then.
+    /// Copies the file `from` of the previous backup to `to`, if it is intact and has the `expected` checksum. Returns its
+    /// checksum then.
     pub fn reuse(&mut self, from: &str, to: &str, expected: Option<Checksum>) -> Option<Checksum> {
-        let (previous, list) = self.previous.as_ref()?;
+        let (previous, list) = self.previous.as_mut()?;
         let checksum = *list.files.get(from).filter(|found| expected.is_none_or(|expected| expected == **found))?;
-        self.bucket.copy(&format!("{previous}/{from}"), &format!("{}/{to}", self.name)).ok()?;
+        let (source, copy) = (format!("{previous}/{from}"), format!("{}/{to}", self.name));
+        // A checksum that the service has stored would not show that the bytes have changed since.
+        let copied = self.bucket.copy(&source, &copy, checksum.bytes).and_then(|()| self.bucket.checksum(&copy));
+        let verified = copied
+            .and_then(|found| if found == checksum { Ok(()) } else { Err(io::Error::other("checksum mismatch")) });
+        if let Err(error) = verified {
+            let file = self.bucket.url.join(source);
+            tracing::warn!(
+                %error,
+                file = %file.display(),
+                "cannot reuse a file of the previous backup; the new one takes it from the data directory"
+            );
+            list.files.remove(from);
+            if error.kind() == io::ErrorKind::TimedOut {
+                self.previous = None;
+            }
+            return None;
+        }
         self.stored.insert(to.to_owned());
         self.reused_bytes += checksum.bytes;
         Some(checksum)

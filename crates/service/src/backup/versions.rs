@@ -1,0 +1,169 @@
+//! Raises the versions of a data directory that has lost writes, so that no version and no job ID is used twice.
+//!
+//! Clients may still hold versions from after the backup, as ETags, job IDs and S3 sequencers. Nothing records how far those
+//! went, so the time since the last write stands in for that. Thus each restore of one backup also starts above the previous one.
+//!
+//! The raise is a record with an empty batch for each partition, as after an election. Keys and jobs do not change.
+//!
+//! Invariant: versions have 48 bits, and Lua prints 14 digits. So the raises use them up at little more than `SLOW_PER_MS`,
+//! however often a database is restored.
+
+use super::appender::Appender;
+use super::error::{At, Error};
+use super::{read_manifest, write_atomically};
+use crate::data_dir;
+use base::{PartitionId, TimeMs, Version};
+use env::{Clock, Disk, RealClock};
+use journal::{HEADER_BYTES, Offline, Position, RecordHead, RecordKind};
+use keyspace::batch::{self, Batch};
+use keyspace::{Share, checkpoint};
+use node::inspect::{self, SALVAGED_PATH};
+use node::manifest::{Features, Manifest};
+use node::{OpenError, blob_files};
+use replication::{MEMBERS_PATH, Members, VERSION_GAP};
+use std::fs::{self, File};
+use std::io::{self, Read};
+use std::path::Path;
+use std::sync::Arc;
+
+/// The usual raise: more batches than a partition can write, and 4,096 elections or splits.
+const FAST_PER_MS: u64 = 4096;
+const MARGIN: u64 = 4096 * VERSION_GAP;
+/// The least raise. Counted from `EPOCH_MS`, this rate reaches 14 digits in 2069, and 48 bits in 2159.
+const SLOW_PER_MS: u64 = 64;
+const MARGIN_MIN: u64 = 16 * VERSION_GAP;
+/// The start of 2020.
+const EPOCH_MS: i64 = 1_577_836_800_000;
+const MS_PER_DAY: i64 = 86_400_000;
+/// The size of a segment that the raise begins. It is small, because the server's setting is not known.
+const SEGMENT_BYTES: u32 = 1 << 20;
+/// More than the header of a checkpoint has.
+const CHECKPOINT_HEAD_BYTES: u64 = 512;
+
+/// The version after which a directory continues, if `highest` is its greatest and was written at `written`.
+fn raised(highest: Version, written: TimeMs, now: TimeMs) -> Version {
+    // Even a clock that is behind tells two restores apart.
+    let age_ms = if written <= now { now.0.abs_diff(written.0) } else { now.0.rem_euclid(MS_PER_DAY) as u64 };
+    let grown = |margin: u64, per_ms| margin.saturating_add(age_ms.saturating_mul(per_ms));
+    let budget = (now.0.saturating_sub(EPOCH_MS).max(0) as u64).saturating_mul(SLOW_PER_MS);
+    let raise = budget.saturating_sub(highest.0).clamp(grown(MARGIN_MIN, SLOW_PER_MS), grown(MARGIN, FAST_PER_MS));
+    // A clock that is far off must not use up the versions.
+    Version(highest.0 + raise.min(Version::MAX.0.saturating_sub(highest.0) / 2))
+}
+
+/// The greatest version in the checkpoints, and where the replay starts.
+fn read_checkpoints(dir: &Path, manifest: &Manifest) -> Result<(Version, Option<Position>), Error> {
+    let (mut highest, mut starts) = (Version(0), Vec::new());
+    for id in (0..manifest.partition_count).map(PartitionId) {
+        let (path, mut bytes) = (dir.join(node::open::checkpoint_path(id)), Vec::new());
+        match File::open(&path).and_then(|file| file.take(CHECKPOINT_HEAD_BYTES).read_to_end(&mut bytes)) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => starts.push(Position::ZERO),
+            read => {
+                read.at(&path)?;
+                let header = checkpoint::read_header(&bytes).map_err(|_| Error::damaged(&path, "invalid header"))?;
+                highest = highest.max(header.start_version);
+                starts.push(header.start);
+            }
+        }
+    }
+    Ok((highest, starts.into_iter().min().filter(|start| *start != Position::ZERO)))
+}
+
+/// The greatest version in the journal from `start` on, and the time of the last batch, or else of the first record. Later
+/// records do not count, because a restore writes some with its own time.
+fn read_journal(disk: &Arc<dyn Disk>, start: Option<Position>) -> Result<(Version, Option<TimeMs>), Error> {
+    let (mut highest, mut written) = (Version(0), None);
+    let read = Offline::new(Arc::clone(disk)).records(start, |record| {
+        if record.head.kind.has_effects() {
+            for batch in batch::batches(&record.head, record.body).iter().flatten() {
+                highest = highest.max(batch.version);
+            }
+        }
+        if record.head.kind.has_effects() || written.is_none() {
+            written = written.max(Some(record.head.time));
+        }
+    });
+    read.map_err(OpenError::from)?;
+    Ok((highest, written))
+}
+
+/// Whether the log of a member is its own to extend. With other members it is theirs, too, and the versions of a shard that is
+/// being filled follow those of its parent.
+fn owns_log(disk: &Arc<dyn Disk>, manifest: &Manifest) -> Result<bool, Error> {
+    let path = disk.root().join(MEMBERS_PATH);
+    let members = Members::decode(&fs::read(&path).at(&path)?).map_err(|what| Error::damaged(&path, what))?;
+    Ok(members.list().len() == 1 && node::stored_share::read(disk, manifest)? != Share::NONE)
+}
+
+/// Raises the versions of the intact node or replica in `dir`, durably. No server may use the directory.
+pub(super) fn raise(dir: &Path) -> Result<(), Error> {
+    let (disk, manifest) = (data_dir::existing(dir)?, read_manifest(dir)?);
+    let is_member = manifest.features.has(Features::CLUSTER);
+    if is_member && !owns_log(&disk, &manifest)? {
+        return Ok(());
+    }
+    let (checkpointed, start) = read_checkpoints(dir, &manifest)?;
+    let (journaled, mut written) = read_journal(&disk, start)?;
+    if journaled == Version(0) {
+        // The checkpoints have the last write.
+        written = read_journal(&disk, start.map(|start| Position { offset: HEADER_BYTES, ..start }))?.1;
+    }
+    let (written, now) = (written.unwrap_or(manifest.created), RealClock::new().wall_ms());
+    let (version, time) = (raised(checkpointed.max(journaled), written, now), written.max(now));
+    let (kind, body) = match manifest.partition_count {
+        1 => (RecordKind::Batch, Vec::new()),
+        count => {
+            let empty = |id| Batch { partition: PartitionId(id), version, effects: b"" };
+            (RecordKind::MultiBatch, batch::encode_several((0..count).map(empty)))
+        }
+    };
+    // A single node accepts a gap in the versions only with this file.
+    if !is_member && !dir.join(SALVAGED_PATH).exists() {
+        write_atomically(dir, SALVAGED_PATH, b"versions: raised by a restore\n")?;
+    }
+    let log_end = is_member.then(|| blob_files::log_end(&disk, manifest.partition_count)).transpose()?;
+    let mut out = Appender::open_from(dir, log_end, start, SEGMENT_BYTES)?;
+    let head = RecordHead { kind, partition: PartitionId(0), version, time, term: 0 };
+    Ok(out.push(head, &body).and_then(|()| out.close()).map_err(OpenError::from)?)
+}
+
+/// Raises the versions of the node or replica in `dir` after a rescue or a repair. If it is damaged, its repair does that.
+///
+/// # Errors
+/// The directory is in use, or cannot be read or written.
+pub fn raise_versions(dir: &Path) -> Result<(), OpenError> {
+    if !inspect::check(&data_dir::existing(dir)?)?.problems.is_empty() {
+        return Ok(());
+    }
+    let _lock = data_dir::lock(dir)?;
+    raise(dir).map_err(|error| error.into_open_error(dir))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const NOW: i64 = 1_800_000_000_000;
+
+    #[test]
+    fn each_restore_of_a_backup_starts_above_the_previous_one() {
+        for highest in [0, 1 << 30, 1 << 44, 1 << 47].map(Version) {
+            for age_ms in [-MS_PER_DAY, 0, 1000, MS_PER_DAY, 3650 * MS_PER_DAY] {
+                let [first, second] = [0, 1].map(|later| raised(highest, TimeMs(NOW - age_ms), TimeMs(NOW + later)));
+                assert!(highest.0 + MARGIN_MIN <= first.0 && first < second, "{highest:?} after {age_ms} ms");
+            }
+        }
+    }
+
+    #[test]
+    fn thirty_years_of_daily_restores_stay_within_fourteen_digits() {
+        let days = (0..30 * 365).map(|day| NOW + day * MS_PER_DAY);
+        let last = days.fold(Version(0), |highest, now| raised(highest, TimeMs(now - MS_PER_DAY), TimeMs(now)));
+        assert!(last.0 < 10_u64.pow(14));
+    }
+
+    #[test]
+    fn a_wrong_clock_leaves_half_of_the_versions() {
+        assert!(raised(Version(0), TimeMs(i64::MIN), TimeMs(i64::MAX)).0 <= Version::MAX.0 / 2);
+    }
+}
