@@ -17,6 +17,7 @@ pub mod keys;
 pub mod lists;
 pub mod messages;
 pub mod queues;
+mod repetition;
 pub mod scripts;
 pub mod server;
 pub mod sets;

@@ -12,6 +12,7 @@ use crate::engine::error::Error;
 use crate::engine::spec::{Arity, Flags, Group, Keys, Scope, Spec};
 use crate::engine::touches::{KeyUse, Touches};
 use crate::refuse;
+use crate::repetition::RepetitionGuard;
 use base::TimeMs;
 use base::decimal::Decimal;
 use base::number::{format_i64, parse_i64};
@@ -154,7 +155,9 @@ fn get_many(call: &mut Call<'_>) -> Result<Flow, Error> {
     let (now, names) = (call.horizon(), call.args.skip(2));
     let hash = call.tx.hash(call.args.at(1))?;
     call.reply.array(names.count());
+    let mut guard = RepetitionGuard::new(&call.reply);
     for name in names.iter() {
+        guard.check(&call.reply, names.iter())?;
         match live_field(hash, name, now) {
             Some(field) => call.reply.bulk(field.value),
             None => call.reply.null(),

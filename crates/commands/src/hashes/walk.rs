@@ -13,6 +13,7 @@ use crate::engine::touches::Touches;
 use crate::hashes::fields::live_count;
 use crate::keys::scan::{ScanOptions, Walked, cursor, reply_scanned};
 use crate::refuse;
+use crate::repetition::ensure_fits;
 use base::TimeMs;
 use keyspace::hash::{Field, Hash};
 use keyspace::partition::has_expired;
@@ -188,7 +189,12 @@ fn random(call: &mut Call<'_>) -> Result<Flow, Error> {
             }
             return Ok(Flow::Done);
         }
-        RandomRequest::Repeated(count) => repeated(hash, live_count, count, now, &mut random),
+        RandomRequest::Repeated(count) => {
+            let fields = repeated(hash, live_count, count, now, &mut random);
+            let bytes = |field: &Field<'_>| field.name.len() + if with_values { field.value.len() } else { 0 };
+            ensure_fits(fields.iter().map(bytes).sum())?;
+            fields
+        }
         RandomRequest::Different(count) => different(hash, live_count, count, now, &mut random),
     };
     reply_fields(&mut call.reply, &fields, with_values);

@@ -14,6 +14,7 @@ use crate::engine::error::Error;
 use crate::engine::spec::{Arity, Flags, Group, Keys, Scope, Spec};
 use crate::engine::touches::{KeyUse, Touches};
 use crate::hashes::fields::live_field;
+use crate::repetition::ensure_fits;
 use keyspace::list::{End, List};
 use keyspace::set::Set;
 use keyspace::sorted_set::SortedSet;
@@ -288,10 +289,16 @@ fn results(
     if options.get.is_empty() {
         return Ok(elements.into_iter().map(Some).collect());
     }
-    let (mut results, mut spilled) = (Vec::with_capacity(elements.len() * options.get.len()), false);
+    let count = elements.len().saturating_mul(options.get.len());
+    let mut bytes = count.saturating_mul(size_of::<Option<Vec<u8>>>());
+    ensure_fits(bytes)?;
+    let (mut results, mut spilled) = (Vec::with_capacity(count), false);
     for element in &elements {
         for pattern in &options.get {
-            results.extend(and_on(pattern.look_up(call, element), &mut spilled)?);
+            let found = and_on(pattern.look_up(call, element), &mut spilled)?;
+            bytes += found.iter().flatten().map(Vec::len).sum::<usize>();
+            ensure_fits(bytes)?;
+            results.extend(found);
         }
     }
     if spilled { Err(Error::Spilled) } else { Ok(results) }

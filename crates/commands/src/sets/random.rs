@@ -11,6 +11,7 @@ use crate::engine::random::{LISTED_RATIO_MAX, Random, shuffle_first};
 use crate::engine::spec::{Arity, Flags, Spec};
 use crate::engine::touches::{KeyUse, Touches};
 use crate::refuse;
+use crate::repetition::ensure_fits;
 use crate::sets::members::READ;
 use keyspace::Event;
 use keyspace::set::{Member, Set, SetForm};
@@ -150,8 +151,10 @@ fn random(call: &mut Call<'_>) -> Result<Flow, Error> {
     }
     let count = usize::try_from(count.unsigned_abs()).ok().filter(|count| *count <= REPEATED_COUNT_MAX);
     let count = count.ok_or(Error::OutOfRange)?;
+    let start = call.reply.mark();
     call.reply.array(count);
     for _ in 0..count {
+        ensure_fits(call.reply.since(start).len())?;
         call.reply.bulk(&set.sample(random.next()).expect("a set that is there has members"));
     }
     Ok(Flow::Done)

@@ -8,6 +8,7 @@ use crate::engine::random::{LISTED_RATIO_MAX, Random, shuffle_first};
 use crate::engine::spec::{Arity, Flags, Spec};
 use crate::hashes::walk::{RandomRequest, wanted};
 use crate::keys::scan::{ScanOptions, Walked, cursor, reply_scanned};
+use crate::repetition::ensure_fits;
 use crate::sorted_sets::range::reply_members;
 use crate::sorted_sets::scores::READ;
 use foldhash::fast::FixedState;
@@ -81,7 +82,11 @@ fn random(call: &mut Call<'_>) -> Result<Flow, Error> {
             drawn(set, 1, &mut random).for_each(|scored| call.reply.bulk(scored.member));
             return Ok(Flow::Done);
         }
-        RandomRequest::Repeated(count) => drawn(set, count, &mut random).collect(),
+        RandomRequest::Repeated(count) => {
+            let members: Vec<_> = drawn(set, count, &mut random).collect();
+            ensure_fits(members.iter().map(|scored| scored.member.len()).sum())?;
+            members
+        }
         RandomRequest::Different(count) => different(set, count, &mut random),
     };
     reply_members(&mut call.reply, members.len(), members.into_iter(), with_scores);

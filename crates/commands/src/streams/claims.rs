@@ -9,6 +9,7 @@ use crate::engine::error::Error;
 use crate::engine::spec::{Arity, Spec};
 use crate::engine::touches::{KeyUse, Touches};
 use crate::refuse;
+use crate::repetition::ensure_fits;
 use crate::streams::entries::WRITE;
 use crate::streams::groups::{CONSUMER_CREATED, no_group};
 use crate::streams::ids::{parse_id, parse_start, write_entry, write_id};
@@ -184,6 +185,9 @@ fn claim(call: &mut Call<'_>) -> Result<Flow, Error> {
         let is_busy = pending.is_some_and(|(at, _)| 0 < idle_ms_min && now.0.saturating_sub(at.0) < idle_ms_min);
         if is_busy || (pending.is_none() && !options.force) {
             continue;
+        }
+        if taken.held.contains_key(&id) {
+            ensure_fits(call.reply.since(mark).len())?;
         }
         let before_count = pending.map_or(1, |(_, count)| count); // An entry that FORCE adds counts as delivered once.
         let more_count = u64::from(!options.just_id);

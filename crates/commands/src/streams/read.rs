@@ -7,6 +7,7 @@ use crate::engine::error::Error;
 use crate::engine::spec::{Arity, Flags, Keys, Share, Spec};
 use crate::engine::waiting::Wait;
 use crate::refuse;
+use crate::repetition::RepetitionGuard;
 use crate::streams::entries::READ;
 use crate::streams::ids::{parse_id, write_entries};
 use keyspace::Kind;
@@ -135,7 +136,9 @@ fn read(call: &mut Call<'_>) -> Result<Flow, Error> {
         starts.push(after(wanted.id(index), call.tx.stream(wanted.key(index))?)?);
     }
     let (mark, mut served_count) = (call.reply.mark(), 0);
+    let mut guard = RepetitionGuard::new(&call.reply);
     for (index, after) in starts.iter().copied().enumerate() {
+        guard.check(&call.reply, (0..wanted.count).map(|index| wanted.key(index)))?;
         let key = wanted.key(index);
         let found = call.tx.stream(key)?.filter(|stream| stream.top_id().is_some_and(|top| after < top));
         let (Some(stream), Some(start)) = (found, after.next()) else { continue };

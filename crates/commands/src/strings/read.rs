@@ -2,6 +2,7 @@
 
 use crate::engine::call::{Call, Flow};
 use crate::engine::error::Error;
+use crate::repetition::RepetitionGuard;
 use keyspace::{ReplyString, Stop, Str, Tx};
 use wire::reply::Reply;
 
@@ -81,8 +82,9 @@ pub(crate) fn getver(call: &mut Call<'_>) -> Result<Flow, Error> {
 pub(crate) fn mget(call: &mut Call<'_>) -> Result<Flow, Error> {
     let Call { args, reply, tx, .. } = call;
     reply.array(args.count() - 1);
-    let mut is_missing = false;
+    let (mut is_missing, mut guard) = (false, RepetitionGuard::new(reply));
     for key in args.skip(1).iter() {
+        guard.check(reply, args.skip(1).iter())?;
         match tx.string_to_show(key) {
             Err(Stop::Spilled) => is_missing = true,
             seen => put(reply, seen.unwrap_or(None)), // A key of another type gives null, not an error.
