@@ -14,6 +14,8 @@
 //!
 //! Source: behaviour of Redis 7.2 `string2ld` and `ld2string(LD_STR_HUMAN)`.
 
+use crate::number::{parse_f64, split_sign};
+
 /// Longest text that can be a decimal, one below Redis's `MAX_LONG_DOUBLE_CHARS`.
 pub const DECIMAL_TEXT_BYTES_MAX: usize = 5 * 1024 - 1;
 /// Decimals kept behind the point of a result.
@@ -44,16 +46,17 @@ enum Magnitude {
 
 impl Decimal {
     /// Reads the whole of `text` as a number, as Redis reads a `long double`: an optional sign, digits with at most
-    /// one point, an optional exponent; or `inf` or `infinity`. No spaces, no NaN, no hexadecimal.
+    /// one point, an optional exponent; or `inf` or `infinity`. No spaces, no NaN. A hexadecimal number has the
+    /// range and precision of a double.
     pub fn parse(text: &[u8]) -> Option<Decimal> {
         if text.len() > DECIMAL_TEXT_BYTES_MAX {
             return None;
         }
-        let (negative, unsigned) = match text {
-            [b'-', rest @ ..] => (true, rest),
-            [b'+', rest @ ..] => (false, rest),
-            _ => (false, text),
-        };
+        let (negative, unsigned) = split_sign(text);
+        if let [b'0', b'x' | b'X', ..] = unsigned {
+            // No double has more significant digits than these, so the text is exact.
+            return Decimal::parse(format!("{:.767e}", parse_f64(text)?).as_bytes());
+        }
         if unsigned.eq_ignore_ascii_case(b"inf") || unsigned.eq_ignore_ascii_case(b"infinity") {
             return Some(Decimal { negative, magnitude: Magnitude::Infinite });
         }
@@ -316,7 +319,7 @@ mod tests {
             " 1",
             "1 ",
             "nan",
-            "0x10",
+            "0x",
             "1_0",
             "--1",
             "infin",

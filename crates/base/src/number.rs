@@ -66,10 +66,13 @@ fn digit_of(byte: u8) -> Option<u64> {
 
 /// Reads a double: the whole text, no spaces, `inf` and `infinity` in any case and with a sign, no NaN.
 ///
-/// A finite number that is too large for a double, or too small and not zero, is refused, as in Redis. Hexadecimal
-/// (`0x1p3`) is refused; Redis accepts it only because `strtod` does.
+/// A finite number that is too large for a double, or too small and not zero, is refused, as in Redis. Like
+/// `strtod`, this accepts hexadecimal numbers (`0x1.8p3`).
 pub fn parse_f64(text: &[u8]) -> Option<f64> {
-    let value: f64 = std::str::from_utf8(text).ok()?.parse().ok()?;
+    let Ok(value) = std::str::from_utf8(text).ok()?.parse::<f64>() else {
+        let (value, is_zero) = parse_hexadecimal(text)?;
+        return (value.is_finite() && (value != 0.0 || is_zero)).then_some(value);
+    };
     let spelled_in_digits = text.iter().any(u8::is_ascii_digit);
     if value.is_nan() {
         return None;
@@ -81,6 +84,55 @@ pub fn parse_f64(text: &[u8]) -> Option<f64> {
         return None;
     }
     Some(value)
+}
+
+/// Reads a double as `strtod` does: white space may precede it, and a number out of range is infinite or zero. NaN is
+/// refused.
+pub fn parse_f64_saturating(text: &[u8]) -> Option<f64> {
+    let text = text.trim_ascii_start();
+    let decimal = std::str::from_utf8(text).ok()?.parse::<f64>().ok();
+    decimal.or_else(|| Some(parse_hexadecimal(text)?.0)).filter(|value| !value.is_nan())
+}
+
+/// Returns whether the text begins with a minus, and the text without its sign.
+pub(crate) fn split_sign(text: &[u8]) -> (bool, &[u8]) {
+    match text {
+        [b'-', rest @ ..] => (true, rest),
+        [b'+', rest @ ..] => (false, rest),
+        _ => (false, text),
+    }
+}
+
+/// Reads `[sign]0xDIGITS[.DIGITS][p[sign]DECIMAL]`. Returns the value, and whether all its digits are zero.
+#[cold]
+fn parse_hexadecimal(text: &[u8]) -> Option<(f64, bool)> {
+    let (is_negative, [b'0', b'x' | b'X', text @ ..]) = split_sign(text) else { return None };
+    let (digits, mut exponent) = match text.iter().position(|byte| matches!(byte, b'p' | b'P')) {
+        Some(at) => {
+            let (_, power) = split_sign(&text[at + 1..]);
+            let is_number = !power.is_empty() && power.iter().all(u8::is_ascii_digit);
+            (&text[..at], is_number.then(|| leading_number(&text[at + 1..]))?)
+        }
+        None => (text, 0),
+    };
+    let mut parts = digits.splitn(2, |byte| *byte == b'.');
+    let (whole, fraction) = (parts.next()?, parts.next().unwrap_or_default());
+    whole.first().or(fraction.first())?;
+    let mut mantissa = 0u64;
+    for byte in whole.iter().chain(fraction) {
+        let digit = u64::from(char::from(*byte).to_digit(16)?);
+        if mantissa >> 60 == 0 {
+            mantissa = (mantissa << 4) | digit;
+        } else {
+            // Further digits only decide a tie when the mantissa is rounded.
+            mantissa |= u64::from(digit != 0);
+            exponent = exponent.saturating_add(4);
+        }
+    }
+    // Two factors, because the power alone may be out of range although the product is not.
+    let exponent = exponent.saturating_sub(4 * fraction.len() as i64).clamp(-2000, 2000) as i32;
+    let value = mantissa as f64 * 2f64.powi(exponent / 2) * 2f64.powi(exponent - exponent / 2);
+    Some((if is_negative { -value } else { value }, mantissa == 0))
 }
 
 fn mantissa_holds_a_digit_above_zero(text: &[u8]) -> bool {
@@ -264,12 +316,7 @@ impl Digits {
 
 /// Parses the integer at the start of `text`, as C's `atoi` does. Returns 0 if there is none, and saturates on overflow.
 pub fn leading_number(text: &[u8]) -> i64 {
-    let text = text.trim_ascii_start();
-    let (is_negative, digits) = match text.first() {
-        Some(b'-') => (true, &text[1..]),
-        Some(b'+') => (false, &text[1..]),
-        _ => (false, text),
-    };
+    let (is_negative, digits) = split_sign(text.trim_ascii_start());
     let step = |sum: i64, digit: &u8| sum.saturating_mul(10).saturating_add(i64::from(digit - b'0'));
     let number = digits.iter().take_while(|byte| byte.is_ascii_digit()).fold(0, step);
     if is_negative { -number } else { number }
@@ -343,12 +390,20 @@ mod tests {
             ("+Infinity", f64::INFINITY),
             ("5e-324", 5e-324),
             ("007", 7.0),
+            ("0x10", 16.0),
+            ("-0X.8", -0.5),
+            ("0x1.8p+3", 12.0),
+            ("0x1p-1074", 5e-324),
+            ("0x0p99999999999999999999", 0.0),
+            ("0x20000000000001000000001p-36", 9_007_199_254_740_994.0),
         ] {
             assert_eq!(parse_f64(text.as_bytes()), Some(value), "{text:?}");
         }
-        for text in
-            ["", " 1", "1 ", "nan", "-NaN", "1e400", "-1e400", "1e-400", "0x10", "1e", "e1", ".", "1_0", "infin", "1\0"]
+        for text in ["", " 1", "1 ", "nan", "-NaN", "1e400", "-1e400", "1e-400", "1e", "e1", ".", "1_0", "infin", "1\0"]
         {
+            assert_eq!(parse_f64(text.as_bytes()), None, "{text:?}");
+        }
+        for text in ["0x", "0x.", "0x1p", "0x1p+", "0x-1", "0x1.1.1", "0x1p1024", "0x1p-1076"] {
             assert_eq!(parse_f64(text.as_bytes()), None, "{text:?}");
         }
         assert_eq!(parse_f64(b"\xff"), None);

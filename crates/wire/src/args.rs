@@ -171,6 +171,13 @@ impl<'a> Args<'a> {
         Args { source: self.source, places: self.places.get(index..).unwrap_or_default() }
     }
 
+    /// The first `count` arguments; all if there are fewer.
+    #[inline]
+    #[must_use]
+    pub fn take(&self, count: usize) -> Args<'a> {
+        Args { source: self.source, places: self.places.get(..count).unwrap_or(self.places) }
+    }
+
     /// All arguments in order.
     #[inline]
     pub fn iter(&self) -> impl ExactSizeIterator<Item = &'a [u8]> + DoubleEndedIterator + Clone + use<'a> {

@@ -3,7 +3,7 @@
 //! A command may name a field twice. The second time it sees the result of the first, but all changes are one effect:
 //! `Changes` remembers which fields are changed already, and all of them get the same new state.
 //!
-//! Valkey 9 and Redis 8 differ here. Both accept `FIELDS n field …` after the conditions. The error texts are Valkey's.
+//! Valkey 9 and Redis 8 differ here. Only Redis accepts conditions after `FIELDS n field …`. The error texts are Valkey's.
 //!
 //! Deliberately not here: commands that also read or set values (`ttl_values.rs`).
 //!
@@ -20,6 +20,7 @@ use keyspace::Event;
 use keyspace::hash::Hash;
 use keyspace::partition::ExpiredCounts;
 use std::collections::HashSet;
+use std::ops::Range;
 use wire::args::Args;
 
 const WRITE: Spec = Spec {
@@ -119,7 +120,7 @@ const ABSENT: i64 = -2;
 /// The reply for a field that does not expire.
 const ENDLESS: i64 = -1;
 
-const WRONG_COUNT: Error =
+pub(crate) const WRONG_COUNT: Error =
     Error::text("ERR numfields should be greater than 0 and match the provided number of fields");
 
 /// The position of the word FIELDS, searched from argument `from` on.
@@ -127,17 +128,25 @@ pub(crate) fn fields_word(call: &Call<'_>, from: usize) -> Result<usize, Error> 
     (from..call.arg_count() - 1).find(|index| call.is_word(*index, "FIELDS")).ok_or(WRONG_COUNT)
 }
 
-/// The arguments behind `FIELDS n` at `word`. There must be n times `width`.
-pub(crate) fn counted_fields<'c>(call: &Call<'c>, word: usize, width: usize) -> Result<Args<'c>, Error> {
-    let fields = call.args.skip(word + 2);
-    let count = usize::try_from(call.integer(word + 1)?).ok().filter(|count| 0 < *count);
-    let is_right = count.and_then(|count| count.checked_mul(width)) == Some(fields.count());
-    if is_right { Ok(fields) } else { Err(WRONG_COUNT) }
+/// The n times `width` arguments after `FIELDS n` at `word`, and the positions of the arguments that follow them.
+pub(crate) fn counted_fields<'c>(
+    call: &Call<'c>,
+    word: usize,
+    width: usize,
+) -> Result<(Args<'c>, Range<usize>), Error> {
+    let rest = call.args.skip(word + 2);
+    let count = usize::try_from(call.integer(word + 1)?).ok().and_then(|count| count.checked_mul(width));
+    let count = count.filter(|count| (1..=rest.count()).contains(count)).ok_or(WRONG_COUNT)?;
+    Ok((rest.take(count), word + 2 + count..call.arg_count()))
 }
 
 /// The fields in `key FIELDS n field …`.
 pub(crate) fn fields_at_once<'c>(call: &Call<'c>) -> Result<Args<'c>, Error> {
-    if call.is_word(2, "FIELDS") { counted_fields(call, 2, 1) } else { Err(Error::Syntax) }
+    if !call.is_word(2, "FIELDS") {
+        return Err(Error::Syntax);
+    }
+    let (fields, after) = counted_fields(call, 2, 1)?;
+    if after.is_empty() { Ok(fields) } else { Err(WRONG_COUNT) }
 }
 
 /// The state of a field, without its value.
@@ -220,8 +229,11 @@ fn expire(call: &mut Call<'_>, unit: Unit, origin: CountedFrom) -> Result<Flow, 
     const CHANGED: i64 = 1;
     const REMOVED: i64 = 2;
     let word = fields_word(call, 3)?;
-    let conditions = Conditions::parse(call.args.iter().take(word).skip(3))?;
-    let fields = counted_fields(call, word, 1)?;
+    let before = call.args.take(word).skip(3).iter();
+    Conditions::parse(before.clone())?;
+    let (fields, after) = counted_fields(call, word, 1)?;
+    // An unknown word after the fields is more likely a field than an option.
+    let conditions = Conditions::parse(before.chain(call.args.skip(after.start).iter())).map_err(|_| WRONG_COUNT)?;
     let at = deadline_unsigned(call, 2, unit, origin)?;
     let (key, now) = (call.arg(1), call.horizon());
     let after = FieldState::ending(call, at);

@@ -1,9 +1,10 @@
 //! HGETEX, HSETEX and HGETDEL: values and expiry times of hash fields in one command.
 //!
-//! Options come before the word FIELDS. If the expiry time has passed, the fields are removed, as with HEXPIRE; HSETEX
+//! Options come before the word FIELDS or after the fields. If the expiry time has passed, the fields are removed, as with HEXPIRE; HSETEX
 //! then creates nothing.
 //!
-//! Valkey 9 and Redis 8 differ here: only Valkey's HSETEX has NX and XX for the key. Both have everything else.
+//! Valkey 9 and Redis 8 differ here: only Valkey's HSETEX has NX and XX for the key, and only Redis accepts options
+//! after the fields.
 //!
 //! Source: behaviour of Valkey 9.1 `t_hash.c`.
 
@@ -12,12 +13,14 @@ use crate::engine::error::Error;
 use crate::engine::spec::{Arity, Flags, Group, Keys, Scope, Spec};
 use crate::engine::touches::{KeyUse, Touches};
 use crate::hashes::fields::live_field;
-use crate::hashes::ttl::{Changes, FieldState, counted_fields, fields_at_once, fields_word};
+use crate::hashes::ttl::{Changes, FieldState, WRONG_COUNT, counted_fields, fields_at_once, fields_word};
 use crate::keys::expire::{CountedFrom, Unit, deadline_unsigned};
+use crate::repetition::RepetitionGuard;
 use base::TimeMs;
 use keyspace::Event;
 use keyspace::hash::Hash;
 use keyspace::partition::ExpiredCounts;
+use std::ops::Range;
 use wire::args::Args;
 
 const ROW: Spec = Spec {
@@ -85,7 +88,7 @@ enum Presence {
     Present,
 }
 
-/// The options before the word FIELDS.
+/// The options of HGETEX and HSETEX.
 #[derive(Debug)]
 struct FieldOptions {
     life: FieldExpiry,
@@ -101,22 +104,32 @@ enum Dialect {
 }
 
 impl FieldOptions {
-    /// Parses the arguments from 2 up to `end`.
-    fn parse(call: &Call<'_>, end: usize, dialect: Dialect) -> Result<FieldOptions, Error> {
+    /// Parses the arguments after the key. Returns the options, and the fields or the pairs of fields and values.
+    fn parse<'c>(call: &Call<'c>, dialect: Dialect) -> Result<(FieldOptions, Args<'c>), Error> {
+        let word = fields_word(call, 2)?;
         let mut options = FieldOptions { life: FieldExpiry::Unsaid, key: None, field: None };
-        let mut index = 2;
+        options.add(call, 2..word, dialect)?;
+        let (fields, after) = counted_fields(call, word, if dialect == Dialect::Set { 2 } else { 1 })?;
+        // An unknown word after the fields is more likely a field than an option.
+        options.add(call, after, dialect).map_err(|_| WRONG_COUNT)?;
+        Ok((options, fields))
+    }
+
+    /// Adds the options at these positions.
+    fn add(&mut self, call: &Call<'_>, positions: Range<usize>, dialect: Dialect) -> Result<(), Error> {
+        let Range { start: mut index, end } = positions;
         while index < end {
             let word = call.arg(index).to_ascii_uppercase();
             let is_taken = match (&word[..], dialect) {
-                (b"NX", Dialect::Set) => agree(&mut options.key, Presence::Absent),
-                (b"XX", Dialect::Set) => agree(&mut options.key, Presence::Present),
-                (b"FNX", Dialect::Set) => agree(&mut options.field, Presence::Absent),
-                (b"FXX", Dialect::Set) => agree(&mut options.field, Presence::Present),
-                (b"KEEPTTL", Dialect::Set) => options.live(FieldExpiry::Keep),
-                (b"PERSIST", Dialect::Get) => options.live(FieldExpiry::Endless),
+                (b"NX", Dialect::Set) => agree(&mut self.key, Presence::Absent),
+                (b"XX", Dialect::Set) => agree(&mut self.key, Presence::Present),
+                (b"FNX", Dialect::Set) => agree(&mut self.field, Presence::Absent),
+                (b"FXX", Dialect::Set) => agree(&mut self.field, Presence::Present),
+                (b"KEEPTTL", Dialect::Set) => self.live(FieldExpiry::Keep),
+                (b"PERSIST", Dialect::Get) => self.live(FieldExpiry::Endless),
                 _ => {
                     index += 1;
-                    index < end && until(&word, index).is_some_and(|life| options.live(life))
+                    index < end && until(&word, index).is_some_and(|life| self.live(life))
                 }
             };
             if !is_taken {
@@ -124,7 +137,7 @@ impl FieldOptions {
             }
             index += 1;
         }
-        Ok(options)
+        Ok(())
     }
 
     /// Sets the expiry option. It may be repeated, and the last one counts, but it cannot be combined with another
@@ -169,7 +182,9 @@ fn reply_values<'c>(
     let now = call.horizon();
     let hash = call.tx.hash(call.args.at(1))?;
     call.reply.array(fields.count());
+    let mut guard = RepetitionGuard::new(&call.reply);
     for name in fields.iter() {
+        guard.check(&call.reply, fields.iter())?;
         match (changes.state_of(hash, name, now), live_field(hash, name, now)) {
             (FieldState::Ends(expires), Some(field)) => {
                 call.reply.bulk(field.value);
@@ -192,9 +207,7 @@ fn get_and_delete(call: &mut Call<'_>) -> Result<Flow, Error> {
 }
 
 fn get_and_expire(call: &mut Call<'_>) -> Result<Flow, Error> {
-    let word = fields_word(call, 2)?;
-    let options = FieldOptions::parse(call, word, Dialect::Get)?;
-    let fields = counted_fields(call, word, 1)?;
+    let (options, fields) = FieldOptions::parse(call, Dialect::Get)?;
     call.tx.hash(call.args.at(1))?; // Reports a wrong type before an invalid time.
     let after = match options.life {
         FieldExpiry::Until { unit, origin, at } => {
@@ -214,9 +227,7 @@ fn get_and_expire(call: &mut Call<'_>) -> Result<Flow, Error> {
 }
 
 fn set_and_expire(call: &mut Call<'_>) -> Result<Flow, Error> {
-    let word = fields_word(call, 2)?;
-    let options = FieldOptions::parse(call, word, Dialect::Set)?;
-    let pairs = counted_fields(call, word, 2)?;
+    let (options, pairs) = FieldOptions::parse(call, Dialect::Set)?;
     let key = call.arg(1);
     let is_there = call.tx.hash(key)?.is_some();
     let is_set = fits(options.key, is_there) && set_fitting(call, &options, pairs)?;

@@ -5,7 +5,7 @@
 //! Source: behaviour of Valkey 9.1 `t_zset.c`.
 
 use crate::engine::error::Error;
-use base::number::{parse_f64, parse_i64};
+use base::number::{parse_f64_saturating, parse_i64};
 use keyspace::sorted_set::{Direction, SortedSet};
 use std::ops::Range;
 
@@ -58,11 +58,10 @@ impl ScoreBound {
             None => (false, text),
         };
         // A bound may be larger than any double: `1e400` means infinity here, although it is refused as a score.
-        let beyond = || std::str::from_utf8(number).ok()?.parse().ok().filter(|value: &f64| !value.is_nan());
         let value = match number {
             // Redis reads nothing as 0.
             b"" => 0.0,
-            _ => parse_f64(number).or_else(beyond).ok_or(Error::text("ERR min or max is not a float"))?,
+            _ => parse_f64_saturating(number).ok_or(Error::text("ERR min or max is not a float"))?,
         };
         Ok(ScoreBound { value, is_exclusive })
     }

@@ -63,7 +63,7 @@ pub static COMMANDS: &[Spec] = &[
         name: "zinter",
         complexity: INTER_COST,
         summary: "Returns the members that are in all of several sorted sets, with scores from all.",
-        syntax: "numkeys key [key ...] [WEIGHTS weight [weight ...]] [AGGREGATE <SUM | MIN | MAX>] [WITHSCORES]",
+        syntax: "numkeys key [key ...] [WEIGHTS weight [weight ...]] [AGGREGATE <SUM | MIN | MAX | COUNT>] [WITHSCORES]",
         handler: |call| reply_with(call, SetOperation::Inter),
         ..COMBINE
     },
@@ -81,7 +81,7 @@ pub static COMMANDS: &[Spec] = &[
         touches: Touches::keys(&[KeyUse::OW_UPDATE, KeyUse::RO_ACCESS]),
         complexity: INTER_COST,
         summary: "Stores the members that are in all of several sorted sets, with scores from all; returns how many.",
-        syntax: "destination numkeys key [key ...] [WEIGHTS weight [weight ...]] [AGGREGATE <SUM | MIN | MAX>]",
+        syntax: "destination numkeys key [key ...] [WEIGHTS weight [weight ...]] [AGGREGATE <SUM | MIN | MAX | COUNT>]",
         handler: |call| store_result(call, SetOperation::Inter, "zinterstore"),
         ..STORE
     },
@@ -89,7 +89,7 @@ pub static COMMANDS: &[Spec] = &[
         name: "zunion",
         complexity: UNION_COST,
         summary: "Returns the members that are in any of several sorted sets, with scores from all.",
-        syntax: "numkeys key [key ...] [WEIGHTS weight [weight ...]] [AGGREGATE <SUM | MIN | MAX>] [WITHSCORES]",
+        syntax: "numkeys key [key ...] [WEIGHTS weight [weight ...]] [AGGREGATE <SUM | MIN | MAX | COUNT>] [WITHSCORES]",
         handler: |call| reply_with(call, SetOperation::Union),
         ..COMBINE
     },
@@ -98,7 +98,7 @@ pub static COMMANDS: &[Spec] = &[
         touches: Touches::keys(&[KeyUse::OW_UPDATE, KeyUse::RO_ACCESS]),
         complexity: UNION_COST,
         summary: "Stores the members that are in any of several sorted sets, with scores from all; returns how many.",
-        syntax: "destination numkeys key [key ...] [WEIGHTS weight [weight ...]] [AGGREGATE <SUM | MIN | MAX>]",
+        syntax: "destination numkeys key [key ...] [WEIGHTS weight [weight ...]] [AGGREGATE <SUM | MIN | MAX | COUNT>]",
         handler: |call| store_result(call, SetOperation::Union, "zunionstore"),
         ..STORE
     },
@@ -118,6 +118,8 @@ enum Aggregate {
     Sum,
     Min,
     Max,
+    /// The sum of the weights of the sets that have the member (Redis 8.8).
+    Count,
 }
 
 /// Replaces NaN by 0. NaN comes from infinity times 0, and from infinity minus infinity.
@@ -131,14 +133,20 @@ impl Aggregate {
             b"SUM" => Some(Aggregate::Sum),
             b"MIN" => Some(Aggregate::Min),
             b"MAX" => Some(Aggregate::Max),
+            b"COUNT" => Some(Aggregate::Count),
             _ => None,
         }
+    }
+
+    /// What a member with this score contributes from a set with this weight.
+    fn weighted(self, score: f64, weight: f64) -> f64 {
+        if self == Aggregate::Count { weight } else { score * weight }
     }
 
     /// Adds `score` to the result so far. The sum may be NaN, which becomes 0.
     fn of(self, so_far: f64, score: f64) -> f64 {
         match self {
-            Aggregate::Sum => number(so_far + score),
+            Aggregate::Sum | Aggregate::Count => number(so_far + score),
             Aggregate::Min if score < so_far => score,
             Aggregate::Max if so_far < score => score,
             Aggregate::Min | Aggregate::Max => so_far,
@@ -314,7 +322,7 @@ fn union<'s>(sources: &'s [Source<'_>], aggregate: Aggregate) -> Vec<Scored<'s>>
     let mut scores = HashMap::<&[u8], f64, FixedState>::default();
     for source in sources {
         for Scored { member, score } in source.members() {
-            let score = number(score * source.weight);
+            let score = number(aggregate.weighted(score, source.weight));
             scores.entry(member).and_modify(|so_far| *so_far = aggregate.of(*so_far, score)).or_insert(score);
         }
     }
@@ -325,9 +333,9 @@ fn union<'s>(sources: &'s [Source<'_>], aggregate: Aggregate) -> Vec<Scored<'s>>
 fn intersection<'s>(sources: &'s [Source<'_>], aggregate: Aggregate) -> impl Iterator<Item = Scored<'s>> {
     let (first, others) = sources.split_first().expect("there is at least one key");
     first.members().filter_map(move |Scored { member, score }| {
-        let mut so_far = number(score * first.weight);
+        let mut so_far = number(aggregate.weighted(score, first.weight));
         for other in others {
-            so_far = aggregate.of(so_far, other.score(member)? * other.weight);
+            so_far = aggregate.of(so_far, aggregate.weighted(other.score(member)?, other.weight));
         }
         Some(Scored { member, score: so_far })
     })

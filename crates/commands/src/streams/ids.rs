@@ -20,8 +20,10 @@ const ID_TEXT_BYTES_MAX: usize = 127;
 /// The error for a malformed id.
 pub(crate) const INVALID_ID: Error = Error::text("ERR Invalid stream ID specified as stream command argument");
 
-/// Parses one half of an id: digits, with leading zeros allowed.
+/// Parses one half of an id: digits, which white space, a plus and zeros may precede, as for `strtoull`.
 pub(crate) fn parse_half(text: &[u8]) -> Option<u64> {
+    let text = text.trim_ascii_start();
+    let text = text.strip_prefix(b"+").unwrap_or(text);
     if text.is_empty() {
         return None;
     }
