@@ -296,3 +296,38 @@ def test_the_directory_of_an_earlier_release_is_migrated(start_server):
     wait_until(lambda: is_protected(broker), "the topology is migrated")
     assert broker.call("KEYS", "*") == [b"orders"]
     assert_intact(broker)
+
+
+def test_a_clients_hash_named_like_the_topology_is_an_ordinary_key(start_server):
+    broker = start_server(kind=Broker)
+    for value in "12":
+        assert broker.call("HSET", "amqp:topology", "queue:mine", value) in (0, 1)
+        broker.restart()
+    declare(broker)
+    broker.restart()
+    assert broker.call("HGETALL", "amqp:topology") == [b"queue:mine", b"2"]
+    assert broker.call("DEL", "amqp:topology") == 1
+    assert_intact(broker)
+
+
+def test_the_upgrade_leaves_a_clients_fields_in_the_hash(start_cluster):
+    node = start_cluster(size=1).nodes[0]
+    node.stop()
+    clear_features(node)
+    node.start()
+    wait_until(lambda: node.call("HSET", "amqp:topology", "owner", "ann") == 1, "the node leads")
+    port = open_amqp_port(node)
+    declare(node, port=port)
+    upgrade(node)
+    wait_until(lambda: is_protected(node), "the topology is migrated")
+    assert node.call("HGETALL", "amqp:topology") == [b"owner", b"ann"]
+    assert_intact(node, port=port)
+
+
+def test_a_clients_fields_that_were_hidden_come_back(start_server):
+    broker = start_server(kind=Broker)
+    declare(broker)
+    assert broker.call("AMQP", "DECLARE", "amqp:topology", "amqp:topology", "owner", "ann") == b"OK"
+    broker.restart()
+    wait_until(lambda: broker.call("HGETALL", "amqp:topology") == [b"owner", b"ann"])
+    assert_intact(broker)

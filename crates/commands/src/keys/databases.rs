@@ -118,6 +118,17 @@ fn legacy_topology(call: &Call<'_>) -> BTreeSet<Vec<u8>> {
     call.tx.has_legacy_topology().then(|| TOPOLOGY_KEY.to_vec()).into_iter().collect()
 }
 
+/// Reads the spilled hashes that may be a topology that has not been migrated.
+fn load_legacy_topologies(call: &mut Call<'_>) -> Result<(), Error> {
+    let selected = call.tx.db();
+    let loaded = (0..DB_COUNT as u8).try_for_each(|db| {
+        call.tx.set_db(DbId(db));
+        if call.tx.has_legacy_topology() { call.tx.topology().map(drop) } else { Ok(()) }
+    });
+    call.tx.set_db(selected);
+    Ok(loaded?)
+}
+
 /// Checks that deletions of so many bytes can be journaled.
 fn ensure_flush_fits(call: &Call<'_>, bytes: usize) -> Result<(), Error> {
     if bytes < LARGE_FLUSH_BYTES {
@@ -129,8 +140,8 @@ fn ensure_flush_fits(call: &Call<'_>, bytes: usize) -> Result<(), Error> {
 
 fn flush_db(call: &mut Call<'_>) -> Result<Flow, Error> {
     check_flush_words(call)?;
-    let mut kept = legacy_topology(call);
-    kept.extend(topology::named_queues(call)?);
+    let mut kept = BTreeSet::from_iter(topology::named_queues(call)?);
+    kept.extend(legacy_topology(call));
     ensure_flush_fits(call, call.tx.flush_bytes(&kept))?;
     call.tx.flush_db_except(&kept);
     call.reply.ok();
@@ -139,6 +150,7 @@ fn flush_db(call: &mut Call<'_>) -> Result<Flow, Error> {
 
 fn flush_all(call: &mut Call<'_>) -> Result<Flow, Error> {
     check_flush_words(call)?;
+    load_legacy_topologies(call)?;
     let selected = call.tx.db();
     let mut bytes = 0;
     for db in 0..DB_COUNT as u8 {
@@ -171,6 +183,7 @@ fn swap(call: &mut Call<'_>) -> Result<Flow, Error> {
     let other = number(2).ok_or(Error::text("ERR invalid second DB index"))?;
     let (one, other) = (db_numbered(one)?, db_numbered(other)?);
     if one != other {
+        load_legacy_topologies(call)?;
         if has_topology(call, one) || has_topology(call, other) {
             return Err(Error::text("ERR a database with AMQP declarations cannot be swapped"));
         }

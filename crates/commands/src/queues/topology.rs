@@ -4,7 +4,8 @@
 //! reserves the name for queue commands, also while the queue is empty and therefore has no key.
 //!
 //! Without the feature, the topology is the ordinary hash `amqp:topology`. Only FLUSHDB can tell declared queues from
-//! others then, because it has locked the partition of that hash.
+//! others then, because it has locked the partition of that hash. A client may have fields of its own in it, or a hash of
+//! that name without any rows; these stay where they are.
 
 use crate::acl::split_vhost;
 use crate::engine::call::{Call, Flow};
@@ -13,6 +14,7 @@ use crate::engine::run::Resolved;
 use crate::engine::spec::{Flags, Group, Scope};
 use keyspace::Kind;
 use keyspace::databases::TOPOLOGY_KEY;
+use keyspace::hash::{Field, Hash};
 
 const DECLARED: Error = Error::text("WRONGTYPE Operation against a key that AMQP has declared");
 
@@ -25,12 +27,12 @@ impl Call<'_> {
     /// Refuses a command that would write a key that belongs to AMQP, unless it is a queue command. DEL skips such keys
     /// by itself, and HUSTDB stores its value in another database.
     #[inline]
-    pub(crate) fn protect_declared(&self, resolved: Resolved) -> Result<(), Error> {
+    pub(crate) fn protect_declared(&mut self, resolved: Resolved) -> Result<(), Error> {
         let is_possible = resolved.spec.flags.has(Flags::WRITE) && self.tx.may_have_amqp_keys();
         if is_possible { self.protect_named(resolved) } else { Ok(()) }
     }
 
-    fn protect_named(&self, resolved: Resolved) -> Result<(), Error> {
+    fn protect_named(&mut self, resolved: Resolved) -> Result<(), Error> {
         let spec = resolved.spec;
         let has_locks = matches!(spec.scope, Scope::Keys | Scope::Whole);
         // The key arguments of blob commands are buckets, which have a namespace of their own.
@@ -43,7 +45,13 @@ impl Call<'_> {
     }
 
     #[cold]
-    fn ensure_declared_unwritten(&self, resolved: Resolved) -> Result<(), Error> {
+    fn ensure_declared_unwritten(&mut self, resolved: Resolved) -> Result<(), Error> {
+        let mut names_topology = false;
+        resolved.spec.keys.each_name(&self.args, |key| names_topology |= key == TOPOLOGY_KEY);
+        if names_topology {
+            // Only its fields show whether a spilled hash is the topology.
+            self.tx.topology()?;
+        }
         let (spec, mut is_written) = (resolved.spec, false);
         spec.each_key_use(&self.args, |position, usage| {
             is_written |= usage.writes() && self.tx.belongs_to_amqp(spec.keys.name_at(&self.args, position));
@@ -108,14 +116,30 @@ pub(super) fn read(call: &mut Call<'_>) -> Result<Flow, Error> {
     Ok(Flow::Done)
 }
 
-/// Moves the topology from the ordinary key to the hidden hash.
+/// Copies the fields of the topology, wherever it is stored, that `is_wanted` selects.
+fn copy_fields(call: &mut Call<'_>, is_wanted: fn(&Field<'_>) -> bool) -> Result<Vec<[Vec<u8>; 2]>, Error> {
+    let fields = call.tx.topology()?.into_iter().flat_map(Hash::iter).filter(is_wanted);
+    let fields: Vec<_> = fields.map(|field| [field.name.to_vec(), field.value.to_vec()]).collect();
+    call.ensure_room(fields.iter().map(|[name, value]| 2 * name.len() + value.len()).sum())?;
+    Ok(fields)
+}
+
+/// Moves the rows of the topology from the ordinary key to the hidden hash.
 fn migrate(call: &mut Call<'_>) -> Result<(), Error> {
-    let Some(topology) = call.tx.topology()? else { return Ok(()) };
-    let rows: Vec<_> = topology.iter().map(|field| (field.name.to_vec(), field.value.to_vec())).collect();
-    let fields: Vec<(&[u8], &[u8])> = rows.iter().map(|(name, value)| (&name[..], &value[..])).collect();
-    call.ensure_room(fields.iter().map(|(name, value)| name.len() + value.len()).sum())?;
-    call.tx.hidden_topology_set(&fields);
-    call.tx.delete(TOPOLOGY_KEY);
+    let rows = copy_fields(call, |field| field.is_legacy_topology_row())?;
+    call.tx.hash_delete(TOPOLOGY_KEY, rows.iter().map(|[name, _]| &name[..]))?;
+    call.tx.hidden_topology_set(&rows.iter().map(|[name, value]| (&name[..], &value[..])).collect::<Vec<_>>());
+    Ok(())
+}
+
+/// Moves a client's fields, which an earlier release migrated with the rows, back to the ordinary key. Every row begins
+/// with the number of its format, which is a control character.
+fn restore_client_fields(call: &mut Call<'_>) -> Result<(), Error> {
+    let fields = copy_fields(call, |field| !field.value.first().is_some_and(u8::is_ascii_control))?;
+    if !fields.is_empty() {
+        call.tx.hash_set(TOPOLOGY_KEY, fields.iter().map(|[name, value]| (&name[..], &value[..], None)))?;
+        call.tx.hidden_topology_delete(&fields.iter().map(|[name, _]| &name[..]).collect::<Vec<_>>());
+    }
     Ok(())
 }
 
@@ -130,6 +154,8 @@ pub(super) fn declare(call: &mut Call<'_>) -> Result<Flow, Error> {
     if call.host.has_amqp_storage() || call.tx.has_hidden_topology() {
         if call.tx.has_legacy_topology() {
             migrate(call)?;
+        } else if queue.is_none() && fields.is_empty() && call.tx.peek(TOPOLOGY_KEY).is_none() {
+            restore_client_fields(call)?;
         }
         if !fields.is_empty() {
             call.tx.hidden_topology_set(&fields);

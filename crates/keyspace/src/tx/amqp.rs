@@ -6,14 +6,14 @@
 //! ```
 //!
 //! Both are hidden among the job bodies of the database, whose names are shorter. Earlier releases stored the hash as an
-//! ordinary key, which stays in use until it is migrated.
+//! ordinary key, which stays in use until it is migrated. A client's own hash of that name has no rows of the topology.
 
 use super::parts::Parts;
 use super::{Stop, Tx};
 use crate::databases::{TOPOLOGY_KEY, TOPOLOGY_SLOT, bodies_db};
 use crate::effect;
 use crate::entry::Stored;
-use crate::hash::Hash;
+use crate::hash::{Field, Hash};
 use crate::value::{Kind, Value};
 
 /// The beginning of the name of a mark.
@@ -24,6 +24,14 @@ const SHORT_NAME_BYTES_MAX: usize = 288;
 /// Whether an entry of a database of job bodies is AMQP's.
 pub(super) fn is_amqp_entry(name: &[u8]) -> bool {
     name == TOPOLOGY_KEY || name.starts_with(MARK_PREFIX)
+}
+
+impl Field<'_> {
+    /// Whether this is a row of the topology as earlier releases stored it in the ordinary key (`api/amqp/src/rows.rs`).
+    pub fn is_legacy_topology_row(&self) -> bool {
+        const PREFIXES: [&[u8]; 4] = [b"exchange:", b"queue:", b"binding:", b"rule:"];
+        self.value.first() == Some(&1) && PREFIXES.iter().any(|prefix| self.name.starts_with(prefix))
+    }
 }
 
 impl Tx<'_> {
@@ -39,9 +47,15 @@ impl Tx<'_> {
         self.peek_at(part, db, TOPOLOGY_KEY).is_some()
     }
 
-    /// Whether the topology of the selected database is still an ordinary key. Its partition must be locked.
+    /// Whether the topology of the selected database is still an ordinary key. Its partition must be locked. Any spilled
+    /// hash of that name counts, so call [`Tx::topology`] first.
     pub fn has_legacy_topology(&self) -> bool {
-        self.peek(TOPOLOGY_KEY).is_some_and(|found| found.kind == Kind::Hash) && !self.has_hidden_topology()
+        let has_rows = |found| match self.entry(found).stored() {
+            Stored::Boxed(Value::Hash(hash)) => hash.iter().any(|field| field.is_legacy_topology_row()),
+            _ => true,
+        };
+        self.peek(TOPOLOGY_KEY)
+            .is_some_and(|found| found.kind == Kind::Hash && !self.has_hidden_topology() && has_rows(found))
     }
 
     /// The topology of the selected database, wherever it is stored.
@@ -49,7 +63,8 @@ impl Tx<'_> {
     /// # Errors
     /// `Spilled` or `Unreadable`.
     pub fn topology(&mut self) -> Result<Option<&Hash>, Stop> {
-        if self.has_legacy_topology() {
+        // Once a spilled hash has been read, it may turn out to be a client's.
+        if self.has_legacy_topology() && self.hash(TOPOLOGY_KEY)?.is_some() && self.has_legacy_topology() {
             return self.hash(TOPOLOGY_KEY);
         }
         let (part, db) = self.topology_location();
