@@ -54,7 +54,6 @@ REFUSED = {
     "redis-server --databases 32": "more than 16 databases",
     "redis-server --sentinel": "Sentinel mode is not supported",
     "redis-server --min-replicas-to-write 1": "Redis replicas of Larder are not supported",
-    "redis-server --hide-user-data-from-log yes": "is not supported",
     "redis-server --requirpass hunter2": "did you mean --requirepass?",
     "redis-server --tls-auth-client no": "unknown option --tls-auth-client",
     "redis-server --requirepass": "--requirepass needs a value",

@@ -62,8 +62,6 @@ def test_default_http_port_closes_when_the_server_becomes_tls_only(start_server,
         "tls-ciphers HIGH:!AES128\ncluster-tls yes",
         "tls-ciphersuites TLS_AES_256_GCM_SHA384\ns3-tls-port 9443",
         "tls-auth-clients-user CN\ntls-port 6380",
-        "hide-user-data-from-log yes",
-        "socket-mark-id 7",
         "requirpass secret",
     ],
 )
@@ -83,6 +81,7 @@ def test_restriction_that_cannot_be_applied_is_an_error(tmp_path, text):
         "tls-ciphersuites TLS_AES_256_GCM_SHA384:TLS_AES_128_GCM_SHA256\ntls-port 6380",
         "tls-session-caching no\ntls-port 6380",
         "bind-source-addr 127.0.0.1",
+        "socket-mark-id 7",
     ],
 )
 def test_restriction_that_is_harmless_to_ignore_is_a_warning(tmp_path, text):
@@ -103,3 +102,15 @@ def test_cluster_without_tls_is_an_error_if_the_file_asks_for_tls(tmp_path, dire
 def test_directives_that_restrict_nothing_are_accepted(tmp_path):
     text = 'tls-session-caching yes\nbind-source-addr ""\nsocket-mark-id 0\nunixsocket /run/redis.sock'
     assert effective(tmp_path, text).returncode == 0
+
+
+@pytest.mark.parametrize(
+    ("line", "value"),
+    [
+        ("hide-user-data-from-log yes", True),
+        ('tls-protocols "TLSv1.1 TLSv1.2"', "TLSv1.2"),
+        ("maxmemory-policy allkeys-lrm", "allkeys-lru"),
+    ],
+)
+def test_directive_is_applied_at_least_as_strictly(tmp_path, line, value):
+    assert tomllib.loads(effective(tmp_path, line).stdout)[line.split()[0]] in (value, [value])

@@ -25,6 +25,7 @@ pub mod one_line;
 mod port;
 mod print;
 mod readers;
+pub mod redact;
 mod redis_advice;
 mod redis_command_line;
 mod redis_conf;

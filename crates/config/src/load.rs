@@ -312,7 +312,7 @@ impl SettingsBuilder {
         let Some(tail) = variable.strip_prefix(VARIABLE_PREFIX) else { return Ok(()) };
         let is_meant = |id: &SettingId| id.row().is_real() && id.row().variable() == variable;
         match SettingId::all().find(is_meant) {
-            Some(_) if text.starts_with("tcp://") => {
+            Some(id) if text.starts_with("tcp://") && !id.row().is_secret() => {
                 self.warnings.push(format!("{variable}={text} was set by the container platform and is ignored"));
                 Ok(())
             }

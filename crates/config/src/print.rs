@@ -36,7 +36,7 @@ fn effective_line(settings: &Settings, id: SettingId) -> String {
     let line = if id.row().is_secret() && !entry.value.text.is_empty() {
         format!("{} = \"{MASK}\"", id.row().name)
     } else {
-        toml_line(id, &entry.value).trim_end().to_owned()
+        crate::redact::without_credentials(toml_line(id, &entry.value).trim_end()).into_owned()
     };
     format!("{line:SOURCE_COLUMN$} # {}\n", entry.source)
 }
@@ -186,7 +186,8 @@ This works for `requirepass`, `cluster-secret`, `users`, `rename-command`, `amqp
 | `requirepass` or `protected-mode no`, without `bind` | means `bind *`, as in Redis |
 | `rename-command` | adds a line to `rename-command` (see below) |
 | `enable-debug-command no` or `local` | disables DEBUG for all clients |
-| `hide-user-data-from-log yes`, `socket-mark-id`; with TLS, `tls-auth-clients-user` and cipher lists that demand 256-bit keys | an error, because the restriction cannot be applied |
+| `maxmemory-policy allkeys-lrm` or `volatile-lrm` | means the LRU policy, with a warning |
+| with TLS, `tls-auth-clients-user` and cipher lists that demand 256-bit keys | an error, because the restriction cannot be applied |
 | `tls-cluster yes`, `tls-replication yes` | an error in a cluster without `cluster-tls` |
 | `unixsocket` | applies; if the socket cannot be created and clients can use TCP, that is only a warning |
 | a misspelled security setting | an error |

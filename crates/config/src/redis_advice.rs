@@ -45,8 +45,9 @@ const ADVICE: &[(&str, &[&str])] = &[
     ),
     (
         "connections use plain TCP or `unixsocket`, with the default options of the operating system",
-        &["bind-source-addr", "socket-mark-id", "rdma-*", "*mptcp", "gopher-enabled"],
+        &["bind-source-addr", "rdma-*", "*mptcp", "gopher-enabled"],
     ),
+    ("sockets are not marked; match the user or the cgroup of the process in firewall rules", &["socket-mark-id"]),
     (
         "the Unix socket has the group of the process, or of its directory if that has the setgid bit",
         &["unixsocketgroup"],
@@ -58,7 +59,7 @@ const ADVICE: &[(&str, &[&str])] = &[
     ),
     (
         "the log is written to stderr; collect it with systemd, a container runtime or `2>> file`",
-        &["logfile", "syslog-*", "log-*", "hide-user-data-from-log"],
+        &["logfile", "syslog-*", "log-*"],
     ),
     (
         "nothing to do: every write is persisted in a journal, which is compacted automatically (`sync` sets the \
@@ -145,11 +146,12 @@ pub(super) fn of(name: &str) -> &'static str {
 }
 
 /// One sentence for each remedy, with all directives that need it, in order.
-pub(super) fn warnings(file: &str, unapplied: &[(&str, String)]) -> Vec<String> {
+pub(super) fn warnings(file: &str, unapplied: &[(impl AsRef<str>, String)]) -> Vec<String> {
     let mut groups: Vec<(&str, Vec<&str>)> = Vec::new();
     for (name, advice) in unapplied {
+        let name = name.as_ref();
         match groups.iter_mut().find(|(other, _)| other == advice) {
-            Some((_, names)) if names.contains(name) => {}
+            Some((_, names)) if names.contains(&name) => {}
             Some((_, names)) => names.push(name),
             None => groups.push((advice, vec![name])),
         }

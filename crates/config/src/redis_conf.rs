@@ -5,7 +5,7 @@
 //! include common.conf      read at this place
 //! dir /var/lib/redis       not applied: a warning names the `larder import` that copies the data there
 //! save 900 1               no effect: a warning says what to do instead (`redis_advice.rs`)
-//! socket-mark-id 7         a restriction that cannot be applied: an error (`redis_security.rs`)
+//! requirpass secret        ignoring it would leave the server open: an error (`redis_security.rs`)
 //! ```
 //! Invariant: every directive is applied, refused, or mentioned in a warning. An invalid value is an error, as in the TOML
 //! file.
@@ -18,7 +18,7 @@ use crate::load::{ConfigError, ConfigFile, SettingsBuilder};
 use crate::redis_advice::{self, UNKNOWN};
 use crate::settings::{BIND, Source};
 use crate::shell_word;
-use crate::{Kind, SettingId, nearest_name};
+use crate::{Kind, SettingId, nearest_name, users};
 use base::glob::{Case, glob_matches};
 use std::path::{Path, PathBuf};
 use wire::args::Ranges;
@@ -38,6 +38,20 @@ pub(super) struct Directive {
 impl Directive {
     pub fn text(&self) -> String {
         self.values.join(" ")
+    }
+
+    /// The name for messages. A malformed line, such as one that is quoted whole, may have a password in its first word.
+    pub fn shown_name(&self) -> String {
+        let is_plain = |char: char| char.is_ascii_alphanumeric() || "-_.".contains(char);
+        let start = self.name.split(|char| !is_plain(char)).next().unwrap_or_default();
+        let is_whole = start == self.name;
+        if is_whole && (!self.values.is_empty() || redis_advice::of(start) != UNKNOWN) {
+            self.name.clone()
+        } else if !is_whole && (start == "user" || SettingId::find(start).is_some()) {
+            format!("{start}… ({})", self.source)
+        } else {
+            format!("a malformed line ({})", self.source)
+        }
     }
 }
 
@@ -94,7 +108,7 @@ impl SettingsBuilder {
         let mut unapplied = Vec::new();
         for directive in directives {
             if !self.apply_directive(directive, dir.as_deref())? {
-                unapplied.push((directive.name.as_str(), advice(directive)));
+                unapplied.push((directive.shown_name(), advice(directive)));
             }
         }
         self.apply_users(directives)?;
@@ -127,6 +141,13 @@ impl SettingsBuilder {
             // Valkey's word for Larder's `text`, and the name of another setting.
             ("log-format", "legacy") => return Ok(true),
             ("log-format", "logfmt") => return Ok(false),
+            ("maxmemory-policy", "allkeys-lrm" | "volatile-lrm") => {
+                let nearest = text.replace("lrm", "lru");
+                self.warnings.push(format!("{source}: `maxmemory-policy {text}` is applied as `{nearest}`"));
+                self.take(const { SettingId::of("maxmemory-policy") }, &nearest, source.clone())?;
+                return Ok(true);
+            }
+            ("socket-mark-id", "0") => return Ok(true),
             _ => {}
         }
         // Its name in Valkey 9.1 for a while.
@@ -160,9 +181,9 @@ impl SettingsBuilder {
         let Some(last) = lines.last() else { return Ok(()) };
         // Each by itself first, so that an error names its line.
         for line in &lines {
-            self.take(const { SettingId::of("users") }, &line.text(), line.source.clone())?;
+            self.take(const { SettingId::of("users") }, &users::line_of(&line.values), line.source.clone())?;
         }
-        let text = lines.iter().map(|line| line.text()).collect::<Vec<_>>().join("\n");
+        let text = lines.iter().map(|line| users::line_of(&line.values)).collect::<Vec<_>>().join("\n");
         self.take(const { SettingId::of("users") }, &text, last.source.clone())
     }
 

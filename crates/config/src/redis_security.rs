@@ -10,11 +10,6 @@ use crate::renamed_commands::{SETTING as RENAMES, is_command};
 use crate::settings::{Source, has_tls_port};
 use crate::{Group, SettingId, nearest_name, redis_advice};
 
-/// Restrictions that Larder cannot apply: the directive, its value that restricts nothing, and the reason.
-const UNSUPPORTED: [(&str, &str, &str); 2] = [
-    ("hide-user-data-from-log", "no", "error messages in the log may contain names of keys"),
-    ("socket-mark-id", "0", "sockets are not marked, so firewall rules for the mark would not apply"),
-];
 const CIPHERS: &str = "the ciphers are fixed (AES-GCM and ChaCha20-Poly1305, with ECDHE), and include 128-bit AES";
 
 /// Directives whose effect depends on settings that flags and variables may still change.
@@ -49,11 +44,6 @@ impl SettingsBuilder {
     /// Applies or refuses the restrictions among `directives`.
     pub(super) fn apply_restrictions(&mut self, directives: &[Directive]) -> Result<(), ConfigError> {
         let other_than = |name, value| last(directives, name).filter(|found| !found.text().eq_ignore_ascii_case(value));
-        for (name, harmless, reason) in UNSUPPORTED {
-            if let Some(directive) = other_than(name, harmless) {
-                return Err(unsupported(name, directive, reason));
-            }
-        }
         directives.iter().try_for_each(refuse_misspelled)?;
         for directive in directives.iter().filter(|directive| directive.name == RENAMES.row().name) {
             match &directive.values[..] {
@@ -136,7 +126,7 @@ fn refuse_misspelled(directive: &Directive) -> Result<(), ConfigError> {
     }
     match nearest_name(name).and_then(SettingId::find_own).map(SettingId::row) {
         Some(row) if row.group == Group::Security => {
-            Err(refused(row.name, &directive.source, format!("is misspelled as `{name}`")))
+            Err(refused(row.name, &directive.source, format!("is misspelled as `{}`", directive.shown_name())))
         }
         _ => Ok(()),
     }

@@ -198,12 +198,14 @@ fn addresses_of(word: &str) -> Vec<IpAddr> {
     }
 }
 
-/// TLS versions, sorted from old to new. An empty value means all.
+/// TLS versions, sorted from old to new. An empty value means all. Obsolete ones are left out if another is named.
 pub fn tls_protocols(text: &str, _current: &str) -> Result<String, String> {
     const VERSIONS: [&str; 2] = ["TLSv1.2", "TLSv1.3"];
     let words: Vec<&str> = text.split_whitespace().collect();
     let is_known = |word: &&str| VERSIONS.iter().any(|version| version.eq_ignore_ascii_case(word));
-    if let Some(word) = words.iter().find(|word| !is_known(word)) {
+    let is_obsolete = |word: &&str| ["TLSv1", "TLSv1.1"].iter().any(|version| version.eq_ignore_ascii_case(word));
+    let has_known = words.iter().any(is_known);
+    if let Some(word) = words.iter().find(|word| !(is_known(word) || has_known && is_obsolete(word))) {
         return Err(format!("'{word}' is not one of the versions there are: {}", VERSIONS.join(", ")));
     }
     let is_named = |version: &&str| words.iter().any(|word| version.eq_ignore_ascii_case(word));

@@ -820,6 +820,16 @@ const NODE_SETTINGS: &[Setting] = &[
         summary: "Format of the log on stderr: human-readable `text`, or structured `json`",
     },
     Setting {
+        name: "hide-user-data-from-log",
+        also: &[],
+        kind: Kind::Flag,
+        default: "no",
+        reload: Live,
+        effect: Real,
+        group: Observability,
+        summary: "Leave the names of keys, queues, blobs and users, values and arguments out of the log; `redis.log` of scripts is not affected",
+    },
+    Setting {
         name: "busy-reply-threshold",
         also: &["lua-time-limit"],
         default: "5000",

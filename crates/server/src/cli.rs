@@ -12,6 +12,7 @@ use clap_complete::Shell;
 use commands::connection::hello::REDIS_VERSION;
 use config::exit::Exit;
 use config::flags::{config_flag, flag, with_data_dir};
+use config::redact::without_credentials;
 use config::{
     ConfigError, ConfigFile, FILE_VARIABLE, Inputs, Loaded, RedisCommandLine, SettingId, effective_toml, load,
     sample_toml, variables_as_text,
@@ -147,7 +148,7 @@ pub fn run(
     match load_settings(&matches, innermost, variables) {
         Ok(loaded) => dispatch(name, sub, loaded, actions, out),
         Err(error) => {
-            eprintln!("larder: {error}");
+            eprintln!("larder: {}", without_credentials(&error.to_string()));
             Exit::Usage
         }
     }
@@ -174,7 +175,7 @@ fn run_as_redis_server(
     match load_redis_settings(arguments, variables) {
         Ok(loaded) => dispatch(name, &ArgMatches::default(), loaded, actions, out),
         Err(problem) => {
-            eprintln!("larder: {problem}");
+            eprintln!("larder: {}", without_credentials(&problem.to_string()));
             Exit::Usage
         }
     }
@@ -219,7 +220,7 @@ fn dispatch(name: &str, sub: &ArgMatches, loaded: Loaded, actions: Actions, out:
         "repair" => actions.repair.map(|repair| repair(RepairRequest::of(sub, data_dir), out)),
         "config" => {
             for warning in &loaded.warnings {
-                eprintln!("larder: {warning}");
+                eprintln!("larder: {}", without_credentials(warning));
             }
             Some(exit_status(write!(out, "{}", effective_toml(&loaded.settings))))
         }
@@ -233,7 +234,7 @@ fn report_parse_error(error: &clap::Error, out: &mut dyn Write) -> Exit {
     if matches!(error.kind(), ErrorKind::DisplayHelp | ErrorKind::DisplayVersion) {
         return exit_status(write!(out, "{}", error.render()));
     }
-    eprint!("{}", error.render());
+    eprint!("{}", without_credentials(&error.render().to_string()));
     Exit::Usage
 }
 

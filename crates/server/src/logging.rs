@@ -6,6 +6,7 @@
 //! Source: the twelve-factor rule for logs; `tracing-subscriber` does the work.
 
 use config::one_line::escaped;
+use config::redact::without_credentials;
 use config::{LogFormat, LogLevel};
 use std::io::{IsTerminal, Write, stderr};
 use tracing::Subscriber;
@@ -53,39 +54,47 @@ where
     let (filter, handle) = reload::Layer::new(filter_of(level));
     let lines = fmt::layer().with_target(false).with_ansi(is_coloured);
     let lines = match format {
-        LogFormat::Text => lines.with_writer(Lines { writer, is_coloured }).compact().boxed(),
-        LogFormat::Json => lines.with_writer(writer).json().flatten_event(true).with_ansi(false).boxed(),
+        LogFormat::Text => lines.with_writer(Lines { writer, is_coloured, is_json: false }).compact().boxed(),
+        LogFormat::Json => lines
+            .with_writer(Lines { writer, is_coloured: false, is_json: true })
+            .json()
+            .flatten_event(true)
+            .with_ansi(false)
+            .boxed(),
     };
     // `s3s` logs what clients do wrong as errors of the server.
     let ours = filter_fn(|event| !event.target().starts_with("s3s"));
     (Box::new(Registry::default().with(filter).with(ours).with(lines)), LogControl { filter: handle })
 }
 
-/// Makes writers that write each event as one line, whatever text of scripts and clients it contains.
+/// Makes writers that write each event as one line, whatever text of scripts and clients it contains, and
+/// without the credentials of URLs.
 struct Lines<W> {
     writer: W,
     is_coloured: bool,
+    is_json: bool,
 }
 
 struct Line<W> {
     writer: W,
     is_coloured: bool,
+    is_json: bool,
 }
 
 impl<'w, W: MakeWriter<'w>> MakeWriter<'w> for Lines<W> {
     type Writer = Line<W::Writer>;
 
     fn make_writer(&'w self) -> Self::Writer {
-        Line { writer: self.writer.make_writer(), is_coloured: self.is_coloured }
+        Line { writer: self.writer.make_writer(), is_coloured: self.is_coloured, is_json: self.is_json }
     }
 }
 
 impl<W: Write> Write for Line<W> {
     fn write(&mut self, event: &[u8]) -> std::io::Result<usize> {
         // The formatter adds the colour codes. It has already escaped those in other text.
-        let is_escaped = |char: char| char.is_control() && !(self.is_coloured && char == '\x1b');
+        let is_escaped = |char: char| char.is_control() && !self.is_json && !(self.is_coloured && char == '\x1b');
         let text = String::from_utf8_lossy(event.strip_suffix(b"\n").unwrap_or(event));
-        self.writer.write_all(format!("{}\n", escaped(&text, is_escaped)).as_bytes())?;
+        self.writer.write_all(format!("{}\n", escaped(&without_credentials(&text), is_escaped)).as_bytes())?;
         Ok(event.len())
     }
 

@@ -77,6 +77,12 @@ pub fn serve(loaded: Loaded) -> Exit {
         log.set_level(LogLevel::of(value));
         Ok(())
     });
+    let hides_user_data = SettingId::of("hide-user-data-from-log");
+    config::redact::hide_user_data(settings.number(hides_user_data) != 0);
+    settings.on_change(hides_user_data, |value| {
+        config::redact::hide_user_data(value.number != 0);
+        Ok(())
+    });
     for warning in loaded.warnings {
         tracing::warn!("{warning}");
     }

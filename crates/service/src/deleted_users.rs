@@ -22,6 +22,7 @@ use base::number::parse_i64;
 use base::{DbId, TimeMs};
 use commands::acl::{Cause, Users};
 use commands::engine::host::UsersChange;
+use config::redact::UserData;
 use config::replace_file;
 use parking_lot::Mutex;
 use std::collections::BTreeSet;
@@ -156,7 +157,7 @@ async fn warn_of_suspended_keys(server: Arc<Server>) {
             continue;
         };
         let (id, user) = (id.escape_ascii(), user.escape_ascii());
-        tracing::warn!(%user, "an access key is suspended: {problem}, or remove the key with `ACCESSKEY DEL {id}`");
+        tracing::warn!(user = %UserData(&user), "an access key is suspended: {problem}, or remove the key with `ACCESSKEY DEL {id}`");
     }
 }
 

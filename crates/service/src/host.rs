@@ -328,7 +328,7 @@ impl Host for ServerHost {
         for setting in changed {
             self.setting_changed(setting.name);
             let is_secret = config::SettingId::find(setting.name).is_some_and(|(id, _)| id.row().is_secret());
-            let shown = if is_secret { "(redacted)" } else { &setting.text };
+            let shown = if is_secret { config::redact::REDACTED } else { &setting.text };
             tracing::info!(setting = setting.name, value = shown, "changed by CONFIG SET");
         }
         Ok(())

@@ -10,6 +10,7 @@ use crate::executor::{CallError, ErrorCode, Executor};
 use crate::socket::End;
 use base::DbId;
 use config::SettingId;
+use config::redact::UserData;
 use std::collections::HashMap;
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
@@ -54,7 +55,7 @@ async fn run_due(server: &Arc<Server>, day_ms: i64, passes: &mut Passes) -> Resu
             Err(CallError::Reply(error)) if matches!(error.code(), ErrorCode::NoBucket | ErrorCode::ReadOnly) => {}
             Err(CallError::Reply(error)) => {
                 let bucket = String::from_utf8_lossy(&bucket);
-                tracing::warn!(%error, %bucket, "cannot apply the lifecycle rules; will retry");
+                tracing::warn!(error = %UserData(&error), bucket = %UserData(&bucket), "cannot apply the lifecycle rules; will retry");
             }
             ran => ran?,
         }
@@ -94,7 +95,7 @@ async fn run_pass(executor: &mut Executor, bucket: &[u8]) -> Result<(), CallErro
     if 0 < removed {
         let (bucket, longest_step_us) = (String::from_utf8_lossy(bucket), longest_step.as_micros() as u64);
         let duration_ms = begun.elapsed().as_millis() as u64;
-        tracing::info!(%bucket, examined, removed, steps, longest_step_us, duration_ms, "applied the lifecycle rules");
+        tracing::info!(bucket = %UserData(&bucket), examined, removed, steps, longest_step_us, duration_ms, "applied the lifecycle rules");
     }
     Ok(())
 }

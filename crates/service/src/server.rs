@@ -19,6 +19,7 @@ use commands::engine::run::{Engine, Moment, Scratch};
 use commands::engine::waiting;
 use commands::groups::table;
 use config::Port;
+use config::redact::UserData;
 use config::{ClientClass, Settings};
 use keyspace::Share;
 use node::Node;
@@ -342,7 +343,7 @@ impl Server {
     pub fn read_libraries(&self) -> bool {
         let refused = |name: &[u8], error: &commands::Error| {
             let (library, error) = (String::from_utf8_lossy(name), error.reply());
-            tracing::warn!(%library, %error, "cannot load a function library; it remains stored");
+            tracing::warn!(library = %UserData(&library), error = %UserData(&error), "cannot load a function library; it remains stored");
         };
         let read = commands::scripts::libraries::open(&self.node.keyspace, &self.node.journal, &self.host, refused);
         if let Err(error) = &read {

@@ -12,6 +12,7 @@
 
 use crate::Server;
 use crate::backup;
+use config::redact::UserData;
 use rustix::process::{Pid, Signal, kill_process_group};
 use std::fs::{self, File};
 use std::io;
@@ -89,7 +90,7 @@ impl Snapshot {
             if line.starts_with("NOT WRITTEN") && !UNREPRESENTABLE.iter().any(|reason| line.contains(reason)) {
                 return Err(failed(Some(line)));
             }
-            tracing::warn!("the RDB file for SYNC is incomplete: {line}");
+            tracing::warn!("the RDB file for SYNC is incomplete: {}", UserData(line));
         }
         // The file gets its name only when it is complete.
         File::open(self.dir.join("dump.rdb")).map_err(|_| failed(summary.lines().last()))

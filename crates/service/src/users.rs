@@ -6,9 +6,9 @@
 
 use crate::{Server, data_dir};
 use commands::acl::catalog::{Rows, USER, password_row, user_row};
-use commands::acl::{Defaults, NamedUser, User, Users, foreign_rules, parse_users};
+use commands::acl::{Defaults, NamedUser, User, Users, foreign_rules};
 use commands::groups::table;
-use config::users::as_file;
+use config::users::{as_file, parse as parse_users};
 use config::{SettingId, Settings, text_file};
 use std::io::ErrorKind;
 use std::os::unix::fs::OpenOptionsExt;

@@ -23,6 +23,7 @@ use base::DbId;
 use commands::acl::{Account, split_vhost};
 use commands::engine::shards::Goal;
 use config::Port;
+use config::redact::UserData;
 use parking_lot::{Mutex, RwLock};
 use service::Server;
 use service::executor::{BoxFuture, Executor, OrEnded};
@@ -364,7 +365,7 @@ impl Broker {
                 by_prefix.entry(prefix).or_default().push(row);
             } else {
                 let field = field.escape_ascii().to_string();
-                tracing::warn!(%field, "ignoring a malformed row of amqp:topology");
+                tracing::warn!(field = %UserData(&field), "ignoring a malformed row of amqp:topology");
             }
         }
         for (prefix, rows) in by_prefix {
@@ -381,7 +382,7 @@ impl Broker {
                 None if prefix.is_empty() => self.load_vhost(&mut executor, numbered, rows).await?,
                 None => {
                     let prefix = prefix.escape_ascii().to_string();
-                    tracing::warn!(%prefix, "ignoring rows of amqp:topology without a virtual host of their own");
+                    tracing::warn!(prefix = %UserData(&prefix), "ignoring rows of amqp:topology without a virtual host of their own");
                 }
             }
         }

@@ -8,6 +8,7 @@
 use crate::channel::{Channel, Incoming};
 use crate::connection::{AmqpConnection, Stage};
 use crate::refusal::{MethodError, Refusal};
+use config::redact::UserData;
 use service::socket::End;
 use wire::amqp::method::LongText;
 use wire::amqp::{ContentHeader, Frame, FrameKind, Method};
@@ -63,7 +64,7 @@ impl AmqpConnection {
         (class, method): (u16, u16),
     ) -> Result<(), End> {
         let Refusal { code, text } = refusal;
-        tracing::debug!(%text, "AMQP request refused");
+        tracing::debug!(text = %UserData(&text), "AMQP request refused");
         let text = &text.as_bytes()[..text.floor_char_boundary(TEXT_BYTES_MAX)];
         if refusal.ends_connection() || number == 0 {
             self.stop_deliveries();

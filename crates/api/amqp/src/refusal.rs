@@ -1,5 +1,6 @@
 //! AMQP errors, with RabbitMQ's reply codes and texts, which clients parse.
 
+use config::redact::UserData;
 use service::executor::{CallError, ErrorCode, ErrorReply, OrEnded};
 use service::socket::End;
 
@@ -91,5 +92,5 @@ impl From<CallError> for MethodError {
 /// # Errors
 /// Another node leads.
 pub fn logged<T>(result: Result<T, CallError>, work: &str) -> Result<Option<T>, End> {
-    Ok(result.or_ended()?.inspect_err(|error| tracing::warn!(%error, "AMQP: cannot {work}")).ok())
+    Ok(result.or_ended()?.inspect_err(|error| tracing::warn!(error = %UserData(&error), "AMQP: cannot {work}")).ok())
 }

@@ -4,6 +4,7 @@ use crate::connection::GearmanConnection;
 use crate::handle::{self, ParsedHandle};
 use crate::hub::Listener;
 use base::number::parse_u64;
+use config::redact::UserData;
 use keyspace::queue::JobNumber;
 use service::executor::{ErrorCode, ErrorReply};
 use service::socket::End;
@@ -182,7 +183,7 @@ impl GearmanConnection {
             if executor.query(&[b"DEQUEUE", &id]).await.is_ok_and(|count| count.integer() == 1)
                 && let Err(error) = executor.call(&[b"DELJOB", &id]).await
             {
-                tracing::debug!(%error, "the job of a disconnected client was not deleted");
+                tracing::debug!(error = %UserData(&error), "the job of a disconnected client was not deleted");
             }
         }
     }

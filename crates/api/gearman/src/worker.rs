@@ -15,6 +15,7 @@ use crate::handle;
 use crate::hub::Worker;
 use base::number::parse_u64;
 use commands::queues::NOTE_BYTES_MAX;
+use config::redact::UserData;
 use service::executor::{Completed, Pending, Started};
 use service::socket::End;
 use std::collections::{BTreeMap, HashMap};
@@ -256,7 +257,7 @@ impl GearmanConnection {
     /// Requeues an offered job at its old position.
     async fn requeue(&mut self, id: &[u8]) {
         if let Err(error) = self.system_executor().call(&[b"ENQUEUE", id]).await {
-            tracing::debug!(%error, "a job was not requeued; that happens when its lease expires");
+            tracing::debug!(error = %UserData(&error), "a job was not requeued; that happens when its lease expires");
         }
     }
 
@@ -350,7 +351,7 @@ impl GearmanConnection {
         args.extend(ids.iter().map(Vec::as_slice));
         args.extend([b"ERROR", why]);
         if let Err(error) = executor.call(&args).await {
-            tracing::debug!(%error, "jobs were not requeued; that happens when their leases expire");
+            tracing::debug!(error = %UserData(&error), "jobs were not requeued; that happens when their leases expire");
         }
         for id in ids {
             self.hub.set_progress(id, None);

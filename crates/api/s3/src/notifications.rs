@@ -8,6 +8,7 @@ use crate::api::Api;
 use crate::documents::{compact, elements, text};
 use commands::blobs::config::ConfigKind;
 use commands::blobs::{NOTIFICATION_RULES_MAX, notifies_reads};
+use config::redact::UserData;
 use s3s::dto::{
     Event, FilterRule, FilterRuleName, GetBucketNotificationConfigurationInput,
     GetBucketNotificationConfigurationOutput, NotificationConfigurationFilter, PutBucketNotificationConfigurationInput,
@@ -28,7 +29,7 @@ impl Api {
         if (has_listener || document.is_some_and(|text| notifies_reads(text.as_bytes(), key.as_bytes())))
             && let Err(error) = self.call_as(root(), &args).await
         {
-            tracing::debug!(%error, bucket, key, "cannot add the event for a read");
+            tracing::debug!(error = %UserData(&error), bucket = %UserData(&bucket), key = %UserData(&key), "cannot add the event for a read");
         }
     }
 }

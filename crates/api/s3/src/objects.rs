@@ -15,6 +15,7 @@ use crate::receive::{IncomingBody, Received, Stored, algorithm_of_trailer, expec
 use crate::send;
 use crate::snowball::{self, Snowball};
 use crate::withheld::{Withheld, is_date};
+use config::redact::UserData;
 use hyper::HeaderMap;
 use hyper::header::{ETAG, EXPIRES, HeaderName, HeaderValue, IF_RANGE, LAST_MODIFIED};
 use s3s::dto::{
@@ -418,7 +419,7 @@ async fn open_files(
             Err(s3_error!(ServiceUnavailable, "no member that stores this object answers"))
         }
         Err(error) => {
-            tracing::error!(%error, bucket, key, "an object cannot be read");
+            tracing::error!(%error, bucket = %UserData(&bucket), key = %UserData(&key), "an object cannot be read");
             Err(s3_error!(InternalError, "the object is damaged or cannot be read; see the server's log"))
         }
     }

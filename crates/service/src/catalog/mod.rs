@@ -31,6 +31,7 @@ use commands::acl::catalog::{
 use commands::engine::run::NO_SPACE;
 use commands::groups::table;
 use config::SettingId;
+use config::redact::UserData;
 use keyspace::{Barred, Begin, CATALOG_PARTITION, Needs, Partition, Share, Tx};
 use node::manifest::Features;
 use parking_lot::Mutex;
@@ -551,7 +552,7 @@ fn warn_of_overridden(state: &State) {
         match (row.strip_prefix(USER), row.strip_prefix(SETTING), state.current.get(row)) {
             (Some(name), _, None) => {
                 let user = name.escape_ascii();
-                tracing::warn!(%user, "a configured user is not among the stored users; ACL LOAD or ACL SETUSER adds it");
+                tracing::warn!(user = %UserData(&user), "a configured user is not among the stored users; ACL LOAD or ACL SETUSER adds it");
             }
             (_, Some(name), Some(value)) if value != configured => {
                 let (setting, value) = (name.escape_ascii(), value.escape_ascii());

@@ -7,6 +7,7 @@ use crate::migrate;
 use crate::snapshot::Snapshot;
 use crate::socket::End;
 use commands::engine::migration::Migration;
+use config::redact::UserData;
 use std::io::Read;
 use std::sync::Arc;
 use wire::reply::Reply;
@@ -43,7 +44,7 @@ impl Executor {
             match self.unless_killed(transport, Snapshot::write(Arc::clone(&self.server))).await? {
                 Ok(written) => written,
                 Err(error) => {
-                    tracing::error!(%error, "cannot write an RDB file for SYNC");
+                    tracing::error!(error = %UserData(&error), "cannot write an RDB file for SYNC");
                     self.reply_error(&format!("ERR cannot write the snapshot: {error}"));
                     return Ok(None);
                 }

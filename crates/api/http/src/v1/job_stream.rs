@@ -24,6 +24,7 @@ use crate::problem::refuse;
 use crate::request::Method;
 use base::number::parse_i64;
 use commands::queues::NOTE_BYTES_MAX;
+use config::redact::UserData;
 use keyspace::queue::JobNumber;
 use service::executor::{CallError, Executor, OrEnded, may};
 use service::socket::{End, MinRate, Socket};
@@ -256,7 +257,7 @@ async fn execute(executor: &mut Executor, socket: &mut Socket, args: &[&[u8]]) -
     match executor.execute_own(args, socket).await.or_ended()? {
         Ok(reply) => Ok(Value::of_reply(&executor.replies()[reply])),
         Err(error) => {
-            tracing::debug!(%error, "job stream closed after a command error");
+            tracing::debug!(error = %UserData(&error), "job stream closed after a command error");
             Err(End::Closed)
         }
     }

@@ -20,6 +20,7 @@ use commands::Session;
 use commands::engine::level::Level;
 use commands::engine::session::ReplyMode;
 use config::Port;
+use config::redact::UserData;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -325,7 +326,7 @@ impl ForwardedClient {
             (session.user, session.is_authenticated) = (account, true);
         } else {
             let user = String::from_utf8_lossy(user);
-            tracing::warn!(%user, "a forwarded client's user is missing or disabled here");
+            tracing::warn!(user = %UserData(&user), "a forwarded client's user is missing or disabled here");
             require_password(session);
         }
     }

@@ -17,6 +17,7 @@ use api_amqp::refusal::{MethodError, Refusal};
 use api_amqp::topology::Binding;
 use api_amqp::vhosts::Vhost;
 use base::DbId;
+use config::redact::UserData;
 use serde_json::{Value as Json, json};
 use service::executor::root;
 use std::cmp::Reverse;
@@ -41,7 +42,7 @@ fn record(
 /// Logs what was skipped, because `rabbitmqadmin` does not show the response.
 pub fn log_skipped(report: &Report) {
     for entry in &report.skipped {
-        tracing::warn!("definitions: not imported: {entry}");
+        tracing::warn!("definitions: not imported: {}", UserData(entry));
     }
 }
 

@@ -13,6 +13,7 @@ use super::{LOG_DB, LOG_KEY, hosts};
 use crate::client::Connection;
 use crate::compat::CompatState;
 use base::DbId;
+use config::redact::UserData;
 use config::{SettingId, Settings};
 use http_body_util::Full;
 use hyper::Request;
@@ -145,7 +146,7 @@ impl Replay {
     /// Sends the current value for a record. The value is watched before it is read. Returns whether nothing remains to
     /// be sent.
     async fn send_one(&mut self, text: &[u8], stamp: &[u8]) -> Result<bool, End> {
-        let record = shown(text);
+        let record = UserData(shown(text)).to_string();
         let (Some(about), Some((left, version))) = (Record::read(text), read_stamp(stamp)) else {
             tracing::warn!(record, "discarding a malformed record in hustdb:binlog");
             return Ok(true);

@@ -25,6 +25,7 @@ use base::number::parse_u64;
 use base::{DbId, TimeMs};
 use commands::hustdb::logged::{LOG_DB, PAIR_KEY};
 use config::SettingId;
+use config::redact::UserData;
 use parking_lot::{Mutex, RwLock};
 use service::Server;
 use service::executor::Executor;
@@ -358,7 +359,9 @@ impl LocalExecutor {
     /// Runs a command in this database. Returns `None` if it fails.
     pub(super) async fn run(&self, db: DbId, args: &[&[u8]]) -> Option<Value> {
         let reply = Executor::maintenance(&self.server, db).query(args).await;
-        reply.inspect_err(|error| tracing::debug!(%error, "a command of hustdb's HA module failed")).ok()
+        reply
+            .inspect_err(|error| tracing::debug!(error = %UserData(&error), "a command of hustdb's HA module failed"))
+            .ok()
     }
 
     async fn text(&self, args: &[&[u8]]) -> Option<String> {

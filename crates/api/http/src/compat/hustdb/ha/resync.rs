@@ -27,6 +27,7 @@ use base::number::parse_u64;
 use base::{DbId, TimeMs};
 use commands::hustdb::TTL_SECONDS_MAX;
 use commands::hustdb::logged::LOG_DB;
+use config::redact::UserData;
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -396,7 +397,7 @@ async fn push(pair: &Arc<Pair>, before: TimeMs) -> Option<()> {
         let (peer, mut posted) = (pair.other(), Vec::with_capacity(records.len()));
         for (record, stamp) in &records {
             let Some(command) = state(&pair.local, record).await else {
-                tracing::warn!(record = %record.escape_ascii(), "discarding an invalid hustdb HA binlog record");
+                tracing::warn!(record = %UserData(record.escape_ascii()), "discarding an invalid hustdb HA binlog record");
                 pair.sent.lock().push((record.clone(), stamp.clone()));
                 continue;
             };
