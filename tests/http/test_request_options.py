@@ -1,4 +1,4 @@
-"""An option that changes the meaning of an HTTP request is implemented or refused, never ignored."""
+"""An unsupported option of an HTTP request is refused only if ignoring it would break a promise."""
 
 import base64
 import hashlib
@@ -9,10 +9,15 @@ from tests.harness import Http, Server
 
 PAST = "Sun, 06 Nov 1994 08:49:37 GMT"
 BLOB = "/v1/blobs/files/f"
+LARGE = bytes(range(256)) * 5000
 
 
 def md5(body):
     return base64.b64encode(hashlib.md5(body).digest()).decode()
+
+
+def digest(body, algorithm="sha-256"):
+    return f"{algorithm}=:{base64.b64encode(hashlib.new(algorithm.replace('-', ''), body).digest()).decode()}:"
 
 
 @pytest.fixture(scope="module")
@@ -33,7 +38,7 @@ def server(shared_server):
 
 def contents(server):
     blob = server.http().request("GET", BLOB)
-    return {key: server.call("DUMP", key) for key in server.call("KEYS", "*")}, blob.body, blob.headers["etag"]
+    return {key: str(server.call("DUMP", key)) for key in server.call("KEYS", "*")}, blob.body, blob.headers["etag"]
 
 
 REFUSED = [
@@ -59,14 +64,17 @@ REFUSED = [
     (f"PUT {BLOB}", b"new", {"Digest": "sha-256=AAAA"}),
     ("PUT /v1/kv/k", None, {"Larder-Copy-From": "files/f"}),
     (f"PUT {BLOB}", b"new", {"Larder-Copy-From": "files/f"}),
-    ("PUT /v1/kv/k", b"new", {"Larder-Meta-Owner": "ann"}),
-    ("PUT /v1/kv/k", b"new", {"Larder-Synk": "disk"}),
-    ("POST /v1/command", ["DEL", "k"], {"Upstash-Response-Format": "resp2"}),
+    ("PUT /v1/kv/k", b"new", {"Content-Digest": digest(b"other")}),
+    ("PUT /v1/kv/k", b"new", {"Content-Digest": f"{digest(b'new')}, {digest(b'other', 'sha-512')}"}),
+    ("PUT /v1/kv/k", b"new", {"Content-Digest": "unknown=:AAAA:"}),
+    (f"PUT {BLOB}", b"new", {"Repr-Digest": digest(b"other")}),
+    (f"PUT {BLOB}", LARGE, {"Content-Digest": digest(b"other")}),
+    (f"PUT {BLOB}", LARGE, {"Content-MD5": md5(b"other"), "Content-Digest": digest(LARGE)}),
+    (f"PUT {BLOB}", None, {"Larder-Copy-From": "files/f", "Repr-Digest": digest(b"old")}),
     ("PUT /v1/kv/k?ttl=100&ttl=1", b"new", {}),
     ("DELETE /v1/kv/k?db=0&db=1", None, {}),
     (f"PUT {BLOB}?offset=3", b"new", {}),
     (f"DELETE {BLOB}?upload=%zz", None, {}),
-    ("POST /v1/queues/q/jobs?for=1h", b"job", {}),
     ("POST /v1/lists/l/pop", {"side": "right"}, {}),
     ("PUT /v1/blobs/lost", b"bytes", {}),
 ]
@@ -77,6 +85,38 @@ def test_unsupported_option_is_refused_and_changes_nothing(server, target, body,
     before = contents(server)
     assert server.http().request(*target.split(), body, headers).status == 400
     assert contents(server) == before
+
+
+ACCEPTED = [
+    ("PUT /v1/kv/k", b"new", {"Content-Digest": digest(b"new")}),
+    ("PUT /v1/kv/k", b"new", {"Content-Digest": f"unknown=:AAAA:, {digest(b'new', 'sha-512')}"}),
+    ("PUT /v1/kv/k", b"new", {"Digest": digest(b"new").replace(":", "").replace("sha", "SHA", 1)}),
+    (f"PUT {BLOB}", b"new", {"Repr-Digest": digest(b"new")}),
+    (f"PUT {BLOB}", LARGE, {"Content-MD5": md5(LARGE), "Content-Digest": digest(LARGE)}),
+    ("PUT /v1/blobs/files/copy", None, {"Larder-Copy-From": "files/f", "Content-MD5": md5(b"")}),
+    (f"PUT {BLOB}?offset=0", b"new", {}),
+    ("PUT /v1/sets/s/m", b"true", {}),
+    ("DELETE /v1/kv/k", {"reason": "old"}, {}),
+    ("POST /v1/lists/l/pop?side=right", {"side": "right"}, {}),
+    ("PUT /v1/kv/k?db=0&db=%30", b"new", {}),
+    ("POST /v1/queues/q/jobs?for=1h", b"job", {}),
+    ("PUT /v1/kv/k", b"new", {"Larder-Trace": "1", "Larder-Meta-Owner": "ann"}),
+    ("POST /v1/command", ["DEL", "k"], {"Upstash-Response-Format": "resp2", "Range": "bytes=0-"}),
+]
+
+
+@pytest.mark.parametrize(("target", "body", "headers"), ACCEPTED, ids=[f"{row[0]} {list(row[2])}" for row in ACCEPTED])
+def test_write_with_a_correct_checksum_or_a_harmless_option_succeeds(server, target, body, headers):
+    before = contents(server)
+    assert server.http().request(*target.split(), body, headers).status in (200, 201, 204)
+    assert contents(server) != before or server.call("BLOB", "GET", "files", "copy") == b"old"
+
+
+def test_reads_ignore_what_cannot_apply(server):
+    client = server.http()
+    assert client.request("GET", "/v1/kv/k", if_unmodified_since=PAST, content_range="bytes 0-0/3").body == b"old"
+    assert client.request("GET", "/v1/hashes/h/f", if_match="*").body == b"old"
+    assert client.request("GET", "/v1/lists/l?start=1&start=0").json() == ["b"]
 
 
 def test_supported_options_are_accepted(server):

@@ -1,4 +1,5 @@
-//! Request headers that change the meaning of a request. An API implements each of them or refuses the request.
+//! Request headers that change the meaning of a request. An API refuses one that it does not implement only if
+//! ignoring it would break a promise to the caller.
 //!
 //! Deliberately not here: headers that HTTP allows a server to ignore because the response shows it, such as `Range`
 //! and `If-Modified-Since` of a read.
@@ -25,12 +26,12 @@ pub enum HeaderOption {
     ContentRange,
     /// `Content-MD5`.
     ContentMd5,
-    /// `Digest`, `Content-Digest` or `Repr-Digest`.
-    Digest,
-    /// Any header that begins with `Larder-`.
-    Larder,
-    /// `Upstash-Encoding` or `Upstash-Response-Format`.
-    Upstash,
+    /// `Content-Digest`, which describes the body.
+    ContentDigest,
+    /// `Repr-Digest` or `Digest`, which describe the whole value.
+    ReprDigest,
+    /// `Larder-Copy-From`.
+    CopyFrom,
 }
 
 impl HeaderOption {
@@ -45,17 +46,12 @@ impl HeaderOption {
             b'r' if is("range") => HeaderOption::Range,
             b'c' if is("content-range") => HeaderOption::ContentRange,
             b'c' if is("content-md5") => HeaderOption::ContentMd5,
-            b'c' | b'd' | b'r' if is("digest") || is("content-digest") || is("repr-digest") => HeaderOption::Digest,
-            b'l' if has_prefix(name, "larder-") => HeaderOption::Larder,
-            b'u' if is("upstash-encoding") || is("upstash-response-format") => HeaderOption::Upstash,
+            b'c' if is("content-digest") => HeaderOption::ContentDigest,
+            b'd' | b'r' if is("digest") || is("repr-digest") => HeaderOption::ReprDigest,
+            b'l' if is("larder-copy-from") => HeaderOption::CopyFrom,
             _ => return None,
         })
     }
-}
-
-/// Whether a header name begins with `prefix`, in any case.
-pub fn has_prefix(name: &[u8], prefix: &str) -> bool {
-    name.get(..prefix.len()).is_some_and(|start| start.eq_ignore_ascii_case(prefix.as_bytes()))
 }
 
 /// The options among a request's headers, each with the header's name and value.

@@ -15,6 +15,7 @@
 //! Deliberately not here: names and conditions, which the commands check under their lock.
 
 use super::conditions;
+use super::digests::Digests;
 use super::kv::range_of;
 use super::part_senders::PartSender;
 use super::routing::RouteMatch;
@@ -26,13 +27,13 @@ use crate::media_type;
 use crate::problem::{refuse, refuse_error};
 use crate::request::Method;
 use crate::response::put_date;
-use base::base64;
 use base::number::parse_u64;
 use commands::blobs::INLINE_BYTES_MAX;
 use commands::blobs::record::is_property;
+use config::redact::UserData;
 use service::blob_io::blob_info::BlobInfo;
 use service::blob_io::upload::{self, BlobWriter, run_blocking};
-use service::blob_io::{Md5, ReadError, Unnamed};
+use service::blob_io::{ReadError, Unnamed};
 use service::executor::{CallError, ErrorCode, OrEnded};
 use std::io;
 use std::ops::Range;
@@ -40,7 +41,7 @@ use wire::http::percent_decode;
 use wire::value::Value;
 
 /// The prefix of headers with user metadata.
-pub(super) const FIELD_PREFIX: &str = "larder-meta-";
+const FIELD_PREFIX: &str = "larder-meta-";
 /// The field with the MD5 of a blob, where an API needs it.
 pub const MD5_FIELD: &str = "md5";
 /// How often a GET begins again because the blob was replaced at that moment.
@@ -181,7 +182,7 @@ pub async fn ensure_bucket(ctx: &mut RequestContext<'_>, bucket: &[u8]) -> Resul
     if let Err(error) = ctx.execute().await.or_ended()?
         && error.code() != ErrorCode::BucketExists
     {
-        tracing::warn!(%error, "cannot create the bucket");
+        tracing::warn!(error = %UserData(&error), "cannot create the bucket");
     }
     Ok(())
 }
@@ -226,17 +227,6 @@ fn unwritable(ctx: &mut RequestContext<'_>, error: &io::Error) -> Failed {
 }
 
 const TOO_MANY: &str = "there are too many uploads, or another node leads now; send it again";
-pub(super) const MD5_MALFORMED: &str = "Content-MD5 is 16 bytes in base64";
-pub(super) const WRONG_MD5: &str = "the body is not the one that Content-MD5 describes";
-
-/// The MD5 that the body must have, from `Content-MD5`.
-fn md5_wanted(ctx: &mut RequestContext<'_>) -> Result<Option<[u8; 16]>, Failed> {
-    let Some(value) = ctx.request.header("content-md5") else { return Ok(None) };
-    match base64::decode(value.trim_ascii()).map(<[u8; 16]>::try_from) {
-        Some(Ok(sum)) => Ok(Some(sum)),
-        _ => Err(fail(ctx, 400, MD5_MALFORMED)),
-    }
-}
 
 /// Receives a body into files. `first` is what has been received of it already.
 ///
@@ -247,10 +237,10 @@ async fn receive(
     first: &[u8],
     keeps: bool,
 ) -> Result<(Vec<Unnamed>, Option<BodyError>), Failed> {
-    let wanted = md5_wanted(ctx)?;
+    let digests = Digests::of(ctx.request).map_err(|problem| fail(ctx, 400, &problem))?;
     let _permit = upload::acquire_upload_permit().await;
     incoming.restart_timer();
-    let mut receiving = BlobWriter::new(ctx.executor.server(), wanted.map(|_| Md5::new()));
+    let mut receiving = BlobWriter::new(ctx.executor.server(), digests);
     if let Err(error) = receiving.begin(incoming.length()).await {
         return Err(unwritable(ctx, &error));
     }
@@ -273,10 +263,10 @@ async fn receive(
     }
     match written {
         Ok(()) => {
-            let (pieces, md5) = receiving.into_parts();
-            if end.is_none() && md5.map(Md5::finish) != wanted {
+            let (pieces, digests) = receiving.into_parts();
+            if let (None, Err(problem)) = (&end, digests.finish()) {
                 run_blocking(move || drop(pieces)).await;
-                return Err(fail(ctx, 400, WRONG_MD5));
+                return Err(fail(ctx, 400, &problem));
             }
             Ok((pieces, end))
         }
@@ -369,9 +359,7 @@ async fn put_whole(blob_ref: BlobRef<'_>, ctx: &mut RequestContext<'_>, incoming
             incoming.next(ctx.socket, &mut part).await.map_err(|error| body_error(ctx, error))?;
             first.extend_from_slice(&part);
             if part.is_empty() {
-                if md5_wanted(ctx)?.is_some_and(|wanted| wanted != Md5::digest(&first)) {
-                    return Err(fail(ctx, 400, WRONG_MD5));
-                }
+                Digests::check(ctx.request, &first).map_err(|problem| fail(ctx, 400, &problem))?;
                 let blob_ref = BlobRef { md5: incoming.md5(), ..blob_ref };
                 return put_small(blob_ref, ctx, &first).await;
             }
@@ -663,13 +651,13 @@ async fn send(blob_ref: BlobRef<'_>, ctx: &mut RequestContext<'_>) -> Result<(),
                 return Ok(());
             }
             Err(error) => {
-                tracing::error!(%error, path = ctx.request.path, "cannot read the blob");
+                tracing::error!(%error, path = %UserData(ctx.request.path), "cannot read the blob");
                 refuse(ctx.response, 500, "the blob is damaged or cannot be read; see the server's log");
                 return Ok(());
             }
         }
     }
-    tracing::error!(path = ctx.request.path, "the blob's data file is missing");
+    tracing::error!(path = %UserData(ctx.request.path), "the blob's data file is missing");
     refuse(ctx.response, 500, "the bytes of the blob are missing; see the server's log");
     Ok(())
 }

@@ -6,7 +6,8 @@
 //! | `parameters.rs`   | parameters that several routes share             |
 //! | `route.rs`        | the types of that table                          |
 //! | `routing.rs`      | finds the route of a request                     |
-//! | `validation.rs`   | refuses options that a route would ignore        |
+//! | `validation.rs`   | refuses options that must not be ignored         |
+//! | `digests.rs`      | checks bodies against their checksums            |
 //! | `run.rs`          | routes that run one command                      |
 //! | `kv.rs`           | strings as raw bytes                             |
 //! | `jobs.rs`         | adding and taking jobs                           |
@@ -36,6 +37,7 @@ mod cluster;
 mod command;
 pub mod conditions;
 mod cors;
+mod digests;
 pub mod job_stream;
 mod jobs;
 mod kv;

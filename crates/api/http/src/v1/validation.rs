@@ -1,15 +1,20 @@
-//! Refuses requests with a parameter, header or body that their route would ignore.
+//! Refuses a parameter, header or body if ignoring it would break a promise to the caller: a condition, a checksum, an
+//! expiry time, or that a request changes only a part. Anything else is ignored.
 //!
 //! Deliberately not here: the values of parameters, which the handlers parse.
 
-use super::blobs::{FIELD_PREFIX, MD5_MALFORMED, WRONG_MD5};
 use super::body::BadRequest;
-use super::routes::{Action, COMMON_PARAMETERS, Location, Route};
+use super::digests::Digests;
+use super::routes::{Action, COMMON_PARAMETERS, Location, Parameter, Route};
 use super::run::INVALID_ESCAPE;
-use crate::options::{self, HeaderOption, has_prefix};
+use crate::options::{self, HeaderOption};
 use crate::request::{Method, Request};
-use base::base64;
-use md5::{Digest, Md5};
+use serde_json::value::RawValue;
+use std::collections::BTreeMap;
+use wire::http::query_decode;
+
+/// A larger body is not searched for misplaced parameters.
+const OPTIONS_BYTES_MAX: usize = 4 << 10;
 
 /// Checks the query and the headers of a request.
 ///
@@ -20,6 +25,10 @@ pub fn check_head(route: &Route, request: &Request<'_>) -> Result<(), BadRequest
     if !request.query.is_empty() {
         check_query(route, request)?;
     }
+    if options::of(request).next().is_none() {
+        return Ok(());
+    }
+    Digests::of(request)?.ensure_supported()?;
     options::of(request).try_for_each(|(option, name, value)| check_header(route, request, option, name, value))
 }
 
@@ -27,13 +36,24 @@ fn is_read(route: &Route) -> bool {
     route.method == Method::Get && !matches!(route.action, Action::PathCommand | Action::JobStream)
 }
 
+fn query_parameters(route: &Route) -> impl Iterator<Item = &'static Parameter> {
+    COMMON_PARAMETERS.iter().chain(route.parameters).filter(|known| known.place == Location::Query)
+}
+
+/// Whether `value` is another one than the first of this parameter, which is the one that applies.
+fn is_contradiction(request: &Request<'_>, name: &str, value: &[u8]) -> bool {
+    let mut decoded = Vec::new();
+    query_decode(value, &mut decoded).map(|()| decoded) != request.parameter(name).and_then(Result::ok)
+}
+
 fn check_query(route: &Route, request: &Request<'_>) -> Result<(), BadRequest> {
-    let known = || COMMON_PARAMETERS.iter().chain(route.parameters).filter(|known| known.place == Location::Query);
-    for (index, (name, _)) in request.parameters().enumerate() {
+    let known = || query_parameters(route);
+    for (index, (name, value)) in request.parameters().enumerate() {
+        let is_repeated = || request.parameters().take(index).any(|(other, _)| other == name);
         match known().find(|known| known.name.as_bytes() == name) {
-            Some(known) if known.kind == "array" => {}
-            Some(known) if request.parameters().take(index).any(|(other, _)| other == name) => {
-                return Err(format!("{} is given twice", known.name));
+            Some(known) if known.kind == "array" || (is_read(route) && known.name != "db") => {}
+            Some(known) if is_repeated() && is_contradiction(request, known.name, value) => {
+                return Err(format!("{} is given twice, with different values", known.name));
             }
             Some(_) => {}
             // These are arguments of the command.
@@ -47,8 +67,9 @@ fn check_query(route: &Route, request: &Request<'_>) -> Result<(), BadRequest> {
     }
     let has = |name: &str| request.parameters().any(|(other, _)| other == name.as_bytes());
     match route.action {
-        Action::JobAdd if has("for") && !has("key") => Err("for needs key".to_owned()),
-        Action::BlobPut if has("offset") && !has("upload") => Err("offset needs upload".to_owned()),
+        Action::BlobPut if !has("upload") && request.parameter("offset").is_some_and(|at| at != Ok(b"0".to_vec())) => {
+            Err("offset needs upload".to_owned())
+        }
         Action::BlobGet | Action::BlobDelete if matches!(request.parameter("upload"), Some(Err(_))) => {
             Err(format!("upload {INVALID_ESCAPE}"))
         }
@@ -78,6 +99,7 @@ fn check_header(
     let is_supported = match option {
         // Without an ETag nothing matches, and the whole response is the right response.
         HeaderOption::IfNoneMatch if is_read => true,
+        HeaderOption::IfMatch if is_read && value == b"*" => true,
         HeaderOption::IfMatch | HeaderOption::IfNoneMatch => {
             let count = options::of(request).filter(|(other, ..)| *other == option).count();
             if is_declared && !is_read && (1 < count || value.contains(&b',')) {
@@ -85,26 +107,24 @@ fn check_header(
             }
             is_declared && !is_about_upload
         }
-        // If-Match takes precedence (RFC 9110 §13.1.4).
-        HeaderOption::IfUnmodifiedSince => request.header("if-match").is_some(),
-        HeaderOption::Range => route.method == Method::Get,
-        HeaderOption::ContentRange | HeaderOption::Digest => false,
-        HeaderOption::ContentMd5 => !is_copy,
-        HeaderOption::Larder if has_prefix(name, FIELD_PREFIX) => {
-            is_read
-                || matches!(route.action, Action::BlobPost)
-                || (matches!(route.action, Action::BlobPut) && !is_about_upload)
+        // If-Match takes precedence, and only blobs have a modification time (RFC 9110 §13.1.4).
+        HeaderOption::IfUnmodifiedSince => {
+            request.header("if-match").is_some() || (is_read && !matches!(route.action, Action::BlobGet))
         }
-        HeaderOption::Larder if is("larder-copy-from") => {
-            let length = request.header("content-length");
-            if length.is_some_and(|length| length != b"0") || request.header("transfer-encoding").is_some() {
+        // These would replace or delete the whole value.
+        HeaderOption::Range => !matches!(route.method, Method::Put | Method::Delete),
+        HeaderOption::ContentRange => route.body.is_none() && route.method != Method::Delete,
+        // The whole blob does not pass through this request.
+        HeaderOption::ReprDigest if !is_read && (is_copy || upload.is_some()) => false,
+        HeaderOption::ContentMd5 | HeaderOption::ContentDigest | HeaderOption::ReprDigest => true,
+        HeaderOption::CopyFrom if is_declared && !is_about_upload => {
+            if request.header("content-length").is_some_and(|length| length != b"0") {
                 return Err("a request with Larder-Copy-From has no body".to_owned());
             }
-            is_declared && !is_about_upload
+            return Digests::check(request, b"");
         }
-        HeaderOption::Larder => is("larder-sync") || is("larder-level"),
-        HeaderOption::Upstash if is("upstash-encoding") => value.eq_ignore_ascii_case(b"base64"),
-        HeaderOption::Upstash => value.eq_ignore_ascii_case(b"json"),
+        // These would store the empty body instead.
+        HeaderOption::CopyFrom => route.body.is_none(),
     };
     if is_supported {
         return Ok(());
@@ -114,7 +134,7 @@ fn check_header(
     }
     let hint = match option {
         HeaderOption::IfUnmodifiedSince => "; use If-Match",
-        HeaderOption::Digest => "; use Content-MD5",
+        HeaderOption::ReprDigest => "; use Content-Digest",
         HeaderOption::Range => "; a value is sent whole",
         _ => "",
     };
@@ -124,24 +144,29 @@ fn check_header(
 /// Checks a body that has been received whole.
 ///
 /// # Errors
-/// The route writes and takes no body, or the body does not match `Content-MD5`.
+/// The body does not match its checksum, or the route takes none and would lose what the body says.
 #[inline]
 pub fn check_body(route: &Route, request: &Request<'_>, body: &[u8]) -> Result<(), BadRequest> {
-    // Many clients send an empty JSON value with every POST.
-    let is_empty = || matches!(body.trim_ascii(), b"" | b"{}" | b"[]" | b"null");
-    if route.body.is_none()
-        && !is_empty()
-        && !is_read(route)
-        && !matches!(route.action, Action::BlobPost | Action::SubscribeHosted)
-    {
-        return Err("this request takes no body; its options are query parameters".to_owned());
+    if route.body.is_none() && !body.is_empty() && !is_read(route) {
+        check_unused_body(route, request, body)?;
     }
-    request.header("content-md5").map_or(Ok(()), |wanted| check_md5(wanted, body))
+    if options::of(request).next().is_none() { Ok(()) } else { Digests::check(request, body) }
 }
 
 #[cold]
-fn check_md5(wanted: &[u8], body: &[u8]) -> Result<(), BadRequest> {
-    let wanted =
-        base64::decode(wanted.trim_ascii()).and_then(|sum| <[u8; 16]>::try_from(sum).ok()).ok_or(MD5_MALFORMED)?;
-    if wanted == <[u8; 16]>::from(Md5::digest(body)) { Ok(()) } else { Err(WRONG_MD5.to_owned()) }
+fn check_unused_body(route: &Route, request: &Request<'_>, body: &[u8]) -> Result<(), BadRequest> {
+    // Many clients send an empty JSON value with every request.
+    let is_empty = matches!(body.trim_ascii(), b"" | b"{}" | b"[]" | b"null");
+    if !is_empty && route.method == Method::Put && route.path == "/v1/blobs/{bucket}" {
+        return Err("this request creates a bucket and takes no body; a blob is /v1/blobs/BUCKET/NAME".to_owned());
+    }
+    let fields: Option<BTreeMap<String, &RawValue>> =
+        (body.len() <= OPTIONS_BYTES_MAX).then(|| serde_json::from_slice(body).ok()).flatten();
+    let is_misplaced = |known: &&Parameter| {
+        fields.as_ref().is_some_and(|fields| fields.contains_key(known.name)) && request.parameter(known.name).is_none()
+    };
+    match query_parameters(route).find(is_misplaced) {
+        Some(known) => Err(format!("this request takes no body; {} is a query parameter", known.name)),
+        None => Ok(()),
+    }
 }
