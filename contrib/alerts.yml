@@ -104,6 +104,17 @@ groups:
         annotations:
           finding: script-busy
           summary: "A slow script blocks the clients of {{ $labels.instance }}. Run SCRIPT KILL or FUNCTION KILL"
+      - alert: LarderReplicationFailed
+        expr: larder_health_findings{code="replication-failed"} > 0
+        annotations:
+          finding: replication-failed
+          summary: "{{ $labels.instance }} no longer follows its Redis primary. INFO REPLICATION says why"
+      - alert: LarderReplicationInterrupted
+        expr: larder_health_findings{code="replication-interrupted"} > 0
+        for: 5m
+        annotations:
+          finding: replication-interrupted
+          summary: "The link from {{ $labels.instance }} to its Redis primary is down or paused. INFO REPLICATION says why"
       - alert: LarderCheckpointFailing
         expr: larder_health_findings{code="checkpoint-failing"} > 0
         for: 15m

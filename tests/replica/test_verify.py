@@ -1,10 +1,14 @@
 """`larder verify` compares a Redis server with Larder."""
 
+import contextlib
+import subprocess
+
 import pytest
 
-from tests.harness import run_larder
+from tests.harness import run_larder, wait_until
+from tests.harness.health import CRITICAL, QUIET_DISK, doctor, wait_for_finding
 from tests.harness.ports import free_port
-from tests.harness.primary import Primary, follow
+from tests.harness.primary import PROGRAMS, Primary, follow, wait_for_state
 from tests.harness.random_writes import RandomWrites
 
 DIFFERS = 11
@@ -69,3 +73,69 @@ def test_unusable_source_is_an_error_without_the_password(start_server, url, sta
     assert (done.returncode, done.stdout) == (status, "")
     assert error in done.stderr
     assert "secret" not in done.stderr
+
+
+def fail_link(primary, replica):
+    """Writes to a database that Larder does not have, and leaves the keys equal."""
+    with primary.connect() as connection:
+        connection.pipeline([("SELECT", 17), ("SET", "far", 1), ("DEL", "far")])
+    wait_for_state(replica, "failed")
+
+
+@contextlib.contextmanager
+def incrementing(primary):
+    """Changes the key `hot` all the time."""
+    command = ["redis-benchmark", "-p", str(primary.port), "-c", "1", "-l", "-q", "INCR", "hot"]
+    with subprocess.Popen(command, stdout=subprocess.DEVNULL) as writer:
+        try:
+            wait_until(lambda: 10 < int(primary.call("GET", "hot")))
+            yield
+        finally:
+            writer.kill()
+
+
+def test_failed_link_is_reported_by_verify_and_doctor(start_server):
+    primary, server = start_server("--databases 20", kind=Primary), start_server(QUIET_DISK, http=True)
+    primary.call("SET", "hot", 0)
+    follow(server, primary)
+    url = f"redis://127.0.0.1:{primary.port}"
+    assert (verify(url, server).returncode, doctor(server).returncode) == (0, 0)
+    fail_link(primary, server)
+    done = verify(url, server)
+    assert (done.returncode, "Differences: 0." in done.stdout) == (DIFFERS, True)
+    assert "has stopped: the command SELECT '17'" in done.stdout
+    diagnosis = doctor(server)
+    assert (diagnosis.returncode, "CRITICAL replication-failed" in diagnosis.stdout) == (CRITICAL, True)
+    with incrementing(primary):
+        assert "key 'hot': the values differ" in verify(url, server).stdout
+        server.call("REPLICAOF", "NO", "ONE")
+        assert (verify(url, server).returncode, doctor(server).returncode) == (DIFFERS, 0)
+    follow(server, primary, "REPLACE")
+    primary.kill()
+    wait_for_finding(server, "replication-interrupted", severity="warning")
+
+
+def test_follower_reports_the_failed_link_of_its_leader(start_server, cluster):
+    primary, leader, follower = start_server("--databases 20", kind=Primary), cluster.leader(), cluster.follower()
+    follow(leader, primary)
+    fail_link(primary, leader)
+    wait_until(lambda: "replication-failed" in doctor(follower).stdout)
+    done = verify(f"redis://127.0.0.1:{primary.port}", follower)
+    assert (done.returncode, "has stopped" in done.stdout) == (DIFFERS, True), done.stdout + done.stderr
+
+
+@pytest.mark.parametrize("program", PROGRAMS)
+def test_source_that_lacks_slots_is_refused(start_server, server, program):
+    primary = start_server("--cluster-enabled yes --cluster-port", free_port(), kind=Primary, program=program)
+    assert primary.call("CLUSTER", "ADDSLOTS", *range(5461)) == b"OK"
+    url = f"redis://127.0.0.1:{primary.port}"
+    done = verify(url, server)
+    assert (done.returncode, "only 5461 of 16384 slots" in done.stderr) == (1, True)
+    server.call("REPLICAOF", primary.host, primary.port)
+    assert "larder import --merge" in wait_for_state(server, "failed")["replicaof_error"]
+    assert primary.sync_counts() == (0, 0)
+
+    assert primary.call("CLUSTER", "ADDSLOTS", *range(5461, 16384)) == b"OK"
+    wait_until(lambda: primary.call("SET", "key", 1) == b"OK", "the cluster is up")
+    follow(server, primary)
+    assert (verify(url, server).returncode, server.call("GET", "key")) == (0, b"1")

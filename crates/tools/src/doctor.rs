@@ -68,7 +68,7 @@ pub fn run(request: &DoctorRequest, loaded: &Loaded, out: &mut dyn Write) -> Exi
 }
 
 /// Converts the RESP2 reply. Its maps are the arrays that begin with a string.
-fn to_json(value: &Value) -> Json {
+pub(crate) fn to_json(value: &Value) -> Json {
     match value {
         Value::Array(items) if items.first().is_some_and(|first| first.as_bytes().is_some()) => {
             let name = |name: &Value| String::from_utf8_lossy(name.as_bytes().unwrap_or_default()).into_owned();

@@ -56,6 +56,10 @@ codes! {
         "Run `SCRIPT KILL` or `FUNCTION KILL`. If the script has written data, only `SHUTDOWN NOSAVE` stops it.";
     CertificateExpired, "certificate-expired", Critical,
         "Replace the file. The server loads it within seconds, without a restart.";
+    ReplicationFailed, "replication-failed", Critical,
+        "The keys are stale, so do not promote this server. Remove the cause, then run `REPLICAOF host port REPLACE`.";
+    ReplicationInterrupted, "replication-interrupted", Warning,
+        "See `replicaof_error` in `INFO REPLICATION`. The server retries automatically.";
     MemberDown, "member-down", Warning,
         "Start the node, or repair its network. If it is lost permanently, add a new node and run `larder cluster remove`.";
     MemberLagging, "member-lagging", Warning,

@@ -1,4 +1,4 @@
-//! The checks of a node's own state: disk, memory, connections, backups, clock and certificates.
+//! The checks of a node's own state: disk, memory, connections, replication from Redis, backups, clock and certificates.
 
 use super::code::Code;
 use super::report::Report;
@@ -56,6 +56,7 @@ pub(super) fn check(server: &Arc<Server>, storage: StorageSample, report: &mut R
     checks.disk(storage);
     checks.memory();
     checks.clients();
+    checks.replication();
     checks.archive();
     checks.backups();
     checks.clock();
@@ -121,6 +122,16 @@ impl Checks<'_> {
         if clients.is_pausing() && clients.pause_now().is_some() {
             self.report.add(Code::ClientsPaused, self.member, format!("The clients{of_node} are paused."));
         }
+    }
+
+    fn replication(&mut self) {
+        let Some((error, has_failed)) = self.server.server_host().replica.problem(&self.server.node) else { return };
+        let (code, state) = if has_failed {
+            (Code::ReplicationFailed, "has stopped, and does not continue by itself")
+        } else {
+            (Code::ReplicationInterrupted, "is interrupted")
+        };
+        self.report.add(code, self.member, format!("Replication from the primary {state}.")).detail = Some(error);
     }
 
     /// Each replica has an archiver of its own.

@@ -1,26 +1,31 @@
 //! The connection to the primary: TCP or TLS, the handshake, and acknowledgments.
 //!
 //! ```text
-//! AUTH, REPLCONF …, PSYNC id offset ─► +CONTINUE [id]          the stream follows
-//!                                   └► +FULLRESYNC id offset   a snapshot follows, then the stream
+//! AUTH, REPLCONF …, HELLO, [CLUSTER NODES], PSYNC id offset ─► +CONTINUE [id]          the stream follows
+//!                                                           └► +FULLRESYNC id offset   a snapshot follows, then the stream
 //! ```
 //! Source: `replication.c` of Redis 6 to 8 and Valkey 9.
 
 use super::link::{Link, POLL_INTERVAL, Stop};
 use super::row::StreamPosition;
+use super::slots::ensure_all_slots;
 use crate::cluster::address::joined;
 use config::SettingId;
+use config::redact::without_arguments;
 use std::io::{self, ErrorKind, Read, Write};
 use std::net::{TcpStream, ToSocketAddrs};
 use std::time::{Duration, Instant};
 use tokio_rustls::rustls::StreamOwned;
 use wire::reply::{Protocol, Reply};
+use wire::value::{Decoded, Value};
 
 const CONNECT_TIME_MAX: Duration = Duration::from_secs(3);
 /// How often the primary hears from this replica.
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(1);
 /// Longest line in the handshake.
 const LINE_BYTES_MAX: usize = 4 << 10;
+/// Longest reply in the handshake, which is that to CLUSTER NODES.
+const REPLY_BYTES_MAX: usize = 4 << 20;
 /// The Valkey release whose RDB format the `rdb` crate reads. Without it, Valkey 9 cannot send fields that expire.
 const VALKEY_VERSION: &[u8] = b"9.2.0";
 
@@ -79,6 +84,7 @@ impl<'c> Connection<'c> {
         };
         let mut connection = Connection { link, stream, received_at: Instant::now(), sent_at: Instant::now() };
         connection.introduce()?;
+        connection.ensure_all_slots()?;
         Ok(connection)
     }
 
@@ -98,6 +104,39 @@ impl<'c> Connection<'c> {
         self.send(&[b"REPLCONF", b"version", VALKEY_VERSION])?;
         self.read_line()?;
         Ok(())
+    }
+
+    /// Refuses a primary that is one shard of a Redis Cluster. HELLO needs no permission, unlike INFO.
+    fn ensure_all_slots(&mut self) -> Result<(), Stop> {
+        let is_cluster = |pair: &[Value]| pair[0].as_bytes() == Some(b"mode") && pair[1].as_bytes() == Some(b"cluster");
+        if !self.query(&[b"HELLO", b"2"])?.elements().chunks_exact(2).any(is_cluster) {
+            return Ok(());
+        }
+        if let Value::Bulk(nodes) = self.query(&[b"CLUSTER", b"NODES"])? {
+            return ensure_all_slots(&String::from_utf8_lossy(&nodes)).map_err(Stop::Failed);
+        }
+        tracing::warn!(
+            "the primary is a node of a Redis Cluster, and may have only a part of its keys; give `masteruser` the \
+             permission `+cluster|nodes`, or check with `larder verify`"
+        );
+        Ok(())
+    }
+
+    /// Runs a command, and reads its reply and nothing after it.
+    fn query(&mut self, command: &[&[u8]]) -> io::Result<Value> {
+        self.send(command)?;
+        let mut reply = Vec::new();
+        loop {
+            let start = reply.len();
+            match Value::decode(&reply) {
+                Ok(Decoded::Value { value, .. }) => return Ok(value),
+                Ok(Decoded::Incomplete { bytes_missing }) if bytes_missing <= REPLY_BYTES_MAX - start => {
+                    reply.resize(start + bytes_missing, 0);
+                    self.read_exact(&mut reply[start..])?;
+                }
+                _ => return Err(io::Error::other("the primary does not speak the Redis protocol")),
+            }
+        }
     }
 
     /// Asks for the stream after `position`, or for a snapshot.
@@ -123,7 +162,7 @@ impl<'c> Connection<'c> {
         if let Some(status) = line.strip_prefix('+') {
             return Ok(status.to_owned());
         }
-        let (name, error) = (command[0].escape_ascii(), line.trim_start_matches('-'));
+        let (name, error) = (command[0].escape_ascii(), without_arguments(line.trim_start_matches('-')));
         let needs_login = error.starts_with("NOAUTH") || error.starts_with("WRONGPASS");
         let advice = if needs_login { " Check the settings `masteruser` and `masterauth`" } else { "" };
         Err(Stop::Broken(format!("the primary refused {name}: {error}{advice}")))

@@ -12,6 +12,8 @@
 //! | `connection.rs` | the socket and the handshake |
 //! | `snapshot.rs` | the full sync |
 //! | `stream.rs` | applies the primary's commands |
+//! | `translate.rs` | rewrites those that Larder does not accept, also for `larder import` |
+//! | `slots.rs` | detects a shard of a Redis Cluster, also for `larder verify` |
 //! | `report.rs` | INFO and ROLE |
 //!
 //! Invariants:
@@ -23,8 +25,10 @@ mod connection;
 mod link;
 mod report;
 pub(crate) mod row;
+pub mod slots;
 mod snapshot;
 mod stream;
+pub mod translate;
 
 use self::report::{Phase, Progress};
 use self::row::{Row, Upstream};
@@ -176,7 +180,9 @@ impl Replica {
             (Some(upstream), _) => {
                 tracing::info!(primary = joined(&upstream.host, upstream.port), "following a primary");
             }
-            (None, Some(error)) => tracing::warn!("promoted while the link to the primary was down: {error}"),
+            (None, Some(error)) => {
+                tracing::warn!("promoted while the link to the primary was down: {}", state.progress.logged(error));
+            }
             (None, None) => tracing::info!("promoted: no longer following a primary"),
         }
         state.row = Row { configured: configured.map_or(before.configured, str::to_owned), upstream };

@@ -6,6 +6,7 @@ use super::Replica;
 use super::row::Upstream;
 use crate::cluster::address::joined;
 use commands::engine::role::LinkView;
+use config::redact::UserData;
 use node::Node;
 use std::fmt::{Display, Write};
 use std::time::Instant;
@@ -41,12 +42,17 @@ pub(super) struct Progress {
 }
 
 impl Progress {
+    /// An error as the log shows it. That of a failed link may name a key.
+    pub(super) fn logged(&self, error: &str) -> String {
+        if self.phase == Phase::Failed { UserData(error).to_string() } else { error.to_owned() }
+    }
+
     /// Records a problem, and logs it unless it is the present one.
     pub(super) fn set_error(&mut self, error: &str) {
         let error = error.replace(char::is_control, " ");
         if self.error.as_ref() != Some(&error) {
             if self.phase == Phase::Failed {
-                tracing::error!("replication from the primary has stopped: {error}");
+                tracing::error!("replication from the primary has stopped: {}", self.logged(&error));
             } else {
                 tracing::warn!("replication from the primary is interrupted: {error}");
             }
@@ -76,6 +82,13 @@ impl Replica {
             Phase::Failed => "none",
         };
         Some(LinkView { host: upstream.host.clone(), port: upstream.port, state: name, offset: offset_of(upstream) })
+    }
+
+    /// Why this node's link is down or paused, and whether it has stopped for good.
+    pub(crate) fn problem(&self, node: &Node) -> Option<(String, bool)> {
+        let state = self.state.lock();
+        state.row.upstream.as_ref().filter(|_| !node.must_forward())?;
+        Some((state.progress.error.clone()?, state.progress.phase == Phase::Failed))
     }
 
     /// Writes Redis's fields of a replica, if this node runs a link. Returns the replication ID and offset.

@@ -12,6 +12,7 @@ use super::connection::Connection;
 use super::link::{Link, POLL_INTERVAL, Stop, Write};
 use super::report::Phase;
 use super::row::{StreamPosition, Upstream};
+use super::translate::translated;
 use crate::executor::root;
 use base::number::parse_u64;
 use base::{DB_COUNT, DbId};
@@ -168,7 +169,11 @@ impl<'a> Applier<'a> {
             self.wants_ack = true;
         } else if !is("ping") {
             let resume = (self.complete_count == self.batch.steps.len()).then_some(self.complete);
-            self.batch.push(args, self.parsed.db, resume)?;
+            match translated(args) {
+                None => self.batch.push(args, self.parsed.db, resume)?,
+                Some(commands) if commands.count() == 0 => {}
+                Some(commands) => self.batch.push(&commands.args(0), self.parsed.db, resume)?,
+            }
         }
         Ok(())
     }
@@ -210,14 +215,10 @@ impl<'a> Applier<'a> {
 }
 
 impl Batch {
-    /// Adds a command in the form that Larder accepts. The error says why it cannot run.
+    /// Adds a command. The error says why it cannot run.
     fn push(&mut self, args: &Args<'_>, db: DbId, resume: Option<Boundary>) -> Result<(), String> {
-        // A node of Redis Cluster passes this on when a slot moves to it.
-        let name = if args.at(0).eq_ignore_ascii_case(b"restore-asking") { b"restore" } else { args.at(0) };
-        table().find(name).ok_or("Larder does not have this command")?;
-        let limit = trim_limit(args).map_or(0..0, |at| at..at + 2);
-        let kept = args.iter().enumerate().skip(1).filter(|(index, _)| !limit.contains(index));
-        self.args.push(std::iter::once(name).chain(kept.map(|(_, arg)| arg)));
+        table().find(args.at(0)).ok_or("Larder does not have this command")?;
+        self.args.push(args.iter());
         let resolved = resolve_internal(table(), &self.args.args(self.steps.len()));
         let resolved = resolved.map_err(|error| error.reply().to_owned())?;
         ensure_replicable(resolved)?;
@@ -297,24 +298,6 @@ fn ensure_replicable(Resolved { row, spec }: Resolved) -> Result<(), &'static st
     // Redis 6 also sends SCRIPT LOAD and SCRIPT FLUSH.
     let is_sent = spec.flags.has(Flags::WRITE) || spec.flags.has(Flags::MAY_REPLICATE) || row.spec.name == "script";
     if is_sent { Ok(()) } else { Err("it is not a command that changes data") }
-}
-
-/// The position of LIMIT in XADD or XTRIM. The primary replaces `~` with the exact result, and leaves a LIMIT that
-/// its replicas ignore.
-fn trim_limit(args: &Args<'_>) -> Option<usize> {
-    let is = |index: usize, word: &str| args.nth(index).is_some_and(|arg| arg.eq_ignore_ascii_case(word.as_bytes()));
-    if !is(0, "xadd") && !is(0, "xtrim") {
-        return None;
-    }
-    let mut at = 2;
-    while !is(at, "limit") {
-        at += if is(at, "maxlen") || is(at, "minid") {
-            2 + usize::from(is(at + 1, "=") || is(at + 1, "~"))
-        } else {
-            ["nomkstream", "keepref", "delref", "acked"].into_iter().any(|word| is(at, word)).then_some(1)?
-        };
-    }
-    Some(at)
 }
 
 /// A name in quotes, shortened and escaped for a message.

@@ -13,7 +13,6 @@
 use super::extras::{LastKey, MemberExpiry};
 use super::json_lines::JsonKey;
 use super::summary::{Missing, Read, printable};
-use super::translate::translated;
 use super::walk::{SourceFacts, Visitor};
 use super::{Failure, slots};
 use base::{DB_COUNT, DbId, PartitionId, TimeMs};
@@ -32,6 +31,7 @@ use node::Node;
 use rdb::{Extras, Key, Object, Value};
 use service::clients::ClientRegistry;
 use service::host::ServerHost;
+use service::replica::translate::translated;
 use service::stats::statistics::Statistics;
 use std::cell::RefCell;
 use std::sync::Arc;

@@ -25,7 +25,6 @@ mod progress;
 mod slots;
 mod summary;
 mod torn;
-mod translate;
 mod walk;
 
 pub use args::{ImportRequest, Target};

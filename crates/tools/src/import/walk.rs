@@ -7,10 +7,13 @@ use super::commands_file::{CommandsReader, Next};
 use super::json_lines::{self, JsonKey};
 use super::parts::Part;
 use super::progress::{Counted, Progress};
+use super::slots;
 use super::summary::printable;
-use super::translate::is_known;
 use super::{Failure, hustdb_export};
+use commands::engine::run::resolve;
+use commands::groups::table;
 use rdb::{FileError, FileReader, Item, Key};
+use service::replica::translate::translated;
 use std::fs::File;
 use std::io::{Read, Seek};
 use wire::args::Args;
@@ -300,4 +303,9 @@ impl Visitor for Check {
     fn is_in_transaction(&self) -> bool {
         self.is_in_transaction
     }
+}
+
+/// Whether `args` can run, as they are or translated.
+fn is_known(args: &Args<'_>) -> bool {
+    resolve(table(), args).is_ok() || translated(args).is_some() || slots::emptied(args).is_some()
 }

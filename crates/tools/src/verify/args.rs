@@ -12,7 +12,8 @@ const PORT_DEFAULT: u16 = 6379;
 
 const HELP: &str = "\
 The connection options select the Larder server. If the URL has no credentials, the settings `masteruser` and
-`masterauth` are used (LARDER_MASTERUSER, LARDER_MASTERAUTH). The exit status is 11 if the data differs.
+`masterauth` are used (LARDER_MASTERUSER, LARDER_MASTERAUTH). The exit status is 11 if the data differs,
+or if replication from the source has failed.
 
 Example:
   larder verify redis://redis.internal:6379 --host larder.internal";
@@ -103,6 +104,7 @@ impl Source {
         let failed = |failure| match failure {
             Failure::Io(error) => format!("cannot connect to the source {address}: {error}"),
             Failure::Refused(why) => {
+                let why = config::redact::without_arguments(&why);
                 format!("the source {address} refused the connection: {why} Its credentials are taken from the URL")
             }
         };

@@ -4,7 +4,7 @@
 //! SCAN the source ─► DUMP and expiry time on both sides ─► unequal ─► wait for replication, compare again
 //! SCAN Larder ─► EXISTS on the source ───────────────────► missing ─┘
 //! ```
-//! Both servers may be in use. A key differs only if it stays unequal while the source does not change it.
+//! Both servers may be in use. A key that stays unequal is excused only if the source changes it and Larder keeps up.
 //!
 //! Invariant: it changes nothing on either side.
 
@@ -14,9 +14,11 @@ mod contents;
 pub use args::VerifyRequest;
 
 use self::contents::Contents;
+use crate::doctor::to_json;
 use crate::remote::{Connection, Failure};
 use config::exit::Exit;
 use config::{Loaded, Settings};
+use service::replica::slots::ensure_all_slots;
 use std::collections::{BTreeSet, VecDeque};
 use std::io::Write;
 use std::time::{Duration, Instant};
@@ -45,7 +47,8 @@ pub fn run(request: &VerifyRequest, loaded: &Loaded, out: &mut dyn Write) -> Exi
 }
 
 fn compare(request: &VerifyRequest, settings: &Settings, out: &mut dyn Write) -> Result<Exit, String> {
-    let source = request.source.connect(settings, REPLY_TIME_MAX).map(Side)?;
+    let mut source = request.source.connect(settings, REPLY_TIME_MAX).map(Side)?;
+    source.ensure_all_slots()?;
     let larder = request.server.connect(settings, Some(REPLY_TIME_MAX));
     let larder = larder.map(Side).map_err(|failure| failure.message(&request.server.address(settings)))?;
     let mut comparison = Comparison::new(source, larder, out);
@@ -57,6 +60,8 @@ fn compare(request: &VerifyRequest, settings: &Settings, out: &mut dyn Write) ->
     if request.source.db.is_none() {
         comparison.compare_functions()?;
     }
+    comparison.source.ensure_all_slots()?;
+    comparison.check_link()?;
     comparison.finish()
 }
 
@@ -87,6 +92,30 @@ impl Side {
             .filter_map(|line| line.split_once(':'))
             .map(|(name, text)| (name.into(), text.into()))
             .collect())
+    }
+
+    /// Refuses one shard of a Redis Cluster. A node of Larder serves all keys, whatever slots it reports.
+    fn ensure_all_slots(&mut self) -> Result<(), String> {
+        let is_cluster = field(&self.info("cluster")?, "cluster_enabled") == Some("1");
+        if !is_cluster || field(&self.info("server")?, "larder_version").is_some() {
+            return Ok(());
+        }
+        ensure_all_slots(&String::from_utf8_lossy(&self.call(&[b"CLUSTER", b"NODES"])?.to_bytes()))
+    }
+
+    /// Why Larder's link to its primary has stopped for good, if it has. `info` is its INFO REPLICATION.
+    fn link_failure(&mut self, info: &[(String, String)]) -> Result<Option<String>, String> {
+        match field(info, "replicaof_state") {
+            Some("failed") => Ok(Some(field(info, "replicaof_error").unwrap_or_default().to_owned())),
+            // A follower knows the state of the leader's link only from the leader's findings.
+            Some("on-leader") => {
+                let report = self.pipeline(&[&[b"HEALTH"]])?.front().map(to_json).unwrap_or_default();
+                let mut findings = report["findings"].as_array().into_iter().flatten();
+                let failure = findings.find(|finding| finding["code"] == "replication-failed");
+                Ok(failure.map(|finding| finding["detail"].as_str().unwrap_or_default().to_owned()))
+            }
+            _ => Ok(None),
+        }
     }
 
     fn databases(&mut self) -> Result<BTreeSet<u32>, String> {
@@ -129,6 +158,16 @@ fn field<'i>(info: &'i [(String, String)], name: &str) -> Option<&'i str> {
     info.iter().find(|(other, _)| other == name).map(|(_, value)| value.as_str())
 }
 
+/// A key that has been unequal in every read so far.
+struct Suspect {
+    key: Vec<u8>,
+    difference: &'static str,
+    /// The last read from Larder.
+    found: Option<Contents>,
+    source_changes: bool,
+    larder_changes: bool,
+}
+
 /// A comparison and its counts.
 struct Comparison<'o> {
     source: Side,
@@ -139,6 +178,7 @@ struct Comparison<'o> {
     tolerance_ms: u64,
     /// Whether to wait for replication. It is cleared if Larder does not catch up.
     waits: bool,
+    has_failed_link: bool,
     compared_count: u64,
     skipped_count: u64,
     difference_count: u64,
@@ -158,6 +198,7 @@ impl<'o> Comparison<'o> {
             expiry,
             tolerance_ms,
             waits: true,
+            has_failed_link: false,
             compared_count,
             skipped_count,
             difference_count,
@@ -201,54 +242,68 @@ impl<'o> Comparison<'o> {
     }
 
     /// Compares unequal keys again, each time after Larder has caught up, and reports those that stay unequal.
-    fn recheck(&mut self, db: u32, mut keys: Vec<Vec<u8>>) -> Result<(), String> {
-        // For each key: its difference, or `None` once the source has changed it.
-        let mut differences = vec![Some(""); keys.len()];
+    fn recheck(&mut self, db: u32, keys: Vec<Vec<u8>>) -> Result<(), String> {
+        let suspect = |key| Suspect { key, difference: "", found: None, source_changes: false, larder_changes: false };
+        let mut suspects: Vec<Suspect> = keys.into_iter().map(suspect).collect();
+        let (tolerance_ms, mut has_caught_up) = (self.tolerance_ms, false);
         for _ in 0..RECHECK_COUNT {
-            if keys.is_empty() {
+            if suspects.is_empty() {
                 break;
             }
+            let keys: Vec<Vec<u8>> = suspects.iter().map(|suspect| suspect.key.clone()).collect();
             let before = self.source.read(&keys, self.expiry)?;
-            self.catch_up()?;
+            has_caught_up = self.catch_up()?;
             let (found, after) = (self.larder.read(&keys, self.expiry)?, self.source.read(&keys, self.expiry)?);
-            let mut unequal = (Vec::new(), Vec::new());
-            for (index, key) in keys.into_iter().enumerate() {
-                let [first, second] =
-                    [&before, &after].map(|read| read[index].difference(&found[index], self.tolerance_ms));
-                if first.is_some() && second.is_some() {
-                    let is_stable = before[index].is_unchanged(&after[index], self.tolerance_ms);
-                    unequal.0.push(key);
-                    unequal.1.push(differences[index].and(second).filter(|_| is_stable));
-                }
-            }
-            (keys, differences) = unequal;
+            let reads = suspects.into_iter().zip(found).zip(before.iter().zip(&after));
+            let update = |((mut suspect, found), (before, after)): ((Suspect, Contents), (&Contents, &Contents))| {
+                before.difference(&found, tolerance_ms)?;
+                suspect.difference = after.difference(&found, tolerance_ms)?;
+                suspect.source_changes |= !before.is_unchanged(after, tolerance_ms);
+                suspect.larder_changes |=
+                    suspect.found.as_ref().is_some_and(|old| !old.is_unchanged(&found, tolerance_ms));
+                suspect.found = Some(found);
+                Some(suspect)
+            };
+            suspects = reads.filter_map(update).collect();
         }
-        for (key, difference) in keys.iter().zip(differences) {
-            match difference {
-                Some(what) => self.report(&format!("database {db}, key '{}': {what}", key.escape_ascii()))?,
-                None => self.skipped_count += 1,
+        for Suspect { key, difference, source_changes, larder_changes, .. } in suspects {
+            if source_changes && (larder_changes || has_caught_up) {
+                self.skipped_count += 1;
+            } else {
+                self.report(&format!("database {db}, key '{}': {difference}", key.escape_ascii()))?;
             }
         }
         Ok(())
     }
 
-    /// If Larder follows a primary, waits until it has applied what the source has now.
-    fn catch_up(&mut self) -> Result<(), String> {
+    /// If Larder follows a primary, waits until it has applied what the source has now. Returns whether it has, over a
+    /// link that works.
+    fn catch_up(&mut self) -> Result<bool, String> {
         let offset = |info: &[(String, String)], name| field(info, name).and_then(|text| text.parse::<i64>().ok());
         let (wanted, begun) = (offset(&self.source.info("replication")?, "master_repl_offset"), Instant::now());
         while self.waits {
             let info = self.larder.info("replication")?;
             let Some(state) = field(&info, "replicaof_state") else { break };
+            let is_up = matches!(state, "connected" | "on-leader") && self.larder.link_failure(&info)?.is_none();
             if wanted <= offset(&info, "replicaof_offset") {
-                break;
+                return Ok(is_up);
             }
-            if !matches!(state, "connected" | "on-leader") || CATCH_UP_TIME_MAX < begun.elapsed() {
+            if !is_up || CATCH_UP_TIME_MAX < begun.elapsed() {
                 self.waits = false;
                 self.print(&format!("Larder has not caught up with the source (replicaof_state: {state})."))?;
             }
             std::thread::sleep(POLL_INTERVAL);
         }
-        Ok(())
+        Ok(false)
+    }
+
+    /// Reports a failed link, even if the keys are equal: the next write to the source is lost.
+    fn check_link(&mut self) -> Result<(), String> {
+        self.catch_up()?;
+        let info = self.larder.info("replication")?;
+        let Some(error) = self.larder.link_failure(&info)? else { return Ok(()) };
+        self.has_failed_link = true;
+        self.print(&format!("Replication from the primary has stopped: {error}"))
     }
 
     fn compare_functions(&mut self) -> Result<(), String> {
@@ -272,6 +327,6 @@ impl<'o> Comparison<'o> {
             "Keys compared: {compared_count}. Keys skipped because they were being written: {skipped_count}. \
              Differences: {difference_count}."
         ))?;
-        Ok(if difference_count == 0 { Exit::Success } else { Exit::ReplicasDiffer })
+        Ok(if difference_count == 0 && !self.has_failed_link { Exit::Success } else { Exit::ReplicasDiffer })
     }
 }

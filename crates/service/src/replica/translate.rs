@@ -4,30 +4,30 @@
 //! ```text
 //! RESTORE-ASKING key …                     RESTORE key …            a slot was moved in a cluster
 //! BRPOPLPUSH from to timeout               RPOPLPUSH from to        Redis before 4.0 records it unchanged
-//! XADD key IDMP producer id …              XADD key …               recorded only if the entry was added
+//! XADD key IDMP producer id … 1-1 …        XADD key … 1-1 …         the entry was added
+//! XADD key IDMP producer id … * …          nothing                  it was a duplicate, so `*` was not replaced
+//! XCFGSET, XIDMPRECORD                     nothing                  they only affect later XADDs with IDMP
+//! XTRIM key MAXLEN = 5 LIMIT 9             XTRIM key MAXLEN = 5     `~` became the exact result; also in XADD
 //! SET key value IFDEQ digest               SET key value            recorded only if the condition held
 //! ```
-//! Deliberately not here: commands for data that Larder does not have (vector sets, arrays, modules). The
-//! summary lists them with their keys.
+//! Deliberately not here: commands for data that Larder does not have (vector sets, arrays, modules). An
+//! import lists them with their keys, and a replica stops.
 //!
 //! Source: what `rewriteClientCommandVector` and `alsoPropagate` leave in the files of Redis 2.6 to 8 and Valkey 7 to 9.
 
-use super::slots;
-use commands::engine::run::resolve;
-use commands::groups::table;
 use wire::args::{Args, ArgsQueue};
 
 /// The commands that may need a translation.
-const NAMES: [&[u8]; 5] = [b"restore-asking", b"brpoplpush", b"blmove", b"set", b"xadd"];
+const NAMES: [&[u8]; 8] =
+    [b"set", b"xadd", b"xtrim", b"xcfgset", b"xidmprecord", b"restore-asking", b"brpoplpush", b"blmove"];
 
-/// Whether `args` can run, as they are or translated.
-pub(super) fn is_known(args: &Args<'_>) -> bool {
-    resolve(table(), args).is_ok() || translated(args).is_some() || slots::emptied(args).is_some()
-}
-
-/// The commands to run instead of `args`, if any.
-pub(super) fn translated(args: &Args<'_>) -> Option<ArgsQueue> {
+/// What to run instead of `args`: one command or none. Returns `None` if `args` runs as it is.
+pub fn translated(args: &Args<'_>) -> Option<ArgsQueue> {
     let name = NAMES.iter().find(|name| name.eq_ignore_ascii_case(args.at(0)))?;
+    // Most commands are a SET without a condition.
+    if *name == b"set" && !args.skip(3).iter().any(|word| matches!(word, [b'I' | b'i', ..])) {
+        return None;
+    }
     let rest: Vec<&[u8]> = args.iter().skip(1).collect();
     let mut commands = ArgsQueue::default();
     let mut put = |name: &'static str, parts: &[&[&[u8]]]| {
@@ -37,14 +37,23 @@ pub(super) fn translated(args: &Args<'_>) -> Option<ArgsQueue> {
         (b"restore-asking", rest) => put("restore", &[rest]),
         (b"brpoplpush", [from, to, _]) => put("rpoplpush", &[&[from, to]]),
         (b"blmove", [from, to, from_end, to_end, _]) => put("lmove", &[&[from, to, from_end, to_end]]),
-        (b"set", [key, value, rest @ ..]) => put("set", &[&[key, value], &without(rest, &SET_WORDS)?]),
-        (b"xadd", [key, rest @ ..]) => put("xadd", &[&[key], &without(rest, &STREAM_WORDS)?]),
+        (b"set", [key, value, rest @ ..]) => put("set", &[&[key, value], &without(rest, &SET_WORDS)?.0]),
+        (b"xadd", [key, rest @ ..]) => {
+            let (kept, entry) = without(rest, &STREAM_WORDS)?;
+            let options = &rest[..rest.len() - entry.len()];
+            let is_idempotent = options.iter().any(|word| word.to_ascii_uppercase().starts_with(b"IDMP"));
+            if !(is_idempotent && matches!(entry, [b"*", ..])) {
+                put("xadd", &[&[key], &kept]);
+            }
+        }
+        (b"xtrim", [key, rest @ ..]) => put("xtrim", &[&[key], &without(rest, &STREAM_WORDS)?.0]),
+        (b"xcfgset" | b"xidmprecord", _) => {}
         _ => return None,
     }
     Some(commands)
 }
 
-/// An option: its name, how many arguments it has, and whether an import keeps it. The others make no difference to a
+/// An option: its name, how many arguments it has, and whether it is kept. The others make no difference to a
 /// recorded command.
 type Known = (&'static [u8], usize, bool);
 const SET_WORDS: [Known; 12] = [
@@ -65,7 +74,7 @@ const STREAM_WORDS: [Known; 9] = [
     (b"NOMKSTREAM", 0, true),
     (b"MAXLEN", 1, true),
     (b"MINID", 1, true),
-    (b"LIMIT", 1, true),
+    (b"LIMIT", 1, false),
     (b"KEEPREF", 0, true),
     (b"DELREF", 0, true),
     (b"ACKED", 0, true),
@@ -73,8 +82,12 @@ const STREAM_WORDS: [Known; 9] = [
     (b"IDMP", 2, false),
 ];
 
-/// `words`, which begin with options, without those that an import drops. `None` if there are none.
-fn without<'w>(words: &[&'w [u8]], options: &[Known]) -> Option<Vec<&'w [u8]>> {
+/// The arguments of a command.
+type Words<'w> = [&'w [u8]];
+
+/// `words`, which begin with options, without those that are dropped, and the words after the options. `None` if no
+/// option is dropped.
+fn without<'s, 'w>(words: &'s Words<'w>, options: &[Known]) -> Option<(Vec<&'w [u8]>, &'s Words<'w>)> {
     let find = |word: &&[u8]| options.iter().find(|(name, ..)| name.eq_ignore_ascii_case(word));
     let (mut kept, mut rest) = (Vec::new(), words);
     while let Some((name, count, is_kept)) = rest.first().and_then(find) {
@@ -84,7 +97,7 @@ fn without<'w>(words: &[&'w [u8]], options: &[Known]) -> Option<Vec<&'w [u8]>> {
         rest = behind;
     }
     kept.extend_from_slice(rest);
-    (kept.len() < words.len()).then_some(kept)
+    (kept.len() < words.len()).then_some((kept, rest))
 }
 
 #[cfg(test)]
@@ -110,6 +123,7 @@ mod tests {
             ("SET k v IFDEQ 0123 PXAT 5", "set k v PXAT 5"),
             ("XADD s NOMKSTREAM IDMP p i MINID 3 1-1 f v", "xadd s NOMKSTREAM MINID 3 1-1 f v"),
             ("XADD s DELREF IDMPAUTO p MAXLEN = 9 1-1 f v", "xadd s DELREF MAXLEN = 9 1-1 f v"),
+            ("XTRIM s LIMIT 9 MAXLEN = 5", "xtrim s MAXLEN = 5"),
             ("XADD s 1-1 f IDMPAUTO", ""),
             ("XDELEX s DELREF IDS 1 1-1", ""),
             ("SET k v", ""),
