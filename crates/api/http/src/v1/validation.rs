@@ -91,7 +91,7 @@ fn check_header(
     let upload = request.parameter("upload").and_then(Result::ok);
     // A request about an unfinished upload does not touch the blob. POST with the upload's ID completes it.
     let is_about_upload = match route.action {
-        Action::BlobPost => upload.is_none_or(|id| id.is_empty()),
+        Action::BlobPost => upload.as_ref().is_none_or(Vec::is_empty),
         Action::BlobGet | Action::BlobPut | Action::BlobDelete => upload.is_some(),
         _ => false,
     };
