@@ -43,12 +43,13 @@ def test_error_in_an_acl_file_shows_no_password(start_server, tmp_path):
 
 
 @pytest.mark.parametrize("log_format", ["text", "json"])
-def test_urls_are_shown_without_credentials(start_server, log_format):
+def test_urls_are_shown_without_credentials(start_server, tmp_path, log_format):
     # Such a location is refused before anything connects.
     location = "s3://key:hunter2/x@bucket/prefix"
     with pytest.raises(ServerDied, match="@bucket") as died:
         start_server("--log-format", log_format, "--archive", location)
-    outputs = [run_larder(*words) for words in (["doctor", location], ["config", "--archive", location])]
+    tools = [["doctor", location], ["config", "--archive", location], ["restore", location, "--data-dir", tmp_path]]
+    outputs = [run_larder(*words) for words in tools]
     assert "hunter2" not in str(died.value) + "".join(done.stdout + done.stderr for done in outputs)
 
 

@@ -144,7 +144,8 @@ impl Subscription {
                 () = server.await_leadership_loss() => return,
             };
             let Some(messages) = messages else {
-                tracing::warn!(bucket = self.bucket, "closing an event stream whose client reads too slowly");
+                let bucket = config::redact::UserData(&self.bucket);
+                tracing::warn!(%bucket, "closing an event stream whose client reads too slowly");
                 _ = sender.send(Err("the client has missed events".into())).await;
                 return;
             };

@@ -110,7 +110,7 @@ impl Bucket {
     /// # Errors
     /// `Refused`: the URL is invalid, or the endpoint or the credentials are missing.
     pub fn open(url: &str, settings: &Settings) -> Result<Bucket, Error> {
-        let refused = |why: String| Error::Refused(format!("{url}: {why}"));
+        let refused = |why: String| Error::Refused(format!("{}: {why}", config::redact::without_credentials(url)));
         let rest = url.strip_prefix(SCHEME).ok_or_else(|| refused(format!("only {SCHEME} URLs are supported")))?;
         let (name, prefix) = rest.split_once('/').unwrap_or((rest, ""));
         let is_name = name.starts_with(|first: char| first.is_ascii_alphanumeric())
