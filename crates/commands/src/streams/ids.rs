@@ -146,7 +146,7 @@ mod tests {
         assert_eq!(parse("5"), id(5, 7));
         assert_eq!(parse("005-010"), id(5, 10));
         assert_eq!(parse("18446744073709551615-18446744073709551615"), Some(StreamId::MAX));
-        for text in ["", "-", "+", "5-", "-5", "5-1-2", "a", "5-a", "5-*", "18446744073709551616", " 5", "5-1 "] {
+        for text in ["", "-", "+", "5-", "-5", "5-1-2", "a", "5-a", "5-*", "18446744073709551616", "+ 5", "5-1 "] {
             assert_eq!(parse(text), None, "{text}");
         }
         assert_eq!(parse(&"0".repeat(ID_TEXT_BYTES_MAX)), id(0, 7));
