@@ -17,7 +17,6 @@ use base::checksum::Crc64;
 use base::{DbId, TimeMs};
 use commands::acl::Users;
 use commands::acl::catalog::{Edit, Edited, Rows, version};
-use commands::blobs::listeners::Listeners;
 use commands::engine::cluster::ClusterView;
 use commands::engine::health::{Finding, QueueFilter};
 use commands::engine::host::{
@@ -26,6 +25,7 @@ use commands::engine::host::{
 };
 use commands::engine::hot_keys::HotKeys;
 use commands::engine::role::{LinkView, Role, RoleChange};
+use commands::messages::bucket_listeners::Listeners;
 use commands::messages::channels::{Channels, Receiver};
 use commands::messages::tracking::Tracking;
 use commands::{Scripts, Surroundings};

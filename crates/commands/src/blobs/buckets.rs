@@ -2,11 +2,11 @@
 
 use super::bucket::Bucket;
 use super::events::publish_bucket_event;
-use super::listeners::StreamEvent;
 use super::{bucket_of, settings, uploads};
 use crate::acl::ReadableKeys;
 use crate::engine::call::{Call, Flow};
 use crate::engine::error::Error;
+use crate::messages::bucket_listeners::StreamEvent;
 use keyspace::names::is_bucket_name;
 
 pub(super) fn buckets(call: &mut Call<'_>) -> Result<Flow, Error> {

@@ -4,7 +4,7 @@
 //! reserve: lock the queues, check that they take a job ─► the command changes the blob ─► add: cannot fail
 //! ```
 //!
-//! `add` also gives each event to the clients that listen to the bucket (`listeners.rs`).
+//! `add` also gives each event to the clients that listen to the bucket (`messages/bucket_listeners.rs`).
 //!
 //! The queues are [further keys](crate::engine::further_keys) of the commands.
 //!
@@ -13,7 +13,6 @@
 //! Source: Amazon S3 User Guide, "Event message structure", version 2.1.
 
 use super::access;
-use super::listeners::StreamEvent;
 use super::notifications::{EventType, Notifications, Rule, Target};
 use super::record::Record;
 use super::{blob_of, settings};
@@ -22,6 +21,7 @@ use crate::engine::error::Error;
 use crate::engine::further_keys::lock_if_free;
 use crate::engine::host::JobEvent;
 use crate::engine::spec::{Flags, Scope, Spec};
+use crate::messages::bucket_listeners::StreamEvent;
 use crate::refuse;
 use base::TimeMs;
 use keyspace::names::is_bucket_name;
@@ -61,6 +61,22 @@ pub(super) fn queues_of(tx: &mut Tx<'_>, spec: &Spec, args: &Args<'_>) -> Vec<Ve
     // The command itself reports an error.
     let found = tx.bucket_settings(bucket).ok().and_then(|rows| Notifications::stored(&rows).ok()).flatten();
     found.iter().flat_map(|found| &found.rules).map(|rule| rule.target.queue.clone()).collect()
+}
+
+/// The event as listeners get it; `None` if MinIO has no such event.
+fn stream_event(event: EventType) -> Option<StreamEvent> {
+    Some(match event {
+        EventType::Put => StreamEvent::PUT,
+        EventType::Post => StreamEvent::POST,
+        EventType::Copy => StreamEvent::COPY,
+        EventType::CompleteMultipartUpload => StreamEvent::COMPLETE_MULTIPART_UPLOAD,
+        EventType::TagsPut => StreamEvent::PUT_TAGGING,
+        EventType::TagsDeleted => StreamEvent::DELETE_TAGGING,
+        EventType::Delete | EventType::Expired => StreamEvent::DELETE,
+        EventType::Get => StreamEvent::GET,
+        EventType::Head => StreamEvent::HEAD,
+        EventType::AclPut => return None,
+    })
 }
 
 /// Runs `work` with the database of a target selected.
@@ -150,7 +166,7 @@ impl<'b> Events<'b> {
             in_database(call, target, |call| call.tx.queue_add(&target.queue, &job));
             call.host.count_jobs(target.db, &target.queue, JobEvent::Added, 1);
         }
-        if let Some((listeners, event)) = call.host.bucket_listeners().zip(StreamEvent::of(reserved.event)) {
+        if let Some((listeners, event)) = call.host.bucket_listeners().zip(stream_event(reserved.event)) {
             listeners.publish(event, self.bucket, name, || {
                 // MinIO's clients expect the name as it is.
                 let object = self.object(call, 0, String::from_utf8_lossy(name).into_owned(), record);

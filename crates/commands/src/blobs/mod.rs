@@ -17,7 +17,6 @@
 //! | `policy/`, `access.rs` | bucket policies, and where they are enforced           |
 //! | `lifecycle.rs`, `expire.rs` | lifecycle rules, and BLOB EXPIRE                  |
 //! | `notifications.rs`, `events.rs` | notifications, and the jobs that they add     |
-//! | `listeners.rs` | clients that get events as a stream                            |
 //!
 //! A small body is an argument of BLOB PUT, and is in the journal. A larger one is uploaded over HTTP into files; BLOB
 //! COMMIT then names them, alone or between MULTI and EXEC. The commands never touch a file: they say which files have a
@@ -38,7 +37,6 @@ mod expire;
 mod files;
 pub mod lifecycle;
 mod list;
-pub mod listeners;
 mod notifications;
 mod options;
 pub mod policy;

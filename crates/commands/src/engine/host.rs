@@ -4,12 +4,12 @@
 
 use crate::acl::Users;
 use crate::acl::catalog::{Edit, Edited};
-use crate::blobs::listeners::Listeners;
 use crate::engine::cluster::ClusterView;
 use crate::engine::health::{Finding, QueueFilter};
 use crate::engine::hot_keys::HotKeys;
 use crate::engine::role::{LinkView, Role, RoleChange};
 use crate::engine::session::Session;
+use crate::messages::bucket_listeners::Listeners;
 use crate::messages::channels::{Channels, Receiver, SubscriptionCounts};
 use crate::messages::tracking::{Tracking, TrackingView};
 use crate::scripts::cache::Scripts;

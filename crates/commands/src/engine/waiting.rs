@@ -292,9 +292,7 @@ impl Call<'_> {
     /// # Errors
     /// Redis's texts for invalid time limits.
     pub fn timeout_ms(&self, index: usize) -> Result<u64, Error> {
-        let text = self.arg(index);
-        let seconds = parse_f64(text).or_else(|| parse_hexadecimal(text));
-        let seconds = seconds.ok_or(Error::text("ERR timeout is not a float or out of range"))?;
+        let seconds = parse_f64(self.arg(index)).ok_or(Error::text("ERR timeout is not a float or out of range"))?;
         let ms = (seconds * 1000.0).ceil();
         if i64::MAX as f64 <= ms { Err(TIMEOUT_OUT_OF_RANGE) } else { self.within_time(ms as i64) }
     }
@@ -319,12 +317,6 @@ impl Call<'_> {
     pub fn has_waited(&self) -> bool {
         self.session.waiter.is_some()
     }
-}
-
-/// Parses a hexadecimal whole number (`0x7F`). Redis accepts it for time limits because `strtold` does.
-fn parse_hexadecimal(text: &[u8]) -> Option<f64> {
-    let digits = text.strip_prefix(b"0x").or_else(|| text.strip_prefix(b"0X")).filter(|digits| !digits.is_empty())?;
-    digits.iter().try_fold(0.0, |number, digit| Some(number * 16.0 + f64::from((*digit as char).to_digit(16)?)))
 }
 
 /// Serves the queues of all keys in `scratch.ready`, and of further keys that become ready by that. Returns `Some` if

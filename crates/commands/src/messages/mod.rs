@@ -6,7 +6,9 @@
 //! | `channels.rs`        | which connection subscribed to which channel |
 //! | `client_tracking.rs` | CLIENT TRACKING                              |
 //! | `tracking.rs`        | which connection cached which key            |
+//! | `bucket_listeners.rs` | clients that get the events of buckets as a stream |
 
+pub mod bucket_listeners;
 pub mod channels;
 pub(crate) mod client_tracking;
 pub mod pubsub;

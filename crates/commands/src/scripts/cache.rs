@@ -7,9 +7,9 @@
 //! killed only if its node stops leading a cluster.
 
 use crate::engine::error::Error;
-use crate::scripts::declared_keys::uses_only_declared_keys;
+use crate::scripts::declared_keys::Locks;
 use crate::scripts::libraries::Libraries;
-use script::{CallSite, Digest, Kind, ScriptFlags, Stop};
+use script::{Digest, Kind, ScriptFlags, Stop};
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
@@ -54,8 +54,8 @@ pub struct Script {
     pub body: Box<[u8]>,
     /// Its declared flags.
     pub flags: ScriptFlags,
-    /// Whether its code can reach no keys but the declared ones.
-    pub uses_only_declared_keys: bool,
+    /// The partitions that it locks.
+    pub locks: Locks,
     /// It was added by SCRIPT LOAD.
     is_loaded: AtomicBool,
     used: AtomicU64,
@@ -196,14 +196,7 @@ impl Scripts {
     ///
     /// # Cost
     /// If another script must be removed, a walk over all scripts.
-    pub fn add(
-        &self,
-        sha: &Digest,
-        body: &[u8],
-        flags: ScriptFlags,
-        calls: Option<&[CallSite]>,
-        is_loaded: bool,
-    ) -> Arc<Script> {
+    pub fn add(&self, sha: &Digest, body: &[u8], flags: ScriptFlags, locks: Locks, is_loaded: bool) -> Arc<Script> {
         let known = &mut *held(&self.known);
         if let Some(script) = known.scripts.get(sha) {
             if is_loaded && !script.is_loaded.swap(true, Ordering::Relaxed) {
@@ -221,7 +214,7 @@ impl Scripts {
             sha: *sha,
             body: body.into(),
             flags,
-            uses_only_declared_keys: uses_only_declared_keys(calls),
+            locks,
             is_loaded: AtomicBool::new(is_loaded),
             used: AtomicU64::new(0),
             is_gone: AtomicBool::new(false),
@@ -476,7 +469,7 @@ mod tests {
     fn add(scripts: &Scripts, number: usize, is_loaded: bool) -> Digest {
         let body = format!("return {number}").into_bytes();
         let sha = sha1_hex(&body);
-        scripts.add(&sha, &body, ScriptFlags::COMPATIBLE, None, is_loaded);
+        scripts.add(&sha, &body, ScriptFlags::COMPATIBLE, Locks::All, is_loaded);
         sha
     }
 

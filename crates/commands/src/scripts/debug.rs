@@ -26,6 +26,7 @@ use crate::engine::run::{self, Engine, Moment, Scratch};
 use crate::engine::session::Session;
 use crate::engine::spec::{Flags, Scope, Spec};
 use crate::scripts::cache::Scripts;
+use crate::scripts::declared_keys::Locks;
 use crate::scripts::run::{NO_SCRIPT, key_count, lua_options, may_begin, outcome_of, resolve_within, script_header};
 use base::{DB_COUNT, DbId, PartitionId};
 use journal::Position;
@@ -227,7 +228,7 @@ impl Debugging {
             Err(failure) => return outcome_of(Err(failure), Kind::Script, reply),
         };
         if self.mode == DebugMode::Sync {
-            host.scripts().add(&sha, body, header.flags, calls.as_deref(), false);
+            host.scripts().add(&sha, body, header.flags, Locks::of(stage.engine.table, calls.as_deref()), false);
         }
         let ended = lua.debug(&run, debugger, stage, &mut Reply::new(reply, protocol));
         outcome_of(ended, Kind::Script, reply)

@@ -4,21 +4,33 @@
 //! there is doubt. See docs/adr/0012-scripts-and-their-locks.md.
 
 use crate::engine::spec::{Keys, Scope};
-use crate::groups::table;
+use crate::engine::table::Table;
 use script::{CallSite, Operand};
 
-/// Whether every key of every call is a declared one. `calls` is `None` if they could not be determined.
-pub(crate) fn uses_only_declared_keys(calls: Option<&[CallSite]>) -> bool {
-    calls.is_some_and(|calls| calls.iter().all(|call| has_only_declared_keys(call) == Some(true)))
+/// The partitions that a script locks.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Locks {
+    /// Those of its declared keys.
+    DeclaredKeys,
+    /// All.
+    All,
+}
+
+impl Locks {
+    /// The locks for a script with these calls. `calls` is `None` if they could not be determined.
+    pub(crate) fn of(table: &Table, calls: Option<&[CallSite]>) -> Locks {
+        let is_declared = |call| has_only_declared_keys(table, call) == Some(true);
+        if calls.is_some_and(|calls| calls.iter().all(is_declared)) { Locks::DeclaredKeys } else { Locks::All }
+    }
 }
 
 /// Returns `None` if the command is not known before the script runs.
-fn has_only_declared_keys(CallSite { operands, has_more }: &CallSite) -> Option<bool> {
+fn has_only_declared_keys(table: &Table, CallSite { operands, has_more }: &CallSite) -> Option<bool> {
     let literal = |index: usize| match operands.get(index)? {
         Operand::Literal(text) => Some(&text[..]),
         Operand::DeclaredKey | Operand::Unknown => None,
     };
-    let top = table().find_for_client(literal(0)?)?.spec;
+    let top = table.find_for_client(literal(0)?)?.spec;
     let spec = if top.subcommands.is_empty() { top } else { top.subcommand(literal(1)?)? };
     Some(match (spec.scope, spec.keys) {
         (Scope::Nothing, _) => true,
@@ -38,6 +50,7 @@ fn has_only_declared_keys(CallSite { operands, has_more }: &CallSite) -> Option<
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::groups::table;
     use script::{Called, Engine, Kind, Options, ScriptHost, Stop, sha1_hex};
     use wire::args::Args;
     use wire::reply::Protocol;
@@ -48,7 +61,7 @@ mod tests {
 
     fn is_proved(body: &str) -> bool {
         let calls = engine(Kind::Script).compile(&sha1_hex(body.as_bytes()), body.as_bytes()).expect("a script");
-        uses_only_declared_keys(calls.as_deref())
+        Locks::of(table(), calls.as_deref()) == Locks::DeclaredKeys
     }
 
     #[test]
@@ -154,8 +167,7 @@ mod tests {
             redis.register_function('helper', function(keys, args) return helper(args[1]) end)
             redis.register_function('native', ('').rep)";
         let library = engine(Kind::Function).load(b"l", 1, code.as_bytes(), &mut NoServer).expect("a library");
-        let proved: Vec<_> =
-            library.functions.iter().map(|one| uses_only_declared_keys(one.calls.as_deref())).collect();
-        assert_eq!(proved, [true, false, false, false]);
+        let locks: Vec<_> = library.functions.iter().map(|one| Locks::of(table(), one.calls.as_deref())).collect();
+        assert_eq!(locks, [Locks::DeclaredKeys, Locks::All, Locks::All, Locks::All]);
     }
 }

@@ -17,7 +17,7 @@ use crate::engine::error::Error;
 use crate::engine::host::Host;
 use crate::refuse;
 use crate::scripts::cache::next_stamp;
-use crate::scripts::declared_keys::uses_only_declared_keys;
+use crate::scripts::declared_keys::Locks;
 use crate::scripts::run::load_library;
 use journal::{Journal, Position};
 use keyspace::fetch::ReadError;
@@ -31,8 +31,8 @@ use std::sync::{Arc, OnceLock, PoisonError, RwLock, RwLockReadGuard};
 pub struct Function {
     /// Its registration.
     pub declared: LibraryFunction,
-    /// Whether its code can reach no keys but the declared ones.
-    pub uses_only_declared_keys: bool,
+    /// The partitions that it locks.
+    pub locks: Locks,
 }
 
 /// A library.
@@ -199,7 +199,7 @@ pub fn make(host: &dyn Host, name: Vec<u8>, code: &[u8], time_max_ms: Option<u64
     let stamp = next_stamp();
     let declared = load_library(host, &name, stamp, code, time_max_ms)?;
     let function = |declared: LibraryFunction| Function {
-        uses_only_declared_keys: uses_only_declared_keys(declared.calls.as_deref()),
+        locks: Locks::of(host.users().table(), declared.calls.as_deref()),
         declared,
     };
     let functions = declared.functions.into_iter().map(function).collect();
@@ -242,7 +242,7 @@ mod tests {
             flags: ScriptFlags::NONE,
             calls: None,
         };
-        let function = |name| Function { declared: declared(name), uses_only_declared_keys: false };
+        let function = |name| Function { declared: declared(name), locks: Locks::All };
         let functions = functions.iter().map(function).collect();
         Arc::new(Library { name: name.into(), code: b"code"[..].into(), stamp: next_stamp(), functions })
     }

@@ -22,6 +22,7 @@ use crate::engine::table::Table;
 use crate::refuse;
 use crate::scripts::cache::{About, Running, Script, Scripts};
 use crate::scripts::debug;
+use crate::scripts::declared_keys::Locks;
 use crate::scripts::libraries::FoundFunction;
 use base::PartitionId;
 use base::number::parse_i64;
@@ -75,9 +76,9 @@ impl Located {
     /// Whether it is known to use only its declared keys.
     fn uses_only_declared_keys(&self) -> bool {
         match self {
-            Located::Script { script, .. } => script.as_ref().is_some_and(|script| script.uses_only_declared_keys),
+            Located::Script { script, .. } => script.as_ref().is_some_and(|script| script.locks == Locks::DeclaredKeys),
             Located::Function { found, revealed } => {
-                revealed.is_some() && found.as_ref().is_some_and(|found| found.function().uses_only_declared_keys)
+                revealed.is_some() && found.as_ref().is_some_and(|found| found.function().locks == Locks::DeclaredKeys)
             }
         }
     }
@@ -225,7 +226,13 @@ pub(crate) fn register(host: &dyn Host, sha: &Digest, body: &[u8], is_loaded: bo
     let compiled = of_thread.lua.compile(sha, body);
     give_back(of_thread);
     match compiled {
-        Ok(calls) => Ok(host.scripts().add(sha, body, header.flags, calls.as_deref(), is_loaded)),
+        Ok(calls) => Ok(host.scripts().add(
+            sha,
+            body,
+            header.flags,
+            Locks::of(host.users().table(), calls.as_deref()),
+            is_loaded,
+        )),
         Err(Failure::Refused(text)) => Err(refuse!("ERR {text}")),
         Err(Failure::Stopped(_)) => unreachable!("compiling runs nothing"),
     }

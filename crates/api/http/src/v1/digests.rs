@@ -71,7 +71,7 @@ impl Digests {
                 return Ok(());
             }
         };
-        let (text, bytes) = (text.trim_ascii(), algorithm.map_or(MD5_BYTES, |algorithm| algorithm.output_len()));
+        let (text, bytes) = (text.trim_ascii(), algorithm.map_or(MD5_BYTES, ring::digest::Algorithm::output_len));
         let text = text.strip_prefix(b":").and_then(|text| text.strip_suffix(b":")).unwrap_or(text);
         let sum = base64::decode(text).filter(|sum| sum.len() == bytes);
         let sum = sum.ok_or_else(|| format!("{header} is {bytes} bytes in base64"))?;

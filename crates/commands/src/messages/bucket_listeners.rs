@@ -11,7 +11,6 @@
 //!
 //! Invariant: a listener gets the events of a bucket in order, and none after it has missed one.
 
-use super::notifications::EventType;
 use parking_lot::Mutex;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -51,29 +50,22 @@ const GROUPS: [&str; 9] = [
 
 /// An event that a listener can get: an index of [`NAMES`].
 #[derive(Clone, Copy)]
-pub(super) struct StreamEvent(usize);
+pub(crate) struct StreamEvent(usize);
 
 impl StreamEvent {
-    pub(super) const BUCKET_CREATED: StreamEvent = StreamEvent(9);
-    pub(super) const BUCKET_REMOVED: StreamEvent = StreamEvent(10);
+    pub(crate) const PUT: StreamEvent = StreamEvent(0);
+    pub(crate) const POST: StreamEvent = StreamEvent(1);
+    pub(crate) const COPY: StreamEvent = StreamEvent(2);
+    pub(crate) const COMPLETE_MULTIPART_UPLOAD: StreamEvent = StreamEvent(3);
+    pub(crate) const PUT_TAGGING: StreamEvent = StreamEvent(4);
+    pub(crate) const DELETE_TAGGING: StreamEvent = StreamEvent(5);
+    pub(crate) const DELETE: StreamEvent = StreamEvent(6);
+    pub(crate) const GET: StreamEvent = StreamEvent(7);
+    pub(crate) const HEAD: StreamEvent = StreamEvent(8);
+    pub(crate) const BUCKET_CREATED: StreamEvent = StreamEvent(9);
+    pub(crate) const BUCKET_REMOVED: StreamEvent = StreamEvent(10);
 
-    /// `None` if MinIO has no such event.
-    pub(super) fn of(event: EventType) -> Option<StreamEvent> {
-        Some(StreamEvent(match event {
-            EventType::Put => 0,
-            EventType::Post => 1,
-            EventType::Copy => 2,
-            EventType::CompleteMultipartUpload => 3,
-            EventType::TagsPut => 4,
-            EventType::TagsDeleted => 5,
-            EventType::Delete | EventType::Expired => 6,
-            EventType::Get => 7,
-            EventType::Head => 8,
-            EventType::AclPut => return None,
-        }))
-    }
-
-    pub(super) fn name(self) -> &'static str {
+    pub(crate) fn name(self) -> &'static str {
         NAMES[self.0]
     }
 }
@@ -167,7 +159,7 @@ impl Listeners {
         Some(Listener { all: Arc::clone(self), inbox })
     }
 
-    pub(super) fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.count.load(Ordering::Acquire) == 0
     }
 
@@ -180,12 +172,11 @@ impl Listeners {
 
     /// Whether a listener wants the reads of a blob, so that they need BLOB ACCESSED.
     pub fn wants_reads(&self, bucket: &[u8], name: &[u8]) -> bool {
-        let mut events = [EventType::Get, EventType::Head].into_iter().filter_map(StreamEvent::of);
-        events.any(|event| !self.matching(event, bucket, name).is_empty())
+        [StreamEvent::GET, StreamEvent::HEAD].into_iter().any(|event| !self.matching(event, bucket, name).is_empty())
     }
 
     /// Gives an event to the listeners that want it. Calls `json` only if there are some.
-    pub(super) fn publish(&self, event: StreamEvent, bucket: &[u8], name: &[u8], json: impl FnOnce() -> String) {
+    pub(crate) fn publish(&self, event: StreamEvent, bucket: &[u8], name: &[u8], json: impl FnOnce() -> String) {
         let inboxes = self.matching(event, bucket, name);
         if !inboxes.is_empty() {
             let message = Arc::new(Message { bucket: String::from_utf8_lossy(bucket).into_owned(), json: json() });
