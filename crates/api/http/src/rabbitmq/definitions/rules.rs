@@ -189,6 +189,7 @@ impl Change {
 
     /// Replaces the permissions in a virtual host with an item of `permissions`. `topics` are the user's topic permissions there.
     pub fn set_permission(&mut self, scope: &Scope, permission: &Json, topics: &[&Json], report: &mut Report) {
+        let skipped_count = report.skipped.len();
         let [configure, write, read] =
             ["configure", "write", "read"].map(|kind| globs_of(kind, permission, topics, report));
         let deletable = globs::intersection(&configure, &read);
@@ -218,7 +219,7 @@ impl Change {
                 self.selectors.push(format!("{} resetchannels db={db} {commands}", rules.join(" ")));
             }
         }
-        if self.selectors.len() == count {
+        if self.selectors.len() == count && report.skipped.len() == skipped_count {
             report.skip("permissions", permission, "it allows nothing, so it was not stored");
         }
     }
