@@ -9,7 +9,7 @@ import subprocess
 from urllib.parse import quote, urlencode
 
 import pytest
-from botocore.auth import S3SigV4Auth
+from botocore.auth import S3SigV4Auth, S3SigV4QueryAuth
 from botocore.awsrequest import AWSRequest
 from botocore.credentials import Credentials
 
@@ -41,6 +41,20 @@ def listen():
         connection = connection or http.client.HTTPConnection(server.host, server.s3_port, timeout=60)
         stack.callback(connection.close)
         connection.request("GET", path, headers=dict(request.headers))
+        return connection.getresponse()
+
+    with contextlib.ExitStack() as stack:
+        yield send_request
+
+
+@pytest.fixture
+def get(server):
+    """A function that sends a GET without headers, and returns the response."""
+
+    def send_request(url):
+        connection = http.client.HTTPConnection(server.host, server.s3_port, timeout=60)
+        stack.callback(connection.close)
+        connection.request("GET", url.removeprefix(url_of(server, "")))
         return connection.getresponse()
 
     with contextlib.ExitStack() as stack:
@@ -112,6 +126,42 @@ def test_a_stream_ends_with_the_permission(server, listen):
         assert server.call(*revocation) in (b"OK", 1)
         server.call("BLOB", "PUT", "box", "secret", "x")
         assert stream.read().strip() == b"", user
+
+
+@pytest.mark.parametrize(("user", "secret"), [("ann", "another-secret"), ("bob", SECRET)], ids=["secret", "user"])
+def test_a_stream_ends_when_its_access_key_is_replaced(server, listen, user, secret):
+    for name in ("ann", "bob"):
+        add_user(server, name, "~box/*")
+    stream = listen(server, key="ANN", ping=60)
+    assert stream.status == 200
+    assert server.call("ACCESSKEY", "DEL", "ANN") == 1
+    server.call("ACCESSKEY", "ADD", user, "ANN", secret)
+    assert server.client("ANN", secret).put_object(Bucket="box", Key="secret")
+    assert stream.readline() == b""
+
+
+def test_listening_to_a_public_bucket_needs_a_signature(server, get):
+    server.client().put_bucket_acl(Bucket="box", ACL="public-read")
+    assert (get("/box").status, get(f"/box?events={PUT}").status) == (200, 403)
+
+
+@pytest.mark.parametrize(("operation", "parameters"), [("list_buckets", {}), ("list_objects", {"Bucket": "box"})])
+def test_a_version_2_url_cannot_become_a_stream(server, get, operation, parameters):
+    url = server.client(config={"signature_version": "s3"}).generate_presigned_url(operation, parameters)
+    assert [get(url + added).status for added in ("", f"&events={PUT}", f"&%65vents={PUT}")] == [200, 403, 403]
+
+
+def test_a_presigned_stream_ends_when_its_url_expires(server, get):
+    def open_for(seconds):
+        request = AWSRequest("GET", url_of(server, f"/box?events={quote(PUT)}&ping=10"))
+        S3SigV4QueryAuth(Credentials(KEY, SECRET), "s3", "us-east-1", seconds).add_auth(request)
+        stream = get(request.url)
+        return stream if stream.status == 200 else None
+
+    lasting, expiring = open_for(600), wait_until(lambda: open_for(2))
+    assert expiring.readline() == b""
+    server.call("BLOB", "PUT", "box", "later", "x")
+    assert summary(take(lasting, 1)) == [(PUT, "later")]
 
 
 def test_a_stream_of_all_buckets_has_those_that_the_user_may_list(server, listen):

@@ -74,6 +74,19 @@ def test_a_version_2_url_cannot_become_another_operation(server):
     assert contents(server.client(), "box") == UNCHANGED
 
 
+def test_a_version_2_url_cannot_get_a_subresource_that_it_does_not_sign(server):
+    listing = server.client(config={"signature_version": "s3"}).generate_presigned_url(
+        "list_objects", {"Bucket": "box"}
+    )
+    download = url_for(server, "s3", "get_object", Key="secret")
+    assert send(server, "GET", f"{listing}&policyStatus").status == 403
+    assert send(server, "GET", f"{download}&attributes").status == 400
+    assert send(server, "GET", f"{download}&attributes&x-amz-object-attributes=ETag").status == 403
+    attributes = url_for(server, "s3", "get_object_attributes", Key="secret", ObjectAttributes=["ObjectSize"])
+    assert b"<ObjectSize>7<" in send(server, "GET", attributes).body
+    assert send(server, "GET", f"{download}&events=1").body == b"private"
+
+
 def test_signed_query_parameters_take_effect(server):
     query = "x-amz-meta-owner=ann%20b&x-amz-tagging=a%3Db&x-amz-acl=public-read&x-amz-storage-class=GLACIER"
     url = presign(server, "PUT", f"/box/new?{query}&x-id=PutObject")

@@ -42,10 +42,10 @@ def archive(files, *entries, tar_format=tarfile.PAX_FORMAT):
     return output.getvalue()
 
 
-def upload(s3, body, metadata=None, **options):
+def upload(s3, body, metadata=None, key="snowball.tar", **options):
     """Returns the error code, or None."""
     metadata = {"snowball-auto-extract": "true", **(metadata or {})}
-    return error_of(s3.put_object, Bucket="box", Key="snowball.tar", Body=body, Metadata=metadata, **options)
+    return error_of(s3.put_object, Bucket="box", Key=key, Body=body, Metadata=metadata, **options)
 
 
 @pytest.mark.parametrize(("pack", "tar_format"), [(bytes, tarfile.PAX_FORMAT), (gzip.compress, tarfile.GNU_FORMAT)])
@@ -100,6 +100,57 @@ def test_a_bad_archive_stores_nothing(server, s3):
     assert upload(s3, whole, ChecksumCRC32="AAAAAA==") == "BadDigest"
     assert contents(s3, "box") == {}
     wait_until(lambda: not server.blob_files())
+
+
+def test_an_archive_needs_its_end_and_only_zeros_after_it(s3):
+    whole = archive({"a": b"1", "b": b"2"})
+    zeroed = whole[:1024] + bytes(512) + whole[1536:]
+    for number, body in enumerate([whole[:1024], whole[:2048], zeroed, whole + b"x", whole + whole, b""]):
+        assert [upload(s3, pack(body)) for pack in (bytes, gzip.compress)] == ["InvalidArgument"] * 2, number
+    assert upload(s3, archive({})) is None
+    assert contents(s3, "box") == {}
+    assert upload(s3, whole[:2560]) is None
+    assert contents(s3, "box") == {"a": b"1", "b": b"2"}
+
+
+def test_an_archive_of_minio_go_needs_no_end(s3):
+    whole, key = archive({"a": b"1", "b": b"2"}), "snowball-upload-9f3c0a1b2d4e5f67.tar"
+    for body in (whole[:1600], whole[:1024] + bytes(512) + whole[1536:2048]):
+        assert upload(s3, body, key=key) == "InvalidArgument"
+    assert upload(s3, whole[:2048], key=key) is None
+    assert contents(s3, "box") == {"a": b"1", "b": b"2"}
+
+
+def test_checksums_and_conditions_of_an_entry_are_refused(s3):
+    s3.put_object(Bucket="box", Key="a", Body=b"old")
+    for name, value in {
+        "x-amz-checksum-crc32": "AAAAAA==",
+        "X-Amz-Content-Sha256": "0" * 64,
+        "Content-MD5": "A" * 22 + "==",
+        "if-none-match": "*",
+        "If-Match": '"other"',
+        "x-amz-expected-bucket-owner": "other",
+    }.items():
+        body = archive({"b": b""}, entry("a", b"new", pax_headers={f"minio.metadata.{name}": value}))
+        assert upload(s3, body) == "NotImplemented", name
+    assert contents(s3, "box") == {"a": b"old"}
+
+
+@pytest.mark.parametrize("comment", ["x\ny", "x\n\ny\n", "x\n14 path=other\n"])
+def test_a_pax_value_can_contain_newlines(s3, comment):
+    def with_records(name, **records):
+        return entry(name, b"1", pax_headers={"comment": comment, **records})
+
+    typed = with_records("ü", **{"minio.metadata.Content-Type": "text/csv"})
+    assert upload(s3, archive({}, with_records("a"), typed, with_records("ü\nb", size="1"))) is None
+    assert s3.head_object(Bucket="box", Key="ü")["ContentType"] == "text/csv"
+    for records, code in [
+        ({"minio.metadata.X-Amz-Meta-Own": "x\ny"}, "InvalidArgument"),
+        ({"size": "0"}, "InvalidArgument"),
+        ({"GNU.sparse.major": "1"}, "NotImplemented"),
+    ]:
+        assert upload(s3, archive({}, with_records("refused", **records))) == code, records
+    assert contents(s3, "box") == {"a": b"1", "ü": b"1", "ü\nb": b"1"}
 
 
 def test_each_object_needs_a_permission(server, s3):

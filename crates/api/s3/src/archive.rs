@@ -4,6 +4,8 @@
 //! files ─► a thread: gzip, tar ─► a short queue: entry, its bytes, entry, …
 //! ```
 //!
+//! `tar` splits PAX records at newlines, which a value may contain. So they are parsed here, from a copy of the headers.
+//!
 //! Deliberately not here: what becomes of the entries (`snowball.rs`).
 //!
 //! Limits: an archive unpacks to at most [`OBJECT_BYTES_MAX`], and an entry has at most [`HEADER_BYTES_MAX`] of headers,
@@ -12,19 +14,19 @@
 use crate::api::Api;
 use crate::copy::read_error;
 use crate::receive::OBJECT_BYTES_MAX;
+use crate::send;
 use flate2::bufread::MultiGzDecoder;
-use hyper::body::{Buf, Bytes, Frame};
+use hyper::body::{Buf, Bytes};
 use s3s::dto::StreamingBlob;
-use s3s::{S3Result, StdError, s3_error};
+use s3s::{S3Result, s3_error};
 use service::blob_io::download::BlobReader;
 use service::blob_io::{PART_BYTES_MAX, Unnamed};
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 use std::io::{self, BufRead, BufReader, Read};
-use std::pin::Pin;
-use std::task::{Context, Poll};
-use tar::EntryType;
+use tar::{EntryType, Header};
 use tokio::sync::mpsc;
 
+const BLOCK_BYTES: usize = 512;
 const HEADER_BYTES_MAX: u64 = 256 << 10;
 const GZIP: &[u8] = b"\x1f\x8b\x08";
 /// The first bytes of the other formats that MinIO unpacks.
@@ -55,17 +57,6 @@ pub struct Entry {
     pub records: Vec<(String, Vec<u8>)>,
     /// Drop it to skip the entry.
     pub body: StreamingBlob,
-}
-
-struct EntryBody(mpsc::Receiver<Bytes>);
-
-impl hyper::body::Body for EntryBody {
-    type Data = Bytes;
-    type Error = StdError;
-
-    fn poll_frame(mut self: Pin<&mut Self>, ctx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, StdError>>> {
-        self.0.poll_recv(ctx).map(|bytes| bytes.map(|bytes| Ok(Frame::data(bytes))))
-    }
 }
 
 /// The bytes of blob files, for a thread that may block. No bytes stand for the end.
@@ -118,6 +109,74 @@ impl<R: Read> Read for Limited<'_, R> {
     }
 }
 
+/// Appends what is read to `copy`, unless that is `None`.
+struct Copied<'c, R> {
+    source: R,
+    copy: &'c RefCell<Option<Vec<u8>>>,
+}
+
+impl<R: Read> Read for Copied<'_, R> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        let bytes = self.source.read(buffer)?;
+        if let Some(copy) = self.copy.borrow_mut().as_mut() {
+            copy.extend_from_slice(&buffer[..bytes]);
+        }
+        Ok(bytes)
+    }
+}
+
+/// Splits `LENGTH KEY=VALUE\n` off the data of a PAX header. Returns the key, the value and the rest.
+fn split_record(data: &[u8]) -> Option<(&[u8], &[u8], &[u8])> {
+    let space = data.iter().position(|byte| *byte == b' ')?;
+    let (record, rest) = data.split_at_checked(std::str::from_utf8(&data[..space]).ok()?.parse().ok()?)?;
+    let pair = record.get(space + 1..)?.strip_suffix(b"\n")?;
+    let equals = pair.iter().position(|byte| *byte == b'=')?;
+    Some((&pair[..equals], &pair[equals + 1..], rest))
+}
+
+/// The PAX records in the bytes between two bodies. A long name in GNU's format becomes the record `path`.
+fn records_of(headers: &[u8]) -> io::Result<Vec<(String, Vec<u8>)>> {
+    // The padding of the previous body comes first.
+    let (mut blocks, mut records) = (&headers[headers.len() % BLOCK_BYTES..], Vec::new());
+    // The last header is that of the entry itself.
+    while let Some((header, rest)) = blocks.split_at_checked(BLOCK_BYTES).filter(|(_, rest)| !rest.is_empty()) {
+        let header = Header::from_byte_slice(header);
+        let Some(mut data) = rest.get(..header.entry_size()? as usize) else { break };
+        blocks = &rest[data.len().next_multiple_of(BLOCK_BYTES)..];
+        match header.entry_type() {
+            EntryType::XHeader => {
+                while !data.is_empty() {
+                    let (key, value, others) =
+                        split_record(data).ok_or_else(|| io::Error::other("it has a malformed PAX record"))?;
+                    records.push((String::from_utf8_lossy(key).into_owned(), value.to_vec()));
+                    data = others;
+                }
+            }
+            EntryType::GNULongName => {
+                records.push(("path".to_owned(), data.strip_suffix(b"\0").unwrap_or(data).to_vec()));
+            }
+            EntryType::GNULongLink => {}
+            _ => break,
+        }
+    }
+    Ok(records)
+}
+
+/// Reads what follows the last entry. This also verifies the checksum of gzip, which comes last.
+fn ensure_only_zeros(source: impl Read) -> io::Result<()> {
+    let mut source = BufReader::new(source);
+    loop {
+        let part = source.fill_buf()?;
+        if part.iter().any(|byte| *byte != 0) {
+            return Err(io::Error::other("it has data after its end-of-archive block"));
+        }
+        match part.len() {
+            0 => return Ok(()),
+            bytes => source.consume(bytes),
+        }
+    }
+}
+
 fn kind_of(stated: EntryType, path: &[u8], records: &[(String, Vec<u8>)]) -> Kind {
     match stated {
         _ if records.iter().any(|(key, _)| key.starts_with("GNU.sparse.")) => Kind::Indirect,
@@ -130,10 +189,11 @@ fn kind_of(stated: EntryType, path: &[u8], records: &[(String, Vec<u8>)]) -> Kin
 }
 
 /// Sends the entries of an uncompressed archive, until the receiver is dropped.
-fn send_entries(source: &mut dyn Read, entries: &mpsc::Sender<S3Result<Entry>>) -> io::Result<()> {
+fn send_entries(source: &mut dyn Read, needs_end: bool, entries: &mpsc::Sender<S3Result<Entry>>) -> io::Result<()> {
     let (total_left, entry_left) = (Cell::new(OBJECT_BYTES_MAX), Cell::new(HEADER_BYTES_MAX));
     let source = Limited { source: Limited { source, left_bytes: &total_left }, left_bytes: &entry_left };
-    let (mut archive, mut total_bytes) = (tar::Archive::new(source), 0_u64);
+    let headers = RefCell::new(Some(Vec::new()));
+    let (mut archive, mut total_bytes) = (tar::Archive::new(Copied { source, copy: &headers }), 0_u64);
     for entry in archive.entries()? {
         let mut entry = entry?;
         // The holes of a sparse file are not read from the source.
@@ -142,36 +202,43 @@ fn send_entries(source: &mut dyn Read, entries: &mpsc::Sender<S3Result<Entry>>) 
         if OBJECT_BYTES_MAX < total_bytes {
             return Err(io::Error::other("it unpacks to more than 5 GiB"));
         }
-        let mut records = Vec::new();
-        // For such an entry, `tar` would read the body as records.
-        if !stated.is_pax_global_extensions() && !stated.is_pax_local_extensions() {
-            for record in entry.pax_extensions()?.into_iter().flatten() {
-                let record = record?;
-                records.push((String::from_utf8_lossy(record.key_bytes()).into_owned(), record.value_bytes().to_vec()));
-            }
+        let records = records_of(&headers.take().unwrap_or_default())?;
+        let record = |wanted: &str| records.iter().rfind(|(key, _)| key == wanted).map(|(_, value)| value);
+        // `tar` has chosen where the body ends, and overlooks a size that follows a value with a newline.
+        let is_other_size = |size: &Vec<u8>| String::from_utf8_lossy(size).parse() != Ok(bytes);
+        if !stated.is_gnu_sparse() && record("size").is_some_and(is_other_size) {
+            return Err(io::Error::other("an entry has two different sizes"));
         }
-        let (path, (sender, receiver)) = (entry.path_bytes().into_owned(), mpsc::channel(2));
-        let body = StreamingBlob::from(s3s::Body::http_body(EntryBody(receiver)));
+        let path = record("path").cloned().unwrap_or_else(|| entry.header().path_bytes().into_owned());
+        let (sender, receiver) = mpsc::channel(2);
+        let body = StreamingBlob::from(send::from_channel(receiver));
         let kind = kind_of(stated, &path, &records);
         if entries.blocking_send(Ok(Entry { path, kind, bytes, records, body })).is_err() {
             return Ok(());
         }
         entry_left.set(bytes);
         let mut left_bytes = bytes;
-        while 0 < left_bytes && !entries.is_closed() {
+        while 0 < left_bytes {
+            if entries.is_closed() {
+                return Ok(());
+            }
             let mut part = vec![0; left_bytes.min(PART_BYTES_MAX as u64) as usize];
             entry.read_exact(&mut part)?;
             left_bytes -= part.len() as u64;
-            _ = sender.blocking_send(part.into());
+            _ = sender.blocking_send(Ok(part.into()));
         }
         entry_left.set(HEADER_BYTES_MAX);
+        headers.replace(Some(Vec::new()));
     }
-    // The checksum of gzip comes last.
+    // `tar` stops after a block of zeros, and also at the end of the source.
+    if headers.take().unwrap_or_default().len() < BLOCK_BYTES && needs_end {
+        return Err(io::Error::other("it has no end-of-archive block"));
+    }
     entry_left.set(u64::MAX);
-    io::copy(&mut archive.into_inner(), &mut io::sink()).map(drop)
+    ensure_only_zeros(archive.into_inner())
 }
 
-fn unpack(files: Files, entries: &mpsc::Sender<S3Result<Entry>>) -> S3Result<()> {
+fn unpack(files: Files, needs_end: bool, entries: &mpsc::Sender<S3Result<Entry>>) -> S3Result<()> {
     let invalid = |error: io::Error| {
         s3_error!(InvalidArgument, "cannot unpack the archive: {error:?}", error = error.to_string())
     };
@@ -181,21 +248,22 @@ fn unpack(files: Files, entries: &mpsc::Sender<S3Result<Entry>>) -> S3Result<()>
         return Err(s3_error!(NotImplemented, "an archive can be compressed with gzip, but not with {format}"));
     }
     if start.starts_with(GZIP) {
-        send_entries(&mut MultiGzDecoder::new(source), entries).map_err(invalid)
+        send_entries(&mut MultiGzDecoder::new(source), needs_end, entries).map_err(invalid)
     } else {
-        send_entries(&mut source, entries).map_err(invalid)
+        send_entries(&mut source, needs_end, entries).map_err(invalid)
     }
 }
 
 /// Reads the archive in these files on another thread. Only the end of the queue shows that the archive is whole.
-pub async fn entries(api: &Api, files: &[Unnamed]) -> S3Result<mpsc::Receiver<S3Result<Entry>>> {
+/// With `needs_end`, an archive without an end-of-archive block counts as truncated.
+pub async fn entries(api: &Api, files: &[Unnamed], needs_end: bool) -> S3Result<mpsc::Receiver<S3Result<Entry>>> {
     let pieces: Vec<_> = files.iter().map(|file| (file.id(), file.bytes())).collect();
     let (pins, bytes) = (api.server.blob_io().pin(&pieces).await, files.iter().map(Unnamed::bytes).sum());
     let reader = api.server.blob_io().read(pins, pieces, 0..bytes).await.map_err(|error| read_error(&error))?;
     let files = Files::new(reader);
     let (sender, receiver) = mpsc::channel(16);
     tokio::task::spawn_blocking(move || {
-        if let Err(error) = unpack(files, &sender) {
+        if let Err(error) = unpack(files, needs_end, &sender) {
             _ = sender.blocking_send(Err(error));
         }
     });

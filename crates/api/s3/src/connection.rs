@@ -318,7 +318,7 @@ async fn call(
             return ask_to_reconnect();
         }
         let mut builder = builder_of(api, &CONFIG);
-        builder.set_route(Listen(Arc::clone(api)));
+        builder.set_route(Listen::new(api, &query));
         service = builder.build();
     } else if boundary.is_none() && withheld::is_needed(&parts.method, &parts.headers, &query) {
         let mut first_pass = builder_of(api, &CONFIG);

@@ -4,7 +4,8 @@
 //! listener's buffer ─► check permissions ─► wait for the commit ─► one line of JSON for each event
 //! ```
 //!
-//! Listening needs the permission to list the prefix. It is checked again before events are sent, and with each keep-alive.
+//! Listening needs a signature and the permission to list the prefix. The access key and the permission are checked again
+//! before events are sent, and with each keep-alive. The stream of a presigned URL ends when the URL expires.
 //! A stream of all buckets leaves out those that the requester may not list.
 //!
 //! Only the leader has events, so a follower forwards a connection that begins with this request. A stream ends when the
@@ -16,19 +17,18 @@ use crate::access::{AccessKeys, RequiredAccess};
 use crate::address::Address;
 use crate::api::Api;
 use crate::query::Query;
+use crate::{send, signature};
 use commands::messages::bucket_listeners::{Filter, LISTENERS_MAX, Listener, Message};
-use hyper::body::{Bytes, Frame};
+use hyper::body::Bytes;
 use hyper::header::{CACHE_CONTROL, CONTENT_TYPE, HeaderValue};
 use hyper::http::Extensions;
 use hyper::{HeaderMap, Method, Uri};
-use s3s::auth::S3Auth;
+use s3s::auth::{Credentials, S3Auth};
 use s3s::route::S3Route;
 use s3s::{Body, S3ErrorCode, S3Request, S3Response, S3Result, StdError, s3_error};
 use std::collections::BTreeMap;
 use std::future::poll_fn;
-use std::pin::Pin;
 use std::sync::Arc;
-use std::task::{Context, Poll};
 use std::time::Duration;
 use tokio::sync::mpsc;
 
@@ -53,37 +53,36 @@ pub fn begins_request(start: &[u8]) -> bool {
     parameters.any(|parameter| parameter.starts_with(b"events="))
 }
 
-type Chunk = Result<Frame<Bytes>, StdError>;
-
-/// The body of the response.
-struct Chunks(mpsc::Receiver<Chunk>);
-
-impl hyper::body::Body for Chunks {
-    type Data = Bytes;
-    type Error = StdError;
-
-    fn poll_frame(mut self: Pin<&mut Self>, ctx: &mut Context<'_>) -> Poll<Option<Chunk>> {
-        self.0.poll_recv(ctx)
-    }
-}
-
 /// Who listens to what.
 struct Subscription {
     api: Arc<Api>,
-    /// `None` if the request is not signed.
-    access_key: Option<String>,
+    /// The access key that has signed the request, and the name of its user at that time.
+    credentials: Credentials,
+    user: Option<Vec<u8>>,
+    /// When a presigned URL expires, in seconds since 1970.
+    expiry: Option<i64>,
     /// Empty for all buckets.
     bucket: String,
     prefix: String,
 }
 
+fn user_of(api: &Api) -> Option<Vec<u8>> {
+    api.requester().account().map(|account| account.name().to_vec())
+}
+
 impl Subscription {
+    fn time_left(&self) -> Duration {
+        let Some(expiry) = self.expiry else { return Duration::MAX };
+        let left_us = expiry.saturating_mul(1_000_000).saturating_sub(service::clients::wall_us());
+        Duration::from_micros(u64::try_from(left_us).unwrap_or(0))
+    }
+
     /// Looks the requester up again, and checks that it may listen.
     async fn authorize(&self) -> S3Result<()> {
         let api = &self.api;
-        match &self.access_key {
-            Some(id) => _ = AccessKeys(Arc::clone(api)).get_secret_key(id).await?,
-            None => api.refresh_unsigned_requester(),
+        let secret = AccessKeys(Arc::clone(api)).get_secret_key(&self.credentials.access_key).await?;
+        if secret.expose() != self.credentials.secret_key.expose() || user_of(api) != self.user {
+            return Err(s3_error!(AccessDenied, "the access key has been replaced"));
         }
         api.begin_operation(OPERATION).await;
         if self.bucket.is_empty() { api.ensure_may_list_buckets() } else { self.authorize_bucket(&self.bucket).await }
@@ -129,8 +128,13 @@ impl Subscription {
         Ok(lines)
     }
 
-    /// Sends events until the client leaves, loses its permission, or another node leads.
-    async fn stream(self, listener: Listener, ping_seconds: Option<u64>, sender: mpsc::Sender<Chunk>) {
+    /// Sends events until the client leaves, loses its permission, its URL expires, or another node leads.
+    async fn stream(
+        self,
+        listener: Listener,
+        ping_seconds: Option<u64>,
+        sender: mpsc::Sender<Result<Bytes, StdError>>,
+    ) {
         let (server, epoch) = (Arc::clone(&self.api.server), self.api.server.leader_epoch());
         let interval = Duration::from_secs(ping_seconds.unwrap_or(PING_SECONDS).clamp(1, PING_SECONDS_MAX));
         // Clients that do not ask for pings may not expect a message without records.
@@ -140,6 +144,7 @@ impl Subscription {
             let messages = tokio::select! {
                 messages = poll_fn(|ctx| listener.poll_take(ctx)) => messages,
                 () = tokio::time::sleep_until(due) => Some(Vec::new()),
+                () = tokio::time::sleep(self.time_left()) => return,
                 () = sender.closed() => return,
                 () = server.await_leadership_loss() => return,
             };
@@ -152,7 +157,7 @@ impl Subscription {
             // The client gets the reason when it reconnects.
             let Ok(mut lines) = self.lines(&messages).await else { return };
             // The events of an earlier epoch may never be committed.
-            if server.leader_epoch() != epoch {
+            if server.leader_epoch() != epoch || self.time_left().is_zero() {
                 return;
             }
             if lines.is_empty() {
@@ -161,7 +166,7 @@ impl Subscription {
                 }
                 lines.extend_from_slice(keep_alive);
             }
-            if sender.send(Ok(Frame::data(lines.into()))).await.is_err() {
+            if sender.send(Ok(lines.into())).await.is_err() {
                 return;
             }
             due = tokio::time::Instant::now() + interval;
@@ -170,11 +175,23 @@ impl Subscription {
 }
 
 /// The route for a request that [`is_request`] has recognized. `s3s` calls it after it has verified the signature.
-pub struct Listen(pub Arc<Api>);
+pub struct Listen {
+    api: Arc<Api>,
+    expiry: Option<i64>,
+}
 
 impl Listen {
+    /// `query` is the one that the client has sent.
+    pub fn new(api: &Arc<Api>, query: &Query) -> Listen {
+        Listen { api: Arc::clone(api), expiry: signature::url_v4_expiry(query) }
+    }
+
     async fn respond(&self, request: S3Request<Body>) -> S3Result<S3Response<Body>> {
-        let (api, query) = (&self.0, Query::of(&request.uri)?);
+        // Events name other clients and their addresses, so a public listing is not enough.
+        let Some(credentials) = request.credentials else {
+            return Err(s3_error!(AccessDenied, "listening to events needs a signed request"));
+        };
+        let (api, query, user) = (&self.api, Query::of(&request.uri)?, user_of(&self.api));
         let (bucket, prefix) = (api.address.lock().bucket.clone(), query.get("prefix").unwrap_or_default());
         let mut filter = Filter::new(&bucket, prefix, query.get("suffix").unwrap_or_default());
         if let Some(name) = query.all(EVENTS).find(|name| !filter.add(name)) {
@@ -182,21 +199,18 @@ impl Listen {
         }
         let ping_seconds = query.get("ping").filter(|ping| !ping.is_empty()).map(str::parse).transpose();
         let ping_seconds = ping_seconds.map_err(|_| s3_error!(InvalidArgument, "ping is a number of seconds"))?;
-        if request.credentials.is_none() {
-            api.check_page(OPERATION, &request.method, &request.headers).await?;
-        }
         if !bucket.is_empty() {
             api.settings(&bucket).await?;
         }
-        let access_key = request.credentials.map(|credentials| credentials.access_key);
-        let subscription = Subscription { api: Arc::clone(api), access_key, bucket, prefix: prefix.to_owned() };
+        let (expiry, prefix) = (self.expiry, prefix.to_owned());
+        let subscription = Subscription { api: Arc::clone(api), credentials, user, expiry, bucket, prefix };
         subscription.authorize().await?;
         let Some(listener) = api.server.host().bucket_listeners().and_then(|all| all.listen(filter)) else {
             return Err(s3_error!(SlowDown, "at most {LISTENERS_MAX} clients can listen to events"));
         };
         let (sender, receiver) = mpsc::channel(1);
         tokio::spawn(subscription.stream(listener, ping_seconds, sender));
-        let mut response = S3Response::new(Body::http_body(Chunks(receiver)));
+        let mut response = S3Response::new(send::from_channel(receiver));
         response.headers.insert(CONTENT_TYPE, HeaderValue::from_static("text/event-stream"));
         response.headers.insert(CACHE_CONTROL, HeaderValue::from_static("no-cache"));
         // Otherwise nginx buffers the stream.
@@ -211,12 +225,12 @@ impl S3Route for Listen {
         true
     }
 
-    /// The operation checks permissions, also those of an unsigned request.
+    /// The operation checks permissions.
     async fn check_access(&self, _: &mut S3Request<Body>) -> S3Result<()> {
         Ok(())
     }
 
     async fn call(&self, request: S3Request<Body>) -> S3Result<S3Response<Body>> {
-        self.respond(request).await.map_err(|error| self.0.annotate_error(error))
+        self.respond(request).await.map_err(|error| self.api.annotate_error(error))
     }
 }

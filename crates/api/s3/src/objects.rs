@@ -160,7 +160,7 @@ pub async fn put(api: &Api, request: S3Request<PutObjectInput>) -> S3Result<S3Re
     set_checksum!(output, &sum);
     if is_snowball {
         let Stored::Files(files) = received.stored else { unreachable!("an archive is received into files") };
-        let unpacked = Box::pin(Snowball::new(api, bucket, &conditions, properties).unpack(&files)).await;
+        let unpacked = Box::pin(Snowball::new(api, bucket, &conditions, properties).unpack(key, &files)).await;
         run_blocking(move || drop(files)).await;
         output.e_tag = Some(strong_etag(&received.md5));
         return unpacked.map(|()| S3Response::new(output));

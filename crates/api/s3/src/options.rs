@@ -54,11 +54,17 @@ const BUCKET: &str = "x-amz-bucket-object-lock-enabled=false \
                       x-amz-object-ownership=BucketOwnerEnforced|BucketOwnerPreferred|ObjectWriter";
 /// Only PutObject unpacks an archive.
 const NO_SNOWBALL: &str = "x-amz-meta-snowball-auto-extract=false";
+/// An entry of an archive is not verified by itself.
+const NO_CHECKS: &str = "content-md5 x-amz-checksum-* x-amz-content-sha256 x-amz-expected-bucket-owner \
+                         x-amz-sdk-checksum-algorithm x-amz-trailer";
+/// Stands for an operation in the rules for the PAX records of a snowball upload.
+pub const ARCHIVE_ENTRY: &str = "an entry";
 const XML_BODY: &[&str] = &[ALGORITHM, CHECKSUM];
 
 /// The rules for the headers of an operation, and its subresources. `None` if it is not implemented.
 fn rules_of(operation: &str) -> Option<(&'static [&'static str], &'static str)> {
     Some(match operation {
+        ARCHIVE_ENTRY => (&[ACL, ENCRYPTION, LOCK, NO_CHECKS], ""),
         "AbortMultipartUpload" | "ListParts" => (&[], "uploadId"),
         "CompleteMultipartUpload" => (&[ALGORITHM, CHECKSUM_TYPE, CHECKSUM, CUSTOMER_KEY, IF_ETAG], "uploadId"),
         "CopyObject" => (&[ACL, ALGORITHM, COPY, ENCRYPTION, IF_ETAG, LOCK, SOURCE_KEY], ""),

@@ -1,4 +1,4 @@
-//! Response bodies that are streamed from files.
+//! Bodies that are streamed from files, or from a channel.
 //!
 //! ```text
 //! files ─► 128 KiB, checksums ─► hyper ─► socket
@@ -18,6 +18,7 @@ use service::blob_io::ReadError;
 use service::blob_io::download::BlobReader;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
+use tokio::sync::mpsc;
 
 type Chunks = Pin<Box<dyn Stream<Item = Result<Bytes, ReadError>> + Send>>;
 
@@ -60,6 +61,22 @@ pub fn from_files(reader: BlobReader, bytes: u64) -> StreamingBlob {
         Ok(reader.next().await?.map(|chunk| (chunk, (reader, false))))
     });
     StreamingBlob::from(s3s::Body::http_body(FileBody { chunks: Mutex::new(Box::pin(chunks)), left_bytes: bytes }))
+}
+
+struct ChannelBody(mpsc::Receiver<Result<Bytes, StdError>>);
+
+impl Body for ChannelBody {
+    type Data = Bytes;
+    type Error = StdError;
+
+    fn poll_frame(mut self: Pin<&mut Self>, ctx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, StdError>>> {
+        self.0.poll_recv(ctx).map_ok(Frame::data)
+    }
+}
+
+/// A body that ends when the sender is dropped.
+pub fn from_channel(chunks: mpsc::Receiver<Result<Bytes, StdError>>) -> s3s::Body {
+    s3s::Body::http_body(ChannelBody(chunks))
 }
 
 /// A body that is in memory.

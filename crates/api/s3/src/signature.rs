@@ -123,6 +123,13 @@ pub fn prepare(parts: &mut Parts, query: &Query, signing: Signing) -> S3Result<(
     }
 }
 
+/// When a presigned URL of version 4 expires, in seconds since 1970. `None` if the query has no such signature.
+pub fn url_v4_expiry(query: &Query) -> Option<i64> {
+    let signed = query.get("X-Amz-Date").and_then(|time| time.parse().ok()).map_or(0, jiff::Timestamp::as_second);
+    let seconds = query.get("X-Amz-Expires").and_then(|seconds| seconds.parse().ok()).unwrap_or(0);
+    query.has("X-Amz-Signature").then_some(signed.saturating_add(seconds))
+}
+
 /// The list in `AWS4-HMAC-SHA256 Credential=…/aws4_request, SignedHeaders=host;x-amz-date, Signature=…`.
 pub fn signed_headers(authorization: &str) -> Option<&str> {
     // The credential has four slashes, and may contain any other text.

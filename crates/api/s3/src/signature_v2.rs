@@ -3,6 +3,7 @@
 //! - The time of a request is at most 15 minutes off, and a presigned URL is valid for at most 7 days.
 //! - `Content-Type` and `Content-MD5` are signed. `s3s` leaves out a header that is repeated or not UTF-8.
 //! - A request for `/bucket` may be signed as `/bucket/`, as botocore does.
+//! - A presigned URL cannot have a parameter that selects an operation but is not signed.
 //!
 //! As in S3, the signature covers neither the body nor query parameters other than subresources.
 //!
@@ -11,6 +12,7 @@
 use crate::access::AccessKeys;
 use crate::address::Address;
 use crate::api::Api;
+use crate::listen;
 use crate::query::Query;
 use crate::signature::{Signing, URL_SECONDS_MAX};
 use hyper::Uri;
@@ -78,6 +80,15 @@ fn check_time(parts: &Parts, query: &Query, signing: Signing) -> S3Result<()> {
     }
 }
 
+/// Refuses the subresources that are newer than version 2. The holder of a URL could add them to get another operation.
+/// `attributes` is not signed either, but needs the header `x-amz-object-attributes`, which is.
+fn check_subresources(query: &Query) -> S3Result<()> {
+    match [listen::EVENTS, "policyStatus"].into_iter().find(|name| query.has(name)) {
+        Some(name) => Err(s3_error!(AccessDenied, "a version 2 URL does not sign the parameter {name}; use version 4")),
+        None => Ok(()),
+    }
+}
+
 /// The string to sign for a request on a bucket.
 fn text(parts: &Parts, query: &Query, signing: Signing, path: &str) -> String {
     let time = match signing {
@@ -116,6 +127,9 @@ pub async fn normalize(
         }
     }
     check_time(parts, query, signing)?;
+    if signing == Signing::UrlV2 && !address.has_key {
+        check_subresources(query)?;
+    }
     if address.has_key || parts.uri.path().ends_with('/') {
         return Ok(());
     }

@@ -5,7 +5,8 @@
 //! ```
 //!
 //! Each object gets the conditions, metadata, tags, ACL and storage class of the request, and the headers in its PAX records
-//! `minio.metadata.NAME`. The archive itself is not stored, but the requester needs the permission to store it.
+//! `minio.metadata.NAME`. A record with a checksum or a condition is refused. The archive itself is not stored, but the
+//! requester needs the permission to store it.
 //!
 //! Invariant: nothing is stored if the archive is damaged, or if an object is refused in the first pass. The second pass
 //! checks each object again, and is not atomic.
@@ -41,6 +42,12 @@ fn is_set(metadata: Option<&Metadata>, name: &str) -> bool {
 /// Whether a request with these properties is a snowball upload.
 pub fn is_requested(properties: &Properties) -> bool {
     is_set(properties.metadata.as_ref(), EXTRACT)
+}
+
+/// Whether an archive has the name that minio-go gives its own. It writes no end-of-archive block.
+fn is_from_minio_go(key: &str) -> bool {
+    let id = key.strip_prefix("snowball-upload-").and_then(|rest| rest.strip_suffix(".tar"));
+    id.is_some_and(|id| u64::from_str_radix(id, 16).is_ok())
 }
 
 /// A path without empty segments, `.` and `..`.
@@ -131,7 +138,7 @@ impl<'r> Snowball<'r> {
                 return Err(s3_error!(InvalidArgument, "its record {name:?} is not a valid header"));
             };
             let value = String::from_utf8_lossy(value).into_owned();
-            options::check_header("PutObject", name.as_str(), &value)?;
+            options::check_header(options::ARCHIVE_ENTRY, name.as_str(), &value)?;
             if name == "x-amz-acl" {
                 self.api.ensure_acl_applies(self.bucket, &value).await?;
             }
@@ -161,8 +168,8 @@ impl<'r> Snowball<'r> {
         }
     }
 
-    async fn check_all(&self, files: &[Unnamed]) -> S3Result<()> {
-        let mut entries = archive::entries(self.api, files).await?;
+    async fn check_all(&self, files: &[Unnamed], needs_end: bool) -> S3Result<()> {
+        let mut entries = archive::entries(self.api, files, needs_end).await?;
         while let Some(entry) = entries.recv().await {
             let entry = entry?;
             let checked = async {
@@ -191,8 +198,8 @@ impl<'r> Snowball<'r> {
         self.api.pipelined(work).await
     }
 
-    async fn store_all(&self, files: &[Unnamed]) -> S3Result<()> {
-        let (mut entries, mut batch) = (archive::entries(self.api, files).await?, Vec::new());
+    async fn store_all(&self, files: &[Unnamed], needs_end: bool) -> S3Result<()> {
+        let (mut entries, mut batch) = (archive::entries(self.api, files, needs_end).await?, Vec::new());
         while let Some(entry) = entries.recv().await {
             let entry = entry?;
             let Some(object) = self.tolerate(&entry.path, self.object_of(&entry).await)? else { continue };
@@ -213,10 +220,11 @@ impl<'r> Snowball<'r> {
         self.store_batch(&mut batch).await
     }
 
-    /// Stores the objects of the archive in these files.
-    pub async fn unpack(&self, files: &[Unnamed]) -> S3Result<()> {
+    /// Stores the objects of the archive in these files, which was sent as `key`.
+    pub async fn unpack(&self, key: &str, files: &[Unnamed]) -> S3Result<()> {
+        let needs_end = !is_from_minio_go(key);
         let _permit = UNPACKING.acquire().await.expect("it is never closed");
-        self.api.pipelined(self.check_all(files)).await?;
-        self.store_all(files).await
+        self.api.pipelined(self.check_all(files, needs_end)).await?;
+        self.store_all(files, needs_end).await
     }
 }
