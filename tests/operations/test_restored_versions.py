@@ -6,9 +6,9 @@ import shutil
 
 import pytest
 
-from tests.harness import Server, run_larder, wait_until
+from tests.harness import Server, ServerDied, run_larder, wait_until
 from tests.harness.s3_server import KEY, SECRET, S3Server
-from tests.operations.backups import SMALL, backups_in, take_backup
+from tests.operations.backups import SMALL, backups_in, restore, take_backup
 from tests.operations.recovery import mark, restored, wait_for_base, wait_until_archived
 
 # Takes a version through Lua's numbers, strings and JSON.
@@ -54,6 +54,45 @@ def test_two_restores_of_a_backup_and_a_server_on_it(start_server, tmp_path, par
         with restored(backup) as copy:
             continue_history(copy, saved, lost)
     continue_history(start_server("--data-dir", backup, http=True), saved, lost)
+
+
+@pytest.mark.parametrize("was_restored", [False, True])
+def test_a_later_restore_starts_above_that_of_another_backup(start_server, tmp_path, was_restored):
+    server = start_server(SMALL)
+    if was_restored:
+        first = take_backup(server, tmp_path / "first")
+        server = start_server(SMALL, start=False)
+        assert restore(first, server.dir).returncode == 0
+        server.start()
+    write(server)
+    older, second = take_backup(server, tmp_path / "older"), int(server.call("TIME")[0])
+    # The backups are further apart than the restores.
+    wait_until(lambda: second + 3 <= int(server.call("TIME")[0]), "two seconds have passed")
+    write(server)
+    backups = [older, take_backup(server, tmp_path / "newer"), older]
+    copies = [start_server(SMALL, start=False) for _ in backups]
+    for backup, copy in zip(backups, copies, strict=True):
+        assert restore(backup, copy.dir).returncode == 0
+    for copy in copies:
+        copy.start()
+    jobs = [write(copy)[1] for copy in copies]
+    assert jobs[0] < jobs[1] < jobs[2]
+
+
+def test_a_server_on_a_backup_repeats_a_raise_that_has_failed(start_server, tmp_path):
+    server = start_server(SMALL)
+    saved = write(server)
+    backup = take_backup(server, tmp_path)
+    lost = [write(server) for _ in range(5)]
+    # The raise cannot write its first file.
+    (backup / "SALVAGED.tmp").mkdir()
+    copy = start_server(SMALL, "--data-dir", backup, http=True, start=False)
+    with pytest.raises(ServerDied, match="SALVAGED"):
+        copy.start()
+    (backup / "SALVAGED.tmp").rmdir()
+    copy.start()
+    continue_history(copy, saved, lost)
+    assert list(backup.glob("BACKUP_*")) == []
 
 
 def test_the_directory_of_a_killed_server(start_server):

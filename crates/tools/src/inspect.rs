@@ -179,7 +179,6 @@ pub fn repair(request: RepairRequest, out: &mut dyn Write) -> Exit {
             lines.extend(repair_replicas(&data_dir, Some(salvage))?);
             if !mismatches.is_empty() {
                 backup::adopt_unverified(&data_dir)?;
-                backup::raise_versions(&data_dir)?;
                 lines.push(
                     "the intact part of this backup is now a data directory; some data may be missing".to_owned(),
                 );

@@ -3,6 +3,9 @@
 //! The server will change the files, so this is the last chance to compare them with the file list. Afterwards the list is
 //! removed, and the directory gets a node ID of its own and higher versions, as after a restore. No archive continues it then, so a backup that
 //! an archive continues is refused.
+//!
+//! Invariant: the new node ID comes first and invalidates the list, which is removed last. So an invalid list marks an
+//! interrupted conversion, and the next start finishes it.
 
 use super::blob_archive::BLOBS_DIR;
 use super::catalog;
@@ -30,10 +33,10 @@ pub fn adopt(dir: &Path) -> Result<bool, OpenError> {
     }
     let _lock = data_dir::lock(dir)?;
     let adopted = FileList::read(dir).and_then(|list| match list {
-        None => FileList::remove(dir).map(|()| false),
+        None => finish(dir).map(|()| false),
         Some(list) if list.kind == Kind::Backup => match list.mismatches(dir).next() {
             Some(mismatch) => Err(mismatch),
-            None => convert(dir).and_then(|()| raise_versions(dir)).map(|()| true),
+            None => renew_node_id(dir).and_then(|()| finish(dir)).map(|()| true),
         },
         Some(_) => Err(Error::Refused("it is an archive; recover from it with `larder restore --until`".to_owned())),
     });
@@ -78,18 +81,28 @@ fn needed_by(archive: &str, dir: &Path) -> Error {
 /// # Errors
 /// The directory is in use or cannot be changed, or its manifest is damaged.
 pub fn adopt_unverified(dir: &Path) -> Result<(), OpenError> {
-    let _lock = data_dir::lock(dir)?;
-    convert(dir).map_err(|error| error.into_open_error(dir))
+    let locked = |step: fn(&Path) -> Result<(), Error>| {
+        let _lock = data_dir::lock(dir)?;
+        step(dir).map_err(|error| error.into_open_error(dir))
+    };
+    locked(renew_node_id)?;
+    versions::raise_versions(dir)?;
+    replica_dirs(dir).values().try_for_each(|replica| versions::raise_versions(replica))?;
+    locked(remove_list)
 }
 
-/// The new node ID invalidates the list, so a crash between the two steps does no harm.
-fn convert(dir: &Path) -> Result<(), Error> {
-    write_manifest_of_new_node(read_manifest(dir)?, dir)?;
+fn renew_node_id(dir: &Path) -> Result<(), Error> {
+    write_manifest_of_new_node(read_manifest(dir)?, dir)
+}
+
+/// The steps after the new node ID. They can be repeated.
+fn finish(dir: &Path) -> Result<(), Error> {
+    versions::raise(dir)?;
+    replica_dirs(dir).values().try_for_each(|replica| versions::raise(replica))?;
+    remove_list(dir)
+}
+
+fn remove_list(dir: &Path) -> Result<(), Error> {
     NOTES.iter().try_for_each(|name| super::remove_if_exists(&dir.join(name)))?;
     FileList::remove(dir)
-}
-
-fn raise_versions(dir: &Path) -> Result<(), Error> {
-    versions::raise(dir)?;
-    replica_dirs(dir).values().try_for_each(|replica| versions::raise(replica))
 }

@@ -1,11 +1,12 @@
 //! Raises the versions of a data directory that has lost writes, so that no version and no job ID is used twice.
 //!
 //! Clients may still hold versions from after the backup, as ETags, job IDs and S3 sequencers. Nothing records how far those
-//! went, so the time since the last write stands in for that. Thus each restore of one backup also starts above the previous one.
+//! went, so the clock stands in for that: a restore starts at a version that follows from the current time. Thus it also
+//! starts above the previous restore, whichever backup that used.
 //!
 //! The raise is a record with an empty batch for each partition, as after an election. Keys and jobs do not change.
 //!
-//! Invariant: versions have 48 bits, and Lua prints 14 digits. So the raises use them up at little more than `SLOW_PER_MS`,
+//! Invariant: versions have 48 bits, and Lua prints 14 digits. So the raises use them up at little more than `VERSIONS_PER_MS`,
 //! however often a database is restored.
 
 use super::appender::Appender;
@@ -26,14 +27,14 @@ use std::io::{self, Read};
 use std::path::Path;
 use std::sync::Arc;
 
-/// The usual raise: more batches than a partition can write, and 4,096 elections or splits.
-const FAST_PER_MS: u64 = 4096;
-const MARGIN: u64 = 4096 * VERSION_GAP;
-/// The least raise. Counted from `EPOCH_MS`, this rate reaches 14 digits in 2069, and 48 bits in 2159.
-const SLOW_PER_MS: u64 = 64;
-const MARGIN_MIN: u64 = 16 * VERSION_GAP;
+/// More batches than a partition writes on average. Counted from `EPOCH_MS`, this rate exceeds 14 digits in 2069.
+const VERSIONS_PER_MS: i128 = 64;
+/// The least raise, for the elections and splits of the lost history.
+const MARGIN: u64 = 32 * VERSION_GAP;
 /// The start of 2020.
 const EPOCH_MS: i64 = 1_577_836_800_000;
+/// The start of 2060. A later time must not use up the versions.
+const END_MS: i64 = 2_840_140_800_000;
 const MS_PER_DAY: i64 = 86_400_000;
 /// The size of a segment that the raise begins. It is small, because the server's setting is not known.
 const SEGMENT_BYTES: u32 = 1 << 20;
@@ -42,13 +43,17 @@ const CHECKPOINT_HEAD_BYTES: u64 = 512;
 
 /// The version after which a directory continues, if `highest` is its greatest and was written at `written`.
 fn raised(highest: Version, written: TimeMs, now: TimeMs) -> Version {
-    // Even a clock that is behind tells two restores apart.
-    let age_ms = if written <= now { now.0.abs_diff(written.0) } else { now.0.rem_euclid(MS_PER_DAY) as u64 };
-    let grown = |margin: u64, per_ms| margin.saturating_add(age_ms.saturating_mul(per_ms));
-    let budget = (now.0.saturating_sub(EPOCH_MS).max(0) as u64).saturating_mul(SLOW_PER_MS);
-    let raise = budget.saturating_sub(highest.0).clamp(grown(MARGIN_MIN, SLOW_PER_MS), grown(MARGIN, FAST_PER_MS));
-    // A clock that is far off must not use up the versions.
-    Version(highest.0 + raise.min(Version::MAX.0.saturating_sub(highest.0) / 2))
+    let version_at = |time_ms: i64| (i128::from(time_ms) - i128::from(EPOCH_MS)) * VERSIONS_PER_MS;
+    let written_ms = written.0.clamp(EPOCH_MS, END_MS);
+    // Even a clock that is far ahead tells two restores apart.
+    let now_ms = if now.0 <= END_MS { now.0 } else { written_ms + now.0 % MS_PER_DAY };
+    // Soon after a restore, or with a clock that is behind, the versions are too close to the clock's, or ahead of them. The lead
+    // is rounded up, so that neighboring backups have the same one.
+    let needed = (i128::from(highest.0 + MARGIN) - version_at(written_ms.min(now_ms))).max(0);
+    let step = i128::from(2 * MARGIN);
+    let start = version_at(now_ms) + (needed + step - 1) / step * step;
+    let limit = highest.0 + Version::MAX.0.saturating_sub(highest.0) / 2;
+    Version(u64::try_from(start).map_or(limit, |start| start.min(limit)))
 }
 
 /// The greatest version in the checkpoints, and where the replay starts.
@@ -150,7 +155,19 @@ mod tests {
         for highest in [0, 1 << 30, 1 << 44, 1 << 47].map(Version) {
             for age_ms in [-MS_PER_DAY, 0, 1000, MS_PER_DAY, 3650 * MS_PER_DAY] {
                 let [first, second] = [0, 1].map(|later| raised(highest, TimeMs(NOW - age_ms), TimeMs(NOW + later)));
-                assert!(highest.0 + MARGIN_MIN <= first.0 && first < second, "{highest:?} after {age_ms} ms");
+                assert!(highest.0 + MARGIN <= first.0 && first < second, "{highest:?} after {age_ms} ms");
+            }
+        }
+    }
+
+    #[test]
+    fn a_restore_starts_above_that_of_another_backup() {
+        let restored = raised(Version(0), TimeMs(NOW - MS_PER_DAY), TimeMs(NOW));
+        for base in [0, restored.0] {
+            let backups = [(base + 1, NOW + 1000), (base + VERSION_GAP, NOW + 13_000)];
+            let start = |(highest, written), later| raised(Version(highest), TimeMs(written), TimeMs(NOW + later));
+            for [first, second] in [backups, [backups[1], backups[0]]] {
+                assert!(start(first, 20_000) < start(second, 20_001), "{first:?}, then {second:?}");
             }
         }
     }
@@ -163,7 +180,13 @@ mod tests {
     }
 
     #[test]
-    fn a_wrong_clock_leaves_half_of_the_versions() {
-        assert!(raised(Version(0), TimeMs(i64::MIN), TimeMs(i64::MAX)).0 <= Version::MAX.0 / 2);
+    fn a_wrong_clock_stays_within_fourteen_digits() {
+        let times = [i64::MIN, 0, NOW, END_MS, 2 * END_MS, i64::MAX].map(TimeMs);
+        for highest in [Version(0), raised(Version(0), TimeMs(NOW), TimeMs(NOW))] {
+            for (written, now) in times.into_iter().flat_map(|written| times.map(|now| (written, now))) {
+                let start = raised(highest, written, now).0;
+                assert!((highest.0 + MARGIN..10_u64.pow(14)).contains(&start), "{written:?}, {now:?}");
+            }
+        }
     }
 }
