@@ -1,5 +1,6 @@
 """`--backup-schedule` and the retention of backups."""
 
+import shutil
 from pathlib import Path
 
 import pytest
@@ -110,6 +111,48 @@ def test_retention_settings_apply_to_the_whole_cluster(start_cluster):
     change(cluster.leader(), "CONFIG", "SET", "backup-keep", 30, "backup-keep-days", 9)
     expected = [b"backup-keep", b"30", b"backup-keep-days", b"9"]
     wait_until(lambda: cluster.follower().call("CONFIG", "GET", "backup-keep*") == expected, "the follower has them")
+
+
+def replace_with_copy(node):
+    """Gives a stopped node a copy of its directory, and returns where the original is."""
+    original = node.dir.rename(node.home / "original")
+    shutil.copytree(original, node.dir)
+    return original
+
+
+def test_a_cluster_does_not_take_the_backups_of_its_copy_for_its_own(start_cluster, target):
+    node = start_cluster(SMALL, *EVERY_SECOND, "--backup-keep 1 --backup-dir", target.dir, size=1).leader()
+    assert node.stop() == 0
+    original, earlier = replace_with_copy(node), set(backups_in(target.dir))
+    node.start()
+    wait_until(lambda: set(backups_in(target.dir)) - earlier, "the copy writes a backup")
+    assert node.stop() == 0
+    of_copy = set(backups_in(target.dir)) - earlier
+    shutil.rmtree(node.dir)
+    original.rename(node.dir)
+    node.start()
+    own = wait_until(lambda: set(backups_in(target.dir)) - earlier - of_copy, "the original writes a backup")
+    wait_until(lambda: own.isdisjoint(backups_in(target.dir)), "that backup expires")
+    assert of_copy <= set(backups_in(target.dir))
+    with restored(max(of_copy)) as copy:
+        assert not (copy.dir / "BACKUP_COPY").exists()
+
+
+def test_members_that_were_moved_share_the_retention(start_cluster, target):
+    cluster = start_cluster(SMALL, *EVERY_SECOND, "--backup-keep 1 --backup-dir", target.dir, size=2)
+    wait_until(lambda: backups_in(target.dir), "the first backup")
+    for node in cluster.nodes:
+        assert node.stop() == 0
+        replace_with_copy(node)
+    earlier = set(backups_in(target.dir))
+    for node in cluster.nodes:
+        node.start()
+    cluster.wait_until_serving()
+    wait_until(lambda: set(backups_in(target.dir)) - earlier, "the leader writes a backup")
+    cluster.make_leader(cluster.follower())
+    newest = backups_in(target.dir)[-1]
+    wait_until(lambda: newest < min(set(backups_in(target.dir)) - earlier), "the former leader's backups expire")
+    assert earlier <= set(backups_in(target.dir))
 
 
 def test_a_new_leader_does_not_repeat_the_backup(start_cluster, target):

@@ -29,8 +29,10 @@ pub const LABEL_PATH: &str = "BACKUP_LABEL";
 pub const INCOMPLETE_PATH: &str = "BACKUP_INCOMPLETE";
 /// An empty file in a backup that was written next to those of another copy of its data directory.
 pub const FORKED_PATH: &str = "BACKUP_FORKED";
+/// Only in a backup that the copy of a member has written. It identifies that directory.
+pub const COPY_PATH: &str = "BACKUP_COPY";
 /// Listed files that describe a backup, and are no part of a data directory.
-pub const NOTES: [&str; 3] = [super::log::POSITION_PATH, INCOMPLETE_PATH, FORKED_PATH];
+pub const NOTES: [&str; 4] = [super::log::POSITION_PATH, INCOMPLETE_PATH, FORKED_PATH, COPY_PATH];
 /// The content of the label. Releases that do not record their backups (`origin.rs`) write only the first line.
 pub const LABEL: &str = "This directory is a backup or an archive of Larder. BACKUP_CHECKSUMS lists its files.\n\
                          Only the server or cluster that wrote it removes it.\n";

@@ -6,8 +6,11 @@
 //! |---|---|
 //! | a single node | those in the list, and those of releases without a list |
 //! | a copy of one | the same. It gets a new node ID, and so an archive of its own |
-//! | a member | all of its cluster, because the leader changes |
-//! | a copy of one | those in the list, which starts empty |
+//! | a member | all of its cluster, because the leader changes, except those that an unknown copy has marked |
+//! | a copy of one | those in the list, which starts empty, and those that a known copy has marked |
+//!
+//! The copy of a member marks its backups. It also reports its mark to the other members, so they know a member that was only
+//! moved, and share the retention with it.
 //!
 //! A snapshot of a volume is not recognized as a copy, but the list still separates what two single nodes write after it. A
 //! directory that was moved to another file system cannot be told from a copy.
@@ -15,7 +18,7 @@
 //! Invariants: retention removes only own backups. A backup that is written next to foreign ones says so, for the restore.
 
 use super::error::Error;
-use super::file_list::{FORKED_PATH, LABEL, LABEL_PATH};
+use super::file_list::{COPY_PATH, FORKED_PATH, LABEL, LABEL_PATH};
 use super::log::{self, Backup};
 use super::storage::Storage;
 use super::time::{name_of, second_of};
@@ -101,7 +104,13 @@ pub fn separate_copy(settings: &Settings) {
 }
 
 fn with<T>(server: &Server, use_it: impl FnOnce(&mut Origin) -> T) -> T {
-    let read = || Origin::read(&server.settings.data_dir(), log::stream_of(&server.node));
+    let read = || {
+        let origin = Origin::read(&server.settings.data_dir(), log::stream_of(&server.node));
+        if let Some(cluster) = server.node.cluster.as_ref().filter(|_| origin.is_copy) {
+            server.backups().copy_mark.get_or_init(|| format!("member {}\n{}\n", cluster.me().0, origin.directory));
+        }
+        origin
+    };
     use_it(server.backups().origin.lock().get_or_insert_with(read))
 }
 
@@ -153,13 +162,20 @@ pub(super) fn split(server: &Server, storage: &Storage) -> Result<(Vec<Backup>, 
     let backups = Backup::of_stream(storage, &server.node)?;
     let (is_copy, listed) =
         with(server, |origin| (origin.is_copy, origin.backups.iter().copied().collect::<BTreeSet<_>>()));
-    let is_of_earlier_release = |backup: &Backup| match storage.read(&format!("{}/{LABEL_PATH}", backup.name)) {
-        Err(Error::Damaged(_)) => Ok(true),
-        label => label.map(|label| label != LABEL.as_bytes()),
+    let read = |backup: &Backup, path: &str| match storage.read(&format!("{}/{path}", backup.name)) {
+        Err(Error::Damaged(_)) => Ok(None),
+        content => content.map(Some),
     };
+    let known_marks = server.server_host().health.copy_marks();
     for backup in backups {
-        let is_own = listed.contains(&backup.taken)
-            || !is_copy && (server.node.cluster.is_some() || is_of_earlier_release(&backup)?);
+        let is_own = if listed.contains(&backup.taken) {
+            true
+        } else if server.node.cluster.is_some() {
+            read(&backup, COPY_PATH)?.map_or(!is_copy, |mark| known_marks.contains(&mark))
+        } else {
+            // Earlier releases wrote another label, or none.
+            !is_copy && read(&backup, LABEL_PATH)?.is_none_or(|label| label != LABEL.as_bytes())
+        };
         if is_own { own.push(backup) } else { foreign.push(backup) }
     }
     Ok((own, foreign))

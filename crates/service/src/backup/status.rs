@@ -4,7 +4,7 @@ use super::error::Error;
 use super::origin::Origin;
 use super::s3::Observer;
 use parking_lot::Mutex;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 /// Begins the error of an attempt that has not ended yet.
 const RETRYING: &str = "retrying: ";
@@ -20,6 +20,8 @@ pub struct Status {
     pub(crate) backup_age: Mutex<Option<BackupAge>>,
     /// `None` until it is needed.
     pub(super) origin: Mutex<Option<Origin>>,
+    /// What this member marks its backups with, if its directory is a copy or was moved. It is set with `origin`.
+    pub(crate) copy_mark: OnceLock<String>,
 }
 
 impl Status {

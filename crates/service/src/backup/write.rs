@@ -11,7 +11,7 @@ use super::blob_archive::BLOBS_DIR;
 use super::catalog::segment_number;
 use super::checksum::{Checksum, Extent};
 use super::error::{At, Error};
-use super::file_list::{FORKED_PATH, FileList, INCOMPLETE_PATH, Kind, LIST_PATH};
+use super::file_list::{COPY_PATH, FORKED_PATH, FileList, INCOMPLETE_PATH, Kind, LIST_PATH};
 use super::log::{self, Backup, POSITION_PATH};
 use super::s3::Bucket;
 use super::s3::upload::Upload;
@@ -353,6 +353,9 @@ impl<'d> Draft<'d> {
         }
         if remote.is_none() {
             pieces::add_lost(self)?;
+        }
+        if let Some(mark) = server.backups().copy_mark.get() {
+            self.add_bytes(COPY_PATH, mark.as_bytes())?;
         }
         if self.is_forked {
             self.add_bytes(FORKED_PATH, b"")?;

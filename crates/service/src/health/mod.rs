@@ -103,7 +103,8 @@ fn local_servers(main: &Arc<Server>) -> Vec<Arc<Server>> {
 impl Monitor {
     /// What only this node can know: its own state, and that of the shards that it leads.
     fn own_report(&self, server: &Arc<Server>) -> Report {
-        let mut report = Report { problems: Vec::new(), queues: self.queues.lock().clone() };
+        let copy_mark = server.backups().copy_mark.get().map(|mark| mark.as_bytes().to_vec());
+        let mut report = Report { problems: Vec::new(), queues: self.queues.lock().clone(), copy_mark };
         let storage = *self.storage.lock();
         local::check(server, storage, &mut report);
         members::check_as_leader(server, &mut report);
@@ -146,10 +147,15 @@ impl Monitor {
         failing.filter_map(|problem| problem.member.zip(problem.detail)).collect()
     }
 
+    /// What the other members mark their backups with.
+    pub(crate) fn copy_marks(&self) -> Vec<Vec<u8>> {
+        self.peers.copy_marks()
+    }
+
     /// The number of problems of each code that this node has observed itself. Prometheus scrapes the other members, too.
     pub(crate) fn counts(&self) -> Vec<(&'static str, usize)> {
         let Some(server) = self.server.get().and_then(Weak::upgrade) else { return Vec::new() };
-        let Report { problems, queues } = self.observations(&server);
+        let Report { problems, queues, .. } = self.observations(&server);
         let codes = || problems.iter().map(|problem| problem.code).chain(queues.iter().map(|queue| queue.code));
         Code::ALL.iter().map(|code| (code.name(), codes().filter(|found| found == code).count())).collect()
     }

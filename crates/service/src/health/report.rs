@@ -1,7 +1,7 @@
 //! What one node has observed, and its format between members.
 //!
 //! ```text
-//! report   count problem…  count queue…
+//! report   count problem…  count queue…  [copy_mark:bytes]
 //! problem  code:text member summary:text detail:text           0 is no member; an empty detail is none
 //! queue    code:text db:u8 has_name:u8 name:bytes job_count
 //! ```
@@ -39,6 +39,8 @@ pub(super) struct QueueProblem {
 pub(super) struct Report {
     pub(super) problems: Vec<Problem>,
     pub(super) queues: Vec<QueueProblem>,
+    /// What the node marks its backups with, if its directory was moved (`backup/origin.rs`).
+    pub(super) copy_mark: Option<Vec<u8>>,
 }
 
 impl Problem {
@@ -72,6 +74,9 @@ impl Report {
             put_bytes(&mut out, name.as_deref().unwrap_or_default());
             put_varint(&mut out, *job_count);
         }
+        if let Some(mark) = &self.copy_mark {
+            put_bytes(&mut out, mark);
+        }
         out
     }
 
@@ -89,6 +94,7 @@ impl Report {
             let (name, job_count) = (has_name.then_some(reader.bytes()?.to_vec()), reader.varint()?);
             report.queues.extend(code.map(|code| QueueProblem { code, db, name, job_count }));
         }
+        report.copy_mark = reader.bytes().ok().filter(|mark| !mark.is_empty()).map(<[u8]>::to_vec);
         Ok(report)
     }
 }
@@ -100,7 +106,7 @@ mod tests {
     #[test]
     fn a_report_reads_back_and_every_cut_is_refused() {
         let queue = |name| QueueProblem { code: Code::JobsDead, db: DbId(3), name, job_count: 450 };
-        let mut report = Report { problems: Vec::new(), queues: vec![queue(Some(b"\xff".to_vec())), queue(None)] };
+        let mut report = Report { queues: vec![queue(Some(b"\xff".to_vec())), queue(None)], ..Report::default() };
         report.add(Code::DiskLow, None, "low".to_owned());
         report.add(Code::ArchiveFailing, Some(2), "fails".to_owned()).detail = Some("why".to_owned());
         let bytes = report.encode();
