@@ -93,7 +93,7 @@ class Pages(HttpProtocol):
     rows = tuple(parse({PUBLIC: "/ = GET /; /status.html = GET /status.html; /console/ = GET /console/main.js"}))
 
     def operations(self, world: World) -> set[str]:
-        paths = find_in_source("apis.rs", r'path [!=]= "(/[^"]*)"') - {"/v1"}
+        paths = find_in_source("dispatch.rs", r'path [!=]= "(/[^"]*)"') - {"/v1"}
         return paths | find_in_source("console/mod.rs", r'path: (?:concat!\()?"([^"]+)"')
 
 

@@ -352,7 +352,7 @@ async fn serve_node(
 /// A protocol's settings are invalid.
 fn register_protocols(server: &Arc<Server>) -> Result<(), String> {
     let broker = api_amqp::Broker::new(server);
-    server.register(api_http::Http::start(server, Arc::clone(&broker))?);
+    server.register(api_http::Http::new(Arc::clone(&broker), api_compat::Compat::start(server)?));
     server.register(broker);
     server.register(Arc::new(api_gearman::Gearman::default()));
     server.register(api_s3::S3Protocol::new(server));

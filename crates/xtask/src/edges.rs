@@ -1,7 +1,7 @@
 //! Rule on dependencies: a crate uses only crates of lower rows, and none that it must not know.
 //!
 //! ```text
-//! server > api-http > api-amqp, api-gearman, api-s3, tools > service > config > node
+//! server > api-compat > api-http > api-amqp, api-gearman, api-s3, tools > service > config > node
 //! node > commands > replication > keyspace, rdb, script > blobs, gossip, journal, placement > wire > env > base
 //! sim, bench, xtask: may use any crate; none uses them, except tests, which may use sim
 //! ```
@@ -17,6 +17,7 @@ use serde_json::Value;
 const ROWS: &[&[&str]] = &[
     &["larder"],
     &["server"],
+    &["api-compat"],
     &["api-http"],
     &["api-amqp", "api-gearman", "api-s3", "tools"],
     &["service"],
@@ -36,6 +37,7 @@ const TOOLS: &[&str] = &["sim", "bench", "xtask"];
 const STORAGE: &[&str] = &["node", "replication", "journal", "blobs"];
 /// Crates that a crate must not use, in addition to those above it.
 const UNKNOWN: &[(&str, &[&str])] = &[
+    ("api-compat", STORAGE),
     ("api-http", STORAGE),
     ("api-amqp", STORAGE),
     ("api-gearman", STORAGE),

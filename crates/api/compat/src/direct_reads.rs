@@ -7,10 +7,10 @@
 //! refusals, it forwards the connection to the leader.
 
 use super::{kalavara, minikeyvalue};
-use crate::apis::RequestContext;
-use crate::auth::{AuthResult, credentials};
-use crate::request::{Method, Request};
-use crate::v1::blobs::{self, BlobRef};
+use api_http::auth::{AuthResult, credentials};
+use api_http::blobs::{self, BlobRef};
+use api_http::context::RequestContext;
+use api_http::request::{Method, Request};
 use config::Port;
 use service::Server;
 use service::blob_io::blob_info::BlobInfo;
@@ -82,11 +82,15 @@ pub(super) async fn find_volume(
     Ok(direct_reads.find_volume(api, &blob).await)
 }
 
-/// Closes a forwarded connection to a volume port after this response, which sends blob files. The connection would stay
+/// Closes a forwarded connection to a volume port after this response, if it sends blob files. The connection would stay
 /// on the leader, and so would all further reads.
 pub fn end_forwarding(ctx: &mut RequestContext<'_>) {
     let is_volume = matches!(ctx.port, Port::KalavaraVolume | Port::MinikeyvalueVolume);
-    if is_volume && ctx.executor.session().hops != 0 && ctx.executor.server().direct_reads().is_some() {
+    if is_volume
+        && ctx.response.streams_blob()
+        && ctx.executor.session().hops != 0
+        && ctx.executor.server().direct_reads().is_some()
+    {
         ctx.response.close();
     }
 }

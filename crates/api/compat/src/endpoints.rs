@@ -1,6 +1,6 @@
 //! The endpoints of huststore's APIs: each API has a table of them, sorted by name.
 
-use crate::request::Method;
+use api_http::request::Method;
 
 /// Only GET.
 pub const GET: &[Method] = &[Method::Get];

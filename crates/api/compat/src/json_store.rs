@@ -8,10 +8,10 @@
 //! Keys are strings in database 0, so every other API sees them. Deliberately not here: values that are not text. Use
 //! the native API for them.
 
-use crate::apis::{Admission, Api, RequestContext};
-use crate::auth::AuthResult;
-use crate::problem::status_of;
-use crate::request::Method;
+use api_http::auth::AuthResult;
+use api_http::context::{Admission, RequestContext};
+use api_http::problem::status_of;
+use api_http::request::Method;
 use base::DbId;
 use base::json::put_string;
 use serde_json::value::RawValue;
@@ -47,7 +47,7 @@ fn respond_json(ctx: &mut RequestContext<'_>, json: &[u8]) {
 ///
 /// # Errors
 /// [`CallError::Ended`] if the connection must close.
-pub async fn admit(ctx: &mut RequestContext<'_>) -> Result<Admission, CallError> {
+pub async fn admit(ctx: &mut RequestContext<'_>) -> Result<Admission<KeyAction>, CallError> {
     if ctx.login.check(ctx.executor, ctx.request.header("authorization")).await? != AuthResult::Yes {
         refuse(ctx, 401, "a user and a password are needed");
         ctx.response.header("WWW-Authenticate", "Basic realm=\"larder\"");
@@ -65,7 +65,7 @@ pub async fn admit(ctx: &mut RequestContext<'_>) -> Result<Admission, CallError>
     let session = ctx.executor.session();
     (session.protocol, session.db) = (Protocol::Resp3, DbId(0));
     let body_bytes_max = ctx.executor.server().settings.bulk_bytes_max();
-    Ok(Admission::Yes { api: Api::Json(action), body_bytes_max, may_wait: false })
+    Ok(Admission::Yes { endpoint: action, body_bytes_max, may_wait: false })
 }
 
 /// Handles a request.

@@ -1,48 +1,90 @@
-//! The APIs that Larder offers for clients of the systems that it replaces.
+//! The HTTP APIs that Larder offers for clients of the systems that it replaces.
 //!
-//! | module | API |
+//! | file | what it is |
 //! |---|---|
-//! | [`hustdb`] | hustdb, over the command HUSTDB |
-//! | [`hustcache`] | hustcache, over a store of its own in memory |
-//! | [`hustmq`] | hustmq |
-//! | [`endpoints`] | finds the endpoints of these three |
-//! | [`kalavara`], [`minikeyvalue`] | the blob stores kalavara and minikeyvalue, on ports of their own |
-//! | [`direct_reads`] | spreads their reads over the members of a cluster |
-//! | [`json_store`] | the JSON store, on its own port |
+//! | `dispatch.rs` | chooses the API for a port and a path |
+//! | `placement.rs` | which requests any node of a cluster can serve |
+//! | `hustdb/` | hustdb, over the command HUSTDB |
+//! | `hustcache/` | hustcache, over a store of its own in memory |
+//! | `hustmq/` | hustmq |
+//! | `hust_context.rs`, `endpoints.rs` | the context and state of these three; finds their endpoints |
+//! | `kalavara/`, `minikeyvalue/` | the blob stores kalavara and minikeyvalue, on ports of their own |
+//! | `direct_reads.rs` | spreads their reads over the members of a cluster |
+//! | `json_store.rs` | the JSON store, on its own port |
+//! | `client.rs` | the client for requests to other servers |
+//!
+//! Deliberately not here: connections, requests and responses. They are in [`api_http`], which also describes how to add
+//! an API. That crate knows this one only as an [`Extension`].
 
-pub mod direct_reads;
-pub mod endpoints;
-pub mod hustcache;
-pub mod hustdb;
-pub mod hustmq;
-pub mod json_store;
-pub mod kalavara;
-pub mod minikeyvalue;
+mod client;
+mod direct_reads;
+mod dispatch;
+mod endpoints;
+mod hust_context;
+mod hustcache;
+mod hustdb;
+mod hustmq;
+mod json_store;
+mod kalavara;
+mod minikeyvalue;
+mod placement;
 
-use self::hustcache::store::Store;
-use parking_lot::Mutex;
+use self::dispatch::{CompatHandler, CompatState};
+use api_http::extension::{Extension, Handler};
+use api_http::request::{Method, Request};
+use base::DbId;
+use config::Port;
+use service::Server;
+use service::executor::BoxFuture;
+use std::sync::Arc;
 
-/// The state that all connections of the compatibility APIs share.
-#[derive(Default)]
-pub struct CompatState {
-    /// hustcache's store.
-    pub cache: Mutex<Store>,
-    /// hustdb's snapshots.
-    pub exports: hustdb::exports::Exports,
-    /// Writes that other hustdb servers have missed.
-    pub binlog: hustdb::binlog::Binlog,
-    /// Clients that may replace the table of hustdb's HA module.
-    pub table_ids: hustdb::ha::TableIds,
-    /// The other servers of the table of hustdb's HA module.
-    pub pairing: hustdb::ha::CurrentPairing,
-    /// Workers that have asked hustmq for messages.
-    pub workers: hustmq::workers::Workers,
-    /// Clients that wait for messages of hustmq's queues.
-    pub wait_queues: hustmq::waiters::WaitQueues,
-    /// Held while the volumes of kalavara change.
-    pub kalavara: tokio::sync::Mutex<()>,
-    /// Multipart uploads by clients of minikeyvalue.
-    pub minikeyvalue: minikeyvalue::multipart::MultipartUploads,
-    /// hustmq's `do_get` tasks.
-    pub tasks: hustmq::tasks::Tasks,
+/// The compatibility APIs of a server.
+pub struct Compat {
+    server: Arc<Server>,
+    state: Arc<CompatState>,
+}
+
+impl Compat {
+    /// Creates their state and starts their background tasks.
+    ///
+    /// # Errors
+    /// `hustdb-ha-table` is invalid.
+    pub fn start(server: &Arc<Server>) -> Result<Arc<Compat>, String> {
+        let state = Arc::new(CompatState::default());
+        hustdb::ha::begin(server, &state.hust)?;
+        tokio::spawn(hustdb::binlog::replay(Arc::clone(server), Arc::clone(&state.hust)));
+        tokio::spawn(kalavara::volume::register(Arc::clone(server)));
+        Ok(Arc::new(Compat { server: Arc::clone(server), state }))
+    }
+}
+
+impl Extension for Compat {
+    fn handler(&self) -> Box<dyn Handler> {
+        Box::new(CompatHandler::new(Arc::clone(&self.state)))
+    }
+
+    fn changes_by_get(&self, port: Port, path: &str) -> bool {
+        path.starts_with("/hust") || matches!(port, Port::HustmqHa | Port::HustdbHa)
+    }
+
+    fn only_creates(&self, port: Port, request: &Request<'_>) -> bool {
+        // minikeyvalue's master never replaces a value.
+        port == Port::Minikeyvalue && matches!(request.method, Method::Put | Method::Post)
+    }
+
+    fn is_stateless(&self, port: Port, request: &Request<'_>) -> bool {
+        placement::is_stateless(port, request)
+    }
+
+    fn reads_on_follower(&self, server: &Server, port: Port, request: &Request<'_>) -> bool {
+        direct_reads::applies(server, port, request)
+    }
+
+    fn on_message(&self, message: &[u8]) {
+        self.state.hust.workers.note_message(message, self.server.now().0 / 1_000);
+    }
+
+    fn check_goal(&self, db: DbId) -> BoxFuture<'_, Result<(), String>> {
+        Box::pin(hustdb::shards::check_goal(&self.server, db))
+    }
 }

@@ -9,7 +9,7 @@
 //! `service::blob_io::download`). If a body is refused (too large, no permission), the connection
 //! closes after the response. For up to [`LINGER_SECONDS_MAX`], bytes that the client still sends are read and dropped.
 //!
-//! Deliberately not here: the meaning of paths (`apis.rs`), and the syntax of HTTP (`wire::http`).
+//! Deliberately not here: the meaning of paths (`dispatch.rs`), and the syntax of HTTP (`wire::http`).
 //!
 //! Limits:
 //! - A head has at most `wire::http::HEAD_BYTES_MAX` and must arrive within [`HEAD_SECONDS_MAX`].
@@ -17,18 +17,18 @@
 //!   its minimum rate on average. A client must read responses at the same rate.
 //! - A connection that is idle between two requests is closed after `timeout`, as over RESP.
 
-use crate::Http;
-use crate::apis::{self, Admission, RequestContext, StreamingApi};
 use crate::arguments::ARGUMENTS_BYTES;
 use crate::auth::Login;
-use crate::cross_site::NonBrowser;
-use crate::events;
+use crate::context::{Admission, RequestContext};
+use crate::dispatch::Dispatcher;
 use crate::incoming::Incoming;
 use crate::placement::{self, Calls};
 use crate::problem::{refuse, refuse_error};
 use crate::request::{Method, Request};
 use crate::request_buffers::RequestBuffers;
 use crate::response::{Date, Response};
+use crate::v1::events;
+use api_amqp::Broker;
 use config::Port;
 use service::cluster::{ForwardResult, forward};
 use service::executor::{CommitError, ErrorReply, Executor, NO_LEADER};
@@ -59,12 +59,12 @@ const LINGER_MIN_RATE: MinRate = MinRate { grace: Duration::from_secs(1), bytes_
 
 /// The state of one HTTP/1.1 client connection.
 pub struct HttpConnection {
-    http: Arc<Http>,
+    dispatcher: Dispatcher,
+    broker: Arc<Broker>,
     executor: Executor,
     socket: Socket,
     port: Port,
     login: Login,
-    non_browser: NonBrowser,
     date: Date,
     out: Vec<u8>,
     /// By when the head that has partly arrived must be complete.
@@ -111,15 +111,15 @@ struct Body {
 
 impl HttpConnection {
     /// A connection that was just accepted on this port.
-    pub fn new(http: Arc<Http>, accepted: Accepted) -> Self {
+    pub fn new(dispatcher: Dispatcher, broker: Arc<Broker>, accepted: Accepted) -> Self {
         HttpConnection {
-            http,
+            dispatcher,
+            broker,
             executor: accepted.executor("http"),
             is_forwarded: accepted.forwarded.is_some(),
             socket: accepted.socket,
             port: accepted.port,
             login: Login::default(),
-            non_browser: NonBrowser::default(),
             date: Date::default(),
             out: Vec::new(),
             head_deadline: None,
@@ -280,11 +280,14 @@ impl HttpConnection {
         buffers.arguments.begin_request();
         buffers.response.begin(request.method == Method::Head);
         let has_body = head.body != BodyLength::Bytes(0);
-        let admitted = apis::admit(&mut self.context(buffers, request)).await?;
+        let admitted = {
+            let (dispatcher, mut ctx) = self.context(buffers, request);
+            dispatcher.admit(&mut ctx).await?
+        };
         let (api, body_bytes_max, may_wait) = match admitted {
-            Admission::Yes { api, body_bytes_max, may_wait } => (api, body_bytes_max, may_wait),
+            Admission::Yes { endpoint, body_bytes_max, may_wait } => (endpoint, body_bytes_max, may_wait),
             // Boxed, it costs other requests nothing.
-            Admission::Streams(to) => return Box::pin(self.receive(buffers, head, request, to, after_head)).await,
+            Admission::Streams => return Box::pin(self.receive(buffers, head, request, after_head)).await,
             Admission::No => return Ok((0, !has_body)),
         };
         if may_wait {
@@ -298,7 +301,10 @@ impl HttpConnection {
             }
         }
         let replies_bytes = self.executor.replies().len();
-        let handled = pin!(apis::handle(api, &mut self.context(buffers, request))).await;
+        let handled = {
+            let (dispatcher, mut ctx) = self.context(buffers, request);
+            pin!(dispatcher.handle(api, &mut ctx)).await
+        };
         match handled {
             Err(End::Forwarded) => {
                 // Another node would run the whole request, so this is for the client to decide.
@@ -322,12 +328,12 @@ impl HttpConnection {
         buffers: &mut RequestBuffers,
         head: &Head<'_>,
         request: &Request<'_>,
-        streaming_api: StreamingApi,
         after_head: &[u8],
     ) -> Result<(usize, bool), End> {
         self.flush().await?;
         let mut incoming = Incoming::new(head.body, after_head, head.expects_continue);
-        match apis::receive(streaming_api, &mut self.context(buffers, request), &mut incoming).await {
+        let (dispatcher, mut ctx) = self.context(buffers, request);
+        match dispatcher.receive(&mut ctx, &mut incoming).await {
             // What was received of the body cannot be sent to the other node.
             Err(End::Forwarded) if incoming.has_received() => {
                 buffers.response.begin(request.method == Method::Head);
@@ -344,10 +350,10 @@ impl HttpConnection {
         let Some(is_about_node) = placement::is_about_node(self.port, head, request, after_head) else {
             return Routing::NeedsBody;
         };
-        let server = self.executor.server();
+        let (server, extension) = (self.executor.server(), self.dispatcher.extension());
         // The first node has just decided against serving the first request itself.
         let may_hand_back = std::mem::replace(&mut self.has_routed, true) && self.socket.has_first_node();
-        let (calls, is_first_node) = (placement::calls_for(server, self.port, request), !self.is_forwarded);
+        let (calls, is_first_node) = (placement::calls_for(server, extension, self.port, request), !self.is_forwarded);
         let (routing, calls_leader) = match calls {
             _ if is_about_node && may_hand_back => (Routing::Elsewhere, false),
             _ if is_about_node => (Routing::Here, false),
@@ -356,7 +362,7 @@ impl HttpConnection {
             _ if !server.must_forward() => (Routing::Here, false),
             Some(Calls::Blob) if is_first_node => (Routing::Blob, false),
             Some(Calls::Optional) if self.has_called => (Routing::Here, true),
-            _ if placement::needs_leader(server, self.port, request) => (Routing::Elsewhere, false),
+            _ if placement::needs_leader(server, extension, self.port, request) => (Routing::Elsewhere, false),
             _ => (Routing::Here, false),
         };
         self.has_called |= calls_leader;
@@ -379,19 +385,23 @@ impl HttpConnection {
         Routing::Here
     }
 
-    fn context<'v>(&'v mut self, buffers: &'v mut RequestBuffers, request: &'v Request<'v>) -> RequestContext<'v> {
-        RequestContext {
+    /// The context of a request, and the dispatcher that takes it.
+    fn context<'v>(
+        &'v mut self,
+        buffers: &'v mut RequestBuffers,
+        request: &'v Request<'v>,
+    ) -> (&'v mut Dispatcher, RequestContext<'v>) {
+        let ctx = RequestContext {
             request,
             executor: &mut self.executor,
             socket: &mut self.socket,
-            compat: &self.http.compat,
-            broker: &self.http.broker,
+            broker: &self.broker,
             arguments: &mut buffers.arguments,
             response: &mut buffers.response,
             port: self.port,
             login: &mut self.login,
-            non_browser: &mut self.non_browser,
-        }
+        };
+        (&mut self.dispatcher, ctx)
     }
 
     /// Receives the body. Returns `None` if it was refused.

@@ -15,8 +15,10 @@
 //! Source: the Fetch standard, "Fetch metadata request headers" (W3C). Redis closes connections that send `POST` or
 //! `Host:` for the same reason.
 
-use crate::apis::{RequestContext, changes_by_get};
+use crate::context::{RequestContext, has_v1, is_v1};
+use crate::extension::Extension;
 use crate::problem::refuse;
+use crate::v1;
 use config::SettingId;
 use service::browser::{Sender, is_public};
 
@@ -33,17 +35,19 @@ pub struct NonBrowser(bool);
 /// # Cost
 /// Tests a flag if a program repeats its headers. Otherwise looks up four headers and checks the host.
 #[inline]
-pub fn refuses(ctx: &mut RequestContext<'_>) -> bool {
-    (!ctx.request.repeats_headers() || !ctx.non_browser.0) && refuses_unknown(ctx)
+pub fn refuses(ctx: &mut RequestContext<'_>, non_browser: &mut NonBrowser, extension: &dyn Extension) -> bool {
+    (!ctx.request.repeats_headers() || !non_browser.0) && refuses_unknown(ctx, non_browser, extension)
 }
 
-fn refuses_unknown(ctx: &mut RequestContext<'_>) -> bool {
+fn refuses_unknown(ctx: &mut RequestContext<'_>, non_browser: &mut NonBrowser, extension: &dyn Extension) -> bool {
     let host = ctx.request.header_text("host").unwrap_or_default();
     let origin = ctx.request.header_text("origin");
     let site = ctx.request.header("sec-fetch-site");
     let has_no_browser_headers = origin.is_none() && site.is_none() && !is_public(host);
-    *ctx.non_browser = NonBrowser(has_no_browser_headers && !is_browser(ctx));
-    (!has_no_browser_headers || is_unattributed_browser_write(ctx)) && refuses_page(ctx, host, origin, site)
+    *non_browser = NonBrowser(has_no_browser_headers && !is_browser(ctx));
+    let is_unattributed = is_unattributed_browser_write(ctx, extension);
+    let is_other_site = matches!(site, Some(b"cross-site" | b"same-site")) || is_unattributed;
+    (!has_no_browser_headers || is_unattributed) && refuses_page(ctx, host, origin, is_other_site)
 }
 
 fn is_browser(ctx: &RequestContext<'_>) -> bool {
@@ -52,22 +56,27 @@ fn is_browser(ctx: &RequestContext<'_>) -> bool {
 
 /// Whether a browser requests a path where GET changes data, without saying for which page. Over plain HTTP, browsers
 /// leave that out for any address but this machine's own.
-fn is_unattributed_browser_write(ctx: &RequestContext<'_>) -> bool {
+fn is_unattributed_browser_write(ctx: &RequestContext<'_>, extension: &dyn Extension) -> bool {
     let request = &ctx.request;
     request.header("origin").is_none()
         && request.header("sec-fetch-site").is_none()
         && is_browser(ctx)
-        && changes_by_get(ctx)
+        && changes_by_get(ctx, extension)
 }
 
-fn refuses_page(ctx: &mut RequestContext<'_>, host: &str, origin: Option<&str>, site: Option<&[u8]>) -> bool {
+/// Whether GET of the request's path may change data.
+pub fn changes_by_get(ctx: &RequestContext<'_>, extension: &dyn Extension) -> bool {
+    let (port, path) = (ctx.port, ctx.request.path);
+    (!is_v1(port, path) && extension.changes_by_get(port, path)) || (has_v1(port) && v1::changes_by_get(path))
+}
+
+fn refuses_page(ctx: &mut RequestContext<'_>, host: &str, origin: Option<&str>, is_other_site: bool) -> bool {
     let allowed = ctx.executor.server().settings.text(const { SettingId::of("http-cors-origins") });
     let allowed: Vec<&str> = allowed.split_whitespace().collect();
     let sender = Sender {
         host,
         origin,
-        is_other_site: (matches!(site, Some(b"cross-site" | b"same-site")) || is_unattributed_browser_write(ctx))
-            && !PAGES.contains(&ctx.request.path),
+        is_other_site: is_other_site && !PAGES.contains(&ctx.request.path),
         must_use_own_host: ctx.request.header("authorization").is_none()
             && ctx.socket.peer().is_some_and(|peer| peer.is_loopback()),
     };

@@ -1,38 +1,46 @@
-//! HTTP/1.1 APIs. They run the same commands as RESP connections.
+//! HTTP/1.1 connections, the native API, the console and RabbitMQ's management API. They run the same commands as RESP
+//! connections. The APIs of hustdb, kalavara and the other stores are in `api/compat`, which depends on this crate.
+//!
+//! The files form three layers. No file imports one of a layer above it.
 //!
 //! | file                 | what it does                                                        |
 //! |----------------------|---------------------------------------------------------------------|
+//! | **dispatch**         |                                                                     |
 //! | `connection.rs`      | one connection: receives requests, sends responses, enforces limits |
-//! | `client.rs`          | the client for requests to other servers                            |
-//! | `request.rs`         | a parsed request                                                    |
-//! | `arguments.rs`       | the body of a request, and the arguments of its commands            |
-//! | `response.rs`        | the response to a request                                           |
-//! | `incoming.rs`        | a body that is received in parts, of any size                       |
-//! | `request_buffers.rs` | a per-thread pool of buffers for these                              |
-//! | `media_type.rs`      | content types of values, and protection against scripts in them     |
-//! | `options.rs`         | headers that change the meaning of a request                        |
-//! | `auth.rs`            | the user of a request                                               |
-//! | `events.rs`          | server-sent events                                                  |
-//! | `problem.rs`         | error responses, and the status of each error                       |
-//! | `cross_site.rs`      | protection against cross-site requests and DNS rebinding            |
+//! | `request_buffers.rs` | a per-thread pool of buffers for requests and responses             |
 //! | `placement.rs`       | which node of a cluster serves a request                            |
-//! | `apis.rs`            | chooses the API for a path                                          |
+//! | `dispatch.rs`        | chooses the API for a port and a path                               |
+//! | `cross_site.rs`      | protection against cross-site requests and DNS rebinding            |
+//! | **APIs**             |                                                                     |
 //! | `console/`           | the web console                                                     |
 //! | `v1/`                | the native API                                                      |
-//! | `compat/`            | the APIs of hustdb, hustmq, kalavara and others                     |
 //! | `rabbitmq/`          | RabbitMQ's management API, on its own port                          |
+//! | `extension.rs`       | the traits that `api/compat` implements                             |
+//! | `blobs.rs`           | the blob handlers that `api/compat` uses                            |
+//! | **request context**  |                                                                     |
+//! | `context.rs`         | what an API receives for a request                                  |
+//! | `request.rs`         | a parsed request                                                    |
+//! | `arguments.rs`       | the body of a request, and the arguments of its commands            |
+//! | `incoming.rs`        | a body that is received in parts, of any size                       |
+//! | `options.rs`         | headers that change the meaning of a request                        |
+//! | `auth.rs`            | the user of a request                                               |
+//! | `response.rs`        | the response to a request                                           |
+//! | `event_stream.rs`    | the kinds of event streams that can follow a response               |
+//! | `media_type.rs`      | content types of values, and protection against scripts in them     |
+//! | `problem.rs`         | error responses, and the status of each error                       |
 //!
 //! # How to add an API
 //!
-//! 1. Write `async fn admit` and `async fn handle`, which receive an [`apis::RequestContext`], in a folder of their own. `admit`
-//!    runs before the body is received. It checks path, method and headers, and authenticates the request if necessary. It
-//!    either refuses the request (fills `ctx.response` and returns [`apis::Admission::No`]) or returns the largest body
-//!    that it accepts. `handle` runs when the body has arrived.
-//! 2. Add a variant to [`apis::Api`], and an arm to [`apis::admit`] and [`apis::handle`]. The variant carries what
-//!    `admit` has found out about the path.
+//! 1. Create a folder in `api/compat/src`. Write `async fn admit` and `async fn handle`, which receive a
+//!    [`context::RequestContext`]. `admit` runs before the body is received. It checks path, method and headers, and
+//!    authenticates the request if necessary. It either refuses the request (fills `ctx.response` and returns
+//!    [`context::Admission::No`]) or returns the endpoint that it has found and the largest body that it accepts.
+//!    `handle` receives that endpoint when the body has arrived.
+//! 2. In `api/compat/src/dispatch.rs`, add a variant to `Api`, and an arm to `choose` and to `handle`. The `Extension` in
+//!    `lib.rs` there says whether the API writes by GET, and which nodes of a cluster may serve it.
 //! 3. To run a command, call `ctx.arguments.begin(b"SET").add(key).add_body()` and then
 //!    `ctx.execute().await?`. It returns where the reply is in `ctx.executor.replies()`, in
-//!    RESP3; an error reply is an `Err`, which `apis.rs` turns into a response. Decode the reply with
+//!    RESP3; an error reply is an `Err`, which the dispatcher turns into a response. Decode the reply with
 //!    `Value::of_reply`, or call `ctx.response.body_is_reply(part)` to send a part of it without copying.
 //!    `execute_atomic` runs several commands as one transaction. Set database and protocol in
 //!    `ctx.executor.session()` for every request.
@@ -43,56 +51,49 @@
 //!
 //! Deliberately not here: HTTP/2, which a proxy can provide; TLS, which the listener handles.
 
-pub mod apis;
 pub mod arguments;
 pub mod auth;
-mod client;
-pub mod compat;
-pub mod connection;
+pub mod blobs;
+mod connection;
 pub mod console;
-pub mod cross_site;
-pub mod events;
+pub mod context;
+mod cross_site;
+mod dispatch;
+pub mod event_stream;
+pub mod extension;
 pub mod incoming;
 pub mod media_type;
 pub mod options;
-pub mod placement;
-mod problem;
+mod placement;
+pub mod problem;
 pub mod rabbitmq;
 pub mod request;
-pub mod request_buffers;
+mod request_buffers;
 pub mod response;
 pub mod v1;
 
-use self::compat::{CompatState, hustdb, kalavara};
 use self::connection::HttpConnection;
+use self::dispatch::Dispatcher;
+use self::extension::Extension;
 use api_amqp::Broker;
 use base::DbId;
 use commands::engine::shards::Goal;
 use config::Port;
-use service::Server;
 use service::executor::BoxFuture;
 use service::protocol::{Accepted, Protocol};
 use std::sync::Arc;
 
 /// The state that all HTTP connections share.
 pub struct Http {
-    server: Arc<Server>,
-    compat: Arc<CompatState>,
     /// For RabbitMQ's management API.
     broker: Arc<Broker>,
+    extension: Arc<dyn Extension>,
 }
 
 impl Http {
-    /// Creates the state and starts the background tasks of the compatibility APIs.
-    ///
-    /// # Errors
-    /// `hustdb-ha-table` is invalid.
-    pub fn start(server: &Arc<Server>, broker: Arc<Broker>) -> Result<Arc<Http>, String> {
-        let compat = Arc::new(CompatState::default());
-        hustdb::ha::begin(server, &compat)?;
-        tokio::spawn(hustdb::binlog::replay(Arc::clone(server), Arc::clone(&compat)));
-        tokio::spawn(kalavara::volume::register(Arc::clone(server)));
-        Ok(Arc::new(Http { server: Arc::clone(server), compat, broker }))
+    /// Creates the protocol, which serves the APIs of this crate and those of `extension`.
+    pub fn new(broker: Arc<Broker>, extension: Arc<dyn Extension>) -> Arc<Http> {
+        Arc::new(Http { broker, extension })
     }
 }
 
@@ -102,15 +103,16 @@ impl Protocol for Http {
     }
 
     fn serve(self: Arc<Self>, accepted: Accepted) -> BoxFuture<'static, ()> {
-        Box::pin(HttpConnection::new(self, accepted).serve())
+        let dispatcher = Dispatcher::new(Arc::clone(&self.extension));
+        Box::pin(HttpConnection::new(dispatcher, Arc::clone(&self.broker), accepted).serve())
     }
 
     fn on_message(self: Arc<Self>, message: Vec<u8>) -> BoxFuture<'static, ()> {
-        self.compat.workers.note_message(&message, self.server.now().0 / 1_000);
+        self.extension.on_message(&message);
         Box::pin(std::future::ready(()))
     }
 
     fn check_goal(self: Arc<Self>, db: DbId, _: Goal) -> BoxFuture<'static, Result<(), String>> {
-        Box::pin(async move { hustdb::shards::check_goal(&self.server, db).await })
+        Box::pin(async move { self.extension.check_goal(db).await })
     }
 }

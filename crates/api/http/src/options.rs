@@ -6,10 +6,7 @@
 //!
 //! Source: RFC 9110 §13 and §14.5; RFC 1864; RFC 9530.
 
-use crate::apis::RequestContext;
-use crate::problem::refuse;
-use crate::request::{Method, Request};
-use config::Port;
+use crate::request::Request;
 
 /// A header that changes the meaning of a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -61,25 +58,4 @@ impl HeaderOption {
 #[inline]
 pub fn of<'r>(request: &Request<'r>) -> impl Iterator<Item = (HeaderOption, &'r [u8], &'r [u8])> {
     request.headers().filter_map(|(name, value)| Some((HeaderOption::of(name)?, name, value)))
-}
-
-/// Refuses a write to a compatibility API that is conditional or partial. These APIs have neither, and would replace
-/// or delete the whole value. Returns whether the request was refused.
-#[inline]
-pub fn refuses_for_compatibility_api(ctx: &mut RequestContext<'_>) -> bool {
-    let request = ctx.request;
-    // The APIs of hustdb and hustmq write by GET, too.
-    let is_write = || !matches!(request.method, Method::Get | Method::Head) || crate::apis::changes_by_get(ctx);
-    let is_unsupported = |(option, _, value): &(HeaderOption, &[u8], &[u8])| match option {
-        HeaderOption::IfMatch | HeaderOption::IfUnmodifiedSince | HeaderOption::ContentRange => is_write(),
-        // minikeyvalue's master never replaces a value.
-        HeaderOption::IfNoneMatch if ctx.port == Port::Minikeyvalue && *value == b"*" => {
-            !matches!(request.method, Method::Put | Method::Post) && is_write()
-        }
-        HeaderOption::IfNoneMatch => is_write(),
-        _ => false,
-    };
-    let Some((_, name, _)) = of(request).find(is_unsupported) else { return false };
-    refuse(ctx.response, 400, &format!("this API does not support {}", String::from_utf8_lossy(name)));
-    true
 }

@@ -5,9 +5,8 @@
 //!
 //! Neither does a request for a detached or spread database, or for a blob: the first node serves it with calls ([`calls_for`]).
 
-use crate::apis::has_v1;
-use crate::compat::direct_reads;
-use crate::compat::hustdb::parameters::Parameters;
+use crate::context::has_v1;
+use crate::extension::Extension;
 use crate::rabbitmq::is_health_check;
 use crate::request::{Method, Request};
 use crate::v1::routes::{Action, ArgSource};
@@ -78,12 +77,12 @@ fn names_node_command<'a>(mut args: impl Iterator<Item = &'a [u8]>) -> bool {
 /// Whether the leader must serve a request that is not about a node. Only the leader hears from all members, so it serves
 /// `/v1/cluster`. Without a leader, any member serves that and `/v1/allowed`. Any member also serves reads at level ONE, and tries to
 /// serve reads on a volume port.
-pub fn needs_leader(server: &Server, port: Port, request: &Request<'_>) -> bool {
+pub fn needs_leader(server: &Server, extension: &dyn Extension, port: Port, request: &Request<'_>) -> bool {
     let is_at_one = || request.header("larder-level").and_then(Level::named) == Some(Level::One);
     match request.path {
         "/v1/cluster" => server.has_leader(),
         "/v1/allowed" => server.has_quorum(),
-        _ if direct_reads::applies(server, port, request) => false,
+        _ if !has_v1(port) && extension.reads_on_follower(server, port, request) => false,
         path => !(is_at_one() && server.is_readable() && v1::only_reads(request.method, path)),
     }
 }
@@ -100,35 +99,15 @@ pub enum Calls {
 }
 
 /// Whether the first node can serve a request with calls, and why.
-pub fn calls_for(server: &Server, port: Port, request: &Request<'_>) -> Option<Calls> {
+pub fn calls_for(server: &Server, extension: &dyn Extension, port: Port, request: &Request<'_>) -> Option<Calls> {
     if !server.has_calls() {
         return None;
     }
-    let path = request.path;
-    let is_stateless = match port {
-        _ if has_v1(port) && path.starts_with("/v1") => return calls_for_v1(server, request),
-        Port::Json => true,
-        Port::HustdbHa => hustdb_is_stateless(path.trim_start_matches('/'), request),
-        Port::HustmqHa => hustmq_is_stateless(path.trim_start_matches('/')),
-        Port::Kalavara | Port::KalavaraVolume | Port::Minikeyvalue | Port::MinikeyvalueVolume | Port::AmqpHttp => false,
-        _ => {
-            path.strip_prefix("/hustdb/").is_some_and(|name| hustdb_is_stateless(name, request))
-                || path.strip_prefix("/hustmq/").is_some_and(hustmq_is_stateless)
-        }
-    };
+    if has_v1(port) && request.path.starts_with("/v1") {
+        return calls_for_v1(server, request);
+    }
+    let is_stateless = port != Port::AmqpHttp && extension.is_stateless(port, request);
     (is_stateless && server.is_routed(DbId(0))).then_some(Calls::Routed)
-}
-
-/// Whether an endpoint of hustdb needs nothing that the leader of shard 0 keeps in memory: the cache, exports and tokens.
-fn hustdb_is_stateless(name: &str, request: &Request<'_>) -> bool {
-    let is_stateful =
-        matches!(name, "export" | "task_status" | "task_info" | "info" | "get_table" | "set_table" | "sync_status");
-    !is_stateful && !name.starts_with("cache/") && !Parameters(request.query).flag("async", false)
-}
-
-/// As [`hustdb_is_stateless`]. The leader keeps hustmq's tasks and the list of its workers.
-fn hustmq_is_stateless(name: &str) -> bool {
-    name != "worker" && !name.starts_with("do_")
 }
 
 fn calls_for_v1(server: &Server, request: &Request<'_>) -> Option<Calls> {

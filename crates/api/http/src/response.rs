@@ -4,9 +4,9 @@
 //! commands' replies, so that a large value is not copied again.
 //!
 //! A response is complete before its first byte is sent, with two exceptions for which this file writes only the head:
-//! `events.rs` streams events, and `service::blob_io::download` streams a body from files.
+//! `v1/events.rs` streams events, and `service::blob_io::download` streams a body from files.
 
-use crate::events::Events;
+use crate::event_stream::Events;
 use base::SharedBytes;
 use jiff::Timestamp;
 use jiff::fmt::rfc2822::DateTimePrinter;
@@ -222,6 +222,11 @@ impl Response {
         self
     }
 
+    /// Whether the body is sent from files.
+    pub fn streams_blob(&self) -> bool {
+        self.blob.is_some()
+    }
+
     /// Takes the body that is sent from files.
     #[inline]
     pub(super) fn take_blob(&mut self) -> Option<Box<BlobReader>> {
@@ -309,13 +314,13 @@ impl Response {
 /// The current date in the form of the `Date` header, formatted once per second.
 #[derive(Default)]
 pub(super) struct Date {
-    /// When the formatted second ends, as [`env::monotonic_ns`] counts.
+    /// When the formatted second ends, as `env::monotonic_ns` counts.
     until_ns: u64,
     text: Vec<u8>,
 }
 
 impl Date {
-    /// The date now, such as `Sun, 06 Nov 1994 08:49:37 GMT`. `now_ns` is the time from [`env::monotonic_ns`]. The
+    /// The date now, such as `Sun, 06 Nov 1994 08:49:37 GMT`. `now_ns` is the time from `env::monotonic_ns`. The
     /// system clock is read only once per second.
     pub fn at(&mut self, now_ns: u64) -> &[u8] {
         if self.until_ns <= now_ns {

@@ -4,7 +4,7 @@
 //! feed ─► wait_for_pushes: appended to the replies ─► translated ─► wait_committed ─► send ─► pushes_are_written
 //! ```
 //!
-//! Deliberately not here: the format in which the client receives messages (`api/http/src/events.rs`).
+//! Deliberately not here: the format in which the client receives messages (`api/http/src/v1/events.rs`).
 //!
 //! Invariant: bytes count against the feed's limits until [`Executor::pushes_are_written`] is called.
 

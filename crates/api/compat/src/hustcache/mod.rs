@@ -8,8 +8,9 @@ pub mod store;
 use super::endpoints::{self, GET, GET_POST};
 use super::hustdb::parameters::Parameters;
 use super::hustdb::{BODY_BYTES_MAX, NOT_FOUND, ensure_address, is_logged_in, unauthorized};
-use crate::apis::{Admission, Api, RequestContext};
-use crate::request::Method;
+use crate::hust_context::HustContext;
+use api_http::context::Admission;
+use api_http::request::Method;
 use base::TimeMs;
 use base::number::parse_i64;
 use commands::Session;
@@ -72,7 +73,7 @@ pub fn find(name: &str) -> Option<Endpoint> {
 ///
 /// # Errors
 /// [`CallError::Ended`] if the connection must close.
-pub async fn admit(name: &str, ctx: &mut RequestContext<'_>) -> Result<Admission, CallError> {
+pub async fn admit(name: &str, ctx: &mut HustContext<'_>) -> Result<Admission<Endpoint>, CallError> {
     ensure_address(ctx)?;
     if bytes_max(ctx) == 0 {
         ctx.response.status(500);
@@ -88,16 +89,16 @@ pub async fn admit(name: &str, ctx: &mut RequestContext<'_>) -> Result<Admission
             return Ok(Admission::No);
         }
     };
-    Ok(Admission::Yes { api: Api::Hustcache(endpoint), body_bytes_max: BODY_BYTES_MAX, may_wait: false })
+    Ok(Admission::Yes { endpoint, body_bytes_max: BODY_BYTES_MAX, may_wait: false })
 }
 
 /// Memory for the store; 0 switches it off.
-pub fn bytes_max(ctx: &RequestContext<'_>) -> usize {
+pub fn bytes_max(ctx: &HustContext<'_>) -> usize {
     ctx.executor.server().settings.number(const { SettingId::of("hustcache-maxmemory") }) as usize
 }
 
 /// Handles a request.
-pub fn handle(endpoint: Endpoint, ctx: &mut RequestContext<'_>) {
+pub fn handle(endpoint: Endpoint, ctx: &mut HustContext<'_>) {
     let now = ctx.executor.server().now();
     let bytes_max = bytes_max(ctx);
     let limited = Some(ctx.executor.session()).filter(|session| session.user.is_limited()).cloned();
@@ -106,7 +107,7 @@ pub fn handle(endpoint: Endpoint, ctx: &mut RequestContext<'_>) {
             return unauthorized(ctx.response);
         }
         Ok(request) => {
-            let mut store = ctx.compat.cache.lock();
+            let mut store = ctx.shared.cache.lock();
             let handled = run(endpoint, &request, &mut store, now);
             let evicted = store.evict(bytes_max);
             drop(store);
@@ -148,7 +149,7 @@ struct CacheRequest<'v> {
 
 /// # Errors
 /// The status: a parameter is missing or invalid.
-fn parse_request<'v>(endpoint: Endpoint, ctx: &'v RequestContext<'_>) -> Result<CacheRequest<'v>, u16> {
+fn parse_request<'v>(endpoint: Endpoint, ctx: &'v HustContext<'_>) -> Result<CacheRequest<'v>, u16> {
     let (parameters, body) = (Parameters(ctx.request.query), ctx.arguments.body());
     if ctx.request.method == Method::Post && body.is_empty() {
         return Err(NOT_FOUND);

@@ -34,9 +34,8 @@ pub use self::replay::replay;
 use self::request::CurrentValue;
 use super::parameters::Parameters;
 use super::{BAD_REQUEST, NOT_FOUND};
-use crate::apis::RequestContext;
-use crate::compat::CompatState;
-use crate::request::Method;
+use crate::hust_context::{HustContext, HustState};
+use api_http::request::Method;
 use base::{DbId, TimeMs};
 use config::SettingId;
 use parking_lot::Mutex;
@@ -80,27 +79,27 @@ impl Default for Binlog {
 
 impl Binlog {
     /// A stamp for a record that is left now, for a value with this version.
-    pub(in crate::compat::hustdb) fn stamp(&self, now: TimeMs, version: i64) -> String {
+    pub(in crate::hustdb) fn stamp(&self, now: TimeMs, version: i64) -> String {
         format!("{}-{}-{version}", now.0, self.number.fetch_add(1, Ordering::Relaxed))
     }
 }
 
 /// A change that is being made, and whose record was written first. The record stays until this is dropped.
 pub struct RecordGuard {
-    compat: Arc<CompatState>,
+    shared: Arc<HustState>,
     record: Vec<u8>,
 }
 
 impl RecordGuard {
-    fn begin(compat: Arc<CompatState>, record: Vec<u8>) -> RecordGuard {
-        *compat.binlog.in_flight.lock().entry(record.clone()).or_default() += 1;
-        RecordGuard { compat, record }
+    fn begin(shared: Arc<HustState>, record: Vec<u8>) -> RecordGuard {
+        *shared.binlog.in_flight.lock().entry(record.clone()).or_default() += 1;
+        RecordGuard { shared, record }
     }
 }
 
 impl Drop for RecordGuard {
     fn drop(&mut self) {
-        let binlog = &self.compat.binlog;
+        let binlog = &self.shared.binlog;
         let mut in_flight = binlog.in_flight.lock();
         if let Some(count) = in_flight.get_mut(&self.record) {
             *count -= 1;
@@ -124,17 +123,17 @@ pub fn read_host(text: &[u8], listed: &[SocketAddr]) -> Result<SocketAddr, u16> 
 }
 
 /// The servers that records may name: those of the setting, or else those of the HA module's table. An empty list allows all.
-pub fn hosts(server: &Server, compat: &CompatState) -> Vec<SocketAddr> {
+pub fn hosts(server: &Server, shared: &HustState) -> Vec<SocketAddr> {
     let text = server.settings.text(const { SettingId::of("hustdb-binlog-hosts") });
     let listed: Vec<SocketAddr> = text.split_whitespace().filter_map(|part| part.parse().ok()).collect();
-    if listed.is_empty() { compat.pairing.hosts() } else { listed }
+    if listed.is_empty() { shared.pairing.hosts() } else { listed }
 }
 
 /// Handles `binlog`, which leaves a record.
 ///
 /// # Errors
 /// A command returned an error reply, or the connection must close.
-pub async fn handle(ctx: &mut RequestContext<'_>) -> Result<(), CallError> {
+pub async fn handle(ctx: &mut HustContext<'_>) -> Result<(), CallError> {
     let parameters = Parameters(ctx.request.query);
     let key = match parameters.decoded("key") {
         Ok(Some(key)) => key,
@@ -151,7 +150,7 @@ pub async fn handle(ctx: &mut RequestContext<'_>) -> Result<(), CallError> {
         return Ok(());
     };
     let number = parameters.number("method", 0);
-    let record = read_host(host, &hosts(ctx.executor.server(), ctx.compat)).and_then(|host| {
+    let record = read_host(host, &hosts(ctx.executor.server(), ctx.shared)).and_then(|host| {
         let kind = RecordType::of_method(number).ok_or(BAD_REQUEST)?;
         let table = if kind == RecordType::Pair { None } else { Some(parameters.name("tb")?.ok_or(BAD_REQUEST)?) };
         let removed = number % 2 == 0;
@@ -177,7 +176,7 @@ pub async fn handle(ctx: &mut RequestContext<'_>) -> Result<(), CallError> {
 /// # Errors
 /// A command returned an error reply, or the connection must close.
 pub async fn add_record(
-    ctx: &mut RequestContext<'_>,
+    ctx: &mut HustContext<'_>,
     record: &Record<'_>,
     is_ahead: bool,
 ) -> Result<Option<RecordGuard>, CallError> {
@@ -198,8 +197,8 @@ pub async fn add_record(
             return Ok(None);
         }
     };
-    let stamp = ctx.compat.binlog.stamp(ctx.executor.server().now(), version);
-    let in_flight = RecordGuard::begin(Arc::clone(ctx.compat), record.encode());
+    let stamp = ctx.shared.binlog.stamp(ctx.executor.server().now(), version);
+    let in_flight = RecordGuard::begin(Arc::clone(ctx.shared), record.encode());
     ctx.arguments.begin(b"HSET").add(LOG_KEY).add(&in_flight.record).add(stamp.as_bytes());
     ctx.executor.session().db = LOG_DB;
     let reply = ctx.execute().await;

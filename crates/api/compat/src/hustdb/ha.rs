@@ -36,10 +36,10 @@ use self::pairing::Pairing;
 use self::placement::Placement;
 use super::listing::Listing;
 use super::{NOT_FOUND, ensure_address, is_logged_in};
-use crate::apis::{Admission, Api, RequestContext};
-use crate::compat::CompatState;
-use crate::compat::endpoints::{self, GET_PUT_POST as ANY, POST};
-use crate::request::Method;
+use crate::endpoints::{self, GET_PUT_POST as ANY, POST};
+use crate::hust_context::{HustContext, HustState};
+use api_http::context::Admission;
+use api_http::request::Method;
 use base::DbId;
 use config::SettingId;
 use service::Server;
@@ -172,7 +172,7 @@ fn find(name: &str) -> Option<&'static Endpoint> {
 ///
 /// # Errors
 /// The file cannot be read, or its table is not one that this server can work with.
-pub fn begin(server: &Arc<Server>, compat: &Arc<CompatState>) -> Result<(), String> {
+pub fn begin(server: &Arc<Server>, shared: &Arc<HustState>) -> Result<(), String> {
     let Some(path) = table_path(server) else { return Ok(()) };
     if server.is_cluster_member() {
         return Err("a cluster places its data itself: leave out `hustdb-ha-table`".to_owned());
@@ -181,7 +181,7 @@ pub fn begin(server: &Arc<Server>, compat: &Arc<CompatState>) -> Result<(), Stri
     let text = std::fs::read_to_string(&path).map_err(|error| refused(&error))?;
     let placement = Placement::read(&text).map_err(|error| refused(&error))?;
     let me = own_address(server, &placement)?;
-    compat.pairing.replace(Pairing::begin(server, compat, placement, me));
+    shared.pairing.replace(Pairing::begin(server, shared, placement, me));
     Ok(())
 }
 
@@ -205,7 +205,7 @@ fn own_address(server: &Server, placement: &Placement) -> Result<Option<SocketAd
 ///
 /// # Errors
 /// [`CallError::Ended`] if the connection must close.
-pub async fn admit(name: &str, ctx: &mut RequestContext<'_>) -> Result<Admission, CallError> {
+pub async fn admit(name: &str, ctx: &mut HustContext<'_>) -> Result<Admission<&'static Endpoint>, CallError> {
     ensure_address(ctx)?;
     if !is_logged_in(ctx).await? {
         return Ok(Admission::No);
@@ -219,37 +219,35 @@ pub async fn admit(name: &str, ctx: &mut RequestContext<'_>) -> Result<Admission
     };
     let session = ctx.executor.session();
     (session.protocol, session.db) = (Protocol::Resp3, DbId(0));
-    Ok(Admission::Yes { api: Api::HustdbHa(endpoint), body_bytes_max: BODY_BYTES_MAX, may_wait: false })
+    Ok(Admission::Yes { endpoint, body_bytes_max: BODY_BYTES_MAX, may_wait: false })
 }
 
 /// Handles a request.
 ///
 /// # Errors
 /// A command returned an error reply, or the connection must close.
-pub async fn handle(endpoint: &Endpoint, ctx: &mut RequestContext<'_>) -> Result<(), CallError> {
+pub async fn handle(endpoint: &Endpoint, ctx: &mut HustContext<'_>) -> Result<(), CallError> {
     handle_forwarded(endpoint, Hops::None, ctx).await
 }
 
 /// As [`handle`], for a client of this server or of another one.
-async fn handle_forwarded(endpoint: &Endpoint, hops: Hops, ctx: &mut RequestContext<'_>) -> Result<(), CallError> {
+async fn handle_forwarded(endpoint: &Endpoint, hops: Hops, ctx: &mut HustContext<'_>) -> Result<(), CallError> {
     if endpoint.methods == POST && endpoint.operation != Operation::SetTable && ctx.arguments.body().is_empty() {
         refuse(ctx);
         return Ok(());
     }
     let request = ctx.request.as_get();
-    let ctx = &mut RequestContext {
+    let ctx = &mut HustContext {
         request: &request,
         executor: &mut *ctx.executor,
         socket: &mut *ctx.socket,
-        compat: ctx.compat,
-        broker: ctx.broker,
+        shared: ctx.shared,
         arguments: &mut *ctx.arguments,
         response: &mut *ctx.response,
         port: ctx.port,
         login: &mut *ctx.login,
-        non_browser: &mut *ctx.non_browser,
     };
-    let pairing = ctx.compat.pairing.get();
+    let pairing = ctx.shared.pairing.get();
     match (&pairing, endpoint.operation) {
         (Some(pairing), Operation::Item(name, kind)) => {
             paired::item(pairing, endpoint, (name, kind, false), hops, ctx).await?;
@@ -286,12 +284,12 @@ async fn handle_forwarded(endpoint: &Endpoint, hops: Hops, ctx: &mut RequestCont
     Ok(())
 }
 
-fn respond(ctx: &mut RequestContext<'_>, text: &str) {
+fn respond(ctx: &mut HustContext<'_>, text: &str) {
     ctx.response.header("Content-Type", "text/plain").body().extend_from_slice(text.as_bytes());
 }
 
 /// Responds with 404 and version 0, as for every error of a server.
-fn refuse(ctx: &mut RequestContext<'_>) {
+fn refuse(ctx: &mut HustContext<'_>) {
     ctx.response.status(NOT_FOUND).header("Version", "0");
 }
 
@@ -307,7 +305,7 @@ mod tests {
                 Operation::Item(name, _) | Operation::Both(name, _) => {
                     assert!(super::super::find_item(name).is_some(), "{name}");
                 }
-                Operation::Cache(name) => assert!(crate::compat::hustcache::find(name).is_some(), "{name}"),
+                Operation::Cache(name) => assert!(crate::hustcache::find(name).is_some(), "{name}"),
                 _ => {}
             }
         }

@@ -9,7 +9,7 @@
 use super::exports::{ExportSource, Items, Subject};
 use super::parameters::Parameters;
 use super::{BAD_REQUEST, NOT_FOUND};
-use crate::apis::RequestContext;
+use crate::hust_context::HustContext;
 use base::base64;
 use base::json::put_string;
 use commands::hustdb::walk::{BUCKET_COUNT, FILE_COUNT, PAGE_BYTES_MAX, PAGE_ITEMS_MAX};
@@ -112,7 +112,7 @@ impl From<CallError> for Failed {
 ///
 /// # Errors
 /// A command returned an error reply, or the connection must close.
-pub async fn handle(listing: Listing, ctx: &mut RequestContext<'_>) -> Result<(), CallError> {
+pub async fn handle(listing: Listing, ctx: &mut HustContext<'_>) -> Result<(), CallError> {
     let handled = match listing {
         Listing::Keys | Listing::Hash | Listing::Set | Listing::ByRank | Listing::ByScore => page(listing, ctx).await,
         Listing::Stat => stat(ctx).await,
@@ -124,7 +124,7 @@ pub async fn handle(listing: Listing, ctx: &mut RequestContext<'_>) -> Result<()
         Listing::Export => export(ctx).await,
         Listing::TaskStatus => task_status(ctx),
         Listing::TaskInfo => {
-            let (running, done) = ctx.compat.exports.counts();
+            let (running, done) = ctx.shared.exports.counts();
             put_text(ctx, &format!("{{\"undo\":\"0\",\"doning\":{running},\"done\":{done}}}"));
             Ok(())
         }
@@ -138,12 +138,12 @@ pub async fn handle(listing: Listing, ctx: &mut RequestContext<'_>) -> Result<()
     Ok(())
 }
 
-fn put_text(ctx: &mut RequestContext<'_>, text: &str) {
+fn put_text(ctx: &mut HustContext<'_>, text: &str) {
     ctx.response.header("Content-Type", "text/plain").body().extend_from_slice(text.as_bytes());
 }
 
 /// Runs the current command. Returns its reply without the status at its start.
-async fn call(ctx: &mut RequestContext<'_>) -> Result<Vec<Value>, Failed> {
+async fn call(ctx: &mut HustContext<'_>) -> Result<Vec<Value>, Failed> {
     let reply = ctx.execute().await?;
     let reply = &ctx.executor.replies()[reply];
     let Ok(Decoded::Value { value: Value::Array(mut elements), .. }) = Value::decode(reply) else {
@@ -160,7 +160,7 @@ async fn call(ctx: &mut RequestContext<'_>) -> Result<Vec<Value>, Failed> {
 }
 
 /// Reads the parameters that define the content, without offset and size.
-fn subject(listing: Listing, ctx: &mut RequestContext<'_>) -> Result<Subject, u16> {
+fn subject(listing: Listing, ctx: &mut HustContext<'_>) -> Result<Subject, u16> {
     let parameters = Parameters(ctx.request.query);
     let required = if listing.letter().is_some() { "tb" } else { "file" };
     if [required, "offset", "size"].iter().any(|name| parameters.raw(name).is_none()) {
@@ -174,7 +174,7 @@ fn subject(listing: Listing, ctx: &mut RequestContext<'_>) -> Result<Subject, u1
 }
 
 /// The file that a request names, as far as its user may read it.
-fn file(ctx: &mut RequestContext<'_>) -> Result<ExportSource, u16> {
+fn file(ctx: &mut HustContext<'_>) -> Result<ExportSource, u16> {
     let file = Parameters(ctx.request.query).bounded("file", 0, i64::from(FILE_COUNT) - 1)?;
     let listing: [&[u8]; 8] = [b"HUSTDB", b"ITEMS", b"0", b"0", b"0", b"0", b"0", b"NAMES"];
     Ok(ExportSource::File(file, readable_keys(ctx.executor.session(), &listing)))
@@ -189,7 +189,7 @@ fn subject_of(source: ExportSource, parameters: Parameters<'_>) -> Result<Subjec
     Ok(Subject { source, start, end, noval: parameters.flag("noval", true) })
 }
 
-async fn page(listing: Listing, ctx: &mut RequestContext<'_>) -> Result<(), Failed> {
+async fn page(listing: Listing, ctx: &mut HustContext<'_>) -> Result<(), Failed> {
     let parameters = Parameters(ctx.request.query);
     let subject = subject(listing, ctx)?;
     let is_async = listing != Listing::ByScore && parameters.flag("async", false);
@@ -201,7 +201,7 @@ async fn page(listing: Listing, ctx: &mut RequestContext<'_>) -> Result<(), Fail
         if let Err(Failed::Call(error)) = list(ctx, &subject, letter, (0, 1), None).await {
             return Err(Failed::Call(error));
         }
-        let items = ctx.compat.exports.find(&subject).ok_or(500)?;
+        let items = ctx.shared.exports.find(&subject).ok_or(500)?;
         let page = items.iter().skip(offset as usize).take(size as usize).cloned().collect();
         (page, items.len())
     } else {
@@ -224,7 +224,7 @@ async fn page(listing: Listing, ctx: &mut RequestContext<'_>) -> Result<(), Fail
     Ok(())
 }
 
-fn put_page(ctx: &mut RequestContext<'_>, items: &Items, total: usize) {
+fn put_page(ctx: &mut HustContext<'_>, items: &Items, total: usize) {
     ctx.response.header("Content-Type", "text/plain");
     ctx.response.header("Keys", items.len().to_string());
     if ctx.port != Port::HustdbHa {
@@ -238,7 +238,7 @@ fn put_page(ctx: &mut RequestContext<'_>, items: &Items, total: usize) {
 
 /// Lists the items. Returns them as JSON, and the size of their names and values.
 async fn list(
-    ctx: &mut RequestContext<'_>,
+    ctx: &mut HustContext<'_>,
     subject: &Subject,
     letter: &str,
     (offset, size): (i64, i64),
@@ -298,7 +298,7 @@ fn json_of(row: &[Value], is_scored: bool) -> Box<[u8]> {
 }
 
 /// Counts the items of one table, or of all.
-async fn stat(ctx: &mut RequestContext<'_>) -> Result<(), Failed> {
+async fn stat(ctx: &mut HustContext<'_>) -> Result<(), Failed> {
     let Some(tb) = Parameters(ctx.request.query).name("tb")? else {
         let (totals, _) = totals(ctx).await?;
         put_text(ctx, &totals);
@@ -316,14 +316,14 @@ async fn stat(ctx: &mut RequestContext<'_>) -> Result<(), Failed> {
     Ok(())
 }
 
-async fn stat_all(ctx: &mut RequestContext<'_>) -> Result<(), Failed> {
+async fn stat_all(ctx: &mut HustContext<'_>) -> Result<(), Failed> {
     let (totals, tables) = totals(ctx).await?;
     let all: Vec<String> = std::iter::once(totals).chain(tables).collect();
     put_text(ctx, &format!("[{}]", all.join(",")));
     Ok(())
 }
 
-async fn totals(ctx: &mut RequestContext<'_>) -> Result<(String, Vec<String>), Failed> {
+async fn totals(ctx: &mut HustContext<'_>) -> Result<(String, Vec<String>), Failed> {
     ctx.arguments.begin(b"HUSTDB").add(b"TABLES");
     let rows = call(ctx).await?;
     let [pairs, pairs_bytes, hashed, hashed_bytes, tables @ ..] = &rows[..] else { return Err(Failed::Status(500)) };
@@ -356,7 +356,7 @@ fn table_json(name: &[u8], kind: &Value, count: &Value, bytes: &Value) -> String
     format!("{{\"table\":{name},\"type\":\"{}\",{counts}}}", String::from_utf8_lossy(kind))
 }
 
-async fn export(ctx: &mut RequestContext<'_>) -> Result<(), Failed> {
+async fn export(ctx: &mut HustContext<'_>) -> Result<(), Failed> {
     let parameters = Parameters(ctx.request.query);
     let source = match (parameters.name("tb")?, parameters.raw("file")) {
         (Some(tb), _) => ExportSource::Table(tb.to_vec()),
@@ -369,10 +369,10 @@ async fn export(ctx: &mut RequestContext<'_>) -> Result<(), Failed> {
     if 0 < offset && size == 0 {
         return Err(Failed::Status(BAD_REQUEST));
     }
-    if !parameters.flag("cover", false) && ctx.compat.exports.find(&subject).is_some() {
+    if !parameters.flag("cover", false) && ctx.shared.exports.find(&subject).is_some() {
         return Err(Failed::Status(NOT_FOUND));
     }
-    let running = ctx.compat.exports.begin().ok_or(NO_TABLE)?;
+    let running = ctx.shared.exports.begin().ok_or(NO_TABLE)?;
     let letter = match &subject.source {
         ExportSource::Table(name) => letter_of(ctx, name).await?,
         ExportSource::File(..) => String::new(),
@@ -389,23 +389,23 @@ async fn export(ctx: &mut RequestContext<'_>) -> Result<(), Failed> {
 }
 
 /// The letter for this table's type.
-async fn letter_of(ctx: &mut RequestContext<'_>, name: &[u8]) -> Result<String, Failed> {
+async fn letter_of(ctx: &mut HustContext<'_>, name: &[u8]) -> Result<String, Failed> {
     ctx.arguments.begin(b"HUSTDB").add(b"STAT").add(name);
     let row = call(ctx).await?;
     let letter = row.first().and_then(Value::as_bytes).ok_or(500)?;
     Ok(String::from_utf8_lossy(letter).into_owned())
 }
 
-fn task_status(ctx: &mut RequestContext<'_>) -> Result<(), Failed> {
+fn task_status(ctx: &mut HustContext<'_>) -> Result<(), Failed> {
     let token = Parameters(ctx.request.query).name("token")?.ok_or(NOT_FOUND)?;
     let token = base::number::parse_u64(token);
-    let is_done = token.is_some_and(|token| ctx.compat.exports.is_done(token));
+    let is_done = token.is_some_and(|token| ctx.shared.exports.is_done(token));
     put_text(ctx, if is_done { "2" } else { "3" });
     Ok(())
 }
 
 /// Returns INFO's section about keys as text.
-async fn info(ctx: &mut RequestContext<'_>) -> Result<(), Failed> {
+async fn info(ctx: &mut HustContext<'_>) -> Result<(), Failed> {
     ctx.arguments.begin(b"INFO").add(b"memory").add(b"keyspace");
     let reply = ctx.execute().await?;
     let reply = &ctx.executor.replies()[reply];

@@ -20,10 +20,12 @@ mod listing;
 pub mod parameters;
 pub mod shards;
 
-use crate::apis::{Admission, Api, RequestContext};
-use crate::auth::AuthResult;
-use crate::request::Method;
-use crate::response::Response;
+use crate::hust_context::HustContext;
+use api_http::arguments::Arguments;
+use api_http::auth::AuthResult;
+use api_http::context::Admission;
+use api_http::request::Method;
+use api_http::response::Response;
 use base::DbId;
 use config::SettingId;
 use parameters::Parameters;
@@ -133,6 +135,8 @@ pub enum HustdbPath {
     Listing(listing::Listing),
     /// A record of what another server has missed.
     Binlog,
+    /// The internal API between the servers of the HA module.
+    Peer(ha::peer::PeerPath),
 }
 
 fn find(name: &str) -> Option<HustdbPath> {
@@ -148,7 +152,7 @@ fn find_item(name: &str) -> Option<&'static Item> {
 }
 
 /// Closes the connection if the client's address is not allowed.
-pub fn ensure_address(ctx: &RequestContext<'_>) -> Result<(), CallError> {
+pub fn ensure_address(ctx: &HustContext<'_>) -> Result<(), CallError> {
     let allowed = ctx.executor.server().settings.text(const { SettingId::of("hustdb-allow") });
     if allowed.is_empty() {
         return Ok(());
@@ -162,7 +166,7 @@ pub fn ensure_address(ctx: &RequestContext<'_>) -> Result<(), CallError> {
 ///
 /// # Errors
 /// [`CallError::Ended`] if the connection must close.
-pub async fn is_logged_in(ctx: &mut RequestContext<'_>) -> Result<bool, CallError> {
+pub async fn is_logged_in(ctx: &mut HustContext<'_>) -> Result<bool, CallError> {
     let logged_in = ctx.login.check(ctx.executor, ctx.request.header("authorization")).await? == AuthResult::Yes;
     if !logged_in {
         unauthorized(ctx.response);
@@ -179,13 +183,13 @@ pub fn unauthorized(response: &mut Response) {
 ///
 /// # Errors
 /// [`CallError::Ended`] if the connection must close.
-pub async fn admit(name: &str, ctx: &mut RequestContext<'_>) -> Result<Admission, CallError> {
+pub async fn admit(name: &str, ctx: &mut HustContext<'_>) -> Result<Admission<HustdbPath>, CallError> {
     ensure_address(ctx)?;
     if !is_logged_in(ctx).await? {
         return Ok(Admission::No);
     }
     if let Some(name) = name.strip_prefix("ha/") {
-        return Ok(ha::peer::admit(name, ctx));
+        return Ok(ha::peer::admit(name, ctx).map(HustdbPath::Peer));
     }
     let Some(found) = find(name) else {
         ctx.response.status(NOT_FOUND);
@@ -199,23 +203,25 @@ pub async fn admit(name: &str, ctx: &mut RequestContext<'_>) -> Result<Admission
     }
     let session = ctx.executor.session();
     (session.protocol, session.db) = (Protocol::Resp3, DbId(0));
-    Ok(Admission::Yes { api: Api::Hustdb(found), body_bytes_max: BODY_BYTES_MAX, may_wait: false })
+    Ok(Admission::Yes { endpoint: found, body_bytes_max: BODY_BYTES_MAX, may_wait: false })
 }
 
 /// Handles a request.
 ///
 /// # Errors
 /// A command returned an error reply, or the connection must close.
-pub async fn handle(found: HustdbPath, ctx: &mut RequestContext<'_>) -> Result<(), CallError> {
+pub async fn handle(found: HustdbPath, ctx: &mut HustContext<'_>) -> Result<(), CallError> {
     match found {
         HustdbPath::Item(item) => handle_item(item, ctx).await,
-        HustdbPath::Listing(listing) => listing::handle(listing, ctx).await,
-        HustdbPath::Binlog => binlog::handle(ctx).await,
+        // These futures are larger. Boxed, they cost the items nothing.
+        HustdbPath::Listing(listing) => Box::pin(listing::handle(listing, ctx)).await,
+        HustdbPath::Binlog => Box::pin(binlog::handle(ctx)).await,
+        HustdbPath::Peer(path) => Box::pin(ha::peer::handle(path, ctx)).await,
     }
 }
 
 /// Whether the request has everything that the endpoint needs: each parameter, and for POST a body.
-fn has_all(item: &Item, ctx: &RequestContext<'_>) -> bool {
+fn has_all(item: &Item, ctx: &HustContext<'_>) -> bool {
     let (parameters, has_body) = (Parameters(ctx.request.query), !ctx.arguments.body().is_empty());
     let has = |arg: &Arg| match arg {
         Arg::Key | Arg::RawKey => (item.body == BodyTo::Key && has_body) || parameters.raw("key").is_some(),
@@ -233,7 +239,7 @@ fn has_all(item: &Item, ctx: &RequestContext<'_>) -> bool {
 ///
 /// # Errors
 /// 400: a parameter is invalid.
-fn put_args(item: &Item, ctx: &mut RequestContext<'_>, may_repeat: bool) -> Result<(), u16> {
+fn put_args(item: &Item, ctx: &mut HustContext<'_>, may_repeat: bool) -> Result<(), u16> {
     let (parameters, has_body) = (Parameters(ctx.request.query), !ctx.arguments.body().is_empty());
     let is_post = ctx.request.method == Method::Post;
     ctx.arguments.add(item.command.as_bytes());
@@ -270,16 +276,16 @@ fn put_args(item: &Item, ctx: &mut RequestContext<'_>, may_repeat: bool) -> Resu
     Ok(())
 }
 
-fn add<'v>(ctx: &'v mut RequestContext<'_>, arg: Option<&[u8]>) -> &'v mut crate::arguments::Arguments {
+fn add<'v>(ctx: &'v mut HustContext<'_>, arg: Option<&[u8]>) -> &'v mut Arguments {
     ctx.arguments.add(arg.unwrap_or_default())
 }
 
-async fn handle_item(item: &Item, ctx: &mut RequestContext<'_>) -> Result<(), CallError> {
+async fn handle_item(item: &Item, ctx: &mut HustContext<'_>) -> Result<(), CallError> {
     if !has_all(item, ctx) {
         ctx.response.status(NOT_FOUND);
         return Ok(());
     }
-    let left = if item.name == "hincrby" { record_missed_increment(ctx).await? } else { Ok(None) };
+    let left = if item.name == "hincrby" { Box::pin(record_missed_increment(ctx)).await? } else { Ok(None) };
     let Ok(_guard) = left else { return Ok(()) };
     ctx.arguments.begin(b"HUSTDB");
     if let Err(status) = put_args(item, ctx, true) {
@@ -307,11 +313,11 @@ async fn handle_item(item: &Item, ctx: &mut RequestContext<'_>) -> Result<(), Ca
 /// increment and stays until the returned guard is dropped. If the increment then fails, the record only sends what
 /// that server already has. `Err` means that leaving the record failed; the request has been answered.
 async fn record_missed_increment(
-    ctx: &mut RequestContext<'_>,
+    ctx: &mut HustContext<'_>,
 ) -> Result<Result<Option<binlog::RecordGuard>, ()>, CallError> {
     let parameters = Parameters(ctx.request.query);
     let Some(host) = parameters.raw("host") else { return Ok(Ok(None)) };
-    let listed = binlog::hosts(ctx.executor.server(), ctx.compat);
+    let listed = binlog::hosts(ctx.executor.server(), ctx.shared);
     let read = || Ok((binlog::read_host(host, &listed)?, parameters.name("tb")?, parameters.decoded("key")?));
     match read() {
         Ok((host, table, key)) => {
@@ -328,7 +334,7 @@ async fn record_missed_increment(
 
 /// Sends a part of the replies as the body. It is compressed with zlib if the client asks for that and `may_deflate` is
 /// set.
-fn put_value(ctx: &mut RequestContext<'_>, part: Range<usize>, may_deflate: bool) {
+fn put_value(ctx: &mut HustContext<'_>, part: Range<usize>, may_deflate: bool) {
     ctx.response.header("Content-Type", "text/plain");
     if !may_deflate || ctx.request.header("accept-encoding") != Some(b"deflate") {
         ctx.response.body_is_reply(part);
@@ -345,7 +351,7 @@ pub fn refuse_error(response: &mut Response, error: &ErrorReply) {
         ErrorCode::NoPerm | ErrorCode::NoAuth => unauthorized(response),
         ErrorCode::Oom | ErrorCode::Misconf => _ = response.status(403),
         ErrorCode::ClusterDown | ErrorCode::CrossShard | ErrorCode::CrossSlot => {
-            _ = crate::problem::refuse_error(response, error);
+            _ = api_http::problem::refuse_error(response, error);
         }
         _ => _ = response.status(500),
     }

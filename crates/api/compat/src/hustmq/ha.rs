@@ -25,10 +25,11 @@ use super::{
     HustmqReply, NOT_FOUND, Parameters, all_statistics, ensure_address, is_logged_in, list_workers, put_args, queue,
     run, statistics, waiters,
 };
-use crate::apis::{Admission, Api, RequestContext};
-use crate::compat::endpoints::{self, GET, GET_POST, GET_PUT_POST, POST};
-use crate::problem::unless_down;
-use crate::request::Method;
+use crate::endpoints::{self, GET, GET_POST, GET_PUT_POST, POST};
+use crate::hust_context::HustContext;
+use api_http::context::Admission;
+use api_http::problem::unless_down;
+use api_http::request::Method;
 use base::DbId;
 use base::number::parse_u64;
 use config::SettingId;
@@ -101,7 +102,7 @@ static ENDPOINTS: &[Endpoint] = &[
 ///
 /// # Errors
 /// [`CallError::Ended`] if the connection must close.
-pub async fn admit(name: &str, ctx: &mut RequestContext<'_>) -> Result<Admission, CallError> {
+pub async fn admit(name: &str, ctx: &mut HustContext<'_>) -> Result<Admission<&'static Endpoint>, CallError> {
     ensure_address(ctx)?;
     if !is_logged_in(ctx).await? {
         return Ok(Admission::No);
@@ -115,15 +116,15 @@ pub async fn admit(name: &str, ctx: &mut RequestContext<'_>) -> Result<Admission
     };
     let session = ctx.executor.session();
     (session.protocol, session.db) = (Protocol::Resp3, DbId(0));
-    Ok(Admission::Yes { api: Api::HustmqHa(endpoint), body_bytes_max: BODY_BYTES_MAX, may_wait: endpoint.may_wait })
+    Ok(Admission::Yes { endpoint, body_bytes_max: BODY_BYTES_MAX, may_wait: endpoint.may_wait })
 }
 
 /// Handles a request.
 ///
 /// # Errors
 /// A command returned an error reply, or the connection must close.
-pub async fn handle(endpoint: &Endpoint, ctx: &mut RequestContext<'_>) -> Result<(), CallError> {
-    match ctx.compat.pairing.get() {
+pub async fn handle(endpoint: &Endpoint, ctx: &mut HustContext<'_>) -> Result<(), CallError> {
+    match ctx.shared.pairing.get() {
         Some(pairing) if endpoint.name != "version" => Box::pin(distributed::handle(&pairing, endpoint, ctx)).await,
         _ => handle_locally(endpoint, ctx).await,
     }
@@ -138,7 +139,7 @@ pub fn find(name: &str) -> Option<&'static Endpoint> {
 ///
 /// # Errors
 /// A command returned an error reply, or the connection must close.
-pub async fn handle_locally(endpoint: &Endpoint, ctx: &mut RequestContext<'_>) -> Result<(), CallError> {
+pub async fn handle_locally(endpoint: &Endpoint, ctx: &mut HustContext<'_>) -> Result<(), CallError> {
     match endpoint.name {
         "version" => respond(ctx, "hustmqha 1.7\n"),
         "autost" => {}
@@ -159,11 +160,11 @@ pub async fn handle_locally(endpoint: &Endpoint, ctx: &mut RequestContext<'_>) -
         "do_get" => return call(ctx).await,
         "do_post" => return serve(ctx).await,
         "do_get_status" => {
-            let Counts { unclaimed, claimed, .. } = ctx.compat.tasks.counts();
+            let Counts { unclaimed, claimed, .. } = ctx.shared.tasks.counts();
             respond_counts(ctx, &TASK_COUNTS, [unclaimed, claimed, SLOTS - unclaimed - claimed], SLOTS);
         }
         "do_post_status" => {
-            let Counts { workers, .. } = ctx.compat.tasks.counts();
+            let Counts { workers, .. } = ctx.shared.tasks.counts();
             respond_counts(ctx, &WORKER_COUNTS, [workers, SLOTS - workers], SLOTS);
         }
         name => _ = handle_as_hustmq(name, ctx).await?,
@@ -171,24 +172,24 @@ pub async fn handle_locally(endpoint: &Endpoint, ctx: &mut RequestContext<'_>) -
     Ok(())
 }
 
-fn respond(ctx: &mut RequestContext<'_>, text: &str) {
+fn respond(ctx: &mut HustContext<'_>, text: &str) {
     ctx.response.header("Content-Type", "text/plain").body().extend_from_slice(text.as_bytes());
 }
 
-fn respond_counts(ctx: &mut RequestContext<'_>, names: &[&str], counts: impl IntoIterator<Item = usize>, total: usize) {
+fn respond_counts(ctx: &mut HustContext<'_>, names: &[&str], counts: impl IntoIterator<Item = usize>, total: usize) {
     let figures: Vec<String> = names.iter().zip(counts).map(|(name, count)| format!("\"{name}\":{count}")).collect();
     respond(ctx, &format!("{{{},\"total\":{total}}}", figures.join(",")));
 }
 
 /// Turns any error into 404.
-fn map_errors_to_404(ctx: &mut RequestContext<'_>) {
+fn map_errors_to_404(ctx: &mut HustContext<'_>) {
     if !ctx.response.has_status(200) {
         ctx.response.status(NOT_FOUND);
     }
 }
 
 /// Responds with 404.
-fn refuse(ctx: &mut RequestContext<'_>) {
+fn refuse(ctx: &mut HustContext<'_>) {
     ctx.response.status(NOT_FOUND);
 }
 
@@ -206,7 +207,7 @@ fn accepts(name: &str, parameters: Parameters<'_>) -> bool {
 }
 
 /// Responds as hustmq would, with 404 for every error. Returns whether nothing was wrong but that there was no message.
-async fn handle_as_hustmq(name: &str, ctx: &mut RequestContext<'_>) -> Result<bool, CallError> {
+async fn handle_as_hustmq(name: &str, ctx: &mut HustContext<'_>) -> Result<bool, CallError> {
     if !accepts(name, Parameters(ctx.request.query)) || (name == "max" && is_locked(ctx).await?) {
         ctx.response.status(NOT_FOUND);
         return Ok(false);
@@ -230,7 +231,7 @@ async fn handle_as_hustmq(name: &str, ctx: &mut RequestContext<'_>) -> Result<bo
     Ok(false)
 }
 
-async fn is_locked(ctx: &mut RequestContext<'_>) -> Result<bool, CallError> {
+async fn is_locked(ctx: &mut HustContext<'_>) -> Result<bool, CallError> {
     let Ok(Some(queue)) = Parameters(ctx.request.query).name("queue") else { return Ok(false) };
     ctx.arguments.begin(b"HUSTMQ").add(b"STAT").add(queue);
     let Ok(reply) = unless_down(ctx.execute().await)? else { return Ok(false) };
@@ -242,26 +243,26 @@ async fn is_locked(ctx: &mut RequestContext<'_>) -> Result<bool, CallError> {
     Ok(figures.get(5).map(Value::integer) == Some(1))
 }
 
-fn time_limit(ctx: &RequestContext<'_>) -> Duration {
+fn time_limit(ctx: &HustContext<'_>) -> Duration {
     let seconds = ctx.executor.server().settings.number(const { SettingId::of("hustmq-ha-timeout") });
     Duration::from_secs(seconds.unsigned_abs())
 }
 
 /// 307 to the endpoint that gives the message, with the same query.
-fn redirect(ctx: &mut RequestContext<'_>, name: &str) {
+fn redirect(ctx: &mut HustContext<'_>, name: &str) {
     let place = format!("/{name}?{}", ctx.request.query);
     ctx.response.status(307).header("Location", place);
 }
 
 /// evget. With `direct=true`, it responds with the message instead of a redirection.
-async fn wait_for_message(ctx: &mut RequestContext<'_>) -> Result<(), CallError> {
+async fn wait_for_message(ctx: &mut HustContext<'_>) -> Result<(), CallError> {
     let Some(queue) = queue(ctx) else {
         refuse(ctx);
         return Ok(());
     };
     let (server, ends) = (Arc::clone(ctx.executor.server()), Instant::now() + time_limit(ctx));
     loop {
-        let Some(turn) = WaitQueues::join(ctx.compat, &server, ctx.executor.session(), &queue) else {
+        let Some(turn) = WaitQueues::join(ctx.shared, &server, ctx.executor.session(), &queue) else {
             refuse(ctx);
             return Ok(());
         };
@@ -285,7 +286,7 @@ async fn wait_for_message(ctx: &mut RequestContext<'_>) -> Result<(), CallError>
 }
 
 /// evsub.
-async fn wait_for_index(ctx: &mut RequestContext<'_>) -> Result<(), CallError> {
+async fn wait_for_index(ctx: &mut HustContext<'_>) -> Result<(), CallError> {
     let index = Parameters(ctx.request.query).raw("idx").and_then(parse_u64);
     let (Some(queue), Some(index)) = (queue(ctx), index) else {
         refuse(ctx);
@@ -303,7 +304,7 @@ async fn wait_for_index(ctx: &mut RequestContext<'_>) -> Result<(), CallError> {
 }
 
 /// do_get: has a worker do something, and responds with the result.
-async fn call(ctx: &mut RequestContext<'_>) -> Result<(), CallError> {
+async fn call(ctx: &mut HustContext<'_>) -> Result<(), CallError> {
     let Some(queue) = queue(ctx) else {
         refuse(ctx);
         return Ok(());
@@ -314,7 +315,7 @@ async fn call(ctx: &mut RequestContext<'_>) -> Result<(), CallError> {
         refuse(ctx);
         return Ok(());
     }
-    let Some(mut called) = ctx.compat.tasks.call(&queue, ctx.arguments.body()) else {
+    let Some(mut called) = ctx.shared.tasks.call(&queue, ctx.arguments.body()) else {
         refuse(ctx);
         return Ok(());
     };
@@ -343,9 +344,9 @@ async fn call(ctx: &mut RequestContext<'_>) -> Result<(), CallError> {
 
 /// do_post: claims a task or, with a token, answers one. A task is like a message in the queue of its name: a user who may
 /// not take that may not do this.
-async fn serve(ctx: &mut RequestContext<'_>) -> Result<(), CallError> {
+async fn serve(ctx: &mut HustContext<'_>) -> Result<(), CallError> {
     let limit = time_limit(ctx);
-    let (parameters, tasks) = (Parameters(ctx.request.query), &ctx.compat.tasks);
+    let (parameters, tasks) = (Parameters(ctx.request.query), &ctx.shared.tasks);
     let session = ctx.executor.session().clone();
     let may_take = move |queue: &[u8]| may(&session, &[b"HUSTMQ", b"GET", queue, b"worker", b"1"]);
     if let Some(token) = parameters.raw("token") {

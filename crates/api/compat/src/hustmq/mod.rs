@@ -15,9 +15,10 @@ pub mod workers;
 use super::endpoints::{self, GET, GET_POST};
 use super::hustdb::parameters::Parameters;
 use super::hustdb::{BAD_REQUEST, BODY_BYTES_MAX, NOT_FOUND, ensure_address, is_logged_in};
-use crate::apis::{Admission, Api, RequestContext};
-use crate::problem::unless_down;
-use crate::request::Method;
+use crate::hust_context::HustContext;
+use api_http::context::Admission;
+use api_http::problem::unless_down;
+use api_http::request::Method;
 use base::DbId;
 use base::json::put_string;
 use config::Port;
@@ -76,7 +77,7 @@ static ENDPOINTS: &[Endpoint] = &[
 ///
 /// # Errors
 /// [`CallError::Ended`] if the connection must close.
-pub async fn admit(name: &str, ctx: &mut RequestContext<'_>) -> Result<Admission, CallError> {
+pub async fn admit(name: &str, ctx: &mut HustContext<'_>) -> Result<Admission<Endpoint>, CallError> {
     ensure_address(ctx)?;
     if !is_logged_in(ctx).await? {
         return Ok(Admission::No);
@@ -90,14 +91,14 @@ pub async fn admit(name: &str, ctx: &mut RequestContext<'_>) -> Result<Admission
     };
     let session = ctx.executor.session();
     (session.protocol, session.db) = (Protocol::Resp3, DbId(0));
-    Ok(Admission::Yes { api: Api::Hustmq(endpoint), body_bytes_max: BODY_BYTES_MAX, may_wait: false })
+    Ok(Admission::Yes { endpoint, body_bytes_max: BODY_BYTES_MAX, may_wait: false })
 }
 
 /// Handles a request.
 ///
 /// # Errors
 /// A command returned an error reply, or the connection must close.
-pub async fn handle(endpoint: Endpoint, ctx: &mut RequestContext<'_>) -> Result<(), CallError> {
+pub async fn handle(endpoint: Endpoint, ctx: &mut HustContext<'_>) -> Result<(), CallError> {
     match endpoint.name {
         "stat_all" => return all_statistics(ctx, &ORDER).await,
         "stat" => {
@@ -133,7 +134,7 @@ struct HustmqReply {
 }
 
 /// Runs the command that was built. `None` if it could not run; the error response is set.
-async fn run(ctx: &mut RequestContext<'_>) -> Result<Option<HustmqReply>, CallError> {
+async fn run(ctx: &mut HustContext<'_>) -> Result<Option<HustmqReply>, CallError> {
     if ctx.arguments.args().at(1) == b"GET" {
         note_worker(ctx).await;
     }
@@ -154,19 +155,19 @@ async fn run(ctx: &mut RequestContext<'_>) -> Result<Option<HustmqReply>, CallEr
 }
 
 /// Notes the worker of the HUSTMQ GET that was built. The leader of shard 0 has the list of all workers.
-async fn note_worker(ctx: &mut RequestContext<'_>) {
+async fn note_worker(ctx: &mut HustContext<'_>) {
     let (queue, worker) = (ctx.arguments.args().at(2), ctx.arguments.args().at(3));
     if !may(ctx.executor.session(), &[b"HUSTMQ", b"GET", queue, worker, b"1"]) {
         return;
     }
     let server = ctx.executor.server();
-    if ctx.compat.workers.note(queue, worker, server.now().0 / 1_000) && server.must_forward() && server.has_calls() {
+    if ctx.shared.workers.note(queue, worker, server.now().0 / 1_000) && server.must_forward() && server.has_calls() {
         server.tell_leader(Port::Http, &workers::message(queue, worker), NOTE_TIME_MAX).await;
     }
 }
 
 /// The name of the queue. If it is missing or no name, responds.
-fn queue(ctx: &mut RequestContext<'_>) -> Option<Vec<u8>> {
+fn queue(ctx: &mut HustContext<'_>) -> Option<Vec<u8>> {
     let found = match Parameters(ctx.request.query).name("queue") {
         Ok(Some(queue)) => Ok(queue.to_vec()),
         Ok(None) => Err(NOT_FOUND),
@@ -179,7 +180,7 @@ fn queue(ctx: &mut RequestContext<'_>) -> Option<Vec<u8>> {
 ///
 /// # Errors
 /// The status: a parameter is missing or invalid.
-fn put_args(name: &str, ctx: &mut RequestContext<'_>) -> Result<(), u16> {
+fn put_args(name: &str, ctx: &mut HustContext<'_>) -> Result<(), u16> {
     let parameters = Parameters(ctx.request.query);
     let has_body = !ctx.arguments.body().is_empty();
     let needs_item = matches!(name, "put" | "pub");
@@ -236,7 +237,7 @@ const STATISTICS: [&str; 8] = ["unacked", "max", "lock", "type", "timeout", "si"
 const ORDER: [&str; 9] = ["ready", "unacked", "max", "lock", "type", "timeout", "si", "ci", "tm"];
 
 /// Appends what is known of a queue. Returns the status.
-async fn put_statistics(ctx: &mut RequestContext<'_>, queue: &[u8], order: &[&str]) -> Result<u16, CallError> {
+async fn put_statistics(ctx: &mut HustContext<'_>, queue: &[u8], order: &[&str]) -> Result<u16, CallError> {
     ctx.arguments.begin(b"HUSTMQ").add(b"STAT").add(queue);
     let Ok(reply) = unless_down(ctx.execute().await)? else { return Ok(401) };
     let figures: Vec<i64> = match Value::of_reply(&ctx.executor.replies()[reply]) {
@@ -264,7 +265,7 @@ async fn put_statistics(ctx: &mut RequestContext<'_>, queue: &[u8], order: &[&st
     Ok(200)
 }
 
-async fn statistics(ctx: &mut RequestContext<'_>, queue: &[u8], order: &[&str]) -> Result<(), CallError> {
+async fn statistics(ctx: &mut HustContext<'_>, queue: &[u8], order: &[&str]) -> Result<(), CallError> {
     ctx.response.header("Content-Type", "text/plain");
     let status = put_statistics(ctx, queue, order).await?;
     if status != 200 {
@@ -274,7 +275,7 @@ async fn statistics(ctx: &mut RequestContext<'_>, queue: &[u8], order: &[&str]) 
 }
 
 /// The names of all queues and streams. `None` if they cannot be read; the error response is set.
-async fn names(ctx: &mut RequestContext<'_>) -> Result<Option<Vec<Vec<u8>>>, CallError> {
+async fn names(ctx: &mut HustContext<'_>) -> Result<Option<Vec<Vec<u8>>>, CallError> {
     let (mut names, mut cursor) = (Vec::new(), b"0".to_vec());
     for kind in [&b"queue"[..], b"stream"] {
         loop {
@@ -297,7 +298,7 @@ async fn names(ctx: &mut RequestContext<'_>) -> Result<Option<Vec<Vec<u8>>>, Cal
     Ok(Some(names))
 }
 
-async fn all_statistics(ctx: &mut RequestContext<'_>, order: &[&str]) -> Result<(), CallError> {
+async fn all_statistics(ctx: &mut HustContext<'_>, order: &[&str]) -> Result<(), CallError> {
     let Some(names) = names(ctx).await? else { return Ok(()) };
     ctx.response.header("Content-Type", "text/plain").body().push(b'[');
     let mut is_first = true;
@@ -317,7 +318,7 @@ async fn all_statistics(ctx: &mut RequestContext<'_>, order: &[&str]) -> Result<
     Ok(())
 }
 
-async fn list_workers(ctx: &mut RequestContext<'_>) -> Result<(), CallError> {
+async fn list_workers(ctx: &mut HustContext<'_>) -> Result<(), CallError> {
     let Some(queue) = queue(ctx) else { return Ok(()) };
     ctx.arguments.begin(b"HUSTMQ").add(b"STAT").add(&queue);
     let reply = ctx.execute().await?;
@@ -325,7 +326,7 @@ async fn list_workers(ctx: &mut RequestContext<'_>) -> Result<(), CallError> {
         ctx.response.status(412);
         return Ok(());
     }
-    let seen = ctx.compat.workers.seen(&queue, ctx.executor.server().now().0 / 1_000);
+    let seen = ctx.shared.workers.seen(&queue, ctx.executor.server().now().0 / 1_000);
     let out = ctx.response.header("Content-Type", "text/plain").body();
     out.push(b'[');
     for (index, (worker, at)) in seen.iter().enumerate() {

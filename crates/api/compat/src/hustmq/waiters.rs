@@ -12,7 +12,7 @@
 //!
 //! Invariant: a client waits only for queues that its user may read.
 
-use crate::compat::CompatState;
+use crate::hust_context::HustState;
 use base::number::parse_i64;
 use commands::Session;
 use commands::acl::Account;
@@ -47,7 +47,7 @@ impl WaitQueues {
     /// Joins the line of a queue. The result is ready when it is this client's turn, and an error if its user may no longer
     /// read the queue. `None` if the user may not.
     pub fn join(
-        compat: &Arc<CompatState>,
+        shared: &Arc<HustState>,
         server: &Arc<Server>,
         session: &Session,
         queue: &[u8],
@@ -57,12 +57,12 @@ impl WaitQueues {
         }
         let (sender, turn) = oneshot::channel();
         let waiting = Waiter { turn: sender, session: session.clone() };
-        let mut queues = compat.wait_queues.0.lock();
+        let mut queues = shared.wait_queues.0.lock();
         if let Some(waiters) = queues.get_mut(queue) {
             waiters.push_back(waiting);
         } else {
             queues.insert(queue.to_vec(), VecDeque::from([waiting]));
-            tokio::spawn(serve(Arc::clone(server), Arc::clone(compat), queue.to_vec()));
+            tokio::spawn(serve(Arc::clone(server), Arc::clone(shared), queue.to_vec()));
         }
         Some(turn)
     }
@@ -106,10 +106,10 @@ impl WaitQueues {
     }
 }
 
-async fn serve(server: Arc<Server>, compat: Arc<CompatState>, queue: Vec<u8>) {
+async fn serve(server: Arc<Server>, shared: Arc<HustState>, queue: Vec<u8>) {
     /// After this time without a message, clients that have gone are forgotten.
     const ROUND_MS: &[u8] = b"10000";
-    let queues = &compat.wait_queues;
+    let queues = &shared.wait_queues;
     while let Some(session) = queues.first(&queue) {
         let count = match Executor::for_session(&server, &session).query(&wait_args(&queue, ROUND_MS)).await {
             Ok(reply) => reply.elements().get(1).and_then(Value::as_bytes).and_then(parse_i64).unwrap_or(0),

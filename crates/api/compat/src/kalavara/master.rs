@@ -6,14 +6,14 @@
 //!
 //! Deliberately not here: asking volumes. Their addresses come from clients, and our server never calls them.
 
-use super::volumes::{self, Volume, Volumes};
+use super::volumes::{self, Volume, Volumes, VolumesLock};
 use super::{BUCKET, Endpoint, NOT_ALLOWED, NOT_FOUND, PREFIX, key_of, respond};
-use crate::apis::{Admission, Api, RequestContext, StreamingApi};
-use crate::compat::direct_reads;
-use crate::incoming::{BodyError, Incoming};
-use crate::problem::{refuse, unless_absent};
-use crate::request::Method;
-use crate::v1::blobs::{BlobRef, begin, ensure_bucket};
+use crate::direct_reads;
+use api_http::blobs::{BlobRef, begin, ensure_bucket};
+use api_http::context::{Admission, RequestContext};
+use api_http::incoming::{BodyError, Incoming};
+use api_http::problem::{refuse, unless_absent};
+use api_http::request::Method;
 use config::SettingId;
 use service::blob_io::blob_info::BlobInfo;
 use service::cluster::VolumeApi;
@@ -37,14 +37,13 @@ pub(super) enum Found {
     At(String),
 }
 
-pub(super) fn admit(ctx: &mut RequestContext<'_>) -> Admission {
+pub(super) fn admit(ctx: &mut RequestContext<'_>) -> Admission<Endpoint> {
     let path = ctx.request.path;
-    let yes =
-        |endpoint, body_bytes_max| Admission::Yes { api: Api::Kalavara(endpoint), body_bytes_max, may_wait: false };
+    let yes = |endpoint, body_bytes_max| Admission::Yes { endpoint, body_bytes_max, may_wait: false };
     let refusal = match (path.strip_prefix(PREFIX), path.strip_prefix("/admin/"), ctx.request.method) {
         (Some(_), _, Method::Get) => return yes(Endpoint::Find, 0),
         (Some(_), _, Method::Delete) => return yes(Endpoint::Delete, 0),
-        (Some(_), _, Method::Put | Method::Post) => return Admission::Streams(StreamingApi::KalavaraMaster),
+        (Some(_), _, Method::Put | Method::Post) => return Admission::Streams,
         (_, Some(VOLUME_PATH), Method::Post) => return yes(Endpoint::AddVolume, volumes::URL_BYTES_MAX),
         (Some(_), ..) | (_, Some(VOLUME_PATH), _) => NOT_ALLOWED,
         (_, Some(_), _) => NOT_FOUND,
@@ -107,9 +106,13 @@ pub(super) async fn find(ctx: &mut RequestContext<'_>) -> Result<(), CallError> 
 ///
 /// # Errors
 /// A command returned an error reply, or the connection must close.
-pub async fn receive(ctx: &mut RequestContext<'_>, incoming: &mut Incoming) -> Result<(), CallError> {
+pub async fn receive(
+    ctx: &mut RequestContext<'_>,
+    incoming: &mut Incoming,
+    lock: &VolumesLock,
+) -> Result<(), CallError> {
     let volume = match locate(ctx).await? {
-        Found::Nowhere => choose(ctx).await?,
+        Found::Nowhere => choose(ctx, lock).await?,
         Found::Here => own_volume(ctx),
         Found::At(volume) => Some(volume),
     };
@@ -130,8 +133,8 @@ pub async fn receive(ctx: &mut RequestContext<'_>, incoming: &mut Incoming) -> R
 }
 
 /// The volume for a new key: a random one, of which those with fewer keys are likelier. `None` if there is none.
-async fn choose(ctx: &mut RequestContext<'_>) -> Result<Option<String>, CallError> {
-    let _turn = ctx.compat.kalavara.lock().await;
+async fn choose(ctx: &mut RequestContext<'_>, lock: &VolumesLock) -> Result<Option<String>, CallError> {
+    let _turn = lock.lock().await;
     let own = own_volume(ctx);
     let mut volumes = Volumes::read(ctx).await?;
     if volumes.0.is_empty() {
@@ -169,8 +172,8 @@ async fn bucket_count(ctx: &mut RequestContext<'_>) -> Result<u64, CallError> {
 }
 
 /// DELETE.
-pub(super) async fn delete(ctx: &mut RequestContext<'_>) -> Result<(), CallError> {
-    let _turn = ctx.compat.kalavara.lock().await;
+pub(super) async fn delete(ctx: &mut RequestContext<'_>, lock: &VolumesLock) -> Result<(), CallError> {
+    let _turn = lock.lock().await;
     let (volume, query) = match locate(ctx).await? {
         Found::Nowhere => (None, ""),
         // Our volume only confirms it.
@@ -195,7 +198,7 @@ pub(super) async fn delete(ctx: &mut RequestContext<'_>) -> Result<(), CallError
 }
 
 /// POST `/admin/add-volume`.
-pub(super) async fn add_volume(ctx: &mut RequestContext<'_>) -> Result<(), CallError> {
+pub(super) async fn add_volume(ctx: &mut RequestContext<'_>, lock: &VolumesLock) -> Result<(), CallError> {
     let url = String::from_utf8_lossy(ctx.arguments.body()).trim().trim_end_matches('/').to_owned();
     let hosts = ctx.executor.server().settings.text(const { SettingId::of("kalavara-volume-hosts") });
     let is_forwarded = ["forwarded", "x-forwarded-for", "via"].iter().any(|name| ctx.request.header(name).is_some());
@@ -204,7 +207,7 @@ pub(super) async fn add_volume(ctx: &mut RequestContext<'_>) -> Result<(), CallE
         refuse(ctx.response, 403, why);
         return Ok(());
     }
-    let _turn = ctx.compat.kalavara.lock().await;
+    let _turn = lock.lock().await;
     let mut volumes = Volumes::read(ctx).await?;
     if own_volume(ctx).as_ref() == Some(&url) || volumes.0.iter().any(|known| known.url == url) {
         respond(ctx, (200, "Skipping duplicate volume server"));

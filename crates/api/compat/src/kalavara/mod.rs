@@ -21,8 +21,9 @@ pub mod master;
 pub mod volume;
 pub mod volumes;
 
-use crate::apis::{Admission, RequestContext};
-use crate::auth::AuthResult;
+use self::volumes::VolumesLock;
+use api_http::auth::AuthResult;
+use api_http::context::{Admission, RequestContext};
 use base::DbId;
 use config::Port;
 use service::executor::CallError;
@@ -59,7 +60,7 @@ fn respond(ctx: &mut RequestContext<'_>, (status, text): (u16, &str)) {
 ///
 /// # Errors
 /// [`CallError::Ended`] if the connection must close.
-pub async fn admit(ctx: &mut RequestContext<'_>) -> Result<Admission, CallError> {
+pub async fn admit(ctx: &mut RequestContext<'_>) -> Result<Admission<Endpoint>, CallError> {
     if ctx.login.check(ctx.executor, ctx.request.header("authorization")).await? != AuthResult::Yes {
         respond(ctx, (401, "A user and a password are needed"));
         ctx.response.header("WWW-Authenticate", "Basic realm=\"larder\"");
@@ -74,11 +75,11 @@ pub async fn admit(ctx: &mut RequestContext<'_>) -> Result<Admission, CallError>
 ///
 /// # Errors
 /// A command returned an error reply, or the connection must close.
-pub async fn handle(endpoint: Endpoint, ctx: &mut RequestContext<'_>) -> Result<(), CallError> {
+pub async fn handle(endpoint: Endpoint, ctx: &mut RequestContext<'_>, lock: &VolumesLock) -> Result<(), CallError> {
     match endpoint {
         Endpoint::Find => master::find(ctx).await,
-        Endpoint::Delete => Box::pin(master::delete(ctx)).await,
-        Endpoint::AddVolume => Box::pin(master::add_volume(ctx)).await,
+        Endpoint::Delete => Box::pin(master::delete(ctx, lock)).await,
+        Endpoint::AddVolume => Box::pin(master::add_volume(ctx, lock)).await,
         Endpoint::Read => Box::pin(volume::read(ctx)).await,
         Endpoint::Remove => Box::pin(volume::remove(ctx)).await,
     }

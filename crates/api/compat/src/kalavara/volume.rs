@@ -2,10 +2,10 @@
 
 use super::master::{self, Found};
 use super::{BUCKET, Endpoint, NOT_ALLOWED, NOT_FOUND, key_of, respond, volumes};
-use crate::apis::{Admission, Api, RequestContext, StreamingApi};
-use crate::incoming::Incoming;
-use crate::request::Method;
-use crate::v1::blobs::{self, BlobRef, ensure_bucket};
+use api_http::blobs::{self, BlobRef, ensure_bucket};
+use api_http::context::{Admission, RequestContext};
+use api_http::incoming::Incoming;
+use api_http::request::Method;
 use config::SettingId;
 use service::Server;
 use service::executor::CallError;
@@ -15,17 +15,17 @@ use std::time::Duration;
 /// Time between two attempts to register.
 const RETRY_TIME: Duration = Duration::from_secs(5);
 
-pub(super) fn admit(ctx: &mut RequestContext<'_>) -> Admission {
+pub(super) fn admit(ctx: &mut RequestContext<'_>) -> Admission<Endpoint> {
     let endpoint = match ctx.request.method {
         Method::Get => Endpoint::Read,
         Method::Delete => Endpoint::Remove,
-        Method::Put | Method::Post => return Admission::Streams(StreamingApi::KalavaraVolume),
+        Method::Put | Method::Post => return Admission::Streams,
         _ => {
             respond(ctx, NOT_ALLOWED);
             return Admission::No;
         }
     };
-    Admission::Yes { api: Api::Kalavara(endpoint), body_bytes_max: 0, may_wait: false }
+    Admission::Yes { endpoint, body_bytes_max: 0, may_wait: false }
 }
 
 fn blob_ref<'v>(ctx: &RequestContext<'v>) -> BlobRef<'v> {

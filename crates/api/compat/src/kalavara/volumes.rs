@@ -10,9 +10,9 @@
 //! comes from, or a host that the operator has listed (`ensure_allowed`). Our server itself only calls the master
 //! that its operator has named.
 
-use crate::apis::RequestContext;
 use crate::client::Connection;
-use crate::v1::reply::bulk_of;
+use api_http::context::RequestContext;
+use api_http::v1::reply::bulk_of;
 use http_body_util::Full;
 use hyper::body::Bytes;
 use hyper::{Request, header};
@@ -47,7 +47,10 @@ pub(super) struct Volume {
     pub(super) key_count: u64,
 }
 
-/// All foreign volumes. A change of them holds the lock `CompatState::kalavara`.
+/// Held while the foreign volumes or their counts of keys change.
+pub type VolumesLock = tokio::sync::Mutex<()>;
+
+/// All foreign volumes. A change of them holds the [`VolumesLock`].
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Volumes(pub(super) Vec<Volume>);
 

@@ -2,9 +2,9 @@
 
 use super::xml::put_text;
 use super::{BUCKET, UNLINKED_BUCKET, is_permitted};
-use crate::apis::RequestContext;
-use crate::problem::unless_absent;
-use crate::v1::blobs::{BlobRef, begin};
+use api_http::blobs::{BlobRef, begin};
+use api_http::context::RequestContext;
+use api_http::problem::unless_absent;
 use base::json::put_string;
 use service::executor::CallError;
 use wire::value::Value;

@@ -1,14 +1,14 @@
 //! minikeyvalue's master: finds, stores, hides and removes keys.
 
-use super::multipart;
+use super::multipart::{self, MultipartUploads};
 use super::placement::{path_of, volumes_of};
 use super::{BUCKET, UNLINKED_BUCKET, is_permitted, listing, xml};
-use crate::apis::RequestContext;
-use crate::compat::direct_reads;
-use crate::incoming::Incoming;
-use crate::problem::unless_absent;
-use crate::request::Method;
-use crate::v1::blobs::{self, BlobRef, MD5_FIELD, begin, ensure_bucket};
+use crate::direct_reads;
+use api_http::blobs::{self, BlobRef, MD5_FIELD, begin, ensure_bucket};
+use api_http::context::RequestContext;
+use api_http::incoming::Incoming;
+use api_http::problem::unless_absent;
+use api_http::request::Method;
 use service::cluster::VolumeApi;
 use service::executor::CallError;
 use wire::value::Value;
@@ -16,14 +16,18 @@ use wire::value::Value;
 /// The headers that identify a signed request of an S3 client. Such clients do not follow redirects.
 const S3_HEADERS: [&str; 3] = ["x-amz-date", "x-amz-content-sha256", "amz-sdk-invocation-id"];
 
-pub(super) async fn handle(key: &[u8], ctx: &mut RequestContext<'_>) -> Result<(), CallError> {
+pub(super) async fn handle(
+    key: &[u8],
+    ctx: &mut RequestContext<'_>,
+    uploads: &MultipartUploads,
+) -> Result<(), CallError> {
     let method = ctx.request.method;
     match method {
         Method::Get if !ctx.request.query.is_empty() => return Box::pin(listing::handle(key, ctx)).await,
         Method::Get | Method::Head | Method::Rebalance if !is_permitted(ctx, b"HEAD", BUCKET, key) => {}
         Method::Unlink if !is_permitted(ctx, b"DEL", BUCKET, key) => {}
         Method::Get | Method::Head => return find(key, ctx).await,
-        Method::Post => Box::pin(post(key, ctx)).await?,
+        Method::Post => Box::pin(post(key, ctx, uploads)).await?,
         Method::Delete => _ = remove(key, ctx).await?,
         Method::Unlink => Box::pin(unlink(key, ctx)).await?,
         // Every volume has every key.
@@ -63,7 +67,7 @@ async fn find(key: &[u8], ctx: &mut RequestContext<'_>) -> Result<(), CallError>
     let volumes: Vec<String> = ports.into_iter().map(|port| format!("{host}:{port}")).collect();
     let volumes = volumes_of(key, &volumes);
     match volumes.first().filter(|_| !is_signed) {
-        None => Box::pin(blobs::get(BlobRef::named(BUCKET, key), ctx)).await?,
+        None => blobs::get(BlobRef::named(BUCKET, key), ctx).await?,
         Some(first) => _ = ctx.response.status(302).header("Location", format!("http://{first}{}", path_of(key))),
     }
     if !md5.is_empty() {
@@ -85,14 +89,19 @@ fn map_status(ctx: &mut RequestContext<'_>) {
 }
 
 /// PUT.
-pub(super) async fn put(key: &[u8], ctx: &mut RequestContext<'_>, incoming: &mut Incoming) -> Result<(), CallError> {
+pub(super) async fn put(
+    key: &[u8],
+    ctx: &mut RequestContext<'_>,
+    incoming: &mut Incoming,
+    uploads: &MultipartUploads,
+) -> Result<(), CallError> {
     if incoming.length() == Some(0) {
         ctx.response.status(411);
         return Ok(());
     }
     if ctx.request.parameter("partNumber").is_some() {
         let is_permitted = is_permitted(ctx, b"CHECK", BUCKET, key);
-        return if is_permitted { Box::pin(multipart::put(key, ctx, incoming)).await } else { Ok(()) };
+        return if is_permitted { Box::pin(multipart::put(key, ctx, incoming, uploads)).await } else { Ok(()) };
     }
     incoming.compute_md5();
     let blob_ref = BlobRef::named(BUCKET, key).new_only();
@@ -149,7 +158,7 @@ async fn unlink(key: &[u8], ctx: &mut RequestContext<'_>) -> Result<(), CallErro
 }
 
 /// POST: parts of uploads, and the removal of several keys.
-async fn post(key: &[u8], ctx: &mut RequestContext<'_>) -> Result<(), CallError> {
+async fn post(key: &[u8], ctx: &mut RequestContext<'_>, uploads: &MultipartUploads) -> Result<(), CallError> {
     if md5_of(key, ctx).await?.is_some() {
         ctx.response.status(403);
         return Ok(());
@@ -158,7 +167,7 @@ async fn post(key: &[u8], ctx: &mut RequestContext<'_>) -> Result<(), CallError>
         return Ok(());
     }
     if ctx.request.query == "uploads" {
-        multipart::begin(key, ctx);
+        multipart::begin(key, ctx, uploads);
         return Ok(());
     }
     let document = String::from_utf8_lossy(ctx.arguments.body()).into_owned();
@@ -178,7 +187,7 @@ async fn post(key: &[u8], ctx: &mut RequestContext<'_>) -> Result<(), CallError>
     let Some(Ok(upload)) = ctx.request.parameter("uploadId") else { return Ok(()) };
     let blob_ref = BlobRef::named(BUCKET, key).new_only();
     ensure_bucket(ctx, BUCKET).await?;
-    if multipart::complete(key, blob_ref, ctx, &upload, &document).await? {
+    if multipart::complete(key, blob_ref, ctx, uploads, &upload, &document).await? {
         stored(key, ctx).await?;
         ctx.response.body().extend_from_slice(b"<CompleteMultipartUploadResult></CompleteMultipartUploadResult>");
     }

@@ -28,10 +28,11 @@ mod placement;
 mod volume;
 mod xml;
 
-use crate::apis::{Admission, Api, RequestContext, StreamingApi};
-use crate::auth::AuthResult;
-use crate::incoming::Incoming;
-use crate::request::{Method, Request};
+use self::multipart::MultipartUploads;
+use api_http::auth::AuthResult;
+use api_http::context::{Admission, RequestContext};
+use api_http::incoming::Incoming;
+use api_http::request::{Method, Request};
 use base::DbId;
 use config::Port;
 use service::executor::{CallError, may};
@@ -53,7 +54,7 @@ pub(super) fn authorization<'r>(request: &Request<'r>) -> Option<&'r [u8]> {
 ///
 /// # Errors
 /// [`CallError::Ended`] if the connection must close.
-pub async fn admit(ctx: &mut RequestContext<'_>) -> Result<Admission, CallError> {
+pub async fn admit(ctx: &mut RequestContext<'_>) -> Result<Admission<()>, CallError> {
     if ctx.login.check(ctx.executor, authorization(ctx.request)).await? != AuthResult::Yes {
         ctx.response.status(401).header("WWW-Authenticate", "Basic realm=\"larder\"");
         return Ok(Admission::No);
@@ -61,9 +62,9 @@ pub async fn admit(ctx: &mut RequestContext<'_>) -> Result<Admission, CallError>
     let session = ctx.executor.session();
     (session.protocol, session.db) = (Protocol::Resp3, DbId(0));
     Ok(match ctx.request.method {
-        Method::Put => Admission::Streams(StreamingApi::Minikeyvalue),
-        Method::Post => Admission::Yes { api: Api::Minikeyvalue, body_bytes_max: DOCUMENT_BYTES_MAX, may_wait: false },
-        _ => Admission::Yes { api: Api::Minikeyvalue, body_bytes_max: 0, may_wait: false },
+        Method::Put => Admission::Streams,
+        Method::Post => Admission::Yes { endpoint: (), body_bytes_max: DOCUMENT_BYTES_MAX, may_wait: false },
+        _ => Admission::Yes { endpoint: (), body_bytes_max: 0, may_wait: false },
     })
 }
 
@@ -71,11 +72,11 @@ pub async fn admit(ctx: &mut RequestContext<'_>) -> Result<Admission, CallError>
 ///
 /// # Errors
 /// A command returned an error reply, or the connection must close.
-pub async fn handle(ctx: &mut RequestContext<'_>) -> Result<(), CallError> {
+pub async fn handle(ctx: &mut RequestContext<'_>, uploads: &MultipartUploads) -> Result<(), CallError> {
     match key(ctx) {
         None => Ok(()),
         Some(key) if ctx.port == Port::MinikeyvalueVolume => volume::handle(&key, ctx).await,
-        Some(key) => master::handle(&key, ctx).await,
+        Some(key) => master::handle(&key, ctx, uploads).await,
     }
 }
 
@@ -83,14 +84,18 @@ pub async fn handle(ctx: &mut RequestContext<'_>) -> Result<(), CallError> {
 ///
 /// # Errors
 /// A command returned an error reply, or the connection must close.
-pub async fn receive(ctx: &mut RequestContext<'_>, incoming: &mut Incoming) -> Result<(), CallError> {
+pub async fn receive(
+    ctx: &mut RequestContext<'_>,
+    incoming: &mut Incoming,
+    uploads: &MultipartUploads,
+) -> Result<(), CallError> {
     if ctx.request.header("x-amz-decoded-content-length").is_some() {
         incoming.unwrap_chunks();
     }
     match key(ctx) {
         None => Ok(()),
         Some(key) if ctx.port == Port::MinikeyvalueVolume => volume::put(&key, ctx, incoming).await,
-        Some(key) => master::put(&key, ctx, incoming).await,
+        Some(key) => master::put(&key, ctx, incoming, uploads).await,
     }
 }
 

@@ -5,9 +5,9 @@
 //! did.
 
 use super::xml::texts_of;
-use crate::apis::RequestContext;
-use crate::incoming::Incoming;
-use crate::v1::blobs::{self, BlobRef};
+use api_http::blobs::{self, BlobRef};
+use api_http::context::RequestContext;
+use api_http::incoming::Incoming;
 use parking_lot::Mutex;
 use service::blob_io::upload::run_blocking;
 use service::blob_io::{Md5, Unnamed, random_id};
@@ -39,10 +39,10 @@ impl MultipartUploads {
 }
 
 /// POST `?uploads`.
-pub(super) fn begin(key: &[u8], ctx: &mut RequestContext<'_>) {
+pub(super) fn begin(key: &[u8], ctx: &mut RequestContext<'_>, uploads: &MultipartUploads) {
     let server = ctx.executor.server();
     let id = random_id(server).to_string();
-    let mut uploads = ctx.compat.minikeyvalue.0.lock();
+    let mut uploads = uploads.0.lock();
     uploads.retain(|_, upload| upload.touched.elapsed() < IDLE_MAX);
     if UPLOADS_MAX <= uploads.len() {
         ctx.response.status(503);
@@ -58,19 +58,23 @@ pub(super) fn begin(key: &[u8], ctx: &mut RequestContext<'_>) {
 }
 
 /// PUT `?partNumber=n&uploadId=u`.
-pub(super) async fn put(key: &[u8], ctx: &mut RequestContext<'_>, incoming: &mut Incoming) -> Result<(), CallError> {
+pub(super) async fn put(
+    key: &[u8],
+    ctx: &mut RequestContext<'_>,
+    incoming: &mut Incoming,
+    uploads: &MultipartUploads,
+) -> Result<(), CallError> {
     let parameter = |name| ctx.request.parameter(name).and_then(Result::ok).unwrap_or_default();
     let (upload, number) = (parameter("uploadId"), parameter("partNumber"));
     let number = str::from_utf8(&number).ok().and_then(|number| number.parse().ok());
 
-    let uploads = &ctx.compat.minikeyvalue.0;
-    let (Some(number), true) = (number, ctx.compat.minikeyvalue.has(&upload, key)) else {
+    let (Some(number), true) = (number, uploads.has(&upload, key)) else {
         ctx.response.status(403);
         return Ok(());
     };
     let Some(files) = blobs::receive_files(ctx, incoming).await? else { return Ok(()) };
     let replaced = {
-        let mut uploads = uploads.lock();
+        let mut uploads = uploads.0.lock();
         match uploads.get_mut(&upload) {
             Some(upload) => {
                 upload.touched = Instant::now();
@@ -90,10 +94,10 @@ pub(super) async fn complete(
     key: &[u8],
     blob_ref: BlobRef<'_>,
     ctx: &mut RequestContext<'_>,
+    uploads: &MultipartUploads,
     upload: &[u8],
     document: &str,
 ) -> Result<bool, CallError> {
-    let uploads = &ctx.compat.minikeyvalue;
     let upload = if uploads.has(upload, key) { uploads.0.lock().remove(upload) } else { None };
     let numbers = texts_of(document, "PartNumber");
     let (Some(upload), Some(numbers)) = (upload, &numbers) else {

@@ -16,7 +16,7 @@
 //! Source: CSP Level 3; Trusted Types (W3C). The fonts are Atkinson Hyperlegible Next and Mono, under the SIL Open Font
 //! License (`fonts.txt`).
 
-use crate::apis::RequestContext;
+use crate::context::RequestContext;
 use crate::request::Method;
 use crate::v1::conditions;
 use base::checksum::crc32c;

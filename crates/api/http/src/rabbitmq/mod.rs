@@ -36,8 +36,8 @@ pub use self::shards::ShardManagement;
 use self::clients::connections;
 use self::health::own_node;
 use self::write::Changed;
-use crate::apis::{Admission, Api, RequestContext};
 use crate::auth::{AuthResult, credentials};
+use crate::context::{Admission, RequestContext};
 use crate::problem::status_of;
 use crate::request::{Method, Request};
 use api_amqp::Broker;
@@ -101,7 +101,7 @@ impl Answer {
 ///
 /// # Errors
 /// [`CallError::Ended`] if the connection must close.
-pub async fn admit(ctx: &mut RequestContext<'_>) -> Result<Admission, CallError> {
+pub async fn admit(ctx: &mut RequestContext<'_>) -> Result<Admission<()>, CallError> {
     let header = ctx.request.header("authorization");
     let mut is_known = ctx.login.check(ctx.executor, header).await? == AuthResult::Yes;
     // As over AMQP, `guest` may be the default user.
@@ -117,7 +117,7 @@ pub async fn admit(ctx: &mut RequestContext<'_>) -> Result<Admission, CallError>
     let is_import =
         ctx.request.path.starts_with("/api/definitions") && Access::is_administrator(ctx.executor.session());
     let body_bytes_max = if is_import { definitions::BODY_BYTES_MAX } else { BODY_BYTES_MAX };
-    Ok(Admission::Yes { api: Api::Management, body_bytes_max, may_wait: false })
+    Ok(Admission::Yes { endpoint: (), body_bytes_max, may_wait: false })
 }
 
 fn respond(ctx: &mut RequestContext<'_>, Answer { status, location, body }: Answer) {

@@ -8,7 +8,7 @@ use super::clients::connections;
 use super::listing::parameter;
 use super::write::Changed;
 use super::{Answer, Context, answer_of, bindings, consumers, exchanges, messages, object, shards, text};
-use crate::apis::RequestContext;
+use crate::context::RequestContext;
 use crate::problem::refuse;
 use crate::request::Method;
 use api_amqp::access::Access;

@@ -5,7 +5,7 @@
 use super::reply::{Bytes, put_bytes};
 use super::routing::RouteMatch;
 use super::run::{parameter, put_path};
-use crate::apis::RequestContext;
+use crate::context::RequestContext;
 use crate::problem::refuse;
 use base::number::parse_u64;
 use service::executor::CallError;

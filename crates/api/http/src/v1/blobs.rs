@@ -20,8 +20,7 @@ use super::kv::range_of;
 use super::part_senders::PartSender;
 use super::routing::RouteMatch;
 use super::run::{INVALID_ESCAPE, integer, parameter};
-use crate::apis::RequestContext;
-use crate::compat::direct_reads;
+use crate::context::RequestContext;
 use crate::incoming::{BodyError, Incoming};
 use crate::media_type;
 use crate::problem::{refuse, refuse_error};
@@ -641,7 +640,6 @@ async fn send(blob_ref: BlobRef<'_>, ctx: &mut RequestContext<'_>) -> Result<(),
         match opened {
             Ok(outgoing) => {
                 ctx.response.announce(part.end - part.start).stream_blob(outgoing);
-                direct_reads::end_forwarding(ctx);
                 return Ok(());
             }
             // It was replaced at this moment.

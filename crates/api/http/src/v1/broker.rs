@@ -6,7 +6,7 @@ use super::parameters::JOB;
 use super::route::{Action, Location, Route, parameter};
 use super::routes::ROW;
 use super::routing::RouteMatch;
-use crate::apis::RequestContext;
+use crate::context::RequestContext;
 use crate::problem::refuse;
 use crate::rabbitmq::describe_envelope;
 use crate::request::Method;

@@ -3,7 +3,7 @@
 //! The response is a list, so the figures of the whole cluster are in the leader's row.
 
 use super::reply::{Bytes, put_json};
-use crate::apis::RequestContext;
+use crate::context::RequestContext;
 use serde_json::{Value as Json, json};
 use service::executor::{CallError, OrEnded, may};
 use wire::value::Value;

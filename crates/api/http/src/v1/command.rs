@@ -9,7 +9,7 @@
 use super::body::{self, BadRequest};
 use super::reply::{Bytes, put_json};
 use super::routing::RouteMatch;
-use crate::apis::RequestContext;
+use crate::context::RequestContext;
 use crate::problem::{refuse, status_of};
 use base::json::put_string;
 use commands::acl::may_run;

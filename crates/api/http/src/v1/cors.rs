@@ -3,7 +3,7 @@
 //!
 //! Source: the Fetch standard, "CORS protocol".
 
-use crate::apis::RequestContext;
+use crate::context::RequestContext;
 use config::SettingId;
 
 /// How long a browser may remember these permissions, in seconds.

@@ -1,4 +1,4 @@
-//! Server-sent events: an streaming response with the messages of the connection's subscriptions.
+//! Server-sent events: a streaming response with the messages of the connection's subscriptions.
 //!
 //! ```text
 //! id: 7
@@ -18,31 +18,15 @@
 //!
 //! Source: the HTML standard, "Server-sent events".
 
-use crate::v1::job_stream::{self, JobStream};
-use crate::v1::reply::{Bytes, put_json};
+use super::job_stream;
+use super::reply::{Bytes, put_json};
+use crate::event_stream::{Events, HEARTBEAT_SECONDS};
 use base::json::put_string;
 use service::executor::Executor;
 use service::socket::{End, MinRate, Socket};
 use std::io::Write;
-use std::sync::Arc;
 use std::time::Duration;
 use wire::value::{Decoded, Value};
-
-/// After this time without an event, a comment is sent.
-pub const HEARTBEAT_SECONDS: u64 = 15;
-
-/// The format of a stream.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Events {
-    /// Messages.
-    Messages,
-    /// Messages and subscriptions, in the format that clients of hosted Redis services expect.
-    Hosted,
-    /// Changes of keys. The channel has the key, the message has the event.
-    Changes,
-    /// Jobs for a worker.
-    Jobs(Arc<JobStream>),
-}
 
 /// Sends events until the connection ends. The connection has subscribed, and the head of the response has been sent.
 pub async fn serve(executor: &mut Executor, socket: &mut Socket, events: Events, min_rate: MinRate) -> End {

@@ -18,8 +18,8 @@ use super::body::BadRequest;
 use super::jobs::{put_object, put_seconds};
 use super::routing::RouteMatch;
 use super::run::{integer, parameter, put_path, time};
-use crate::apis::RequestContext;
-use crate::events::{Events, HEARTBEAT_SECONDS};
+use crate::context::RequestContext;
+use crate::event_stream::{Events, HEARTBEAT_SECONDS, JobStream};
 use crate::problem::refuse;
 use crate::request::Method;
 use base::number::parse_i64;
@@ -42,18 +42,6 @@ const PREFETCH_MAX: i64 = 100;
 /// once.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const HEARTBEAT: Duration = Duration::from_secs(HEARTBEAT_SECONDS);
-
-/// What a worker asked for.
-#[derive(Debug, PartialEq, Eq)]
-pub struct JobStream {
-    queue: Vec<u8>,
-    worker: Vec<u8>,
-    prefetch: usize,
-    /// In seconds.
-    lease: Option<Vec<u8>>,
-    /// The last id that it has seen.
-    last: Option<Vec<u8>>,
-}
 
 /// GET /v1/queues/{queue}/stream
 pub async fn open(found: RouteMatch, ctx: &mut RequestContext<'_>) -> Result<(), CallError> {

@@ -11,7 +11,7 @@ use super::body::BadRequest;
 use super::reply::{Bytes, put_json};
 use super::routing::RouteMatch;
 use super::run::{integer, parameter, put_path, time};
-use crate::apis::RequestContext;
+use crate::context::RequestContext;
 use crate::problem::refuse;
 use base::number::parse_i64;
 use service::executor::CallError;

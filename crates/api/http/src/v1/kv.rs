@@ -16,7 +16,7 @@ use super::conditions::{self, MALFORMED};
 use super::reply::{Bytes, bulk_at, number_at, put_json};
 use super::routing::RouteMatch;
 use super::run::{put_path, time, wants_json};
-use crate::apis::RequestContext;
+use crate::context::RequestContext;
 use crate::media_type;
 use crate::problem::refuse;
 use crate::request::Method;

@@ -24,13 +24,14 @@
 //! | `reply.rs`        | replies to JSON                                  |
 //! | `cors.rs`         | requests of pages from other origins             |
 //! | `subscribe.rs`    | messages and changes of keys, as streams         |
+//! | `events.rs`       | sends those streams as server-sent events        |
 //! | `openapi.rs`      | the API's description, computed from the tables  |
 //! | `page.rs`         | the description as a page                        |
 //!
 //! Deliberately not here: what commands do, and which user may run them.
 
 mod blob_page;
-pub mod blobs;
+pub(crate) mod blobs;
 pub mod body;
 mod broker;
 mod cluster;
@@ -38,7 +39,8 @@ mod command;
 pub mod conditions;
 mod cors;
 mod digests;
-pub mod job_stream;
+pub(crate) mod events;
+mod job_stream;
 mod jobs;
 mod kv;
 mod openapi;
@@ -54,9 +56,9 @@ mod share;
 mod subscribe;
 mod validation;
 
-use crate::apis::{Admission, Api, RequestContext, StreamingApi};
 use crate::auth::AuthResult;
-use crate::events::Events;
+use crate::context::{Admission, RequestContext};
+use crate::event_stream::Events;
 use crate::incoming::Incoming;
 use crate::problem::{refuse, refuse_error};
 use crate::request::Method;
@@ -75,7 +77,7 @@ use wire::reply::Protocol;
 /// # Errors
 /// [`CallError::Ended`] if the connection must close.
 #[inline]
-pub async fn admit(ctx: &mut RequestContext<'_>) -> Result<Admission, CallError> {
+pub async fn admit(ctx: &mut RequestContext<'_>) -> Result<Admission<RouteMatch>, CallError> {
     let Some(found) = find(ctx) else {
         cors::allow(ctx);
         return Ok(Admission::No);
@@ -90,10 +92,10 @@ pub async fn admit(ctx: &mut RequestContext<'_>) -> Result<Admission, CallError>
         && check_content_encoding(found, ctx)
     {
         if matches!(found.route().action, Action::BlobPut) {
-            return Ok(Admission::Streams(StreamingApi::V1(found)));
+            return Ok(Admission::Streams);
         }
         let body_bytes_max = ctx.executor.server().settings.bulk_bytes_max();
-        return Ok(Admission::Yes { api: Api::V1(found), body_bytes_max, may_wait: found.route().may_wait });
+        return Ok(Admission::Yes { endpoint: found, body_bytes_max, may_wait: found.route().may_wait });
     }
     cors::allow(ctx);
     Ok(Admission::No)
@@ -259,7 +261,7 @@ pub async fn handle(found: RouteMatch, ctx: &mut RequestContext<'_>) -> Result<(
         Action::Changes => Box::pin(subscribe::changes(ctx)).await,
         Action::Run(args, format) => pin!(run::run(found, ctx, args, format)).await,
     };
-    // Here and not in `apis.rs`, so that the response gets its CORS headers.
+    // Here and not in `dispatch.rs`, so that the response gets its CORS headers.
     if let Err(error) = handled.or_ended()? {
         refuse_error(ctx.response, &error);
     }
@@ -274,11 +276,8 @@ pub async fn handle(found: RouteMatch, ctx: &mut RequestContext<'_>) -> Result<(
 ///
 /// # Errors
 /// A command returned an error reply, or the connection must close.
-pub async fn receive(
-    found: RouteMatch,
-    ctx: &mut RequestContext<'_>,
-    incoming: &mut Incoming,
-) -> Result<(), CallError> {
+pub async fn receive(ctx: &mut RequestContext<'_>, incoming: &mut Incoming) -> Result<(), CallError> {
+    let found = find(ctx).expect("an admitted request has a route");
     let written = ctx.executor.last_write();
     blobs::put(BlobRef::of(found, ctx.request.path), ctx, incoming).await?;
     if written != ctx.executor.last_write() {

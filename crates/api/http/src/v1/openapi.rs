@@ -19,7 +19,7 @@ use super::page;
 use super::routes::{
     Action, ArgSource, COMMON_PARAMETERS, COMMON_STATUSES, Location, Parameter, ROUTES, ReplyFormat, Route,
 };
-use crate::apis::RequestContext;
+use crate::context::RequestContext;
 use crate::request::Method;
 use base::checksum::crc32c;
 use commands::Spec;

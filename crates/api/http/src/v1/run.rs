@@ -5,7 +5,7 @@ use super::body::{self, BadRequest, milliseconds};
 use super::reply::{Bytes, bulk_of, put_json, put_reply_json};
 use super::routes::{ArgSource, ReplyFormat};
 use super::routing::RouteMatch;
-use crate::apis::RequestContext;
+use crate::context::RequestContext;
 use crate::media_type;
 use crate::problem::refuse;
 use base::number::{parse_i64, parse_u64};

@@ -13,7 +13,7 @@ use super::route::{self, Action, Location, Route};
 use super::routes::ROW;
 use super::routing::RouteMatch;
 use super::run::{INVALID_ESCAPE, parameter};
-use crate::apis::RequestContext;
+use crate::context::RequestContext;
 use crate::problem::refuse;
 use crate::request::Method;
 use base::DbId;
@@ -58,8 +58,8 @@ pub(super) const SHARE: Route = Route {
     ..ROW
 };
 
-/// What a request asks for.
-struct Link {
+/// The presigned URL that a request asks for.
+struct ShareRequest {
     bucket: String,
     name: String,
     seconds: u64,
@@ -75,15 +75,15 @@ struct Endpoint {
 
 /// POST /v1/share/{bucket}/{name}
 pub async fn create(found: RouteMatch, ctx: &mut RequestContext<'_>) -> Result<(), CallError> {
-    let link = match Link::of(found, ctx) {
-        Ok(link) => link,
+    let share = match ShareRequest::of(found, ctx) {
+        Ok(share) => share,
         Err(message) => {
             refuse(ctx.response, 400, &message);
             return Ok(());
         }
     };
     // A download runs the same command.
-    ctx.arguments.begin(b"BLOB").add(b"OPEN").add(link.bucket.as_bytes()).add(link.name.as_bytes());
+    ctx.arguments.begin(b"BLOB").add(b"OPEN").add(share.bucket.as_bytes()).add(share.name.as_bytes());
     ctx.execute().await?;
     let Some(own_endpoint) = Endpoint::of_server(ctx) else {
         refuse(ctx.response, 409, "share links need the S3 API; set s3-port or s3-tls-port");
@@ -94,8 +94,8 @@ pub async fn create(found: RouteMatch, ctx: &mut RequestContext<'_>) -> Result<(
         return Ok(());
     };
     let now = jiff::Timestamp::from_microsecond(service::clients::wall_us()).unwrap_or_default();
-    let url = link.presign(link.endpoint.as_ref().unwrap_or(&own_endpoint), (&id, &secret), now);
-    let expires = (now.as_second().unsigned_abs() + link.seconds) * 1000;
+    let url = share.presign(share.endpoint.as_ref().unwrap_or(&own_endpoint), (&id, &secret), now);
+    let expires = (now.as_second().unsigned_abs() + share.seconds) * 1000;
     let body = json!({"url": url, "key": String::from_utf8_lossy(&id), "expires": expires});
     ctx.response.header("content-type", "application/json").body().extend_from_slice(body.to_string().as_bytes());
     Ok(())
@@ -144,8 +144,8 @@ impl Endpoint {
     }
 }
 
-impl Link {
-    fn of(found: RouteMatch, ctx: &RequestContext<'_>) -> Result<Link, BadRequest> {
+impl ShareRequest {
+    fn of(found: RouteMatch, ctx: &RequestContext<'_>) -> Result<ShareRequest, BadRequest> {
         let part = |index| -> Result<String, BadRequest> {
             let mut decoded = Vec::new();
             percent_decode(found.capture(ctx.request.path, index), &mut decoded)
@@ -159,7 +159,7 @@ impl Link {
             let endpoint = str::from_utf8(&url).ok().and_then(Endpoint::parse);
             endpoint.ok_or("endpoint is a URL without a path, such as https://s3.example.com")
         });
-        Ok(Link {
+        Ok(ShareRequest {
             bucket: part(0)?,
             name: part(1)?,
             seconds: seconds.ok_or("expires is a time from 1s to 7d")?,

@@ -6,8 +6,8 @@
 use super::body::BadRequest;
 use super::routing::RouteMatch;
 use super::run::{parameter, pattern_of};
-use crate::apis::RequestContext;
-use crate::events::Events;
+use crate::context::RequestContext;
+use crate::event_stream::Events;
 use crate::problem::{refuse, refuse_error};
 use crate::request::Method;
 use config::SettingId;

@@ -11,7 +11,7 @@ use super::request::{
 };
 use super::{LOG_DB, LOG_KEY, hosts};
 use crate::client::Connection;
-use crate::compat::CompatState;
+use crate::hust_context::HustState;
 use base::DbId;
 use config::redact::UserData;
 use config::{SettingId, Settings};
@@ -36,16 +36,16 @@ const PEERS_MAX: usize = 64;
 const SHOWN_BYTES_MAX: usize = 128;
 
 /// Processes the binlog for as long as the server runs.
-pub async fn replay(server: Arc<Server>, compat: Arc<CompatState>) {
+pub async fn replay(server: Arc<Server>, shared: Arc<HustState>) {
     loop {
-        compat.binlog.record_added.notified().await;
+        shared.binlog.record_added.notified().await;
         // In a cluster only the leader does this.
-        let replayed = if server.must_forward() { Ok(Replayed::Partly) } else { replay_once(&server, &compat).await };
+        let replayed = if server.must_forward() { Ok(Replayed::Partly) } else { replay_once(&server, &shared).await };
         if let Err(end) = &replayed {
             tracing::warn!(?end, "hustdb binlog replay was interrupted; retrying");
         }
         if !matches!(replayed, Ok(Replayed::All)) {
-            compat.binlog.record_added.notify_one();
+            shared.binlog.record_added.notify_one();
         }
         let seconds = server.settings.number(const { SettingId::of("hustdb-binlog-interval") });
         tokio::time::sleep(Duration::from_secs(seconds as u64)).await;
@@ -62,7 +62,7 @@ enum Replayed {
 }
 
 /// Goes through the log once, as a client of its own.
-async fn replay_once(server: &Arc<Server>, compat: &Arc<CompatState>) -> Result<Replayed, End> {
+async fn replay_once(server: &Arc<Server>, shared: &Arc<HustState>) -> Result<Replayed, End> {
     // It is listed as a client without a socket, so that operators see it and can kill it.
     let no_address = SocketAddr::from(([127, 0, 0, 1], 0));
     let Some(client) = server.clients.register(no_address, no_address, &-1, server.settings.clients_max()) else {
@@ -74,8 +74,8 @@ async fn replay_once(server: &Arc<Server>, compat: &Arc<CompatState>) -> Result<
     let executor = Executor::new(Arc::clone(server), client, "hustdb-binlog");
     let replay = Replay {
         executor,
-        compat: Arc::clone(compat),
-        hosts: hosts(server, compat),
+        shared: Arc::clone(shared),
+        hosts: hosts(server, shared),
         connected: HashMap::new(),
         silent: HashSet::new(),
         logged: HashSet::new(),
@@ -87,7 +87,7 @@ async fn replay_once(server: &Arc<Server>, compat: &Arc<CompatState>) -> Result<
 
 struct Replay {
     executor: Executor,
-    compat: Arc<CompatState>,
+    shared: Arc<HustState>,
     /// See [`hosts`].
     hosts: Vec<SocketAddr>,
     connected: HashMap<SocketAddr, Connection>,
@@ -211,7 +211,7 @@ impl Replay {
             }
         };
         let result = self.exchange(host, request).await;
-        let known_silent = &self.compat.binlog.silent;
+        let known_silent = &self.shared.binlog.silent;
         if result.is_ok() && known_silent.lock().remove(&host) {
             tracing::info!(%host, "hustdb binlog peer is reachable again");
         }
@@ -252,7 +252,7 @@ impl Replay {
         self.call(LOG_DB, &[b"WATCH", LOG_KEY]).await?;
         let current = self.call(LOG_DB, &[b"HGET", LOG_KEY, record]).await?;
         let is_same = matches!(&current, Value::Bulk(current) if current[..] == *stamp);
-        if !is_same || self.compat.binlog.in_flight.lock().contains_key(record) {
+        if !is_same || self.shared.binlog.in_flight.lock().contains_key(record) {
             return Ok(false);
         }
         self.call(LOG_DB, &[b"MULTI"]).await?;

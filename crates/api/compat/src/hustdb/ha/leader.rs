@@ -18,8 +18,8 @@ use super::pairing::{Pair, login};
 use super::peer_client::{Outgoing, PeerConnection};
 use super::resync::{exchange_status, merge_item};
 use super::{ResponseKind, refuse};
-use crate::apis::RequestContext;
-use crate::request::Method;
+use crate::hust_context::HustContext;
+use api_http::request::Method;
 use commands::acl::may_run;
 use commands::engine::run::resolve;
 use commands::groups::table;
@@ -141,7 +141,7 @@ pub(super) async fn write(
     subject: &Subject,
     kind: ResponseKind,
     (hops, begun): (Hops, Instant),
-    ctx: &mut RequestContext<'_>,
+    ctx: &mut HustContext<'_>,
 ) -> Result<WriteOutcome, CallError> {
     let stands_in = hops == Hops::StandIn;
     let _writes = pair.writing.read().await;
@@ -181,7 +181,7 @@ pub(super) async fn write(
         return Ok(WriteOutcome::Responded);
     }
     let record = Record::text(pair.other().address, &subject.item);
-    let stamp = pair.local.compat.binlog.stamp(pair.local.now(), 0);
+    let stamp = pair.local.shared.binlog.stamp(pair.local.now(), 0);
     ctx.arguments.begin(b"HUSTDB").add(b"LOGGED").add(&pair.log).add(&record).add(stamp.as_bytes());
     if put_args(item, ctx, false).is_err() {
         refuse(ctx);
@@ -232,7 +232,7 @@ pub(super) async fn write(
 ///
 /// # Errors
 /// It has gone.
-pub(super) async fn ensure_waiting(ctx: &mut RequestContext<'_>) -> Result<(), CallError> {
+pub(super) async fn ensure_waiting(ctx: &mut HustContext<'_>) -> Result<(), CallError> {
     // The stream is looked at while this waits for one turn.
     ctx.executor.wait_for(ctx.socket, TIME_MAX, tokio::task::yield_now()).await?;
     Ok(())

@@ -16,9 +16,9 @@ use super::leader::{self, Subject, WriteOutcome, ensure_waiting, time_for};
 use super::pairing::{Pair, Pairing};
 use super::peer_client::{Outgoing, Peer, RequestError};
 use super::{Endpoint, NOT_FOUND, ResponseKind, refuse, standalone};
-use crate::apis::RequestContext;
 use crate::client::ClientResponse;
-use crate::request::Method;
+use crate::hust_context::HustContext;
+use api_http::request::Method;
 use service::executor::{CallError, OrEnded};
 use std::fmt::Write;
 use std::sync::Arc;
@@ -74,7 +74,7 @@ pub(super) async fn item(
     endpoint: &Endpoint,
     (name, kind, is_both): (&str, ResponseKind, bool),
     hops: Hops,
-    ctx: &mut RequestContext<'_>,
+    ctx: &mut HustContext<'_>,
 ) -> Result<(), CallError> {
     let item = find_item(name).expect("the table names endpoints of hustdb");
     let begun = Instant::now();
@@ -146,7 +146,7 @@ enum ForwardResult {
 }
 
 /// For a request of which it is not known whether it has run, or whether that counts.
-fn unknown_outcome(endpoint: &Endpoint, ctx: &RequestContext<'_>) -> ForwardResult {
+fn unknown_outcome(endpoint: &Endpoint, ctx: &HustContext<'_>) -> ForwardResult {
     let parameters = Parameters(ctx.request.query);
     let is_sum = endpoint.name == "hincrby" || parameters.number("opt", 0) != 0;
     let may_run_twice = !is_sum && parameters.number("ver", 0) == 0;
@@ -154,7 +154,7 @@ fn unknown_outcome(endpoint: &Endpoint, ctx: &RequestContext<'_>) -> ForwardResu
 }
 
 /// For a master that does not lead.
-async fn forward_to_other(pair: &Pair, endpoint: &Endpoint, ctx: &mut RequestContext<'_>) -> ForwardResult {
+async fn forward_to_other(pair: &Pair, endpoint: &Endpoint, ctx: &mut HustContext<'_>) -> ForwardResult {
     let mut is_silent = pair.is_silent.subscribe();
     if *is_silent.borrow() && super::resync::exchange_status(pair).await.is_none() {
         pair.take_over().await;
@@ -191,7 +191,7 @@ async fn forward_to_other(pair: &Pair, endpoint: &Endpoint, ctx: &mut RequestCon
 }
 
 /// For a server that is neither of the two masters.
-async fn forward_to_either(pair: &Pair, endpoint: &Endpoint, ctx: &mut RequestContext<'_>) -> ForwardResult {
+async fn forward_to_either(pair: &Pair, endpoint: &Endpoint, ctx: &mut HustContext<'_>) -> ForwardResult {
     let hint = pair.hint.load(Ordering::Relaxed);
     match forward(&pair.masters[hint], endpoint, "1", TIME_MAX[0], ctx).await {
         Ok(response) if response.status == NO_LEADER => ForwardResult::NotYet,
@@ -212,7 +212,7 @@ async fn forward(
     endpoint: &Endpoint,
     hops: &str,
     time: Duration,
-    ctx: &mut RequestContext<'_>,
+    ctx: &mut HustContext<'_>,
 ) -> Result<ClientResponse, RequestError> {
     let target = format!("/hustdb/ha/pass/{hops}/{}?{}", endpoint.name, ctx.request.query);
     send(peer, &target, ctx.request.method, time, ctx).await
@@ -223,7 +223,7 @@ async fn send(
     target: &str,
     method: Method,
     time: Duration,
-    ctx: &mut RequestContext<'_>,
+    ctx: &mut HustContext<'_>,
 ) -> Result<ClientResponse, RequestError> {
     let login = ctx.request.header("authorization");
     let body = ctx.arguments.body();
@@ -231,7 +231,7 @@ async fn send(
 }
 
 /// Responds as another server has.
-fn copy(response: &ClientResponse, ctx: &mut RequestContext<'_>) {
+fn copy(response: &ClientResponse, ctx: &mut HustContext<'_>) {
     ctx.response.status(response.status);
     for name in HEADERS {
         if let Some(value) = response.header(&name.to_ascii_lowercase()) {
@@ -242,7 +242,7 @@ fn copy(response: &ClientResponse, ctx: &mut RequestContext<'_>) {
 }
 
 /// Reads an item from both masters, and compares.
-async fn both(pair: &Pair, name: &str, kind: ResponseKind, ctx: &mut RequestContext<'_>) -> Result<(), CallError> {
+async fn both(pair: &Pair, name: &str, kind: ResponseKind, ctx: &mut HustContext<'_>) -> Result<(), CallError> {
     let reply = ctx.execute().await.or_ended()?;
     let here = reply
         .ok()
@@ -297,7 +297,7 @@ pub(super) async fn list(
     pairing: &Pairing,
     endpoint: &Endpoint,
     listing: Listing,
-    ctx: &mut RequestContext<'_>,
+    ctx: &mut HustContext<'_>,
 ) -> Result<(), CallError> {
     let number = Parameters(ctx.request.query).raw("peer").and_then(base::number::parse_u64);
     let Some(peer) = number.and_then(|number| pairing.peers.get(usize::try_from(number).ok()?)) else {
@@ -315,7 +315,7 @@ pub(super) async fn list_table(
     pairing: &Pairing,
     endpoint: &Endpoint,
     listing: Listing,
-    ctx: &mut RequestContext<'_>,
+    ctx: &mut HustContext<'_>,
 ) -> Result<(), CallError> {
     let table = Parameters(ctx.request.query).raw("tb").unwrap_or_default();
     let pair = &pairing.pairs[pairing.placement.place(table)];
@@ -338,7 +338,7 @@ async fn list_at(
     peer: &Arc<Peer>,
     endpoint: &Endpoint,
     listing: Listing,
-    ctx: &mut RequestContext<'_>,
+    ctx: &mut HustContext<'_>,
 ) -> Result<(), CallError> {
     ctx.response.status(200);
     if pairing.me == Some(peer.address) {
@@ -356,7 +356,7 @@ async fn list_at(
 ///
 /// # Errors
 /// A command returned an error reply, or the connection must close.
-pub(super) async fn cache(pairing: &Pairing, name: &str, ctx: &mut RequestContext<'_>) -> Result<(), CallError> {
+pub(super) async fn cache(pairing: &Pairing, name: &str, ctx: &mut HustContext<'_>) -> Result<(), CallError> {
     let key = Parameters(ctx.request.query).decoded("key").ok().flatten().unwrap_or_default();
     let pair = &pairing.pairs[pairing.placement.place(&key)];
     let (is_read, mut failed, mut found) = (CACHE_READS.contains(&name), Vec::new(), None);

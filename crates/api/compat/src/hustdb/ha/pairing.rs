@@ -19,7 +19,7 @@ use super::leader::{PendingWrite, deliver};
 use super::peer_client::Peer;
 use super::placement::Placement;
 use super::{leader, resync};
-use crate::compat::CompatState;
+use crate::hust_context::HustState;
 use base::base64;
 use base::number::parse_u64;
 use base::{DbId, TimeMs};
@@ -89,7 +89,7 @@ impl Pairing {
     /// Begins to work with a table.
     pub(super) fn begin(
         server: &Arc<Server>,
-        compat: &Arc<CompatState>,
+        shared: &Arc<HustState>,
         placement: Placement,
         me: Option<SocketAddr>,
     ) -> Pairing {
@@ -111,7 +111,7 @@ impl Pairing {
                 masters: masters.0.map(peer),
                 place: masters.0.iter().position(|host| Some(*host) == me),
                 locks: Arc::clone(&locks),
-                local: LocalExecutor { server: Arc::clone(server), compat: Arc::clone(compat) },
+                local: LocalExecutor { server: Arc::clone(server), shared: Arc::clone(shared) },
                 leads: AtomicBool::new(false),
                 role: TaskRwLock::new(Role { term: 0, connection_id: 0 }),
                 writing: TaskRwLock::new(()),
@@ -352,7 +352,7 @@ fn lock_number(item: &[u8]) -> usize {
 /// Runs commands for the server itself, with all permissions.
 pub(super) struct LocalExecutor {
     pub(super) server: Arc<Server>,
-    pub(super) compat: Arc<CompatState>,
+    pub(super) shared: Arc<HustState>,
 }
 
 impl LocalExecutor {

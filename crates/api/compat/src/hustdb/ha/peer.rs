@@ -20,9 +20,10 @@ use super::paired::Hops;
 use super::pairing::{Pair, Role};
 use super::resync::{MasterStatus, command, pulled, pulled_item};
 use super::{Endpoint, handle_forwarded};
-use crate::apis::{Admission, Api, RequestContext};
-use crate::compat::hustmq;
-use crate::request::Method;
+use crate::hust_context::HustContext;
+use crate::hustmq;
+use api_http::context::Admission;
+use api_http::request::Method;
 use base::DbId;
 use commands::engine::run::resolve;
 use commands::engine::spec::Flags;
@@ -53,7 +54,7 @@ pub enum PeerPath {
 const PATHS: [&str; 5] = ["apply", "hello", "lead", "pull", "synced"];
 
 /// Decides whether to accept a request. `name` is the path after `/hustdb/ha/`.
-pub fn admit(name: &str, ctx: &mut RequestContext<'_>) -> Admission {
+pub fn admit(name: &str, ctx: &mut HustContext<'_>) -> Admission<PeerPath> {
     let found = match name.split_once('/') {
         Some(("pass", name)) => {
             Hops::read(name).and_then(|(hops, name)| Some(PeerPath::Pass(super::find(name)?, hops)))
@@ -77,21 +78,21 @@ pub fn admit(name: &str, ctx: &mut RequestContext<'_>) -> Admission {
     }
     let session = ctx.executor.session();
     (session.protocol, session.db) = (Protocol::Resp3, DbId(0));
-    Admission::Yes { api: Api::HustdbPeer(found), body_bytes_max: BODY_BYTES_MAX, may_wait: false }
+    Admission::Yes { endpoint: found, body_bytes_max: BODY_BYTES_MAX, may_wait: false }
 }
 
 /// Handles a request.
 ///
 /// # Errors
 /// A command returned an error reply, or the connection must close.
-pub async fn handle(path: PeerPath, ctx: &mut RequestContext<'_>) -> Result<(), CallError> {
+pub async fn handle(path: PeerPath, ctx: &mut HustContext<'_>) -> Result<(), CallError> {
     let name = match path {
         PeerPath::Pass(endpoint, hops) => return handle_forwarded(endpoint, hops, ctx).await,
         PeerPath::Queue(endpoint) => return hustmq::ha::handle_locally(endpoint, ctx).await,
         PeerPath::Pair(name) => name,
     };
     let parameters = Parameters(ctx.request.query);
-    let pairing = ctx.compat.pairing.get();
+    let pairing = ctx.shared.pairing.get();
     let pair = pairing.as_ref().and_then(|pairing| pairing.pair_named(parameters.raw("pair")?));
     let Some(pair) = pair else {
         ctx.response.status(NOT_FOUND);
@@ -142,7 +143,7 @@ async fn follow(pair: &Pair, term: u64) -> bool {
 }
 
 /// Runs the leader's writes. The response has the status of each.
-async fn apply(pair: &Arc<Pair>, term: u64, ctx: &mut RequestContext<'_>) -> Result<(), CallError> {
+async fn apply(pair: &Arc<Pair>, term: u64, ctx: &mut HustContext<'_>) -> Result<(), CallError> {
     let connection_id = Parameters(ctx.request.query).number("line", 0) as u64;
     if !pair.leads() {
         pair.observe_term(term).await;

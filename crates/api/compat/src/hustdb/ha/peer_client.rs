@@ -6,7 +6,7 @@
 //! Callers decide how to handle a timeout. Not supported: host names, TLS and pipelining.
 
 use crate::client::{ClientResponse, Connection};
-use crate::request::Method;
+use api_http::request::Method;
 use http_body_util::Full;
 use hyper::body::Bytes;
 use hyper::{Request, header};

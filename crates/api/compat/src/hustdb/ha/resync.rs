@@ -22,7 +22,7 @@ use super::leader::{ReplicationResult, enqueue, put_command, remove_sent_records
 use super::pairing::{LocalExecutor, Pair, fields, login};
 use super::peer_client::Outgoing;
 use crate::client::ClientResponse;
-use crate::request::Method;
+use api_http::request::Method;
 use base::number::parse_u64;
 use base::{DbId, TimeMs};
 use commands::hustdb::TTL_SECONDS_MAX;
@@ -486,7 +486,7 @@ async fn record_items(pair: &Pair, letter: char, tb: &[u8], keys: &[Vec<u8>]) ->
     if records.is_empty() {
         return Some(0);
     }
-    let stamp = pair.local.compat.binlog.stamp(pair.local.now(), 0);
+    let stamp = pair.local.shared.binlog.stamp(pair.local.now(), 0);
     let mut command_args: Vec<&[u8]> = vec![b"HSET", &pair.log];
     command_args.extend(records.iter().flat_map(|record| [&record[..], stamp.as_bytes()]));
     match pair.local.run(LOG_DB, &command_args).await? {

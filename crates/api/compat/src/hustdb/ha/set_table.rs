@@ -16,8 +16,7 @@ use super::super::{BAD_REQUEST, unauthorized};
 use super::pairing::Pairing;
 use super::placement::{NO_INCREASE, Placement};
 use super::{NOT_FOUND, own_address, table_path};
-use crate::apis::RequestContext;
-use crate::compat::CompatState;
+use crate::hust_context::{HustContext, HustState};
 use base::base64;
 use base::number::parse_u64;
 use config::{SettingId, replace_file};
@@ -66,18 +65,18 @@ impl TableIds {
 }
 
 /// Handles a request.
-pub(super) fn handle(ctx: &mut RequestContext<'_>) {
+pub(super) fn handle(ctx: &mut HustContext<'_>) {
     if !may(ctx.executor.session(), &[b"CONFIG", b"SET", b"hustdb-ha-key", b""]) {
         unauthorized(ctx.response);
         return;
     }
-    let (server, compat) = (Arc::clone(ctx.executor.server()), ctx.compat);
+    let (server, shared) = (Arc::clone(ctx.executor.server()), ctx.shared);
     let path = server.settings.text(const { SettingId::of("hustdb-ha-key") });
     let needs_id = !path.is_empty() || ctx.arguments.body().is_empty();
     let id = Parameters(ctx.request.query).raw("id");
     if id.is_none() && needs_id {
         let key = std::fs::read(path).ok().and_then(|pem| PublicKey::read(&pem));
-        match (key, compat.table_ids.issue()) {
+        match (key, shared.table_ids.issue()) {
             (None, _) => _ = ctx.response.status(405),
             (_, None) => _ = ctx.response.status(NOT_FOUND),
             (Some(key), Some(id)) => match key.encrypt(id.to_string().as_bytes()) {
@@ -87,10 +86,10 @@ pub(super) fn handle(ctx: &mut RequestContext<'_>) {
         }
         return;
     }
-    let is_valid = id.is_none_or(|id| parse_u64(id).is_some_and(|id| compat.table_ids.redeem(id)));
+    let is_valid = id.is_none_or(|id| parse_u64(id).is_some_and(|id| shared.table_ids.redeem(id)));
     if !is_valid || ctx.arguments.body().is_empty() {
         ctx.response.status(BAD_REQUEST);
-    } else if let Err(code) = replace(&server, compat, ctx.arguments.body()) {
+    } else if let Err(code) = replace(&server, shared, ctx.arguments.body()) {
         ctx.response.status(BAD_REQUEST).header("ErrorCode", code);
         if memchr::memmem::find(ctx.arguments.body(), b"\"increase\"").is_some() {
             super::respond(ctx, NO_INCREASE);
@@ -102,7 +101,7 @@ pub(super) fn handle(ctx: &mut RequestContext<'_>) {
 ///
 /// # Errors
 /// The ErrorCode.
-fn replace(server: &Arc<Server>, compat: &Arc<CompatState>, table: &[u8]) -> Result<(), &'static str> {
+fn replace(server: &Arc<Server>, shared: &Arc<HustState>, table: &[u8]) -> Result<(), &'static str> {
     let Some(path) = table_path(server).filter(|_| !server.is_cluster_member()) else { return Err(INVALID_TABLE) };
     let text = str::from_utf8(table).map_err(|_| INVALID_TABLE)?;
     let placement = Placement::read(text).map_err(|error| {
@@ -117,7 +116,7 @@ fn replace(server: &Arc<Server>, compat: &Arc<CompatState>, table: &[u8]) -> Res
         tracing::warn!(%error, path = %path.display(), "cannot save the new hustdb HA table");
         UNWRITABLE
     })?;
-    compat.pairing.replace(Pairing::begin(server, compat, placement, me));
+    shared.pairing.replace(Pairing::begin(server, shared, placement, me));
     Ok(())
 }
 

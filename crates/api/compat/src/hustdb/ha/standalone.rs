@@ -9,9 +9,9 @@ use super::super::parameters::Parameters;
 use super::super::{Outcome, find_item, has_all, put_args, put_value};
 use super::placement::table_over;
 use super::{NOT_FOUND, ResponseKind, refuse};
-use crate::apis::RequestContext;
-use crate::compat::hustcache;
-use crate::problem::unless_down;
+use crate::hust_context::HustContext;
+use crate::hustcache;
+use api_http::problem::unless_down;
 use base::DbId;
 use base::number::parse_u64;
 use commands::engine::cluster::{ClusterView, MemberState};
@@ -20,7 +20,7 @@ use service::executor::CallError;
 use std::fmt::Write;
 
 /// Runs the endpoint of hustdb with this name.
-pub(super) async fn item(name: &str, kind: ResponseKind, ctx: &mut RequestContext<'_>) -> Result<(), CallError> {
+pub(super) async fn item(name: &str, kind: ResponseKind, ctx: &mut HustContext<'_>) -> Result<(), CallError> {
     let item = find_item(name).expect("the table names endpoints of hustdb");
     ctx.arguments.begin(b"HUSTDB");
     if !has_all(item, ctx) || put_args(item, ctx, false).is_err() {
@@ -44,7 +44,7 @@ pub(super) async fn item(name: &str, kind: ResponseKind, ctx: &mut RequestContex
 }
 
 /// Lists what the server that `peer` names has.
-pub(super) async fn list(listing: Listing, ctx: &mut RequestContext<'_>) -> Result<(), CallError> {
+pub(super) async fn list(listing: Listing, ctx: &mut HustContext<'_>) -> Result<(), CallError> {
     let peer = Parameters(ctx.request.query).raw("peer").and_then(parse_u64);
     if !peer.is_some_and(|peer| ctx.executor.limit_to_shard(DbId(0), peer as usize)) {
         ctx.response.status(NOT_FOUND);
@@ -54,7 +54,7 @@ pub(super) async fn list(listing: Listing, ctx: &mut RequestContext<'_>) -> Resu
 }
 
 /// Lists as hustdb does, with 404 for every error.
-pub(super) async fn list_table(listing: Listing, ctx: &mut RequestContext<'_>) -> Result<(), CallError> {
+pub(super) async fn list_table(listing: Listing, ctx: &mut HustContext<'_>) -> Result<(), CallError> {
     let parameters = Parameters(ctx.request.query);
     let has_bounds = parameters.raw("min").is_some() && parameters.raw("max").is_some();
     if listing != Listing::ByScore || has_bounds {
@@ -69,7 +69,7 @@ pub(super) async fn list_table(listing: Listing, ctx: &mut RequestContext<'_>) -
 }
 
 /// Runs the endpoint of hustcache with this name.
-pub(super) fn cache(name: &str, ctx: &mut RequestContext<'_>) {
+pub(super) fn cache(name: &str, ctx: &mut HustContext<'_>) {
     let endpoint = hustcache::find(name).expect("the table names endpoints of hustcache");
     if hustcache::bytes_max(ctx) != 0 {
         hustcache::handle(endpoint, ctx);
@@ -86,13 +86,13 @@ fn hustdb_port(settings: &Settings) -> i64 {
     served.unwrap_or_else(|| settings.number(const { SettingId::of("hustdb-ha-port") }))
 }
 
-fn cluster(ctx: &RequestContext<'_>) -> Option<ClusterView> {
+fn cluster(ctx: &HustContext<'_>) -> Option<ClusterView> {
     let server = ctx.executor.server();
     server.host().cluster()
 }
 
 /// The table as the module has it: all buckets over the nodes that are alive, each on two of them.
-pub(super) fn table(ctx: &RequestContext<'_>) -> String {
+pub(super) fn table(ctx: &HustContext<'_>) -> String {
     let hosts: Vec<String> = match cluster(ctx) {
         Some(view) => {
             let alive = view.members.iter().filter(|member| {
@@ -106,7 +106,7 @@ pub(super) fn table(ctx: &RequestContext<'_>) -> String {
 }
 
 /// For each voter of the cluster, how many entries are committed and how many of them it has.
-pub(super) fn sync_status(ctx: &RequestContext<'_>) -> String {
+pub(super) fn sync_status(ctx: &HustContext<'_>) -> String {
     let (mut hosts, mut total, mut stored) = (String::new(), 0, 0);
     if let Some(view) = cluster(ctx) {
         for member in view.members.iter().filter(|member| member.votes) {

@@ -16,13 +16,13 @@
 //! Deliberately not here: what one server does (`ha.rs`). It is asked over HTTP, this one, too.
 
 use super::{ENDPOINTS, Endpoint, TASK_COUNTS, WORKER_COUNTS, respond, respond_counts, time_limit};
-use crate::apis::RequestContext;
 use crate::client::ClientResponse;
-use crate::compat::hustdb::ha::pairing::Pairing;
-use crate::compat::hustdb::ha::peer_client::{Outgoing, Peer};
-use crate::compat::hustdb::parameters::Parameters;
-use crate::compat::hustmq::NOT_FOUND;
-use crate::request::Method;
+use crate::hust_context::HustContext;
+use crate::hustdb::ha::pairing::Pairing;
+use crate::hustdb::ha::peer_client::{Outgoing, Peer};
+use crate::hustdb::parameters::Parameters;
+use crate::hustmq::NOT_FOUND;
+use api_http::request::Method;
 use base::number::parse_u64;
 use commands::hustdb::walk::bucket;
 use serde_json::{Map, Value, json};
@@ -86,7 +86,7 @@ fn is_ok(response: Option<&ClientResponse>) -> bool {
 pub(super) async fn handle(
     pairing: &Arc<Pairing>,
     endpoint: &Endpoint,
-    ctx: &mut RequestContext<'_>,
+    ctx: &mut HustContext<'_>,
 ) -> Result<(), CallError> {
     let query = ctx.request.query;
     let request = PeerRequest {
@@ -165,11 +165,11 @@ pub(super) async fn handle(
     Ok(())
 }
 
-fn refuse(ctx: &mut RequestContext<'_>) {
+fn refuse(ctx: &mut HustContext<'_>) {
     ctx.response.status(NOT_FOUND);
 }
 
-fn copy(response: &ClientResponse, ctx: &mut RequestContext<'_>) {
+fn copy(response: &ClientResponse, ctx: &mut HustContext<'_>) {
     ctx.response.status(response.status);
     for name in HEADERS {
         if let Some(value) = response.header(&name.to_ascii_lowercase()) {
@@ -179,7 +179,7 @@ fn copy(response: &ClientResponse, ctx: &mut RequestContext<'_>) {
     ctx.response.body().extend_from_slice(&response.body);
 }
 
-async fn get(pairing: &Pairing, request: &PeerRequest, order: &[usize], ctx: &mut RequestContext<'_>) {
+async fn get(pairing: &Pairing, request: &PeerRequest, order: &[usize], ctx: &mut HustContext<'_>) {
     for index in order {
         let response = request.to("get").send(&pairing.peers[*index], TIME_MAX).await;
         if let Some(response) = response.filter(|response| response.status == 200) {
@@ -194,7 +194,7 @@ async fn get(pairing: &Pairing, request: &PeerRequest, order: &[usize], ctx: &mu
 }
 
 /// Publishes to all servers. If their streams have different lengths, the message has the next index of the longest.
-async fn publish(pairing: &Pairing, request: &PeerRequest, ctx: &mut RequestContext<'_>) {
+async fn publish(pairing: &Pairing, request: &PeerRequest, ctx: &mut HustContext<'_>) {
     let _turn = pairing.publishing.lock().await;
     let ends = request.to("stat").send_to_all(pairing).await;
     let ends = ends.iter().map(|response| object(&response.as_ref()?.body)?.get("ci")?.as_u64());
@@ -244,7 +244,7 @@ async fn first_response(
 }
 
 /// evget and evsub.
-async fn wait(pairing: &Arc<Pairing>, request: &PeerRequest, ctx: &mut RequestContext<'_>) -> Result<(), CallError> {
+async fn wait(pairing: &Arc<Pairing>, request: &PeerRequest, ctx: &mut HustContext<'_>) -> Result<(), CallError> {
     let (limit, is_direct) = (time_limit(ctx), Parameters(&request.query).flag("direct", false));
     let ends = Instant::now() + limit;
     loop {
@@ -277,7 +277,7 @@ async fn wait(pairing: &Arc<Pairing>, request: &PeerRequest, ctx: &mut RequestCo
 }
 
 /// do_post: a claim waits at all servers. The token names the server that has the task.
-async fn serve(pairing: &Arc<Pairing>, request: &PeerRequest, ctx: &mut RequestContext<'_>) -> Result<(), CallError> {
+async fn serve(pairing: &Arc<Pairing>, request: &PeerRequest, ctx: &mut HustContext<'_>) -> Result<(), CallError> {
     let count = pairing.peers.len() as u64;
     if let Some(token) = Parameters(&request.query).raw("token") {
         let token = parse_u64(token).unwrap_or(0);
