@@ -16,6 +16,7 @@ use crate::engine::call::{Await, Call, Flow};
 use crate::engine::error::Error;
 use crate::engine::help::{HELP, help};
 use crate::engine::host::{ClientView, Host, UsersChange};
+use crate::engine::route::Route;
 use crate::engine::run;
 use crate::engine::spec::{ADMIN, Arity, Flags, ROW, Scope, Spec};
 use crate::engine::touches::{Secrets, Touches};
@@ -53,6 +54,7 @@ pub const ACL: Spec = Spec {
             summary: "Lists the categories of commands, or the commands of one.",
             syntax: "[category]",
             handler: cat,
+            route: Route::NODE_REPORT,
             ..OPEN
         },
         Spec {
@@ -73,6 +75,7 @@ pub const ACL: Spec = Spec {
             syntax: "username command [arg [arg ...]]",
             handler: dryrun,
             touches: Touches::secrets(Secrets::OfCommandAt(3)),
+            route: Route::NODE_REPORT,
             ..USERS
         },
         Spec {
@@ -81,6 +84,7 @@ pub const ACL: Spec = Spec {
             summary: "Returns a random password.",
             syntax: "[bits]",
             handler: genpass,
+            route: Route::NODE_REPORT,
             ..OPEN
         },
         Spec {
@@ -90,6 +94,7 @@ pub const ACL: Spec = Spec {
             summary: "Returns the rules of a user.",
             syntax: "username",
             handler: getuser,
+            route: Route::NODE_REPORT,
             ..USERS
         },
         HELP,
@@ -99,6 +104,7 @@ pub const ACL: Spec = Spec {
             complexity: "O(N) where N is the number of users",
             summary: "Lists the rules of every user.",
             handler: list,
+            route: Route::NODE_REPORT,
             ..USERS
         },
         Spec {
@@ -144,6 +150,7 @@ pub const ACL: Spec = Spec {
             complexity: "O(N) where N is the number of users",
             summary: "Lists the users.",
             handler: users,
+            route: Route::NODE_REPORT,
             ..USERS
         },
         Spec {
@@ -151,6 +158,7 @@ pub const ACL: Spec = Spec {
             arity: Arity::Exactly(2),
             summary: "Returns the user of the connection.",
             handler: whoami,
+            route: Route::NODE_REPORT,
             ..OPEN
         },
     ],

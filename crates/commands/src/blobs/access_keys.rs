@@ -17,6 +17,7 @@
 use crate::engine::call::{Call, Flow};
 use crate::engine::error::Error;
 use crate::engine::help::{HELP, help};
+use crate::engine::route::{Data, Route};
 use crate::engine::spec::{ADMIN, Arity, Flags, Group, Keys, Scope, Spec};
 use crate::engine::touches::{Secrets, Touches};
 use base::codec::{put_bytes, put_varint};
@@ -41,6 +42,7 @@ const ROW: Spec = Spec {
     handler: help,
     subcommands: &[],
     touches: Touches::BY_FLAGS,
+    route: Route::data(Data::Main),
 };
 
 pub(super) static COMMANDS: &[Spec] = &[Spec {

@@ -49,6 +49,7 @@ mod write;
 use crate::engine::call::Call;
 use crate::engine::error::Error;
 use crate::engine::help::{HELP, help};
+use crate::engine::route::{Data, Route};
 use crate::engine::spec::{Arity, Flags, Group, Keys, Scope, Spec};
 use crate::engine::touches::{KeyUse, Touches};
 use crate::refuse;
@@ -79,6 +80,7 @@ const READ: Spec = Spec {
     handler: help,
     subcommands: &[],
     touches: Touches::keys(&[KeyUse::RO_ACCESS]),
+    route: Route::data(Data::Main),
 };
 
 const WRITE: Spec = Spec {

@@ -8,6 +8,8 @@ use crate::engine::call::{Call, Flow};
 use crate::engine::error::Error;
 use crate::engine::help::{HELP, help};
 use crate::engine::host::{ClientView, Host, PauseMode, Unblock};
+use crate::engine::placement::Placement;
+use crate::engine::route::{Route, State};
 use crate::engine::session::ReplyMode;
 use crate::engine::spec::{Arity, Flags, Group, Keys, Scope, Spec};
 use crate::engine::table::Table;
@@ -32,6 +34,7 @@ const ROW: Spec = Spec {
     handler: id,
     subcommands: &[],
     touches: Touches::BY_FLAGS,
+    route: Route { state: State::Clients, ..Route::ANYWHERE },
 };
 
 const ADMIN: Flags = ROW.flags.and(Flags::ADMIN).and(Flags::DANGEROUS);
@@ -84,7 +87,7 @@ const SUBCOMMANDS: &[Spec] = &[
         handler: client_tracking::getredir,
         ..ROW
     },
-    HELP,
+    Spec { route: ROW.route, ..HELP },
     Spec { name: "id", since: "5.0.0", summary: "Returns the id of the connection.", ..ROW },
     Spec {
         name: "import-source",
@@ -111,6 +114,7 @@ const SUBCOMMANDS: &[Spec] = &[
         summary: "Closes connections.",
         syntax: FILTERS,
         handler: kill,
+        route: Route { node: Placement::NodeChange, ..ROW.route },
         ..ROW
     },
     Spec {
@@ -121,6 +125,7 @@ const SUBCOMMANDS: &[Spec] = &[
         summary: "Lists connections.",
         syntax: FILTERS,
         handler: list,
+        route: Route { node: Placement::NodeReport, ..ROW.route },
         ..ROW
     },
     Spec {
@@ -151,6 +156,7 @@ const SUBCOMMANDS: &[Spec] = &[
         summary: "Makes the commands of all clients wait for a time.",
         syntax: "timeout [WRITE | ALL]",
         handler: pause,
+        route: Route { node: Placement::NodeChange, ..ROW.route },
         ..ROW
     },
     Spec {
@@ -192,6 +198,7 @@ const SUBCOMMANDS: &[Spec] = &[
         summary: "Sets whether the connection is informed when keys that it has read change.",
         syntax: "<ON | OFF> [REDIRECT client-id] [PREFIX prefix [PREFIX prefix ...]] [BCAST] [OPTIN] [OPTOUT] [NOLOOP]",
         handler: client_tracking::tracking,
+        route: Route { node: Placement::Leader, ..ROW.route },
         ..ROW
     },
     Spec {
@@ -209,9 +216,18 @@ const SUBCOMMANDS: &[Spec] = &[
         summary: "Ends the blocking command of another connection.",
         syntax: "client-id [TIMEOUT | ERROR]",
         handler: unblock,
+        route: Route { node: Placement::Leader, ..ROW.route },
         ..ROW
     },
-    Spec { name: "unpause", flags: ADMIN, since: "6.2.0", summary: "Ends CLIENT PAUSE.", handler: unpause, ..ROW },
+    Spec {
+        name: "unpause",
+        flags: ADMIN,
+        since: "6.2.0",
+        summary: "Ends CLIENT PAUSE.",
+        handler: unpause,
+        route: Route { node: Placement::NodeChange, ..ROW.route },
+        ..ROW
+    },
 ];
 
 /// Checks a text that CLIENT LIST will show between spaces.

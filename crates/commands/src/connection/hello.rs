@@ -6,6 +6,7 @@ use crate::acl;
 use crate::engine::call::{Await, Call, Flow};
 use crate::engine::error::Error;
 use crate::engine::level::Level;
+use crate::engine::route::{Data, Route, State};
 use crate::engine::spec::{Arity, Flags, Group, Keys, Scope, Spec};
 use crate::engine::touches::{Dbs, Secrets, Touches};
 use crate::refuse;
@@ -37,6 +38,7 @@ const ROW: Spec = Spec {
     handler: ping,
     subcommands: &[],
     touches: Touches::BY_FLAGS,
+    route: Route::ANYWHERE,
 };
 
 const BEFORE_AUTH: Flags =
@@ -60,6 +62,7 @@ pub static COMMANDS: &[Spec] = &[
         summary: "Authenticates the connection.",
         syntax: "[username] password",
         handler: auth,
+        route: Route::state(State::Login),
         ..ROW
     },
     crate::connection::client::CLIENT,
@@ -80,6 +83,7 @@ pub static COMMANDS: &[Spec] = &[
         summary: "Returns facts about the server, and sets the protocol of the connection.",
         syntax: "[protover [AUTH username password] [SETNAME clientname]]",
         handler: hello,
+        route: Route::state(State::Handshake),
         ..ROW
     },
     Spec {
@@ -131,6 +135,7 @@ pub static COMMANDS: &[Spec] = &[
         since: "6.2.0",
         summary: "Resets the connection to its initial state.",
         handler: reset,
+        route: Route::state(State::Reset),
         ..ROW
     },
     Spec {
@@ -141,6 +146,7 @@ pub static COMMANDS: &[Spec] = &[
         summary: "Changes the selected database.",
         syntax: "index",
         handler: select,
+        route: Route { data: Data::Nothing, state: State::Select, ..Route::ANYWHERE },
         ..ROW
     },
 ];

@@ -6,6 +6,7 @@
 
 use crate::engine::call::{Call, Flow};
 use crate::engine::error::Error;
+use crate::engine::route::{Dispatch, Route, State};
 use crate::engine::spec::{Arity, Flags, Group, Keys, Scope, Spec};
 use crate::engine::touches::{KeyUse, Touches};
 use crate::engine::transaction::Transaction;
@@ -24,6 +25,7 @@ const ROW: Spec = Spec {
     handler: unwatch,
     subcommands: &[],
     touches: Touches::BY_FLAGS,
+    route: Route::DEFAULT,
 };
 
 /// The rows, sorted by name.
@@ -35,6 +37,7 @@ pub static COMMANDS: &[Spec] = &[
         complexity: "O(N) where N is the number of queued commands",
         summary: "Drops the queued commands and the watched keys.",
         handler: discard,
+        route: Route::state(State::Transaction),
         ..ROW
     },
     Spec {
@@ -51,6 +54,7 @@ pub static COMMANDS: &[Spec] = &[
         complexity: "That of the queued commands together",
         summary: "Runs the queued commands as one atomic batch, unless a watched key has changed.",
         handler: exec_nothing,
+        route: Route::state(State::Transaction),
         ..ROW
     },
     Spec {
@@ -59,9 +63,16 @@ pub static COMMANDS: &[Spec] = &[
         since: "1.2.0",
         summary: "Queues the commands that follow until EXEC.",
         handler: multi,
+        route: Route::state(State::Transaction),
         ..ROW
     },
-    Spec { name: "unwatch", flags: ROW.flags.and(Flags::RUNS_WHEN_BUSY), summary: "Stops watching keys.", ..ROW },
+    Spec {
+        name: "unwatch",
+        flags: ROW.flags.and(Flags::RUNS_WHEN_BUSY),
+        summary: "Stops watching keys.",
+        route: Route::state(State::Unwatch),
+        ..ROW
+    },
     Spec {
         name: "watch",
         touches: Touches::keys(&[KeyUse::RO]),
@@ -73,6 +84,7 @@ pub static COMMANDS: &[Spec] = &[
         summary: "Watches keys: if one of them changes, the next EXEC runs nothing.",
         syntax: "key [key ...]",
         handler: watch,
+        route: Route::dispatch(Dispatch::Watch),
         ..ROW
     },
 ];

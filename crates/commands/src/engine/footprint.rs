@@ -9,9 +9,10 @@ use crate::engine::call::Call;
 use crate::engine::error::Error;
 use crate::engine::host::Host;
 use crate::engine::nested::Origin;
+use crate::engine::route::{Data, Dispatch, State};
 use crate::engine::run::Resolved;
 use crate::engine::session::Session;
-use crate::engine::spec::{Flags, Group, Keys, Scope};
+use crate::engine::spec::{Flags, Keys, Scope, Spec};
 use crate::engine::touches::Dbs;
 use crate::engine::transaction::{Transaction, selected_by};
 use crate::refuse;
@@ -112,7 +113,7 @@ impl Footprint {
         let mut footprint = Footprint::default();
         for (resolved, args) in transaction.commands() {
             footprint.add(&resolved, &args, db);
-            if resolved.row.spec.name == "select" {
+            if resolved.spec.route.state == State::Select {
                 db = selected_by(&args).unwrap_or(db);
             }
         }
@@ -130,25 +131,21 @@ impl Footprint {
     pub fn add(&mut self, resolved: &Resolved, args: &Args<'_>, mut db: DbId) {
         let spec = resolved.spec;
         let is_data = spec.flags.has(Flags::READONLY) || spec.flags.has(Flags::WRITE);
-        match (resolved.row.spec.name, spec.name) {
-            ("blob" | "accesskey", _) | ("cluster", "blobcopies") => return self.needs_main |= is_data,
-            _ if spec.group == Group::Blob => return self.needs_main |= is_data,
-            ("flushall", _) | ("function", "delete" | "flush" | "load" | "restore") => {
-                return self.is_everywhere = true;
+        match spec.route.data {
+            Data::Keys => {}
+            Data::KeysAndPatterns => self.is_whole_db |= has_pattern(args),
+            Data::InDatabase { db: own, also } => {
+                db = own;
+                self.dbs |= also.map_or(0, |also| 1 << also.0);
             }
-            ("cluster", "countkeysinslot" | "getkeysinslot") => {
-                let slot = args.nth(2).and_then(parse_u64).filter(|slot| *slot < u64::from(SLOT_COUNT));
+            Data::Broker => self.is_broker |= is_data,
+            Data::Slot { at } => {
+                let slot = args.nth(at.into()).and_then(parse_u64).filter(|slot| *slot < u64::from(SLOT_COUNT));
                 return slot.into_iter().for_each(|slot| self.add_slot(db, slot as u16));
             }
-            ("lolwut" | "select", _) => return,
-            ("hustdb", name) => {
-                db = DbId(0);
-                // The log for the other master is in database 2.
-                self.dbs |= u16::from(matches!(name, "logged" | "resync" | "sent")) << 2;
-            }
-            ("amqp" | "gearman", _) => self.is_broker |= is_data,
-            ("sort" | "sort_ro", _) => self.is_whole_db |= has_pattern(args),
-            _ => {}
+            Data::Main => return self.needs_main |= is_data,
+            Data::Everywhere => return self.is_everywhere = true,
+            Data::Nothing => return,
         }
         spec.keys.each_name(args, |key| self.add_slot(db, slot_of(key)));
         match spec.touches.dbs {
@@ -203,11 +200,10 @@ impl Footprint {
     }
 }
 
-/// Whether a command on several shards is divided among them, or sent to each.
-pub fn is_divisible(resolved: &Resolved) -> bool {
-    matches!(resolved.row.spec.name, "mget" | "mset" | "del" | "unlink" | "exists" | "touch" | "ackjob" | "fastack")
-        || matches!(resolved.row.spec.name, "flushall" | "function")
-        || (matches!(resolved.spec.keys, Keys::None) && resolved.row.spec.name != "swapdb")
+/// Whether a command on several shards is divided among them, or sent to each. One that names its databases is neither.
+fn is_divisible(spec: &Spec) -> bool {
+    matches!(spec.route.dispatch, Dispatch::Divided { .. })
+        || (matches!(spec.keys, Keys::None) && !matches!(spec.touches.dbs, Dbs::At(_)))
 }
 
 /// The keys of a command.
@@ -282,7 +278,7 @@ pub(crate) fn admits(
     args: &Args<'_>,
 ) -> bool {
     session.footprint = Footprint::of(resolved, args, session.db);
-    if !is_divisible(resolved) && session.waiter.is_none() {
+    if !is_divisible(resolved.spec) && session.waiter.is_none() {
         count_trials(host, keyspace, &session.footprint, &|| owned_keys(resolved, args));
     }
     session.footprint.is_within(keyspace.share(), session.expected_share)

@@ -2,6 +2,7 @@
 
 use crate::engine::call::{Call, Flow};
 use crate::engine::error::Error;
+use crate::engine::route::Route;
 use crate::engine::spec::{Arity, Flags, Group, Keys, Scope, Spec};
 use crate::engine::touches::Touches;
 
@@ -20,6 +21,7 @@ pub const HELP: Spec = Spec {
     handler: help,
     subcommands: &[],
     touches: Touches::BY_FLAGS,
+    route: Route::ANYWHERE,
 };
 
 /// A subcommand as HELP shows it: its name in capitals and what it takes.

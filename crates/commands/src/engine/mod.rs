@@ -4,6 +4,7 @@
 //! |------------------|---------------------------------------------------------|
 //! | `spec.rs`        | what a row of the command table says                    |
 //! | `touches.rs`     | what a row says about keys, channels and databases      |
+//! | `route.rs`       | what a row says about routing in a cluster              |
 //! | `further_keys.rs` | keys that are known only under the locks               |
 //! | `table.rs`       | from a command's name to its row                        |
 //! | `run.rs`         | runs one command                                        |
@@ -50,6 +51,7 @@ pub(crate) mod random;
 pub(crate) mod record_size;
 pub mod redact;
 pub mod role;
+pub mod route;
 pub mod run;
 pub mod session;
 pub mod shards;

@@ -3,8 +3,8 @@
 //! Deliberately not here: reads that any member may serve ([`Session::needs`](crate::Session::needs)), and how a command
 //! reaches its node (`service::cluster`).
 //!
-//! Invariant: a new server command that uses no data is a [`Placement::NodeChange`] until it is listed here. So it never acts
-//! on a node that the client did not choose.
+//! Invariant: a new server command that uses no data is a [`Placement::NodeChange`] unless its row has another
+//! [`Route`](crate::engine::route::Route). So it never acts on a node that the client did not choose.
 
 use crate::engine::run::Resolved;
 use crate::engine::spec::{Flags, Group};
@@ -32,7 +32,7 @@ impl Placement {
         if uses_data || !matches!(spec.group, Group::Connection | Group::Server) {
             return Placement::Leader;
         }
-        Placement::of_server_command(resolved.row.spec.name, spec.name)
+        spec.route.node
     }
 
     /// The placement of the command that begins with these arguments. Returns `None` if there is no such command.
@@ -43,30 +43,6 @@ impl Placement {
             _ => row.spec,
         };
         Some(Placement::of(&Resolved { row, spec }))
-    }
-
-    /// For a command without subcommands, both names are the same.
-    fn of_server_command(command: &str, subcommand: &str) -> Placement {
-        match (command, subcommand) {
-            ("client", "tracking" | "unblock") | ("replconf" | "sync", _) => Placement::Leader,
-            ("client", "list")
-            | ("health" | "info" | "lastsave" | "role" | "time" | "command" | "memory" | "module" | "sentinel", _)
-            | ("config" | "hotkeys", "get")
-            | ("slowlog" | "commandlog", "get" | "len" | "why")
-            | ("latency", "doctor" | "graph" | "histogram" | "history" | "latest")
-            | ("acl", "cat" | "dryrun" | "genpass" | "getuser" | "list" | "users" | "whoami")
-            | ("debug", "error" | "protocol" | "sleep" | "stringmatch-len") => Placement::NodeReport,
-            ("client", "kill" | "pause" | "unpause") | ("cluster", "failover") => Placement::NodeChange,
-            (
-                "asking" | "client" | "echo" | "level" | "ping" | "quit" | "readonly" | "readwrite" | "replicaof"
-                | "select" | "slaveof" | "wait" | "waitaof",
-                _,
-            )
-            | ("cluster", "blobs" | "detach" | "forget" | "members" | "spread" | "upgrade" | "verify")
-            | (_, "help") => Placement::Anywhere,
-            ("cluster", _) => Placement::NodeReport,
-            _ => Placement::NodeChange,
-        }
     }
 
     /// Whether the first node runs the command.

@@ -3,6 +3,7 @@
 
 use crate::engine::call::Handler;
 use crate::engine::help::help;
+use crate::engine::route::Route;
 use crate::engine::touches::{KeyUse, Touches};
 use base::number::parse_u64;
 use keyspace::queue::parse_id;
@@ -411,6 +412,7 @@ pub const ROW: Spec = Spec {
     handler: help,
     subcommands: &[],
     touches: Touches::BY_FLAGS,
+    route: Route::DEFAULT,
 };
 
 /// Flags of administration.
@@ -445,6 +447,8 @@ pub struct Spec {
     pub subcommands: &'static [Spec],
     /// What it does with its keys, its channels and its databases.
     pub touches: Touches,
+    /// How a cluster routes it.
+    pub route: Route,
 }
 
 impl Spec {

@@ -9,6 +9,7 @@
 
 use crate::engine::call::{Call, Flow};
 use crate::engine::error::Error;
+use crate::engine::route::Route;
 use crate::engine::spec::{Arity, Flags, Group, Keys, Scope, Spec};
 use crate::engine::touches::{KeyUse, Touches};
 use crate::refuse;
@@ -34,6 +35,7 @@ const READ: Spec = Spec {
     handler: get,
     subcommands: &[],
     touches: Touches::BY_FLAGS,
+    route: Route::DEFAULT,
 };
 
 const WRITE: Spec = Spec { arity: Arity::Exactly(4), flags: Flags::WRITE.and(Flags::DENYOOM).and(Flags::FAST), ..READ };

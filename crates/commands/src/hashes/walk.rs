@@ -7,6 +7,7 @@
 use crate::engine::call::{Call, Flow};
 use crate::engine::error::Error;
 use crate::engine::random::{LISTED_RATIO_MAX, Random, shuffle_first};
+use crate::engine::route::Route;
 use crate::engine::slices::{self, PutField, SliceCursor};
 use crate::engine::spec::{Arity, Flags, Group, Keys, Scope, Spec};
 use crate::engine::touches::Touches;
@@ -37,6 +38,7 @@ const ROW: Spec = Spec {
     handler: |call| list(call, put_map, put_pair),
     subcommands: &[],
     touches: Touches::BY_FLAGS,
+    route: Route::DEFAULT,
 };
 
 /// The rows, sorted by name.

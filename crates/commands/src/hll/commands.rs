@@ -9,6 +9,7 @@
 
 use crate::engine::call::{Call, Flow};
 use crate::engine::error::Error;
+use crate::engine::route::Route;
 use crate::engine::spec::{Arity, Flags, Group, Keys, Scope, Spec};
 use crate::engine::touches::{KeyUse, Touches};
 use crate::hll::self_test;
@@ -37,6 +38,7 @@ const ADD: Spec = Spec {
     syntax: "key [element [element ...]]",
     handler: add,
     subcommands: &[],
+    route: Route::DEFAULT,
 };
 
 const DEBUG: Spec = Spec {

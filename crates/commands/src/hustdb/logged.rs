@@ -8,10 +8,11 @@
 //!
 //! A log is a hash in database 2. The server's HTTP API gives records their meaning, and does what RESYNC asks for.
 
-use super::{COMMANDS, DONE, WRITE};
+use super::{COMMANDS, DBS, DONE, WRITE};
 use crate::acl;
 use crate::engine::call::{Call, Flow};
 use crate::engine::error::Error;
+use crate::engine::route::{Data, Route};
 use crate::engine::spec::{ADMIN, Arity, Flags, Group, Keys, Scope, Spec};
 use base::DbId;
 use wire::args::Ranges;
@@ -23,6 +24,8 @@ pub const PAIR_KEY: &[u8] = b"hustdb:pair";
 /// Arguments in front of the subcommand that LOGGED runs, without the command's name.
 const OWN_ARGS: usize = 4;
 
+const WITH_LOG: Route = Route::data(Data::InDatabase { db: DBS[0], also: Some(LOG_DB) });
+
 pub(crate) const LOGGED: Spec = Spec {
     name: "logged",
     arity: Arity::AtLeast(8),
@@ -32,6 +35,7 @@ pub(crate) const LOGGED: Spec = Spec {
     summary: "Runs a write subcommand and records it in a log.",
     syntax: "log-key record stamp subcommand key [argument [argument ...]]",
     handler: logged,
+    route: WITH_LOG,
     ..WRITE
 };
 
@@ -43,6 +47,7 @@ pub(crate) const SENT: Spec = Spec {
     summary: "Removes delivered records from a log, unless they have changed since.",
     syntax: "log-key record stamp [record stamp ...]",
     handler: sent,
+    route: WITH_LOG,
     ..WRITE
 };
 
@@ -58,6 +63,7 @@ pub(crate) const RESYNC: Spec = Spec {
     summary: "Resends all items to the other server of an HA pair.",
     syntax: "address",
     handler: resync,
+    route: WITH_LOG,
     ..WRITE
 };
 

@@ -27,6 +27,7 @@ pub mod walk;
 use crate::engine::call::{Call, Flow};
 use crate::engine::error::Error;
 use crate::engine::help::{HELP, help};
+use crate::engine::route::{Data, Route};
 use crate::engine::spec::{Arity, Flags, Group, Keys, Scope, Spec};
 use crate::engine::touches::{Dbs, KeyUse, Touches};
 use crate::hashes::fields::live_field;
@@ -74,6 +75,7 @@ pub(crate) const READ: Spec = Spec {
     handler: help,
     subcommands: &[],
     touches: Touches::keys(&[KeyUse::RO_ACCESS]).reaching(Dbs::All),
+    route: Route::data(Data::InDatabase { db: DBS[0], also: None }),
 };
 
 const WRITE: Spec = Spec {

@@ -18,6 +18,7 @@
 use crate::acl::ReadableKeys;
 use crate::engine::call::{Call, Flow};
 use crate::engine::error::Error;
+use crate::engine::route::{Dispatch, Merge, Route};
 use crate::engine::spec::{Arity, Flags, Keys, Scope, Spec};
 use crate::engine::touches::{Dbs, Touches};
 use crate::hustdb::{DBS, DONE, NO_TABLE, Place, READ, REFUSED, is_table, place, score_text, version_of_revision};
@@ -68,6 +69,7 @@ pub(crate) const ITEMS: Spec = Spec {
     summary: "Returns a page of the pairs and elements of a file.",
     syntax: "file offset count bucket-start bucket-end <NAMES | VALUES>",
     handler: items,
+    route: Route { dispatch: Dispatch::Pages, ..READ.route },
     ..EACH
 };
 
@@ -88,6 +90,7 @@ pub(crate) const TABLES: Spec = Spec {
     summary: "Returns the number and size of pairs and of elements of hashes, and the tables.",
     syntax: "",
     handler: tables,
+    route: Route { dispatch: Dispatch::WholeDatabase(Merge::Tables), ..READ.route },
     ..EACH
 };
 

@@ -11,6 +11,7 @@
 
 use crate::engine::call::{Call, Flow};
 use crate::engine::error::Error;
+use crate::engine::route::Route;
 use crate::engine::spec::{Arity, Flags, Group, Keys, Scope, Spec};
 use crate::engine::touches::{Dbs, KeyUse, Touches};
 use crate::keys::databases::db_index;
@@ -32,6 +33,7 @@ const ROW: Spec = Spec {
     handler: delete,
     subcommands: &[],
     touches: Touches::BY_FLAGS,
+    route: Route::DEFAULT,
 };
 
 /// The rows, sorted by name.
@@ -56,6 +58,7 @@ pub static COMMANDS: &[Spec] = &[
         since: "1.0.0",
         summary: "Removes keys and returns how many there were; large values are freed in the background.",
         handler: delete,
+        route: Route::DIVIDED,
         ..ROW
     },
     Spec {
@@ -65,6 +68,7 @@ pub static COMMANDS: &[Spec] = &[
         since: "1.0.0",
         summary: "Returns how many of the keys exist. A key that is named twice counts twice.",
         handler: exists,
+        route: Route::DIVIDED,
         ..ROW
     },
     Spec {
@@ -112,6 +116,7 @@ pub static COMMANDS: &[Spec] = &[
         since: "3.2.1",
         summary: "Updates the time of the last use of keys, and returns how many exist.",
         handler: touch,
+        route: Route::DIVIDED,
         ..ROW
     },
     Spec {
@@ -134,6 +139,7 @@ pub static COMMANDS: &[Spec] = &[
         since: "4.0.0",
         summary: "Removes keys, exactly as DEL does.",
         handler: delete,
+        route: Route::DIVIDED,
         ..ROW
     },
 ];

@@ -10,6 +10,7 @@
 use crate::acl::Categories;
 use crate::engine::call::{Call, Flow};
 use crate::engine::error::Error;
+use crate::engine::route::{Data, Dispatch, Merge, Route};
 use crate::engine::spec::{Arity, Flags, Group, Keys, Scope, Spec};
 use crate::engine::touches::{Dbs, Touches};
 use crate::queues::topology;
@@ -38,6 +39,7 @@ const ROW: Spec = Spec {
     handler: flush_db,
     subcommands: &[],
     touches: Touches::BY_FLAGS.also_in(Categories::KEYSPACE),
+    route: Route::DEFAULT,
 };
 
 /// The rows, sorted by name.
@@ -52,6 +54,7 @@ pub static COMMANDS: &[Spec] = &[
         summary: "Returns the number of keys in the selected database.",
         syntax: "",
         handler: db_size,
+        route: Route::dispatch(Dispatch::WholeDatabase(Merge::Sum)),
         ..ROW
     },
     Spec {
@@ -60,6 +63,7 @@ pub static COMMANDS: &[Spec] = &[
         since: "1.0.0",
         summary: "Removes all keys from all databases.",
         handler: flush_all,
+        route: Route::data(Data::Everywhere),
         ..ROW
     },
     Spec {
@@ -67,6 +71,7 @@ pub static COMMANDS: &[Spec] = &[
         since: "1.0.0",
         summary: "Removes all keys from the selected database.",
         handler: flush_db,
+        route: Route::dispatch(Dispatch::WholeDatabase(Merge::Same)),
         ..ROW
     },
     Spec {

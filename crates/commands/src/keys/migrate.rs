@@ -5,6 +5,7 @@
 use crate::engine::call::{Await, Call, Flow};
 use crate::engine::error::Error;
 use crate::engine::migration::Migration;
+use crate::engine::route::{Dispatch, Route};
 use crate::engine::spec::{Arity, Flags, Group, Keys, ROW, Scope, Spec};
 use crate::engine::touches::{KeyUse, Secrets, Touches};
 use keyspace::Kind;
@@ -33,6 +34,7 @@ pub static COMMANDS: &[Spec] = &[Spec {
     syntax: "host port key destination-db timeout [COPY] [REPLACE] [AUTH password | AUTH2 username password] \
              [KEYS key [key ...]]",
     handler: migrate,
+    route: Route::dispatch(Dispatch::Alone),
     ..ROW
 }];
 

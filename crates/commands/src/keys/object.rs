@@ -18,6 +18,7 @@
 
 use crate::engine::call::{Call, Flow};
 use crate::engine::error::Error;
+use crate::engine::route::Route;
 use crate::engine::spec::{Arity, Flags, Group, Keys, Scope, Spec};
 use crate::engine::touches::{KeyUse, Touches};
 use keyspace::list::{End, List};
@@ -60,6 +61,7 @@ const ROW: Spec = Spec {
     handler: help,
     subcommands: &[],
     touches: Touches::BY_FLAGS,
+    route: Route::DEFAULT,
 };
 
 /// The rows, sorted by name.

@@ -16,6 +16,7 @@
 use crate::engine::call::{Call, Flow};
 use crate::engine::error::Error;
 use crate::engine::random::Random;
+use crate::engine::route::{Cursor, Dispatch, Merge, Route};
 use crate::engine::spec::{Arity, Flags, Group, Keys, Scope, Spec};
 use crate::engine::touches::Touches;
 use base::glob::{Case, glob_matches};
@@ -55,6 +56,7 @@ const ROW: Spec = Spec {
     handler: scan,
     subcommands: &[],
     touches: Touches::BY_FLAGS,
+    route: Route::DEFAULT,
 };
 
 /// The rows, sorted by name.
@@ -68,6 +70,7 @@ pub static COMMANDS: &[Spec] = &[
         summary: "Returns the names of all keys that match a pattern.",
         syntax: "pattern",
         handler: keys,
+        route: Route::dispatch(Dispatch::WholeDatabase(Merge::Joined)),
         ..ROW
     },
     Spec {
@@ -76,6 +79,7 @@ pub static COMMANDS: &[Spec] = &[
         complexity: "O(1)",
         summary: "Returns the name of a random key.",
         handler: random_key,
+        route: Route::dispatch(Dispatch::WholeDatabase(Merge::Random)),
         ..ROW
     },
     Spec {
@@ -86,6 +90,7 @@ pub static COMMANDS: &[Spec] = &[
         summary: "Iterates over the keys of the database. Each call returns some of them.",
         syntax: "cursor [MATCH pattern] [COUNT count] [TYPE type]",
         handler: scan,
+        route: Route::dispatch(Dispatch::Cursor(Cursor { is_per_master: true, ..Cursor::at(1) })),
         ..ROW
     },
 ];

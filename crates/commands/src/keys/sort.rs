@@ -11,6 +11,7 @@
 use crate::acl::{Categories, may_read_any_key};
 use crate::engine::call::{Call, Flow};
 use crate::engine::error::Error;
+use crate::engine::route::{Data, Route};
 use crate::engine::spec::{Arity, Flags, Group, Keys, Scope, Spec};
 use crate::engine::touches::{KeyUse, Touches};
 use crate::hashes::fields::live_field;
@@ -36,6 +37,7 @@ const ROW: Spec = Spec {
              [STORE destination]",
     handler: |call| sort(call, Access::Write),
     subcommands: &[],
+    route: Route::data(Data::KeysAndPatterns),
 };
 
 /// The rows, sorted by name.

@@ -7,6 +7,7 @@
 
 use crate::engine::call::{Call, Flow};
 use crate::engine::error::Error;
+use crate::engine::route::Route;
 use crate::engine::slices::{self, SliceCursor, put_element};
 use crate::engine::spec::{Arity, Flags, Group, Keys, Scope, Spec};
 use crate::engine::touches::{KeyUse, Touches};
@@ -32,6 +33,7 @@ pub(crate) const ROW: Spec = Spec {
     handler: count,
     subcommands: &[],
     touches: Touches::BY_FLAGS,
+    route: Route::DEFAULT,
 };
 
 const PUSH: Spec = Spec {

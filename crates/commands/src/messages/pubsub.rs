@@ -11,6 +11,7 @@ use crate::acl;
 use crate::engine::call::{Call, Flow};
 use crate::engine::error::Error;
 use crate::engine::help::{HELP, help};
+use crate::engine::route::{Dispatch, Route};
 use crate::engine::spec::{Arity, Flags, Group, Keys, Scope, Spec};
 use crate::engine::touches::{ChannelArgs, Touches};
 use crate::messages::channels::{ChannelKind, SubscriptionCounts};
@@ -35,6 +36,7 @@ const ROW: Spec = Spec {
     handler: subscribe,
     subcommands: &[],
     touches: Touches::BY_FLAGS,
+    route: Route::DEFAULT,
 };
 
 const PUBLISH: Spec = Spec {
@@ -43,6 +45,7 @@ const PUBLISH: Spec = Spec {
     flags: Flags::PUBSUB.and(Flags::LOADING).and(Flags::STALE).and(Flags::FAST).and(Flags::MAY_REPLICATE),
     complexity: "O(N+M) where N is the number of subscribers of the channel and M the number of patterns",
     syntax: "channel message",
+    route: Route::dispatch(Dispatch::Channels),
     ..ROW
 };
 
@@ -73,6 +76,7 @@ pub static COMMANDS: &[Spec] = &[
         syntax: "subcommand [arg [arg ...]]",
         handler: help,
         subcommands: SUBCOMMANDS,
+        route: SUBCOMMAND.route,
         ..ROW
     },
     Spec {
@@ -131,6 +135,7 @@ const SUBCOMMAND: Spec = Spec {
     flags: Flags::PUBSUB.and(Flags::LOADING).and(Flags::STALE),
     since: "2.8.0",
     complexity: "O(N) where N is the number of channels with subscribers",
+    route: Route::dispatch(Dispatch::Channels),
     ..ROW
 };
 
@@ -142,7 +147,7 @@ const SUBCOMMANDS: &[Spec] = &[
         handler: |call| names(call, ChannelKind::Channel),
         ..SUBCOMMAND
     },
-    HELP,
+    Spec { route: Route { dispatch: Dispatch::Channels, ..HELP.route }, ..HELP },
     Spec {
         name: "numpat",
         arity: Arity::Exactly(2),

@@ -19,6 +19,7 @@ use crate::engine::call::{Call, Flow};
 use crate::engine::error::Error;
 use crate::engine::help::{HELP, help};
 use crate::engine::host::JobEvent;
+use crate::engine::route::{Data, Route};
 use crate::engine::spec::{Arity, Flags, Keys, Scope, Spec};
 use crate::engine::touches::{KeyUse, Touches};
 use crate::engine::waiting::Wait;
@@ -53,7 +54,8 @@ const UNSHARED_BYTES_MAX: usize = 4 << 10;
 /// A body is shared only if that saves this many bytes, because reading and acknowledging then lock a second partition.
 const SAVED_BYTES_MIN: usize = 64 << 10;
 
-const SUBCOMMAND: Spec = Spec { since: "larder 0.1", arity: Arity::AtLeast(4), ..ROW };
+const SUBCOMMAND: Spec =
+    Spec { since: "larder 0.1", arity: Arity::AtLeast(4), route: Route::data(Data::Broker), ..ROW };
 
 /// The rows, sorted by name.
 pub static COMMANDS: &[Spec] = &[Spec {

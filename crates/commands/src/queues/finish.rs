@@ -4,6 +4,7 @@ use super::{JobsOf, NOTE_BYTES_MAX, ROW, jobs_by_queue};
 use crate::engine::call::{Call, Flow};
 use crate::engine::error::Error;
 use crate::engine::host::JobEvent;
+use crate::engine::route::{Dispatch, Route};
 use crate::engine::spec::{Flags, Keys, Spec};
 use crate::engine::touches::{KeyUse, Touches};
 use base::TimeMs;
@@ -25,6 +26,7 @@ pub static COMMANDS: &[Spec] = &[
         summary: "Acknowledges jobs and removes them; returns the number of jobs removed.",
         syntax: "id [id ...] [RESULT result]",
         handler: acknowledge,
+        route: Route::dispatch(Dispatch::Divided { option: Some("RESULT") }),
         ..BY_ID
     },
     Spec {
@@ -49,6 +51,7 @@ pub static COMMANDS: &[Spec] = &[
         name: "fastack",
         summary: "Acknowledges jobs and removes them; returns the number of jobs removed.",
         handler: acknowledge,
+        route: Route::DIVIDED,
         ..BY_ID
     },
     Spec {

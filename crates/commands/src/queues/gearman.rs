@@ -12,6 +12,7 @@ use super::{EXPIRED_MAX, OVERDUE_MAX, ROW, is_current};
 use crate::engine::call::{Call, Flow};
 use crate::engine::error::Error;
 use crate::engine::help::{HELP, help};
+use crate::engine::route::{Data, Route};
 use crate::engine::spec::{Arity, Flags, Keys, Scope, Spec};
 use crate::engine::touches::{KeyUse, Touches};
 use crate::engine::waiting::Wait;
@@ -22,7 +23,8 @@ use keyspace::{Kind, Stop};
 /// after this.
 const LEASE_MS: u64 = 60_000;
 
-const SUBCOMMAND: Spec = Spec { since: "larder 0.1", arity: Arity::AtLeast(4), ..ROW };
+const SUBCOMMAND: Spec =
+    Spec { since: "larder 0.1", arity: Arity::AtLeast(4), route: Route::data(Data::Broker), ..ROW };
 
 /// The rows, sorted by name.
 pub static COMMANDS: &[Spec] = &[Spec {

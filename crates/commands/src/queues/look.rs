@@ -5,6 +5,7 @@ use super::{BAD_ID, ROW};
 use crate::acl::ReadableKeys;
 use crate::engine::call::{Call, Flow};
 use crate::engine::error::Error;
+use crate::engine::route::{Cursor, Dispatch, Route};
 use crate::engine::spec::{Arity, Flags, Keys, Scope, Share, Spec};
 use crate::engine::touches::{KeyUse, Touches};
 use crate::engine::waiting::Wait;
@@ -70,6 +71,11 @@ pub static COMMANDS: &[Spec] = &[
         summary: "Iterates over the names of the queues that the user may read.",
         syntax: "[cursor] [COUNT count] [BUSYLOOP] [MINLEN length] [MAXLEN length]",
         handler: scan_queues,
+        route: Route::dispatch(Dispatch::Cursor(Cursor {
+            is_optional: true,
+            until_done: Some("BUSYLOOP"),
+            ..Cursor::at(1)
+        })),
         ..READ
     },
     Spec {

@@ -32,6 +32,7 @@ pub(crate) mod topology;
 use crate::engine::call::Call;
 use crate::engine::error::Error;
 use crate::engine::host::JobEvent;
+use crate::engine::route::Route;
 use crate::engine::spec::{Arity, Flags, Group, Keys, Scope, Spec};
 use crate::engine::touches::Touches;
 use crate::refuse;
@@ -67,6 +68,7 @@ const ROW: Spec = Spec {
     handler: add::add,
     subcommands: &[],
     touches: Touches::BY_FLAGS,
+    route: Route::DEFAULT,
 };
 
 const BAD_ID: Error = Error::text("BADID Invalid Job ID format.");

@@ -6,10 +6,14 @@ use crate::engine::call::{Call, Flow};
 use crate::engine::error::Error;
 use crate::engine::help::{HELP, help};
 use crate::engine::host::Host;
+use crate::engine::route::{Dispatch, Merge, Route, State};
 use crate::engine::spec::{ADMIN, Arity, Flags, Group, Keys, ROW, Scope, Spec};
 use crate::scripts::debug::DebugMode;
 use crate::scripts::run::{eval, register};
 use script::{Digest, sha1_hex};
+
+/// The leader of each shard has a script cache of its own.
+const CHANGES_CACHE: Route = Route::dispatch(Dispatch::AllShards(Merge::Reachable));
 
 const SCRIPT_ROW: Spec = Spec { group: Group::Scripting, flags: Flags::NOSCRIPT, ..ROW };
 
@@ -34,6 +38,7 @@ static EVAL: Spec = Spec {
     summary: "Runs a Lua script.",
     syntax: SCRIPT_SYNTAX,
     handler: |call| eval(call, &EVAL),
+    route: Route::state(State::ScriptText { at: 1 }),
     ..EVAL_ROW
 };
 static EVAL_RO: Spec = Spec {
@@ -41,6 +46,7 @@ static EVAL_RO: Spec = Spec {
     summary: "Runs a Lua script that changes nothing.",
     syntax: SCRIPT_SYNTAX,
     handler: |call| eval(call, &EVAL_RO),
+    route: Route::state(State::ScriptText { at: 1 }),
     ..EVAL_RO_ROW
 };
 static EVALSHA: Spec = Spec {
@@ -49,6 +55,7 @@ static EVALSHA: Spec = Spec {
     summary: "Runs a known Lua script by its digest.",
     syntax: SHA_SYNTAX,
     handler: |call| eval(call, &EVALSHA),
+    route: Route::state(State::ScriptDigest),
     ..EVAL_ROW
 };
 static EVALSHA_RO: Spec = Spec {
@@ -56,6 +63,7 @@ static EVALSHA_RO: Spec = Spec {
     summary: "Runs a known Lua script that changes nothing by its digest.",
     syntax: SHA_SYNTAX,
     handler: |call| eval(call, &EVALSHA_RO),
+    route: Route::state(State::ScriptDigest),
     ..EVAL_RO_ROW
 };
 
@@ -92,6 +100,7 @@ pub static COMMANDS: &[Spec] = &[
                 summary: "Returns which scripts are known, by their digests.",
                 syntax: "sha1 [sha1 ...]",
                 handler: script_exists,
+                route: Route::dispatch(Dispatch::SelectedShards(Merge::Least)),
                 ..SCRIPT_ROW
             },
             Spec {
@@ -101,6 +110,7 @@ pub static COMMANDS: &[Spec] = &[
                 summary: "Removes all scripts.",
                 syntax: "[ASYNC | SYNC]",
                 handler: script_flush,
+                route: Route { state: State::ScriptFlush, ..CHANGES_CACHE },
                 ..SCRIPT_ROW
             },
             HELP,
@@ -111,6 +121,7 @@ pub static COMMANDS: &[Spec] = &[
                 since: "2.6.0",
                 summary: "Stops the running script, unless it has written.",
                 handler: script_kill,
+                route: Route::dispatch(Dispatch::AllShards(Merge::Any)),
                 ..SCRIPT_ROW
             },
             Spec {
@@ -121,6 +132,7 @@ pub static COMMANDS: &[Spec] = &[
                 summary: "Stores a script, and returns its digest.",
                 syntax: "script",
                 handler: script_load,
+                route: Route { state: State::ScriptText { at: 2 }, ..CHANGES_CACHE },
                 ..SCRIPT_ROW
             },
             Spec {
@@ -130,6 +142,7 @@ pub static COMMANDS: &[Spec] = &[
                 summary: "Returns the text of a script.",
                 syntax: "sha1",
                 handler: script_show,
+                route: Route::dispatch(Dispatch::AllShards(Merge::Any)),
                 ..SCRIPT_ROW
             },
         ],
@@ -147,7 +160,7 @@ pub const MODULE: Spec = Spec {
     syntax: "subcommand [arg [arg ...]]",
     handler: help,
     subcommands: &[
-        HELP,
+        Spec { route: Route::NODE_REPORT, ..HELP },
         Spec {
             name: "list",
             arity: Arity::Exactly(2),
@@ -155,9 +168,11 @@ pub const MODULE: Spec = Spec {
             since: "4.0.0",
             summary: "Lists the modules.",
             handler: list_nothing,
+            route: Route::NODE_REPORT,
             ..ROW
         },
     ],
+    route: Route::NODE_REPORT,
     ..ROW
 };
 

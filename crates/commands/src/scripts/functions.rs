@@ -12,6 +12,7 @@
 use crate::engine::call::{Call, Flow};
 use crate::engine::error::Error;
 use crate::engine::help::{HELP, help};
+use crate::engine::route::{Data, Dispatch, Merge, Route};
 use crate::engine::spec::{Arity, Flags, Group, Keys, ROW, Scope, Spec};
 use crate::refuse;
 use crate::scripts::eval::RUNS_SCRIPT;
@@ -29,8 +30,13 @@ const RESTORED_BYTES_MAX: usize = 1 << 30;
 
 /// Default values for FUNCTION and its subcommands.
 const FUNCTION_ROW: Spec = Spec { group: Group::Scripting, flags: Flags::NOSCRIPT, since: "7.0.0", ..ROW };
-const CHANGING_ROW: Spec =
-    Spec { flags: Flags::NOSCRIPT.and(Flags::WRITE), scope: Scope::Whole, complexity: "O(1)", ..FUNCTION_ROW };
+const CHANGING_ROW: Spec = Spec {
+    flags: Flags::NOSCRIPT.and(Flags::WRITE),
+    scope: Scope::Whole,
+    complexity: "O(1)",
+    route: Route::data(Data::Everywhere),
+    ..FUNCTION_ROW
+};
 const FCALL_ROW: Spec = Spec {
     arity: Arity::AtLeast(3),
     flags: RUNS_SCRIPT.and(Flags::MAY_REPLICATE),
@@ -102,6 +108,7 @@ static SUBCOMMANDS: &[Spec] = &[
         flags: Flags::NOSCRIPT.and(Flags::RUNS_WHEN_BUSY),
         summary: "Stops the running function, unless it has written.",
         handler: kill,
+        route: Route::dispatch(Dispatch::AllShards(Merge::Any)),
         ..FUNCTION_ROW
     },
     Spec {

@@ -8,6 +8,7 @@ use crate::connection::client::timeout_ms;
 use crate::connection::hello::VERSION;
 use crate::engine::call::{Await, Call, Flow};
 use crate::engine::error::Error;
+use crate::engine::route::{Data, Dispatch, Merge, Route, State};
 use crate::engine::spec::{ADMIN, Arity, Flags, ROW, Scope, Spec};
 use crate::engine::touches::Touches;
 use crate::server::cluster::for_leader;
@@ -17,6 +18,9 @@ use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
 
 const SAVING: Flags = Flags::ADMIN.and(Flags::NOSCRIPT).and(Flags::DANGEROUS);
+
+/// Waits for the copies of the writes in each shard of the selected database.
+const WAITING: Route = Route { dispatch: Dispatch::SelectedShards(Merge::Least), ..Route::ANYWHERE };
 
 /// The rows, sorted by name.
 pub static COMMANDS: &[Spec] = &[
@@ -62,6 +66,7 @@ pub static COMMANDS: &[Spec] = &[
         summary: "Returns figures about the server.",
         syntax: "[section [section ...]]",
         handler: info,
+        route: Route::NODE_REPORT,
         ..ROW
     },
     Spec {
@@ -70,6 +75,7 @@ pub static COMMANDS: &[Spec] = &[
         flags: ROW.flags.and(Flags::FAST),
         summary: "Returns when the last checkpoint of every partition was finished.",
         handler: lastsave,
+        route: Route::NODE_REPORT,
         ..ROW
     },
     crate::server::latency::LATENCY,
@@ -81,6 +87,7 @@ pub static COMMANDS: &[Spec] = &[
         summary: "Says the server's name and version.",
         syntax: "[VERSION version]",
         handler: lolwut,
+        route: Route::data(Data::Nothing),
         ..ROW
     },
     crate::server::memory::MEMORY,
@@ -90,6 +97,7 @@ pub static COMMANDS: &[Spec] = &[
         flags: ADMIN.and(Flags::OF_CONNECTION),
         summary: "Shows the commands of all connections from here on, until RESET or the end of the connection.",
         handler: monitor,
+        route: Route::state(State::Monitor),
         ..ROW
     },
     REPLICAOF,
@@ -100,6 +108,7 @@ pub static COMMANDS: &[Spec] = &[
         since: "2.8.12",
         summary: "Returns the role of the server in replication.",
         handler: role,
+        route: Route::NODE_REPORT,
         ..ROW
     },
     Spec {
@@ -129,6 +138,7 @@ pub static COMMANDS: &[Spec] = &[
         since: "2.6.0",
         summary: "Returns the server's time.",
         handler: time,
+        route: Route::NODE_REPORT,
         ..ROW
     },
     Spec {
@@ -140,6 +150,7 @@ pub static COMMANDS: &[Spec] = &[
         summary: "Waits until replicas have what this connection wrote.",
         syntax: "numreplicas timeout",
         handler: wait,
+        route: WAITING,
         ..ROW
     },
     Spec {
@@ -151,6 +162,7 @@ pub static COMMANDS: &[Spec] = &[
         summary: "Waits until what this connection wrote is durable.",
         syntax: "numlocal numreplicas timeout",
         handler: waitaof,
+        route: WAITING,
         ..ROW
     },
 ];

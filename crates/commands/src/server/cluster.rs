@@ -14,6 +14,7 @@ use crate::engine::cluster::DISABLED;
 use crate::engine::cluster::{ClusterChange, ClusterView};
 use crate::engine::error::Error;
 use crate::engine::help::{HELP, help};
+use crate::engine::route::{Data, Dispatch, Route};
 use crate::engine::spec::{ADMIN, Arity, Flags, ROW, Scope, Spec};
 use crate::refuse;
 use base::PartitionId;
@@ -25,8 +26,17 @@ use wire::reply::{Protocol, Reply};
 
 const SLOT_LAST: i64 = SLOT_COUNT as i64 - 1;
 
-const SUB: Spec = Spec { arity: Arity::Exactly(2), flags: Flags::STALE.and(Flags::NOSCRIPT), since: "3.0.0", ..ROW };
-const CHANGE: Spec = Spec { flags: ADMIN.and(Flags::NO_MULTI), ..SUB };
+const FOR_LEADER: Route = Route { dispatch: Dispatch::ClusterLeader, ..Route::ANYWHERE };
+const OF_SLOT: Route = Route { data: Data::Slot { at: 2 }, ..Route::NODE_REPORT };
+
+const SUB: Spec = Spec {
+    arity: Arity::Exactly(2),
+    flags: Flags::STALE.and(Flags::NOSCRIPT),
+    since: "3.0.0",
+    route: Route::NODE_REPORT,
+    ..ROW
+};
+const CHANGE: Spec = Spec { flags: ADMIN.and(Flags::NO_MULTI), route: FOR_LEADER, ..SUB };
 /// Commands of Redis that assign slots and connect nodes.
 const FOREIGN: Spec = Spec {
     arity: Arity::AtLeast(2),
@@ -61,6 +71,7 @@ const SUBCOMMANDS: &[Spec] = &[
         summary: "Sets how many members store each blob file. Files are then copied or removed in the background.",
         syntax: "<count | ALL>",
         handler: blobcopies,
+        route: Route::data(Data::Main),
         ..SUB
     },
     Spec {
@@ -70,6 +81,7 @@ const SUBCOMMANDS: &[Spec] = &[
         complexity: "O(N) for N members",
         summary: "Returns the redundancy of the blob files, the disk space of each member, and the moves in progress.",
         handler: blobs,
+        route: FOR_LEADER,
         ..SUB
     },
     Spec { name: "bumpepoch", ..FOREIGN },
@@ -82,6 +94,7 @@ const SUBCOMMANDS: &[Spec] = &[
         summary: "Returns how many keys a slot has.",
         syntax: "slot",
         handler: countkeysinslot,
+        route: OF_SLOT,
         ..SUB
     },
     Spec { name: "delslots", ..FOREIGN },
@@ -101,6 +114,7 @@ const SUBCOMMANDS: &[Spec] = &[
         summary: "Makes this follower the leader. On the leader, promotes the follower with the longest log. No write is lost. With FORCE or TAKEOVER, a follower also does so if the leader has failed, but still needs a majority.",
         syntax: "[TO member | FORCE | TAKEOVER]",
         handler: failover,
+        route: Route::DEFAULT,
         ..CHANGE
     },
     Spec {
@@ -129,6 +143,7 @@ const SUBCOMMANDS: &[Spec] = &[
         summary: "Returns names of keys in a slot.",
         syntax: "slot count",
         handler: getkeysinslot,
+        route: OF_SLOT,
         ..SUB
     },
     Spec {
@@ -175,6 +190,7 @@ const SUBCOMMANDS: &[Spec] = &[
         since: "larder 0.1",
         summary: "Returns every member with its role, its state (ALIVE, SUSPECT, DEAD) and its address.",
         handler: members,
+        route: Route::ANYWHERE,
         ..SUB
     },
     Spec { name: "myid", summary: "Returns the name of this node.", handler: myid, ..SUB },

@@ -6,6 +6,7 @@ use crate::acl::Categories;
 use crate::engine::call::{Call, Flow};
 use crate::engine::error::Error;
 use crate::engine::help::HELP;
+use crate::engine::route::Route;
 use crate::engine::spec::{Arity, Flags, Keys, ROW, Share, Spec};
 use crate::engine::table::Table;
 use crate::engine::touches::{KeyUse, KeyUses, Secrets, Touches};
@@ -18,7 +19,8 @@ use wire::reply::Reply;
 const LINEAR: &str = "O(N) where N is the number of commands";
 
 /// What the rows here have in common: clients ask when they connect.
-const CLIENTS: Spec = Spec { touches: Touches::BY_FLAGS.also_in(Categories::CONNECTION), ..ROW };
+const CLIENTS: Spec =
+    Spec { touches: Touches::BY_FLAGS.also_in(Categories::CONNECTION), route: Route::NODE_REPORT, ..ROW };
 
 /// The row of COMMAND.
 pub const COMMAND: Spec = Spec {
@@ -70,7 +72,7 @@ pub const COMMAND: Spec = Spec {
             touches: Touches { secrets: Secrets::OfCommandAt(2), ..CLIENTS.touches },
             ..CLIENTS
         },
-        Spec { touches: CLIENTS.touches, ..HELP },
+        Spec { touches: CLIENTS.touches, route: CLIENTS.route, ..HELP },
         Spec {
             name: "info",
             arity: Arity::AtLeast(2),

@@ -6,6 +6,7 @@ use crate::engine::call::{Call, Flow};
 use crate::engine::error::Error;
 use crate::engine::help::{HELP, help};
 use crate::engine::host::{LogEntry, LogKind};
+use crate::engine::route::Route;
 use crate::engine::spec::{ADMIN, Arity, ROW, Spec};
 use base::Wait;
 use base::number::parse_i64;
@@ -19,9 +20,11 @@ const GET: Spec = Spec {
     flags: ADMIN,
     complexity: "O(N) where N is the number of entries returned",
     summary: "Returns entries, newest first: id, timestamp, measure, arguments, client address, client name.",
+    route: Route::NODE_REPORT,
     ..ROW
 };
-const LEN: Spec = Spec { name: "len", flags: ADMIN, summary: "Returns the number of entries.", ..ROW };
+const LEN: Spec =
+    Spec { name: "len", flags: ADMIN, summary: "Returns the number of entries.", route: Route::NODE_REPORT, ..ROW };
 const RESET: Spec = Spec { name: "reset", flags: ADMIN, complexity: "O(N)", summary: "Clears all entries.", ..ROW };
 
 /// The row of SLOWLOG.
@@ -47,6 +50,7 @@ pub const SLOWLOG: Spec = Spec {
             summary: "Returns slow commands, newest first, with the execution time of each and what it waited for.",
             syntax: "[count]",
             handler: slowlog_why,
+            route: Route::NODE_REPORT,
             ..ROW
         },
     ],

@@ -6,6 +6,7 @@ use crate::acl;
 use crate::engine::call::{Call, Flow};
 use crate::engine::error::Error;
 use crate::engine::help::{HELP, help};
+use crate::engine::route::Route;
 use crate::engine::spec::{ADMIN, Arity, ROW, Scope, Spec};
 use crate::engine::touches::{Secrets, Touches};
 
@@ -28,6 +29,7 @@ pub const CONFIG: Spec = Spec {
             summary: "Returns settings.",
             syntax: "parameter [parameter ...]",
             handler: get,
+            route: Route::NODE_REPORT,
             ..ROW
         },
         HELP,

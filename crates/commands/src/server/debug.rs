@@ -6,6 +6,7 @@ use crate::acl::Categories;
 use crate::engine::call::{Await, Call, Flow};
 use crate::engine::error::Error;
 use crate::engine::help::{HELP, help};
+use crate::engine::route::Route;
 use crate::engine::spec::{ADMIN, Arity, Flags, Keys, ROW, Scope, Spec};
 use crate::engine::touches::Touches;
 use crate::refuse;
@@ -28,7 +29,14 @@ pub const DEBUG: Spec = Spec {
     syntax: "subcommand [arg [arg ...]]",
     handler: help,
     subcommands: &[
-        Spec { name: "error", summary: "Answers with an error.", syntax: "message", handler: error, ..SUBCOMMAND },
+        Spec {
+            name: "error",
+            summary: "Answers with an error.",
+            syntax: "message",
+            handler: error,
+            route: Route::NODE_REPORT,
+            ..SUBCOMMAND
+        },
         HELP,
         Spec {
             name: "object",
@@ -46,6 +54,7 @@ pub const DEBUG: Spec = Spec {
             syntax: "<STRING | INTEGER | DOUBLE | BIGNUM | NULL | ARRAY | SET | MAP | ATTRIB | PUSH | VERBATIM | TRUE | \
                      FALSE>",
             handler: protocol,
+            route: Route::NODE_REPORT,
             ..SUBCOMMAND
         },
         Spec {
@@ -60,6 +69,7 @@ pub const DEBUG: Spec = Spec {
             summary: "Makes this connection wait.",
             syntax: "delay-seconds",
             handler: sleep,
+            route: Route::NODE_REPORT,
             ..SUBCOMMAND
         },
         Spec {
@@ -68,6 +78,7 @@ pub const DEBUG: Spec = Spec {
             summary: "Says whether as many letters `a` as given match a pattern.",
             syntax: "length pattern",
             handler: stringmatch_len,
+            route: Route::NODE_REPORT,
             ..SUBCOMMAND
         },
     ],

@@ -13,6 +13,7 @@ use crate::engine::call::{Call, Flow};
 use crate::engine::cluster::ClusterView;
 use crate::engine::error::Error;
 use crate::engine::health::{Finding, Severity};
+use crate::engine::route::Route;
 use crate::engine::run::resolve_internal;
 use crate::engine::spec::{Flags, ROW, Spec};
 use base::{DB_COUNT, DbId};
@@ -27,6 +28,7 @@ pub(super) const HEALTH: Spec = Spec {
     complexity: "O(N) for N members, shards and queues with findings",
     summary: "Returns the problems that this node knows of, and what to do about each. It needs no quorum.",
     handler: health,
+    route: Route::NODE_REPORT,
     ..ROW
 };
 

@@ -9,6 +9,7 @@ use crate::engine::call::{Call, Flow};
 use crate::engine::error::Error;
 use crate::engine::help::{HELP, help};
 use crate::engine::hot_keys::{Plan, Ranking, Report};
+use crate::engine::route::Route;
 use crate::engine::spec::{ADMIN, Arity, ROW, Spec};
 use base::number::parse_i64;
 use base::slot::SLOT_COUNT;
@@ -31,6 +32,7 @@ pub const HOTKEYS: Spec = Spec {
             complexity: "O(K) where K is the number of hot keys returned.",
             summary: "Returns the keys that took most processor time and most bytes since HOTKEYS START.",
             handler: get,
+            route: Route::NODE_REPORT,
             ..ROW_OF_PART
         },
         HELP,

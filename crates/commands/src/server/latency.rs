@@ -6,6 +6,7 @@ use crate::engine::call::{Call, Flow};
 use crate::engine::error::Error;
 use crate::engine::help::{HELP, help};
 use crate::engine::host::LatencyEvent;
+use crate::engine::route::Route;
 use crate::engine::spec::{ADMIN, Arity, ROW, Spec};
 use crate::engine::table::Table;
 use crate::refuse;
@@ -30,6 +31,7 @@ pub const LATENCY: Spec = Spec {
             name: "doctor",
             summary: "Says what took long.",
             handler: doctor,
+            route: Route::NODE_REPORT,
             ..SUBCOMMAND
         },
         Spec {
@@ -38,6 +40,7 @@ pub const LATENCY: Spec = Spec {
             summary: "Draws the samples of an event.",
             syntax: "event",
             handler: graph,
+            route: Route::NODE_REPORT,
             ..SUBCOMMAND
         },
         HELP,
@@ -48,6 +51,7 @@ pub const LATENCY: Spec = Spec {
             summary: "Returns how long calls of commands took.",
             syntax: "[command [command ...]]",
             handler: histogram,
+            route: Route::NODE_REPORT,
             ..SUBCOMMAND
         },
         Spec {
@@ -56,6 +60,7 @@ pub const LATENCY: Spec = Spec {
             summary: "Returns the samples of an event: timestamps and milliseconds.",
             syntax: "event",
             handler: history,
+            route: Route::NODE_REPORT,
             ..SUBCOMMAND
         },
         Spec {
@@ -63,6 +68,7 @@ pub const LATENCY: Spec = Spec {
             name: "latest",
             summary: "Returns the latest sample of every event, the longest, all added up and their number.",
             handler: latest,
+            route: Route::NODE_REPORT,
             ..SUBCOMMAND
         },
         Spec {

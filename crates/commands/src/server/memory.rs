@@ -8,6 +8,7 @@ use crate::engine::call::{Call, Flow};
 use crate::engine::error::Error;
 use crate::engine::help::{HELP, help};
 use crate::engine::host::Memory;
+use crate::engine::route::{Cursor, Dispatch, Merge, Route};
 use crate::engine::spec::{Arity, Flags, Keys, ROW, Scope, Spec};
 use crate::engine::touches::{KeyUse, Touches};
 use crate::keys::scan::{Among, KeyScan, ScanOptions, Walked, cursor, key_counts, walk_keys};
@@ -49,9 +50,10 @@ pub const MEMORY: Spec = Spec {
             since: "4.0.0",
             summary: "Says what is remarkable about memory.",
             handler: doctor,
+            route: Route::NODE_REPORT,
             ..ROW
         },
-        HELP,
+        Spec { route: Route::NODE_REPORT, ..HELP },
         Spec {
             name: "largest",
             arity: Arity::AtLeast(3),
@@ -62,6 +64,7 @@ pub const MEMORY: Spec = Spec {
             summary: "Iterates over the keys as SCAN does. Each call returns the largest keys it examined, with their memory usage in bytes.",
             syntax: "cursor [MATCH pattern] [COUNT count] [TYPE type]",
             handler: largest,
+            route: Route::dispatch(Dispatch::Cursor(Cursor::at(2))),
             ..ROW
         },
         Spec {
@@ -70,6 +73,7 @@ pub const MEMORY: Spec = Spec {
             since: "4.0.0",
             summary: "Returns the allocator's own figures, where it has any.",
             handler: malloc_stats,
+            route: Route::NODE_REPORT,
             ..ROW
         },
         Spec {
@@ -82,6 +86,7 @@ pub const MEMORY: Spec = Spec {
             summary: "Returns the key count and memory usage of each prefix, largest first. With SAMPLES, estimates them from about that many keys.",
             syntax: "[SEPARATOR separator] [DEPTH parts] [COUNT count] [SAMPLES count]",
             handler: prefixes,
+            route: Route::dispatch(Dispatch::WholeDatabase(Merge::Prefixes)),
             ..ROW
         },
         Spec {
@@ -90,6 +95,7 @@ pub const MEMORY: Spec = Spec {
             since: "4.0.0",
             summary: "Does nothing: the allocator gives memory back by itself.",
             handler: purge,
+            route: Route::NODE_REPORT,
             ..ROW
         },
         Spec {
@@ -100,6 +106,7 @@ pub const MEMORY: Spec = Spec {
             complexity: "O(N) where N is the number of partitions",
             summary: "Returns what takes memory.",
             handler: stats,
+            route: Route::NODE_REPORT,
             ..ROW
         },
         Spec {
@@ -116,6 +123,7 @@ pub const MEMORY: Spec = Spec {
             ..ROW
         },
     ],
+    route: Route::NODE_REPORT,
     ..ROW
 };
 

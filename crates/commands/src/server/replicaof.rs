@@ -5,6 +5,7 @@
 use crate::engine::call::{Call, Flow};
 use crate::engine::error::Error;
 use crate::engine::role::{Role, RoleChange};
+use crate::engine::route::Route;
 use crate::engine::spec::{Arity, Flags, ROW, Scope, Spec};
 use crate::server::cluster::for_leader;
 use base::number::parse_u64;
@@ -21,6 +22,7 @@ pub(super) const REPLICAOF: Spec = Spec {
     summary: "Makes the server a read-only replica of a Redis or Valkey server, or promotes it.",
     syntax: "<host port [REPLACE] | NO ONE [FORCE]>",
     handler: replicaof,
+    route: Route::ANYWHERE,
     ..ROW
 };
 

@@ -9,6 +9,7 @@ use super::cluster::known;
 use crate::engine::call::{Call, Flow};
 use crate::engine::cluster::{ClusterView, MemberState, MemberView};
 use crate::engine::error::Error;
+use crate::engine::route::Route;
 use crate::engine::run::unknown_command;
 use crate::engine::spec::{Arity, Flags, ROW, Spec};
 use crate::refuse;
@@ -23,6 +24,7 @@ pub const SENTINEL: Spec = Spec {
     summary: "Returns the leader and the other members of the cluster in the format of Redis Sentinel. Unknown on a single node.",
     syntax: "<GET-MASTER-ADDR-BY-NAME name | MASTERS | MASTER name | REPLICAS name | SENTINELS name | CKQUORUM name | MYID>",
     handler: sentinel,
+    route: Route::NODE_REPORT,
     ..ROW
 };
 

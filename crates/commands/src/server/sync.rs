@@ -5,6 +5,7 @@
 use crate::acl::may_read_any_key;
 use crate::engine::call::{Await, Call, Flow};
 use crate::engine::error::Error;
+use crate::engine::route::Route;
 use crate::engine::spec::{ADMIN, Arity, Flags, ROW, Spec};
 use crate::engine::touches::{Dbs, Touches};
 use crate::refuse;
@@ -21,6 +22,7 @@ pub static COMMANDS: &[Spec] = &[
         summary: "Accepts the options that `redis-cli --rdb` sends before SYNC.",
         syntax: "[option value [option value ...]]",
         handler: replconf,
+        route: Route::LEADER,
         ..ROW
     },
     Spec {
@@ -30,6 +32,7 @@ pub static COMMANDS: &[Spec] = &[
         complexity: "O(N) where N is the size of all keys",
         summary: "Sends a consistent snapshot of all keys as an RDB file, and closes the connection.",
         handler: sync,
+        route: Route::LEADER,
         ..ROW
     },
 ];

@@ -6,6 +6,7 @@
 
 use crate::engine::call::{Call, Flow};
 use crate::engine::error::Error;
+use crate::engine::route::Route;
 use crate::engine::slices::{self, SliceCursor};
 use crate::engine::spec::{Arity, Flags, Group, Keys, Scope, Spec};
 use crate::engine::touches::{KeyUse, Touches};
@@ -30,6 +31,7 @@ pub(crate) const READ: Spec = Spec {
     handler: count,
     subcommands: &[],
     touches: Touches::BY_FLAGS,
+    route: Route::DEFAULT,
 };
 
 const WRITE: Spec = Spec {

@@ -8,6 +8,7 @@
 
 use crate::engine::call::{Call, Flow};
 use crate::engine::error::Error;
+use crate::engine::route::Route;
 use crate::engine::spec::{Arity, Flags, Group, Keys, Scope, Spec};
 use crate::engine::touches::{KeyUse, Touches};
 use crate::refuse;
@@ -31,6 +32,7 @@ pub(crate) const READ: Spec = Spec {
     handler: range,
     subcommands: &[],
     touches: Touches::BY_FLAGS,
+    route: Route::DEFAULT,
 };
 
 pub(crate) const WRITE: Spec = Spec { flags: Flags::WRITE.and(Flags::FAST), complexity: "O(1)", ..READ };

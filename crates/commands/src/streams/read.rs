@@ -4,6 +4,7 @@
 
 use crate::engine::call::{Call, Flow};
 use crate::engine::error::Error;
+use crate::engine::route::{Dispatch, Route};
 use crate::engine::spec::{Arity, Flags, Keys, Share, Spec};
 use crate::engine::waiting::Wait;
 use crate::refuse;
@@ -25,6 +26,7 @@ pub static COMMANDS: &[Spec] = &[Spec {
     summary: "Returns the entries of streams after given ids. With BLOCK, waits if there are none.",
     syntax: "[COUNT count] [BLOCK milliseconds] STREAMS key [key ...] id [id ...]",
     handler: read,
+    route: Route::dispatch(Dispatch::StreamRead),
     ..READ
 }];
 

@@ -1,6 +1,7 @@
 //! The rows of commands for strings. The handlers are in `read.rs`, `write.rs`, `counters.rs` and `lcs.rs`. Commands
 //! for bits have their rows in `bits.rs`.
 
+use crate::engine::route::Route;
 use crate::engine::spec::{Arity, Flags, Group, Keys, Scope, Spec};
 use crate::engine::touches::{KeyUse, Touches};
 use crate::strings::{compare, counters, lcs, read, write};
@@ -19,6 +20,7 @@ const READ: Spec = Spec {
     handler: read::get,
     subcommands: &[],
     touches: Touches::BY_FLAGS,
+    route: Route::DEFAULT,
 };
 
 const WRITE: Spec = Spec { flags: Flags::WRITE.and(Flags::DENYOOM), ..READ };
@@ -189,6 +191,7 @@ pub static COMMANDS: &[Spec] = &[
         summary: "Atomically returns the string values of one or more keys.",
         syntax: "key [key ...]",
         handler: read::mget,
+        route: Route::DIVIDED,
         ..READ
     },
     Spec {
@@ -202,6 +205,7 @@ pub static COMMANDS: &[Spec] = &[
         summary: "Atomically creates or modifies the string values of one or more keys.",
         syntax: "key value [key value ...]",
         handler: write::mset,
+        route: Route::DIVIDED,
         ..WRITE
     },
     Spec {

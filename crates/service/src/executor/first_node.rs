@@ -16,6 +16,7 @@ use super::{BoxFuture, Executor, OrEnded, Origin, Transport};
 use crate::cluster::{Answer, Call, ForwardedClient};
 use crate::socket::End;
 use commands::engine::placement::Placement;
+use commands::engine::route::State;
 use commands::engine::run::{self, Moment, Resolved};
 use commands::engine::session::ReplyMode;
 use commands::groups::table;
@@ -71,13 +72,13 @@ impl Executor {
         moment: &mut Moment,
         transport: &mut dyn Transport,
     ) -> Result<Option<Replied>, End> {
-        let (spec, name) = (resolved.spec, resolved.row.spec.name);
+        let spec = resolved.spec;
         self.has_unreported_modes |= spec.flags.has(Flags::OF_CONNECTION);
         let stays = self.session.queues(spec) || (self.session.only_listens() && !spec.flags.has(Flags::SUBSCRIBER));
         if stays || !Placement::of(resolved).is_first_node() || transport.first_node().is_none() {
             return Ok(None);
         }
-        if name == "monitor" {
+        if spec.route.state == State::Monitor {
             if !self.is_pinned() {
                 return Err(End::Forwarded);
             }
@@ -89,15 +90,16 @@ impl Executor {
         let Some(Answer { state, reply, closes }) = answer else { return Ok(None) };
         self.session.begin_reply();
         let (start, revealed) = (self.out.len(), self.session.revealed);
-        if name == "reset" {
+        if spec.route.state == State::Reset {
             // This ends the transaction and the subscriptions, which are here. RESET never waits.
             drop(self.try_run(resolved, args, moment));
             self.unwatch_remotely();
             self.out.truncate(start);
         }
-        if matches!(name, "auth" | "hello" | "reset") {
+        if matches!(spec.route.state, State::Login | State::Handshake | State::Reset) {
             state.apply_modes(&mut self.session);
-            let logs_in = name != "hello" || args.iter().any(|arg| arg.eq_ignore_ascii_case(b"auth"));
+            let logs_in =
+                spec.route.state != State::Handshake || args.iter().any(|arg| arg.eq_ignore_ascii_case(b"auth"));
             if logs_in && !reply.starts_with(b"-") {
                 state.apply_login(&self.server, &mut self.session);
             }

@@ -9,22 +9,33 @@
 //!
 //! | file | contents |
 //! |---|---|
+//! | `route/plan.rs` | decides which shards run a command |
 //! | `route/calls.rs` | makes calls, and repeats those that were refused |
 //! | `route/pipeline.rs` | sends the commands of a pipeline together |
 //! | `route/scripts.rs` | sends a shard the scripts that it lacks |
 //! | `route/several.rs` | commands for several shards |
+//! | `route/division.rs` | divides the keys of a command among shards |
+//! | `route/cursor.rs` | follows a cursor through the shards |
+//! | `route/merge.rs` | merges the replies of several shards |
 //! | `route/streams.rs` | resolves the `$` of XREAD once |
 //! | `route/hustdb.rs` | hustdb's listings of several shards |
 //! | `route/requests.rs` | what HTTP and S3 decide about routing |
 //! | `route/transaction.rs` | WATCH and EXEC |
 //!
 //! # Invariants
+//! - The row of a command decides, never its name. See [`commands::engine::route`].
 //! - A command is sent again only if it certainly did not run, or only reads. If its outcome is unknown, the connection ends.
 //! - Replies keep the order of their commands. Commands for one slot run in that order, too.
 
 mod calls;
+mod cursor;
+mod division;
+#[cfg(test)]
+mod fixtures;
 mod hustdb;
+mod merge;
 mod pipeline;
+mod plan;
 mod requests;
 mod scripts;
 mod several;
@@ -34,24 +45,21 @@ mod transaction;
 pub(super) use self::calls::NO_SHARD;
 use self::calls::{Attempt, Retries};
 use self::pipeline::Pipeline;
+use self::plan::{Caller, Plan, plan};
 pub(super) use self::scripts::accept_scripts;
-use self::several::Merge;
 use self::streams::LastIds;
 use self::transaction::RemoteWatch;
 use super::{Executor, Origin, Progress, Transport};
 use crate::cluster;
-use crate::cluster::shards::ShardMap;
 use crate::socket::End;
 use base::DbId;
-use commands::engine::footprint::{Conflict, Footprint, is_divisible, keys_of};
-use commands::engine::placement::Placement;
+use commands::engine::footprint::{Footprint, keys_of};
+use commands::engine::route::{Data, Dispatch, State};
 use commands::engine::run::{self, Moment, Resolved};
 use commands::engine::session::ReplyMode;
 use commands::{Error, Flags, Flow, Group, Scope};
 use wire::args::Args;
 use wire::reply::Reply;
-
-const NOT_DEBUGGED: Error = Error::text("ERR scripts can be debugged only in databases of shard 0");
 
 /// What an executor keeps between routed commands.
 #[derive(Default)]
@@ -64,31 +72,6 @@ pub(super) struct Routing {
     pub(super) write_count: u64,
     /// See [`Executor::limit_to_shard`].
     pub(super) limit: Option<keyspace::Share>,
-}
-
-/// How a command runs.
-enum Plan {
-    /// As in a cluster with one shard.
-    Main,
-    One(u32),
-    /// Its keys are divided among the shards of this database.
-    Divided(DbId),
-    /// On each shard of a database, or of the cluster.
-    Each(Option<DbId>, Merge),
-    /// On the shard that its cursor names.
-    Scan(DbId),
-    /// On one shard of this database after the other.
-    Items(DbId),
-    Refused(Error),
-}
-
-/// Whether a command that uses no data must run on the leader of shard 0 anyway.
-fn needs_leader(resolved: &Resolved) -> bool {
-    let is_for_cluster = matches!(
-        (resolved.row.spec.name, resolved.spec.name),
-        ("cluster", "blobs" | "detach" | "forget" | "spread" | "upgrade" | "verify")
-    );
-    is_for_cluster || (Placement::of(resolved) == Placement::Leader && !resolved.spec.flags.has(Flags::OF_CONNECTION))
 }
 
 impl Executor {
@@ -145,12 +128,9 @@ impl Executor {
             || !self.session.is_authenticated
             || self.session.monitors
             || self.session.only_listens();
-        let name = resolved.row.spec.name;
-        if is_refused
-            || (is_open && !is_exec)
-            || matches!(name, "multi" | "discard" | "unwatch" | "reset")
-            || (name == "exec" && !is_exec)
-        {
+        let is_for_connection =
+            is_open || matches!(spec.route.state, State::Transaction | State::Unwatch | State::Reset);
+        if is_refused || (is_for_connection && !is_exec) {
             // A bucket's policy may still permit a command on blobs. Then it must pass the usual checks of shard 0.
             let footprint = Footprint::of(resolved, args, self.session.db);
             let uses_data = footprint != Footprint::default() && !footprint.needs_main;
@@ -191,7 +171,7 @@ impl Executor {
         let flow = self.try_run(resolved, args, &Moment { refuse_growth: None, ..*moment }).ok();
         let is_open = self.session.transaction.as_ref().is_some_and(|transaction| transaction.is_open());
         let may_run = commands::acl::may_run(&self.session, *resolved, args);
-        if !is_open && (was_open || (may_run && matches!(resolved.row.spec.name, "unwatch" | "reset"))) {
+        if !is_open && (was_open || (may_run && matches!(resolved.spec.route.state, State::Unwatch | State::Reset))) {
             self.unwatch_remotely();
         }
         flow
@@ -205,24 +185,24 @@ impl Executor {
         transport: &mut dyn Transport,
     ) -> Result<Option<Vec<u8>>, End> {
         let (footprint, mut retries) = (Footprint::of(resolved, args, self.session.db), Retries::new(self));
-        let mut last_ids = LastIds::of(resolved, args);
+        let (route, mut last_ids) = (resolved.spec.route, LastIds::of(resolved, args));
         loop {
             let (map, attempt);
             map = self.server.shards().map();
-            let shard = match self.plan(&map, &footprint, resolved, args) {
+            let shard = match plan(resolved, args, &footprint, self.caller(), &map) {
                 Plan::Main => return Ok(None),
                 Plan::Refused(error) => return Ok(Some(self.error_reply(args, &error))),
                 Plan::Divided(db) => return self.divide(db, resolved, args, transport).await.map(Some),
                 Plan::Each(db, merge) => return self.ask_each(db, merge, resolved, args, transport).await.map(Some),
-                Plan::Scan(db) => return self.scan(db, resolved, args, transport).await.map(Some),
+                Plan::Scan(db, cursor) => return self.scan(db, cursor, resolved, args, transport).await.map(Some),
                 Plan::Items(db) => return self.list_items(db, resolved, args, transport).await.map(Some),
                 Plan::One(shard) => shard,
             };
             // Redis never redirects CLUSTER COUNTKEYSINSLOT or GETKEYSINSLOT.
-            if let Some(moved) = self.moved(shard, &footprint).filter(|_| resolved.row.spec.name != "cluster") {
+            if let Some(moved) = self.moved(shard, &footprint).filter(|_| !matches!(route.data, Data::Slot { .. })) {
                 return Ok(Some(self.error_reply(args, &moved)));
             }
-            attempt = if resolved.row.spec.name == "watch" {
+            attempt = if route.dispatch == Dispatch::Watch {
                 self.watch(shard, &footprint, resolved, args, transport).await?
             } else if self.resolve_last_ids(shard, &mut last_ids, args, transport).await? {
                 self.remember_reads(resolved, args);
@@ -241,39 +221,13 @@ impl Executor {
         }
     }
 
-    fn plan(&self, map: &ShardMap, footprint: &Footprint, resolved: &Resolved, args: &Args<'_>) -> Plan {
-        let (kinds, selected, spec) = (map.kinds(), self.session.db, resolved.spec);
-        let is_away = kinds.is_detached(selected) || self.watches_remotely();
-        match (resolved.row.spec.name, spec.name) {
-            _ if footprint.is_everywhere => return Plan::Each(None, Merge::Same),
-            ("script", "load" | "flush") => return Plan::Each(None, Merge::Reachable),
-            ("script", "kill" | "show") | ("function", "kill") => return Plan::Each(None, Merge::Any),
-            ("script", "exists") if is_away => return Plan::Each(Some(selected), Merge::Least),
-            ("wait" | "waitaof", _) if is_away => return Plan::Each(Some(selected), Merge::Least),
-            ("publish" | "spublish" | "pubsub", _) if is_away => return Plan::One(0),
-            _ if self.calls_main() && *footprint == Footprint::default() && needs_leader(resolved) => {
-                return Plan::One(0);
-            }
-            _ => {}
-        }
-        let Some(conflict) = footprint.conflict(kinds) else {
-            return match map.shard_of(footprint, selected) {
-                _ if *footprint == Footprint::default() => Plan::Main,
-                0 if !self.watches_remotely() && !self.calls_main() => Plan::Main,
-                _ if spec.scope == Scope::Script && self.session.debugs.is_some() => Plan::Refused(NOT_DEBUGGED),
-                shard => Plan::One(shard),
-            };
-        };
-        match (conflict, resolved.row.spec.name, spec.name) {
-            (Conflict::Slots(db), ..) if is_divisible(resolved) && !self.redirects_to_slots() => Plan::Divided(db),
-            (Conflict::WholeDatabase(db), "scan" | "qscan", _) | (Conflict::WholeDatabase(db), "memory", "largest") => {
-                Plan::Scan(db)
-            }
-            (Conflict::WholeDatabase(db), "hustdb", "items") => Plan::Items(db),
-            (Conflict::WholeDatabase(db), name, subcommand) if let Some(merge) = Merge::of(name, subcommand) => {
-                Plan::Each(Some(db), merge)
-            }
-            _ => Plan::Refused(conflict.error(&keys_of(resolved, args))),
+    fn caller(&self) -> Caller {
+        Caller {
+            db: self.session.db,
+            watches_remotely: self.watches_remotely(),
+            calls_main: self.calls_main(),
+            debugs: self.session.debugs.is_some(),
+            follows_slots: self.redirects_to_slots(),
         }
     }
 

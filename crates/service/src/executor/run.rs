@@ -21,6 +21,7 @@ use base::{DbId, Wait, Waits};
 use commands::engine::hot_keys::Cost;
 use commands::engine::level::Level;
 use commands::engine::placement::Placement;
+use commands::engine::route::Dispatch;
 use commands::engine::run::{self, Engine, Moment, Ran, Resolved, Scratch, Verdict};
 use commands::engine::slices::{Begun, Slice};
 use commands::engine::waiting::Waiter;
@@ -229,7 +230,7 @@ impl Executor {
 
     /// Whether this is an XREAD whose streams a split has moved out of shard 0. It continues after the IDs that it has resolved.
     fn follows_stream(&self, resolved: &Result<Resolved, commands::Error>, waiter: &Waiter) -> bool {
-        resolved.as_ref().is_ok_and(|resolved| resolved.spec.name == "xread")
+        resolved.as_ref().is_ok_and(|resolved| resolved.spec.route.dispatch == Dispatch::StreamRead)
             && self.origin != Origin::Call
             && !self.is_pinned
             && !waiter.is_within(self.server.node.keyspace.share())

@@ -252,3 +252,36 @@ pub(super) fn attempt_of(called: Called, flags: Flags) -> Result<Attempt, End> {
         _ => Err(End::Io),
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn answered(outcome: Outcome) -> (NodeId, Answer) {
+        (1, Answer { outcome, ..Answer::default() })
+    }
+
+    #[test]
+    fn a_command_is_repeated_only_if_it_did_not_run_or_only_reads() {
+        let is_repeated = |called, flags| matches!(attempt_of(called, flags), Ok(Attempt::Again));
+        for called in [Err(Failure::NotSent), Ok(answered(Outcome::Refused)), Ok(answered(Outcome::WatchLost))] {
+            assert!(is_repeated(called, Flags::WRITE));
+        }
+        for called in [Err(Failure::Unknown), Ok(answered(Outcome::Unknown))] {
+            assert!(is_repeated(called.clone(), Flags::READONLY));
+            for flags in
+                [Flags::WRITE, Flags::NONE, Flags::READONLY | Flags::WRITE, Flags::READONLY | Flags::MAY_REPLICATE]
+            {
+                assert!(matches!(attempt_of(called.clone(), flags), Err(End::Io)), "{flags:?}");
+            }
+        }
+    }
+
+    #[test]
+    fn the_reply_to_a_transaction_is_that_of_exec() {
+        let replies = b"+OK\r\n+QUEUED\r\n*1\r\n:1\r\n".to_vec();
+        let answer = Answer { outcome: Outcome::Ran, ends: vec![5, 14, 22], replies, ..Answer::default() };
+        let attempt = attempt_of(Ok((1, answer)), Flags::WRITE);
+        assert!(matches!(attempt, Ok(Attempt::Replied(reply)) if reply == b"*1\r\n:1\r\n"));
+    }
+}

@@ -1,9 +1,10 @@
-//! hustdb's listings in a spread database: HUSTDB ITEMS goes from shard to shard, and the totals of HUSTDB TABLES are added.
+//! hustdb's listings in a spread database: HUSTDB ITEMS goes from shard to shard.
 //!
 //! Invariant: items are in the order of their partitions, as in a database that is not spread.
 
 use super::calls::{Attempt, Retries};
-use super::several::{decode, into_elements};
+use super::merge::{HUSTDB_DONE, into_elements};
+use super::several::decode;
 use crate::cluster::shards::Call;
 use crate::executor::{Executor, Transport};
 use crate::socket::End;
@@ -11,32 +12,13 @@ use base::DbId;
 use base::number::parse_u64;
 use base::slot::SLOT_COUNT;
 use commands::engine::run::Resolved;
-use commands::hustdb::walk::{PAGE_BYTES_MAX, TABLES_MAX};
+use commands::hustdb::walk::PAGE_BYTES_MAX;
 use wire::args::Args;
 use wire::value::Value;
 
-/// The status of a reply that has results.
-const DONE: Value = Value::Integer(200);
 /// The positions of two arguments of HUSTDB ITEMS.
 const OFFSET_AT: usize = 3;
 const COUNT_AT: usize = 4;
-/// The status and the totals, which precede the tables in the reply to HUSTDB TABLES.
-const TOTALS_COUNT: usize = 5;
-
-/// Adds the replies to HUSTDB TABLES.
-pub(super) fn add_tables(replies: Vec<Value>) -> Value {
-    let (mut totals, mut tables) = ([0; TOTALS_COUNT - 1], Vec::new());
-    for reply in replies {
-        let mut elements = into_elements(reply).into_iter().skip(1);
-        for total in &mut totals {
-            *total += elements.next().as_ref().map_or(0, Value::integer);
-        }
-        tables.extend(elements);
-    }
-    tables.sort_by_cached_key(|table| table.elements().first().map(Value::to_bytes));
-    tables.truncate(TABLES_MAX);
-    Value::Array([DONE].into_iter().chain(totals.map(Value::Integer)).chain(tables).collect())
-}
 
 fn bytes_of(item: &Value) -> usize {
     item.elements().iter().take(2).filter_map(Value::as_bytes).map(<[u8]>::len).sum()
@@ -53,7 +35,7 @@ impl Executor {
     ) -> Result<Vec<u8>, End> {
         let (mut words, mut retries) = (args.iter().map(<[u8]>::to_vec).collect::<Vec<_>>(), Retries::new(self));
         let (mut slot, end) = self.limit().map_or((0, SLOT_COUNT), |share| (share.first, share.end));
-        let (mut page, mut bytes) = (vec![DONE], 0);
+        let (mut page, mut bytes) = (vec![HUSTDB_DONE], 0);
         while slot < end && bytes < PAGE_BYTES_MAX {
             let map = self.server.shards().map();
             let shard = map.locate(db, slot);
@@ -68,7 +50,7 @@ impl Executor {
             };
             // A shard ends its reply with the number of items that are still to be skipped.
             let mut items = into_elements(decode(&reply)?);
-            let Some(offset) = items.pop().filter(|_| items.first() == Some(&DONE)) else { return Ok(reply) };
+            let Some(offset) = items.pop().filter(|_| items.first() == Some(&HUSTDB_DONE)) else { return Ok(reply) };
             let count = parse_u64(&words[COUNT_AT]).unwrap_or(0).saturating_sub(items.len() as u64 - 1);
             bytes += items.iter().map(bytes_of).sum::<usize>();
             page.extend(items.into_iter().skip(1));

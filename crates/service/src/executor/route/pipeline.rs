@@ -3,15 +3,16 @@
 //! Invariant: commands are sent again only after all calls of the last round have been answered. A shard runs a prefix of its
 //! call, so commands for one slot stay in order even while that slot moves.
 
-use super::calls::{Retries, only_reads};
-use crate::cluster::shards::{Call, Failure, Outcome};
+use super::calls::{Called, Retries, only_reads};
+use crate::cluster::shards::{Call, Failure, Outcome, ShardMap};
 use crate::executor::{Executor, Origin, Transport};
 use crate::socket::End;
-use base::Reader;
+use base::{DbId, Reader};
 use bytes::Bytes;
-use commands::engine::footprint::Footprint;
+use commands::engine::footprint::{Footprint, Kinds};
+use commands::engine::route::Dispatch;
 use commands::engine::run::Resolved;
-use commands::{Flags, Scope};
+use commands::{Flags, Scope, Spec};
 use std::ops::Range;
 use wire::args::{Args, Ranges};
 
@@ -36,6 +37,52 @@ struct Item {
     reply: Option<Bytes>,
 }
 
+/// Whether a command may be in one call with others.
+fn may_share_call(spec: &Spec) -> bool {
+    matches!(spec.scope, Scope::Keys | Scope::Script)
+        && !spec.flags.has(Flags::BLOCKING)
+        && !matches!(spec.route.dispatch, Dispatch::Alone | Dispatch::Watch)
+}
+
+/// Whether a command uses only keys of the selected database, and one shard has them all.
+fn is_for_one_shard(footprint: &Footprint, db: DbId, kinds: Kinds) -> bool {
+    footprint.slots.is_some() && footprint.dbs == 1 << db.0 && footprint.conflict(kinds).is_none()
+}
+
+/// The shards to call next, each with the indexes of its commands. Empty if the first command is no longer for one shard.
+fn next_round(items: &[Item], map: &ShardMap, db: DbId) -> Vec<(u32, Vec<usize>)> {
+    let is_crowded = EARLY_BYTES_MAX < items.iter().filter_map(|item| item.reply.as_ref()).map(Bytes::len).sum();
+    let (kinds, mut parts) = (map.kinds(), Vec::<(u32, Vec<usize>)>::new());
+    for (index, item) in items.iter().enumerate().filter(|(_, item)| item.reply.is_none()) {
+        // The database has been spread since the command was collected.
+        if item.footprint.conflict(kinds).is_some() {
+            break;
+        }
+        let shard = map.shard_of(&item.footprint, db);
+        match parts.iter().position(|(called, _)| *called == shard) {
+            Some(at) => parts[at].1.push(index),
+            None if is_crowded && !parts.is_empty() => {}
+            None => parts.push((shard, vec![index])),
+        }
+    }
+    parts
+}
+
+/// Stores the replies to the commands of one call. Returns false if the outcome of a write is unknown.
+fn store_replies(items: &mut [Item], part: &[usize], called: Called) -> bool {
+    let outcome = called.as_ref().map(|(_, answer)| answer.outcome).map_err(|failure| *failure);
+    let mut answered = 0;
+    if let Ok((_, answer)) = called {
+        let (replies, mut start) = (Bytes::from(answer.replies), 0);
+        for (index, end) in part.iter().zip(answer.ends) {
+            items[*index].reply = Some(replies.slice(start..end));
+            (start, answered) = (end, answered + 1);
+        }
+    }
+    matches!(outcome, Ok(Outcome::Ran | Outcome::Refused) | Err(Failure::NotSent))
+        || part[answered..].iter().all(|index| only_reads(items[*index].resolved.spec.flags))
+}
+
 impl Executor {
     /// Whether commands wait for [`Executor::run_pipelined`].
     #[inline]
@@ -54,19 +101,14 @@ impl Executor {
             && session.debugs.is_none()
             && session.subscription_count == 0
             && !session.monitors
-            && matches!(spec.scope, Scope::Keys | Scope::Script)
-            && !spec.flags.has(Flags::BLOCKING)
-            && !matches!(resolved.row.spec.name, "watch" | "migrate")
+            && may_share_call(spec)
             && !self.server.clients.is_pausing()
             && !self.watches_remotely();
         if !is_plain || (session.user.is_limited() && !commands::acl::may_run(session, *resolved, args)) {
             return false;
         }
         let (footprint, shards) = (Footprint::of(resolved, args, session.db), self.server.shards());
-        if footprint.slots.is_none()
-            || footprint.dbs != 1 << session.db.0
-            || footprint.conflict(shards.kinds()).is_some()
-        {
+        if !is_for_one_shard(&footprint, session.db, shards.kinds()) {
             return false;
         }
         if self.redirects_to_slots() && self.moved(shards.map().shard_of(&footprint, session.db), &footprint).is_some()
@@ -114,56 +156,29 @@ impl Executor {
         retries: &mut Retries,
         transport: &mut dyn Transport,
     ) -> Result<bool, End> {
-        let (map, db, mut ranges) = (self.server.shards().map(), self.session.db, Ranges::new());
-        let kinds = map.kinds();
-        let mut args_of = |item: &Item| {
+        let parts = next_round(items, &self.server.shards().map(), self.session.db);
+        if parts.is_empty() {
+            let (item, mut ranges) = (&mut items[0], Ranges::new());
             let command = Call::read_command(&mut Reader::new(&commands[item.bytes.clone()]), &mut ranges)
                 .expect("it was written here");
-            ranges.args(command).iter().map(<[u8]>::to_vec).collect::<Vec<_>>()
+            let reply = Box::pin(self.dispatch(&item.resolved, &ranges.args(command), transport)).await?;
+            item.reply = reply.map(Bytes::from);
+            return Ok(item.reply.is_some());
+        }
+        let call = |(shard, part): &(u32, Vec<usize>)| {
+            let mut call = self.new_call(*shard, items[part[0]].resolved.spec.flags);
+            for item in part.iter().map(|index| &items[*index]) {
+                call.reads_anywhere &= self.session.needs(item.resolved.spec.flags) == keyspace::Needs::AnyNode;
+                call.commands.extend_from_slice(&commands[item.bytes.clone()]);
+            }
+            call
         };
-        let is_crowded = EARLY_BYTES_MAX < items.iter().filter_map(|item| item.reply.as_ref()).map(Bytes::len).sum();
-        let (mut calls, mut parts): (Vec<Call>, Vec<Vec<usize>>) = Default::default();
-        for (index, item) in items.iter().enumerate().filter(|(_, item)| item.reply.is_none()) {
-            // The database has been spread since the command was collected.
-            if item.footprint.conflict(kinds).is_some() {
-                break;
-            }
-            let (shard, flags) = (map.shard_of(&item.footprint, db), item.resolved.spec.flags);
-            let at = match calls.iter().position(|call| call.shard == shard) {
-                Some(at) => at,
-                None if is_crowded && !calls.is_empty() => continue,
-                None => {
-                    calls.push(self.new_call(shard, flags));
-                    parts.push(Vec::new());
-                    calls.len() - 1
-                }
-            };
-            calls[at].reads_anywhere &= self.session.needs(flags) == keyspace::Needs::AnyNode;
-            calls[at].commands.extend_from_slice(&commands[item.bytes.clone()]);
-            parts[at].push(index);
-        }
-        if calls.is_empty() {
-            let (args, resolved) = (args_of(&items[0]), items[0].resolved);
-            let ranges = crate::executor::calls::ranges_of(&args.iter().map(Vec::as_slice).collect::<Vec<_>>());
-            items[0].reply = Box::pin(self.dispatch(&resolved, &ranges.args(&[]), transport)).await?.map(Bytes::from);
-            return Ok(items[0].reply.is_some());
-        }
+        let calls: Vec<Call> = parts.iter().map(call).collect();
         let (mut is_known, mut refused) = (true, Vec::new());
-        for ((called, part), call) in self.call_each(&calls, transport).await?.into_iter().zip(parts).zip(&calls) {
-            let (outcome, mut answered) =
-                (called.as_ref().map(|(_, answer)| answer.outcome).map_err(|failure| *failure), 0);
-            if let Ok((_, answer)) = called {
-                let (replies, mut start) = (Bytes::from(answer.replies), 0);
-                for (index, end) in part.iter().zip(answer.ends) {
-                    items[*index].reply = Some(replies.slice(start..end));
-                    (start, answered) = (end, answered + 1);
-                }
-            }
-            let open = &part[answered..];
-            let may_repeat = matches!(outcome, Ok(Outcome::Ran | Outcome::Refused) | Err(Failure::NotSent));
-            is_known &= may_repeat || open.iter().all(|index| only_reads(items[*index].resolved.spec.flags));
-            if answered == 0 {
-                refused.push((call.shard, part));
+        for (called, (shard, part)) in self.call_each(&calls, transport).await?.into_iter().zip(parts) {
+            is_known &= store_replies(items, &part, called);
+            if items[part[0]].reply.is_none() {
+                refused.push((shard, part));
             }
         }
         if is_known && !refused.is_empty() {
@@ -178,5 +193,81 @@ impl Executor {
             }
         }
         Ok(is_known)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::cluster::shards::Answer;
+    use crate::executor::route::fixtures::{Command, DETACHED, SPREAD, map};
+
+    fn items_of(lines: &[&str]) -> Vec<Item> {
+        let item = |command: Command| Item {
+            resolved: command.resolved(),
+            footprint: command.footprint(SPREAD),
+            bytes: 0..0,
+            reply: None,
+        };
+        lines.iter().copied().map(Command::new).map(item).collect()
+    }
+
+    /// An answer whose replies have one byte each.
+    fn answer(outcome: Outcome, replies: &str) -> (u64, Answer) {
+        (1, Answer { outcome, ends: (1..=replies.len()).collect(), replies: replies.into(), ..Answer::default() })
+    }
+
+    #[test]
+    fn only_commands_that_do_not_wait_and_are_for_one_shard_are_collected() {
+        let is_collected = |line, db| {
+            let command = Command::new(line);
+            may_share_call(command.resolved().spec) && is_for_one_shard(&command.footprint(db), db, map().kinds())
+        };
+        for line in ["SET a 1", "MGET {a}1 {a}2", "EVAL return 1 a"] {
+            assert!(is_collected(line, SPREAD), "{line}");
+        }
+        assert!(is_collected("MGET a b", DETACHED) && !is_collected("MGET a b", SPREAD));
+        for line in
+            ["BLPOP a 0", "WATCH a", "MIGRATE host 1 a 0 1", "MOVE a 1", "DBSIZE", "EVAL return 0", "HUSTDB GET a"]
+        {
+            assert!(!is_collected(line, DETACHED), "{line}");
+        }
+    }
+
+    #[test]
+    fn each_shard_gets_its_commands_in_order_until_they_are_answered() {
+        let mut items = items_of(&["SET a 1", "SET b 1", "INCR a", "GET c", "GET a"]);
+        assert_eq!(next_round(&items, &map(), SPREAD), [(2, vec![0, 2, 4]), (1, vec![1, 3])]);
+        assert!(store_replies(&mut items, &[0, 2, 4], Ok(answer(Outcome::Refused, "x"))));
+        assert!(store_replies(&mut items, &[1, 3], Ok(answer(Outcome::Ran, "yz"))));
+        let replies: Vec<_> = items.iter().map(|item| item.reply.as_deref().unwrap_or(b"-")).collect();
+        assert_eq!(replies.concat(), b"xy-z-");
+        assert_eq!(next_round(&items, &map(), SPREAD), [(2, vec![2, 4])]);
+    }
+
+    #[test]
+    fn no_command_overtakes_one_that_a_split_has_put_in_several_shards() {
+        let items = items_of(&["SET a 1", "MGET a b", "SET b 2"]);
+        assert_eq!(next_round(&items, &map(), SPREAD), [(2, vec![0])]);
+        assert_eq!(next_round(&items[1..], &map(), SPREAD), []);
+    }
+
+    #[test]
+    fn while_many_replies_wait_only_the_shard_of_the_first_command_is_asked() {
+        let mut items = items_of(&["GET a", "GET b", "GET c", "GET a"]);
+        items[1].reply = Some(vec![0; EARLY_BYTES_MAX].into());
+        assert_eq!(next_round(&items, &map(), SPREAD), [(2, vec![0, 3]), (1, vec![2])]);
+        items[1].reply = Some(vec![0; EARLY_BYTES_MAX + 1].into());
+        assert_eq!(next_round(&items, &map(), SPREAD), [(2, vec![0, 3])]);
+    }
+
+    #[test]
+    fn a_write_that_may_have_run_is_not_repeated() {
+        let may_repeat = |lines: &[&str], called| store_replies(&mut items_of(lines), &[0, 1], called);
+        assert!(may_repeat(&["GET a", "INCR a"], Err(Failure::NotSent)));
+        assert!(may_repeat(&["GET a", "GET a"], Err(Failure::Unknown)));
+        assert!(!may_repeat(&["GET a", "INCR a"], Err(Failure::Unknown)));
+        assert!(!may_repeat(&["GET a", "INCR a"], Ok(answer(Outcome::Unknown, ""))));
+        assert!(!may_repeat(&["GET a", "EVAL return 1 a"], Err(Failure::Unknown)));
     }
 }

@@ -12,7 +12,9 @@ use crate::Server;
 use crate::cluster::shards::{Answer, Call, Outcome};
 use crate::executor::Executor;
 use base::Reader;
+use commands::engine::route::State;
 use commands::engine::run::Resolved;
+use commands::groups::table;
 use commands::scripts::eval::{NAME_BYTES, is_missing, is_named, preload};
 use std::collections::BTreeSet;
 use std::future::pending;
@@ -31,19 +33,22 @@ impl Executor {
         if !self.session.is_authenticated || !commands::acl::may_run(&self.session, *resolved, args) {
             return;
         }
-        let scripts = &mut self.routing.get_or_insert_default().scripts;
-        let text = match (resolved.row.spec.name, resolved.spec.name) {
-            ("eval" | "eval_ro", _) => args.nth(1),
-            ("script", "load") => args.nth(2),
-            ("script", "flush") => return scripts.clear(),
-            _ => None,
-        };
-        let is_new = |text: &&[u8]| text.len() <= SCRIPTS_BYTES_MAX && scripts.iter().all(|known| known != text);
-        let Some(text) = text.filter(is_new) else { return };
-        scripts.push(text.to_vec());
-        while SCRIPTS_COUNT_MAX < scripts.len() || SCRIPTS_BYTES_MAX < scripts.iter().map(Vec::len).sum::<usize>() {
-            scripts.remove(0);
-        }
+        note(&mut self.routing.get_or_insert_default().scripts, resolved, args);
+    }
+}
+
+/// Applies a command to the scripts that a connection remembers.
+fn note(scripts: &mut Vec<Vec<u8>>, resolved: &Resolved, args: &Args<'_>) {
+    let text = match resolved.spec.route.state {
+        State::ScriptText { at } => args.nth(at.into()),
+        State::ScriptFlush => return scripts.clear(),
+        _ => None,
+    };
+    let is_new = |text: &&[u8]| text.len() <= SCRIPTS_BYTES_MAX && scripts.iter().all(|known| known != text);
+    let Some(text) = text.filter(is_new) else { return };
+    scripts.push(text.to_vec());
+    while SCRIPTS_COUNT_MAX < scripts.len() || SCRIPTS_BYTES_MAX < scripts.iter().map(Vec::len).sum::<usize>() {
+        scripts.remove(0);
     }
 }
 
@@ -95,7 +100,7 @@ pub(in crate::executor) fn accept_scripts<'c>(server: &Server, call: &'c Call) -
                 args.iter().skip(1).for_each(|text| preload(server.host(), text));
                 return Ok(reader.rest());
             }
-            b"evalsha" | b"evalsha_ro" => {
+            name if table().find(name).is_some_and(|row| row.spec.route.state == State::ScriptDigest) => {
                 missing
                     .extend(args.nth(1).filter(|name| is_missing(server.host(), name)).map(<[u8]>::to_ascii_lowercase));
             }
@@ -103,4 +108,34 @@ pub(in crate::executor) fn accept_scripts<'c>(server: &Server, call: &'c Call) -
         }
     }
     if missing.is_empty() { Ok(&call.commands) } else { Err(missing.into_iter().flatten().collect()) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::executor::route::fixtures::{Command, line_of};
+
+    fn noted(lines: impl IntoIterator<Item = impl AsRef<str>>) -> Vec<Vec<u8>> {
+        let mut scripts = Vec::new();
+        for command in lines.into_iter().map(|line| Command::new(line.as_ref())) {
+            note(&mut scripts, &command.resolved(), &command.args());
+        }
+        scripts
+    }
+
+    #[test]
+    fn a_connection_remembers_each_script_once_until_script_flush() {
+        let lines = ["EVAL one 0", "SCRIPT LOAD two", "EVAL_RO three 0", "EVAL two 0", "EVALSHA digest 0"];
+        assert_eq!(line_of(noted(lines)), "one two three");
+        assert_eq!(line_of(noted(["EVAL one 0", "SCRIPT FLUSH", "EVAL two 0"])), "two");
+    }
+
+    #[test]
+    fn the_oldest_scripts_are_forgotten_at_either_limit() {
+        let scripts = noted((0..=SCRIPTS_COUNT_MAX).map(|number| format!("EVAL {number} 0")));
+        assert_eq!((scripts.len(), &scripts[0][..]), (SCRIPTS_COUNT_MAX, &b"1"[..]));
+        let sizes = [1, 2, SCRIPTS_BYTES_MAX - 2, SCRIPTS_BYTES_MAX + 1];
+        let scripts = noted(sizes.map(|bytes| format!("EVAL {} 0", "x".repeat(bytes))));
+        assert_eq!(scripts.iter().map(Vec::len).collect::<Vec<_>>(), sizes[1..3]);
+    }
 }

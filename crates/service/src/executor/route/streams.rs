@@ -9,6 +9,7 @@ use crate::cluster::shards::Call;
 use crate::executor::{Executor, Transport};
 use crate::socket::End;
 use commands::Flags;
+use commands::engine::route::Dispatch;
 use commands::engine::run::Resolved;
 use wire::args::Args;
 use wire::value::Value;
@@ -24,7 +25,7 @@ pub(super) struct LastIds {
 
 impl LastIds {
     pub(super) fn of(resolved: &Resolved, args: &Args<'_>) -> LastIds {
-        if resolved.spec.name != "xread" {
+        if resolved.spec.route.dispatch != Dispatch::StreamRead {
             return LastIds::default();
         }
         let mut keys = Vec::new();
@@ -77,5 +78,37 @@ impl Executor {
         }
         *ids = LastIds { open: Vec::new(), known };
         Ok(true)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::executor::route::fixtures::{Command, bulk, error, line_of};
+
+    fn open_of(line: &str) -> Vec<(usize, usize)> {
+        let command = Command::new(line);
+        LastIds::of(&command.resolved(), &command.args()).open
+    }
+
+    #[test]
+    fn only_the_dollar_ids_of_a_blocking_xread_are_resolved() {
+        assert_eq!(open_of("XREAD block 0 STREAMS $ b c 5-1 $ $"), [(5, 8), (6, 9)]);
+        assert_eq!(open_of("XREAD STREAMS BLOCK $"), []);
+        assert_eq!(open_of("XREADGROUP GROUP g c BLOCK 0 STREAMS a $"), []);
+    }
+
+    #[test]
+    fn known_ids_replace_their_dollars() {
+        let command = Command::new("XREAD BLOCK 0 STREAMS a b $ $");
+        let ids = LastIds { open: Vec::new(), known: vec![(7, b"9-3".to_vec())] };
+        assert_eq!(line_of(ids.replace(&command.args())), "XREAD BLOCK 0 STREAMS a b $ 9-3");
+    }
+
+    #[test]
+    fn a_missing_stream_is_read_from_its_beginning() {
+        assert_eq!(last_id(&Value::Map(vec![(bulk("last-generated-id"), bulk("9-3"))])), Some(b"9-3".to_vec()));
+        assert_eq!(last_id(&error("ERR no such key")), Some(b"0-0".to_vec()));
+        assert_eq!(last_id(&error("WRONGTYPE")), None);
     }
 }

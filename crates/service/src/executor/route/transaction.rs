@@ -9,6 +9,7 @@ use crate::socket::End;
 use commands::engine::footprint::{Conflict, Footprint, keys_of};
 use commands::engine::host::Unblock;
 use commands::engine::placement::Placement;
+use commands::engine::route::State;
 use commands::engine::run::Resolved;
 use commands::engine::transaction::Transaction;
 use commands::{Error, Flags};
@@ -45,9 +46,11 @@ fn joined(mut footprint: Footprint, watched: &Footprint) -> Footprint {
 
 /// Whether a queued command acts on this node or on this connection, which another shard cannot do for it.
 fn is_local(resolved: &Resolved) -> bool {
-    let of_connection = resolved.spec.flags.has(Flags::OF_CONNECTION) || resolved.row.spec.name == "client";
-    Placement::of(resolved) == Placement::NodeChange
-        || (of_connection && !matches!(resolved.row.spec.name, "select" | "unwatch"))
+    match resolved.spec.route.state {
+        State::Clients => true,
+        State::Select | State::Unwatch => false,
+        _ => resolved.spec.flags.has(Flags::OF_CONNECTION) || Placement::of(resolved) == Placement::NodeChange,
+    }
 }
 
 impl Executor {
@@ -192,4 +195,29 @@ fn conflict_error(conflict: Conflict, transaction: &Transaction, watch: Option<&
             .chain(transaction.commands().flat_map(|(resolved, args)| keys_of(&resolved, &args)))
             .collect::<Vec<_>>(),
     )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::executor::route::fixtures::{Command, DETACHED, SPREAD, map};
+
+    #[test]
+    fn commands_on_this_node_or_connection_cannot_run_in_another_shard() {
+        for line in ["CONFIG SET a b", "CLIENT ID", "CLIENT LIST", "CLIENT HELP", "SUBSCRIBE news", "READONLY"] {
+            assert!(is_local(&Command::new(line).resolved()), "{line}");
+        }
+        for line in ["SET a 1", "SELECT 1", "UNWATCH", "INFO", "PING", "PUBLISH news text"] {
+            assert!(!is_local(&Command::new(line).resolved()), "{line}");
+        }
+    }
+
+    #[test]
+    fn watched_keys_conflict_as_if_the_transaction_used_them() {
+        let watched = Command::new("WATCH a").footprint(SPREAD);
+        let conflict = |line, db| joined(Command::new(line).footprint(db), &watched).conflict(map().kinds());
+        assert_eq!(conflict("SET {a}1 x", SPREAD), None);
+        assert_eq!(conflict("SET b x", SPREAD), Some(Conflict::Slots(SPREAD)));
+        assert_eq!(conflict("SET a x", DETACHED), Some(Conflict::Databases(SPREAD, DETACHED)));
+    }
 }
