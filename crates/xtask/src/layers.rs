@@ -1,21 +1,28 @@
-//! Rule on `crates/commands/src`: the machinery imports no folder of commands, and no file imports the list of all
-//! rows.
+//! Rules on the folders of two crates.
+//!
+//! In `crates/cluster/src`, a folder imports only the folders below it in [`CLUSTER_LAYERS`].
+//!
+//! In `crates/commands/src`, the machinery imports no folder of commands, and no file imports the list of all rows.
 //!
 //! ```text
 //! groups.rs ─► strings, hashes, lists, …, server: the commands ─► engine, acl, connection, messages, scripts: the machinery
 //! ```
 //!
-//! Any folder that is not named here has commands. So a new folder needs no change of this file.
+//! Any folder of that crate that is not named here has commands. So a new folder needs no change of this file.
 //!
-//! Deliberately not checked: tests at the end of a file, which may import anything, and `lib.rs`, which declares the
-//! folders. The code is searched for paths, not parsed. Lines that begin with `//` are skipped.
+//! Deliberately not checked: tests, which may import anything, and `lib.rs`, which declares the folders. The rule on
+//! commands is about the folder that a path names, so it does not follow re-exports as [`crate::imports`] does.
 
 use crate::sources::Source;
 use std::collections::BTreeSet;
 use std::path::Path;
 
-/// The folder to which the rule applies.
-const ROOT: &str = "crates/commands/src";
+/// The folders and files of [`CLUSTER_ROOT`], the topmost first.
+const CLUSTER_LAYERS: &[&str] =
+    &["lib", "start", "admin", "verify", "shards", "membership", "blobs", "forwarding", "member"];
+const CLUSTER_ROOT: &str = "crates/cluster/src";
+
+const COMMANDS_ROOT: &str = "crates/commands/src";
 /// Folders that every command needs.
 const MACHINERY: &[&str] = &["acl", "connection", "engine", "messages", "scripts"];
 /// The list of all rows.
@@ -23,7 +30,26 @@ const LIST: &str = "groups";
 
 /// The forbidden imports, as text.
 pub fn problems(sources: &[Source]) -> Vec<String> {
-    let inside = |source: &Source| source.path.strip_prefix(ROOT).ok().map(Path::to_owned);
+    [cluster_problems(sources), commands_problems(sources)].concat()
+}
+
+fn cluster_problems(sources: &[Source]) -> Vec<String> {
+    let layer = |file: &Path| CLUSTER_LAYERS.iter().position(|name| *name == module(file));
+    let mut problems = Vec::new();
+    for (file, imported) in crate::imports::graph(sources, Path::new(CLUSTER_ROOT)) {
+        let path = format!("{CLUSTER_ROOT}/{}", file.display());
+        let Some(own) = layer(file) else {
+            problems.push(format!("{path}: `{}` is not in the list of layers ({})", module(file), file!()));
+            continue;
+        };
+        let above = imported.into_iter().filter(|other| layer(other).is_some_and(|other| other < own));
+        problems.extend(above.map(|other| format!("{path}: imports {}, which is in a higher layer", other.display())));
+    }
+    problems
+}
+
+fn commands_problems(sources: &[Source]) -> Vec<String> {
+    let inside = |source: &Source| source.path.strip_prefix(COMMANDS_ROOT).ok().map(Path::to_owned);
     let files: Vec<(String, &Source)> =
         sources.iter().filter_map(|source| Some((module(&inside(source)?), source))).collect();
     let modules: BTreeSet<&str> = files.iter().map(|(module, _)| module.as_str()).collect();
@@ -82,7 +108,22 @@ mod tests {
         let mut sources = crate::sources::all().expect("the repository can be read");
         let planted = sources.iter_mut().find(|source| source.path.ends_with(path)).expect("a file there is");
         planted.text = format!("{text}\n{}", planted.text);
-        problems(&sources)
+        commands_problems(&sources)
+    }
+
+    #[test]
+    fn a_folder_of_the_cluster_imports_only_downwards_and_must_be_listed() {
+        let said = |file: &str, text: &str| {
+            let root = "mod admin; mod member; mod shards; mod unlisted; pub use admin::View;";
+            let files = [("lib.rs", root), ("admin/mod.rs", ""), ("member/mod.rs", ""), (file, text)];
+            problems(&files.map(|(file, text)| Source { path: Path::new(CLUSTER_ROOT).join(file), text: text.into() }))
+        };
+        assert_eq!(said("shards/mod.rs", "use crate::member::State;"), [""; 0]);
+        for planted in ["use crate::admin::View;", "use crate::View;"] {
+            let expected = "crates/cluster/src/shards/mod.rs: imports admin/mod.rs, which is in a higher layer";
+            assert_eq!(said("shards/mod.rs", planted), [expected]);
+        }
+        assert!(said("unlisted.rs", "")[0].contains("`unlisted` is not in the list"));
     }
 
     #[test]

@@ -3,8 +3,10 @@
 //! Deliberately not here: anything a user of Larder needs. The tests under `tests/` also run directly with pytest;
 //! see `docs/testing.md`.
 
+mod cycles;
 mod dist;
 mod edges;
+mod imports;
 mod javascript;
 mod layers;
 mod links;
@@ -12,6 +14,7 @@ mod python;
 mod sources;
 mod step;
 mod tidy;
+mod tokens;
 
 use std::process::ExitCode;
 use step::{Failure, cargo, step};
@@ -24,7 +27,8 @@ usage: cargo xtask <chore>
           all other tests under tests/ that are not marked `slow`
   dist    builds a release and writes what people install to target/dist: an archive, a Debian package and their
           checksums; `dist PROGRAM` packs that program instead
-  tidy    crate edges, layers of commands, headers, sizes, unfinished code, dead files, links of documents
+  tidy    crate edges, layers of folders, import cycles, headers, sizes, unfinished code, dead files, links of documents
+  cycles  prints the largest import cycle of each crate that `tidy` limits; `cycles CRATE` adds the imports in it
 ";
 
 /// The package `larder` has no code of its own: its program is that of `server`, under the same name.
@@ -54,6 +58,7 @@ fn main() -> ExitCode {
         "test" => test(),
         "ci" => ci(),
         "tidy" => tidy_step(),
+        "cycles" => print_cycles(std::env::args().nth(2).as_deref()),
         "dist" => dist::dist(std::env::args_os().nth(2).map(Into::into)),
         _ => {
             eprint!("{HELP}");
@@ -109,6 +114,11 @@ fn check_fuzz_targets() -> Result<(), Failure> {
     let mut check = cargo(&["check", "--manifest-path", "fuzz/Cargo.toml"]);
     // A check links nothing. Naming a prebuilt libFuzzer saves compiling it, which would need a C++ compiler.
     step("fuzz targets", check.env("CUSTOM_LIBFUZZER_PATH", "unused/libfuzzer.a"))
+}
+
+fn print_cycles(crate_name: Option<&str>) -> Result<(), Failure> {
+    println!("{}", cycles::report(&sources::all()?, crate_name).join("\n"));
+    Ok(())
 }
 
 fn tidy_step() -> Result<(), Failure> {
