@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! server > api-compat > api-http > api-amqp, api-gearman, api-s3, tools > service > config > node
-//! node > commands > replication > keyspace, rdb, script > blobs, gossip, journal, placement > wire > env > base
+//! node > sharding > commands > replication > keyspace, rdb, script > blobs, gossip, journal, placement > wire > env > base
 //! sim, bench, xtask: may use any crate; none uses them, except tests, which may use sim
 //! ```
 //!
@@ -23,6 +23,7 @@ const ROWS: &[&[&str]] = &[
     &["service"],
     &["config"],
     &["node"],
+    &["sharding"],
     &["commands"],
     &["replication"],
     &["keyspace", "rdb", "script"],
@@ -42,6 +43,7 @@ const UNKNOWN: &[(&str, &[&str])] = &[
     ("api-amqp", STORAGE),
     ("api-gearman", STORAGE),
     ("api-s3", STORAGE),
+    ("sharding", &["env", "tokio", "hyper", "socket2", "rustix"]),
     ("commands", &["env", "tokio", "hyper", "socket2", "rustix"]),
     ("replication", &["env", "tokio", "hyper", "socket2", "rustix"]),
     ("keyspace", &["wire", "tokio", "hyper", "socket2", "rustix"]),

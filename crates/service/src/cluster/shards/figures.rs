@@ -73,7 +73,7 @@ impl Shards {
         let has_replica = |shard: &u32| self.server_of(*shard).is_some_and(|server| server.node.has_keys());
         let held: Vec<u32> = self.map().active().map(|(shard, _)| shard).filter(has_replica).collect();
         let (mut sums, reports) = (figures.dbs, self.reports.read());
-        for led in held.iter().filter(|shard| **shard != own).filter_map(|shard| reports.groups.get(shard)) {
+        for led in held.iter().filter(|shard| **shard != own).filter_map(|shard| reports.groups().get(shard)) {
             for (db, part) in led.lead.sizes.dbs.iter().filter(|(db, _)| usize::from(db.0) < DB_COUNT) {
                 add(&mut sums[usize::from(db.0)], part);
             }
@@ -91,7 +91,7 @@ impl Shards {
                     add(&mut sum, &figures.dbs[number]);
                     continue;
                 }
-                let reported = reports.groups.get(&shard).map_or(&[][..], |led| &led.lead.sizes.dbs);
+                let reported = reports.groups().get(&shard).map_or(&[][..], |led| &led.lead.sizes.dbs);
                 reported.iter().filter(|(of, _)| *of == db).for_each(|(_, part)| add(&mut sum, part));
                 if reports.led(shard).is_none() {
                     missing.push(shard);

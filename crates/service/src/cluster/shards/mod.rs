@@ -3,9 +3,10 @@
 //! A node has at most one replica of each shard, in `shards/NNNN`. Each replica has its own [`Server`]. All of them share the
 //! settings, the users, the clients and the cluster port of shard 0.
 //!
+//! The crate `sharding` has the map, the formats of reports and steps, and the controller's decisions.
+//!
 //! | file | contents |
 //! |---|---|
-//! | `map` | the shards in the catalog |
 //! | `link` | requests between two nodes, over one connection |
 //! | `call` | commands for the leader of a shard (`executor::route` decides which) |
 //! | `reports` | each node tells all others about its replicas |
@@ -15,7 +16,7 @@
 //! | `snapshot` | creates a replica on another node, or replaces its files |
 //! | `steps` | the leader of a shard carries out what the controller asks for |
 //! | `split` | the leader of a shard creates a new one |
-//! | `controller` | the leader of shard 0 decides on splits and moves |
+//! | `controller` | the leader of shard 0 runs the controller, and carries out its tasks |
 //! | `requests` | CLUSTER DETACH and CLUSTER SPREAD |
 //! | `notifications` | bucket notifications keep their database in shard 0 |
 //! | `brokers` | finds the leader of a database for AMQP and gearman |
@@ -38,7 +39,6 @@ mod damage;
 mod events;
 mod figures;
 mod link;
-mod map;
 mod notifications;
 pub mod offline;
 mod pins;
@@ -58,11 +58,11 @@ pub(crate) use call::{Answer, Call, Failure, Outcome, S3Context, Watch, Watched}
 pub(super) use controller::drain;
 pub(crate) use cut::{PinnedShard, cut, pin_main_remotely};
 pub(super) use link::serve as serve_link;
-pub(crate) use map::{ShardMap, activates, is_own_row};
 pub(crate) use replica::Replica;
 pub(super) use replica::receive_frames;
 pub use requests::check_settings;
 pub(super) use requests::request;
+pub(crate) use sharding::{ShardMap, activates, is_own_row, node_of};
 pub(super) use snapshot::receive as receive_snapshot;
 pub(crate) use supervisor::dir_of;
 pub use supervisor::{SHARDS_DIR, hand_over, replica_dirs, stop};
@@ -81,22 +81,8 @@ use std::sync::atomic::{AtomicBool, AtomicU16, AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 use tokio::sync::{Notify, watch};
 
-/// The low bits of a replica's member number are the number of its node. The others grow with each new replica of the group,
-/// so a node that gets a replica again is a new member.
-const NODE_BITS: u32 = 20;
-
 /// Registers the protocols that the server of a replica serves to forwarded clients.
 pub type RegisterProtocols = fn(&Arc<Server>);
-
-/// The node of a replica.
-pub(crate) fn node_of(member: MemberId) -> NodeId {
-    member.0 & ((1 << NODE_BITS) - 1)
-}
-
-/// A member number for a new replica on `node`, which is at least `next`.
-fn member_on(node: NodeId, next: MemberId) -> MemberId {
-    MemberId(((next.0 >> NODE_BITS) + 1) << NODE_BITS | node)
-}
 
 /// What a node knows about all shards, and its own replicas.
 #[derive(Default)]
@@ -110,7 +96,7 @@ pub(crate) struct Shards {
     replicas: RwLock<BTreeMap<u32, Arc<Replica>>>,
     /// The directories that a task is creating, opening, closing or deleting, and the member that is in each, if any.
     claimed: Mutex<BTreeMap<u32, Option<MemberId>>>,
-    reports: RwLock<reports::Reports>,
+    reports: RwLock<reports::ReceivedReports>,
     /// Changes with the map, and with the leader of any shard.
     changes: watch::Sender<()>,
     /// Wakes the supervisor, so that it reports at once.
@@ -125,7 +111,7 @@ pub(crate) struct Shards {
     /// The databases of the setting `spread` that were empty when this node began to lead.
     initial_dbs: AtomicU16,
     /// The controller's last result, while this node leads shard 0.
-    plan: Mutex<Option<reports::Plan>>,
+    plan: Mutex<Option<sharding::reports::Plan>>,
     /// The most memory that all replicas of this node were seen to use together.
     peak_bytes: AtomicU64,
     /// The keys that have expired in this node's replicas of other shards than 0.

@@ -6,7 +6,6 @@
 
 use super::replica::RETIRED_PATH;
 use super::supervisor::{member_in, replica_dirs};
-use super::{NODE_BITS, member_on};
 use crate::backup::{Error, read_manifest};
 use crate::data_dir;
 use base::slot::SLOT_COUNT;
@@ -16,18 +15,12 @@ use keyspace::Share;
 use node::OpenError;
 use placement::NodeId;
 use replication::{ClusterId, MEMBERS_PATH, Member, MemberId, Members, Role, VOTE_PATH, Vote};
+use sharding::{ERA_SHIFT, NODE_BITS, era_of, member_on};
 use std::fmt;
 use std::path::Path;
 
 /// An empty file in a replica whose node was rescued. The catalog may be older than the split that has created it.
 pub(super) const KEEP_PATH: &str = "KEEP";
-/// The bits of a member number above these count the rescues of its group.
-const ERA_SHIFT: u32 = 44;
-
-/// How often the group was rescued or restored before it gave out this member number.
-pub(super) fn era_of(member: u64) -> u64 {
-    member >> ERA_SHIFT
-}
 
 /// Slots of a database that no replica in a directory has.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -8,11 +8,9 @@
 
 use super::super::coordinator::Coordinator;
 use super::super::replicas::shard_copies;
-use super::map::PendingShard;
-use super::member_on;
 use super::notifications::ensure_not_notified;
 use super::replica::{Replica, open_node};
-use super::steps::{self, Progress};
+use super::steps;
 use super::supervisor::{Claim, dir_of, open_replica, remove_dir};
 use crate::Server;
 use crate::blob_io::upload::run_blocking;
@@ -23,6 +21,8 @@ use node::manifest::{Features, MANIFEST_PATH, Manifest};
 use node::split::{Split, conclude};
 use parking_lot::Mutex;
 use replication::{ClusterId, Member, MemberId, Members, Role};
+use sharding::steps::Progress;
+use sharding::{PendingShard, member_on};
 use std::collections::BTreeMap;
 use std::io;
 use std::path::Path;

@@ -7,7 +7,7 @@ use super::super::copy::INCOMING;
 use super::super::repeats::RepeatFilter;
 use super::super::replicas::caught_up;
 use super::figures::measure;
-use super::offline::{self, KEEP_PATH, era_of};
+use super::offline::{self, KEEP_PATH};
 use super::replica::{RETIRED_PATH, Replica, retire_if_replaceable};
 use super::reports::{self, Lead, Membership, ReplicaReport, Report, Sizes};
 use super::{ShardMap, Shards, node_of, snapshot};
@@ -18,6 +18,7 @@ use futures_util::future::join_all;
 use node::{MemoryLimit, MemoryPolicy, Node};
 use placement::NodeId;
 use replication::{MemberId, Role, VOTE_PATH, Vote};
+use sharding::era_of;
 use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
@@ -224,7 +225,7 @@ impl Supervisor {
             .shards
             .reports
             .read()
-            .groups
+            .groups()
             .get(&shard)
             .is_some_and(|led| member.is_some_and(|member| era_of(member.0) < era_of(led.lead.members.next)));
         if open.is_some() && !has_no_keys && map.is_canceled(shard) && self.logged.is_new(&format!("{shard} unknown")) {

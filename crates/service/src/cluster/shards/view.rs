@@ -32,7 +32,7 @@ impl Shards {
         let reports = self.reports.read();
         let plan = cluster.leader().and_then(|leader| reports.of(leader.0)?.plan.as_ref());
         let shard = |number: u32, share: Share, parent: Option<u32>| {
-            let lead = reports.groups.get(&number).map(|led| led.lead.clone()).unwrap_or_default();
+            let lead = reports.groups().get(&number).map(|led| led.lead.clone()).unwrap_or_default();
             let replica = |(member, votes)| ReplicaView {
                 node: node_of(member),
                 votes,
@@ -48,7 +48,7 @@ impl Shards {
                 leader: reports.led(number).map(|led| led.node),
                 term: lead.term,
                 replicas,
-                key_count: reports.groups.contains_key(&number).then(|| lead.sizes.key_count()),
+                key_count: reports.groups().contains_key(&number).then(|| lead.sizes.key_count()),
                 used_bytes: lead.sizes.used_bytes,
                 activity: activity.map(|(_, text)| describe(text, parent)),
             }

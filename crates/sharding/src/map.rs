@@ -26,31 +26,36 @@ const TRIAL: &str = "trial/";
 
 /// A shard that is being split off.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct PendingShard {
-    pub(crate) share: Share,
-    pub(crate) parent: u32,
+pub struct PendingShard {
+    /// What it will serve.
+    pub share: Share,
+    /// The shard that serves the share until then.
+    pub parent: u32,
     /// Only the parent's leader in this term may carry the split out, and only once.
-    pub(crate) term: u64,
+    pub term: u64,
 }
 
 /// Which shard has which keys.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct ShardMap {
+pub struct ShardMap {
     /// The shards that serve, other than 0, ascending by database and slot.
     active: Vec<(u32, Share)>,
-    pub(crate) pending: BTreeMap<u32, PendingShard>,
+    /// The shards that are being split off, by number.
+    pub pending: BTreeMap<u32, PendingShard>,
     last: u32,
-    pub(crate) goals: BTreeMap<DbId, Goal>,
-    pub(crate) trials: BTreeMap<DbId, Goal>,
+    /// What the operator wants for each database.
+    pub goals: BTreeMap<DbId, Goal>,
+    /// The goals that are only being tried.
+    pub trials: BTreeMap<DbId, Goal>,
 }
 
 /// Whether a row of the catalog's database is about the shard itself, and not part of the catalog.
-pub(crate) fn is_own_row(name: &[u8]) -> bool {
+pub fn is_own_row(name: &[u8]) -> bool {
     name == SHARE_ROW || name == SPLIT_ROW
 }
 
 /// Whether a row of the catalog is that of a shard that serves. It is written when a split is complete.
-pub(crate) fn activates(name: &[u8], value: &[u8]) -> bool {
+pub fn activates(name: &[u8], value: &[u8]) -> bool {
     name.starts_with(SHARD.as_bytes()) && !value.contains(&b' ')
 }
 
@@ -83,7 +88,8 @@ fn goal_text(goal: Goal) -> String {
 }
 
 impl ShardMap {
-    pub(crate) fn of_rows(rows: &Rows) -> ShardMap {
+    /// Reads the map from the catalog. Ignores malformed rows.
+    pub fn of_rows(rows: &Rows) -> ShardMap {
         let mut map = ShardMap { goals: goals(rows, GOAL), trials: goals(rows, TRIAL), ..ShardMap::default() };
         map.last = rows.get(LAST.as_bytes()).and_then(|last| str::from_utf8(last).ok()?.parse().ok()).unwrap_or(0);
         for (number, words) in with_prefix(rows, SHARD) {
@@ -113,7 +119,7 @@ impl ShardMap {
     }
 
     /// The changes that `edit` makes to the map in `rows`.
-    pub(super) fn changes(rows: &Rows, edit: impl FnOnce(&mut ShardMap)) -> Changes {
+    pub fn changes(rows: &Rows, edit: impl FnOnce(&mut ShardMap)) -> Changes {
         let mut map = ShardMap::of_rows(rows);
         let before = map.rows();
         edit(&mut map);
@@ -121,11 +127,12 @@ impl ShardMap {
     }
 
     /// Whether the cluster has only shard 0, and no other is wanted or tried.
-    pub(crate) fn is_empty(&self) -> bool {
+    pub fn is_empty(&self) -> bool {
         self.last == 0 && self.goals.is_empty() && self.trials.is_empty()
     }
 
-    pub(crate) fn kinds(&self) -> Kinds {
+    /// Which databases have left shard 0.
+    pub fn kinds(&self) -> Kinds {
         let add = |kinds: Kinds, (_, share): &(u32, Share)| Kinds {
             detached: kinds.detached | share.dbs,
             spread: kinds.spread | if share.is_spread { share.dbs } else { 0 },
@@ -133,7 +140,8 @@ impl ShardMap {
         self.active.iter().fold(Kinds::default(), add)
     }
 
-    pub(super) fn trial_bits(&self) -> Trials {
+    /// The trials, in the form that the keyspace checks.
+    pub fn trial_bits(&self) -> Trials {
         let bits = |is_spread| {
             let tried = self.trials.iter().filter(|(_, goal)| matches!(goal, Goal::Spread(_)) == is_spread);
             tried.map(|(db, _)| 1 << db.0).sum()
@@ -146,49 +154,49 @@ impl ShardMap {
     }
 
     /// The shards that serve: shard 0, then the others by database and slot.
-    pub(crate) fn active(&self) -> impl Iterator<Item = (u32, Share)> {
+    pub fn active(&self) -> impl Iterator<Item = (u32, Share)> {
         [self.main()].into_iter().chain(self.active.iter().copied())
     }
 
     /// The shards that have a part of a database, by slot.
-    pub(crate) fn of_database(&self, db: DbId) -> impl Iterator<Item = (u32, Share)> {
+    pub fn of_database(&self, db: DbId) -> impl Iterator<Item = (u32, Share)> {
         self.active().filter(move |(_, share)| share.has_db(db))
     }
 
     /// The shard that has a slot of a database.
-    pub(crate) fn locate(&self, db: DbId, slot: u16) -> u32 {
+    pub fn locate(&self, db: DbId, slot: u16) -> u32 {
         let after = self.active.partition_point(|(_, share)| (share.db(), share.first) <= (db, slot));
         self.active[..after].last().filter(|(_, share)| share.has_db(db)).map_or(0, |(number, _)| *number)
     }
 
     /// The shard for commands without a conflict. Those that use no data run with the `selected` database.
-    pub(crate) fn shard_of(&self, footprint: &Footprint, selected: DbId) -> u32 {
+    pub fn shard_of(&self, footprint: &Footprint, selected: DbId) -> u32 {
         let slot = footprint.slots.map_or(0, |(low, _)| low);
         if footprint.needs_main { 0 } else { self.locate(footprint.db().unwrap_or(selected), slot) }
     }
 
     /// The share of a shard that serves.
-    pub(crate) fn share_of(&self, shard: u32) -> Option<Share> {
+    pub fn share_of(&self, shard: u32) -> Option<Share> {
         self.active().find(|(number, _)| *number == shard).map(|(_, share)| share)
     }
 
     /// Whether the split that was to create this shard was canceled.
-    pub(super) fn is_canceled(&self, shard: u32) -> bool {
+    pub fn is_canceled(&self, shard: u32) -> bool {
         shard <= self.last && !self.pending.contains_key(&shard) && self.share_of(shard).is_none()
     }
 
     /// Whether a shard is being split.
-    pub(super) fn is_parent(&self, shard: u32) -> bool {
+    pub fn is_parent(&self, shard: u32) -> bool {
         self.pending.values().any(|pending| pending.parent == shard)
     }
 
     /// Never gives out the numbers up to `used`. After a rescue, there may be shards that the catalog does not know.
-    pub(super) fn skip_numbers(&mut self, used: u32) {
+    pub fn skip_numbers(&mut self, used: u32) {
         self.last = self.last.max(used);
     }
 
     /// Adds a pending shard, unless its parent is being split already or does not have the share.
-    pub(super) fn begin_split(&mut self, pending: PendingShard) {
+    pub fn begin_split(&mut self, pending: PendingShard) {
         if !self.is_parent(pending.parent)
             && self.share_of(pending.parent).is_some_and(|had| had.contains(pending.share))
         {
@@ -198,7 +206,7 @@ impl ShardMap {
     }
 
     /// Activates or removes a pending shard.
-    pub(super) fn end_split(&mut self, shard: u32, is_done: bool) {
+    pub fn end_split(&mut self, shard: u32, is_done: bool) {
         let Some(PendingShard { share, parent, .. }) = self.pending.remove(&shard).filter(|_| is_done) else { return };
         self.active.iter_mut().filter(|(number, _)| *number == parent).for_each(|(_, had)| *had = had.without(share));
         self.active.push((shard, share));
@@ -239,5 +247,39 @@ mod tests {
         let map = edit(&|map| map.end_split(3, true));
         assert_eq!((map.locate(db, 8191), map.locate(db, 8192), map.kinds().spread), (2, 3, 8));
         assert!(!map.is_canceled(2) && !map.is_canceled(4) && map.goals[&db] == Goal::Spread(4));
+    }
+
+    #[test]
+    fn a_late_edit_changes_nothing() {
+        let (mut map, whole) = (ShardMap::default(), Share::of_database(DbId(3), true));
+        let pending = PendingShard { share: whole, parent: 0, term: 2 };
+        map.begin_split(pending);
+        map.end_split(1, true);
+        let before = map.clone();
+        map.end_split(1, false);
+        map.end_split(1, true);
+        map.begin_split(pending);
+        map.begin_split(PendingShard { parent: 7, ..pending });
+        assert_eq!(map, before);
+    }
+
+    #[test]
+    fn a_skipped_number_is_never_given_out() {
+        let mut map = ShardMap::default();
+        map.skip_numbers(5);
+        map.skip_numbers(2);
+        map.begin_split(PendingShard { share: Share::of_database(DbId(3), false), parent: 0, term: 2 });
+        assert_eq!(map.pending.keys().collect::<Vec<_>>(), [&6]);
+        assert!(map.is_canceled(5) && !map.is_canceled(6));
+    }
+
+    #[test]
+    fn stored_rows_are_read_and_an_edit_leaves_unknown_ones_alone() {
+        let rows = [("database/3", "spread 4"), ("database/99", "detached"), ("trial/2", "detached"), ("shard/x", "1")];
+        let rows: Rows = rows.into_iter().map(|(name, value)| (name.into(), value.into())).collect();
+        let map = ShardMap::of_rows(&rows);
+        assert_eq!(map.goals, [(DbId(3), Goal::Spread(4))].into());
+        assert_eq!((map.trial_bits(), map.active().count()), (Trials { detached: 4, spread: 0 }, 1));
+        assert_eq!(ShardMap::changes(&rows, |map| map.goals.clear()), [(b"database/3".to_vec(), None)].into());
     }
 }
