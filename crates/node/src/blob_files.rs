@@ -102,7 +102,7 @@ pub(crate) fn replay_start(disk: &dyn Disk, partition_count: u16) -> Result<Opti
 
 pub(crate) fn read_log(offline: &Offline, start: Option<Position>) -> Result<Entries, OpenError> {
     let (mut entries, mut noted) = (Entries::new(), Ok(()));
-    offline.records(start, |record| noted = noted.and_then(|()| entries.note(record)))?;
+    offline.records(start, |record| noted = noted.and_then(|()| entries.add_record(record)))?;
     noted.map(|()| entries).map_err(|disorder| corrupt_log(&disorder))
 }
 

@@ -166,7 +166,7 @@ impl Node {
     ///
     /// # Errors
     /// `WouldBlock`: it is being decided whether the blob was removed. Or the operating system refused. Call it again.
-    pub fn give_up_blob(&self, id: PieceId) -> io::Result<bool> {
+    pub fn abort_blob_fetch(&self, id: PieceId) -> io::Result<bool> {
         self.settle_blobs()?;
         let is_open = self.blobs.waiting.lock().iter().any(|(_, pieces)| pieces.dropped.contains(&id));
         if is_open { Err(io::ErrorKind::WouldBlock.into()) } else { self.blobs.store.give_up(id) }

@@ -104,7 +104,7 @@ pub enum CheckpointError {
     /// The node is stopping.
     Stopping,
     /// The live state was loaded anew meanwhile, or the cluster has not committed what the checkpoint shows.
-    Void,
+    Aborted,
 }
 
 impl fmt::Display for CheckpointError {
@@ -113,7 +113,7 @@ impl fmt::Display for CheckpointError {
             CheckpointError::Io(error) => write!(f, "cannot write a checkpoint: {error}"),
             CheckpointError::Journal(error) => error.fmt(f),
             CheckpointError::Stopping => f.write_str("the node is stopping"),
-            CheckpointError::Void => f.write_str("the cluster has not committed what the checkpoint shows"),
+            CheckpointError::Aborted => f.write_str("the cluster has not committed what the checkpoint shows"),
         }
     }
 }
@@ -197,7 +197,7 @@ impl Cycles {
         self.ended = self.begun;
         match result {
             Ok(()) => self.succeeded = self.ended,
-            Err(CheckpointError::Stopping | CheckpointError::Void) => {}
+            Err(CheckpointError::Stopping | CheckpointError::Aborted) => {}
             Err(CheckpointError::Io(_) | CheckpointError::Journal(_)) => self.failed = self.ended,
         }
     }
@@ -328,7 +328,7 @@ impl Node {
 
     fn checkpoint_or_report(&self) {
         match self.checkpoint_all(false) {
-            Ok(()) | Err(CheckpointError::Stopping | CheckpointError::Void) => {}
+            Ok(()) | Err(CheckpointError::Stopping | CheckpointError::Aborted) => {}
             Err(error) => {
                 tracing::warn!(%error, "checkpoint failed; the previous checkpoint remains valid");
                 std::thread::sleep(LOOK_INTERVAL);
@@ -373,7 +373,7 @@ impl Node {
                 return Err(CheckpointError::Stopping);
             }
             if self.cluster.as_ref().map(Cluster::loads) != loads {
-                return Err(CheckpointError::Void);
+                return Err(CheckpointError::Aborted);
             }
             let (header, segments) = self.checkpoint_partition(id, &mut written)?;
             headers.push(Some(header));
@@ -384,7 +384,7 @@ impl Node {
         if let (Some(cluster), Some(loads)) = (&self.cluster, loads)
             && !cluster.await_checkpoint(loads, shown, || self.is_stopping())
         {
-            return Err(CheckpointError::Void);
+            return Err(CheckpointError::Aborted);
         }
         // A restart will not read what earlier batches say about blob files.
         self.settle_blobs_before(shown)?;
@@ -648,7 +648,7 @@ mod tests {
     fn an_abandoned_cycle_is_neither_a_failure_nor_a_success() {
         let mut cycles = Cycles::default();
         cycles.begin();
-        cycles.end(&Err(CheckpointError::Void));
+        cycles.end(&Err(CheckpointError::Aborted));
         assert!(!cycles.failed() && cycles.succeeded == 0);
     }
 }

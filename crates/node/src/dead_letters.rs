@@ -5,7 +5,7 @@
 //!
 //! Deliberately not here: what becomes of the job if the other queue refuses it ([`Tx::queue_forward`]).
 
-use crate::expiry::ENDED_BATCH_MAX;
+use crate::expiry::EXPIRED_BATCH_MAX;
 use crate::node::Node;
 use base::slot::slot_of;
 use base::{DbId, PartitionId};
@@ -26,10 +26,10 @@ struct Leaving {
 /// Some jobs of the partition that are leaving.
 fn leaving(partition: &mut Partition, moment: &Moment) -> Vec<Leaving> {
     let (db_map, mut jobs) = (partition.db_map(), Vec::new());
-    partition.each_expired(moment.now, ENDED_BATCH_MAX, |physical, entry, _| {
+    partition.each_expired(moment.now, EXPIRED_BATCH_MAX, |physical, entry, _| {
         let Stored::Boxed(Value::Queue(queue)) = entry.stored() else { return ControlFlow::Continue(()) };
         let db = db_map.iter().position(|one| *one == physical).expect("each database has a number");
-        jobs.extend(queue.leaving(moment.now, ENDED_BATCH_MAX).map(|job| Leaving {
+        jobs.extend(queue.leaving(moment.now, EXPIRED_BATCH_MAX).map(|job| Leaving {
             db: DbId(db as u8),
             queue: entry.key().to_vec(),
             target: queue.dead_to(&job).to_vec(),
@@ -82,7 +82,7 @@ impl Node {
                 }
             }
             let mut garbage = Vec::new();
-            self.let_serve(tx.commit(&mut garbage).ready);
+            self.serve_blocked(tx.commit(&mut garbage).ready);
             self.discard(garbage);
             return true;
         }

@@ -13,16 +13,16 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 /// Removals under one lock.
-pub const ENDED_BATCH_MAX: usize = 64;
+pub const EXPIRED_BATCH_MAX: usize = 64;
 /// Longest sleep. A key that is set meanwhile may expire before the next known deadline.
 const SLEEP_MAX: Duration = Duration::from_millis(100);
 /// After this many bytes of names, no more is removed under this lock. The last removal may be a key and a field of 512
 /// MiB each.
-pub const ENDED_BYTES_MAX: usize = 16 << 20;
+pub const EXPIRED_BYTES_MAX: usize = 16 << 20;
 const SLEEP_MIN: Duration = Duration::from_millis(1);
 
 const _: () = assert!(
-    2 * ENDED_BYTES_MAX + 2 * keyspace::STRING_BYTES_MAX <= journal::BODY_BYTES_MAX as usize,
+    2 * EXPIRED_BYTES_MAX + 2 * keyspace::STRING_BYTES_MAX <= journal::BODY_BYTES_MAX as usize,
     "removals must fit a record"
 );
 
@@ -53,9 +53,9 @@ impl Node {
                 let tx = Tx::begin_command(&self.keyspace, &self.journal, &[id], || Needs::Leader, begin, &mut spare);
                 // The leader removes what has expired; here it counts as absent until then.
                 let Ok(mut tx) = tx else { return SLEEP_MAX };
-                let ended = tx.remove_expired(ENDED_BATCH_MAX, ENDED_BYTES_MAX);
+                let ended = tx.remove_expired(EXPIRED_BATCH_MAX, EXPIRED_BYTES_MAX);
                 let mut garbage = Vec::new();
-                self.let_serve(tx.commit(&mut garbage).ready);
+                self.serve_blocked(tx.commit(&mut garbage).ready);
                 self.discard(garbage);
                 self.counters.expired.fetch_add(ended, Ordering::Relaxed);
                 if !self.forward_dead(id, &moment) {

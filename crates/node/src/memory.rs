@@ -217,20 +217,20 @@ impl Node {
 
     /// Whether writers should wait a little until memory is freed.
     #[inline]
-    pub fn is_crowded(&self) -> bool {
+    pub fn throttles_writes(&self) -> bool {
         self.memory.crowded.load(Ordering::Relaxed)
     }
 
     /// Whether memory runs over its limit by much while the search for values to spill rests. Those written during its last
-    /// round may have escaped it: [`Node::search_values_again`] finds out.
+    /// round may have escaped it: [`Node::restart_spill_sweep`] finds out.
     pub fn has_stopped_spilling(&self) -> bool {
         let (used, _) = self.memory_used_bytes();
         let rests = || self.memory.sweep.try_lock().is_some_and(|mut sweep| !sweep.is_awake(used));
-        self.is_crowded() && self.memory_limit().policy == MemoryPolicy::Spill && rests()
+        self.throttles_writes() && self.memory_limit().policy == MemoryPolicy::Spill && rests()
     }
 
     /// Has the search for values to spill begin anew, though memory has not grown.
-    pub fn search_values_again(&self) {
+    pub fn restart_spill_sweep(&self) {
         *self.memory.sweep.lock() = Sweep::default();
     }
 
@@ -462,7 +462,7 @@ impl Node {
         }
         let after = tx.partition(id).map_or(0, Partition::used_bytes);
         let mut garbage = Vec::new();
-        self.let_serve(tx.commit(&mut garbage).ready);
+        self.serve_blocked(tx.commit(&mut garbage).ready);
         self.discard(garbage);
         self.counters.evicted.fetch_add(count, Ordering::Relaxed);
         before.saturating_sub(after) as u64

@@ -351,7 +351,7 @@ impl Node {
     ///
     /// # Panics
     /// When called twice.
-    pub fn set_serve(&self, serve: impl Fn(Vec<Ready>) + Send + Sync + 'static) {
+    pub fn set_serve_blocked(&self, serve: impl Fn(Vec<Ready>) + Send + Sync + 'static) {
         assert!(self.serve.set(Box::new(serve)).is_ok(), "one server serves a node");
     }
 
@@ -359,7 +359,7 @@ impl Node {
     ///
     /// # Panics
     /// When called twice.
-    pub fn set_keeps_keys(&self, still: impl Fn() -> bool + Send + Sync + 'static) {
+    pub fn set_pause_check(&self, still: impl Fn() -> bool + Send + Sync + 'static) {
         assert!(self.still.set(Box::new(still)).is_ok(), "one server serves a node");
     }
 
@@ -373,7 +373,7 @@ impl Node {
     }
 
     /// Serves the commands that are blocked for these keys.
-    pub fn let_serve(&self, ready: Vec<Ready>) {
+    pub fn serve_blocked(&self, ready: Vec<Ready>) {
         if let Some(serve) = self.serve.get().filter(|_| !ready.is_empty()) {
             serve(ready);
         }

@@ -27,7 +27,7 @@ use keyspace::checkpoint::{self, Header, Loaded};
 use keyspace::replay::{Order, finish_restart, replay_record, spill_record};
 use keyspace::share::Selection;
 use keyspace::{Garbage, Keyspace, Partition, Spilled, fetch};
-use replication::{Damaged, Disorder, Entries, MEMBERS_PATH, Members, Role, VOTE_PATH, Vote};
+use replication::{Damaged, InconsistentLog, Entries, MEMBERS_PATH, Members, Role, VOTE_PATH, Vote};
 use std::fmt;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -322,7 +322,7 @@ pub(crate) fn shared_hash_seed(disk: &dyn Disk) -> Option<u64> {
     Members::decode(&bytes).ok().map(|members| members.hash_seed)
 }
 
-pub(crate) fn corrupt_log(disorder: &Disorder) -> OpenError {
+pub(crate) fn corrupt_log(disorder: &InconsistentLog) -> OpenError {
     corrupt(journal::JOURNAL_DIR, 0, &disorder.to_string())
 }
 
@@ -528,7 +528,7 @@ struct Replayer<'r> {
 impl Replay for Replayer<'_> {
     fn record(&mut self, at: Position, record: &Record<'_>) -> Result<(), journal::BoxError> {
         if let Some(entries) = &mut self.entries {
-            return Ok(entries.note(record)?);
+            return Ok(entries.add_record(record)?);
         }
         let shown = &*self.start_versions;
         let order = if self.is_salvaged { Order::Salvaged { shown } } else { Order::Complete { shown } };

@@ -47,7 +47,7 @@ pub trait SplitHost {
     /// Frees values.
     fn discard(&self, garbage: Vec<Garbage>);
     /// Runs the blocked commands that wait for these keys.
-    fn let_serve(&self, ready: Vec<Ready>);
+    fn serve_blocked(&self, ready: Vec<Ready>);
 }
 
 /// A split in progress at the parent's leader. Dropping it ends the hold, if the split is not done.
@@ -178,7 +178,7 @@ impl<H: SplitHost> Split<H> {
             let (parent, mut spare, mut garbage) = (&*self.parent, Vec::new(), Vec::new());
             let mut tx = lock_all(parent, &mut spare);
             tx.restore_share(self.share.db());
-            parent.let_serve(tx.commit(&mut garbage).ready);
+            parent.serve_blocked(tx.commit(&mut garbage).ready);
         }
     }
 
@@ -346,7 +346,7 @@ impl SplitHost for Node {
         Node::discard(self, garbage);
     }
 
-    fn let_serve(&self, ready: Vec<Ready>) {
-        Node::let_serve(self, ready);
+    fn serve_blocked(&self, ready: Vec<Ready>) {
+        Node::serve_blocked(self, ready);
     }
 }

@@ -34,7 +34,7 @@ pub enum Action {
     Send(Frame),
     /// This node leads and may serve. In this order: [`journal::Journal::set_term`]; raise the version of every partition in
     /// one record (a `MultiBatch` of batches without effects); let commands write.
-    Serve {
+    StartServing {
         /// The term for new batches.
         term: u64,
         /// By how much versions are raised, so that none names what another leader wrote and lost. 0 after a transfer that
@@ -43,16 +43,16 @@ pub enum Action {
     },
     /// Leadership is about to be handed over: let no further command write, and do not refuse it yet; lock every partition
     /// once, so that those under way have ended; give [`journal::Journal::effects_end`] to [`crate::Driver::stopped`].
-    /// Replies that are held still pass the gate. [`Action::Stop`] follows, or [`Action::Serve`] if nobody took over.
-    /// If a command does not end soon, let commands write on and call [`crate::Driver::not_held`] instead: heartbeats must not
+    /// Replies that are held still pass the gate. [`Action::StopServing`] follows, or [`Action::StartServing`] if nobody took over.
+    /// If a command does not end soon, let commands write on and call [`crate::Driver::pause_failed`] instead: heartbeats must not
     /// wait for it.
-    Hold,
-    /// Leadership is lost: as [`Action::Hold`], but replies that are held no longer pass the gate. Each is settled by
+    PauseWrites,
+    /// Leadership is lost: as [`Action::PauseWrites`], but replies that are held no longer pass the gate. Each is settled by
     /// [`crate::Driver::entry_of`] and [`crate::Driver::outcome`], or given up as *unknown*, never by position: positions grow
     /// on followers, too.
-    Stop,
+    StopServing,
     /// Who leads now. `None` during an election.
-    Follow {
+    LeaderChanged {
         /// The leader, perhaps this node.
         leader: Option<MemberId>,
     },
@@ -73,24 +73,24 @@ pub enum Action {
     },
     /// The gate's frontier: replies that reveal nothing behind `end` may leave. Only while this node serves.
     Committed {
-        /// Grows from the first [`Action::Serve`] to [`Action::Stop`].
+        /// Grows from the first [`Action::StartServing`] to [`Action::StopServing`].
         end: Position,
     },
     /// This node led when the read was asked about: its reply may leave.
-    Confirmed {
-        /// As in [`crate::Event::Confirm`].
+    ReadConfirmed {
+        /// As in [`crate::Event::ReadIndex`].
         read: u64,
     },
     /// The log no longer reaches back to where this member is: offer it a copy of the directory. Also from a leader that
     /// does not serve yet: it may need that member for a majority. Asked for again while it lasts.
-    GiveFiles {
+    OfferSnapshot {
         /// Who lacks entries.
         to: MemberId,
     },
-    /// The drafts of [`crate::Event::Drafted`] may take effect: rename them. [`crate::Event::CheckpointTaken`] reports it.
-    TakeCheckpoint,
+    /// The drafts of [`crate::Event::CheckpointWritten`] may take effect: rename them. [`crate::Event::CheckpointInstalled`] reports it.
+    InstallCheckpoint,
     /// The log needs no segment that ends before this. Values and checkpoints may.
-    ForgetBefore {
+    LogCompacted {
         /// The earliest place that is needed.
         start: Position,
     },

@@ -65,7 +65,7 @@ impl Append {
     ///
     /// In this order: let no command write; take a checkpoint that begins at the journal's end; append this and sync it; write
     /// [`crate::MEMBERS_PATH`] and [`crate::VOTE_PATH`]; note the cluster in the directory's manifest.
-    pub fn founding() -> Append {
+    pub fn bootstrap() -> Append {
         Append(What::Settled { index: 1, term: 1, batches_term: 0 })
     }
 

@@ -7,7 +7,7 @@ use std::ops::Range;
 
 /// The content of a record of kind `Entry`. A later record with the same or a lower index supersedes it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct StatedEntry {
+pub struct EntryRecord {
     /// The entry.
     pub entry: Entry,
     /// The term of the entry before it.
@@ -16,12 +16,12 @@ pub struct StatedEntry {
     pub commit: u64,
 }
 
-impl StatedEntry {
+impl EntryRecord {
     /// Decodes a record. Returns `None` if it has another kind or is malformed.
-    pub fn of(record: &Record<'_>) -> Option<StatedEntry> {
+    pub fn of(record: &Record<'_>) -> Option<EntryRecord> {
         let body = (record.head.kind == RecordKind::Entry).then(|| EntryBody::decode(record.body))??;
         let entry = Entry { index: record.head.version.0, term: record.head.term, start: body.start, end: body.end };
-        Some(StatedEntry { entry, previous_term: body.previous_term, commit: body.commit })
+        Some(EntryRecord { entry, previous_term: body.previous_term, commit: body.commit })
     }
 }
 

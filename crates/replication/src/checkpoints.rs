@@ -60,7 +60,7 @@ impl Driver {
             State::Stating => {}
             State::Stated(end) if end <= durable => {
                 self.draft = None;
-                self.queue.push_back(Action::TakeCheckpoint);
+                self.queue.push_back(Action::InstallCheckpoint);
             }
             State::Stated(_) => {}
         }
@@ -92,11 +92,11 @@ impl Driver {
         self.raw.raft.mut_store().entries.compact(needed.min(last), whole.min(last));
         let entries = self.entries();
         let first = entries.get(entries.first()).map_or(start, |entry| entry.start);
-        self.queue.push_back(Action::ForgetBefore { start: first.min(start) });
+        self.queue.push_back(Action::LogCompacted { start: first.min(start) });
     }
 
     /// Offers files to members that lack what is no longer here, once in an election timeout.
-    pub(crate) fn offer_files(&mut self) {
+    pub(crate) fn offer_snapshot(&mut self) {
         for to in self.raw.raft.mut_store().take_behind() {
             // Raft marks a member that has just got files, too: it does not know yet where they end.
             let served = self.entries().served();
@@ -111,7 +111,7 @@ impl Driver {
         let offered = self.files_offered.get(&to).copied();
         if offered.is_none_or(|offered_ns| offered_ns + self.election_ns <= self.now_ns) {
             self.files_offered.insert(to, self.now_ns);
-            self.queue.push_back(Action::GiveFiles { to: crate::MemberId(to) });
+            self.queue.push_back(Action::OfferSnapshot { to: crate::MemberId(to) });
         }
     }
 }

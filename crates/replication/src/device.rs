@@ -2,7 +2,7 @@
 //!
 //! | device | noticed by | a leader |
 //! |---|---|---|
-//! | full | [`crate::Event::Room`] | sends this to the other members and learns it from them; a full leader hands over to a voter that has room |
+//! | full | [`crate::Event::DiskSpace`] | sends this to the other members and learns it from them; a full leader hands over to a voter that has room |
 //! | hangs | nothing is synced and nothing committed for [`STALL_TIMEOUTS`] | resigns, if the others can elect another leader |
 //!
 //! Heartbeats need no device. So without this, a leader whose device hangs would lead on, and nothing could be written.
@@ -27,7 +27,7 @@ pub(crate) struct Device {
     /// Members that have no room, as they said last.
     pub(crate) full_others: BTreeSet<u64>,
     /// Files of blobs are still to be fetched.
-    pub(crate) lacks_pieces: bool,
+    pub(crate) lacks_blob_files: bool,
     /// Members that lack files of blobs, as they said last.
     pub(crate) lacking_others: BTreeSet<u64>,
     /// When something was last synced or committed, or began to wait for it.
@@ -38,7 +38,7 @@ pub(crate) struct Device {
 impl Device {
     /// Another member says how its device is.
     pub(crate) fn hear(&mut self, from: u64, notes: Notes) {
-        for (is_so, others) in [(notes.is_full, &mut self.full_others), (notes.lacks_pieces, &mut self.lacking_others)]
+        for (is_so, others) in [(notes.is_full, &mut self.full_others), (notes.lacks_blob_files, &mut self.lacking_others)]
         {
             if is_so {
                 others.insert(from)

@@ -15,7 +15,7 @@ use crate::action::Action;
 use crate::append::NewEntry;
 use crate::checkpoints::Draft;
 use crate::device::Device;
-use crate::entries::{Disorder, Entries, Entry, LogEnd};
+use crate::entries::{InconsistentLog, Entries, Entry, LogEnd};
 use crate::event::{Event, Refused};
 use crate::frame::{self, FrameError, MEMBER_LIST, MEMBER_LIST_RESPONSE, Notes};
 use crate::leading::{Doors, Transfer};
@@ -59,7 +59,7 @@ pub enum Outcome {
     /// Another entry took its place: its writes certainly did not happen.
     Superseded,
     /// Not decided yet.
-    Open,
+    Pending,
     /// It is no longer in the log.
     Unknown,
 }
@@ -76,7 +76,7 @@ pub struct MemberStatus {
     /// Its device has no room for more journal, as it said last.
     pub is_full: bool,
     /// It lacks files of blobs that others have, as it said last.
-    pub lacks_pieces: bool,
+    pub lacks_blob_files: bool,
 }
 
 /// See the crate's text.
@@ -155,13 +155,13 @@ impl Driver {
         entries: Entries,
         tail: Position,
         now_ns: u64,
-    ) -> Result<Driver, Disorder> {
+    ) -> Result<Driver, InconsistentLog> {
         let end = entries.end();
         // Only a change that is committed, and is on this device, gets into MEMBERS. Who has heard of a removal must still know it
         // after a power cut: the others rely on that.
         let commit = entries.commit().max(members.index.min(end.index));
         if vote.cluster != members.cluster {
-            return Err(Disorder { index: end.index, what: "VOTE and MEMBERS are of different clusters" });
+            return Err(InconsistentLog { index: end.index, what: "VOTE and MEMBERS are of different clusters" });
         }
         // Files may come from a later term than this node has heard of. It has not voted in that one.
         let (term, voted_for) = if vote.term < end.term { (end.term, 0) } else { (vote.term, vote.voted_for) };
@@ -258,7 +258,7 @@ impl Driver {
             Event::Unreachable { member } => self.raw.report_unreachable(member.0),
             Event::Change(change) => return self.propose_change(&change),
             Event::Transfer { to } => return self.begin_transfer(to),
-            Event::Confirm { read } => {
+            Event::ReadIndex { read } => {
                 self.leads_or_refuse()?;
                 self.raw.read_index(read.to_le_bytes().to_vec());
             }
@@ -266,10 +266,10 @@ impl Driver {
                 assert!(job <= self.job, "only what was asked for is finished");
                 self.job_done = self.job_done.max(job);
             }
-            Event::Room { is_full } => self.device.is_full = is_full,
-            Event::Pieces { lacks } => self.device.lacks_pieces = lacks,
-            Event::Drafted { shown } => self.drafted(shown),
-            Event::CheckpointTaken { start, keep } => self.checkpoint_taken(start, keep),
+            Event::DiskSpace { is_full } => self.device.is_full = is_full,
+            Event::BlobFiles { lacks } => self.device.lacks_blob_files = lacks,
+            Event::CheckpointWritten { shown } => self.drafted(shown),
+            Event::CheckpointInstalled { start, keep } => self.checkpoint_taken(start, keep),
         }
         Ok(())
     }
@@ -353,12 +353,12 @@ impl Driver {
                 heard => heard.map(|heard| self.now_ns - heard),
             };
             let stored = progress.map_or(0, |progress| progress.matched);
-            let Device { is_full, full_others, lacks_pieces, lacking_others, .. } = &self.device;
-            let (is_full, lacks_pieces) = match member.id {
-                me if me == self.me => (*is_full, *lacks_pieces),
+            let Device { is_full, full_others, lacks_blob_files, lacking_others, .. } = &self.device;
+            let (is_full, lacks_blob_files) = match member.id {
+                me if me == self.me => (*is_full, *lacks_blob_files),
                 MemberId(id) => (full_others.contains(&id), lacking_others.contains(&id)),
             };
-            MemberStatus { member: member.clone(), stored, silent_ns, is_full, lacks_pieces }
+            MemberStatus { member: member.clone(), stored, silent_ns, is_full, lacks_blob_files }
         };
         self.members.list().iter().map(status).collect()
     }
@@ -383,7 +383,7 @@ impl Driver {
         }
     }
 
-    /// The entry that a batch which ends at `end` belongs to. Ask it when performing [`Action::Stop`], for each reply
+    /// The entry that a batch which ends at `end` belongs to. Ask it when performing [`Action::StopServing`], for each reply
     /// that is held. `None`: the batch never left this node and certainly did not happen.
     pub fn entry_of(&self, end: Position) -> Option<Entry> {
         let entries = self.entries();
@@ -394,7 +394,7 @@ impl Driver {
     pub fn outcome(&self, index: u64, term: u64) -> Outcome {
         // What took its place may give way to it again, until that is committed.
         if self.raw.raft.raft_log.committed < index {
-            return Outcome::Open;
+            return Outcome::Pending;
         }
         match self.entries().term(index) {
             None => Outcome::Unknown,
@@ -504,7 +504,7 @@ impl Driver {
     fn judge_change(&self, change: &Change) -> Result<(), Refused> {
         match change {
             Change::Set(member) if ADDRESS_BYTES_MAX < member.address.len() => Err(Refused::AddressTooLong),
-            Change::Set(member) if self.members.is_spent(member.id) => Err(Refused::NumberUsed(member.id)),
+            Change::Set(member) if self.members.was_removed(member.id) => Err(Refused::NumberUsed(member.id)),
             Change::Set(Member { id, role, .. }) => match (self.members.role(*id), role) {
                 (Some(Role::Voter), Role::Storage) | (Some(Role::Storage), Role::Voter) => {
                     Err(Refused::RoleSkipped(*id))

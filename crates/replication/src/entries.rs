@@ -61,20 +61,20 @@ impl Entry {
 
 /// A record of the journal that cannot follow those before it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Disorder {
+pub struct InconsistentLog {
     /// The index that the record names.
     pub index: u64,
     /// What is wrong with it.
     pub what: &'static str,
 }
 
-impl fmt::Display for Disorder {
+impl fmt::Display for InconsistentLog {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "entry {} of the replicated log: {}", self.index, self.what)
     }
 }
 
-impl std::error::Error for Disorder {}
+impl std::error::Error for InconsistentLog {}
 
 #[derive(Clone, Copy, Debug)]
 struct Place {
@@ -116,7 +116,7 @@ impl Entries {
     ///
     /// # Errors
     /// The record's checksums hold, but it cannot follow those before: the journal is damaged.
-    pub fn note(&mut self, record: &Record<'_>) -> Result<(), Disorder> {
+    pub fn add_record(&mut self, record: &Record<'_>) -> Result<(), InconsistentLog> {
         let (index, term) = (record.head.version.0, record.head.term);
         match record.head.kind {
             RecordKind::Settled => {
@@ -125,27 +125,27 @@ impl Entries {
                     self.begin(index + 1, term);
                 }
                 self.commit = self.commit.max(index);
-                let term = record.body.try_into().map_err(|_| Disorder { index, what: "its body does not parse" })?;
+                let term = record.body.try_into().map_err(|_| InconsistentLog { index, what: "its body does not parse" })?;
                 self.batches_term = u64::from_le_bytes(term);
                 Ok(())
             }
             RecordKind::Entry => {
-                let body = EntryBody::decode(record.body).ok_or(Disorder { index, what: "its body does not parse" })?;
+                let body = EntryBody::decode(record.body).ok_or(InconsistentLog { index, what: "its body does not parse" })?;
                 self.note_entry(index, term, body)
             }
             _ => Ok(()),
         }
     }
 
-    fn note_entry(&mut self, index: u64, term: u64, body: EntryBody<'_>) -> Result<(), Disorder> {
+    fn note_entry(&mut self, index: u64, term: u64, body: EntryBody<'_>) -> Result<(), InconsistentLog> {
         if self.places.is_empty() && index != self.first {
             self.begin(index, body.previous_term);
         }
         if index < self.first {
-            return Err(Disorder { index, what: "it supersedes what a checkpoint shows" });
+            return Err(InconsistentLog { index, what: "it supersedes what a checkpoint shows" });
         }
         if self.last() + 1 < index {
-            return Err(Disorder { index, what: "the entry before it is missing" });
+            return Err(InconsistentLog { index, what: "the entry before it is missing" });
         }
         self.truncate(index);
         self.commit = self.commit.max(body.commit);
@@ -161,7 +161,7 @@ impl Entries {
     ///
     /// # Errors
     /// What is stated as committed is missing.
-    pub fn finish(&mut self, start: Option<Position>) -> Result<(), Disorder> {
+    pub fn finish(&mut self, start: Option<Position>) -> Result<(), InconsistentLog> {
         let start = start.unwrap_or(Position::ZERO);
         // Of a committed entry that begins before the checkpoints do, records may be missing. Of others none is: the
         // checkpoints show nothing uncommitted.
@@ -170,7 +170,7 @@ impl Entries {
         let parts = (first..).zip(&self.places).take_while(is_part).count() as u64;
         self.served = first + parts;
         if self.last() < self.commit {
-            return Err(Disorder { index: self.commit, what: "it is stated as committed and missing" });
+            return Err(InconsistentLog { index: self.commit, what: "it is stated as committed and missing" });
         }
         Ok(())
     }

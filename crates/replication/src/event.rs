@@ -39,8 +39,8 @@ pub enum Event {
         to: MemberId,
     },
     /// Ask a majority whether this node still leads, for a read that has run. Leader only.
-    /// [`crate::Action::Confirmed`] answers; no answer comes when leadership ends.
-    Confirm {
+    /// [`crate::Action::ReadConfirmed`] answers; no answer comes when leadership ends.
+    ReadIndex {
         /// Names the read.
         read: u64,
     },
@@ -50,23 +50,23 @@ pub enum Event {
         job: u64,
     },
     /// The device has no room for more journal, or has it again. The others learn of it ([`crate::MemberStatus::is_full`]).
-    Room {
+    DiskSpace {
         /// Whether there is none.
         is_full: bool,
     },
-    /// Whether this node lacks files of blobs. The others learn of it ([`crate::MemberStatus::lacks_pieces`]).
-    Pieces {
+    /// Whether this node lacks files of blobs. The others learn of it ([`crate::MemberStatus::lacks_blob_files`]).
+    BlobFiles {
         /// Some are still to be fetched.
         lacks: bool,
     },
-    /// The drafts of a checkpoint of all partitions are complete and synced. [`crate::Action::TakeCheckpoint`] answers when they
+    /// The drafts of a checkpoint of all partitions are complete and synced. [`crate::Action::InstallCheckpoint`] answers when they
     /// may take effect. Drafts that an [`crate::Action::Load`] interrupts are void: begin anew.
-    Drafted {
+    CheckpointWritten {
         /// The latest `revealed` of any partition after its part was written: they show nothing behind it.
         shown: Position,
     },
-    /// A checkpoint took effect. [`crate::Action::ForgetBefore`] answers.
-    CheckpointTaken {
+    /// A checkpoint took effect. [`crate::Action::LogCompacted`] answers.
+    CheckpointInstalled {
         /// The earliest start of any partition's checkpoint.
         start: Position,
         /// Entries from here on are kept for members that lack them; earlier ones are not: those members get files.

@@ -1,7 +1,7 @@
 //! Messages between nodes as bytes.
 //!
 //! ```text
-//!   0  version:u8=1 kind:u8 shard:u16 rejects:u8 is_full:u8 lacks_pieces:u8 zero:u8
+//!   0  version:u8=1 kind:u8 shard:u16 rejects:u8 is_full:u8 lacks_blob_files:u8 zero:u8
 //!   8  cluster:16 from:u64 to:u64
 //!  40  term:u64 log_term:u64 index:u64 commit:u64 commit_term:u64 reject_hint:u64
 //!  88  last:u64 sent_ns:u64 context_bytes:u32 entry_count:u32
@@ -118,7 +118,7 @@ pub(crate) struct Notes {
     /// The sender's device has no room.
     pub(crate) is_full: bool,
     /// The sender lacks files of blobs.
-    pub(crate) lacks_pieces: bool,
+    pub(crate) lacks_blob_files: bool,
 }
 
 impl Frame {
@@ -127,7 +127,7 @@ impl Frame {
         let (kind, _) = kind.expect("only messages of these kinds are made for others");
         let mut head = vec![VERSION, *kind];
         head.extend_from_slice(&SHARD.to_le_bytes());
-        head.extend([message.reject, notes.is_full, notes.lacks_pieces, false].map(u8::from));
+        head.extend([message.reject, notes.is_full, notes.lacks_blob_files, false].map(u8::from));
         head.extend_from_slice(&cluster.0);
         let log = [message.term, message.log_term, message.index, message.commit, message.commit_term];
         let ends = [message.reject_hint, notes.last, notes.sent_ns];
@@ -256,7 +256,7 @@ fn read(bytes: &Bytes, covered: &[u8]) -> Result<(Message, Notes, Sender), Trunc
     let kind = reader.u8()?;
     let (_, kind) = KINDS.iter().find(|(number, _)| *number == kind).ok_or(Truncated)?;
     let shard = reader.u16()?;
-    let [rejects, is_full, lacks_pieces, 0] = reader.array()? else { return Err(Truncated) };
+    let [rejects, is_full, lacks_blob_files, 0] = reader.array()? else { return Err(Truncated) };
     let cluster = ClusterId(reader.array()?);
     let mut message = Message { from: reader.u64()?, to: reader.u64()?, ..Message::default() };
     message.set_msg_type(*kind);
@@ -264,8 +264,8 @@ fn read(bytes: &Bytes, covered: &[u8]) -> Result<(Message, Notes, Sender), Trunc
     (message.term, message.log_term, message.index) = (reader.u64()?, reader.u64()?, reader.u64()?);
     (message.commit, message.commit_term) = (reader.u64()?, reader.u64()?);
     message.reject_hint = reader.u64()?;
-    let (is_full, lacks_pieces) = (is_full != 0, lacks_pieces != 0);
-    let notes = Notes { last: reader.u64()?, sent_ns: reader.u64()?, is_full, lacks_pieces };
+    let (is_full, lacks_blob_files) = (is_full != 0, lacks_blob_files != 0);
+    let notes = Notes { last: reader.u64()?, sent_ns: reader.u64()?, is_full, lacks_blob_files };
     let (context_bytes, entry_count) = (reader.u32()? as usize, reader.u32()?);
     if (CONTEXT_BYTES_MAX < context_bytes && *kind != MEMBER_LIST) || message.from == 0 || message.term == 0 {
         return Err(Truncated);
@@ -307,7 +307,7 @@ mod tests {
     use std::sync::Arc;
 
     const CLUSTER: ClusterId = ClusterId([3; 16]);
-    const NOTES: Notes = Notes { last: 40, sent_ns: 50, is_full: true, lacks_pieces: true };
+    const NOTES: Notes = Notes { last: 40, sent_ns: 50, is_full: true, lacks_blob_files: true };
 
     fn message(kind: MessageType) -> Message {
         let mut message = Message { from: 1, to: 2, term: 5, log_term: 4, index: 10, ..Message::default() };

@@ -56,11 +56,11 @@ impl Driver {
         self.transfer = None;
         if self.doors != Doors::Closed {
             self.doors = Doors::Closed;
-            self.queue.push_back(Action::Stop);
+            self.queue.push_back(Action::StopServing);
         }
     }
 
-    /// Answers [`Action::Stop`] and [`Action::Hold`]: no command writes any more, and the journal has effects up to `effects_end`.
+    /// Answers [`Action::StopServing`] and [`Action::PauseWrites`]: no command writes any more, and the journal has effects up to `effects_end`.
     ///
     /// # Panics
     /// When nobody asked.
@@ -74,11 +74,11 @@ impl Driver {
         }
     }
 
-    /// Answers [`Action::Hold`] if a command does not end soon: commands write on, and leadership stays here.
+    /// Answers [`Action::PauseWrites`] if a command does not end soon: commands write on, and leadership stays here.
     ///
     /// # Panics
     /// When nobody asked.
-    pub fn not_held(&mut self) {
+    pub fn pause_failed(&mut self) {
         let is_asked = matches!(self.awaited, Awaited::Stopped) && self.doors == Doors::Held;
         assert!(is_asked, "only a transfer can be given up for a command");
         self.awaited = Awaited::Nothing;
@@ -145,7 +145,7 @@ impl Driver {
             (self.proposed, self.effects_end) = (self.appended_end, self.appended_end);
             let (term, last) = (self.raw.raft.term, self.entries().last());
             let raise = (term - self.entries().batches_term(last)) * VERSION_GAP;
-            self.queue.push_back(Action::Serve { term, raise });
+            self.queue.push_back(Action::StartServing { term, raise });
             self.renew_lease();
         }
         is_ready
@@ -164,7 +164,7 @@ impl Driver {
         self.lease.offer();
         if self.doors == Doors::Open {
             self.doors = Doors::Held;
-            self.queue.push_back(Action::Hold);
+            self.queue.push_back(Action::PauseWrites);
         }
         Ok(())
     }

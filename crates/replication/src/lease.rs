@@ -27,7 +27,7 @@ pub struct Lease {
 impl Lease {
     /// Whether this node certainly led at `now_ns`, a time of the same monotonic clock that the driver is given. Take it
     /// *after* the command ran: a process may sleep between any two instructions.
-    pub fn holds(&self, now_ns: u64) -> bool {
+    pub fn is_valid(&self, now_ns: u64) -> bool {
         now_ns < self.until_ns.load(Ordering::Acquire)
     }
 }
@@ -116,14 +116,14 @@ mod tests {
         let lease = keeper.handle();
         keeper.answered(2, 100);
         keeper.renew(&voters, 1, 150);
-        assert!(!lease.holds(150), "two of five are no majority");
+        assert!(!lease.is_valid(150), "two of five are no majority");
         keeper.answered(3, 120);
         keeper.renew(&voters, 1, 160);
-        assert!(lease.holds(849));
-        assert!(!lease.holds(850));
+        assert!(lease.is_valid(849));
+        assert!(!lease.is_valid(850));
         keeper.answered(3, 90);
         keeper.renew(&voters, 1, 170);
-        assert!(lease.holds(849), "a late answer takes nothing back");
+        assert!(lease.is_valid(849), "a late answer takes nothing back");
     }
 
     #[test]
@@ -132,21 +132,21 @@ mod tests {
         let lease = keeper.handle();
         keeper.answered(3, 100);
         keeper.renew(&voters, 1, 100);
-        assert!(lease.holds(100));
+        assert!(lease.is_valid(100));
         keeper.offer();
-        assert!(!lease.holds(100));
+        assert!(!lease.is_valid(100));
         keeper.answered(3, 110);
         keeper.give_up_offer(Some(2), 120);
         keeper.answered(3, 130);
         keeper.answered(2, 115);
         keeper.renew(&voters, 1, 130);
-        assert!(!lease.holds(130), "member 2 may still get the offer");
+        assert!(!lease.is_valid(130), "member 2 may still get the offer");
         keeper.answered(2, 121);
         keeper.renew(&voters, 1, 140);
-        assert!(lease.holds(140));
+        assert!(lease.is_valid(140));
         keeper.offer();
         keeper.give_up_offer(None, 150);
         keeper.renew(&voters, 1, 160);
-        assert!(lease.holds(160), "it was never sent");
+        assert!(lease.is_valid(160), "it was never sent");
     }
 }

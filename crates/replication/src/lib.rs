@@ -26,11 +26,11 @@
 //! }
 //! ```
 //! [`Driver::next_action`] gives one action at a time, and each must be finished before the next is asked for. Some need an
-//! answer at once: [`Action::Append`] ([`Driver::appended`]), [`Action::Hold`] and [`Action::Stop`] ([`Driver::stopped`]). Three are
+//! answer at once: [`Action::Append`] ([`Driver::appended`]), [`Action::PauseWrites`] and [`Action::StopServing`] ([`Driver::stopped`]). Three are
 //! only handed on and reported later by an event: [`Action::Sync`], [`Action::Load`] and [`Action::Apply`].
 //!
-//! To open a directory: hand every record of [`journal::Journal::open`] to [`Entries::note`], then [`Entries::finish`], then
-//! [`Driver::open`], whose first action loads the live state. A new cluster begins with [`Append::founding`]. A node joins when its
+//! To open a directory: hand every record of [`journal::Journal::open`] to [`Entries::add_record`], then [`Entries::finish`], then
+//! [`Driver::open`], whose first action loads the live state. A new cluster begins with [`Append::bootstrap`]. A node joins when its
 //! number is committed as a learner's, with files of a member and a new [`Vote`].
 //!
 //! `tests/cluster/node.rs` is a whole node in one thread: the shortest example of everything here.
@@ -57,18 +57,18 @@
 //!
 //! # Duties of the node
 //! 1. A reply, message or invalidation leaves when what it reveals is before the end of the last [`Action::Committed`], and,
-//!    for a read, [`Lease::holds`] *after* the command ran. If the lease does not hold: [`Event::Confirm`].
-//! 2. Commands that write run only between [`Action::Serve`] and [`Action::Stop`].
+//!    for a read, [`Lease::is_valid`] *after* the command ran. If the lease does not hold: [`Event::ReadIndex`].
+//! 2. Commands that write run only between [`Action::StartServing`] and [`Action::StopServing`].
 //! 3. A checkpoint of a node that serves begins at the journal's end, as on a node alone. On any other node it begins at
 //!    the end of the last entry that was applied or, until then, at the end of the journal's effects when it last stopped
-//!    serving ([`Action::Hold`], [`Action::Stop`]). It takes effect at [`Action::TakeCheckpoint`], never earlier.
+//!    serving ([`Action::PauseWrites`], [`Action::StopServing`]). It takes effect at [`Action::InstallCheckpoint`], never earlier.
 //! 4. Files are given away without `VOTE` and `MANIFEST`, and taken only from a node whose [`Driver::last`] is at least
-//!    one's own, and without a log only if [`Members::admits_files`].
+//!    one's own, and without a log only if [`Members::accepts_snapshot`].
 //! 5. An empty, rolled-back or damaged disk is a new member with a new number ([`Members::next_id`]).
 //!
 //! # Not done, and why
 //! - No joint consensus: members change one at a time, which needs no second majority.
-//! - No snapshots as messages: a member that is too far behind gets files ([`Action::GiveFiles`]).
+//! - No snapshots as messages: a member that is too far behind gets files ([`Action::OfferSnapshot`]).
 //! - Members trust each other: a frame that is sound and lies can stop a node. Who may send frames is for the connection.
 //! - An entry is sent as a whole, so a frame has at least the size of the largest transaction.
 
@@ -96,9 +96,9 @@ mod vote;
 
 pub use action::Action;
 pub use append::{Append, Appended};
-pub use archived::StatedEntry;
+pub use archived::EntryRecord;
 pub use driver::{Driver, MemberStatus, Outcome, Settings};
-pub use entries::{Disorder, Entries, Entry, LogEnd};
+pub use entries::{InconsistentLog, Entries, Entry, LogEnd};
 pub use event::{Event, Refused};
 pub use features::{FEATURES_PATH, decode_features, encode_features};
 pub use frame::{Frame, FrameError};

@@ -160,7 +160,7 @@ impl Members {
     }
 
     /// Whether the member `me`, which has no log and this list, may take files with the list `theirs`.
-    pub fn admits_files(&self, me: MemberId, theirs: &Members) -> bool {
+    pub fn accepts_snapshot(&self, me: MemberId, theirs: &Members) -> bool {
         self.cluster == theirs.cluster && self.index <= theirs.index && theirs.role(me) == Some(Role::Learner)
     }
 
@@ -177,7 +177,7 @@ impl Members {
     }
 
     /// Whether this number belonged to a member that was removed.
-    pub fn is_spent(&self, id: MemberId) -> bool {
+    pub fn was_removed(&self, id: MemberId) -> bool {
         id.0 <= self.last_id && self.get(id).is_none()
     }
 
@@ -345,8 +345,8 @@ mod tests {
         members.apply(&Change::Set(member(3, Role::Learner)), 4);
         members.apply(&Change::Remove(MemberId(3)), 5);
         assert_eq!(members.next_id(), MemberId(4));
-        assert!(members.is_spent(MemberId(3)));
-        assert!(!members.is_spent(MemberId(4)));
+        assert!(members.was_removed(MemberId(3)));
+        assert!(!members.was_removed(MemberId(4)));
         assert_eq!(members.ids(Role::Voter), [2]);
     }
 }

@@ -42,7 +42,7 @@ impl Driver {
     /// The next thing to do, which must be finished before the next call. `None`: wait for an event.
     ///
     /// # Panics
-    /// When the action before needed an answer and has none: see [`Action::Append`], [`Action::Hold`] and [`Action::Stop`].
+    /// When the action before needed an answer and has none: see [`Action::Append`], [`Action::PauseWrites`] and [`Action::StopServing`].
     pub fn next_action(&mut self) -> Option<Action> {
         assert!(matches!(self.awaited, Awaited::Nothing), "the last action was not answered");
         while self.queue.is_empty() {
@@ -54,7 +54,7 @@ impl Driver {
         self.awaited = match &action {
             Some(Action::Append(Append(What::Entry(entry)))) => Awaited::Entry(entry.clone()),
             Some(Action::Append(Append(What::Settled { .. }))) => Awaited::Settled,
-            Some(Action::Stop | Action::Hold) => Awaited::Stopped,
+            Some(Action::StopServing | Action::PauseWrites) => Awaited::Stopped,
             _ => Awaited::Nothing,
         };
         action
@@ -82,7 +82,7 @@ impl Driver {
         }
         self.announce();
         self.follow();
-        self.offer_files();
+        self.offer_snapshot();
         self.send_member_lists();
         self.check_draft();
         !self.queue.is_empty()
@@ -102,7 +102,7 @@ impl Driver {
         }
         for state in ready.take_read_states() {
             let read = state.request_ctx.first_chunk().expect("reads are named by eight bytes");
-            self.queue.push_back(Action::Confirmed { read: u64::from_le_bytes(*read) });
+            self.queue.push_back(Action::ReadConfirmed { read: u64::from_le_bytes(*read) });
         }
         let entries = ready.take_entries().into();
         self.half = Some(Half { ready, entries });
@@ -209,8 +209,8 @@ impl Driver {
             MessageType::MsgHeartbeatResponse if self.heartbeat.0 == message.to => self.heartbeat.1,
             _ => 0,
         };
-        let Device { is_full, lacks_pieces, .. } = self.device;
-        let frame = Frame::new(self.members.cluster, message, Notes { last, sent_ns, is_full, lacks_pieces });
+        let Device { is_full, lacks_blob_files, .. } = self.device;
+        let frame = Frame::new(self.members.cluster, message, Notes { last, sent_ns, is_full, lacks_blob_files });
         self.queue.push_back(Action::Send(frame));
     }
 
@@ -275,7 +275,7 @@ impl Driver {
     fn follow(&mut self) {
         if self.leader != self.raw.raft.leader_id {
             self.leader = self.raw.raft.leader_id;
-            self.queue.push_back(Action::Follow { leader: self.leader() });
+            self.queue.push_back(Action::LeaderChanged { leader: self.leader() });
         }
     }
 }

@@ -186,7 +186,7 @@ fn invariant_2_a_write_is_refused_only_once_what_took_its_place_is_committed() {
     let driver = driver(&journal, begin, None);
     assert_eq!([driver.outcome(1, 1), driver.outcome(1, 2)], [Outcome::Committed, Outcome::Superseded]);
     // Entry 2 of term 3 may itself give way to that of term 2, which another member may still have.
-    assert_eq!([driver.outcome(2, 2), driver.outcome(2, 3), driver.outcome(3, 3)], [Outcome::Open; 3]);
+    assert_eq!([driver.outcome(2, 2), driver.outcome(2, 3), driver.outcome(3, 3)], [Outcome::Pending; 3]);
 }
 
 #[test]
@@ -241,7 +241,7 @@ fn entry_body(start: Position, end: Position, commit: u64, previous_term: u64) -
 /// The driver of a member that has this journal from `begin` on, and checkpoints that begin at `start`.
 fn driver(journal: &Journal, begin: Position, start: Option<Position>) -> Driver {
     let mut entries = Entries::new();
-    journal.scan_range(begin..journal.tail(), &mut |_, record| Ok(entries.note(record)?)).expect("in order");
+    journal.scan_range(begin..journal.tail(), &mut |_, record| Ok(entries.add_record(record)?)).expect("in order");
     entries.finish(start).expect("in order");
     let voters = vec![member(1, Role::Voter), member(2, Role::Voter)];
     let (vote, members) = (Vote::new(CLUSTER, MemberId(1)), Members::new(CLUSTER, 0, voters));
@@ -505,7 +505,7 @@ fn a_transfer_loses_no_write_and_ends_the_lease_first() {
     let to = (leader + 1) % 3;
     let calls: Vec<usize> = (0..5).map(|_| trio.push(leader)).collect();
     trio.nodes[leader].tell(Event::Transfer { to: MemberId(to as u64 + 1) }).unwrap();
-    assert!(!trio.nodes[leader].driver.lease().holds(0));
+    assert!(!trio.nodes[leader].driver.lease().is_valid(0));
     assert!(!trio.nodes[leader].serves(), "nothing new is written");
     let loads = trio.nodes[leader].counts.loads;
     trio.run_until("the other one serves", |trio| trio.leader() == Some(to));
@@ -681,7 +681,7 @@ fn members_know_of_each_other_who_has_no_room() {
     let full =
         |trio: &Trio| -> Vec<bool> { trio.nodes[leader].driver.status().iter().map(|member| member.is_full).collect() };
     for is_full in [true, false] {
-        trio.nodes[other].tell(Event::Room { is_full }).unwrap();
+        trio.nodes[other].tell(Event::DiskSpace { is_full }).unwrap();
         trio.run(ELECTION_STEPS);
         let expected: Vec<bool> = (0..3).map(|place| is_full && place == other).collect();
         assert_eq!(full(&trio), expected);

@@ -327,7 +327,7 @@ async fn serve_node(
         };
         tokio::select! {
             // If no other member takes over, the others elect a leader later.
-            _ = async { tokio::join!(cluster.hand_over(None, HANDOVER_MAX), cluster::shards::hand_over(&server)) } => {}
+            _ = async { tokio::join!(cluster.transfer_leadership(None, HANDOVER_MAX), cluster::shards::hand_over(&server)) } => {}
             () = end_scripts => {}
         }
     }

@@ -320,9 +320,9 @@ impl Server {
     /// node from removing keys while clients are paused.
     pub fn serve_removed_keys(self: &Arc<Self>) {
         let clients = Arc::downgrade(&self.clients);
-        self.node.set_keeps_keys(move || clients.upgrade().is_some_and(|clients| clients.keeps_keys()));
+        self.node.set_pause_check(move || clients.upgrade().is_some_and(|clients| clients.keeps_keys()));
         let (weak, runtime) = (Arc::downgrade(self), tokio::runtime::Handle::current());
-        self.node.set_serve(move |ready| {
+        self.node.set_serve_blocked(move |ready| {
             if let Some(server) = weak.upgrade() {
                 runtime.spawn(async move {
                     let mut scratch = Scratch::default();

@@ -53,7 +53,7 @@ pub(super) fn is_quick(action: &Action) -> bool {
             | Action::Send(_)
             | Action::Apply { .. }
             | Action::Committed { .. }
-            | Action::Confirmed { .. }
+            | Action::ReadConfirmed { .. }
     )
 }
 
@@ -80,22 +80,22 @@ impl<'n> Performer<'n> {
             Action::Append(append) => driver.appended(append.write(&node.journal, node.clock.wall_ms())?),
             Action::Sync { end } => cluster.syncer.request(end),
             Action::Send(frame) => cluster.hooks().send(frame),
-            Action::Serve { term, raise } => self.serve(term, raise)?,
-            Action::Hold if !self.try_close() => {
+            Action::StartServing { term, raise } => self.serve(term, raise)?,
+            Action::PauseWrites if !self.try_close() => {
                 self.is_transfer_blocked.set(true);
-                driver.not_held();
+                driver.pause_failed();
             }
-            Action::Hold => {
+            Action::PauseWrites => {
                 if cluster.gate.is_transfer_leased(env::monotonic_ns()) {
                     cluster.gate.mark_lease_held();
                 }
                 driver.stopped(node.journal.effects_end());
             }
-            Action::Stop => {
+            Action::StopServing => {
                 self.stop_serving();
                 driver.stopped(node.journal.effects_end());
             }
-            Action::Follow { leader } => cluster.follow(leader),
+            Action::LeaderChanged { leader } => cluster.follow(leader),
             Action::Load { job, entries } => {
                 cluster.loads_wanted.fetch_add(1, Ordering::AcqRel);
                 cluster.update_drafts(|drafts| drafts.loads += 1);
@@ -103,10 +103,10 @@ impl<'n> Performer<'n> {
             }
             Action::Apply { job, entries } => drop(cluster.jobs.send(Job::Apply { job, entries })),
             Action::Committed { end } => cluster.gate.commit(end),
-            Action::Confirmed { read } => cluster.gate.confirm(read),
-            Action::GiveFiles { to } => cluster.hooks().offer_files(to),
-            Action::TakeCheckpoint => cluster.update_drafts(|drafts| drafts.may_take = true),
-            Action::ForgetBefore { start } => {
+            Action::ReadConfirmed { read } => cluster.gate.confirm(read),
+            Action::OfferSnapshot { to } => cluster.hooks().offer_snapshot(to),
+            Action::InstallCheckpoint => cluster.update_drafts(|drafts| drafts.may_take = true),
+            Action::LogCompacted { start } => {
                 cluster.log_start.store(start.to_raw(), Ordering::Release);
                 cluster.update_drafts(|drafts| drafts.may_forget = true);
             }
@@ -134,7 +134,7 @@ impl<'n> Performer<'n> {
     pub(super) fn record_transfer(&self, event: &Event) {
         if matches!(event, Event::Transfer { .. }) {
             let now_ns = env::monotonic_ns();
-            let is_leased = self.cluster.lease.holds(now_ns + HANDOVER_NS_MAX);
+            let is_leased = self.cluster.lease.is_valid(now_ns + HANDOVER_NS_MAX);
             self.cluster.gate.record_transfer(if is_leased { now_ns + HANDOVER_NS_MAX } else { 0 });
         }
     }

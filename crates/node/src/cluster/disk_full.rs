@@ -54,7 +54,7 @@ impl DiskFullWatch {
         let is_full = node.journal.is_full();
         if is_full != self.is_full {
             self.is_full = is_full;
-            return Some(Event::Room { is_full });
+            return Some(Event::DiskSpace { is_full });
         }
         let cluster = node.cluster.as_ref()?;
         let (serves, now) = (cluster.serves(), Instant::now());
@@ -78,7 +78,7 @@ impl View {
     /// The best successor of `me`: a voter heard of lately, with room and all blob files if there is one, and
     /// with the most entries.
     pub(super) fn successor(&self, me: MemberId) -> Option<&MemberStatus> {
-        self.reachable_voters(me).max_by_key(|one| (!one.is_full, !one.lacks_pieces, one.stored))
+        self.reachable_voters(me).max_by_key(|one| (!one.is_full, !one.lacks_blob_files, one.stored))
     }
 
     /// The successor of `me`, whose disk is full. `None` if writes would not go on then either: they need room on a
@@ -127,7 +127,7 @@ mod tests {
             stored,
             silent_ns,
             is_full,
-            lacks_pieces: false,
+            lacks_blob_files: false,
         };
         let members = vec![
             member(1, Role::Voter, 9, Some(0), false),

@@ -161,15 +161,15 @@ pub(super) fn run(node: &Arc<Node>, mut driver: Driver, messages: &mpsc::Receive
     let cluster = node.cluster.as_ref().expect("only members have a driver");
     let (tick_ns, now_ns) = (driver.tick_ns(), env::monotonic_ns());
     // Before the others hear from this node.
-    let lacks_pieces = node.blobs.store.wanted_count() != Some(0);
-    drop(driver.step(now_ns, Event::Pieces { lacks: lacks_pieces }));
+    let lacks_blob_files = node.blobs.store.wanted_count() != Some(0);
+    drop(driver.step(now_ns, Event::BlobFiles { lacks: lacks_blob_files }));
     let mut thread = DriverThread {
         node,
         cluster,
         performer: Performer::new(node),
         tick_ns,
         next_tick_ns: now_ns + tick_ns,
-        lacks_pieces,
+        lacks_blob_files,
         disk_full: DiskFullWatch::default(),
     };
     let mut active = Active { node: Arc::clone(node), driver, publisher: StatusPublisher::new(now_ns), left: None };
@@ -197,7 +197,7 @@ struct DriverThread<'n> {
     performer: Performer<'n>,
     tick_ns: u64,
     next_tick_ns: u64,
-    lacks_pieces: bool,
+    lacks_blob_files: bool,
     disk_full: DiskFullWatch,
 }
 
@@ -271,7 +271,7 @@ impl DriverThread<'_> {
             self.cluster.push(Input::Proposal);
         }
         let lacks = self.node.blobs.store.wanted_count() != Some(0);
-        let changed = (std::mem::replace(&mut self.lacks_pieces, lacks) != lacks).then_some(Event::Pieces { lacks });
+        let changed = (std::mem::replace(&mut self.lacks_blob_files, lacks) != lacks).then_some(Event::BlobFiles { lacks });
         let event = changed.or_else(|| self.disk_full.poll(self.node, || view(self.cluster, &active.driver)));
         let event = event.unwrap_or(Event::Time);
         self.performer.record_transfer(&event);

@@ -160,7 +160,7 @@ impl Node {
         // What was journaled so far is in no entry: the checkpoints must have all of it.
         if members.role(me) != Some(Role::Storage) {
             self.checkpoint_all(true)?;
-            Append::founding().write(&self.journal, self.clock.wall_ms())?;
+            Append::bootstrap().write(&self.journal, self.clock.wall_ms())?;
             self.journal.sync()?;
         }
         env::write_whole(&*self.disk, MEMBERS_PATH, &members.encode())?;

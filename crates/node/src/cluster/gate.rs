@@ -233,7 +233,7 @@ impl Cluster {
     }
 
     fn check(&self, since: LeaderEpoch, revealed: Position) -> Verdict {
-        self.gate.check(since, revealed, || self.lease.holds(env::monotonic_ns()))
+        self.gate.check(since, revealed, || self.lease.is_valid(env::monotonic_ns()))
     }
 
     /// Whether [`Cluster::settle`] would succeed without waiting.
@@ -316,7 +316,7 @@ impl Cluster {
                 waiting.reads.insert(read, ctx.waker().clone());
             }
             if !std::mem::replace(&mut is_asked, true) {
-                self.notify(Event::Confirm { read });
+                self.notify(Event::ReadIndex { read });
             }
             Poll::Pending
         })

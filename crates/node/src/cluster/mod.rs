@@ -78,7 +78,7 @@ pub trait ClusterHooks: Send + Sync {
     /// These are the members from now on.
     fn members_changed(&self, members: &Members);
     /// The log no longer reaches back to where this member is: it needs a copy of the directory.
-    fn offer_files(&self, to: MemberId);
+    fn offer_snapshot(&self, to: MemberId);
     /// This node leads: commands run as soon as this returns.
     fn begin_serving(&self);
     /// Whether a script holds partitions and has done so for a while. Leadership is not handed over then: this node would have to
@@ -288,7 +288,7 @@ impl Cluster {
     ///
     /// # Errors
     /// As [`Cluster::change`]. While a script or another slow command runs, this waits for its end.
-    pub async fn hand_over(&self, to: Option<MemberId>, timeout: Duration) -> Result<(), Option<Refused>> {
+    pub async fn transfer_leadership(&self, to: Option<MemberId>, timeout: Duration) -> Result<(), Option<Refused>> {
         const POLL_INTERVAL: Duration = Duration::from_millis(5);
         let begun = tokio::time::Instant::now();
         while to.is_some() || self.leader() == Some(self.me) {
@@ -387,7 +387,7 @@ impl Cluster {
         const QUIET_WAIT: Duration = Duration::from_millis(200);
         const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(2);
         self.drafts.lock().may_take = false;
-        self.notify(Event::Drafted { shown });
+        self.notify(Event::CheckpointWritten { shown });
         let is_awaited = |drafts: &mut Drafts| !drafts.may_take && drafts.loads == loads;
         let mut drafts = self.drafts.lock();
         let mut waits = |time| self.drafts_changed.wait_while_for(&mut drafts, is_awaited, time).timed_out();
@@ -405,7 +405,7 @@ impl Cluster {
     /// A checkpoint took effect. Waits until the log has forgotten what it does not need any more.
     pub(crate) fn checkpoint_taken(&self, start: Position, keep: Position) {
         self.drafts.lock().may_forget = false;
-        self.notify(Event::CheckpointTaken { start, keep });
+        self.notify(Event::CheckpointInstalled { start, keep });
         let mut drafts = self.drafts.lock();
         while !drafts.may_forget {
             if self.drafts_changed.wait_for(&mut drafts, ELECTION).timed_out() {

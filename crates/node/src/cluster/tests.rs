@@ -17,7 +17,7 @@ struct NoPeers;
 impl ClusterHooks for NoPeers {
     fn send(&self, _: Frame) {}
     fn members_changed(&self, _: &Members) {}
-    fn offer_files(&self, _: MemberId) {}
+    fn offer_snapshot(&self, _: MemberId) {}
     fn begin_serving(&self) {}
     fn has_long_script(&self) -> bool {
         false
@@ -168,6 +168,6 @@ fn a_member_that_stops_while_nobody_leads_does_not_wait_for_a_leader() {
     let cluster = node.cluster.as_ref().expect("it is a member");
     let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build().expect("a runtime");
     let begun = std::time::Instant::now();
-    assert_eq!(runtime.block_on(cluster.hand_over(None, TIMEOUT)), Ok(()));
+    assert_eq!(runtime.block_on(cluster.transfer_leadership(None, TIMEOUT)), Ok(()));
     assert!(begun.elapsed() < TIMEOUT);
 }

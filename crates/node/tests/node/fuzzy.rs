@@ -10,7 +10,7 @@ use journal::SyncMode;
 use keyspace::checkpoint::{BlockWriter, Header};
 use keyspace::partition::Partition;
 use keyspace::pieces::PieceLimits;
-use node::expiry::ENDED_BATCH_MAX;
+use node::expiry::EXPIRED_BATCH_MAX;
 use node::open::checkpoint_path;
 use proptest::prelude::*;
 use proptest::test_runner::{Config, TestRunner};
@@ -140,7 +140,7 @@ fn command(line: &str) -> Step {
 /// fields. Replay must not leave a part of the hash behind when the key has expired.
 #[test]
 fn a_hash_that_ended_whole_does_not_come_back_by_its_fields() {
-    let others = (1..ENDED_BATCH_MAX).map(|number| command(&format!("SET {{h}}{number} x PX 40")));
+    let others = (1..EXPIRED_BATCH_MAX).map(|number| command(&format!("SET {{h}}{number} x PX 40")));
     let hash = ["HSET h f 1", "PEXPIRE h 100", "HPEXPIRE h 50 FIELDS 1 f"].map(command);
     let before: Vec<Step> = [Step::Select(2)].into_iter().chain(others).chain(hash).collect();
     // The third database is written after the third step, when the hash has expired.

@@ -13,7 +13,7 @@ fn a_key_that_ends_or_is_evicted_is_handed_over_for_those_who_wait_for_it() {
     let mut rig = Rig::new(SyncMode::Os);
     let handed = Arc::new(Mutex::new(Vec::new()));
     let sink = Arc::clone(&handed);
-    rig.node.set_serve(move |ready| sink.lock().extend(ready.into_iter().map(|ready| (ready.db, ready.key))));
+    rig.node.set_serve_blocked(move |ready| sink.lock().extend(ready.into_iter().map(|ready| (ready.db, ready.key))));
     rig.connection.line("SELECT 3");
     for key in ["ends", "evicted", "nobody's"] {
         rig.connection.line(&format!("XGROUP CREATE {key} g $ MKSTREAM"));
@@ -39,7 +39,7 @@ fn nothing_is_removed_or_evicted_while_clients_are_paused() {
     let mut rig = Rig::new(SyncMode::Os);
     let still = Arc::new(AtomicBool::new(true));
     let paused = Arc::clone(&still);
-    rig.node.set_keeps_keys(move || paused.load(Ordering::Relaxed));
+    rig.node.set_pause_check(move || paused.load(Ordering::Relaxed));
     rig.connection.line("SET ends v PX 10");
     rig.connection.line("SET stays v");
     rig.clock.advance_ms(10);

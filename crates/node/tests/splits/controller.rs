@@ -248,7 +248,7 @@ impl World {
             for to in std::mem::take(&mut node.needy) {
                 self.send_snapshot(place, shard, to);
             }
-            let has_removed = |leader: &usize| self.machines[*leader].replicas[&shard].driver.members().is_spent(id);
+            let has_removed = |leader: &usize| self.machines[*leader].replicas[&shard].driver.members().was_removed(id);
             if self.leaders(shard).iter().any(has_removed) || (is_empty && self.machines[place].map.is_canceled(shard))
             {
                 self.machines[place].replicas.remove(&shard);

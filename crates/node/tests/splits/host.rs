@@ -64,7 +64,7 @@ impl SplitHost for Host {
 
     fn discard(&self, _: Vec<Garbage>) {}
 
-    fn let_serve(&self, ready: Vec<Ready>) {
+    fn serve_blocked(&self, ready: Vec<Ready>) {
         assert!(ready.is_empty(), "no command blocks here");
     }
 }

@@ -92,7 +92,7 @@ pub struct Node {
     pub store: Arc<Store>,
     pub uploads: BTreeMap<u64, Upload>,
     pub(super) unsettled: Unsettled,
-    pub(super) lacks_pieces: bool,
+    pub(super) lacks_blob_files: bool,
     pub driver: Driver,
     lease: Lease,
     /// Whether the lease held when it was last looked at: what one may not rely on.
@@ -230,7 +230,7 @@ impl Node {
         node.applied_end = node.journal.content_end();
         (node.is_loaded, node.plant) = (true, Plant::EarlyCheckpoint);
         (0..PARTITIONS).for_each(|_| node.checkpoint_some());
-        Append::founding().write(&node.journal, node.clock.wall_ms()).expect("appended");
+        Append::bootstrap().write(&node.journal, node.clock.wall_ms()).expect("appended");
         node.journal.sync().expect("synced");
         Node::open(node.disk.clone(), Arc::clone(&node.clock), 2, Plant::Nothing)
     }
@@ -249,7 +249,7 @@ impl Node {
         let start = checkpoint_start(&disk);
         let options = journal_options(&clock, seed);
         let mut entries = Entries::new();
-        let mut note = |_: Position, record: &Record<'_>| Ok(entries.note(record)?);
+        let mut note = |_: Position, record: &Record<'_>| Ok(entries.add_record(record)?);
         let (journal, recovered) = Journal::open(Arc::new(disk.clone()), options, start, &mut note).expect("opens");
         entries.finish(start).expect("in order");
         let vote = Vote::decode(&file(&disk, VOTE_PATH).expect("there")).expect("whole");
@@ -263,8 +263,8 @@ impl Node {
         let store = Store::new(Arc::new(disk.clone()));
         store.resume().expect("the disk cleans up");
         // Before the others hear from it.
-        let lacks_pieces = store.wanted_count() != Some(0);
-        let told = driver.step(clock.monotonic_ns(), Event::Pieces { lacks: lacks_pieces });
+        let lacks_blob_files = store.wanted_count() != Some(0);
+        let told = driver.step(clock.monotonic_ns(), Event::BlobFiles { lacks: lacks_blob_files });
         told.expect("own events are not refused");
         let mut node = Node {
             id: vote.member,
@@ -279,7 +279,7 @@ impl Node {
             store,
             uploads: BTreeMap::new(),
             unsettled: Unsettled::new(),
-            lacks_pieces,
+            lacks_blob_files,
             lease: driver.lease(),
             driver,
             lease_seen: false,
@@ -395,7 +395,7 @@ impl Node {
                 self.driver.appended(appended);
             }
             Action::Sync { end } if self.plant == Plant::UnsyncedAck => self.later.push_back(Event::Synced { end }),
-            Action::Sync { .. } | Action::Follow { .. } => {}
+            Action::Sync { .. } | Action::LeaderChanged { .. } => {}
             Action::Send(frame) => {
                 let mut bytes = Vec::new();
                 if (frame.is_urgent() || !self.hangs) && frame.write(&self.journal, &mut bytes).is_ok() {
@@ -406,26 +406,26 @@ impl Node {
                     }
                 }
             }
-            Action::Serve { term, raise } => self.serve(term, raise),
-            Action::Hold if self.is_busy => self.driver.not_held(),
-            Action::Hold => self.close_doors(),
-            Action::Stop => self.stop(),
+            Action::StartServing { term, raise } => self.serve(term, raise),
+            Action::PauseWrites if self.is_busy => self.driver.pause_failed(),
+            Action::PauseWrites => self.close_doors(),
+            Action::StopServing => self.stop(),
             Action::Load { job, entries } => {
                 (self.is_loaded, self.draft, self.drafted) = (false, Draft::default(), None);
                 self.jobs.push_back(Job::Load { job, entries });
             }
             Action::Apply { job, entries } => self.jobs.push_back(Job::Apply { job, entries }),
             Action::Committed { end } => (self.frontier, self.unsettled.committed) = (Some(end), end),
-            Action::Confirmed { read } => {
+            Action::ReadConfirmed { read } => {
                 let held = self.held.iter_mut().filter(|held| held.call as u64 == read);
                 held.for_each(|held| held.is_confirmed = true);
             }
-            Action::GiveFiles { to } => self.needy.push(to),
-            Action::TakeCheckpoint => {
+            Action::OfferSnapshot { to } => self.needy.push(to),
+            Action::InstallCheckpoint => {
                 let draft = self.drafted.take().expect("only what was drafted takes effect");
                 self.take_checkpoint(draft);
             }
-            Action::ForgetBefore { start } => self.remove_segments(start),
+            Action::LogCompacted { start } => self.remove_segments(start),
             Action::EnableFeatures(features) => self.features |= features,
             Action::Removed => self.is_removed = true,
             Action::Retire(fault) => self.fault = Some(fault),
@@ -563,7 +563,7 @@ impl Node {
     }
 
     pub fn has_lease(&self) -> bool {
-        self.lease.holds(self.clock.monotonic_ns())
+        self.lease.is_valid(self.clock.monotonic_ns())
     }
 
     pub fn journal_end(&self) -> Position {
@@ -589,7 +589,7 @@ impl Node {
 
     /// The gate.
     pub fn resolve(&mut self) {
-        let is_leased = self.lease.holds(self.clock.monotonic_ns());
+        let is_leased = self.lease.is_valid(self.clock.monotonic_ns());
         self.lease_seen = is_leased;
         let (driver, answers, frontier, counts) = (&self.driver, &mut self.answers, self.frontier, &mut self.counts);
         let (plant, mut unconfirmed) = (self.plant, Vec::new());
@@ -598,7 +598,7 @@ impl Node {
                 _ if plant == Plant::EarlyAck => Outcome::Committed,
                 Some((index, term)) => driver.outcome(index, term),
                 None if frontier.is_some_and(|frontier| held.revealed <= frontier) => Outcome::Committed,
-                None => Outcome::Open,
+                None => Outcome::Pending,
             };
             if outcome == Outcome::Committed && !held.is_confirmed && !is_leased {
                 if !held.is_asked {
@@ -611,7 +611,7 @@ impl Node {
                 Outcome::Committed => answers.push((held.call, true)),
                 Outcome::Superseded => answers.push((held.call, false)),
                 Outcome::Unknown => {}
-                Outcome::Open => return true,
+                Outcome::Pending => return true,
             }
             counts.confirmed_reads += u64::from(held.is_read && held.is_confirmed);
             counts.leased_reads += u64::from(held.is_read && !held.is_confirmed);
@@ -619,7 +619,7 @@ impl Node {
         });
         for read in unconfirmed {
             // It may have stopped leading meanwhile: then the read is dropped.
-            let _ = self.tell(Event::Confirm { read });
+            let _ = self.tell(Event::ReadIndex { read });
         }
     }
 
@@ -736,7 +736,7 @@ impl Node {
             return;
         }
         self.drafted = Some(draft);
-        self.tell(Event::Drafted { shown }).expect("own events are not refused");
+        self.tell(Event::CheckpointWritten { shown }).expect("own events are not refused");
     }
 
     fn take_checkpoint(&mut self, draft: Draft) {
@@ -750,7 +750,7 @@ impl Node {
         self.checkpoint_start = draft.starts.into_iter().min().expect("there are partitions");
         let end = self.journal.content_end();
         let keep = Position { offset: end.offset.saturating_sub(self.keep_bytes), ..end };
-        self.later.push_back(Event::CheckpointTaken { start: self.checkpoint_start, keep });
+        self.later.push_back(Event::CheckpointInstalled { start: self.checkpoint_start, keep });
     }
 
     fn live_segments(&self) -> BTreeSet<u32> {

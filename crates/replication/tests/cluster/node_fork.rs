@@ -32,7 +32,7 @@ impl Node {
         keyspace.lock(CATALOG_PARTITION).store_empty_share();
         let part = |id| encode_part(&keyspace.lock(id), journal.content_end(), &journal);
         write_checkpoint(&disk, &keyspace.ids().map(part).collect::<Vec<_>>());
-        Append::founding().write(&journal, clock.wall_ms()).expect("appended");
+        Append::bootstrap().write(&journal, clock.wall_ms()).expect("appended");
         journal.sync().expect("synced");
         env::write_whole(&disk, MEMBERS_PATH, &members.encode()).expect("written");
         env::write_whole(&disk, VOTE_PATH, &Vote::new(members.cluster, members.list()[0].id).encode())

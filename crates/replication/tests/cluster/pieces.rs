@@ -156,8 +156,8 @@ impl Node {
     /// Tells the others whether this node lacks files.
     pub fn tell_pieces(&mut self) {
         let lacks = self.store.wanted_count() != Some(0);
-        if std::mem::replace(&mut self.lacks_pieces, lacks) != lacks {
-            self.tell(Event::Pieces { lacks }).expect("own events are not refused");
+        if std::mem::replace(&mut self.lacks_blob_files, lacks) != lacks {
+            self.tell(Event::BlobFiles { lacks }).expect("own events are not refused");
         }
     }
 

@@ -408,7 +408,7 @@ impl World {
         let lost =
             status.iter().find(|status| status.member.role == Role::Voter && self.place_of(status.member.id).is_none());
         // Nobody goes whose files another one still needs.
-        let lacks = |gone: MemberId| status.iter().any(|status| status.member.id != gone && status.lacks_pieces);
+        let lacks = |gone: MemberId| status.iter().any(|status| status.member.id != gone && status.lacks_blob_files);
         if let Some(lost) = lost {
             if !lacks(lost.member.id) {
                 let gone = Event::Change(Change::Remove(lost.member.id));
@@ -418,7 +418,7 @@ impl World {
             if self.place_of(learner.member.id).is_none() {
                 self.join(leader, learner.member.id);
             } else if last < learner.stored + 5
-                && !learner.lacks_pieces
+                && !learner.lacks_blob_files
                 && let Some(node) = self.awake(leader)
             {
                 let promoted = Member { role: Role::Voter, ..learner.member.clone() };
@@ -494,7 +494,7 @@ impl World {
     fn is_gone(&self, place: usize) -> bool {
         let Some(id) = self.machines[place].node.as_ref().map(|node| node.id) else { return false };
         let nodes = || self.machines.iter().filter_map(|machine| machine.node.as_ref());
-        let knows = |node: &&Node| node.driver.members().is_spent(id);
+        let knows = |node: &&Node| node.driver.members().was_removed(id);
         let is_widely_known = |leader: &Node| {
             let voters = || leader.driver.members().list().iter().filter(|member| member.role == Role::Voter);
             let is_voter = |node: &&Node| voters().any(|voter| voter.id == node.id);

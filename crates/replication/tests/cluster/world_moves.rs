@@ -54,7 +54,7 @@ impl World {
         for Snapshot { to, last, files, .. } in arrived {
             let Some(taker) = self.place_of(to).and_then(|place| self.awake(place)) else { continue };
             let is_current =
-                taker.driver.members().admits_files(to, &Members::decode(&files[MEMBERS_PATH]).expect("whole"));
+                taker.driver.members().accepts_snapshot(to, &Members::decode(&files[MEMBERS_PATH]).expect("whole"));
             if taker.driver.last() <= last && (taker.driver.has_log() || is_current || takes_any) {
                 taker.take_files(files, seed);
             }

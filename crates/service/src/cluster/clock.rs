@@ -195,7 +195,7 @@ pub(super) async fn maintain(coordinator: Arc<Coordinator>) {
             && let Some(to) = successor(cluster, candidates.as_deref())
         {
             tracing::warn!(member = to.0, "this node's system clock is skewed; transferring leadership");
-            if let Err(Some(refused)) = cluster.hand_over(Some(to), TRANSFER_TIME_MAX).await {
+            if let Err(Some(refused)) = cluster.transfer_leadership(Some(to), TRANSFER_TIME_MAX).await {
                 tracing::warn!(%refused, "cannot transfer leadership");
             }
             let was_blind = candidates.is_none() && cluster.leader() != Some(cluster.me());
@@ -211,5 +211,5 @@ fn successor(cluster: &Cluster, candidates: Option<&[MemberId]>) -> Option<Membe
     let view = cluster.cached_view();
     let voters = view.reachable_voters(cluster.me()).filter(|one| !one.is_full);
     let suitable = voters.filter(|one| candidates.is_none_or(|candidates| candidates.contains(&one.member.id)));
-    suitable.max_by_key(|one| (!one.lacks_pieces, one.stored)).map(|one| one.member.id)
+    suitable.max_by_key(|one| (!one.lacks_blob_files, one.stored)).map(|one| one.member.id)
 }

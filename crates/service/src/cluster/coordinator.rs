@@ -136,7 +136,7 @@ impl ClusterHooks for Coordinator {
         self.peers.follow(members);
     }
 
-    fn offer_files(&self, to: MemberId) {
+    fn offer_snapshot(&self, to: MemberId) {
         let _ = self.lagging.send(to); // Fails only while the server stops.
     }
 

@@ -340,7 +340,7 @@ impl<'a> Enrollment<'a> {
         if let Some(predecessor) = info.members.list().iter().find(is_predecessor) {
             return Ok(self.remove(endpoint, info, predecessor.id).await);
         }
-        if self.former.member.is_some_and(|member| !info.members.is_spent(member)) {
+        if self.former.member.is_some_and(|member| !info.members.was_removed(member)) {
             return Ok(Round::Wait(format!("{endpoint} does not know this node's former member")));
         }
         self.join(endpoint, &own).await

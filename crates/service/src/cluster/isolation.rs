@@ -68,7 +68,7 @@ async fn investigate(coordinator: &Coordinator, cluster: &Cluster, hints: &mut B
             if twin.is_ok_and(is_older) {
                 block_in_place(|| fencing::fence_clone(coordinator, &endpoint.to_string()));
             }
-        } else if info.members.is_spent(me) {
+        } else if info.members.was_removed(me) {
             is_removed = true;
             successors.extend(info.members.list().iter().filter_map(Endpoint::of));
         } else {

@@ -601,7 +601,7 @@ async fn fetch(coordinator: &Coordinator, id: PieceId) -> io::Result<()> {
     if block_in_place(|| cluster.view()).is_none_or(|view| view.applied < last) {
         return Err(io::ErrorKind::WouldBlock.into());
     }
-    if block_in_place(|| coordinator.node.give_up_blob(id))? {
+    if block_in_place(|| coordinator.node.abort_blob_fetch(id))? {
         tracing::error!(%id, "a blob file is lost: no member has it; `larder check` names the blob");
     }
     Ok(())

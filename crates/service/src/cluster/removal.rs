@@ -111,7 +111,7 @@ pub(super) async fn serve(coordinator: &Coordinator, mut stream: Stream) -> io::
     stream.read_exact(&mut asked).await?;
     let id = MemberId(stream.read_u64().await?);
     let members = cluster.members();
-    let is_removed = members.cluster == ClusterId(asked) && members.is_spent(id);
+    let is_removed = members.cluster == ClusterId(asked) && members.was_removed(id);
     stream.write_u8(u8::from(is_removed)).await?;
     stream.flush().await
 }

@@ -90,7 +90,7 @@ pub(super) async fn watch(coordinator: Arc<Coordinator>, mut reports: mpsc::Rece
     let (logged, mut handover_interval, mut next_handover) = (RepeatFilter::default(), POLL_INTERVAL, Instant::now());
     loop {
         if cluster.serves() && next_handover <= Instant::now() {
-            let _ = cluster.hand_over(None, HANDOVER_TIME_MAX).await; // The request below sees whether it has worked.
+            let _ = cluster.transfer_leadership(None, HANDOVER_TIME_MAX).await; // The request below sees whether it has worked.
             handover_interval = HANDOVER_INTERVAL_MAX.min(handover_interval * 2);
             next_handover = Instant::now() + handover_interval;
         }

@@ -164,7 +164,7 @@ pub(super) fn caught_up(view: &View) -> impl Iterator<Item = MemberId> {
         one.member.role == Role::Learner
             && view.last.index <= one.stored + LAG_ENTRIES_MAX
             && 0 < one.stored
-            && !one.lacks_pieces
+            && !one.lacks_blob_files
             && one.silent_ns.is_some_and(|silent| silent < ELECTION.as_nanos() as u64)
     };
     view.members.iter().filter(has_caught_up).map(|one| one.member.id)
@@ -227,7 +227,7 @@ async fn carry_out(coordinator: &Coordinator, decision: Decision) -> Result<(), 
         Action::Remove(member) if replicas.is_copying_to(MemberId(member)) => return Ok(()),
         Action::TransferLeadership(to) => {
             tracing::info!("{decision}");
-            let transferred = cluster.hand_over(Some(MemberId(to)), TRANSFER_TIME_MAX).await;
+            let transferred = cluster.transfer_leadership(Some(MemberId(to)), TRANSFER_TIME_MAX).await;
             return transferred.map_err(|refused| refused.map(|refused| refused.to_string()).unwrap_or_default());
         }
         Action::AddLearner(member) => (member, &[Role::Learner]),

@@ -102,7 +102,7 @@ fn member_view(member: &Member, seen: &[MemberStatus]) -> MemberView {
         state: state(silent_ns.map(Duration::from_nanos)),
         silent_ms: silent_ns.map(|silent_ns| silent_ns / 1_000_000),
         stored: status.map_or(0, |status| status.stored),
-        lacks_blobs: status.is_some_and(|status| status.lacks_pieces),
+        lacks_blobs: status.is_some_and(|status| status.lacks_blob_files),
     }
 }
 
@@ -243,7 +243,7 @@ async fn check_pieces_remain(cluster: &Cluster, gone: MemberId) -> Result<(), St
     let is_alive = |status: &MemberStatus| status.silent_ns.is_some_and(|ns| Duration::from_nanos(ns) < SUSPECT_AFTER);
     loop {
         let seen = cluster.cached_view();
-        let lacking = seen.members.iter().find(|one| one.member.id != gone && one.lacks_pieces && is_alive(one));
+        let lacking = seen.members.iter().find(|one| one.member.id != gone && one.lacks_blob_files && is_alive(one));
         match lacking {
             None => return Ok(()),
             Some(one) if HANDOVER_TIME_MAX < begun.elapsed() => {
@@ -262,7 +262,7 @@ async fn hand_over(cluster: &Cluster, to: Option<MemberId>) -> Result<(), String
     if to == Some(cluster.me()) {
         return Ok(());
     }
-    cluster.hand_over(to, HANDOVER_TIME_MAX).await.map_err(|refused| match refused {
+    cluster.transfer_leadership(to, HANDOVER_TIME_MAX).await.map_err(|refused| match refused {
         Some(refused) => format!("ERR {refused}"),
         None => "ERR the node is stopping".to_owned(),
     })?;

@@ -94,7 +94,7 @@ impl Executor {
     /// Whether [`Executor::wait_for_admission`] must be called.
     #[inline]
     pub(super) fn may_have_to_wait(&self) -> bool {
-        self.server.clients.is_pausing() || self.server.node.is_crowded() || self.server.node.must_forward()
+        self.server.clients.is_pausing() || self.server.node.throttles_writes() || self.server.node.must_forward()
     }
 
     /// Waits while this node does not lead, while CLIENT PAUSE holds the command back, and briefly while memory is far
@@ -130,7 +130,7 @@ impl Executor {
             }
             self.refresh_clock(moment);
         }
-        if is_write && self.server.node.is_crowded() {
+        if is_write && self.server.node.throttles_writes() {
             transport.flush(self).await?;
             tokio::time::sleep(MEMORY_THROTTLE_DELAY).await;
             self.refresh_clock(moment);

@@ -74,7 +74,7 @@ impl<'w> Write<'w> {
         let (node, mut garbage) = (&self.permit.server.node, Vec::new());
         let committed = self.tx.commit(&mut garbage);
         node.discard(garbage);
-        node.let_serve(committed.ready);
+        node.serve_blocked(committed.ready);
         committed.revealed
     }
 }
@@ -245,11 +245,11 @@ impl Link<'_> {
                 Some(NO_SPACE) => Some(NO_SPACE),
                 Some(_) => Some(NO_MEMORY),
                 None if !self.has_disk_space(bytes) => Some(NO_SPACE),
-                None if !node.is_crowded() => break,
+                None if !node.throttles_writes() => break,
                 None if node.has_stopped_spilling() => {
                     // Nothing else writes now. So if another search frees nothing, the keys alone need too much.
                     let (used, _) = node.memory_used_bytes();
-                    node.search_values_again();
+                    node.restart_spill_sweep();
                     searched_at.replace(used).is_some_and(|before| before <= used).then_some(NO_MEMORY)
                 }
                 None => None,

@@ -107,7 +107,7 @@ fn run(
     let mut debugged = debugging.run(engine, &mut session, &|| server.node.moment(), Box::new(line));
     drop(alone);
     server.node.discard(std::mem::take(&mut debugged.scratch.garbage));
-    server.node.let_serve(std::mem::take(&mut debugged.scratch.ready));
+    server.node.serve_blocked(std::mem::take(&mut debugged.scratch.ready));
     tracing::info!(client = client.id(), "script debugging session ended");
     drop(to_client.blocking_send(ScriptOutput { bytes: debugged.reply, revealed: debugged.revealed }));
 }

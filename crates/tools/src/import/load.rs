@@ -146,7 +146,7 @@ impl<'l> Loader<'l> {
             if self.node.journal.is_full() || (LARGE_BYTES < bytes && !has_room()) {
                 return Err(Failure::NoSpace);
             }
-            if !self.node.is_crowded() {
+            if !self.node.throttles_writes() {
                 return Ok(());
             }
             if self.node.has_stopped_spilling() {
@@ -156,7 +156,7 @@ impl<'l> Loader<'l> {
                     return Err(self.too_little_memory());
                 }
                 searched_at = Some(used);
-                self.node.search_values_again();
+                self.node.restart_spill_sweep();
             }
             std::thread::sleep(CROWDED_PAUSE);
         }

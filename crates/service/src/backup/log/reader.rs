@@ -15,7 +15,7 @@ use journal::{HEADER_BYTES, Journal, Position, Record, SegmentId, record_bytes, 
 use node::cluster::Cluster;
 use node::manifest::Features;
 use node::{Node, blob_files};
-use replication::{Entry, LogEnd, StatedEntry};
+use replication::{Entry, LogEnd, EntryRecord};
 use std::collections::VecDeque;
 use std::fs::File;
 use std::io;
@@ -142,7 +142,7 @@ pub struct EntryReader {
     /// The journal was scanned up to here.
     scanned: Position,
     /// The entries after `last` that the scan has found. The last ones may still be superseded.
-    pending: VecDeque<StatedEntry>,
+    pending: VecDeque<EntryRecord>,
     /// The greatest index that a scanned record states as committed.
     commit: u64,
 }
@@ -159,7 +159,7 @@ impl EntryReader {
             // The record of the next entry comes after all records with a lower index.
             let mut is_found = false;
             scan(journal, first_in(segment)..end.min(first_in(segment.next())), |_, record| {
-                is_found |= StatedEntry::of(record).is_some_and(|stated| stated.entry.index <= last.position + 1);
+                is_found |= EntryRecord::of(record).is_some_and(|stated| stated.entry.index <= last.position + 1);
             })?;
             match segments.iter().find(|earlier| earlier.id.next() == segment) {
                 Some(earlier) if !is_found => segment = earlier.id,
@@ -196,7 +196,7 @@ impl EntryReader {
 
     fn scan_to(&mut self, journal: &Journal, end: Position) -> Result<(), Error> {
         scan(journal, self.scanned..end, |_, record| {
-            let Some(stated) = StatedEntry::of(record) else { return };
+            let Some(stated) = EntryRecord::of(record) else { return };
             self.pending.truncate(self.pending.partition_point(|earlier| earlier.entry.index < stated.entry.index));
             self.pending.extend(Some(stated).filter(|_| self.last.position < stated.entry.index));
             self.commit = self.commit.max(stated.commit);

@@ -116,7 +116,7 @@ async fn lead(coordinator: &Arc<Coordinator>, epoch: LeaderEpoch, generation: &m
                 "there is no room for uploads; transferring leadership to a member that has some"
             );
             next_transfer = now + TRANSFER_INTERVAL;
-            let _ = cluster.hand_over(Some(to), TRANSFER_TIME_MAX).await; // It is tried again.
+            let _ = cluster.transfer_leadership(Some(to), TRANSFER_TIME_MAX).await; // It is tried again.
         }
         while polls.try_join_next().is_some() {}
         if let Ok(Some((id, stat))) = tokio::time::timeout(TURN_INTERVAL, answers.recv()).await

@@ -45,7 +45,7 @@ impl Replica {
             damage.next_handover = Instant::now() + HANDOVER_TIME_MAX;
             let replica = Arc::clone(self);
             // If it fails, it is repeated.
-            tokio::spawn(async move { drop(replica.cluster().hand_over(None, HANDOVER_TIME_MAX).await) });
+            tokio::spawn(async move { drop(replica.cluster().transfer_leadership(None, HANDOVER_TIME_MAX).await) });
         }
         false
     }

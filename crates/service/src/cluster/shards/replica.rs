@@ -228,7 +228,7 @@ impl ClusterHooks for Hooks {
         });
     }
 
-    fn offer_files(&self, to: MemberId) {
+    fn offer_snapshot(&self, to: MemberId) {
         let _runtime = self.runtime.enter();
         self.with(|replica| snapshot::offer(&replica, to));
     }

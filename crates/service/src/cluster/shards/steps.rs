@@ -64,7 +64,7 @@ async fn change(server: &Server, action: Action, expected: &Membership) -> Resul
         let done = match operation {
             Operation::Change(change) => change_members(node, change).await,
             Operation::Transfer(to) => {
-                let transferred = cluster.hand_over(Some(to), TRANSFER_TIME_MAX).await;
+                let transferred = cluster.transfer_leadership(Some(to), TRANSFER_TIME_MAX).await;
                 transferred.map_err(|refused| refused.map(|refused| refused.to_string()).unwrap_or_default())
             }
         };

@@ -360,7 +360,7 @@ pub async fn hand_over(server: &Server) {
     let transfer = |replica: Arc<Replica>| async move {
         replica.server.scripts().stop();
         // If no other member takes over, the others elect a leader later.
-        drop(replica.cluster().hand_over(None, HANDOVER_TIME_MAX).await);
+        drop(replica.cluster().transfer_leadership(None, HANDOVER_TIME_MAX).await);
     };
     join_all(shards.replicas().into_iter().map(transfer)).await;
 }
