@@ -67,7 +67,7 @@ struct Named {
 pub fn check(disk: &Arc<dyn Disk>, files_of: FilesOf) -> Result<Report, OpenError> {
     let _lock = inspect::lock(disk)?;
     let Some(mut found) = scan(disk, files_of, true)? else { return Ok(Report::default()) };
-    found.look_for_nameless()?;
+    found.find_orphans()?;
     Ok(found.report)
 }
 
@@ -254,7 +254,7 @@ impl Check {
         }
     }
 
-    fn look_for_nameless(&mut self) -> Result<(), OpenError> {
+    fn find_orphans(&mut self) -> Result<(), OpenError> {
         self.named.sort_unstable();
         let lost_count = self.report.problems.len();
         let (named, dropped, problems) = (&self.named, &self.tail.dropped, &mut self.report.problems);
@@ -319,15 +319,15 @@ fn put_files(out: &mut Vec<(PieceId, Named)>, key: &[u8], name: &[u8], files: Op
 /// # Errors
 /// The file is missing, damaged, or cannot be read.
 pub fn read(store: &Store, id: PieceId, bytes: Option<u64>) -> Result<u64, ReadError> {
-    let piece = store.open(id)?;
-    if bytes.is_some_and(|bytes| bytes != piece.data_bytes()) {
+    let file = store.open(id)?;
+    if bytes.is_some_and(|bytes| bytes != file.data_bytes()) {
         return Err(ReadError::Damaged {
             id,
-            offset: piece.data_bytes(),
+            offset: file.data_bytes(),
             what: "the length does not match the blob's",
         });
     }
     let mut block = Vec::new();
-    (0..piece.block_count()).try_for_each(|index| piece.read_block(index, &mut block, ReadMode::Wait))?;
-    Ok(piece.data_bytes())
+    (0..file.block_count()).try_for_each(|index| file.read_block(index, &mut block, ReadMode::Wait))?;
+    Ok(file.data_bytes())
 }

@@ -50,8 +50,8 @@ pub struct Blobs {
     waiting: Mutex<Vec<(Position, Pieces)>>,
 }
 
-fn changes_of(pieces: Pieces) -> Changes {
-    Changes { kept: pieces.kept, dropped: pieces.dropped }
+fn changes_of(change: Pieces) -> Changes {
+    Changes { kept: change.kept, dropped: change.dropped }
 }
 
 impl Blobs {
@@ -74,11 +74,11 @@ impl Blobs {
 }
 
 /// What a start must know of the batches that it replayed, to tell which files have a name.
-pub(crate) fn replayed(pieces: Vec<(Position, Pieces)>) -> Changes {
+pub(crate) fn replayed(batches: Vec<(Position, Pieces)>) -> Changes {
     let mut all = Changes::default();
-    for (_, pieces) in pieces {
-        all.kept.extend(pieces.kept);
-        all.dropped.extend(pieces.dropped);
+    for (_, change) in batches {
+        all.kept.extend(change.kept);
+        all.dropped.extend(change.dropped);
     }
     all
 }
@@ -103,13 +103,13 @@ impl Node {
             std::mem::take(&mut *waiting).into_iter().partition(|(at, _)| *at <= end);
         *waiting = later;
         let mut settled = settled.into_iter();
-        while let Some((end, pieces)) = settled.next() {
-            if let Err(error) = self.blobs.store.settle(&changes_of(pieces.clone())) {
-                waiting.extend([(end, pieces)].into_iter().chain(settled));
+        while let Some((end, change)) = settled.next() {
+            if let Err(error) = self.blobs.store.settle(&changes_of(change.clone())) {
+                waiting.extend([(end, change)].into_iter().chain(settled));
                 return Err(error);
             }
         }
-        if self.journal.sync_mode() == SyncMode::Os && waiting.iter().any(|(_, pieces)| !pieces.dropped.is_empty()) {
+        if self.journal.sync_mode() == SyncMode::Os && waiting.iter().any(|(_, change)| !change.dropped.is_empty()) {
             // Nobody else asks for it, and the space of removed blobs would stay taken.
             self.journal.request_sync();
         }
@@ -125,7 +125,7 @@ impl Node {
         self.settle_blobs()?;
         let is_open = {
             let waiting = self.blobs.waiting.lock();
-            let mut changed = waiting.iter().flat_map(|(_, pieces)| pieces.kept.iter().chain(&pieces.dropped));
+            let mut changed = waiting.iter().flat_map(|(_, change)| change.kept.iter().chain(&change.dropped));
             changed.any(|id| id.0[0] == first)
         };
         if is_open { Ok(None) } else { self.blobs.store.named(first).map(Some) }
@@ -145,7 +145,7 @@ impl Node {
         self.await_blob_commands();
         self.settle_blobs()?;
         let waiting: BTreeSet<PieceId> =
-            self.blobs.waiting.lock().iter().flat_map(|(_, pieces)| pieces.kept.iter().copied()).collect();
+            self.blobs.waiting.lock().iter().flat_map(|(_, change)| change.kept.iter().copied()).collect();
         let mut unnamed = Vec::new();
         for id in ids {
             if !waiting.contains(&id) && !store.has_name(id)? {
@@ -168,7 +168,7 @@ impl Node {
     /// `WouldBlock`: it is being decided whether the blob was removed. Or the operating system refused. Call it again.
     pub fn abort_blob_fetch(&self, id: PieceId) -> io::Result<bool> {
         self.settle_blobs()?;
-        let is_open = self.blobs.waiting.lock().iter().any(|(_, pieces)| pieces.dropped.contains(&id));
+        let is_open = self.blobs.waiting.lock().iter().any(|(_, change)| change.dropped.contains(&id));
         if is_open { Err(io::ErrorKind::WouldBlock.into()) } else { self.blobs.store.give_up(id) }
     }
 
@@ -177,7 +177,7 @@ impl Node {
         if let Err(error) = self.settle_blobs() {
             tracing::warn!(%error, "cannot move blob files; will retry");
         }
-        self.blobs.uploads.give_up_idle(self.clock.monotonic_ns());
+        self.blobs.uploads.discard_idle(self.clock.monotonic_ns());
         self.scrub_turn();
     }
 
@@ -204,14 +204,14 @@ impl Node {
 pub struct Uploads(Mutex<BTreeMap<Vec<u8>, Upload>>);
 
 struct Upload {
-    pieces: Vec<Unnamed>,
+    files: Vec<Unnamed>,
     received_ns: u64,
 }
 
 impl Upload {
     /// Whether its files may get a name.
     fn is_current(&self) -> bool {
-        self.pieces.iter().all(Unnamed::is_current)
+        self.files.iter().all(Unnamed::is_current)
     }
 }
 
@@ -220,11 +220,11 @@ impl Uploads {
     ///
     /// # Errors
     /// Too many files wait, or another node has led the cluster since they were sent. They are returned.
-    pub fn offer(&self, id: &[u8], pieces: Vec<Unnamed>, now_ns: u64) -> Result<(), Vec<Unnamed>> {
+    pub fn offer(&self, id: &[u8], files: Vec<Unnamed>, now_ns: u64) -> Result<(), Vec<Unnamed>> {
         let mut uploads = self.0.lock();
-        let upload = Upload { pieces, received_ns: now_ns };
+        let upload = Upload { files, received_ns: now_ns };
         if UPLOADS_MAX <= uploads.len() || !upload.is_current() {
-            return Err(upload.pieces);
+            return Err(upload.files);
         }
         uploads.insert(id.to_vec(), upload);
         Ok(())
@@ -234,15 +234,15 @@ impl Uploads {
     /// they were sent.
     pub fn take_current(&self, id: &[u8]) -> Option<Vec<Unnamed>> {
         let mut uploads = self.0.lock();
-        if uploads.get(id)?.is_current() { uploads.remove(id).map(|upload| upload.pieces) } else { None }
+        if uploads.get(id)?.is_current() { uploads.remove(id).map(|upload| upload.files) } else { None }
     }
 
     /// Takes files to remove them.
     pub fn take(&self, id: &[u8]) -> Option<Vec<Unnamed>> {
-        self.0.lock().remove(id).map(|upload| upload.pieces)
+        self.0.lock().remove(id).map(|upload| upload.files)
     }
 
-    fn give_up_idle(&self, now_ns: u64) {
+    fn discard_idle(&self, now_ns: u64) {
         let is_idle = |upload: &Upload| {
             let idle_ns = u128::from(now_ns.saturating_sub(upload.received_ns));
             UPLOAD_IDLE_MAX.as_nanos() < idle_ns || !upload.is_current()

@@ -35,7 +35,7 @@ const HOME_BYTES_PER_LOCK: u64 = 64 << 10;
 const BLOCK_BYTES: usize = 64 << 10;
 const WRITE_BYTES: usize = 64 << 10;
 /// How often the housekeeper checks whether there is work.
-const LOOK_INTERVAL: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Even if none is due, a failed cycle is repeated after this pause, or after `RETRY_FACTOR` times its duration if that
 /// is longer: each attempt may fill the disk.
 const RETRY_PAUSE_MIN: Duration = Duration::from_secs(5);
@@ -43,7 +43,7 @@ const RETRY_FACTOR: u32 = 100;
 
 /// After this many checks without a write, a checkpoint disturbs no client, and a tail of this size is worth one,
 /// because it makes the next start faster. If the last cycle wrote much, the tail must be larger in proportion.
-const QUIET_LOOKS: u32 = 10;
+const QUIET_POLLS: u32 = 10;
 const QUIET_TAIL_BYTES: u64 = 4 << 20;
 const QUIET_WRITTEN_DIVISOR: u64 = 16;
 
@@ -207,19 +207,19 @@ impl Node {
     /// Asks for a checkpoint of all partitions, soon. Returns false, and asks for nothing, if one is wanted or in
     /// progress.
     pub fn request_checkpoint(&self) -> bool {
-        let mut state = self.house.state.lock();
+        let mut state = self.housekeeping.state.lock();
         if state.cycles.wanted || state.cycles.is_running() {
             return false;
         }
         state.cycles.schedule();
-        self.house.changed.notify_all();
+        self.housekeeping.changed.notify_all();
         true
     }
 
     /// Asks for a checkpoint of all partitions that starts from now on: after the one in progress, if there is one.
     pub fn schedule_checkpoint(&self) {
-        self.house.state.lock().cycles.schedule();
-        self.house.changed.notify_all();
+        self.housekeeping.state.lock().cycles.schedule();
+        self.housekeeping.changed.notify_all();
     }
 
     /// Writes a checkpoint of all partitions now, after the one in progress if there is one. Blocks.
@@ -227,11 +227,11 @@ impl Node {
     /// # Errors
     /// As [`Node::checkpoint_all`].
     pub fn checkpoint_now(&self) -> Result<(), CheckpointError> {
-        let mut state = self.house.state.lock();
+        let mut state = self.housekeeping.state.lock();
         let awaited = state.cycles.schedule();
-        self.house.changed.notify_all();
+        self.housekeeping.changed.notify_all();
         while state.cycles.ended < awaited && !state.stopping {
-            self.house.changed.wait(&mut state);
+            self.housekeeping.changed.wait(&mut state);
         }
         match state.cycles.succeeded {
             succeeded if awaited <= succeeded => Ok(()),
@@ -242,7 +242,7 @@ impl Node {
 
     /// Whether a checkpoint is being written.
     pub fn is_checkpointing(&self) -> bool {
-        let state = self.house.state.lock();
+        let state = self.housekeeping.state.lock();
         state.cycles.wanted || state.cycles.is_running()
     }
 
@@ -267,7 +267,7 @@ impl Node {
 
     /// Whether the last attempt at a checkpoint failed.
     pub fn checkpoint_failed(&self) -> bool {
-        self.house.state.lock().cycles.failed()
+        self.housekeeping.state.lock().cycles.failed()
     }
 
     /// Number of batches that the last checkpoint may lack. A batch over several partitions counts in each. `now` has
@@ -299,23 +299,23 @@ impl Node {
 
     /// The housekeeper's thread.
     pub(crate) fn run_housekeeper(&self) {
-        let (mut quiet_looks, mut tail_last, mut retry_ns) = (0, Position::ZERO, None);
+        let (mut quiet_polls, mut tail_last, mut retry_ns) = (0, Position::ZERO, None);
         while !self.is_stopping() {
             let wanted = {
-                let mut state = self.house.state.lock();
+                let mut state = self.housekeeping.state.lock();
                 if !state.cycles.wanted && !state.stopping {
-                    self.house.changed.wait_for(&mut state, LOOK_INTERVAL);
+                    self.housekeeping.changed.wait_for(&mut state, POLL_INTERVAL);
                 }
                 state.cycles.wanted
             };
             let tail = self.journal.content_end();
-            quiet_looks = if tail == tail_last { quiet_looks + 1 } else { 0 };
+            quiet_polls = if tail == tail_last { quiet_polls + 1 } else { 0 };
             tail_last = tail;
             let tail_bytes = self.tail_bytes();
             let is_more_than = |bytes: &AtomicU64| bytes.load(Ordering::Relaxed) < tail_bytes;
             let is_due = is_more_than(&self.checkpoints.tail_bytes_due)
-                || (quiet_looks == QUIET_LOOKS && is_more_than(&self.checkpoints.tail_bytes_due_quiet));
-            let merged = self.merge_turn(0 < quiet_looks);
+                || (quiet_polls == QUIET_POLLS && is_more_than(&self.checkpoints.tail_bytes_due_quiet));
+            let merged = self.merge_turn(0 < quiet_polls);
             self.blobs_turn();
             let is_retry_due = retry_ns.is_some_and(|retry_ns| retry_ns <= self.clock.monotonic_ns());
             if wanted || is_due || merged || is_retry_due {
@@ -331,7 +331,7 @@ impl Node {
             Ok(()) | Err(CheckpointError::Stopping | CheckpointError::Aborted) => {}
             Err(error) => {
                 tracing::warn!(%error, "checkpoint failed; the previous checkpoint remains valid");
-                std::thread::sleep(LOOK_INTERVAL);
+                std::thread::sleep(POLL_INTERVAL);
             }
         }
     }
@@ -345,7 +345,7 @@ impl Node {
     /// See [`CheckpointError`]. The previous checkpoints stay valid. After a failed sync, the journal has called the
     /// fatal hook and has stopped.
     pub fn checkpoint_all(&self, even_when_stopping: bool) -> Result<(), CheckpointError> {
-        self.house.state.lock().cycles.begin();
+        self.housekeeping.state.lock().cycles.begin();
         let begun_ns = self.clock.monotonic_ns();
         self.checkpoints.begun_ns.store(begun_ns, Ordering::Relaxed);
         let result = {
@@ -358,8 +358,8 @@ impl Node {
             self.keyspace.ids().for_each(|id| self.keyspace.lock(id).forget_pieces());
             self.remove_drafts();
         }
-        self.house.state.lock().cycles.end(&result);
-        self.house.changed.notify_all();
+        self.housekeeping.state.lock().cycles.end(&result);
+        self.housekeeping.changed.notify_all();
         result
     }
 
@@ -388,8 +388,8 @@ impl Node {
         }
         // A restart will not read what earlier batches say about blob files.
         self.settle_blobs_before(shown)?;
-        self.blobs.store.sync_moves().map_err(|error| self.sync_refused("blobs", error))?;
-        self.name_checkpoints()?;
+        self.blobs.store.sync_moves().map_err(|error| self.sync_failed("blobs", error))?;
+        self.install_checkpoints()?;
         if self.is_salvaged.swap(false, Ordering::AcqRel) {
             self.disk.remove(crate::inspect::SALVAGED_PATH)?;
         }
@@ -400,18 +400,18 @@ impl Node {
         self.checkpoints.finished.store(self.clock.wall_ms().0, Ordering::Release);
         self.counters.checkpoints.fetch_add(1, Ordering::Relaxed);
         if let Some(cluster) = &self.cluster {
-            cluster.checkpoint_taken(self.checkpoints_start(), self.log_keep());
+            cluster.checkpoint_installed(self.checkpoints_start(), self.log_keep());
         }
         self.remove_segments()
     }
 
     /// Has the drafts take effect.
-    fn name_checkpoints(&self) -> Result<(), CheckpointError> {
-        let _names = self.names.lock();
+    fn install_checkpoints(&self) -> Result<(), CheckpointError> {
+        let _files = self.files_lock.lock();
         for id in self.keyspace.ids() {
             self.disk.rename(&draft_path(id), &checkpoint_path(id))?;
         }
-        self.disk.sync_dir(CHECKPOINT_DIR).map_err(|error| self.sync_refused(CHECKPOINT_DIR, error))
+        self.disk.sync_dir(CHECKPOINT_DIR).map_err(|error| self.sync_failed(CHECKPOINT_DIR, error))
     }
 
     /// Where the checkpoints begin: the earliest of them.
@@ -432,7 +432,7 @@ impl Node {
 
     /// A failed sync is never repeated: the second one may report success although data is lost, and segments would be
     /// removed for it. The node stops, as it does after a failed sync of the journal.
-    fn sync_refused(&self, file: &str, source: std::io::Error) -> CheckpointError {
+    fn sync_failed(&self, file: &str, source: std::io::Error) -> CheckpointError {
         if env::is_out_of_descriptors(&source) {
             return source.into(); // It was not even tried.
         }
@@ -483,7 +483,7 @@ impl Node {
         }
         blocks.finish(self.journal.content_end(), &mut file.buffer);
         file.flush()?;
-        file.file.sync_data().map_err(|error| self.sync_refused(&draft, error))?;
+        file.file.sync_data().map_err(|error| self.sync_failed(&draft, error))?;
         // Homes set while the file was written are at or after its start.
         segments.retain(|segment| *segment < header.start.segment.0);
         written.file_bytes += file.offset;
@@ -503,16 +503,16 @@ impl Node {
             {
                 let mut partition = self.keyspace.lock(id);
                 partition.prefetch_buckets(db, cursor, BUCKETS_PER_LOCK);
-                let mut given_bytes = 0;
+                let mut appended_bytes = 0;
                 for _ in 0..BUCKETS_PER_LOCK {
-                    given_bytes += self.give_homes(&mut partition, blocks, db, cursor);
+                    appended_bytes += self.write_homes(&mut partition, blocks, db, cursor);
                     cursor = blocks.add_bucket(&partition, db, cursor);
-                    let is_enough = HOME_BYTES_PER_LOCK <= given_bytes || BLOCK_BYTES <= blocks.pending_bytes();
+                    let is_enough = HOME_BYTES_PER_LOCK <= appended_bytes || BLOCK_BYTES <= blocks.pending_bytes();
                     if cursor == 0 || is_enough || blocks.has_large() {
                         break;
                     }
                 }
-                home_bytes += given_bytes;
+                home_bytes += appended_bytes;
             }
             while blocks.has_large() {
                 blocks.add_piece(&mut self.keyspace.lock(id));
@@ -531,20 +531,20 @@ impl Node {
 
     /// Larger values that are not in the journal are appended to it first; if it has no room, they are written into the
     /// checkpoint. Returns the bytes appended.
-    fn give_homes(&self, partition: &mut keyspace::Partition, blocks: &BlockWriter, db: u8, cursor: u64) -> u64 {
+    fn write_homes(&self, partition: &mut keyspace::Partition, blocks: &BlockWriter, db: u8, cursor: u64) -> u64 {
         let mut homeless: Vec<Vec<u8>> = Vec::new();
         partition.index(db).scan(cursor, |entry| {
             if blocks.needs_home(&entry) {
                 homeless.push(entry.key().to_vec());
             }
         });
-        let mut given_bytes = 0;
+        let mut appended_bytes = 0;
         for key in homeless {
             if let Some(place) = partition.find(db, &key) {
-                given_bytes += partition.write_home(db, place, &self.journal, self.clock.wall_ms()).unwrap_or(0);
+                appended_bytes += partition.write_home(db, place, &self.journal, self.clock.wall_ms()).unwrap_or(0);
             }
         }
-        given_bytes
+        appended_bytes
     }
 
     /// Keeps segments from `first` on, even if no restart needs them: they are still to be copied elsewhere.
@@ -554,7 +554,7 @@ impl Node {
 
     /// Removes segments that no restart needs and no key points into.
     fn remove_segments(&self) -> Result<(), CheckpointError> {
-        let _names = self.names.lock();
+        let _files = self.files_lock.lock();
         let log_start = self.cluster.as_ref().map(|cluster| cluster.log_start().segment);
         let mut needed: BTreeSet<u32> = BTreeSet::new();
         let first_needed = {

@@ -91,9 +91,9 @@ impl Node {
     /// Reads a spilled value on this thread. Returns whether the key has its value, or another one.
     fn fetch_waiting_here(&self, wanted: &Spilled) -> bool {
         match fetch::read(&self.journal, wanted, ReadMode::Wait) {
-            Ok(image) => self.give_back(wanted, image.expect("a waiting read does not give up")).is_ok(),
+            Ok(image) => self.make_resident(wanted, image.expect("a waiting read does not give up")).is_ok(),
             // Merge moved the value before it was read. The key has its new home.
-            Err(_) => !self.still_wants(wanted),
+            Err(_) => !self.is_still_at(wanted),
         }
     }
 }

@@ -32,7 +32,7 @@ impl Node {
         if !self.expiry_enabled.load(Ordering::Relaxed) || self.keyspace.keeps_expired() || self.is_being_filled() {
             return SLEEP_MAX;
         }
-        if self.keeps_keys() {
+        if self.is_paused() {
             return SLEEP_MIN;
         }
         let mut soonest: Option<i64> = None;
@@ -53,11 +53,11 @@ impl Node {
                 let tx = Tx::begin_command(&self.keyspace, &self.journal, &[id], || Needs::Leader, begin, &mut spare);
                 // The leader removes what has expired; here it counts as absent until then.
                 let Ok(mut tx) = tx else { return SLEEP_MAX };
-                let ended = tx.remove_expired(EXPIRED_BATCH_MAX, EXPIRED_BYTES_MAX);
+                let expired = tx.remove_expired(EXPIRED_BATCH_MAX, EXPIRED_BYTES_MAX);
                 let mut garbage = Vec::new();
                 self.serve_blocked(tx.commit(&mut garbage).ready);
                 self.discard(garbage);
-                self.counters.expired.fetch_add(ended, Ordering::Relaxed);
+                self.counters.expired.fetch_add(expired, Ordering::Relaxed);
                 if !self.forward_dead(id, &moment) {
                     return SLEEP_MAX;
                 }

@@ -26,9 +26,9 @@ impl Node {
                 Err(error) => Err(error),
             };
             match image {
-                Ok(image) => self.give_back(&spilled, image)?,
+                Ok(image) => self.make_resident(&spilled, image)?,
                 // Merge moved the value before it was read. The key has its new home.
-                Err(error) if !self.still_wants(&spilled) => drop(error),
+                Err(error) if !self.is_still_at(&spilled) => drop(error),
                 Err(error) => return Err(error),
             }
         }
@@ -48,13 +48,13 @@ impl Node {
         }
     }
 
-    pub(crate) fn give_back(&self, spilled: &Spilled, image: SharedBytes) -> Result<(), ReadError> {
+    pub(crate) fn make_resident(&self, spilled: &Spilled, image: SharedBytes) -> Result<(), ReadError> {
         let mut partition = self.keyspace.lock(spilled.partition);
         let promoted = partition.promote(spilled.db, &spilled.key, spilled.version, image);
         promoted.map(drop).map_err(|_| ReadError::NotThere { position: spilled.position })
     }
 
-    pub(crate) fn still_wants(&self, spilled: &Spilled) -> bool {
+    pub(crate) fn is_still_at(&self, spilled: &Spilled) -> bool {
         let partition = self.keyspace.lock(spilled.partition);
         let Some(place) = partition.find(spilled.db, &spilled.key) else { return false };
         let entry = partition.index(spilled.db).entry(place);

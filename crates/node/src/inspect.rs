@@ -71,7 +71,7 @@ pub fn check(disk: &Arc<dyn Disk>) -> Result<Report, OpenError> {
 /// As [`check`].
 pub fn check_new(disk: &Arc<dyn Disk>, is_known: &dyn Fn(SegmentId) -> bool) -> Result<Report, OpenError> {
     let _lock = lock(disk)?;
-    look(disk, is_known)
+    check_locked(disk, is_known)
 }
 
 /// Whether the directory has any data of a node.
@@ -97,7 +97,7 @@ pub(crate) fn lock(disk: &Arc<dyn Disk>) -> Result<DirLock, OpenError> {
     disk.lock(LOCK_PATH).map_err(OpenError::Lock)
 }
 
-fn look(disk: &Arc<dyn Disk>, is_known: &dyn Fn(SegmentId) -> bool) -> Result<Report, OpenError> {
+fn check_locked(disk: &Arc<dyn Disk>, is_known: &dyn Fn(SegmentId) -> bool) -> Result<Report, OpenError> {
     let mut report = Report::default();
     let Some(bytes) = read_file(&**disk, MANIFEST_PATH)? else {
         report.problems.push(format!("{MANIFEST_PATH}: missing, but the directory contains data"));
@@ -115,7 +115,7 @@ fn look(disk: &Arc<dyn Disk>, is_known: &dyn Fn(SegmentId) -> bool) -> Result<Re
         Err(manifest::Refusal::Features(features)) => return Err(OpenError::Features { features }),
     };
     report.facts.push(format!("{MANIFEST_PATH}: {} partitions", manifest.partition_count));
-    let seen = look_at_checkpoints(disk, manifest.partition_count, is_known, &mut report)?;
+    let seen = check_checkpoints(disk, manifest.partition_count, is_known, &mut report)?;
     let found = repair::report_new(&**disk, seen.start, is_known)?;
     report.facts.extend(found.segments.iter().map(|segment| {
         let end = if segment.sealed { "sealed" } else { "open" };
@@ -163,7 +163,7 @@ struct Seen {
     missing: Vec<PartitionId>,
 }
 
-fn look_at_checkpoints(
+fn check_checkpoints(
     disk: &Arc<dyn Disk>,
     partition_count: u16,
     is_known: &dyn Fn(SegmentId) -> bool,
@@ -184,7 +184,7 @@ fn look_at_checkpoints(
                 entries += loaded.entry_count;
                 seen.start = Some(seen.start.map_or(loaded.header.start, |start| start.min(loaded.header.start)));
                 seen.end = seen.end.max(loaded.end);
-                values += look_at_values(&offline, &partition, is_known, report);
+                values += check_values(&offline, &partition, is_known, report);
             }
             Err(Refusal::Format(format)) => return Err(OpenError::Format { file: path, format }),
             Err(Refusal::Damaged(damage)) => {
@@ -198,7 +198,7 @@ fn look_at_checkpoints(
 }
 
 /// Reads every value that an entry says is in the journal, unless its segment is known. Returns how many were readable.
-fn look_at_values(
+fn check_values(
     offline: &Offline,
     partition: &Partition,
     is_known: &dyn Fn(SegmentId) -> bool,
@@ -241,7 +241,7 @@ fn look_at_values(
 pub fn repair(disk: &Arc<dyn Disk>, salvage: Salvage, salt: u64) -> Result<Vec<String>, OpenError> {
     let _lock = lock(disk)?;
     refuse_if_relied_on(&**disk)?;
-    let report = look(disk, &|_| false)?;
+    let report = check_locked(disk, &|_| false)?;
     if let Some((id, _)) = report.checkpoints.iter().find(|(_, replaceable)| !replaceable) {
         let what = "the journal no longer reaches back to before this checkpoint, so its keys cannot be rebuilt; \
                     restore the directory from a backup";

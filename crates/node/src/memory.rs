@@ -73,8 +73,8 @@ impl MemoryLimit {
 }
 
 /// How often memory is checked with a limit, and without one.
-const LOOK_LIMITED: Duration = Duration::from_millis(5);
-const LOOK_UNLIMITED: Duration = Duration::from_millis(100);
+const INTERVAL_LIMITED: Duration = Duration::from_millis(5);
+const INTERVAL_UNLIMITED: Duration = Duration::from_millis(100);
 /// Most victims under one lock.
 const VICTIMS_PER_LOCK: usize = 16;
 /// After this many locks in a row without a victim, sampling stops. With more partitions, each is tried once.
@@ -100,7 +100,7 @@ pub(crate) struct Memory {
     peak_bytes: AtomicU64,
     weighs: AtomicBool,
     refusing: AtomicBool,
-    crowded: AtomicBool,
+    throttling: AtomicBool,
     sweep: Mutex<Sweep>,
 }
 
@@ -116,7 +116,7 @@ impl Memory {
             peak_bytes: AtomicU64::new(0),
             weighs: AtomicBool::new(false),
             refusing: AtomicBool::new(false),
-            crowded: AtomicBool::new(false),
+            throttling: AtomicBool::new(false),
             sweep: Mutex::default(),
         };
         memory.set(limit);
@@ -218,7 +218,7 @@ impl Node {
     /// Whether writers should wait a little until memory is freed.
     #[inline]
     pub fn throttles_writes(&self) -> bool {
-        self.memory.crowded.load(Ordering::Relaxed)
+        self.memory.throttling.load(Ordering::Relaxed)
     }
 
     /// Whether memory runs over its limit by much while the search for values to spill rests. Those written during its last
@@ -261,8 +261,8 @@ impl Node {
         let limit = self.memory_limit();
         let is_over = limit.bytes_max > 0 && limit.bytes_max < used;
         self.memory.refusing.store(is_over && limit.policy == MemoryPolicy::NoEviction, Ordering::Relaxed);
-        let is_crowded = is_over && limit.bytes_max + limit.bytes_max / 10 < used;
-        self.memory.crowded.store(is_crowded && limit.policy != MemoryPolicy::NoEviction, Ordering::Relaxed);
+        let is_far_over = is_over && limit.bytes_max + limit.bytes_max / 10 < used;
+        self.memory.throttling.store(is_far_over && limit.policy != MemoryPolicy::NoEviction, Ordering::Relaxed);
     }
 
     /// Checks the limit once. Returns the time until the next check.
@@ -272,14 +272,14 @@ impl Node {
         let used = self.measure_memory();
         if limit.bytes_max == 0 {
             self.compact_some();
-            return LOOK_UNLIMITED;
+            return INTERVAL_UNLIMITED;
         }
         if limit.bytes_max < used && limit.policy != MemoryPolicy::NoEviction {
-            self.relieve(&limit, used);
+            self.reclaim(&limit, used);
             self.measure_memory();
         }
         self.compact_some();
-        LOOK_LIMITED
+        INTERVAL_LIMITED
     }
 
     /// Spills what exceeds the limit, on the caller's thread. A bulk load calls this, because it can outrun the periodic check.
@@ -290,7 +290,7 @@ impl Node {
         }
         let used = self.measure_memory();
         if limit.bytes_max < used {
-            self.relieve(&limit, used);
+            self.reclaim(&limit, used);
             self.compact_some();
             self.measure_memory();
         }
@@ -303,7 +303,7 @@ impl Node {
         let used = self.measure_memory();
         let evicts = !matches!(limit.policy, MemoryPolicy::Spill | MemoryPolicy::NoEviction);
         if evicts && 0 < limit.bytes_max && limit.bytes_max < used {
-            self.relieve(&limit, used.min(limit.bytes_max + ROOM_BYTES_MAX));
+            self.reclaim(&limit, used.min(limit.bytes_max + ROOM_BYTES_MAX));
             self.measure_memory();
         }
     }
@@ -318,31 +318,31 @@ impl Node {
 
     /// Reduces memory from `used` bytes to the limit, if possible. Evicts nothing while the journal has no space for
     /// more, because the reserve is for clients' deletes; nor while clients are paused.
-    fn relieve(&self, limit: &MemoryLimit, used: u64) {
+    fn reclaim(&self, limit: &MemoryLimit, used: u64) {
         let excess = used - limit.bytes_max;
         if limit.policy != MemoryPolicy::Spill {
-            if self.journal.is_full() || self.keeps_keys() || self.is_being_filled() {
+            if self.journal.is_full() || self.is_paused() || self.is_being_filled() {
                 return;
             }
-            self.relieve_by_samples(limit, excess);
+            self.reclaim_by_samples(limit, excess);
             return;
         }
         let mut sweep = self.memory.sweep.lock();
         if !sweep.is_awake(used) {
             return;
         }
-        let won = self.relieve_by_samples(limit, excess);
-        if won < excess {
-            self.relieve_by_sweep(&mut sweep, excess - won, used - won);
+        let freed = self.reclaim_by_samples(limit, excess);
+        if freed < excess {
+            self.reclaim_by_sweep(&mut sweep, excess - freed, used - freed);
         }
     }
 
     /// Takes victims from each partition in turn, starting at a random one, until none has any left.
-    fn relieve_by_samples(&self, limit: &MemoryLimit, excess: u64) -> u64 {
+    fn reclaim_by_samples(&self, limit: &MemoryLimit, excess: u64) -> u64 {
         let count = u64::from(self.keyspace.partition_count());
         let start = self.random();
-        let (mut won, mut looks, mut fruitless) = (0u64, 0u64, 0u64);
-        while won < excess && fruitless < count.max(FRUITLESS_MIN) && !self.is_stopping() {
+        let (mut freed, mut looks, mut fruitless) = (0u64, 0u64, 0u64);
+        while freed < excess && fruitless < count.max(FRUITLESS_MIN) && !self.is_stopping() {
             let id = PartitionId((start.wrapping_add(looks) % count) as u16);
             looks += 1;
             let step = match limit.policy {
@@ -350,18 +350,18 @@ impl Node {
                 _ => self.evict_some(id, limit),
             };
             fruitless = if step == 0 { fruitless + 1 } else { 0 };
-            won += step;
+            freed += step;
         }
-        won
+        freed
     }
 
     /// Spills the values that the sweep finds, for one turn at most. Without writes, `used` only shrinks.
-    fn relieve_by_sweep(&self, sweep: &mut Sweep, excess: u64, used: u64) {
-        let (mut won, mut chains) = (0, 0);
-        while won < excess && chains < SWEEP_CHAINS_PER_TURN && sweep.is_awake(used) && !self.is_stopping() {
+    fn reclaim_by_sweep(&self, sweep: &mut Sweep, excess: u64, used: u64) {
+        let (mut freed, mut chains) = (0, 0);
+        while freed < excess && chains < SWEEP_CHAINS_PER_TURN && sweep.is_awake(used) && !self.is_stopping() {
             let (walked, step) = self.sweep_some(sweep, used);
             chains += walked;
-            won += step;
+            freed += step;
         }
     }
 
@@ -380,19 +380,19 @@ impl Node {
             });
             walked += 1;
         }
-        let mut won = keys.iter().map(|key| self.spill_one(&mut partition, sweep.db(), key, moment.now)).sum();
+        let mut freed = keys.iter().map(|key| self.spill_one(&mut partition, sweep.db(), key, moment.now)).sum();
         let (id, garbage) = (partition.id(), partition.take_garbage());
         drop(partition);
         self.discard(garbage);
-        won += queues.iter().map(|key| self.spill_bodies(id, sweep.db(), key)).sum::<u64>();
-        sweep.advance(cursor, won, self.keyspace.partition_count(), used);
-        (walked, won)
+        freed += queues.iter().map(|key| self.spill_bodies(id, sweep.db(), key)).sum::<u64>();
+        sweep.advance(cursor, freed, self.keyspace.partition_count(), used);
+        (walked, freed)
     }
 
     fn spill_some(&self, id: PartitionId, limit: &MemoryLimit) -> u64 {
         let moment = self.moment();
         let mut partition = self.keyspace.lock(id);
-        let (mut won, mut queue) = (0, None);
+        let (mut freed, mut queue) = (0, None);
         for _ in 0..VICTIMS_PER_LOCK {
             let Some((db, key)) = self.victim(&partition, limit, &moment.clock) else { break };
             if partition.find(db, &key).is_some_and(|place| partition.index(db).entry(place).kind() == Kind::Queue) {
@@ -400,7 +400,7 @@ impl Node {
                 break;
             }
             let bytes = self.spill_one(&mut partition, db, &key, moment.now);
-            won += bytes;
+            freed += bytes;
             if bytes == 0 {
                 break;
             }
@@ -408,7 +408,7 @@ impl Node {
         let garbage = partition.take_garbage();
         drop(partition);
         self.discard(garbage);
-        won + queue.map_or(0, |(db, key)| self.spill_bodies(id, db, &key))
+        freed + queue.map_or(0, |(db, key)| self.spill_bodies(id, db, &key))
     }
 
     /// Spills the bodies of some jobs of a queue. Returns the bytes freed.
@@ -424,12 +424,12 @@ impl Node {
         let tx = Tx::begin_command(&self.keyspace, &self.journal, &[id], || Needs::Leader, begin, &mut spare);
         // Other members get the strings from the leader.
         let Ok(mut tx) = tx else { return 0 };
-        let (count, won) = tx.queue_spill_bodies(db, key, VICTIMS_PER_LOCK);
+        let (count, freed) = tx.queue_spill_bodies(db, key, VICTIMS_PER_LOCK);
         let mut garbage = Vec::new();
         tx.commit(&mut garbage);
         self.discard(garbage);
         self.counters.spilled.fetch_add(count as u64, Ordering::Relaxed);
-        won as u64
+        freed as u64
     }
 
     /// Spills one value. If it has no home, it is appended to the journal first. Returns the bytes freed, 0 if the

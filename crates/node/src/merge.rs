@@ -51,7 +51,7 @@ struct Pace {
     copied_bytes: u64,
     since_pause_bytes: u64,
     /// Whether merging stopped, because the node is stopping or the journal has no room. The rest can be copied later.
-    gave_up: bool,
+    is_aborted: bool,
 }
 
 impl Node {
@@ -99,17 +99,17 @@ impl Node {
 
     /// Copies the live values of `id`.
     fn merge_segment(&self, id: SegmentId) -> Result<(), journal::Error> {
-        let mut pace = Pace { copied_bytes: 0, since_pause_bytes: 0, gave_up: false };
+        let mut pace = Pace { copied_bytes: 0, since_pause_bytes: 0, is_aborted: false };
         let scanned = self.journal.scan_segment(id, &mut |at, record| {
             if self.is_stopping() {
-                pace.gave_up = true;
+                pace.is_aborted = true;
                 return Err("the node is stopping".into());
             }
             self.merge_record(at, record, &mut pace)
         });
         self.counters.merged_bytes.fetch_add(pace.copied_bytes, Ordering::Relaxed);
         match scanned {
-            Err(journal::Error::Visitor { .. }) if pace.gave_up => Ok(()),
+            Err(journal::Error::Visitor { .. }) if pace.is_aborted => Ok(()),
             other => other,
         }
     }
@@ -141,7 +141,7 @@ impl Node {
     ) -> Result<(), journal::BoxError> {
         let moved = self.keyspace.lock(id).move_home(image, home, &self.journal, self.clock.wall_ms());
         let Some(bytes) = moved else {
-            pace.gave_up = true;
+            pace.is_aborted = true;
             return Err("no disk space for the journal".into());
         };
         pace.copied_bytes += bytes;

@@ -33,7 +33,7 @@ use std::thread::JoinHandle;
 
 /// Garbage of up to this many transactions is freed with pauses, so that other threads run. With more, there are no
 /// pauses.
-const PATIENT_GRAVES_MAX: usize = 8;
+const PAUSING_BACKLOG_MAX: usize = 8;
 
 /// Options of a node.
 pub struct Options {
@@ -115,7 +115,7 @@ pub struct Node {
     /// False if the clock is that of shard 0, which alone sets it.
     pub(crate) owns_clock: bool,
     /// Held while checkpoints take effect or segments are removed, and by who wants neither.
-    pub(crate) names: Mutex<()>,
+    pub(crate) files_lock: Mutex<()>,
     /// What names are hashed with.
     pub(crate) hash_seed: u64,
     /// The server time.
@@ -124,16 +124,16 @@ pub struct Node {
     pub(crate) memory: Memory,
     pub(crate) checkpoints: Checkpoints,
     pub(crate) is_salvaged: AtomicBool,
-    pub(crate) house: Housekeeping,
+    pub(crate) housekeeping: Housekeeping,
     /// Segments that could not be merged, because something in them cannot be read.
     pub(crate) unmergeable: Mutex<BTreeSet<SegmentId>>,
-    dice: AtomicU64,
+    random_state: AtomicU64,
     reaper: Mutex<mpsc::Sender<Vec<Garbage>>>,
-    graves: Mutex<Option<mpsc::Receiver<Vec<Garbage>>>>,
+    garbage_queue: Mutex<Option<mpsc::Receiver<Vec<Garbage>>>>,
     /// Number of lots of garbage that wait for the reaper or are being freed.
-    graves_count: AtomicUsize,
+    pending_garbage_count: AtomicUsize,
     serve: OnceLock<Serve>,
-    still: OnceLock<Box<dyn Fn() -> bool + Send + Sync>>,
+    pause_check: OnceLock<Box<dyn Fn() -> bool + Send + Sync>>,
     lock: Mutex<Option<DirLock>>,
 }
 
@@ -243,17 +243,17 @@ impl Node {
                 system_clock.wall_ms(),
             ),
             is_salvaged: AtomicBool::new(is_salvaged),
-            house: Housekeeping::default(),
+            housekeeping: Housekeeping::default(),
             unmergeable: Mutex::default(),
-            dice: AtomicU64::new(word() | 1),
+            random_state: AtomicU64::new(word() | 1),
             reaper: Mutex::new(sender),
-            graves: Mutex::new(Some(receiver)),
-            graves_count: AtomicUsize::new(0),
+            garbage_queue: Mutex::new(Some(receiver)),
+            pending_garbage_count: AtomicUsize::new(0),
             serve: OnceLock::new(),
-            still: OnceLock::new(),
+            pause_check: OnceLock::new(),
             cluster,
             kept_from: AtomicU32::new(u32::MAX),
-            names: Mutex::default(),
+            files_lock: Mutex::default(),
             hash_seed,
             clock,
             disk,
@@ -276,13 +276,13 @@ impl Node {
     /// # Panics
     /// When called twice, or when the system cannot start a thread.
     pub fn start(self: Arc<Self>) -> Running {
-        let graves = self.graves.lock().take().expect("a node is started once");
+        let garbage_queue = self.garbage_queue.lock().take().expect("a node is started once");
         let [one, two, three, four] = [(); 4].map(|()| Arc::clone(&self));
         let flusher = spawn("flusher", Box::new(move || one.journal.run_flusher()));
         let threads = vec![
             spawn("housekeeper", Box::new(move || two.run_housekeeper())),
             spawn("timer", Box::new(move || three.run_timer())),
-            spawn("reaper", Box::new(move || four.run_reaper(graves))),
+            spawn("reaper", Box::new(move || four.run_reaper(garbage_queue))),
         ];
         Running { node: self, threads, flusher }
     }
@@ -310,18 +310,18 @@ impl Node {
     /// A random number. Fast, but predictable: not for secrets.
     #[inline]
     pub fn random(&self) -> u64 {
-        let mut x = self.dice.load(Ordering::Relaxed);
+        let mut x = self.random_state.load(Ordering::Relaxed);
         x ^= x << 13;
         x ^= x >> 7;
         x ^= x << 17;
-        self.dice.store(x, Ordering::Relaxed);
+        self.random_state.store(x, Ordering::Relaxed);
         x.wrapping_mul(0x2545_F491_4F6C_DD1D)
     }
 
     /// Frees values on the reaper's thread, where no client waits.
     pub fn discard(&self, garbage: Vec<Garbage>) {
         if !garbage.is_empty() {
-            self.graves_count.fetch_add(1, Ordering::Relaxed);
+            self.pending_garbage_count.fetch_add(1, Ordering::Relaxed);
             // The reaper lives as long as the node.
             drop(self.reaper.lock().send(garbage));
         }
@@ -329,20 +329,20 @@ impl Node {
 
     /// The number of [`Node::discard`] calls whose values are not freed yet.
     pub fn pending_discard_count(&self) -> usize {
-        self.graves_count.load(Ordering::Relaxed)
+        self.pending_garbage_count.load(Ordering::Relaxed)
     }
 
     /// The reaper's thread. It pauses regularly, unless it falls behind or the node is stopping.
-    fn run_reaper(self: Arc<Self>, graves: mpsc::Receiver<Vec<Garbage>>) {
+    fn run_reaper(self: Arc<Self>, garbage_queue: mpsc::Receiver<Vec<Garbage>>) {
         let node = Arc::clone(&self);
         keyspace::patience::free_in_turns(move || {
-            if node.graves_count.load(Ordering::Relaxed) <= PATIENT_GRAVES_MAX && !node.is_stopping() {
+            if node.pending_garbage_count.load(Ordering::Relaxed) <= PAUSING_BACKLOG_MAX && !node.is_stopping() {
                 std::thread::yield_now();
             }
         });
-        for garbage in graves {
+        for garbage in garbage_queue {
             drop(garbage);
-            self.graves_count.fetch_sub(1, Ordering::Relaxed);
+            self.pending_garbage_count.fetch_sub(1, Ordering::Relaxed);
         }
     }
 
@@ -359,17 +359,17 @@ impl Node {
     ///
     /// # Panics
     /// When called twice.
-    pub fn set_pause_check(&self, still: impl Fn() -> bool + Send + Sync + 'static) {
-        assert!(self.still.set(Box::new(still)).is_ok(), "one server serves a node");
+    pub fn set_pause_check(&self, pause_check: impl Fn() -> bool + Send + Sync + 'static) {
+        assert!(self.pause_check.set(Box::new(pause_check)).is_ok(), "one server serves a node");
     }
 
-    pub(crate) fn keeps_keys(&self) -> bool {
-        self.still.get().is_some_and(|still| still())
+    pub(crate) fn is_paused(&self) -> bool {
+        self.pause_check.get().is_some_and(|pause_check| pause_check())
     }
 
     /// Wakes the timer thread, which removes expired keys.
     pub fn wake(&self) {
-        self.house.changed.notify_all();
+        self.housekeeping.changed.notify_all();
     }
 
     /// Serves the commands that are blocked for these keys.
@@ -384,15 +384,15 @@ impl Node {
             let pause = self.expire_turn().min(self.memory_turn());
             self.note_features();
             self.clock_turn();
-            let mut state = self.house.state.lock();
+            let mut state = self.housekeeping.state.lock();
             if !state.stopping {
-                self.house.changed.wait_for(&mut state, pause);
+                self.housekeeping.changed.wait_for(&mut state, pause);
             }
         }
     }
 
     pub(crate) fn is_stopping(&self) -> bool {
-        self.house.state.lock().stopping
+        self.housekeeping.state.lock().stopping
     }
 }
 
@@ -408,8 +408,8 @@ pub(crate) fn spawn(name: &str, work: Box<dyn FnOnce() + Send>) -> JoinHandle<()
 impl Running {
     fn end_threads(&mut self) {
         let node = &self.node;
-        node.house.state.lock().stopping = true;
-        node.house.changed.notify_all();
+        node.housekeeping.state.lock().stopping = true;
+        node.housekeeping.changed.notify_all();
         *node.reaper.lock() = mpsc::channel().0;
         for thread in self.threads.drain(..) {
             thread.join().expect("the node's threads do not panic");

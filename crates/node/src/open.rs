@@ -284,8 +284,8 @@ pub fn open(
     }
     verify_homes(&keyspace, &journal)?;
     let blobs = Store::new(Arc::clone(disk));
-    let pieces = keyspace.take_pieces();
-    let changes = crate::blobs::replayed(if selection.is_some() { Vec::new() } else { pieces });
+    let replayed = keyspace.take_pieces();
+    let changes = crate::blobs::replayed(if selection.is_some() { Vec::new() } else { replayed });
     let started = if member.is_some() { blobs.resume() } else { blobs.start(&changes, !is_salvaged) };
     started.map_err(|error| io_error("clean up", "blobs", error))?;
     Ok(Opened {

@@ -73,22 +73,22 @@ impl Node {
 
     /// Reads the next block. Returns false if nothing is due.
     fn scrub_block(&self, state: &mut State) -> io::Result<bool> {
-        let Some((piece, index)) = &mut state.open else { return self.scrub_next(state) };
-        let (id, read) = (piece.id(), piece.read_block(*index, &mut state.block, ReadMode::Wait));
+        let Some((file, index)) = &mut state.open else { return self.scrub_next(state) };
+        let (id, read) = (file.id(), file.read_block(*index, &mut state.block, ReadMode::Wait));
         *index += 1;
-        if *index == piece.block_count() || read.is_err() {
+        if *index == file.block_count() || read.is_err() {
             state.open = None;
         }
         self.blobs.scrub.read_bytes.fetch_add(state.block.len() as u64, Ordering::Relaxed);
-        read.or_else(|error| self.scrub_found(id, error)).map(|()| true)
+        read.or_else(|error| self.quarantine_if_damaged(id, error)).map(|()| true)
     }
 
     /// Opens the next file, or lists the next directory.
     fn scrub_next(&self, state: &mut State) -> io::Result<bool> {
         if let Some(id) = state.ids.pop() {
             match self.blobs.store.open_here(id) {
-                Ok(piece) => state.open = Some((piece, 0)).filter(|(piece, _)| piece.block_count() > 0),
-                Err(error) => self.scrub_found(id, error)?,
+                Ok(file) => state.open = Some((file, 0)).filter(|(file, _)| file.block_count() > 0),
+                Err(error) => self.quarantine_if_damaged(id, error)?,
             }
             return Ok(true);
         }
@@ -105,7 +105,7 @@ impl Node {
     }
 
     /// Puts a damaged file aside. One that has lost its name meanwhile is none.
-    fn scrub_found(&self, id: PieceId, error: ReadError) -> io::Result<()> {
+    fn quarantine_if_damaged(&self, id: PieceId, error: ReadError) -> io::Result<()> {
         match error {
             ReadError::Absent(_) | ReadError::WouldWait => Ok(()),
             ReadError::Io(error) => Err(error),

@@ -306,9 +306,9 @@ impl Split<Node> {
     pub fn files(&mut self) -> io::Result<Vec<CopiedFile>> {
         let parent = Arc::clone(&self.parent);
         parent.checkpoint_now().map_err(io::Error::other)?;
-        let _names = parent.names.lock();
+        let _files = parent.files_lock.lock();
         self.begin_copying();
-        let mut files = parent.named_files()?;
+        let mut files = parent.snapshot_files()?;
         files.retain(|file| file.path.contains('/'));
         if parent.leader_epoch() == self.epoch { Ok(files) } else { Err(deposed()) }
     }

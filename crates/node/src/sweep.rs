@@ -50,10 +50,10 @@ impl Sweep {
     }
 
     /// Continues after a step that freed `won` bytes and ended at `cursor`; 0 is the end of the table.
-    pub fn advance(&mut self, cursor: u64, won: u64, partition_count: u16, used: u64) {
+    pub fn advance(&mut self, cursor: u64, freed: u64, partition_count: u16, used: u64) {
         assert!(self.partition < partition_count, "the number of partitions is fixed");
         self.cursor = cursor;
-        self.round_bytes += won;
+        self.round_bytes += freed;
         if cursor != 0 {
             return;
         }
@@ -71,8 +71,8 @@ mod tests {
     use super::*;
 
     /// Does one round over two partitions that frees `won` bytes on the way.
-    fn round(sweep: &mut Sweep, won: u64, used: u64) {
-        sweep.advance(77, won, 2, used);
+    fn round(sweep: &mut Sweep, freed: u64, used: u64) {
+        sweep.advance(77, freed, 2, used);
         assert_eq!((sweep.partition(), sweep.db(), sweep.cursor()), (0, 0, 77));
         for step in 1..=2 * usize::from(STEP_COUNT) {
             sweep.advance(0, 0, 2, used);

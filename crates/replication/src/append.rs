@@ -17,10 +17,10 @@ const KIND_CHANGE: u8 = 1;
 
 /// Something to be appended to the journal: see [`crate::Action::Append`].
 #[derive(Clone, Debug)]
-pub struct Append(pub(crate) What);
+pub struct Append(pub(crate) AppendKind);
 
 #[derive(Clone, Debug)]
-pub(crate) enum What {
+pub(crate) enum AppendKind {
     Entry(NewEntry),
     /// States that the entry is committed, for a checkpoint that begins behind the record that made it one.
     Settled {
@@ -66,7 +66,7 @@ impl Append {
     /// In this order: let no command write; take a checkpoint that begins at the journal's end; append this and sync it; write
     /// [`crate::MEMBERS_PATH`] and [`crate::VOTE_PATH`]; note the cluster in the directory's manifest.
     pub fn bootstrap() -> Append {
-        Append(What::Settled { index: 1, term: 1, batches_term: 0 })
+        Append(AppendKind::Settled { index: 1, term: 1, batches_term: 0 })
     }
 
     /// Appends it. `now` is the wall clock's time.
@@ -77,8 +77,8 @@ impl Append {
     /// Only those that stop the journal: on a full device, records wait in memory and are not acknowledged.
     pub fn write(&self, journal: &Journal, now: TimeMs) -> Result<Appended, journal::Error> {
         match &self.0 {
-            What::Entry(entry) => entry.write(journal, now),
-            What::Settled { index, term, batches_term } => {
+            AppendKind::Entry(entry) => entry.write(journal, now),
+            AppendKind::Settled { index, term, batches_term } => {
                 let head = own_head(RecordKind::Settled, *index, *term, now);
                 let journal::Appended { start, end } =
                     journal.append(&head, &batches_term.to_le_bytes(), Reserve::Applied)?;
@@ -105,7 +105,7 @@ impl NewEntry {
         Ok(Appended { start, batches_end, end })
     }
 
-    pub(crate) fn placed(&self, appended: &Appended) -> Entry {
+    pub(crate) fn located(&self, appended: &Appended) -> Entry {
         Entry { index: self.index, term: self.term, start: appended.start, end: appended.batches_end }
     }
 }
@@ -148,8 +148,8 @@ impl<'a> EntryBody<'a> {
 
     pub(crate) fn decode(body: &'a [u8]) -> Option<EntryBody<'a>> {
         let mut reader = Reader::new(body);
-        let mut place = || -> Result<Position, Truncated> { Ok(Position::from_raw(reader.u64()?)) };
-        let (start, end) = (place().ok()?, place().ok()?);
+        let mut location = || -> Result<Position, Truncated> { Ok(Position::from_raw(reader.u64()?)) };
+        let (start, end) = (location().ok()?, location().ok()?);
         let (commit, previous_term) = (reader.u64().ok()?, reader.u64().ok()?);
         let change = match reader.u8().ok()? {
             KIND_BATCHES if reader.is_empty() => None,

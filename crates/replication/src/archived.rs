@@ -1,6 +1,6 @@
 //! What archiving and recovery need from the log: entries as the journal states them, without a driver.
 
-use crate::append::{Append, Batches, EntryBody, NewEntry, What};
+use crate::append::{Append, Batches, EntryBody, NewEntry, AppendKind};
 use crate::entries::{Entries, Entry, LogEnd};
 use journal::{Position, Record, RecordKind};
 use std::ops::Range;
@@ -35,7 +35,7 @@ impl Entries {
 impl Append {
     /// The entry after the committed end of a log. Its `batches` are in the journal already, and carry the same term.
     pub fn recovered(after: LogEnd, batches: Range<Position>) -> Append {
-        Append(What::Entry(NewEntry {
+        Append(AppendKind::Entry(NewEntry {
             index: after.index + 1,
             term: after.term,
             previous_term: after.term,

@@ -11,7 +11,7 @@
 //! - `Settled` is on the device before the checkpoint takes effect: it may begin behind the last record of kind `Entry`.
 
 use crate::action::Action;
-use crate::append::{Append, What};
+use crate::append::{Append, AppendKind};
 use crate::driver::Driver;
 use journal::Position;
 
@@ -26,13 +26,13 @@ pub(crate) struct Draft {
 #[derive(PartialEq)]
 enum State {
     Written,
-    Stating,
+    Appending,
     /// The record `Settled` ends here.
-    Stated(Position),
+    Appended(Position),
 }
 
 impl Driver {
-    pub(crate) fn drafted(&mut self, shown: Position) {
+    pub(crate) fn checkpoint_written(&mut self, shown: Position) {
         // An interrupted one is void: what was loaded anew may lack what it shows.
         if !self.must_load {
             self.draft = Some(Draft { shown, index: self.entries().last(), state: State::Written });
@@ -52,40 +52,40 @@ impl Driver {
                 let is_committed = draft.index.min(log_end) <= committed;
                 let is_shown_committed = settled.is_none_or(|settled| draft.shown <= settled);
                 if let Some(term) = term.filter(|_| is_committed && is_shown_committed) {
-                    draft.state = State::Stating;
-                    let settled = What::Settled { index: committed, term, batches_term };
+                    draft.state = State::Appending;
+                    let settled = AppendKind::Settled { index: committed, term, batches_term };
                     self.queue.push_back(Action::Append(Append(settled)));
                 }
             }
-            State::Stating => {}
-            State::Stated(end) if end <= durable => {
+            State::Appending => {}
+            State::Appended(end) if end <= durable => {
                 self.draft = None;
                 self.queue.push_back(Action::InstallCheckpoint);
             }
-            State::Stated(_) => {}
+            State::Appended(_) => {}
         }
     }
 
     pub(crate) fn draft_settled(&mut self, end: Position) {
         if let Some(draft) = &mut self.draft {
-            draft.state = State::Stated(end);
+            draft.state = State::Appended(end);
         }
-        self.sync_asked = self.sync_asked.max(end);
+        self.sync_requested = self.sync_requested.max(end);
         self.queue.push_back(Action::Sync { end });
     }
 
     /// The last entry that every member has.
-    pub(crate) fn everywhere(&self) -> u64 {
+    pub(crate) fn matched_min(&self) -> u64 {
         self.raw.raft.prs().iter().map(|(_, progress)| progress.matched).min().unwrap_or(0)
     }
 
-    pub(crate) fn checkpoint_taken(&mut self, start: Position, keep: Position) {
-        let everywhere = if self.leads() { self.everywhere() } else { self.everywhere };
+    pub(crate) fn checkpoint_installed(&mut self, start: Position, keep: Position) {
+        let matched_min = if self.leads() { self.matched_min() } else { self.matched_min };
         let entries = self.entries();
         // The checkpoints may begin in the middle of an entry: the rest of it is needed here, and of no use to others.
         let needed = entries.first_where(|entry| start < entry.end);
         let whole = entries.first_where(|entry| start <= entry.start);
-        let kept = entries.first_where(|entry| keep <= entry.start).max(everywhere + 1).min(self.applied);
+        let kept = entries.first_where(|entry| keep <= entry.start).max(matched_min + 1).min(self.applied);
         let (needed, whole) = (needed.min(kept), whole.min(kept));
         // Of the log, its last entry stays: it tells the term.
         let last = entries.last();
@@ -99,18 +99,18 @@ impl Driver {
     pub(crate) fn offer_snapshot(&mut self) {
         for to in self.raw.raft.mut_store().take_behind() {
             // Raft marks a member that has just got files, too: it does not know yet where they end.
-            let served = self.entries().served();
-            if self.raw.raft.prs().get(to).is_none_or(|progress| served <= progress.next_idx) {
+            let first_sendable = self.entries().first_sendable();
+            if self.raw.raft.prs().get(to).is_none_or(|progress| first_sendable <= progress.next_idx) {
                 continue;
             }
-            self.offer_files_to(to);
+            self.offer_snapshot_to(to);
         }
     }
 
-    pub(crate) fn offer_files_to(&mut self, to: u64) {
-        let offered = self.files_offered.get(&to).copied();
+    pub(crate) fn offer_snapshot_to(&mut self, to: u64) {
+        let offered = self.snapshot_offered_ns.get(&to).copied();
         if offered.is_none_or(|offered_ns| offered_ns + self.election_ns <= self.now_ns) {
-            self.files_offered.insert(to, self.now_ns);
+            self.snapshot_offered_ns.insert(to, self.now_ns);
             self.queue.push_back(Action::OfferSnapshot { to: crate::MemberId(to) });
         }
     }

@@ -12,7 +12,7 @@
 //! - While its device hangs, a member does not try to lead: it could not store its own vote.
 
 use crate::driver::Driver;
-use crate::frame::Notes;
+use crate::frame::Metadata;
 use crate::members::Role;
 use std::collections::BTreeSet;
 
@@ -25,25 +25,25 @@ const STALL_TIMEOUTS: u64 = 10;
 pub(crate) struct Device {
     pub(crate) is_full: bool,
     /// Members that have no room, as they said last.
-    pub(crate) full_others: BTreeSet<u64>,
+    pub(crate) full_peers: BTreeSet<u64>,
     /// Files of blobs are still to be fetched.
     pub(crate) lacks_blob_files: bool,
     /// Members that lack files of blobs, as they said last.
-    pub(crate) lacking_others: BTreeSet<u64>,
+    pub(crate) lacking_peers: BTreeSet<u64>,
     /// When something was last synced or committed, or began to wait for it.
-    moved_ns: u64,
+    progress_ns: u64,
     committed: u64,
 }
 
 impl Device {
     /// Another member says how its device is.
-    pub(crate) fn hear(&mut self, from: u64, notes: Notes) {
-        for (is_so, others) in [(notes.is_full, &mut self.full_others), (notes.lacks_blob_files, &mut self.lacking_others)]
+    pub(crate) fn update_peer(&mut self, from: u64, metadata: Metadata) {
+        for (is_set, peers) in [(metadata.is_full, &mut self.full_peers), (metadata.lacks_blob_files, &mut self.lacking_peers)]
         {
-            if is_so {
-                others.insert(from)
+            if is_set {
+                peers.insert(from)
             } else {
-                others.remove(&from)
+                peers.remove(&from)
             };
         }
     }
@@ -51,32 +51,32 @@ impl Device {
 
 impl Driver {
     /// Something was synced, or nothing was to be synced until now.
-    pub(crate) fn device_moved(&mut self) {
-        self.device.moved_ns = self.now_ns;
+    pub(crate) fn record_progress(&mut self) {
+        self.device.progress_ns = self.now_ns;
     }
 
     /// Whether a sync has been waited for in vain.
     pub(crate) fn is_stalled(&self) -> bool {
-        self.durable < self.sync_asked && self.device.moved_ns + STALL_TIMEOUTS * self.election_ns <= self.now_ns
+        self.durable < self.sync_requested && self.device.progress_ns + STALL_TIMEOUTS * self.election_ns <= self.now_ns
     }
 
     /// Resigns if this node's device hangs and the others do not need it to go on.
-    pub(crate) fn mind_device(&mut self) {
+    pub(crate) fn step_down_if_stalled(&mut self) {
         let committed = self.raw.raft.raft_log.committed;
         if self.device.committed != committed {
             self.device.committed = committed;
-            self.device_moved();
+            self.record_progress();
         }
         if self.leads() && self.is_stalled() {
             let voters = self.members.ids(Role::Voter);
-            let others = voters.iter().filter(|voter| **voter != self.me.0 && self.is_heard(**voter));
+            let others = voters.iter().filter(|voter| **voter != self.me.0 && self.is_reachable(**voter));
             if voters.len() / 2 < others.count() {
-                self.resign();
+                self.step_down();
             }
         }
     }
 
-    fn is_heard(&self, member: u64) -> bool {
-        self.heard.get(&member).is_some_and(|heard_ns| self.now_ns < heard_ns + self.election_ns)
+    fn is_reachable(&self, member: u64) -> bool {
+        self.last_heard_ns.get(&member).is_some_and(|heard_ns| self.now_ns < heard_ns + self.election_ns)
     }
 }

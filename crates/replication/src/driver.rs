@@ -17,13 +17,13 @@ use crate::checkpoints::Draft;
 use crate::device::Device;
 use crate::entries::{InconsistentLog, Entries, Entry, LogEnd};
 use crate::event::{Event, Refused};
-use crate::frame::{self, FrameError, MEMBER_LIST, MEMBER_LIST_RESPONSE, Notes};
-use crate::leading::{Doors, Transfer};
+use crate::frame::{self, FrameError, MEMBER_LIST, MEMBER_LIST_RESPONSE, Metadata};
+use crate::leading::{WriteState, Transfer};
 use crate::lease::{self, Lease};
 use crate::members::{ADDRESS_BYTES_MAX, Change, Member, MemberId, Members, Role};
 use crate::storage::Store;
 use crate::storage_members::MemberLists;
-use crate::turn::{Half, Unsynced};
+use crate::turn::{PendingReady, Unsynced};
 use crate::vote::Vote;
 use bytes::Bytes;
 use journal::Position;
@@ -39,7 +39,7 @@ const TICKS_AT_ONCE_MAX: u64 = 2;
 /// Messages with entries on their way to one member.
 const INFLIGHT_COUNT_MAX: usize = 64;
 /// What the `raft` crate calls a vote that is asked for by a transfer.
-const FORCED: &[u8] = b"CampaignTransfer";
+const CAMPAIGN_TRANSFER: &[u8] = b"CampaignTransfer";
 
 /// What a driver is opened with. Deliberately not `Default`.
 #[derive(Clone, Copy, Debug)]
@@ -88,42 +88,42 @@ pub struct Driver {
     pub(crate) election_ns: u64,
     pub(crate) now_ns: u64,
     ticked_ns: u64,
-    dice: u64,
-    pub(crate) lease: lease::Keeper,
+    random_state: u64,
+    pub(crate) lease: lease::LeaseTracker,
     /// No vote before this time.
-    promised_ns: u64,
+    no_vote_before_ns: u64,
     /// The latest heartbeat heard: from whom, and its `sent_ns`.
     pub(crate) heartbeat: (u64, u64),
-    pub(crate) heard: BTreeMap<u64, u64>,
+    pub(crate) last_heard_ns: BTreeMap<u64, u64>,
     /// The last entry that all members have, as the leader says.
-    pub(crate) everywhere: u64,
+    pub(crate) matched_min: u64,
 
     pub(crate) queue: VecDeque<Action>,
     pub(crate) awaited: Awaited,
-    pub(crate) half: Option<Half>,
+    pub(crate) pending_ready: Option<PendingReady>,
     pub(crate) unsynced: VecDeque<Unsynced>,
     pub(crate) durable: Position,
-    pub(crate) sync_asked: Position,
+    pub(crate) sync_requested: Position,
     /// End of the last record that the driver had appended.
     pub(crate) appended_end: Position,
 
     /// The last committed entry that was dealt with.
     pub(crate) applied: u64,
-    pub(crate) shown: u64,
+    pub(crate) visible: u64,
     pub(crate) must_load: bool,
     pub(crate) job: u64,
     pub(crate) job_done: u64,
 
-    pub(crate) doors: Doors,
+    pub(crate) write_state: WriteState,
     pub(crate) leader: u64,
     /// The last committed entry that a heartbeat was sent for.
-    pub(crate) commit_told: u64,
+    pub(crate) commit_broadcast: u64,
     /// Batches up to here are in entries.
     pub(crate) proposed: Position,
     pub(crate) effects_end: Position,
     pub(crate) announced: Position,
     pub(crate) transfer: Option<Transfer>,
-    pub(crate) files_offered: BTreeMap<u64, u64>,
+    pub(crate) snapshot_offered_ns: BTreeMap<u64, u64>,
     pub(crate) draft: Option<Draft>,
     pub(crate) device: Device,
     pub(crate) has_log: bool,
@@ -167,7 +167,7 @@ impl Driver {
         let (term, voted_for) = if vote.term < end.term { (end.term, 0) } else { (vote.term, vote.voted_for) };
         let hard_state = HardState { term, vote: voted_for, commit, ..HardState::default() };
         // Changes that the file does not know are given out again.
-        let applied = members.index.min(commit).max(entries.served() - 1);
+        let applied = members.index.min(commit).max(entries.first_sendable() - 1);
         let has_log = 0 < end.index || members.role(vote.member) != Some(Role::Storage);
         let store = Store::new(entries, hard_state, members.ids(Role::Voter), members.ids(Role::Learner));
         let config = config(vote.member, applied);
@@ -180,32 +180,32 @@ impl Driver {
             election_ns: settings.election_ns,
             now_ns,
             ticked_ns: now_ns,
-            dice: settings.seed,
-            lease: lease::Keeper::new(settings.election_ns),
-            promised_ns: now_ns + settings.election_ns,
+            random_state: settings.seed,
+            lease: lease::LeaseTracker::new(settings.election_ns),
+            no_vote_before_ns: now_ns + settings.election_ns,
             heartbeat: (0, 0),
-            heard: BTreeMap::new(),
-            everywhere: 0,
+            last_heard_ns: BTreeMap::new(),
+            matched_min: 0,
             queue: VecDeque::new(),
             awaited: Awaited::Nothing,
-            half: None,
+            pending_ready: None,
             unsynced: VecDeque::new(),
             durable: tail,
-            sync_asked: tail,
+            sync_requested: tail,
             appended_end: tail,
             applied: commit,
-            shown: commit,
+            visible: commit,
             must_load: has_log,
             job: 0,
             job_done: 0,
-            doors: Doors::Closed,
+            write_state: WriteState::Closed,
             leader: 0,
-            commit_told: 0,
+            commit_broadcast: 0,
             proposed: tail,
             effects_end: tail,
             announced: Position::ZERO,
             transfer: None,
-            files_offered: BTreeMap::new(),
+            snapshot_offered_ns: BTreeMap::new(),
             draft: None,
             device: Device::default(),
             has_log,
@@ -213,7 +213,7 @@ impl Driver {
             features: 0,
             is_withdrawn: false,
         };
-        driver.draw();
+        driver.randomize_timeout();
         if driver.members.ids(Role::Voter) == [driver.me.0] {
             // Nobody else can lead: there is nothing to wait for.
             let _ = driver.raw.campaign();
@@ -233,7 +233,7 @@ impl Driver {
     /// # Panics
     /// When actions were left.
     pub fn step(&mut self, now_ns: u64, event: Event) -> Result<(), Refused> {
-        assert!(self.queue.is_empty() && self.half.is_none(), "every action is taken before the next event");
+        assert!(self.queue.is_empty() && self.pending_ready.is_none(), "every action is taken before the next event");
         assert!(matches!(self.awaited, Awaited::Nothing), "the last action was not answered");
         if self.is_withdrawn {
             return match event {
@@ -241,10 +241,10 @@ impl Driver {
                 _ => Ok(()),
             };
         }
-        self.pass_time(now_ns);
-        self.mind_device();
+        self.advance_time(now_ns);
+        self.step_down_if_stalled();
         let result = self.handle(event);
-        self.draw();
+        self.randomize_timeout();
         self.fence();
         result
     }
@@ -268,13 +268,13 @@ impl Driver {
             }
             Event::DiskSpace { is_full } => self.device.is_full = is_full,
             Event::BlobFiles { lacks } => self.device.lacks_blob_files = lacks,
-            Event::CheckpointWritten { shown } => self.drafted(shown),
-            Event::CheckpointInstalled { start, keep } => self.checkpoint_taken(start, keep),
+            Event::CheckpointWritten { shown } => self.checkpoint_written(shown),
+            Event::CheckpointInstalled { start, keep } => self.checkpoint_installed(start, keep),
         }
         Ok(())
     }
 
-    fn pass_time(&mut self, now_ns: u64) {
+    fn advance_time(&mut self, now_ns: u64) {
         self.now_ns = self.now_ns.max(now_ns);
         let ticks = (self.now_ns - self.ticked_ns) / self.tick_ns();
         self.ticked_ns = if ticks <= TICKS_AT_ONCE_MAX { self.ticked_ns + ticks * self.tick_ns() } else { self.now_ns };
@@ -282,10 +282,10 @@ impl Driver {
         let ticks = if self.leads() || !self.is_stalled() { ticks } else { 0 };
         for _ in 0..ticks.min(TICKS_AT_ONCE_MAX) {
             self.raw.tick();
-            self.draw();
+            self.randomize_timeout();
         }
         if 0 < ticks {
-            self.tell_commit();
+            self.broadcast_commit();
             if !self.has_log {
                 self.forget_silent_leader();
             }
@@ -295,10 +295,10 @@ impl Driver {
 
     /// The `raft` crate draws election timeouts from the thread's randomness: ours take their place, so that the same seed
     /// gives the same run.
-    fn draw(&mut self) {
+    fn randomize_timeout(&mut self) {
         if self.raw.raft.election_elapsed == 0 {
-            self.dice = self.dice.wrapping_add(0x9e37_79b9_7f4a_7c15);
-            let mixed = (self.dice ^ (self.dice >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
+            self.random_state = self.random_state.wrapping_add(0x9e37_79b9_7f4a_7c15);
+            let mixed = (self.random_state ^ (self.random_state >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
             let drawn = election_ticks() + (mixed >> 33) as usize % ELECTION_TICKS as usize;
             // A leader serves only once everything is applied. So a member that still loads its state stands last.
             let is_loading = self.job_done < self.job;
@@ -348,15 +348,15 @@ impl Driver {
     pub fn status(&self) -> Vec<MemberStatus> {
         let status = |member: &Member| {
             let progress = self.raw.raft.prs().get(member.id.0).filter(|_| self.leads());
-            let silent_ns = match self.heard.get(&member.id.0) {
+            let silent_ns = match self.last_heard_ns.get(&member.id.0) {
                 _ if member.id == self.me => Some(0),
-                heard => heard.map(|heard| self.now_ns - heard),
+                heard => heard.map(|heard_ns| self.now_ns - heard_ns),
             };
             let stored = progress.map_or(0, |progress| progress.matched);
-            let Device { is_full, full_others, lacks_blob_files, lacking_others, .. } = &self.device;
+            let Device { is_full, full_peers, lacks_blob_files, lacking_peers, .. } = &self.device;
             let (is_full, lacks_blob_files) = match member.id {
                 me if me == self.me => (*is_full, *lacks_blob_files),
-                MemberId(id) => (full_others.contains(&id), lacking_others.contains(&id)),
+                MemberId(id) => (full_peers.contains(&id), lacking_peers.contains(&id)),
             };
             MemberStatus { member: member.clone(), stored, silent_ns, is_full, lacks_blob_files }
         };
@@ -410,14 +410,14 @@ impl Driver {
     }
 
     fn receive(&mut self, bytes: &Bytes) -> Result<(), Refused> {
-        let (message, notes) = frame::decode(bytes, self.members.cluster, self.me)?;
+        let (message, metadata) = frame::decode(bytes, self.members.cluster, self.me)?;
         let (from, kind, term) = (message.from, message.get_msg_type(), message.term);
         let asks_vote = matches!(kind, MessageType::MsgRequestVote | MessageType::MsgRequestPreVote);
         // A member that asks a leader for its vote does not hear that leader, so it is of no use to the cluster.
         if !(asks_vote && self.leads()) {
-            self.heard.insert(from, self.now_ns);
+            self.last_heard_ns.insert(from, self.now_ns);
         }
-        self.device.hear(from, notes);
+        self.device.update_peer(from, metadata);
         match kind {
             _ if !self.has_log => return self.receive_without_log(&message),
             MEMBER_LIST => return self.receive_list(&message),
@@ -434,11 +434,11 @@ impl Driver {
         if self.is_impossible(&message) {
             return Err(FrameError::Damaged.into());
         }
-        if asks_vote && self.now_ns < self.promised_ns && message.context != FORCED {
+        if asks_vote && self.now_ns < self.no_vote_before_ns && message.context != CAMPAIGN_TRANSFER {
             return Ok(());
         }
-        let is_late = self.heartbeat.0 != from || notes.sent_ns < self.heartbeat.1;
-        if kind == MessageType::MsgTimeoutNow && is_late {
+        let is_stale = self.heartbeat.0 != from || metadata.sent_ns < self.heartbeat.1;
+        if kind == MessageType::MsgTimeoutNow && is_stale {
             return Ok(());
         }
         self.step_raft(message);
@@ -447,11 +447,11 @@ impl Driver {
         }
         match kind {
             MessageType::MsgHeartbeat if self.raw.raft.leader_id == from => {
-                self.heartbeat = (from, notes.sent_ns);
-                self.promised_ns = self.now_ns + self.election_ns;
-                self.everywhere = notes.last;
+                self.heartbeat = (from, metadata.sent_ns);
+                self.no_vote_before_ns = self.now_ns + self.election_ns;
+                self.matched_min = metadata.last;
             }
-            MessageType::MsgHeartbeatResponse if self.leads() => self.heartbeat_answered(from, notes),
+            MessageType::MsgHeartbeatResponse if self.leads() => self.heartbeat_acknowledged(from, metadata),
             _ => {}
         }
         Ok(())
@@ -460,7 +460,7 @@ impl Driver {
     /// Ignores all further events, after a last action.
     pub(crate) fn withdraw(&mut self, last: Action) {
         self.is_withdrawn = true;
-        self.resign();
+        self.step_down();
         self.queue.push_back(last);
     }
 
@@ -471,15 +471,15 @@ impl Driver {
         is_acknowledgement && is_for_this_leader && self.raw.raft.raft_log.last_index() < message.index
     }
 
-    fn heartbeat_answered(&mut self, from: u64, Notes { last, sent_ns, .. }: Notes) {
-        self.lease.answered(from, sent_ns);
+    fn heartbeat_acknowledged(&mut self, from: u64, Metadata { last, sent_ns, .. }: Metadata) {
+        self.lease.acknowledge(from, sent_ns);
         self.renew_lease();
         // A member that was given files goes on where they end. It is a hint: the next message proves it or not.
-        let (served, own_last) = (self.entries().served(), self.entries().last());
+        let (first_sendable, own_last) = (self.entries().first_sendable(), self.entries().last());
         let next = last.min(own_last) + 1;
         if let Some(progress) = self.raw.raft.mut_prs().get_mut(from)
-            && progress.next_idx < served
-            && served <= next
+            && progress.next_idx < first_sendable
+            && first_sendable <= next
         {
             progress.become_probe();
             progress.next_idx = next;
@@ -487,21 +487,21 @@ impl Driver {
     }
 
     pub(crate) fn renew_lease(&mut self) {
-        if self.doors == Doors::Open && self.leads() {
+        if self.write_state == WriteState::Open && self.leads() {
             self.lease.renew(&self.members.ids(Role::Voter), self.me.0, self.now_ns);
         }
     }
 
     fn propose_change(&mut self, change: &Change) -> Result<(), Refused> {
         self.leads_or_refuse()?;
-        self.judge_change(change)?;
+        self.validate_change(change)?;
         if self.raw.raft.has_pending_conf() || self.transfer.is_some() {
             return Err(Refused::ChangePending);
         }
         self.raw.propose_conf_change(change.encode(), conf_change(change)).map_err(|_| Refused::ChangePending)
     }
 
-    fn judge_change(&self, change: &Change) -> Result<(), Refused> {
+    fn validate_change(&self, change: &Change) -> Result<(), Refused> {
         match change {
             Change::Set(member) if ADDRESS_BYTES_MAX < member.address.len() => Err(Refused::AddressTooLong),
             Change::Set(member) if self.members.was_removed(member.id) => Err(Refused::NumberUsed(member.id)),

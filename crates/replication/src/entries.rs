@@ -77,7 +77,7 @@ impl fmt::Display for InconsistentLog {
 impl std::error::Error for InconsistentLog {}
 
 #[derive(Clone, Copy, Debug)]
-struct Place {
+struct Location {
     term: u64,
     start: Position,
     end: Position,
@@ -89,8 +89,8 @@ pub struct Entries {
     first: u64,
     /// Term of the entry before `first`.
     previous_term: u64,
-    served: u64,
-    places: VecDeque<Place>,
+    first_sendable: u64,
+    locations: VecDeque<Location>,
     /// Term of the last entry with batches before `first`.
     batches_term: u64,
     /// Changes of members, by index: few.
@@ -108,8 +108,8 @@ impl Default for Entries {
 impl Entries {
     /// The index of a journal without entries.
     pub fn new() -> Entries {
-        let (places, changes) = (VecDeque::new(), BTreeMap::new());
-        Entries { first: 1, previous_term: 0, served: 1, places, batches_term: 0, changes, commit: 0 }
+        let (locations, changes) = (VecDeque::new(), BTreeMap::new());
+        Entries { first: 1, previous_term: 0, first_sendable: 1, locations, batches_term: 0, changes, commit: 0 }
     }
 
     /// Takes note of a record while the journal is opened. Every record from the checkpoints' start on must come, in order.
@@ -121,7 +121,7 @@ impl Entries {
         match record.head.kind {
             RecordKind::Settled => {
                 // The entries up to here may be in the checkpoints, with the records that made them entries.
-                if self.places.is_empty() {
+                if self.locations.is_empty() {
                     self.begin(index + 1, term);
                 }
                 self.commit = self.commit.max(index);
@@ -131,14 +131,14 @@ impl Entries {
             }
             RecordKind::Entry => {
                 let body = EntryBody::decode(record.body).ok_or(InconsistentLog { index, what: "its body does not parse" })?;
-                self.note_entry(index, term, body)
+                self.add_entry(index, term, body)
             }
             _ => Ok(()),
         }
     }
 
-    fn note_entry(&mut self, index: u64, term: u64, body: EntryBody<'_>) -> Result<(), InconsistentLog> {
-        if self.places.is_empty() && index != self.first {
+    fn add_entry(&mut self, index: u64, term: u64, body: EntryBody<'_>) -> Result<(), InconsistentLog> {
+        if self.locations.is_empty() && index != self.first {
             self.begin(index, body.previous_term);
         }
         if index < self.first {
@@ -154,7 +154,7 @@ impl Entries {
     }
 
     fn begin(&mut self, first: u64, previous_term: u64) {
-        (self.first, self.previous_term, self.served) = (first, previous_term, first);
+        (self.first, self.previous_term, self.first_sendable) = (first, previous_term, first);
     }
 
     /// Ends the opening. `start` is where the checkpoints begin, if there are any.
@@ -166,9 +166,9 @@ impl Entries {
         // Of a committed entry that begins before the checkpoints do, records may be missing. Of others none is: the
         // checkpoints show nothing uncommitted.
         let (first, commit) = (self.first, self.commit);
-        let is_part = |(index, place): &(u64, &Place)| place.start < start && *index <= commit;
-        let parts = (first..).zip(&self.places).take_while(is_part).count() as u64;
-        self.served = first + parts;
+        let is_part = |(index, location): &(u64, &Location)| location.start < start && *index <= commit;
+        let parts = (first..).zip(&self.locations).take_while(is_part).count() as u64;
+        self.first_sendable = first + parts;
         if self.last() < self.commit {
             return Err(InconsistentLog { index: self.commit, what: "it is stated as committed and missing" });
         }
@@ -177,7 +177,7 @@ impl Entries {
 
     /// Index of the last entry.
     pub(crate) fn last(&self) -> u64 {
-        self.first + self.places.len() as u64 - 1
+        self.first + self.locations.len() as u64 - 1
     }
 
     /// The end of the log.
@@ -191,8 +191,8 @@ impl Entries {
     }
 
     /// The first entry that other members can get from here.
-    pub(crate) fn served(&self) -> u64 {
-        self.served
+    pub(crate) fn first_sendable(&self) -> u64 {
+        self.first_sendable
     }
 
     pub(crate) fn commit(&self) -> u64 {
@@ -200,7 +200,7 @@ impl Entries {
     }
 
     pub(crate) fn get(&self, index: u64) -> Option<Entry> {
-        let Place { term, start, end } = *self.places.get(index.checked_sub(self.first)? as usize)?;
+        let Location { term, start, end } = *self.locations.get(index.checked_sub(self.first)? as usize)?;
         Some(Entry { index, term, start, end })
     }
 
@@ -217,21 +217,21 @@ impl Entries {
     /// The term of the last entry with batches up to `index`; 0 for none.
     pub(crate) fn batches_term(&self, index: u64) -> u64 {
         let count = (index + 1).saturating_sub(self.first) as usize;
-        let places = self.places.iter().take(count).rev();
-        places.clone().find(|place| place.start < place.end).map_or(self.batches_term, |place| place.term)
+        let locations = self.locations.iter().take(count).rev();
+        locations.clone().find(|location| location.start < location.end).map_or(self.batches_term, |location| location.term)
     }
 
     /// Drops the entry `index` and all behind it: another one takes its place.
     pub(crate) fn truncate(&mut self, index: u64) {
         assert!(self.first <= index, "what a checkpoint has is never superseded");
-        self.places.truncate((index - self.first) as usize);
+        self.locations.truncate((index - self.first) as usize);
         self.changes.split_off(&index);
     }
 
     /// Adds an entry at the end.
     pub(crate) fn push(&mut self, entry: Entry, change: Option<Bytes>) {
         assert_eq!(self.last() + 1, entry.index, "entries follow each other");
-        self.places.push_back(Place { term: entry.term, start: entry.start, end: entry.end });
+        self.locations.push_back(Location { term: entry.term, start: entry.start, end: entry.end });
         if let Some(change) = change {
             self.changes.insert(entry.index, change);
         }
@@ -239,20 +239,20 @@ impl Entries {
 
     /// Index of the first entry that `is_late` holds for, which must hold for all behind it, too.
     pub(crate) fn first_where(&self, is_late: impl Fn(&Entry) -> bool) -> u64 {
-        let entry = |place: &Place| Entry { index: 0, term: place.term, start: place.start, end: place.end };
-        self.first + self.places.partition_point(|place| !is_late(&entry(place))) as u64
+        let entry = |location: &Location| Entry { index: 0, term: location.term, start: location.start, end: location.end };
+        self.first + self.locations.partition_point(|location| !is_late(&entry(location))) as u64
     }
 
     /// Forgets entries before `first`, of which one must be left, and serves others from `served` on.
-    pub(crate) fn compact(&mut self, first: u64, served: u64) {
+    pub(crate) fn compact(&mut self, first: u64, first_sendable: u64) {
         assert!(first <= self.last() + 1, "what comes after the end is not there to be forgotten");
         if self.first < first {
             self.batches_term = self.batches_term(first - 1);
             self.previous_term = self.term(first - 1).expect("the entry before is still there");
-            self.places.drain(..(first - self.first) as usize);
+            self.locations.drain(..(first - self.first) as usize);
             self.changes = self.changes.split_off(&first);
             self.first = first;
         }
-        self.served = self.served.max(served).max(self.first);
+        self.first_sendable = self.first_sendable.max(first_sendable).max(self.first);
     }
 }

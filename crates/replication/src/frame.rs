@@ -112,7 +112,7 @@ enum Outgoing {
 
 /// What a frame says besides Raft's message.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Notes {
+pub(crate) struct Metadata {
     pub(crate) last: u64,
     pub(crate) sent_ns: u64,
     /// The sender's device has no room.
@@ -122,15 +122,15 @@ pub(crate) struct Notes {
 }
 
 impl Frame {
-    pub(crate) fn new(cluster: ClusterId, message: &Message, notes: Notes) -> Frame {
+    pub(crate) fn new(cluster: ClusterId, message: &Message, metadata: Metadata) -> Frame {
         let kind = KINDS.iter().find(|(_, kind)| *kind == message.get_msg_type());
         let (kind, _) = kind.expect("only messages of these kinds are made for others");
         let mut head = vec![VERSION, *kind];
         head.extend_from_slice(&SHARD.to_le_bytes());
-        head.extend([message.reject, notes.is_full, notes.lacks_blob_files, false].map(u8::from));
+        head.extend([message.reject, metadata.is_full, metadata.lacks_blob_files, false].map(u8::from));
         head.extend_from_slice(&cluster.0);
         let log = [message.term, message.log_term, message.index, message.commit, message.commit_term];
-        let ends = [message.reject_hint, notes.last, notes.sent_ns];
+        let ends = [message.reject_hint, metadata.last, metadata.sent_ns];
         for number in [message.from, message.to].into_iter().chain(log).chain(ends) {
             head.extend_from_slice(&number.to_le_bytes());
         }
@@ -224,7 +224,7 @@ impl Outgoing {
 }
 
 /// Reads a frame for member `me` of `cluster`.
-pub(crate) fn decode(bytes: &Bytes, cluster: ClusterId, me: MemberId) -> Result<(Message, Notes), FrameError> {
+pub(crate) fn decode(bytes: &Bytes, cluster: ClusterId, me: MemberId) -> Result<(Message, Metadata), FrameError> {
     let covered_bytes = bytes.len().checked_sub(CRC_BYTES).filter(|count| HEAD_BYTES <= *count);
     let (covered, crc) = bytes.split_at(covered_bytes.ok_or(FrameError::Damaged)?);
     if crc != crc32c(covered).to_le_bytes() {
@@ -233,7 +233,7 @@ pub(crate) fn decode(bytes: &Bytes, cluster: ClusterId, me: MemberId) -> Result<
     if covered[0] != VERSION {
         return Err(FrameError::Version(covered[0]));
     }
-    let (message, notes, sender) = read(bytes, covered).map_err(|_| FrameError::Damaged)?;
+    let (message, metadata, sender) = read(bytes, covered).map_err(|_| FrameError::Damaged)?;
     if sender.shard != SHARD {
         return Err(FrameError::Shard(sender.shard));
     }
@@ -243,7 +243,7 @@ pub(crate) fn decode(bytes: &Bytes, cluster: ClusterId, me: MemberId) -> Result<
     if message.to != me.0 {
         return Err(FrameError::NotForMe(MemberId(message.to)));
     }
-    Ok((message, notes))
+    Ok((message, metadata))
 }
 
 struct Sender {
@@ -251,7 +251,7 @@ struct Sender {
     cluster: ClusterId,
 }
 
-fn read(bytes: &Bytes, covered: &[u8]) -> Result<(Message, Notes, Sender), Truncated> {
+fn read(bytes: &Bytes, covered: &[u8]) -> Result<(Message, Metadata, Sender), Truncated> {
     let mut reader = Reader::new(&covered[1..]);
     let kind = reader.u8()?;
     let (_, kind) = KINDS.iter().find(|(number, _)| *number == kind).ok_or(Truncated)?;
@@ -265,7 +265,7 @@ fn read(bytes: &Bytes, covered: &[u8]) -> Result<(Message, Notes, Sender), Trunc
     (message.commit, message.commit_term) = (reader.u64()?, reader.u64()?);
     message.reject_hint = reader.u64()?;
     let (is_full, lacks_blob_files) = (is_full != 0, lacks_blob_files != 0);
-    let notes = Notes { last: reader.u64()?, sent_ns: reader.u64()?, is_full, lacks_blob_files };
+    let metadata = Metadata { last: reader.u64()?, sent_ns: reader.u64()?, is_full, lacks_blob_files };
     let (context_bytes, entry_count) = (reader.u32()? as usize, reader.u32()?);
     if (CONTEXT_BYTES_MAX < context_bytes && *kind != MEMBER_LIST) || message.from == 0 || message.term == 0 {
         return Err(Truncated);
@@ -277,7 +277,7 @@ fn read(bytes: &Bytes, covered: &[u8]) -> Result<(Message, Notes, Sender), Trunc
         entries.push(read_entry(bytes, &mut reader, index)?);
     }
     message.set_entries(entries.into());
-    if reader.is_empty() { Ok((message, notes, Sender { shard, cluster })) } else { Err(Truncated) }
+    if reader.is_empty() { Ok((message, metadata, Sender { shard, cluster })) } else { Err(Truncated) }
 }
 
 fn read_entry(bytes: &Bytes, reader: &mut Reader<'_>, index: u64) -> Result<RaftEntry, Truncated> {
@@ -288,7 +288,7 @@ fn read_entry(bytes: &Bytes, reader: &mut Reader<'_>, index: u64) -> Result<Raft
     let content = reader.take(usize::try_from(content).map_err(|_| Truncated)?)?;
     match kind {
         NOTHING if content.is_empty() => {}
-        BATCHES if payload::is_whole(content) => Content::receive(&mut entry, bytes.slice_ref(content)),
+        BATCHES if payload::is_well_formed(content) => Content::receive(&mut entry, bytes.slice_ref(content)),
         CHANGE if Change::decode(content).is_some() => {
             entry.set_entry_type(EntryType::EntryConfChange);
             entry.context = bytes.slice_ref(content);
@@ -307,7 +307,7 @@ mod tests {
     use std::sync::Arc;
 
     const CLUSTER: ClusterId = ClusterId([3; 16]);
-    const NOTES: Notes = Notes { last: 40, sent_ns: 50, is_full: true, lacks_blob_files: true };
+    const METADATA: Metadata = Metadata { last: 40, sent_ns: 50, is_full: true, lacks_blob_files: true };
 
     fn message(kind: MessageType) -> Message {
         let mut message = Message { from: 1, to: 2, term: 5, log_term: 4, index: 10, ..Message::default() };
@@ -331,7 +331,7 @@ mod tests {
 
     fn written(message: &Message, journal: &Journal) -> Vec<u8> {
         let mut bytes = Vec::new();
-        Frame::new(CLUSTER, message, NOTES).write(journal, &mut bytes).unwrap();
+        Frame::new(CLUSTER, message, METADATA).write(journal, &mut bytes).unwrap();
         bytes
     }
 
@@ -362,7 +362,7 @@ mod tests {
         let journal = journal();
         for (_, kind) in KINDS {
             let sent = message(kind);
-            assert_eq!(decode(&written(&sent, &journal).into(), CLUSTER, MemberId(2)), Ok((sent, NOTES)));
+            assert_eq!(decode(&written(&sent, &journal).into(), CLUSTER, MemberId(2)), Ok((sent, METADATA)));
         }
     }
 

@@ -25,24 +25,24 @@ pub const VERSION_GAP: u64 = 1 << 24;
 
 /// Whether commands may write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Doors {
+pub(crate) enum WriteState {
     /// This node does not lead, or not yet with a state that it may show.
     Closed,
     Open,
     /// It leads and is handing over: nothing new is written, and what was is being committed.
-    Held,
+    Paused,
 }
 
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Transfer {
     to: u64,
     until_ns: u64,
-    is_asked: bool,
+    is_started: bool,
 }
 
 impl Driver {
     pub(crate) fn journaled(&mut self, end: Position) {
-        if self.doors == Doors::Open {
+        if self.write_state == WriteState::Open {
             self.effects_end = self.effects_end.max(end);
         }
     }
@@ -54,8 +54,8 @@ impl Driver {
         }
         self.lease.end();
         self.transfer = None;
-        if self.doors != Doors::Closed {
-            self.doors = Doors::Closed;
+        if self.write_state != WriteState::Closed {
+            self.write_state = WriteState::Closed;
             self.queue.push_back(Action::StopServing);
         }
     }
@@ -79,11 +79,11 @@ impl Driver {
     /// # Panics
     /// When nobody asked.
     pub fn pause_failed(&mut self) {
-        let is_asked = matches!(self.awaited, Awaited::Stopped) && self.doors == Doors::Held;
+        let is_asked = matches!(self.awaited, Awaited::Stopped) && self.write_state == WriteState::Paused;
         assert!(is_asked, "only a transfer can be given up for a command");
         self.awaited = Awaited::Nothing;
-        (self.doors, self.transfer) = (Doors::Open, None);
-        self.lease.give_up_offer(None, self.now_ns);
+        (self.write_state, self.transfer) = (WriteState::Open, None);
+        self.lease.abort_transfer(None, self.now_ns);
         self.renew_lease();
     }
 
@@ -92,11 +92,11 @@ impl Driver {
         if !self.leads() {
             return false;
         }
-        if self.doors != Doors::Closed && self.proposed < self.effects_end {
+        if self.write_state != WriteState::Closed && self.proposed < self.effects_end {
             self.propose();
             return true;
         }
-        self.hand_over() || self.serve()
+        self.advance_transfer() || self.serve()
     }
 
     /// Makes an entry of what was journaled, of one segment at most: then it fits into a frame, however much that was.
@@ -108,40 +108,40 @@ impl Driver {
             self.proposed = end;
         } else {
             // It leads a group that it does not belong to any more.
-            self.resign();
+            self.step_down();
         }
     }
 
     /// Followers learn of a commit with the next entry. A message of its own for each commit would cost a third of a single
     /// client's CPU per write. If no entry follows, a heartbeat tells them at the next tick.
-    pub(crate) fn tell_commit(&mut self) {
+    pub(crate) fn broadcast_commit(&mut self) {
         let log = &self.raw.raft.raft_log;
         let committed = log.committed;
-        if self.leads() && committed == log.last_index() && self.commit_told < committed {
-            self.commit_told = committed;
+        if self.leads() && committed == log.last_index() && self.commit_broadcast < committed {
+            self.commit_broadcast = committed;
             self.raw.ping();
         }
     }
 
-    pub(crate) fn resign(&mut self) {
+    pub(crate) fn step_down(&mut self) {
         let term = self.raw.raft.term;
         self.raw.raft.become_follower(term, 0);
         self.fence();
     }
 
     /// Whether everything in the log is committed and, as soon as the node reports it, applied.
-    fn is_settled(&self) -> bool {
+    fn is_caught_up(&self) -> bool {
         let last = self.raw.raft.raft_log.last_index();
-        self.applied == last && self.shown == last && !self.must_load && self.job_done == self.job
+        self.applied == last && self.visible == last && !self.must_load && self.job_done == self.job
     }
 
     fn serve(&mut self) -> bool {
-        let is_ready = self.doors != Doors::Open
+        let is_ready = self.write_state != WriteState::Open
             && self.transfer.is_none()
             && self.raw.raft.commit_to_current_term()
-            && self.is_settled();
+            && self.is_caught_up();
         if is_ready {
-            self.doors = Doors::Open;
+            self.write_state = WriteState::Open;
             (self.proposed, self.effects_end) = (self.appended_end, self.appended_end);
             let (term, last) = (self.raw.raft.term, self.entries().last());
             let raise = (term - self.entries().batches_term(last)) * VERSION_GAP;
@@ -160,37 +160,37 @@ impl Driver {
             Some(_) => {}
         }
         let until_ns = self.now_ns + TRANSFER_TIMEOUTS * self.election_ns;
-        self.transfer = Some(Transfer { to: to.0, until_ns, is_asked: false });
-        self.lease.offer();
-        if self.doors == Doors::Open {
-            self.doors = Doors::Held;
+        self.transfer = Some(Transfer { to: to.0, until_ns, is_started: false });
+        self.lease.begin_transfer();
+        if self.write_state == WriteState::Open {
+            self.write_state = WriteState::Paused;
             self.queue.push_back(Action::PauseWrites);
         }
         Ok(())
     }
 
-    fn hand_over(&mut self) -> bool {
+    fn advance_transfer(&mut self) -> bool {
         let Some(transfer) = &mut self.transfer else { return false };
-        let is_given_up = transfer.is_asked && self.raw.raft.lead_transferee.is_none();
-        if is_given_up || transfer.until_ns <= self.now_ns {
-            let sent_to = transfer.is_asked.then_some(transfer.to);
+        let is_aborted = transfer.is_started && self.raw.raft.lead_transferee.is_none();
+        if is_aborted || transfer.until_ns <= self.now_ns {
+            let sent_to = transfer.is_started.then_some(transfer.to);
             self.raw.raft.abort_leader_transfer();
             self.transfer = None;
-            self.lease.give_up_offer(sent_to, self.now_ns);
+            self.lease.abort_transfer(sent_to, self.now_ns);
             return true;
         }
         let log = &self.raw.raft.raft_log;
-        if transfer.is_asked || log.committed < log.last_index() {
+        if transfer.is_started || log.committed < log.last_index() {
             return false;
         }
-        transfer.is_asked = true;
+        transfer.is_started = true;
         self.raw.transfer_leader(transfer.to);
         true
     }
 
     /// Tells the gate how far replies may go.
     pub(crate) fn announce(&mut self) {
-        if self.doors == Doors::Closed {
+        if self.write_state == WriteState::Closed {
             return;
         }
         let committed = self.raw.raft.raft_log.committed;

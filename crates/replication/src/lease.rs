@@ -34,30 +34,30 @@ impl Lease {
 
 /// What the driver knows of it.
 #[derive(Debug)]
-pub(crate) struct Keeper {
+pub(crate) struct LeaseTracker {
     lease: Lease,
     length_ns: u64,
     /// By voter: when the latest heartbeat was sent that it answered in this term.
-    answered: BTreeMap<u64, u64>,
-    offer: Offer,
+    acknowledged: BTreeMap<u64, u64>,
+    transfer: TransferState,
 }
 
 /// Whether another member may be about to lead at this one's wish.
 #[derive(Debug, PartialEq)]
-enum Offer {
+enum TransferState {
     None,
-    Open,
+    InProgress,
     /// Given up at this time, but `to` may still get it.
-    GivenUp {
+    Aborted {
         to: u64,
         at_ns: u64,
     },
 }
 
-impl Keeper {
-    pub(crate) fn new(election_ns: u64) -> Keeper {
+impl LeaseTracker {
+    pub(crate) fn new(election_ns: u64) -> LeaseTracker {
         let length_ns = election_ns - election_ns / 4;
-        Keeper { lease: Lease::default(), length_ns, answered: BTreeMap::new(), offer: Offer::None }
+        LeaseTracker { lease: Lease::default(), length_ns, acknowledged: BTreeMap::new(), transfer: TransferState::None }
     }
 
     pub(crate) fn handle(&self) -> Lease {
@@ -65,44 +65,44 @@ impl Keeper {
     }
 
     /// `voter` answered the heartbeat sent at `sent_ns`.
-    pub(crate) fn answered(&mut self, voter: u64, sent_ns: u64) {
-        let latest = self.answered.entry(voter).or_default();
+    pub(crate) fn acknowledge(&mut self, voter: u64, sent_ns: u64) {
+        let latest = self.acknowledged.entry(voter).or_default();
         *latest = sent_ns.max(*latest);
-        if matches!(self.offer, Offer::GivenUp { to, at_ns } if to == voter && at_ns < sent_ns) {
-            self.offer = Offer::None;
+        if matches!(self.transfer, TransferState::Aborted { to, at_ns } if to == voter && at_ns < sent_ns) {
+            self.transfer = TransferState::None;
         }
     }
 
     /// Extends the lease by what `voters` answered. `me` is one of them and answers itself `now_ns`.
     pub(crate) fn renew(&mut self, voters: &[u64], me: u64, now_ns: u64) {
-        if self.offer != Offer::None || !voters.contains(&me) {
+        if self.transfer != TransferState::None || !voters.contains(&me) {
             return;
         }
-        let answer = |voter: &u64| if *voter == me { now_ns } else { self.answered.get(voter).copied().unwrap_or(0) };
-        let mut answers: Vec<u64> = voters.iter().map(answer).collect();
-        answers.sort_unstable_by(|one, other| other.cmp(one));
-        let sent_ns = answers[voters.len() / 2];
+        let sent_time = |voter: &u64| if *voter == me { now_ns } else { self.acknowledged.get(voter).copied().unwrap_or(0) };
+        let mut sent_times: Vec<u64> = voters.iter().map(sent_time).collect();
+        sent_times.sort_unstable_by(|one, other| other.cmp(one));
+        let sent_ns = sent_times[voters.len() / 2];
         if 0 < sent_ns {
             self.lease.until_ns.fetch_max(sent_ns + self.length_ns, Ordering::AcqRel);
         }
     }
 
     /// Ends it: leadership is about to be offered to another member.
-    pub(crate) fn offer(&mut self) {
-        self.offer = Offer::Open;
+    pub(crate) fn begin_transfer(&mut self) {
+        self.transfer = TransferState::InProgress;
         self.lease.until_ns.store(0, Ordering::Release);
     }
 
     /// The offer was given up. `sent_to`: who may still get it.
-    pub(crate) fn give_up_offer(&mut self, sent_to: Option<u64>, now_ns: u64) {
-        self.offer = sent_to.map_or(Offer::None, |to| Offer::GivenUp { to, at_ns: now_ns });
+    pub(crate) fn abort_transfer(&mut self, sent_to: Option<u64>, now_ns: u64) {
+        self.transfer = sent_to.map_or(TransferState::None, |to| TransferState::Aborted { to, at_ns: now_ns });
     }
 
     /// Ends it with the term.
     pub(crate) fn end(&mut self) {
         self.lease.until_ns.store(0, Ordering::Release);
-        self.answered.clear();
-        self.offer = Offer::None;
+        self.acknowledged.clear();
+        self.transfer = TransferState::None;
     }
 }
 
@@ -111,42 +111,42 @@ mod tests {
     use super::*;
 
     #[test]
-    fn it_counts_from_the_sending_of_the_heartbeat_that_a_majority_answered() {
-        let (mut keeper, voters) = (Keeper::new(1000), [1, 2, 3, 4, 5]);
-        let lease = keeper.handle();
-        keeper.answered(2, 100);
-        keeper.renew(&voters, 1, 150);
+    fn the_lease_starts_when_the_heartbeat_that_a_majority_acknowledged_was_sent() {
+        let (mut tracker, voters) = (LeaseTracker::new(1000), [1, 2, 3, 4, 5]);
+        let lease = tracker.handle();
+        tracker.acknowledge(2, 100);
+        tracker.renew(&voters, 1, 150);
         assert!(!lease.is_valid(150), "two of five are no majority");
-        keeper.answered(3, 120);
-        keeper.renew(&voters, 1, 160);
+        tracker.acknowledge(3, 120);
+        tracker.renew(&voters, 1, 160);
         assert!(lease.is_valid(849));
         assert!(!lease.is_valid(850));
-        keeper.answered(3, 90);
-        keeper.renew(&voters, 1, 170);
+        tracker.acknowledge(3, 90);
+        tracker.renew(&voters, 1, 170);
         assert!(lease.is_valid(849), "a late answer takes nothing back");
     }
 
     #[test]
-    fn an_offer_ends_it_until_its_taker_has_answered_a_later_heartbeat() {
-        let (mut keeper, voters) = (Keeper::new(1000), [1, 2, 3]);
-        let lease = keeper.handle();
-        keeper.answered(3, 100);
-        keeper.renew(&voters, 1, 100);
+    fn a_transfer_revokes_the_lease_until_the_target_acknowledges_a_later_heartbeat() {
+        let (mut tracker, voters) = (LeaseTracker::new(1000), [1, 2, 3]);
+        let lease = tracker.handle();
+        tracker.acknowledge(3, 100);
+        tracker.renew(&voters, 1, 100);
         assert!(lease.is_valid(100));
-        keeper.offer();
+        tracker.begin_transfer();
         assert!(!lease.is_valid(100));
-        keeper.answered(3, 110);
-        keeper.give_up_offer(Some(2), 120);
-        keeper.answered(3, 130);
-        keeper.answered(2, 115);
-        keeper.renew(&voters, 1, 130);
-        assert!(!lease.is_valid(130), "member 2 may still get the offer");
-        keeper.answered(2, 121);
-        keeper.renew(&voters, 1, 140);
+        tracker.acknowledge(3, 110);
+        tracker.abort_transfer(Some(2), 120);
+        tracker.acknowledge(3, 130);
+        tracker.acknowledge(2, 115);
+        tracker.renew(&voters, 1, 130);
+        assert!(!lease.is_valid(130), "member 2 may still receive TimeoutNow");
+        tracker.acknowledge(2, 121);
+        tracker.renew(&voters, 1, 140);
         assert!(lease.is_valid(140));
-        keeper.offer();
-        keeper.give_up_offer(None, 150);
-        keeper.renew(&voters, 1, 160);
+        tracker.begin_transfer();
+        tracker.abort_transfer(None, 150);
+        tracker.renew(&voters, 1, 160);
         assert!(lease.is_valid(160), "it was never sent");
     }
 }

@@ -35,7 +35,7 @@ pub(crate) fn next<'a>(reader: &mut Reader<'a>, term: u64) -> Result<(RecordHead
 }
 
 /// Whether all of `bytes` are records.
-pub(crate) fn is_whole(bytes: &[u8]) -> bool {
+pub(crate) fn is_well_formed(bytes: &[u8]) -> bool {
     let mut reader = Reader::new(bytes);
     while !reader.is_empty() {
         if next(&mut reader, 0).is_err() {
@@ -63,9 +63,9 @@ mod tests {
         }
         let mut reader = Reader::new(&bytes);
         assert_eq!([next(&mut reader, 9).unwrap(), next(&mut reader, 9).unwrap()], records);
-        let whole: Vec<usize> = (0..=bytes.len()).filter(|cut| is_whole(&bytes[..*cut])).collect();
+        let whole: Vec<usize> = (0..=bytes.len()).filter(|cut| is_well_formed(&bytes[..*cut])).collect();
         assert_eq!(whole, [0, 27, 51]);
         bytes[22] = RecordKind::Image as u8;
-        assert!(!is_whole(&bytes), "another node's own records are refused");
+        assert!(!is_well_formed(&bytes), "another node's own records are refused");
     }
 }

@@ -72,13 +72,13 @@ impl Store {
     }
 
     fn entry(&self, index: u64) -> RaftEntry {
-        let place = self.entries.get(index).expect("raft asks for what is there");
-        let mut entry = RaftEntry { index, term: place.term, ..RaftEntry::default() };
+        let location = self.entries.get(index).expect("raft asks for what is there");
+        let mut entry = RaftEntry { index, term: location.term, ..RaftEntry::default() };
         if let Some(change) = self.entries.change(index) {
             entry.context = change.clone();
             entry.set_entry_type(EntryType::EntryConfChange);
-        } else if place.start < place.end {
-            entry.data = Content::here(place.start, place.end).into();
+        } else if location.start < location.end {
+            entry.data = Content::here(location.start, location.end).into();
         }
         entry
     }
@@ -101,15 +101,15 @@ impl raft::Storage for Store {
         _max_size: impl Into<Option<u64>>,
         context: GetEntriesContext,
     ) -> raft::Result<Vec<RaftEntry>> {
-        if low < self.entries.served() {
+        if low < self.entries.first_sendable() {
             return Err(Error::Store(StorageError::Compacted));
         }
         // Only messages are limited. Looking for changes of members that are not applied yet needs every entry.
         let is_message = context.can_async();
         let (mut found, mut bytes) = (Vec::new(), 0);
         for index in low..high {
-            let place = self.entries.get(index).ok_or(Error::Store(StorageError::Unavailable))?;
-            bytes += bytes_between(place.start, place.end);
+            let location = self.entries.get(index).ok_or(Error::Store(StorageError::Unavailable))?;
+            bytes += bytes_between(location.start, location.end);
             let is_full = MESSAGE_BYTES_MAX < bytes || MESSAGE_COUNT_MAX <= found.len();
             if is_message && is_full && !found.is_empty() {
                 break;
@@ -120,14 +120,14 @@ impl raft::Storage for Store {
     }
 
     fn term(&self, index: u64) -> raft::Result<u64> {
-        if index + 1 < self.entries.served() {
+        if index + 1 < self.entries.first_sendable() {
             return Err(Error::Store(StorageError::Compacted));
         }
         self.entries.term(index).ok_or(Error::Store(StorageError::Unavailable))
     }
 
     fn first_index(&self) -> raft::Result<u64> {
-        Ok(self.entries.served())
+        Ok(self.entries.first_sendable())
     }
 
     fn last_index(&self) -> raft::Result<u64> {

@@ -109,7 +109,7 @@ impl Driver {
             self.send_member_list(message.from);
         }
         if role == Role::Learner {
-            self.offer_files_to(message.from);
+            self.offer_snapshot_to(message.from);
         }
     }
 
@@ -181,7 +181,7 @@ impl Driver {
     /// A member without a log starts no election, which is how the others forget a silent leader.
     pub(crate) fn forget_silent_leader(&mut self) {
         let (term, leader) = (self.raw.raft.term, self.raw.raft.leader_id);
-        if self.heard.get(&leader).is_some_and(|heard_ns| heard_ns + LEADER_TIMEOUTS * self.election_ns <= self.now_ns)
+        if self.last_heard_ns.get(&leader).is_some_and(|heard_ns| heard_ns + LEADER_TIMEOUTS * self.election_ns <= self.now_ns)
         {
             self.raw.raft.become_follower(term, 0);
         }

@@ -12,11 +12,11 @@
 //! - A change of members is in the file `MEMBERS` before its entry can leave the log.
 
 use crate::action::Action;
-use crate::append::{Append, Appended, Batches, NewEntry, What};
+use crate::append::{Append, Appended, Batches, NewEntry, AppendKind};
 use crate::device::Device;
 use crate::driver::{Awaited, Driver, conf_change};
 use crate::entries::Entry;
-use crate::frame::{Frame, Notes};
+use crate::frame::{Frame, Metadata};
 use crate::members::{Change, Role};
 use crate::storage::Content;
 use bytes::Bytes;
@@ -26,7 +26,7 @@ use raft::prelude::{Entry as RaftEntry, EntryType, Message, MessageType};
 use std::collections::VecDeque;
 
 /// What Raft decided, while its entries are being appended.
-pub(crate) struct Half {
+pub(crate) struct PendingReady {
     ready: Ready,
     entries: VecDeque<RaftEntry>,
 }
@@ -46,14 +46,14 @@ impl Driver {
     pub fn next_action(&mut self) -> Option<Action> {
         assert!(matches!(self.awaited, Awaited::Nothing), "the last action was not answered");
         while self.queue.is_empty() {
-            if !self.turn() {
+            if !self.advance() {
                 return None;
             }
         }
         let action = self.queue.pop_front();
         self.awaited = match &action {
-            Some(Action::Append(Append(What::Entry(entry)))) => Awaited::Entry(entry.clone()),
-            Some(Action::Append(Append(What::Settled { .. }))) => Awaited::Settled,
+            Some(Action::Append(Append(AppendKind::Entry(entry)))) => Awaited::Entry(entry.clone()),
+            Some(Action::Append(Append(AppendKind::Settled { .. }))) => Awaited::Settled,
             Some(Action::StopServing | Action::PauseWrites) => Awaited::Stopped,
             _ => Awaited::Nothing,
         };
@@ -61,11 +61,11 @@ impl Driver {
     }
 
     /// One step. Returns whether there was anything to do.
-    fn turn(&mut self) -> bool {
-        if let Some(half) = &mut self.half {
-            match half.entries.pop_front() {
+    fn advance(&mut self) -> bool {
+        if let Some(pending_ready) = &mut self.pending_ready {
+            match pending_ready.entries.pop_front() {
                 Some(entry) => self.append(&entry),
-                None => self.finish(),
+                None => self.finish_ready(),
             }
             return true;
         }
@@ -77,18 +77,18 @@ impl Driver {
             return true;
         }
         if self.raw.has_ready() {
-            self.begin();
+            self.begin_ready();
             return true;
         }
         self.announce();
-        self.follow();
+        self.report_leader();
         self.offer_snapshot();
         self.send_member_lists();
         self.check_draft();
         !self.queue.is_empty()
     }
 
-    fn begin(&mut self) {
+    fn begin_ready(&mut self) {
         let mut ready = self.raw.ready();
         if let Some(state) = ready.hs()
             && (state.term, state.vote) != (self.vote.term, self.vote.voted_for)
@@ -105,7 +105,7 @@ impl Driver {
             self.queue.push_back(Action::ReadConfirmed { read: u64::from_le_bytes(*read) });
         }
         let entries = ready.take_entries().into();
-        self.half = Some(Half { ready, entries });
+        self.pending_ready = Some(PendingReady { ready, entries });
     }
 
     /// Has one entry appended.
@@ -125,7 +125,7 @@ impl Driver {
         let commit = self.raw.raft.raft_log.committed.min(index - 1);
         let change = is_change.then(|| entry.context.clone());
         let entry = NewEntry { index, term, previous_term, commit, batches, change };
-        self.queue.push_back(Action::Append(Append(What::Entry(entry))));
+        self.queue.push_back(Action::Append(Append(AppendKind::Entry(entry))));
     }
 
     /// Answers [`Action::Append`].
@@ -145,18 +145,18 @@ impl Driver {
         if entry.index <= self.entries().last() {
             self.raw.raft.mut_store().entries.truncate(entry.index);
             // The live state shows what is no longer in the log.
-            self.must_load |= entry.index <= self.shown;
+            self.must_load |= entry.index <= self.visible;
         }
-        self.raw.raft.mut_store().entries.push(entry.placed(appended), entry.change.clone());
+        self.raw.raft.mut_store().entries.push(entry.located(appended), entry.change.clone());
         if matches!(entry.batches, Batches::Here { start, end } if start < end) {
-            self.shown = entry.index;
+            self.visible = entry.index;
         }
     }
 
     /// Everything of Raft's decision is appended.
-    fn finish(&mut self) {
-        let Half { mut ready, .. } = self.half.take().expect("there is one to finish");
-        let is_free = |message: &Message| {
+    fn finish_ready(&mut self) {
+        let PendingReady { mut ready, .. } = self.pending_ready.take().expect("there is one to finish");
+        let needs_no_sync = |message: &Message| {
             matches!(
                 message.get_msg_type(),
                 MessageType::MsgHeartbeatResponse
@@ -164,20 +164,20 @@ impl Driver {
                     | MessageType::MsgRequestPreVoteResponse
             )
         };
-        let (free, messages) = ready.take_persisted_messages().into_iter().partition(is_free);
-        let free: Vec<Message> = free;
-        for message in &free {
+        let (immediate, messages) = ready.take_persisted_messages().into_iter().partition(needs_no_sync);
+        let immediate: Vec<Message> = immediate;
+        for message in &immediate {
             self.send(message);
         }
         self.unsynced.push_back(Unsynced { number: ready.number(), end: self.appended_end, messages });
         let committed = ready.take_committed_entries();
         self.raw.advance_append_async(ready);
         self.release();
-        if self.sync_asked < self.appended_end {
-            if self.sync_asked <= self.durable {
-                self.device_moved();
+        if self.sync_requested < self.appended_end {
+            if self.sync_requested <= self.durable {
+                self.record_progress();
             }
-            self.sync_asked = self.appended_end;
+            self.sync_requested = self.appended_end;
             self.queue.push_back(Action::Sync { end: self.appended_end });
         }
         self.apply(&committed);
@@ -186,7 +186,7 @@ impl Driver {
     pub(crate) fn synced(&mut self, end: Position) {
         if self.durable < end {
             self.durable = end;
-            self.device_moved();
+            self.record_progress();
         }
         self.release();
     }
@@ -203,14 +203,14 @@ impl Driver {
     }
 
     pub(crate) fn send(&mut self, message: &Message) {
-        let last = if self.leads() { self.everywhere() } else { self.entries().last() };
+        let last = if self.leads() { self.matched_min() } else { self.entries().last() };
         let sent_ns = match message.get_msg_type() {
             MessageType::MsgHeartbeat | MessageType::MsgTimeoutNow => self.now_ns,
             MessageType::MsgHeartbeatResponse if self.heartbeat.0 == message.to => self.heartbeat.1,
             _ => 0,
         };
         let Device { is_full, lacks_blob_files, .. } = self.device;
-        let frame = Frame::new(self.members.cluster, message, Notes { last, sent_ns, is_full, lacks_blob_files });
+        let frame = Frame::new(self.members.cluster, message, Metadata { last, sent_ns, is_full, lacks_blob_files });
         self.queue.push_back(Action::Send(frame));
     }
 
@@ -227,8 +227,8 @@ impl Driver {
                 continue;
             }
             self.applied = entry.index;
-            if self.shown < entry.index {
-                self.shown = entry.index;
+            if self.visible < entry.index {
+                self.visible = entry.index;
                 entries.extend(self.entries().get(entry.index));
             }
         }
@@ -245,7 +245,7 @@ impl Driver {
     fn load(&mut self) {
         let entries: Vec<Entry> =
             (self.entries().first()..=self.applied).filter_map(|index| self.entries().get(index)).collect();
-        (self.must_load, self.shown, self.draft) = (false, self.applied, None);
+        (self.must_load, self.visible, self.draft) = (false, self.applied, None);
         self.job += 1;
         self.queue.push_back(Action::Load { job: self.job, entries });
     }
@@ -265,14 +265,14 @@ impl Driver {
         self.queue.push_back(Action::SaveMembers(self.members.clone()));
         if was_member && self.members.get(self.me).is_none() {
             // The `raft` crate would let a leader lead on.
-            self.resign();
+            self.step_down();
             self.queue.push_back(Action::Removed);
         } else if self.leads() && self.members.role(self.me) != Some(Role::Voter) {
-            self.resign();
+            self.step_down();
         }
     }
 
-    fn follow(&mut self) {
+    fn report_leader(&mut self) {
         if self.leader != self.raw.raft.leader_id {
             self.leader = self.raw.raft.leader_id;
             self.queue.push_back(Action::LeaderChanged { leader: self.leader() });

@@ -17,9 +17,9 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 /// Between the begin of a transfer and the last command that ran here: less than what is left of a lease that is relied on.
-const HANDOVER_NS_MAX: u64 = 100_000_000;
+const TRANSFER_LEASE_NS: u64 = 100_000_000;
 /// So long a transfer waits for the commands that run. The other members hear nothing from this node meanwhile.
-const COMMANDS_TIME_MAX: Duration = Duration::from_nanos(HANDOVER_NS_MAX / 2);
+const COMMANDS_TIME_MAX: Duration = Duration::from_nanos(TRANSFER_LEASE_NS / 2);
 
 /// The journal has stopped, and the process with it.
 pub(super) struct Stopped;
@@ -105,10 +105,10 @@ impl<'n> Performer<'n> {
             Action::Committed { end } => cluster.gate.commit(end),
             Action::ReadConfirmed { read } => cluster.gate.confirm(read),
             Action::OfferSnapshot { to } => cluster.hooks().offer_snapshot(to),
-            Action::InstallCheckpoint => cluster.update_drafts(|drafts| drafts.may_take = true),
+            Action::InstallCheckpoint => cluster.update_drafts(|drafts| drafts.may_install = true),
             Action::LogCompacted { start } => {
                 cluster.log_start.store(start.to_raw(), Ordering::Release);
-                cluster.update_drafts(|drafts| drafts.may_forget = true);
+                cluster.update_drafts(|drafts| drafts.is_log_compacted = true);
             }
             Action::Removed => cluster.hooks().removed(),
             Action::Retire(fault) => cluster.hooks().retired(fault),
@@ -134,8 +134,8 @@ impl<'n> Performer<'n> {
     pub(super) fn record_transfer(&self, event: &Event) {
         if matches!(event, Event::Transfer { .. }) {
             let now_ns = env::monotonic_ns();
-            let is_leased = self.cluster.lease.is_valid(now_ns + HANDOVER_NS_MAX);
-            self.cluster.gate.record_transfer(if is_leased { now_ns + HANDOVER_NS_MAX } else { 0 });
+            let is_leased = self.cluster.lease.is_valid(now_ns + TRANSFER_LEASE_NS);
+            self.cluster.gate.record_transfer(if is_leased { now_ns + TRANSFER_LEASE_NS } else { 0 });
         }
     }
 

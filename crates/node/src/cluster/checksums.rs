@@ -104,7 +104,7 @@ impl Node {
         match fetch::read(&self.journal, wanted, ReadMode::Wait).and_then(|image| image.ok_or_else(not_there)) {
             Ok(image) if kind == keyspace::Kind::String => Ok(Some(Value::Bytes(image))),
             Ok(image) => Value::decode_image(kind, &image).map(Some).map_err(|_| not_there()),
-            Err(_) if !self.still_wants(wanted) => Ok(None),
+            Err(_) if !self.is_still_at(wanted) => Ok(None),
             Err(error) => Err(error),
         }
     }

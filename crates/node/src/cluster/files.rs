@@ -49,8 +49,8 @@ impl Node {
     /// A file cannot be opened, or the journal cannot be written.
     pub fn copy_files(&self) -> io::Result<Vec<CopiedFile>> {
         // No checkpoint takes effect and no segment is removed meanwhile.
-        let _names = self.names.lock();
-        self.named_files()
+        let _files = self.files_lock.lock();
+        self.snapshot_files()
     }
 
     /// As [`Node::copy_files`], and the blob files of the same moment. A member of a cluster waits for those that it lacks.
@@ -67,9 +67,9 @@ impl Node {
     /// # Errors
     /// As [`Node::copy_files`].
     pub fn pin_with_blobs(&self) -> io::Result<(Vec<CopiedFile>, Held)> {
-        let _names = self.names.lock();
+        let _files = self.files_lock.lock();
         let held = self.blobs.store.hold();
-        Ok((self.named_files()?, held))
+        Ok((self.snapshot_files()?, held))
     }
 
     /// The second half of [`Node::copy_with_blobs`].
@@ -107,7 +107,7 @@ impl Node {
         Err(io::Error::other("this member still fetches files of blobs; try again later, or ask another member"))
     }
 
-    pub(crate) fn named_files(&self) -> io::Result<Vec<CopiedFile>> {
+    pub(crate) fn snapshot_files(&self) -> io::Result<Vec<CopiedFile>> {
         if !self.has_keys() {
             return Err(io::Error::other(OpenError::NoKeys));
         }

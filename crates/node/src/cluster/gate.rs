@@ -358,7 +358,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_committed_before_leadership_was_handed_over_still_passes() {
+    fn what_was_committed_before_a_leadership_transfer_still_passes() {
         let gate = Gate::default();
         gate.begin_epoch();
         let led = gate.leader_epoch();
@@ -370,7 +370,7 @@ mod tests {
     }
 
     #[test]
-    fn after_a_handover_that_nobody_took_up_reads_need_the_lease_again() {
+    fn after_an_aborted_transfer_reads_need_the_lease_again() {
         let gate = Gate::default();
         gate.begin_epoch();
         let led = gate.leader_epoch();

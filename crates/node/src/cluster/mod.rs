@@ -163,8 +163,8 @@ struct Start {
 struct Drafts {
     /// How often the live state was loaded: a draft that was begun before is void.
     loads: u64,
-    may_take: bool,
-    may_forget: bool,
+    may_install: bool,
+    is_log_compacted: bool,
 }
 
 impl Cluster {
@@ -386,9 +386,9 @@ impl Cluster {
     pub(crate) fn await_checkpoint(&self, loads: u64, shown: Position, is_stopping: impl Fn() -> bool) -> bool {
         const QUIET_WAIT: Duration = Duration::from_millis(200);
         const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(2);
-        self.drafts.lock().may_take = false;
+        self.drafts.lock().may_install = false;
         self.notify(Event::CheckpointWritten { shown });
-        let is_awaited = |drafts: &mut Drafts| !drafts.may_take && drafts.loads == loads;
+        let is_awaited = |drafts: &mut Drafts| !drafts.may_install && drafts.loads == loads;
         let mut drafts = self.drafts.lock();
         let mut waits = |time| self.drafts_changed.wait_while_for(&mut drafts, is_awaited, time).timed_out();
         if waits(QUIET_WAIT) && is_stopping() {
@@ -403,11 +403,11 @@ impl Cluster {
     }
 
     /// A checkpoint took effect. Waits until the log has forgotten what it does not need any more.
-    pub(crate) fn checkpoint_taken(&self, start: Position, keep: Position) {
-        self.drafts.lock().may_forget = false;
+    pub(crate) fn checkpoint_installed(&self, start: Position, keep: Position) {
+        self.drafts.lock().is_log_compacted = false;
         self.notify(Event::CheckpointInstalled { start, keep });
         let mut drafts = self.drafts.lock();
-        while !drafts.may_forget {
+        while !drafts.is_log_compacted {
             if self.drafts_changed.wait_for(&mut drafts, ELECTION).timed_out() {
                 return; // The log keeps more for now.
             }
