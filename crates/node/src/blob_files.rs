@@ -1,13 +1,14 @@
 //! The part of `larder check` that is about blobs: every blob must have its files, and no file may be orphaned.
 //!
 //! ```text
-//! checkpoints, end of the journal ─► names with their files ─► read every file ─► list all files: one without a name?
+//! checkpoints, end of the journal ─► blobs and their files ─► read every file ─► list all files to find orphans
 //! ```
-//! A checkpoint may show some batches of the journal's end and not others. That does no harm here: a file gains its
-//! name once and loses it once, so it has one if any of them says so, and no batch took it away.
+//! A file is *named* while a blob refers to it. A checkpoint may contain some batches of the journal's tail and not
+//! others. That is harmless here, because a file is named once and dropped once. So a file is named if a checkpoint or
+//! a batch names it, and no batch drops it.
 //!
-//! Deliberately not here: what a record says (the caller passes a function that reads it), the journal, which must be
-//! sound (`inspect.rs`), and removing anything.
+//! Deliberately not here: decoding a blob's record (the caller passes a function for that), checking the journal, which
+//! must be intact (`inspect.rs`), and removing anything.
 
 use crate::inspect;
 use crate::manifest::{Features, MANIFEST_PATH, Manifest};
@@ -29,22 +30,23 @@ use std::sync::Arc;
 /// The result of reading all blobs.
 #[derive(Debug, Default)]
 pub struct Report {
-    /// What there is, one line each.
+    /// What the directory contains, one line per item.
     pub facts: Vec<String>,
-    /// Names without their bytes, and files without a name, one line each. A server starts in spite of them.
+    /// Blobs with missing or damaged files, and orphaned files, one line each. They do not prevent a server from
+    /// starting.
     pub problems: Vec<String>,
-    /// How many of the problems are files without a name. They come last.
+    /// How many of the problems are orphaned files. These come last.
     pub orphan_count: usize,
 }
 
-/// Reads the record of a blob: its files, each with its length. `None` if it is no such record. Where the record only has the
-/// number of the list, the function that is passed along reads that list.
+/// Decodes a blob's record into its files, each with its length. Returns `None` for any other record. If the record has
+/// only the number of a separately stored file list, the second argument reads that list.
 pub type FilesOf = fn(&[u8], &mut dyn FnMut(u64) -> Option<Vec<u8>>) -> Option<Vec<(PieceId, u64)>>;
 
-/// What the end of the journal says.
+/// The blob file changes in the journal after the checkpoints.
 #[derive(Default)]
 struct Tail {
-    /// Files that gained a name, with the name as far as it is known.
+    /// The files that were named, each with its blob if that is known.
     kept: BTreeMap<PieceId, Named>,
     dropped: BTreeSet<PieceId>,
 }
@@ -57,7 +59,7 @@ struct Named {
     bytes: Option<u64>,
 }
 
-/// Reads all blob files in a directory whose journal and checkpoints are sound.
+/// Reads all blob files in a directory whose journal and checkpoints are intact.
 ///
 /// # Cost
 /// Reads every file. Keeps 16 bytes for each in memory.
@@ -106,10 +108,10 @@ pub(crate) fn read_log(offline: &Offline, start: Option<Position>) -> Result<Ent
     noted.map(|()| entries).map_err(|disorder| corrupt_log(&disorder))
 }
 
-/// Finds all files with a name. Returns `None` if there cannot be any.
+/// Finds all files that blobs refer to. Returns `None` if the directory cannot have any.
 fn scan(disk: &Arc<dyn Disk>, files_of: FilesOf, reads_files: bool) -> Result<Option<Check>, OpenError> {
     let manifest = read_file(&**disk, MANIFEST_PATH)?.and_then(|bytes| Manifest::decode(&bytes).ok());
-    // The manifest names the feature a little later than the first file is there.
+    // The feature is added to the manifest shortly after the first file is created.
     let has_blobs = |manifest: &Manifest| !reads_files || manifest.features.has(Features::BLOBS) || has_files(disk);
     let Some(manifest) = manifest.filter(has_blobs) else {
         return Ok(None);
@@ -147,13 +149,13 @@ struct Check {
     files_of: FilesOf,
     /// The directory is that of a member of a cluster.
     is_member: bool,
-    /// It stores only its share of the files, and the leader tells it which to delete.
+    /// The member stores only the files placed on it, and the leader tells it which to delete.
     is_placed: bool,
     reads_files: bool,
-    /// Files that are on other members.
+    /// The number of named files that are only on other members.
     missing_count: u64,
     tail: Tail,
-    /// All files with a name.
+    /// All files that blobs refer to.
     named: Vec<PieceId>,
     bytes: u64,
     report: Report,
@@ -183,7 +185,8 @@ impl Check {
             }
         })?;
         for (id, named) in std::mem::take(&mut self.tail.kept) {
-            // A member looks for these files when it applies its log. It may also find that the others have not agreed.
+            // A member may lack these files: it fetches them only when it applies its log, and their batches may never
+            // be committed.
             self.file(id, &named, self.is_member);
             self.tail.kept.insert(id, named);
         }
@@ -218,7 +221,7 @@ impl Check {
         Ok(())
     }
 
-    /// A small body, or the list of the files of a blob with many.
+    /// Reads the body of a small blob, or the file list of a blob with many files.
     fn body(&self, partition: &Partition, key: &[u8]) -> Option<Vec<u8>> {
         let entry = partition.index(BODIES_DB).entry(partition.find(BODIES_DB, key)?);
         match entry.stored() {
@@ -235,7 +238,8 @@ impl Check {
         fetch::read_offline(&self.offline, &wanted).ok().map(|image| image.to_vec())
     }
 
-    /// Reads a file that has a name, or `may_have` one.
+    /// Verifies a named file. With `may_have`, the file may be absent, because its batch may not be committed or
+    /// applied.
     fn file(&mut self, id: PieceId, named: &Named, may_have: bool) {
         if self.tail.dropped.contains(&id) {
             return;
@@ -261,7 +265,7 @@ impl Check {
         let lacks_any = self.store.lacks_any().map_err(|error| io_error("open", blobs::LACKS_ANY_PATH, error))?;
         let may_have_orphans = lacks_any || self.is_placed;
         let listed = self.store.each_at_home(|id, path| {
-            // The next start removes what the journal's end has dropped.
+            // The next start removes the files that the journal's tail has dropped.
             if !may_have_orphans && named.binary_search(&id).is_err() && !dropped.contains(&id) {
                 problems.push(format!("{path}: orphaned file, no blob refers to it"));
             }
@@ -289,7 +293,7 @@ impl Tail {
             while !reader.is_empty() {
                 match Effect::decode(&mut reader) {
                     Ok((_, Effect::Run { key, change: RunChange::Put { name, record } })) => {
-                        // Files whose list is elsewhere gained their name in parts, and are in other records.
+                        // If the file list is stored separately, the files were named part by part, in other records.
                         put_files(&mut files, key, name, files_of(record, &mut |_| None));
                     }
                     Ok((_, Effect::Pieces { kept, dropped })) => {
@@ -297,7 +301,7 @@ impl Tail {
                         self.dropped.extend(dropped.pieces());
                     }
                     Ok(_) => {}
-                    // `inspect::check` does not read effects, and opening will say more.
+                    // `inspect::check` does not decode effects. Opening the directory reports this error.
                     Err(_) => return,
                 }
             }
@@ -314,18 +318,14 @@ fn put_files(out: &mut Vec<(PieceId, Named)>, key: &[u8], name: &[u8], files: Op
     }
 }
 
-/// Reads a whole file of a blob, and returns the length of its data. `bytes` is what that must be, if it is known.
+/// Reads a whole blob file, and returns the length of its data. `bytes` is the expected length, if it is known.
 ///
 /// # Errors
 /// The file is missing, damaged, or cannot be read.
 pub fn read(store: &Store, id: PieceId, bytes: Option<u64>) -> Result<u64, ReadError> {
     let file = store.open(id)?;
     if bytes.is_some_and(|bytes| bytes != file.data_bytes()) {
-        return Err(ReadError::Damaged {
-            id,
-            offset: file.data_bytes(),
-            what: "the length does not match the blob's",
-        });
+        return Err(ReadError::Damaged { id, offset: file.data_bytes(), what: "the length does not match the blob's" });
     }
     let mut block = Vec::new();
     (0..file.block_count()).try_for_each(|index| file.read_block(index, &mut block, ReadMode::Wait))?;

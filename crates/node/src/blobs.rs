@@ -4,13 +4,14 @@
 //! upload: file written and synced ─► BLOB COMMIT: name journaled ─► durable ─► file moved to its place, the old one removed
 //! ```
 //!
-//! The crate `blobs` has the files and says which rules keep them safe. This file follows them: changes are settled once
-//! their batch is durable, and all of them before a checkpoint takes effect.
+//! A file is *named* while a blob refers to it. A batch that names or drops files is *settled* by moving or removing
+//! them. The crate `blobs` stores the files and states the rules that keep them safe. This file applies the rules: a
+//! batch is settled once it is durable, and all batches in a checkpoint are settled before it is installed.
 //!
-//! Received files that no command has taken are only in memory. After a restart they are removed.
+//! Uploads that no command has committed are tracked only in memory. A restart removes their files.
 //!
-//! On a member of a cluster, changes are settled once their batch is committed. `blobs::members` says how it gets the files
-//! of other members.
+//! On a member of a cluster, a batch is settled only once it is also committed. `blobs::members` describes how a member
+//! fetches files from the others.
 //!
 //! Deliberately not here: names (`keyspace::names`), and how bytes arrive.
 
@@ -29,9 +30,9 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Bytes of small bodies that a partition keeps in memory. Beyond that, all of them are left to the journal.
+/// Bytes of small blob bodies that a partition keeps in memory. Above that, all of them are spilled.
 const BODIES_BYTES_MAX: usize = 256 << 10;
-/// Received files that no command has taken for so long are removed. Their connection has ended.
+/// An upload that no command has committed for this long is discarded. Its connection has ended.
 const UPLOAD_IDLE_MAX: Duration = Duration::from_hours(1);
 /// Most uploads whose files wait for a command.
 const UPLOADS_MAX: usize = 10_000;
@@ -40,13 +41,13 @@ const UPLOADS_MAX: usize = 10_000;
 pub struct Blobs {
     /// The files.
     pub store: Arc<Store>,
-    /// Files that were received.
+    /// Uploads that wait for their command.
     pub uploads: Uploads,
-    /// Write the files of uploads.
+    /// The threads that write uploads.
     pub writers: Writers,
-    /// Reads all files from time to time.
+    /// Verifies all files periodically.
     pub scrub: Scrub,
-    /// Changes whose batch was not durable yet when it was last looked at.
+    /// Changes whose batch was not durable, or not committed, at the last check.
     waiting: Mutex<Vec<(Position, Pieces)>>,
 }
 
@@ -65,7 +66,7 @@ impl Blobs {
         }
     }
 
-    /// The live state is about to be loaded anew. That tells all changes again that are committed and not settled.
+    /// Forgets the unsettled changes before the live state is reloaded. The reload reports the committed ones again.
     pub(crate) fn forget_unsettled(&self, keyspace: &Keyspace) {
         let mut waiting = self.waiting.lock();
         drop(keyspace.take_pieces());
@@ -73,7 +74,7 @@ impl Blobs {
     }
 }
 
-/// What a start must know of the batches that it replayed, to tell which files have a name.
+/// Combines the changes of the batches replayed at startup, which determine the named files.
 pub(crate) fn replayed(batches: Vec<(Position, Pieces)>) -> Changes {
     let mut all = Changes::default();
     for (_, change) in batches {
@@ -84,20 +85,20 @@ pub(crate) fn replayed(batches: Vec<(Position, Pieces)>) -> Changes {
 }
 
 impl Node {
-    /// Moves files whose names have changed, as far as that is durable, and removes those that nobody reads any more.
+    /// Settles the changes that are durable and committed, and removes dropped files that have no readers any more.
     ///
     /// # Errors
-    /// The operating system refused. The next call tries again.
+    /// A system call failed. The next call tries again.
     pub fn settle_blobs(&self) -> io::Result<()> {
         self.settle_blobs_before(Position::ZERO)
     }
 
-    /// As [`Node::settle_blobs`]. Everything before `committed` is.
+    /// As [`Node::settle_blobs`], for a caller that knows that everything before `committed` is committed.
     pub(crate) fn settle_blobs_before(&self, committed: Position) -> io::Result<()> {
         let mut waiting = self.blobs.waiting.lock();
         waiting.extend(self.keyspace.take_pieces());
         let durable = self.journal.durable();
-        // Asked now: what was taken before may be from commands that ran while this node led.
+        // Read this after taking the changes: they may come from commands that ran while this node was the leader.
         let end = self.cluster.as_ref().map_or(durable, |cluster| durable.min(cluster.settled_end().max(committed)));
         let (settled, later): (Vec<_>, Vec<_>) =
             std::mem::take(&mut *waiting).into_iter().partition(|(at, _)| *at <= end);
@@ -110,17 +111,18 @@ impl Node {
             }
         }
         if self.journal.sync_mode() == SyncMode::Os && waiting.iter().any(|(_, change)| !change.dropped.is_empty()) {
-            // Nobody else asks for it, and the space of removed blobs would stay taken.
+            // In this mode nothing else requests a sync, so the files of deleted blobs would keep their disk space.
             self.journal.request_sync();
         }
         drop(waiting);
         self.blobs.store.clean()
     }
 
-    /// All files with a name whose ids begin with this byte, here or still to be fetched. `None`: for some, that is being decided.
+    /// All named files whose IDs begin with the byte `first`, whether they are here or still to be fetched. `None` if a
+    /// change to one of them is not settled yet.
     ///
     /// # Errors
-    /// The operating system refused.
+    /// A system call failed.
     pub fn named_blobs(&self, first: u8) -> io::Result<Option<Vec<PieceId>>> {
         self.settle_blobs()?;
         let is_open = {
@@ -131,10 +133,10 @@ impl Node {
         if is_open { Ok(None) } else { self.blobs.store.named(first).map(Some) }
     }
 
-    /// Of these files, those that have no name and will get none. Only the leader knows; `None` on any other member.
+    /// Those of `ids` that are not named and never will be. Only the leader knows that; other members return `None`.
     ///
     /// # Errors
-    /// The operating system refused.
+    /// A system call failed.
     pub fn unnamed_blobs(&self, ids: Vec<PieceId>) -> io::Result<Option<Vec<PieceId>>> {
         let Some(cluster) = &self.cluster else { return Ok(None) };
         let (store, epoch) = (&self.blobs.store, cluster.gate.leader_epoch());
@@ -155,24 +157,24 @@ impl Node {
         Ok((cluster.gate.leader_epoch() == epoch).then_some(unnamed))
     }
 
-    /// Waits for commands that have just taken an upload. Each still holds a partition, and names the files before it
-    /// releases that.
+    /// Waits for commands that have just taken an upload. Each holds a partition lock, and names the files before it
+    /// unlocks.
     pub fn await_blob_commands(&self) {
         self.keyspace.ids().for_each(|id| drop(self.keyspace.lock(id)));
     }
 
-    /// No other member has this file, which is wanted here, and this one has applied all that their logs had. Returns whether a
-    /// blob has lost its bytes for good.
+    /// Stops fetching a missing blob file. Call it when no other member has the file, and this member has applied
+    /// everything in their logs. Returns whether a blob has lost its data permanently.
     ///
     /// # Errors
-    /// `WouldBlock`: it is being decided whether the blob was removed. Or the operating system refused. Call it again.
+    /// `WouldBlock` if a batch that drops the file is not settled yet, or a system call failed. Call it again.
     pub fn abort_blob_fetch(&self, id: PieceId) -> io::Result<bool> {
         self.settle_blobs()?;
         let is_open = self.blobs.waiting.lock().iter().any(|(_, change)| change.dropped.contains(&id));
         if is_open { Err(io::ErrorKind::WouldBlock.into()) } else { self.blobs.store.give_up(id) }
     }
 
-    /// What the housekeeper does for blobs between checkpoints.
+    /// The housekeeper's periodic work on blobs: settles changes, discards idle uploads, and scrubs.
     pub(crate) fn blobs_turn(&self) {
         if let Err(error) = self.settle_blobs() {
             tracing::warn!(%error, "cannot move blob files; will retry");
@@ -181,7 +183,7 @@ impl Node {
         self.scrub_turn();
     }
 
-    /// Leaves small bodies that are in memory to the journal. Unlike keys, most are read once or never.
+    /// Spills the bodies of small blobs. Unlike the values of keys, most are read once or never.
     pub(crate) fn spill_blobs(&self) {
         for id in self.keyspace.ids() {
             let mut partition = self.keyspace.lock(id);
@@ -199,7 +201,7 @@ impl Node {
     }
 }
 
-/// Files that were received, until a command takes them.
+/// The files of finished uploads, until a command commits them to a blob.
 #[derive(Default)]
 pub struct Uploads(Mutex<BTreeMap<Vec<u8>, Upload>>);
 
@@ -209,17 +211,18 @@ struct Upload {
 }
 
 impl Upload {
-    /// Whether its files may get a name.
+    /// Whether its files may still be named. They may not after a change of the leader.
     fn is_current(&self) -> bool {
         self.files.iter().all(Unnamed::is_current)
     }
 }
 
 impl Uploads {
-    /// Has files ready for the command that names this id. It must be random, because any client may name it.
+    /// Registers an upload's files for the command that passes this ID. The ID must be random, because any client may
+    /// pass it.
     ///
     /// # Errors
-    /// Too many files wait, or another node has led the cluster since they were sent. They are returned.
+    /// Too many uploads are waiting, or the leader has changed since the files were sent. The files are returned.
     pub fn offer(&self, id: &[u8], files: Vec<Unnamed>, now_ns: u64) -> Result<(), Vec<Unnamed>> {
         let mut uploads = self.0.lock();
         let upload = Upload { files, received_ns: now_ns };
@@ -230,14 +233,14 @@ impl Uploads {
         Ok(())
     }
 
-    /// Takes files for their name. `None`: there are none with this id, or this node has not led the cluster all the time since
-    /// they were sent.
+    /// Takes an upload's files in order to name them. `None` if there is no such upload, or this node has not been the
+    /// leader continuously since the files were sent.
     pub fn take_current(&self, id: &[u8]) -> Option<Vec<Unnamed>> {
         let mut uploads = self.0.lock();
         if uploads.get(id)?.is_current() { uploads.remove(id).map(|upload| upload.files) } else { None }
     }
 
-    /// Takes files to remove them.
+    /// Takes an upload's files in order to remove them.
     pub fn take(&self, id: &[u8]) -> Option<Vec<Unnamed>> {
         self.0.lock().remove(id).map(|upload| upload.files)
     }

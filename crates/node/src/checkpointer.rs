@@ -1,11 +1,12 @@
-//! Writing checkpoints of all partitions while the node serves, and removing journal segments afterwards.
+//! Writes checkpoints of all partitions while the node serves, and removes journal segments afterwards. One such run is
+//! a *cycle*. The *tail* is the part of the journal after the start of the checkpoints, which a restart replays.
 //!
 //! ```text
 //! for each partition: note version and position ─► buckets, a few per lock, large values in pieces ─► file.tmp, synced
-//! journal synced ─► blob files in their places ─► all files renamed ─► directory synced ─► unneeded segments removed
+//! journal synced ─► blob files moved and synced ─► all files renamed ─► directory synced ─► unneeded segments removed
 //! ```
 //!
-//! A segment is removed when it is before the start of every checkpoint, no checkpoint may point into it, and no entry
+//! A segment is removed when it is before the start of every checkpoint, no checkpoint may point into it, and no key
 //! points into it now. The second condition does not follow from the third: to change a value in place, replay may need
 //! the value as it was when the checkpoint was written.
 //!
@@ -27,63 +28,65 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use std::time::Duration;
 
-/// Buckets written under one lock: some two hundred entries, some tens of microseconds.
+/// Buckets written under one lock: about two hundred entries, which take tens of microseconds.
 const BUCKETS_PER_LOCK: usize = 32;
-/// Bytes of values without a home that are appended to the journal under one lock. A bucket is never split.
+/// Bytes that are appended to the journal under one lock, for values that have no home there yet. A bucket is never
+/// split.
 const HOME_BYTES_PER_LOCK: u64 = 64 << 10;
 /// Size of a block, and of a write. Between checkpoints, the allocator keeps this much memory.
 const BLOCK_BYTES: usize = 64 << 10;
 const WRITE_BYTES: usize = 64 << 10;
 /// How often the housekeeper checks whether there is work.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// Even if none is due, a failed cycle is repeated after this pause, or after `RETRY_FACTOR` times its duration if that
-/// is longer: each attempt may fill the disk.
+/// A failed cycle is retried even if no checkpoint is due. The retry follows after this pause, or after `RETRY_FACTOR`
+/// times the cycle's duration if that is longer, because each attempt may fill the disk.
 const RETRY_PAUSE_MIN: Duration = Duration::from_secs(5);
 const RETRY_FACTOR: u32 = 100;
 
-/// After this many checks without a write, a checkpoint disturbs no client, and a tail of this size is worth one,
-/// because it makes the next start faster. If the last cycle wrote much, the tail must be larger in proportion.
+/// After this many polls without a write, the node is idle and a checkpoint disturbs no client. A tail of
+/// `QUIET_TAIL_BYTES` then justifies one, because it makes the next start faster. If the last cycle wrote much, the
+/// tail must be proportionally larger.
 const QUIET_POLLS: u32 = 10;
 const QUIET_TAIL_BYTES: u64 = 4 << 20;
 const QUIET_WRITTEN_DIVISOR: u64 = 16;
 
-/// What is known about the checkpoints on disk.
+/// The state of the checkpoints on disk, and when the next cycle is due.
 pub(crate) struct Checkpoints {
     state: Mutex<State>,
-    /// Journal bytes after which the next cycle starts, and after which it starts when there are no writes.
+    /// The size of the tail at which the next cycle starts: normally, and while the node is idle.
     tail_bytes_due: AtomicU64,
     tail_bytes_due_quiet: AtomicU64,
     tail_bytes_min: u64,
     pieces: PieceLimits,
     finished: AtomicI64,
-    /// When the cycle under way began, and how long the last one took; see [`NONE_NS`].
+    /// When the running cycle began, and how long the last one took; or [`NONE_NS`].
     begun_ns: AtomicU64,
     took_ns: AtomicU64,
 }
 
-/// There is, or was, none.
+/// Means that there is no such cycle.
 const NONE_NS: u64 = u64::MAX;
 
 struct State {
     headers: Vec<Option<Header>>,
     /// Segments that each partition's checkpoint may point into.
     pinned: Vec<Vec<u32>>,
-    /// The journal's tail at the start of the last cycle.
+    /// The end of the journal when the last cycle began.
     tail: Position,
 }
 
 /// Bytes that a cycle wrote.
 #[derive(Clone, Copy, Default)]
 struct Written {
-    /// Into checkpoint files.
+    /// Bytes written to checkpoint files.
     file_bytes: u64,
-    /// Into the journal, as homes of values. They are after the cycle's start, so they count as tail.
+    /// Bytes of values appended to the journal. They are after the cycle's start, so they are part of the tail.
     home_bytes: u64,
 }
 
 impl Written {
-    /// The tail after which another cycle starts. It is at least as much as this cycle wrote, or checkpoints would cost
-    /// more writing than the data itself. Bytes that this cycle added to the tail do not count.
+    /// The size of the tail at which the next cycle starts. It is at least as much as this cycle wrote; otherwise
+    /// checkpoints would write more than the commands do. Bytes that this cycle added to the tail do not count.
     fn tail_bytes_due(self, tail_bytes_min: u64) -> u64 {
         self.home_bytes + tail_bytes_min.max(self.file_bytes + self.home_bytes)
     }
@@ -97,13 +100,13 @@ impl Written {
 /// Why a checkpoint could not be written. The previous checkpoints stay valid.
 #[derive(Debug)]
 pub enum CheckpointError {
-    /// The operating system refused.
+    /// A system call failed.
     Io(std::io::Error),
-    /// The journal refused.
+    /// The journal returned an error.
     Journal(journal::Error),
     /// The node is stopping.
     Stopping,
-    /// The live state was loaded anew meanwhile, or the cluster has not committed what the checkpoint shows.
+    /// The live state was reloaded meanwhile, or the cluster has not committed the checkpoint's contents.
     Aborted,
 }
 
@@ -157,8 +160,8 @@ impl Checkpoints {
     }
 }
 
-/// The cycles so far, and whether another one is wanted. One lock protects both, so that a caller that asks for a cycle
-/// knows which one answers it.
+/// Counts the cycles, and records whether another is requested. One lock protects both, so that a caller knows which
+/// cycle serves its request.
 #[derive(Debug, Default)]
 pub(crate) struct Cycles {
     wanted: bool,
@@ -166,12 +169,12 @@ pub(crate) struct Cycles {
     ended: u64,
     /// The last cycle that was completed.
     succeeded: u64,
-    /// The last cycle that ended with an error. A cycle can also be abandoned, which is neither.
+    /// The last cycle that ended with an error. An aborted cycle neither succeeds nor fails.
     failed: u64,
 }
 
 impl Cycles {
-    /// Asks for a cycle that starts from now on. Returns its number: it is over when `ended` is at least that.
+    /// Requests a cycle that starts after this call. Returns its number; the cycle is over when `ended` reaches that.
     fn schedule(&mut self) -> u64 {
         self.wanted = true;
         self.begun + 1
@@ -204,8 +207,8 @@ impl Cycles {
 }
 
 impl Node {
-    /// Asks for a checkpoint of all partitions, soon. Returns false, and asks for nothing, if one is wanted or in
-    /// progress.
+    /// Requests a checkpoint of all partitions. Returns false, and does nothing, if one is already requested or
+    /// running.
     pub fn request_checkpoint(&self) -> bool {
         let mut state = self.housekeeping.state.lock();
         if state.cycles.wanted || state.cycles.is_running() {
@@ -216,7 +219,8 @@ impl Node {
         true
     }
 
-    /// Asks for a checkpoint of all partitions that starts from now on: after the one in progress, if there is one.
+    /// Requests a checkpoint of all partitions that starts after this call. It follows the running one, if there is
+    /// one.
     pub fn schedule_checkpoint(&self) {
         self.housekeeping.state.lock().cycles.schedule();
         self.housekeeping.changed.notify_all();
@@ -252,7 +256,7 @@ impl Node {
         TimeMs(self.checkpoints.finished.load(Ordering::Acquire))
     }
 
-    /// For how long a checkpoint has been written by now, if one is.
+    /// How long the running checkpoint has taken so far. `None` if none is running.
     pub fn checkpoint_runs_for(&self) -> Option<Duration> {
         let begun_ns =
             Some(self.checkpoints.begun_ns.load(Ordering::Relaxed)).filter(|begun_ns| *begun_ns != NONE_NS)?;
@@ -270,8 +274,8 @@ impl Node {
         self.housekeeping.state.lock().cycles.failed()
     }
 
-    /// Number of batches that the last checkpoint may lack. A batch over several partitions counts in each. `now` has
-    /// the versions of the partitions.
+    /// The number of batches that the last checkpoint may lack. A batch over several partitions counts once for each.
+    /// `now` has the current versions of the partitions.
     pub fn batches_since_checkpoint(&self, now: &[Version]) -> u64 {
         let version = |header: &Option<Header>| header.as_ref().map_or(0, |header| header.start_version.0);
         let checkpointed: Vec<u64> = self.checkpoints.state.lock().headers.iter().map(version).collect();
@@ -297,7 +301,7 @@ impl Node {
         bytes
     }
 
-    /// The housekeeper's thread.
+    /// Runs the housekeeper thread: checkpoints, merges and the maintenance of blob files.
     pub(crate) fn run_housekeeper(&self) {
         let (mut quiet_polls, mut tail_last, mut retry_ns) = (0, Position::ZERO, None);
         while !self.is_stopping() {
@@ -386,7 +390,8 @@ impl Node {
         {
             return Err(CheckpointError::Aborted);
         }
-        // A restart will not read what earlier batches say about blob files.
+        // A restart does not replay the batches before the checkpoint, so their blob file changes must be carried out
+        // now.
         self.settle_blobs_before(shown)?;
         self.blobs.store.sync_moves().map_err(|error| self.sync_failed("blobs", error))?;
         self.install_checkpoints()?;
@@ -405,7 +410,7 @@ impl Node {
         self.remove_segments()
     }
 
-    /// Has the drafts take effect.
+    /// Installs the checkpoints: renames their temporary files, and syncs the directory.
     fn install_checkpoints(&self) -> Result<(), CheckpointError> {
         let _files = self.files_lock.lock();
         for id in self.keyspace.ids() {
@@ -414,15 +419,15 @@ impl Node {
         self.disk.sync_dir(CHECKPOINT_DIR).map_err(|error| self.sync_failed(CHECKPOINT_DIR, error))
     }
 
-    /// Where the checkpoints begin: the earliest of them.
+    /// The earliest start of any partition's checkpoint.
     pub(crate) fn checkpoints_start(&self) -> Position {
         let state = self.checkpoints.state.lock();
         let starts = state.headers.iter().map(|header| header.map_or(Position::ZERO, |header| header.start));
         starts.min().unwrap_or(Position::ZERO)
     }
 
-    /// Where the checkpoint of a partition begins whose lock is held. Everything that its version covers is before it. On
-    /// a follower, everything behind it is still to be applied, or not decided yet.
+    /// The start position for the checkpoint of a partition whose lock is held. All batches up to the partition's
+    /// version are before it. On a follower, everything after it is not applied yet, or not committed yet.
     fn checkpoint_start(&self) -> Position {
         match &self.cluster {
             Some(cluster) if !cluster.serves() => cluster.applied_end(),
@@ -430,16 +435,16 @@ impl Node {
         }
     }
 
-    /// A failed sync is never repeated: the second one may report success although data is lost, and segments would be
-    /// removed for it. The node stops, as it does after a failed sync of the journal.
+    /// Stops the node after a failed sync, as for the journal. A sync is never retried: the retry may report success
+    /// although data is lost, and segments would then be removed.
     fn sync_failed(&self, file: &str, source: std::io::Error) -> CheckpointError {
         if env::is_out_of_descriptors(&source) {
-            return source.into(); // It was not even tried.
+            return source.into(); // The sync was not attempted.
         }
         self.journal.stop(journal::Error::SyncFailed { file: file.to_owned(), source }).into()
     }
 
-    /// Removes the files of a failed checkpoint. Their space may be what was missing.
+    /// Removes the temporary files of a failed checkpoint, which may have failed for lack of disk space.
     fn remove_drafts(&self) {
         for id in self.keyspace.ids() {
             match self.disk.remove(&draft_path(id)) {
@@ -470,8 +475,9 @@ impl Node {
         };
         let (header, mut segments) = {
             let partition = self.keyspace.lock(id);
-            // This position is read under the lock, so every batch up to this version is before it. It is not the tail:
-            // a mark there may never become durable, and a restart could find that the journal ends before its start.
+            // The position is read under the lock, so every batch up to this version is before it. It is not
+            // `Journal::tail`: a mark there may never become durable, and a restart could then find that the journal
+            // ends before the checkpoint starts.
             let (start_version, start) = (partition.version(), self.checkpoint_start());
             let header = Header { partition: id, start_version, start, db_map: partition.db_map() };
             (header, live_segments(&partition))
@@ -490,7 +496,7 @@ impl Node {
         Ok((header, segments))
     }
 
-    /// Writes all buckets and pieces. Returns the bytes of homes appended to the journal.
+    /// Writes all entries of one database. Returns the bytes of values appended to the journal.
     fn checkpoint_db(
         &self,
         id: PartitionId,
@@ -516,9 +522,8 @@ impl Node {
             }
             while blocks.has_large() {
                 blocks.add_piece(&mut self.keyspace.lock(id));
-                // The next piece follows at once. Between two pieces, a thread that waits for the partition can lock
-                // it. The lock is not handed over to it: until that thread has woken up, no other could lock the
-                // partition.
+                // Lets a waiting thread lock the partition between two pieces of a large value. The unlock is not a
+                // fair one, because then no other thread could lock the partition until the waiting one has woken up.
                 std::thread::yield_now();
                 file.take(blocks, BLOCK_BYTES)?;
             }
@@ -529,8 +534,8 @@ impl Node {
         }
     }
 
-    /// Larger values that are not in the journal are appended to it first; if it has no room, they are written into the
-    /// checkpoint. Returns the bytes appended.
+    /// Appends the bucket's larger values to the journal, if they have no home there yet. If the journal is full, they
+    /// are written into the checkpoint instead. Returns the bytes appended.
     fn write_homes(&self, partition: &mut keyspace::Partition, blocks: &BlockWriter, db: u8, cursor: u64) -> u64 {
         let mut homeless: Vec<Vec<u8>> = Vec::new();
         partition.index(db).scan(cursor, |entry| {
@@ -578,14 +583,14 @@ impl Node {
         Ok(())
     }
 
-    /// Segments that a restart may read. Merge leaves them alone: emptying them frees nothing before the next
-    /// checkpoints.
+    /// The first segment that a restart may replay. Merges skip it and all later ones, because emptying them frees
+    /// nothing before the next checkpoint.
     pub(crate) fn first_tail_segment(&self) -> SegmentId {
         self.checkpoints.state.lock().tail.segment
     }
 }
 
-/// A file that is written from front to back.
+/// A buffered file that is written sequentially.
 struct Sink {
     file: Arc<dyn File>,
     offset: u64,

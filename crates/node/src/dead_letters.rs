@@ -1,9 +1,9 @@
 //! Moves dead jobs to their dead-letter queues.
 //!
-//! A job that has failed for the last time is marked as leaving, by whichever command or timer finds that. That batch may
-//! have locked its queue's partition only, so the job is moved here, in a batch of its own over both queues.
+//! The command or timer that finds a job's last attempt failed only marks the job as *leaving*, because it may have
+//! locked only that queue's partition. This file then moves the job, in a separate batch over both queues.
 //!
-//! Deliberately not here: what becomes of the job if the other queue refuses it ([`Tx::queue_forward`]).
+//! Deliberately not here: what happens to the job if the dead-letter queue refuses it ([`Tx::queue_forward`]).
 
 use crate::expiry::EXPIRED_BATCH_MAX;
 use crate::node::Node;
@@ -23,7 +23,7 @@ struct Leaving {
     number: JobNumber,
 }
 
-/// Some jobs of the partition that are leaving.
+/// A bounded number of the partition's jobs that are marked as leaving.
 fn leaving(partition: &mut Partition, moment: &Moment) -> Vec<Leaving> {
     let (db_map, mut jobs) = (partition.db_map(), Vec::new());
     partition.each_expired(moment.now, EXPIRED_BATCH_MAX, |physical, entry, _| {
@@ -41,7 +41,8 @@ fn leaving(partition: &mut Partition, moment: &Moment) -> Vec<Leaving> {
 }
 
 impl Node {
-    /// Moves dead jobs of a partition that are leaving. Returns whether this node may.
+    /// Moves a partition's leaving jobs to their dead-letter queues. Returns false if this node does not serve the
+    /// queue.
     pub(crate) fn forward_dead(&self, id: PartitionId, moment: &Moment) -> bool {
         let jobs = {
             let mut partition = self.keyspace.lock(id);
@@ -88,11 +89,11 @@ impl Node {
         }
     }
 
-    /// Reads a spilled value on this thread. Returns whether the key has its value, or another one.
+    /// Reads a spilled value on this thread. Returns true if it was read, or if the key has changed or moved meanwhile.
     fn fetch_waiting_here(&self, wanted: &Spilled) -> bool {
         match fetch::read(&self.journal, wanted, ReadMode::Wait) {
             Ok(image) => self.make_resident(wanted, image.expect("a waiting read does not give up")).is_ok(),
-            // Merge moved the value before it was read. The key has its new home.
+            // A merge may have moved the value before it was read. The key then points to the new record.
             Err(_) => !self.is_still_at(wanted),
         }
     }

@@ -1,9 +1,9 @@
-//! Removing keys and fields that have expired, with a bounded amount of work under each lock.
+//! Removes expired keys and fields, with a bounded amount of work under each lock.
 //!
 //! Commands treat expired keys as absent anyway. So this only frees memory, and may be late.
 //!
-//! Invariant: nothing is removed while the journal has no space for more, because the reserve is for clients' deletes;
-//! nor while clients are paused (CLIENT PAUSE), because nothing may change then.
+//! Invariant: nothing is removed while the journal is full, because its reserve is for clients' deletes. Nothing is
+//! removed while clients are paused (CLIENT PAUSE), because the data must not change then.
 
 use crate::node::Node;
 use base::DbId;
@@ -12,12 +12,12 @@ use keyspace::{Begin, Needs, Tx};
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-/// Removals under one lock.
+/// Most removals under one lock.
 pub const EXPIRED_BATCH_MAX: usize = 64;
-/// Longest sleep. A key that is set meanwhile may expire before the next known deadline.
+/// The longest sleep. It is short because a key that is set meanwhile may expire before the next known deadline.
 const SLEEP_MAX: Duration = Duration::from_millis(100);
-/// After this many bytes of names, no more is removed under this lock. The last removal may be a key and a field of 512
-/// MiB each.
+/// Most bytes of key and field names that are removed under one lock. The last removal may exceed this by a key and a
+/// field of 512 MiB each.
 pub const EXPIRED_BYTES_MAX: usize = 16 << 20;
 const SLEEP_MIN: Duration = Duration::from_millis(1);
 
@@ -51,7 +51,7 @@ impl Node {
                 }
                 let begin = Begin { db: DbId(0), now: moment.now, clock: moment.clock, no_touch: true };
                 let tx = Tx::begin_command(&self.keyspace, &self.journal, &[id], || Needs::Leader, begin, &mut spare);
-                // The leader removes what has expired; here it counts as absent until then.
+                // Only the leader removes expired keys. Until it does, a follower treats them as absent.
                 let Ok(mut tx) = tx else { return SLEEP_MAX };
                 let expired = tx.remove_expired(EXPIRED_BATCH_MAX, EXPIRED_BYTES_MAX);
                 let mut garbage = Vec::new();

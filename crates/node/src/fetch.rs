@@ -1,4 +1,4 @@
-//! Reading spilled values back into memory. No lock and no thread of the runtime is held while the disk is read.
+//! Reads spilled values back into memory. No lock is held, and no runtime thread is blocked, while the disk is read.
 
 use crate::node::Node;
 use base::SharedBytes;
@@ -27,7 +27,7 @@ impl Node {
             };
             match image {
                 Ok(image) => self.make_resident(&spilled, image)?,
-                // Merge moved the value before it was read. The key has its new home.
+                // A merge moved the value before it was read. The key points to the new record.
                 Err(error) if !self.is_still_at(&spilled) => drop(error),
                 Err(error) => return Err(error),
             }
@@ -48,12 +48,14 @@ impl Node {
         }
     }
 
+    /// Puts a value that was read back into its key, unless the key has changed.
     pub(crate) fn make_resident(&self, spilled: &Spilled, image: SharedBytes) -> Result<(), ReadError> {
         let mut partition = self.keyspace.lock(spilled.partition);
         let promoted = partition.promote(spilled.db, &spilled.key, spilled.version, image);
         promoted.map(drop).map_err(|_| ReadError::NotThere { position: spilled.position })
     }
 
+    /// Whether the key still has the version and the journal position of `spilled`.
     pub(crate) fn is_still_at(&self, spilled: &Spilled) -> bool {
         let partition = self.keyspace.lock(spilled.partition);
         let Some(place) = partition.find(spilled.db, &spilled.key) else { return false };

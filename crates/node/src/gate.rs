@@ -1,7 +1,7 @@
 //! The gate: a reply is sent only when the state it reveals is as safe as the sync mode promises.
 //!
-//! In every mode, the batches it reveals must be in the page cache, so that they survive `kill -9`. In `always` they
-//! must be on the device. Refusals and reads wait, too, because they also reveal what was written.
+//! In every mode, the batches that a reply reveals must be in the page cache, so that they survive `kill -9`. In the
+//! mode `always` they must be synced. Error replies and reads wait, too, because they also reveal earlier writes.
 //!
 //! Before a connection waits, it yields once, so that every other ready connection runs its commands first. Then one of
 //! them writes the journal's buffer for all (`docs/adr/0003-one-write-for-all-ready-connections.md`).
@@ -13,12 +13,12 @@ use std::fmt;
 use std::future::poll_fn;
 use std::task::Poll;
 
-/// Why a reply must not leave: what it would say of writes is unknown.
+/// Why a reply must not be sent. The outcome of the writes that it reveals is unknown.
 #[derive(Debug)]
 pub enum GateError {
-    /// The journal cannot get them where they belong.
+    /// The journal cannot write or sync them.
     Journal(Error),
-    /// Another node leads now.
+    /// This node is no longer the leader.
     Deposed,
 }
 
@@ -40,13 +40,13 @@ impl From<Error> for GateError {
 }
 
 impl Node {
-    /// What commands that begin now are settled with: see [`Node::settle`].
+    /// The current epoch. Record it before running commands, and pass it to [`Node::settle`].
     #[inline]
     pub fn leader_epoch(&self) -> LeaderEpoch {
         self.cluster.as_ref().map_or(LeaderEpoch::default(), |cluster| cluster.gate.leader_epoch())
     }
 
-    /// Whether commands of clients must run on another node of the cluster, or wait until there is a leader.
+    /// Whether client commands must be forwarded to another member, or wait until there is a leader.
     #[inline]
     pub fn must_forward(&self) -> bool {
         self.cluster.as_ref().is_some_and(|cluster| !cluster.serves())
@@ -64,22 +64,22 @@ impl Node {
     /// Waits until a reply that reveals everything before `revealed` may be sent. `since` is the [`Node::leader_epoch`] in which
     /// its commands began.
     ///
-    /// First gives the other ready connections one turn, so that one `write` or one sync serves all of them. Replies
-    /// that need not wait take that turn, too: all received requests are read before the first reply is sent. So
-    /// clients answer in groups, and each poll for events finds more of them (ADR 0003).
+    /// First yields to the other ready connections, so that one `write` or one sync serves all of them. Replies that
+    /// need not wait yield, too, so that all received requests are read before the first reply is sent. Clients then
+    /// send their next requests in groups, and each poll finds more events (ADR 0003).
     ///
     /// Returns how many nanoseconds it waited for a sync, or for other members of the cluster. A write to the page cache is
     /// not measured, and counts as 0.
     ///
     /// # Errors
-    /// The journal cannot write or sync it, or another node leads the cluster by now. Whether the command took effect is
-    /// then unknown, and the connection must say so.
+    /// The journal cannot be written or synced, or this node is no longer the leader. Whether the command took effect
+    /// is then unknown, and the connection must report that.
     pub async fn settle(&self, since: LeaderEpoch, revealed: Position) -> Result<u64, GateError> {
         if let Some(cluster) = &self.cluster {
             if revealed <= cluster.committed_end() {
                 run_other_tasks().await;
             } else {
-                // This one wakes no other worker, which would only find nothing to do.
+                // This way of yielding wakes no other worker thread, which would find nothing to do.
                 tokio::task::yield_now().await;
             }
             let begun_ns = env::monotonic_ns();
@@ -100,7 +100,7 @@ impl Node {
         Ok(0)
     }
 
-    /// Waits until everything before `end` is on the device.
+    /// Waits until everything before `end` is durable.
     ///
     /// # Errors
     /// The journal has stopped or is full.

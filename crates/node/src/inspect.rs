@@ -1,11 +1,12 @@
-//! `larder check` and `larder repair`: inspecting a data directory that no server uses, and discarding what the operator
-//! names.
+//! `larder check` and `larder repair`: inspects a data directory that no server uses, and discards damaged data at the
+//! operator's request.
 //!
 //! `check` reads everything and changes nothing. `repair` discards damaged records of the journal, and checkpoints that
 //! the journal can replace. It leaves a file `SALVAGED` that says what was discarded. Because of that file, the next
 //! opening accepts gaps in versions. The next complete checkpoint removes it.
 //!
-//! Deliberately not here: guessing. Damage that cannot be repaired from what is left is reported and not changed.
+//! Deliberately not here: guessing. Damage that cannot be repaired from the remaining files is reported and left as it
+//! is.
 
 use crate::manifest::{self, MANIFEST_PATH, Manifest};
 use crate::open::{LOCK_PATH, OpenError, checkpoint_path, corrupt, holds_records, read_file};
@@ -21,27 +22,27 @@ use replication::{MEMBERS_PATH, Members};
 use std::fmt::Write;
 use std::sync::Arc;
 
-/// The file that says what was given up. While it exists, versions may have gaps.
+/// The file that lists what a repair has discarded. While it exists, versions may have gaps.
 pub const SALVAGED_PATH: &str = "SALVAGED";
 
 /// The result of inspecting a directory.
 #[derive(Debug, Default)]
 pub struct Report {
-    /// What it contains, one line each.
+    /// What the directory contains, one line per item.
     pub facts: Vec<String>,
-    /// What is damaged, one line each. Opening refuses the directory while there is any.
+    /// What is damaged, one line per problem. The directory cannot be opened while there is any.
     pub problems: Vec<String>,
-    /// Which parts of the journal can be given up.
+    /// The parts of the journal that a repair would discard.
     pub losses: Vec<GiveUp>,
     /// Damaged checkpoints, and missing ones that are needed; and whether the journal can replace them.
     pub checkpoints: Vec<(PartitionId, bool)>,
-    /// Where the journal ends, if checkpoints show batches after that. Those batches are lost.
+    /// Where the journal ends, if the checkpoints contain later batches. The journal has lost those batches.
     pub ends_early: Option<Position>,
     /// Where the journal's torn end begins, if it has one. That is normal after a crash.
     pub torn: Option<Position>,
 }
 
-/// What the operator wants to give up.
+/// What the operator chooses to discard.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Salvage {
     /// Damaged records only.
@@ -61,8 +62,8 @@ pub fn check(disk: &Arc<dyn Disk>) -> Result<Report, OpenError> {
     check_new(disk, &|_| false)
 }
 
-/// As [`check`], but does not read segments of the journal that `is_known` to be sound, nor values in them. They must be
-/// sealed.
+/// As [`check`], but skips the segments for which `is_known` returns true, and the values in them. These segments must
+/// be sealed and known to be intact.
 ///
 /// # Cost
 /// Reads the checkpoints and the other segments.
@@ -89,7 +90,7 @@ pub fn holder(disk: &dyn Disk) -> Option<LockError> {
     refused.filter(|error| matches!(error, LockError::Held { .. }))
 }
 
-/// Locks the directory. If there is nothing to lock, no lock file is left.
+/// Locks the directory. If it has no data, this fails without creating a lock file.
 pub(crate) fn lock(disk: &Arc<dyn Disk>) -> Result<DirLock, OpenError> {
     if !holds_data(&**disk)? {
         return Err(OpenError::NoData { dir: disk.root().to_owned() });
@@ -131,7 +132,8 @@ fn check_locked(disk: &Arc<dyn Disk>, is_known: &dyn Fn(SegmentId) -> bool) -> R
         report.problems.push(format!("{file}: damaged at byte {offset}, {bytes} bytes: {}", loss.damage.describe()));
         report.losses.push(loss.give_up);
     }
-    // A segment that merge has emptied is not needed by the existing checkpoints, but by a replay from the beginning.
+    // A merge may have removed segments. The existing checkpoints do not need them, but a replay from the beginning
+    // does.
     let mut expected = SegmentId::FIRST.0..;
     let is_whole = found.segments.iter().all(|segment| expected.next() == Some(segment.id.0));
     let is_new = found.segments.is_empty() && seen.start.is_none() && report.checkpoints.is_empty();
@@ -197,7 +199,7 @@ fn check_checkpoints(
     Ok(seen)
 }
 
-/// Reads every value that an entry says is in the journal, unless its segment is known. Returns how many were readable.
+/// Reads every spilled value of the partition, except those in known segments. Returns how many were readable.
 fn check_values(
     offline: &Offline,
     partition: &Partition,
@@ -230,14 +232,16 @@ fn check_values(
     count
 }
 
-/// Gives up what `salvage` names, so that the directory can be opened again. Returns what was done, one line each.
+/// Discards what `salvage` specifies, so that the directory can be opened again. Returns what was done, one line per
+/// step.
 ///
 /// # Durability
-/// Everything named is gone, durably, on return.
+/// All changes are durable on return.
 ///
 /// # Errors
-/// The directory is in use or cannot be changed. `Corrupt`: the journal cannot replace a damaged checkpoint. `HasPeers`: a
-/// cluster relies on it. A directory that a later release wrote is refused. Nothing was changed then.
+/// The directory is in use or cannot be changed. `Corrupt`: the journal cannot replace a damaged checkpoint.
+/// `HasPeers`: other members rely on its log. A directory that a later release wrote is refused. After a refusal,
+/// nothing has changed.
 pub fn repair(disk: &Arc<dyn Disk>, salvage: Salvage, salt: u64) -> Result<Vec<String>, OpenError> {
     let _lock = lock(disk)?;
     refuse_if_relied_on(&**disk)?;
@@ -283,7 +287,8 @@ pub fn repair(disk: &Arc<dyn Disk>, salvage: Salvage, salt: u64) -> Result<Vec<S
     Ok(done)
 }
 
-/// A member must not forget what it has acknowledged: the others may have committed it with this member's vote.
+/// Refuses to repair a member that has peers. They may have committed entries on the strength of its acknowledgements,
+/// so it must not forget any.
 fn refuse_if_relied_on(disk: &dyn Disk) -> Result<(), OpenError> {
     let Some(bytes) = read_file(disk, MEMBERS_PATH)? else { return Ok(()) };
     let members = Members::decode(&bytes).map_err(|damaged| corrupt(MEMBERS_PATH, 0, damaged.0))?;

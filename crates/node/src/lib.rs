@@ -6,21 +6,24 @@
 //! | file             | what it does                                                          |
 //! |------------------|-----------------------------------------------------------------------|
 //! | [`manifest`]     | the file that describes a data directory                              |
-//! | [`open`]         | from a data directory to live state                                   |
+//! | [`open`]         | builds the live state from a data directory                           |
 //! | [`node`]         | the node, its threads, and stopping                                   |
-//! | [`gate`]         | replies wait until what they reveal is as safe as promised            |
+//! | [`gate`]         | holds replies until the writes that they reveal are safe              |
 //! | [`fetch`]        | reads spilled values back into memory                                 |
 //! | [`clock`]        | the server time, which ignores brief jumps of the system clock        |
 //! | [`expiry`]       | removes expired keys and fields                                       |
 //! | [`checkpointer`] | writes checkpoints, and removes journal segments afterwards           |
 //! | [`merge`]        | moves live values out of mostly dead segments                         |
-//! | [`blobs`]        | blob files, and uploads without a name                                |
+//! | [`blobs`]        | blob files, and uploads that have no blob name yet                    |
 //! | [`blob_files`]   | `larder check` verifies the blob files                                |
-//! | [`cluster`]      | takes part in a cluster                                               |
+//! | [`cluster`]      | runs a member of a cluster: Raft's threads, the gate, snapshots       |
 //! | [`inspect`]      | `larder check` and `larder repair`                                    |
 //! | [`memory`]       | the memory limit: spilling and eviction                               |
 //! | [`scrub`]        | verifies all blob files once in 30 days                               |
 //! | [`writers`]      | the threads that write uploads                                        |
+//! | [`split`]        | splits a new shard off this one                                       |
+//! | [`stored_share`] | reads a shard's share from a directory that is not in use             |
+//! | `dead_letters`   | moves dead jobs to their dead-letter queues                           |
 //! | `sweep`          | finds the last values to spill                                        |
 
 pub mod blob_files;

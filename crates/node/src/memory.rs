@@ -1,18 +1,18 @@
 //! The memory limit: measuring memory, and spilling, evicting or refusing when it is exceeded.
 //!
 //! Under `Spill`, the default, values leave memory and keys stay. Nothing is lost, and reading a cold key costs a
-//! `pread`. The other policies evict keys or refuse writes, under Redis's names. A victim is the best of a few random
-//! keys, as in Redis ("Using Redis as an LRU cache", approximated LRU). When random keys have nothing to spill any
-//! more, a sweep walks the tables for the few values that are left, a bounded stretch in each turn. After a round that
-//! freed nothing, it rests until memory has grown (`sweep.rs`).
+//! `pread`. The other policies evict keys or refuse writes, and have Redis's names. A victim is the best of a few
+//! random keys, as in Redis ("Using Redis as an LRU cache", approximated LRU). When sampling finds nothing more to
+//! spill, a sweep scans the tables for the remaining values, a bounded part in each turn. After a round that freed
+//! nothing, it sleeps until memory has grown (`sweep.rs`).
 //!
-//! A queue stays in memory, except for the bodies of its jobs: they are moved into strings, the oldest first, and these are
-//! spilled. The jobs at the head of the queue stay.
+//! A queue stays in memory, except for the bodies of its jobs. They are moved into strings, the oldest first, and these
+//! strings are spilled. The jobs at the head of the queue stay.
 //!
-//! A thread checks the limit every few milliseconds, so most commands pay nothing for it. Meanwhile memory may exceed
-//! the limit by what arrives in between. Under policies that evict or refuse, each command reports by how much it has
-//! changed memory (`note_growth`): memory that it freed counts before the next command is refused, and a command that
-//! takes much has keys evicted at once. Writers are slowed down when memory exceeds the limit by a tenth.
+//! A thread checks the limit every few milliseconds, so most commands pay nothing for it. Between two checks, memory
+//! may exceed the limit by what is written meanwhile. Under policies that evict or refuse, each command reports its
+//! change in memory usage (`note_growth`). So freed memory counts before the next command is refused, and a command
+//! that allocates much triggers eviction at once. Writers are throttled when memory exceeds the limit by a tenth.
 
 use crate::node::Node;
 use crate::sweep::Sweep;
@@ -66,7 +66,7 @@ pub struct MemoryLimit {
 }
 
 impl MemoryLimit {
-    /// The bytes above which values leave memory; all that there are if they never do.
+    /// The memory usage above which values are spilled; `u64::MAX` if they never are.
     pub(crate) fn spill_above_bytes(&self) -> u64 {
         if self.policy == MemoryPolicy::Spill && self.bytes_max != 0 { self.bytes_max } else { u64::MAX }
     }
@@ -79,9 +79,9 @@ const INTERVAL_UNLIMITED: Duration = Duration::from_millis(100);
 const VICTIMS_PER_LOCK: usize = 16;
 /// After this many locks in a row without a victim, sampling stops. With more partitions, each is tried once.
 const FRUITLESS_MIN: u64 = 64;
-/// Bytes that are freed at once for one command. The rest is left to the next check.
+/// Most bytes that are evicted at once for one command. The rest is left to the next check.
 const ROOM_BYTES_MAX: u64 = 1 << 20;
-/// Growth of memory by one command for which keys are evicted at once.
+/// If one command allocates more than this, keys are evicted at once.
 const GROWTH_BYTES_MIN: isize = 64 << 10;
 /// Slabs that are emptied under one lock.
 const COMPACTED_SLABS_PER_LOCK: usize = 4;
@@ -91,7 +91,7 @@ const SWEEP_CHAINS_PER_TURN: usize = 4096;
 
 pub(crate) struct Memory {
     limit: RwLock<MemoryLimit>,
-    /// The parameters of LFU policies, packed into one number. 0 stands for policies that go by time.
+    /// Whether the policy is an LFU one. The next two fields are its parameters.
     is_frequency: AtomicBool,
     log_factor: AtomicU32,
     decay_minutes: AtomicU32,
@@ -141,7 +141,7 @@ impl Memory {
         })
     }
 
-    /// Whether commands report by how much they have changed memory: under policies that evict or refuse.
+    /// Whether commands report their change in memory usage, as they do under policies that evict or refuse.
     #[inline]
     pub(crate) fn weighs(&self) -> bool {
         self.weighs.load(Ordering::Relaxed)
@@ -153,7 +153,7 @@ impl Memory {
     }
 }
 
-/// Whether it is a queue with bodies that should leave memory.
+/// Whether the entry is a queue with job bodies that can be spilled.
 fn has_heavy_jobs(entry: &EntryRef<'_>) -> bool {
     matches!(entry.stored(), Stored::Boxed(Value::Queue(queue)) if queue.heavy().is_some())
 }
@@ -166,7 +166,7 @@ fn score(policy: MemoryPolicy, entry: &EntryRef<'_>, clock: &AccessClock, random
         MemoryPolicy::Spill => {
             (is_spillable(entry) || has_heavy_jobs(entry)).then(|| clock.idle_seconds(entry.access()))
         }
-        // Jobs are no cache, and neither is the AMQP topology before its migration.
+        // Queues are not a cache and are never evicted. Neither is the AMQP topology before its migration.
         _ if entry.kind() == Kind::Queue || entry.key() == TOPOLOGY_KEY => None,
         MemoryPolicy::VolatileLru
         | MemoryPolicy::VolatileLfu
@@ -186,8 +186,8 @@ fn score(policy: MemoryPolicy, entry: &EntryRef<'_>, clock: &AccessClock, random
 }
 
 impl Node {
-    /// Changes the memory limit. Whether it is exceeded is decided by memory now; if a partition is locked, even by the
-    /// caller (CONFIG SET in a MULTI), by the last measurement.
+    /// Changes the memory limit, and measures memory to see whether it is exceeded. For a partition that is locked,
+    /// even by the caller (CONFIG SET in a MULTI), the last measurement is used.
     pub fn set_memory_limit(&self, limit: MemoryLimit) {
         self.memory.set(limit);
         for id in self.keyspace.ids() {
@@ -210,7 +210,7 @@ impl Node {
         MemoryLimit { policy: if may_go { limit.policy } else { MemoryPolicy::NoEviction }, ..limit }
     }
 
-    /// Bytes of keys, values and tables at the last measurement, and the most there ever were.
+    /// Bytes of keys, values and tables at the last measurement, and their peak.
     pub fn memory_used_bytes(&self) -> (u64, u64) {
         (self.memory.used_bytes.load(Ordering::Relaxed), self.memory.peak_bytes.load(Ordering::Relaxed))
     }
@@ -221,15 +221,15 @@ impl Node {
         self.memory.throttling.load(Ordering::Relaxed)
     }
 
-    /// Whether memory runs over its limit by much while the search for values to spill rests. Those written during its last
-    /// round may have escaped it: [`Node::restart_spill_sweep`] finds out.
+    /// Whether memory is far above its limit while the spill sweep sleeps. The sweep may have missed values that were
+    /// written during its last round; [`Node::restart_spill_sweep`] finds them.
     pub fn has_stopped_spilling(&self) -> bool {
         let (used, _) = self.memory_used_bytes();
         let rests = || self.memory.sweep.try_lock().is_some_and(|mut sweep| !sweep.is_awake(used));
         self.throttles_writes() && self.memory_limit().policy == MemoryPolicy::Spill && rests()
     }
 
-    /// Has the search for values to spill begin anew, though memory has not grown.
+    /// Restarts the spill sweep, although memory has not grown.
     pub fn restart_spill_sweep(&self) {
         *self.memory.sweep.lock() = Sweep::default();
     }
@@ -244,8 +244,8 @@ impl Node {
         used
     }
 
-    /// Decides anew whether writes are refused, after a command has changed memory by so many bytes. The keyspace has
-    /// weighed them. If they are many, keys are evicted before the next command runs.
+    /// Reconsiders whether writes are refused, after a command has changed memory usage by `grown_bytes`. The keyspace
+    /// has already counted them. After a large growth, keys are evicted before the next command runs.
     pub fn note_growth(&self, grown_bytes: isize) {
         if GROWTH_BYTES_MIN < grown_bytes {
             self.make_room();
@@ -254,7 +254,7 @@ impl Node {
         }
     }
 
-    /// Stores a measurement, and decides by it whether writes are refused or slowed down.
+    /// Stores a measurement, and decides from it whether writes are refused or throttled.
     pub fn note_used_bytes(&self, used: u64) {
         self.memory.used_bytes.store(used, Ordering::Relaxed);
         self.memory.peak_bytes.fetch_max(used, Ordering::Relaxed);
@@ -296,8 +296,8 @@ impl Node {
         }
     }
 
-    /// Checks the limit for a command that has made memory grow by much. Frees what the command took, up to a bound,
-    /// before the next command runs. Events for evicted keys then precede later replies, as in Redis.
+    /// Checks the limit after a command that allocated much. Evicts the excess, up to a bound, before the next command
+    /// runs. The notifications of evicted keys then precede later replies, as in Redis.
     fn make_room(&self) {
         let limit = self.memory_limit();
         let used = self.measure_memory();
@@ -316,8 +316,8 @@ impl Node {
         }
     }
 
-    /// Reduces memory from `used` bytes to the limit, if possible. Evicts nothing while the journal has no space for
-    /// more, because the reserve is for clients' deletes; nor while clients are paused.
+    /// Reduces memory usage from `used` bytes to the limit, if possible. Evicts nothing while clients are paused, or
+    /// while the journal is full, because its reserve is for clients' deletes.
     fn reclaim(&self, limit: &MemoryLimit, used: u64) {
         let excess = used - limit.bytes_max;
         if limit.policy != MemoryPolicy::Spill {
@@ -337,7 +337,8 @@ impl Node {
         }
     }
 
-    /// Takes victims from each partition in turn, starting at a random one, until none has any left.
+    /// Spills or evicts from each partition in turn, starting at a random one, until `excess` bytes are freed or no
+    /// victim is found. Returns the bytes freed.
     fn reclaim_by_samples(&self, limit: &MemoryLimit, excess: u64) -> u64 {
         let count = u64::from(self.keyspace.partition_count());
         let start = self.random();
@@ -365,7 +366,7 @@ impl Node {
         }
     }
 
-    /// One lock of the sweep. Returns the number of chains visited, at least one, and the bytes freed.
+    /// Advances the sweep under one lock. Returns the number of chains visited, at least one, and the bytes freed.
     fn sweep_some(&self, sweep: &mut Sweep, used: u64) -> (usize, u64) {
         let moment = self.moment();
         let mut partition = self.keyspace.lock(PartitionId(sweep.partition()));
@@ -422,7 +423,7 @@ impl Node {
         let (moment, mut spare) = (self.moment(), Vec::new());
         let begin = Begin { db: DbId(0), now: moment.now, clock: moment.clock, no_touch: true };
         let tx = Tx::begin_command(&self.keyspace, &self.journal, &[id], || Needs::Leader, begin, &mut spare);
-        // Other members get the strings from the leader.
+        // Only the leader moves bodies into strings. Followers replicate that.
         let Ok(mut tx) = tx else { return 0 };
         let (count, freed) = tx.queue_spill_bodies(db, key, VICTIMS_PER_LOCK);
         let mut garbage = Vec::new();
@@ -433,7 +434,7 @@ impl Node {
     }
 
     /// Spills one value. If it has no home, it is appended to the journal first. Returns the bytes freed, 0 if the
-    /// journal has no room.
+    /// journal is full.
     pub(crate) fn spill_one(&self, partition: &mut Partition, db: u8, key: &[u8], now: TimeMs) -> u64 {
         let Some(place) = partition.find(db, key) else { return 0 };
         let has_home = partition.index(db).entry(place).home().is_known();
@@ -450,7 +451,7 @@ impl Node {
         let mut spare = Vec::new();
         let begin = Begin { db: DbId(0), now: moment.now, clock: moment.clock, no_touch: true };
         let tx = Tx::begin_command(&self.keyspace, &self.journal, &[id], || Needs::Leader, begin, &mut spare);
-        // The leader decides what goes.
+        // Only the leader evicts.
         let Ok(mut tx) = tx else { return 0 };
         let before = tx.partition(id).map_or(0, Partition::used_bytes);
         let mut count = 0;
@@ -471,7 +472,7 @@ impl Node {
     /// The best victim among a few random keys of `partition`.
     fn victim(&self, partition: &Partition, limit: &MemoryLimit, clock: &AccessClock) -> Option<(u8, Vec<u8>)> {
         let mut best: Option<(u64, u8, Vec<u8>)> = None;
-        // Bodies of jobs and names of blobs may leave memory, but they are no cache.
+        // Job bodies and blob names may be spilled, but never evicted.
         let hidden = (0..base::DB_COUNT as u8).map(bodies_db).chain([NAMES_DB]);
         let hidden = hidden.filter(|_| limit.policy == MemoryPolicy::Spill);
         for db in (0..base::DB_COUNT as u8).chain(hidden).filter(|db| !partition.index(*db).is_empty()) {

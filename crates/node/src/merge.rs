@@ -1,7 +1,7 @@
 //! Merging (compaction): moves live values out of segments that are mostly dead, so that these can be removed.
 //!
-//! The segment with the fewest live bytes is read from front to back. Each value that still belongs to a key is
-//! appended again, and the key then points to the new record. The segment is removed with the next checkpoints. A moved value
+//! The segment with the fewest live bytes is read sequentially. Each value that still belongs to a key is appended
+//! again, and the key then points to the new record. The segment is removed after the next checkpoint. A moved value
 //! keeps its key's version.
 //!
 //! Deliberately not here: when a segment may be removed (`checkpointer.rs`).
@@ -21,13 +21,14 @@ use std::time::Duration;
 /// A segment is merged when less than this part of it is live, in percent.
 ///
 /// When keys are overwritten at random, the live part of a segment shrinks exponentially. A lower limit copies less and
-/// keeps more. At 25 %, each byte written is copied again a third of a time, and the journal is about twice the live
-/// data.
+/// uses more disk space. At 25 %, merges copy one byte for every three bytes written, and the journal is about twice
+/// the size of the live data.
 const LIVE_PERCENT_MAX: u64 = 25;
-/// Dead bytes that are left alone, in addition to as many as there are live ones. A merge looks up every key of a
-/// segment, and a segment that is left alone may become empty by itself.
+/// Merges begin only when the dead bytes exceed the live bytes by this much. A merge looks up every key of a segment,
+/// and a segment that is not merged may become empty by itself.
 pub(crate) const DEAD_BYTES_MIN: u64 = 512 << 20;
-/// Bytes copied between two pauses, and the length of a pause: some 100 MB/s at most, and the disk is free in between.
+/// Bytes copied between two pauses, and the length of a pause. This limits merges to about 100 MB/s, and leaves the
+/// disk idle in between.
 const BUDGET_BYTES: u64 = 256 << 10;
 const BUDGET_PAUSE: Duration = Duration::from_millis(2);
 
@@ -50,7 +51,8 @@ fn last_puts(effects: &[u8]) -> LastPuts<'_> {
 struct Pace {
     copied_bytes: u64,
     since_pause_bytes: u64,
-    /// Whether merging stopped, because the node is stopping or the journal has no room. The rest can be copied later.
+    /// Whether the merge was aborted, because the node is stopping or the journal is full. The rest can be copied
+    /// later.
     is_aborted: bool,
 }
 
@@ -64,9 +66,10 @@ impl Node {
         live
     }
 
-    /// Empties the segment with the fewest live bytes, if one is worth it. Returns whether checkpoints now would free
-    /// enough space. They write every entry, and the next regular checkpoints would free the space as well. When there
-    /// are no writes (`is_quiet`), there are no regular ones, so any empty segment is enough.
+    /// Merges the segment with the fewest live bytes, if it is mostly dead. Returns whether an early checkpoint would
+    /// free enough space to justify its cost: it writes every entry, and the next regular checkpoint would free the
+    /// space as well. While there are no writes (`is_quiet`), no regular checkpoint comes, so one empty segment is
+    /// enough.
     pub fn merge_turn(&self, is_quiet: bool) -> bool {
         let _state = self.cluster.as_ref().map(Cluster::lock_state);
         let (live, first_tail) = (self.live_bytes(), self.first_tail_segment());

@@ -1,4 +1,4 @@
-//! The node: its state, its threads, and stopping.
+//! The node: its state, its threads, and its shutdown.
 //!
 //! ```text
 //! flusher      the journal's group commit
@@ -31,8 +31,7 @@ use std::sync::mpsc;
 use std::sync::{Arc, OnceLock};
 use std::thread::JoinHandle;
 
-/// Garbage of up to this many transactions is freed with pauses, so that other threads run. With more, there are no
-/// pauses.
+/// While at most this many transactions' garbage is queued, the reaper pauses regularly so that other threads run.
 const PAUSING_BACKLOG_MAX: usize = 8;
 
 /// Options of a node.
@@ -45,9 +44,9 @@ pub struct Options {
     pub sync: SyncMode,
     /// The memory limit and the policy at it.
     pub memory: MemoryLimit,
-    /// Journal bytes after which checkpoints are written. If the last ones were larger, after as many bytes as those.
+    /// Journal bytes after which a checkpoint is written. If the last checkpoint was larger, its size is used instead.
     pub checkpoint_bytes: u64,
-    /// Which values checkpoints write in pieces.
+    /// Which large values a checkpoint writes in pieces.
     pub pieces: PieceLimits,
     /// Called once when the journal's device fails; must not return.
     pub fatal: Box<dyn Fn(&journal::Error) + Send + Sync>,
@@ -58,14 +57,14 @@ pub struct Options {
 pub struct ShardOptions<'n> {
     /// The node of shard 0 in this process. The replica shares its clock and its features.
     pub main: &'n Node,
-    /// The directory is a copy of the parent's, from which only this is loaded.
+    /// If the directory is a copy of the parent shard's, the part of it to load.
     pub selection: Option<&'n keyspace::share::Selection>,
 }
 
 /// Counters of a node.
 #[derive(Debug, Default)]
 pub struct Counters {
-    /// Keys and hashes from which something expired and was removed.
+    /// Keys that expired, and hashes from which expired fields were removed.
     pub expired: AtomicU64,
     /// Keys evicted.
     pub evicted: AtomicU64,
@@ -81,7 +80,7 @@ pub struct Counters {
     pub merged_bytes: AtomicU64,
 }
 
-/// Serves commands that are blocked for keys that the node itself changed.
+/// A callback that runs the commands blocked on keys that the node itself changed.
 type Serve = Box<dyn Fn(Vec<Ready>) + Send + Sync>;
 
 /// An open data directory: its journal, keyspace and blob files, and the state of their maintenance.
@@ -94,9 +93,9 @@ pub struct Node {
     pub counters: Counters,
     /// Tests can switch expiry off (DEBUG SET-ACTIVE-EXPIRE 0).
     pub expiry_enabled: AtomicBool,
-    /// Dead journal bytes that merge leaves alone.
+    /// Dead journal bytes that are tolerated before merges begin.
     pub merge_dead_bytes_min: AtomicU64,
-    /// What opening found, for INFO.
+    /// The result of the journal's recovery, for INFO.
     pub recovered: journal::Recovered,
     /// The directory's manifest.
     pub manifest: crate::manifest::Manifest,
@@ -106,7 +105,7 @@ pub struct Node {
     pub features: EnabledFeatures,
     /// The blob files.
     pub blobs: Blobs,
-    /// What a member of a cluster has; `None` for a single node.
+    /// The node's membership in a cluster; `None` for a single node.
     pub cluster: Option<Cluster>,
     /// The first segment that must stay, even if no checkpoint needs it; see [`Node::keep_segments_from`].
     pub(crate) kept_from: AtomicU32,
@@ -114,9 +113,9 @@ pub struct Node {
     pub(crate) split_from: AtomicU32,
     /// False if the clock is that of shard 0, which alone sets it.
     pub(crate) owns_clock: bool,
-    /// Held while checkpoints take effect or segments are removed, and by who wants neither.
+    /// Held while checkpoints are installed or segments are removed, and while the files of a snapshot are listed.
     pub(crate) files_lock: Mutex<()>,
-    /// What names are hashed with.
+    /// The seed of the hash function for keys.
     pub(crate) hash_seed: u64,
     /// The server time.
     pub clock: Arc<ServerClock>,
@@ -130,7 +129,7 @@ pub struct Node {
     random_state: AtomicU64,
     reaper: Mutex<mpsc::Sender<Vec<Garbage>>>,
     garbage_queue: Mutex<Option<mpsc::Receiver<Vec<Garbage>>>>,
-    /// Number of lots of garbage that wait for the reaper or are being freed.
+    /// The number of [`Node::discard`] calls whose values are queued or being freed.
     pending_garbage_count: AtomicUsize,
     serve: OnceLock<Serve>,
     pause_check: OnceLock<Box<dyn Fn() -> bool + Send + Sync>>,
@@ -159,7 +158,7 @@ pub struct Running {
 }
 
 impl Node {
-    /// Bytes that the file system of the data directory has left for this process; `None` if it does not say.
+    /// The free bytes that this process may use on the data directory's file system; `None` if that is unknown.
     pub fn disk_free_bytes(&self) -> Option<u64> {
         self.disk.free_bytes().ok()
     }
@@ -194,7 +193,7 @@ impl Node {
         entropy.fill(&mut seed).map_err(|source| OpenError::Io { op: "seed", file: String::new(), source })?;
         let mut words = Reader::new(&seed);
         let mut word = || words.u64().unwrap_or(1);
-        // A SCAN cursor outlives a change of leaders because all members hash alike.
+        // All members use one hash seed, so that a SCAN cursor stays valid after a failover.
         let shared_seed = open::shared_hash_seed(&*disk);
         let hash_seed = keyspace::hasher::seed_once(shared_seed.unwrap_or_else(&mut word));
         let own_clock = || Arc::new(ServerClock::new(Arc::clone(&system_clock)));
@@ -259,7 +258,8 @@ impl Node {
             disk,
             lock: Mutex::new(Some(lock)),
         };
-        // A node that is about to become a first member must not journal its own clock: the others may overrule it.
+        // A node that is about to form a cluster must not journal its own time yet, because a majority may disagree
+        // with it.
         if node.cluster.is_some() || shared_seed.is_none() {
             node.clock_turn();
         }
@@ -287,8 +287,8 @@ impl Node {
         Running { node: self, threads, flusher }
     }
 
-    /// The moment at which a command runs. Its time never decreases, and is never before the latest time in the
-    /// journal.
+    /// The time and the limits with which a command runs. The time never decreases, and is never before the latest time
+    /// in the journal.
     #[inline]
     pub fn moment(&self) -> Moment {
         let now = self.clock.command_time().0;
@@ -297,7 +297,7 @@ impl Node {
         Moment { now: TimeMs(now), clock, refuse_growth: self.refuse_growth(), weighs: self.memory.weighs() }
     }
 
-    /// The error for commands that need room, while memory or disk is full.
+    /// The error for commands that add data, while the memory or the disk is full.
     #[inline]
     pub fn refuse_growth(&self) -> Option<&'static str> {
         if self.memory.is_refusing() {
@@ -318,7 +318,7 @@ impl Node {
         x.wrapping_mul(0x2545_F491_4F6C_DD1D)
     }
 
-    /// Frees values on the reaper's thread, where no client waits.
+    /// Frees values on the reaper thread, so that no client waits for it.
     pub fn discard(&self, garbage: Vec<Garbage>) {
         if !garbage.is_empty() {
             self.pending_garbage_count.fetch_add(1, Ordering::Relaxed);
@@ -332,7 +332,7 @@ impl Node {
         self.pending_garbage_count.load(Ordering::Relaxed)
     }
 
-    /// The reaper's thread. It pauses regularly, unless it falls behind or the node is stopping.
+    /// Runs the reaper thread. It pauses regularly, unless it falls behind or the node is stopping.
     fn run_reaper(self: Arc<Self>, garbage_queue: mpsc::Receiver<Vec<Garbage>>) {
         let node = Arc::clone(&self);
         keyspace::patience::free_in_turns(move || {
@@ -346,8 +346,8 @@ impl Node {
         }
     }
 
-    /// Sets the function that serves blocked commands. It gets keys that the node itself removed (expiry, eviction), is
-    /// called on the node's threads, and must not block.
+    /// Sets the callback that runs blocked commands. It receives the keys that the node itself changed (expiry,
+    /// eviction). It is called on the node's threads, and must not block.
     ///
     /// # Panics
     /// When called twice.
@@ -355,7 +355,7 @@ impl Node {
         assert!(self.serve.set(Box::new(serve)).is_ok(), "one server serves a node");
     }
 
-    /// Sets the function that says whether keys must not expire or be evicted now (CLIENT PAUSE). It must be fast.
+    /// Sets the callback that reports whether expiry and eviction are paused (CLIENT PAUSE). It must be fast.
     ///
     /// # Panics
     /// When called twice.
@@ -372,7 +372,7 @@ impl Node {
         self.housekeeping.changed.notify_all();
     }
 
-    /// Serves the commands that are blocked for these keys.
+    /// Runs the commands that are blocked on these keys.
     pub fn serve_blocked(&self, ready: Vec<Ready>) {
         if let Some(serve) = self.serve.get().filter(|_| !ready.is_empty()) {
             serve(ready);
@@ -425,7 +425,8 @@ impl Running {
         self.node.checkpoint_all(true)
     }
 
-    /// Stops the threads and closes the journal, after a last checkpoint if asked for. No command may run any more.
+    /// Stops the threads and closes the journal, after a final checkpoint if `checkpoint` is set. No command may run
+    /// any more.
     ///
     /// # Durability
     /// Everything written is durable on return.

@@ -4,18 +4,18 @@
 //! LOCK  MANIFEST  checkpoints/0000.ckpt …  journal/00000001.seg …
 //! ```
 //!
-//! 1. Lock the directory and read the manifest. A new directory gets one.
+//! 1. Lock the directory and read the manifest, or create it in a new directory.
 //! 2. Load each partition from its checkpoint. Without one, it starts empty.
 //! 3. Replay the journal from where the earliest checkpoint began. `journal/src/recover.rs` finds the end of the
 //!    journal and cuts off a torn record; [`keyspace::replay`] applies each record.
-//! 4. Check that the position of every value is in an existing segment.
-//! 5. Remove blob files that have no name. A member of a cluster asks the leader later.
+//! 4. Check that the journal position of every value is in an existing segment.
+//! 5. Remove blob files that no blob refers to. A member of a cluster asks the leader about them later.
 //!
 //! So the cost depends on the number of keys and the length of that part of the journal. A clean stop writes a
 //! checkpoint, so little remains to replay; after a crash the same steps replay more.
 //!
-//! Invariants: nothing is served before everything was verified. Damage is reported with file and offset, and nothing
-//! is changed.
+//! Invariants: nothing is served before everything is verified. Damage is reported with its file and offset, and the
+//! directory is left unchanged.
 
 use crate::inspect::SALVAGED_PATH;
 use crate::manifest::{Features, MANIFEST_PATH, Manifest, Refusal};
@@ -27,14 +27,14 @@ use keyspace::checkpoint::{self, Header, Loaded};
 use keyspace::replay::{Order, finish_restart, replay_record, spill_record};
 use keyspace::share::Selection;
 use keyspace::{Garbage, Keyspace, Partition, Spilled, fetch};
-use replication::{Damaged, InconsistentLog, Entries, MEMBERS_PATH, Members, Role, VOTE_PATH, Vote};
+use replication::{Damaged, Entries, InconsistentLog, MEMBERS_PATH, Members, Role, VOTE_PATH, Vote};
 use std::fmt;
 use std::path::PathBuf;
 use std::sync::Arc;
 
 /// The directory of the checkpoints.
 pub const CHECKPOINT_DIR: &str = "checkpoints";
-/// The file whose lock says that the directory is in use.
+/// The file that is locked while the directory is in use.
 pub const LOCK_PATH: &str = "LOCK";
 
 /// The file of a partition's checkpoint.
@@ -50,9 +50,9 @@ pub(crate) fn draft_path(id: PartitionId) -> String {
 /// Why a data directory could not be opened. Nothing was changed.
 #[derive(Debug)]
 pub enum OpenError {
-    /// Another process has it, or it cannot be locked.
+    /// Another process has locked the directory, or locking failed.
     Lock(LockError),
-    /// Some bytes are not as they were written.
+    /// A file is corrupt.
     Corrupt {
         /// The file, relative to the data directory.
         file: String,
@@ -66,38 +66,37 @@ pub enum OpenError {
         /// The file, and what is wrong with it.
         what: String,
     },
-    /// A later release wrote it.
+    /// A later release wrote a file in a format that this one does not know.
     Format {
         /// The file.
         file: String,
-        /// The format it has.
+        /// Its format version.
         format: u32,
     },
-    /// The directory uses what this release does not know.
+    /// The directory uses features that this release does not know.
     Features {
         /// The bits of those features, as the manifest has them.
         features: u16,
     },
-    /// The directory has no data of a node: no manifest, no journal, no checkpoint. Inspecting reports this; opening
-    /// creates the data.
+    /// The directory has no manifest, journal or checkpoint. Only inspection reports this; opening creates them.
     NoData {
         /// The directory.
         dir: PathBuf,
     },
-    /// The directory belongs to a member of a cluster that has others: nothing in it may be given up.
+    /// The directory belongs to a member of a cluster with other members, so nothing in it may be discarded.
     HasPeers {
-        /// How many others there are.
+        /// The number of other members.
         count: usize,
     },
     /// The directory belongs to a storage member of a cluster.
     NoKeys,
     /// The journal could not be opened.
     Journal(journal::Error),
-    /// The operating system refused.
+    /// A system call failed.
     Io {
-        /// What was attempted.
+        /// The operation.
         op: &'static str,
-        /// On which file.
+        /// The file.
         file: String,
         /// Its error.
         source: std::io::Error,
@@ -155,7 +154,7 @@ impl From<journal::Error> for OpenError {
     }
 }
 
-/// Is called while a directory is opened, because a large one takes a while.
+/// Receives progress reports while a directory is opened, which takes a while for a large one.
 pub trait Progress: Sync {
     /// `done` of `total` checkpoints are loaded.
     fn checkpoints(&self, _done: u64, _total: u64) {}
@@ -172,32 +171,32 @@ pub struct Opened {
     pub lock: DirLock,
     /// The directory's manifest.
     pub manifest: Manifest,
-    /// A repair gave something up, and no complete checkpoint was written since.
+    /// Whether a repair has discarded data, and no complete checkpoint was written since.
     pub is_salvaged: bool,
     /// The live state.
     pub keyspace: Keyspace,
     /// The journal, ready for appending.
     pub journal: Arc<Journal>,
-    /// What was found in the journal.
+    /// The result of the journal's recovery.
     pub recovered: journal::Recovered,
-    /// Where each partition's checkpoint begins, if it has one.
+    /// The header of each partition's checkpoint, if it has one.
     pub headers: Vec<Option<Header>>,
     /// Segments that each partition's checkpoint may point into.
     pub pinned: Vec<Vec<u32>>,
-    /// Entries in all checkpoints.
+    /// The number of entries in all checkpoints.
     pub checkpoint_entries: u64,
     /// The blob files.
     pub blobs: Arc<Store>,
-    /// What a member of a cluster goes on with. Its live state shows the checkpoints only, until the cluster says what is
-    /// committed.
+    /// The Raft state, if the directory is a member's. The live state then contains only the checkpoints, until the
+    /// driver has the committed entries applied.
     pub member: Option<OpenedMember>,
 }
 
-/// See [`Opened::member`].
+/// The Raft state in a member's directory: its vote, the configuration, and the log's index.
 pub struct OpenedMember {
-    /// Who this is.
+    /// This member's ID, term and vote.
     pub vote: Vote,
-    /// Everybody.
+    /// The cluster configuration.
     pub members: Members,
     /// The features that the cluster has enabled.
     pub features: Features,
@@ -206,7 +205,7 @@ pub struct OpenedMember {
 }
 
 impl OpenedMember {
-    /// Whether the member is listed as one without keys.
+    /// Whether the configuration lists this member as a storage member.
     pub(crate) fn is_storage(&self) -> bool {
         self.members.role(self.vote.member) == Some(Role::Storage)
     }
@@ -216,12 +215,12 @@ pub(crate) fn io_error(op: &'static str, file: &str, source: std::io::Error) -> 
     OpenError::Io { op, file: file.to_owned(), source }
 }
 
-/// What is loaded into memory.
+/// Limits what is loaded into memory.
 #[derive(Clone, Copy)]
 pub struct Loading<'s> {
-    /// Once memory has more, values that the journal has are left there.
+    /// Above this memory usage, replayed values are spilled: they stay only in the journal.
     pub spill_above_bytes: u64,
-    /// Only these databases, for a split.
+    /// For a split, the only databases to load.
     pub selection: Option<&'s Selection>,
 }
 
@@ -303,7 +302,7 @@ pub fn open(
     })
 }
 
-/// The files that say who a member is. Its log is still to be read.
+/// Reads `VOTE`, `MEMBERS` and `FEATURES`. The log's index is empty until the journal is read.
 pub(crate) fn read_member(disk: &dyn Disk) -> Result<OpenedMember, OpenError> {
     let read =
         |path| read_file(disk, path)?.ok_or_else(|| corrupt(path, 0, "the file is missing, but the node is a member"));
@@ -316,7 +315,7 @@ pub(crate) fn read_member(disk: &dyn Disk) -> Result<OpenedMember, OpenError> {
     })
 }
 
-/// The seed of hashes that all members of a cluster share; `None` for a single node.
+/// The hash seed that all members of a cluster share; `None` for a single node.
 pub(crate) fn shared_hash_seed(disk: &dyn Disk) -> Option<u64> {
     let bytes = read_file(disk, MEMBERS_PATH).ok()??;
     Members::decode(&bytes).ok().map(|members| members.hash_seed)
@@ -326,7 +325,7 @@ pub(crate) fn corrupt_log(disorder: &InconsistentLog) -> OpenError {
     corrupt(journal::JOURNAL_DIR, 0, &disorder.to_string())
 }
 
-/// Empties every partition and loads its checkpoint, while everything else goes on.
+/// Empties every partition and reloads its checkpoint, while the node keeps running.
 pub(crate) fn reload_checkpoints(disk: &Arc<dyn Disk>, keyspace: &Keyspace) -> Result<(), OpenError> {
     keyspace.ids().for_each(|id| keyspace.lock(id).reset());
     load_checkpoints(disk, keyspace, &()).map(drop)
@@ -366,7 +365,7 @@ fn create_manifest(
     Ok(manifest)
 }
 
-/// Whether there are segments or checkpoints. There may be a manifest or not.
+/// Whether the directory has segments or checkpoints, with or without a manifest.
 pub(crate) fn holds_records(disk: &dyn Disk) -> Result<bool, OpenError> {
     for dir in [journal::JOURNAL_DIR, CHECKPOINT_DIR] {
         match disk.list(dir) {
@@ -469,7 +468,7 @@ impl From<checkpoint::Refusal> for Unloaded {
     }
 }
 
-/// Without its checkpoint, a partition needs the journal from the very beginning.
+/// Checks that the journal still has its first segment if a partition has no checkpoint.
 fn verify_checkpoints(disk: &dyn Disk, headers: &[Option<Header>]) -> Result<(), OpenError> {
     let Some(missing) = headers.iter().position(Option::is_none) else { return Ok(()) };
     let first = journal::segment_path(SegmentId::FIRST);
@@ -484,7 +483,7 @@ fn verify_checkpoints(disk: &dyn Disk, headers: &[Option<Header>]) -> Result<(),
     }
 }
 
-/// The segments with homes of the partition's entries.
+/// The segments that contain the current values of the partition's keys.
 pub(crate) fn live_segments(partition: &Partition) -> Vec<u32> {
     let mut segments = Vec::new();
     partition.each_live(|segment, _| segments.push(segment));
@@ -504,22 +503,22 @@ fn verify_homes(keyspace: &Keyspace, journal: &Journal) -> Result<(), OpenError>
     Ok(())
 }
 
-/// Bytes of records after which memory is weighed again.
+/// Bytes of replayed records after which memory usage is measured again.
 const WEIGH_EVERY_BYTES: usize = 1 << 20;
 
 struct Replayer<'r> {
-    /// Of a member, whose records are only noted: what is committed is applied later.
+    /// The log's index, on a member. Its records are only indexed here; committed entries are applied later.
     entries: Option<&'r mut Entries>,
     keyspace: &'r Keyspace,
     offline: Offline,
     start_versions: Vec<Version>,
-    /// Checkpoints show batches up to this position, so the journal must reach it.
+    /// The checkpoints contain batches up to this position, so the journal must reach it.
     durable_known: Position,
-    /// A repair gave up records, so versions may have gaps.
+    /// A repair has discarded records, so versions may have gaps.
     is_salvaged: bool,
     garbage: Vec<Garbage>,
     spill_above_bytes: u64,
-    /// Bytes of records since memory was weighed, and whether there was too much in it then.
+    /// Bytes replayed since memory usage was measured, and whether it exceeded the limit then.
     unweighed_bytes: usize,
     is_over: bool,
     progress: &'r dyn Progress,
@@ -557,7 +556,7 @@ impl Replay for Replayer<'_> {
     }
 }
 
-/// The latest time that the directory knows. If the clock was set back, the node's time starts here.
+/// The latest time in the journal. If the system clock was set back, the server time starts here.
 pub fn time_floor(recovered: &journal::Recovered) -> TimeMs {
     recovered.time_last
 }

@@ -3,8 +3,8 @@
 //! ```text
 //! 30 days = 256 turns, one for each directory:   blobs/00   blobs/01   …   blobs/ff   blobs/00   …
 //! ```
-//! The time alone says which directory is due, so nothing must be remembered over a restart. A server that does not run
-//! when a directory is due reads it 30 days later.
+//! The current time determines which directory is due, so no state must survive a restart. If the server is down when a
+//! directory is due, it reads that directory 30 days later.
 //!
 //! A damaged file moves to `blobs/bad`. A member of a cluster fetches it again. On a single node, every read of its blob
 //! then fails, and the operator decides what to do with the file.
@@ -21,11 +21,11 @@ use std::io;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-/// The time in which every file is read, and that of one directory.
+/// The time for a round over all files. `DIR_MS` is the time for one directory.
 const ROUND_TIME: Duration = Duration::from_hours(30 * 24);
 const DIR_COUNT: u64 = 256;
 const DIR_MS: u64 = ROUND_TIME.as_millis() as u64 / DIR_COUNT;
-/// Most bytes in a second, and in one of the housekeeper's turns.
+/// Most bytes read per second. `TURN_BYTES_MAX` is the limit for one call of [`Node::scrub_turn`].
 const BYTES_PER_SECOND_MAX: u64 = 20_000_000;
 const TURN_TIME: Duration = Duration::from_millis(100);
 const TURN_BYTES_MAX: u64 = BYTES_PER_SECOND_MAX * TURN_TIME.as_millis() as u64 / 1_000;
@@ -40,9 +40,9 @@ pub struct Scrub {
 
 #[derive(Default)]
 struct State {
-    /// The directory that is read next, counted from 1970 on. 0 before the first turn.
+    /// The next directory to read, as a count of `DIR_MS` periods since 1970. 0 before the first turn.
     due_next: u64,
-    /// The rest of the directory that is being read, and the open file with its next block.
+    /// The unread files of the current directory, and the open file with its next block.
     ids: Vec<PieceId>,
     open: Option<(Piece, u64)>,
     block: Vec<u8>,
@@ -50,7 +50,7 @@ struct State {
 }
 
 impl Node {
-    /// Reads as much as one turn may.
+    /// Verifies the blocks that are due, within the rate limit.
     pub fn scrub_turn(&self) {
         let mut state = self.blobs.scrub.state.lock();
         let now_ns = self.clock.monotonic_ns();
@@ -104,7 +104,7 @@ impl Node {
         Ok(true)
     }
 
-    /// Puts a damaged file aside. One that has lost its name meanwhile is none.
+    /// Quarantines a damaged file, unless its blob was deleted meanwhile.
     fn quarantine_if_damaged(&self, id: PieceId, error: ReadError) -> io::Result<()> {
         match error {
             ReadError::Absent(_) | ReadError::WouldWait => Ok(()),

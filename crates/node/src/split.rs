@@ -5,8 +5,11 @@
 //! child                  open the selected part      import them                  import     activate
 //! ```
 //!
-//! The parent's journal is read as it is written, committed or not. That is safe because all steps belong to one epoch of the
-//! parent: the batch that decides comes later in the same log, so it commits only if everything before it does.
+//! The parent's journal is copied as it is written, committed or not. That is safe because all steps belong to one
+//! leader epoch of the parent. The batch that completes the split comes later in the same log, so it commits only if
+//! everything before it does.
+//!
+//! During the *hold*, the parent blocks commands on the child's share, so that the child can catch up.
 //!
 //! Deliberately not here: the child's replicas, and who starts or completes a split (`service::cluster::shards`).
 //!
@@ -14,7 +17,8 @@
 //! - The outcome of a split is stored once, by the parent's leader. It never changes.
 //! - A split is done only if the child has committed every batch that the parent wrote to the share before the hold.
 //! - Until it is activated, the child writes no batch of its own. So its keys keep their versions.
-//! - Each activation raises the versions of later writes. So none is used twice, even if an activation is lost.
+//! - Each activation raises the versions of later writes. So no version is used twice, even if an activation is never
+//!   committed.
 
 use crate::cluster::LeaderEpoch;
 use crate::cluster::files::CopiedFile;
@@ -40,7 +44,7 @@ pub trait SplitHost {
     fn journal(&self) -> &Journal;
     /// Its current epoch.
     fn leader_epoch(&self) -> LeaderEpoch;
-    /// The time of a transaction that begins now.
+    /// The time and the limits for a transaction that begins now.
     fn moment(&self) -> Moment;
     /// Keeps this segment and all later ones from being removed.
     fn keep_segments_from(&self, segment: u32);
@@ -58,7 +62,7 @@ pub struct Split<H: SplitHost = Node> {
     before: Share,
     share: Share,
     selection: Selection,
-    /// The child has the parent's journal up to here.
+    /// The parent's journal has been copied to the child up to this position.
     copied: Position,
     /// The end of the parent's journal when the hold began.
     held: Option<Position>,
@@ -68,7 +72,8 @@ fn deposed() -> io::Error {
     io::Error::other("the leader has changed")
 }
 
-/// Refuses to spread a database whose jobs share bodies. Those are all in the `last` partition, so other shards would lose them.
+/// Refuses to spread a database whose jobs share bodies. All shared bodies are in the `last` partition, so the other
+/// shards would lose them.
 fn ensure_divisible(last: &Partition, share: Share) -> io::Result<()> {
     let has_shared = share.is_spread && has_shared_bodies(last, share.db());
     if has_shared { Err(io::Error::other("AMQP messages share bodies; consume or delete them first")) } else { Ok(()) }
@@ -78,7 +83,8 @@ impl<H: SplitHost> Split<H> {
     /// Begins to split `share` off.
     ///
     /// # Errors
-    /// This node does not lead, or does not have the share, or jobs of a database that is to be spread share bodies.
+    /// This node is not the leader or does not serve the share, or the database is to be spread and its jobs share
+    /// bodies.
     pub fn begin(parent: Arc<H>, share: Share) -> io::Result<Split<H>> {
         let epoch = parent.leader_epoch();
         let (before, selection) = {
@@ -109,13 +115,14 @@ impl<H: SplitHost> Split<H> {
 
     /// Marks where [`Split::copy_batches`] begins. Call it after a checkpoint of this epoch, and before the files are listed.
     pub fn begin_copying(&mut self) {
-        // Records between this position and the end of the files are read again, and skipped for their versions.
+        // Records between this position and the end of the files are read twice. The child skips them by their
+        // versions.
         self.copied = self.parent.journal().content_end();
         self.parent.keep_segments_from(self.copied.segment.0);
     }
 
-    /// Passes the parent's new batches to the child, which leads in `child_epoch`: those of one segment at most. Returns
-    /// whether the child has all of them now. Blocks.
+    /// Copies the parent's new batches, of one segment at most, to the child, which is the leader in `child_epoch`.
+    /// Returns whether the child has caught up. Blocks.
     ///
     /// # Errors
     /// Either leader has changed, or a journal cannot be read or is full.
@@ -154,7 +161,7 @@ impl<H: SplitHost> Split<H> {
         if leads() { Ok(end == last) } else { Err(deposed()) }
     }
 
-    /// Stops the commands that use the share. They wait, and continue in whichever shard has it afterwards.
+    /// Begins the hold: commands that use the share wait, and continue in whichever shard serves it afterwards.
     ///
     /// # Errors
     /// The leader has changed, SWAPDB has replaced the database, or its jobs have begun to share bodies.
@@ -213,18 +220,19 @@ impl<H: SplitHost> Drop for Split<H> {
     }
 }
 
-/// Whether the split for `child` is done or canceled. `None` if it is open. Splits of one parent have ascending numbers, and the
-/// next begins only after the outcome of the last one was published. So nobody asks about an earlier one.
+/// The outcome of the split for `child`: true if it is done, false if it was canceled, `None` if it is undecided. Only
+/// the last outcome is stored. That is enough, because the splits of one parent have ascending numbers, and the next
+/// begins only after the last outcome was published.
 fn outcome(tx: &Tx<'_>, child: u32) -> Option<bool> {
     let last = tx.catalog_partition().integer_row(SPLIT_ROW).unwrap_or(0);
     (i64::from(child) <= last.abs()).then_some(last == i64::from(child))
 }
 
-/// Cancels the split for `child`, unless it has an outcome. Returns whether it is done, and the position that must be committed
-/// before that is certain.
+/// Cancels the split for `child`, unless it has an outcome. Returns whether it is done, and the position that must be
+/// committed before that answer is final.
 ///
 /// # Errors
-/// The replica does not lead.
+/// The replica is not the leader.
 pub fn conclude(parent: &impl SplitHost, child: u32) -> io::Result<(bool, Position)> {
     with_all_locked(parent, None, |tx| {
         outcome(tx, child).unwrap_or_else(|| {
@@ -238,7 +246,7 @@ pub fn conclude(parent: &impl SplitHost, child: u32) -> io::Result<(bool, Positi
 /// position that must be committed.
 ///
 /// # Errors
-/// The replica does not lead.
+/// The replica is not the leader.
 pub fn activate(child: &impl SplitHost, share: Share, prepare: impl FnOnce()) -> io::Result<Position> {
     let (keyspace, epoch) = (child.keyspace(), child.leader_epoch());
     if keyspace.share() == Share::NONE {
@@ -256,8 +264,9 @@ pub fn activate(child: &impl SplitHost, share: Share, prepare: impl FnOnce()) ->
     activated.map(|((), end)| end)
 }
 
-/// Raises the versions of a child that is being activated, which its elections have not done. An earlier leader may have served
-/// after an activation that was then lost, and its clients at level ONE have seen versions and job IDs.
+/// Raises the versions of a child that is being activated; its elections have not raised them. An earlier leader may
+/// have served after an activation that was never committed, and its clients at consistency level ONE have seen
+/// versions and job IDs.
 fn raise_versions(child: &impl SplitHost) -> io::Result<()> {
     let (keyspace, journal) = (child.keyspace(), child.journal());
     let raised = |partition| {
@@ -280,7 +289,8 @@ fn lock_all<'t>(host: &'t impl SplitHost, spare: &'t mut Vec<u8>) -> Tx<'t> {
     Tx::begin(host.keyspace(), host.journal(), &ids, begin, spare)
 }
 
-/// Runs a transaction over all partitions, if the replica leads in `epoch`, or in any epoch.
+/// Runs a transaction over all partitions if the replica is the leader: in `epoch` if one is given, or else in any
+/// epoch.
 fn with_all_locked<T>(
     host: &impl SplitHost,
     epoch: Option<LeaderEpoch>,
@@ -298,8 +308,8 @@ fn with_all_locked<T>(
 }
 
 impl Split<Node> {
-    /// Writes a checkpoint, and returns the parent's files. They are a single node's, because all records after that
-    /// checkpoint were written in this epoch. Blocks.
+    /// Writes a checkpoint, and returns the parent's files. They can be opened as a single node's, because all records
+    /// after that checkpoint were written in this epoch. Blocks.
     ///
     /// # Errors
     /// The checkpoint fails, or the leader changes.

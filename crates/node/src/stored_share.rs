@@ -1,6 +1,6 @@
 //! Reads the share of a shard from a directory that no server uses.
 //!
-//! An entry counts whether it is committed or not, as it does after a restore or a rescue.
+//! Uncommitted log entries count as well, as they do after a restore or a rescue.
 
 use crate::blob_files::{read_log, replay_start};
 use crate::manifest::{Features, Manifest};

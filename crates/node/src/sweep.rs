@@ -2,8 +2,9 @@
 //!
 //! Deliberately not here: locks, tables, spilling; see `memory.rs`.
 //!
-//! A round goes through every database of keys and of bodies of jobs, in every partition. If it freed nothing, only newer values can be spilled. So
-//! the sweep rests until memory has grown, and costs nothing while keys alone exceed the limit.
+//! A round visits every database of keys and of job bodies, in every partition. If a round freed nothing, only newer
+//! values can be spilled. So the sweep sleeps until memory has grown, and costs nothing while the keys alone exceed the
+//! limit.
 
 use base::DB_COUNT;
 use keyspace::databases::bodies_db;
@@ -11,7 +12,7 @@ use keyspace::databases::bodies_db;
 /// How much memory must grow before a sweep that freed nothing starts again.
 const GROWTH_BYTES: u64 = 256 << 10;
 
-/// Databases of a partition.
+/// The number of databases that a round visits in each partition.
 const STEP_COUNT: u8 = 2 * DB_COUNT as u8;
 
 /// The cursor of the scan for values to spill.
@@ -22,7 +23,7 @@ pub(crate) struct Sweep {
     step: u8,
     cursor: u64,
     round_bytes: u64,
-    /// The least memory in use since a whole round freed nothing.
+    /// The lowest memory usage since a whole round freed nothing. `None` while the sweep is active.
     rested_bytes: Option<u64>,
 }
 
@@ -32,7 +33,7 @@ impl Sweep {
         self.partition
     }
 
-    /// The database in it.
+    /// The database to visit in that partition.
     pub fn db(&self) -> u8 {
         if self.step < STEP_COUNT / 2 { self.step } else { bodies_db(self.step - STEP_COUNT / 2) }
     }
@@ -44,12 +45,12 @@ impl Sweep {
 
     /// Whether a sweep may find something while `used` bytes are in use.
     pub fn is_awake(&mut self, used: u64) -> bool {
-        // Deletions make room for new values below the mark.
+        // After deletions, new values can be written without exceeding the old threshold, so lower it.
         self.rested_bytes = self.rested_bytes.map(|rested| rested.min(used));
         self.rested_bytes.is_none_or(|rested| rested + GROWTH_BYTES <= used)
     }
 
-    /// Continues after a step that freed `won` bytes and ended at `cursor`; 0 is the end of the table.
+    /// Continues after a step that freed `freed` bytes and ended at `cursor`; 0 is the end of the table.
     pub fn advance(&mut self, cursor: u64, freed: u64, partition_count: u16, used: u64) {
         assert!(self.partition < partition_count, "the number of partitions is fixed");
         self.cursor = cursor;
@@ -70,7 +71,7 @@ impl Sweep {
 mod tests {
     use super::*;
 
-    /// Does one round over two partitions that frees `won` bytes on the way.
+    /// Does one round over two partitions that frees `freed` bytes on the way.
     fn round(sweep: &mut Sweep, freed: u64, used: u64) {
         sweep.advance(77, freed, 2, used);
         assert_eq!((sweep.partition(), sweep.db(), sweep.cursor()), (0, 0, 77));

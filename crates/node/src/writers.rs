@@ -1,11 +1,11 @@
-//! The threads that checksum and write what uploads send.
+//! The threads that checksum and write the data of uploads.
 //!
-//! Two hundred uploads have as many buffers to write at a time. On threads of their own, these would leave a RESP
-//! client 1 % of a CPU. So there are only a few low-priority threads, and uploads queue for them.
-//! Waiting uploads do not read their sockets, which slows their clients down.
+//! Two hundred concurrent uploads have two hundred buffers to write. With a thread for each, a RESP client would get 1
+//! % of a CPU. So there are only a few low-priority threads, and uploads queue for them. A waiting upload does not read
+//! its socket, which slows its client down.
 //!
-//! A thread takes several queued buffers together if they need an MD5, because that is as fast as for one ([`Md5`]). It
-//! never waits for more.
+//! A thread processes several queued buffers together if they need an MD5, because hashing several is as fast as
+//! hashing one ([`Md5`]). It never waits for a batch to fill.
 //!
 //! Deliberately not here: syncs. They wait for the device and take no CPU time.
 
@@ -17,7 +17,7 @@ use tokio::sync::oneshot;
 
 /// With a single processor, there is one thread: a second would only split the batches.
 const THREAD_COUNT_MAX: usize = 2;
-/// As `nice -n 10`: a tenth of the processor time of a thread that competes.
+/// As `nice -n 10`: a tenth of the CPU time of a competing thread.
 const PRIORITY: i32 = 10;
 
 /// Work for these threads.
@@ -55,17 +55,17 @@ impl<J: Job> Queued for (J, oneshot::Sender<J::Output>) {
 
     fn run(self: Box<Self>) {
         let (job, done) = *self;
-        // If the upload has gone, nobody wants to know.
+        // The upload may have been canceled.
         drop(done.send(job.run()));
     }
 }
 
-/// The thread pool that writes uploads. The threads begin with the first job, and end with this value.
+/// The thread pool that writes uploads. The threads start with the first job, and exit when the pool is dropped.
 #[derive(Default)]
 pub struct Writers(OnceLock<Sender<Box<dyn Queued>>>);
 
 impl Writers {
-    /// Runs a job when its turn comes.
+    /// Queues a job, and waits for its result.
     ///
     /// # Panics
     /// If the job panics.
@@ -90,7 +90,7 @@ fn start() -> Sender<Box<dyn Queued>> {
 
 fn serve(queue: &Mutex<Receiver<Box<dyn Queued>>>) {
     env::take_slices(env::Slices::Usual);
-    // Without an id, Linux takes the calling thread.
+    // Without an ID, Linux applies this to the calling thread.
     if let Err(error) = rustix::process::setpriority_process(None, PRIORITY) {
         tracing::debug!(%error, "cannot lower the priority of the upload threads");
     }

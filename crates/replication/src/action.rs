@@ -1,4 +1,4 @@
-//! What the driver asks for.
+//! The driver's outputs: the actions that the node must perform.
 
 use crate::append::Append;
 use crate::entries::Entry;
@@ -8,96 +8,106 @@ use crate::members::{MemberId, Members};
 use crate::vote::Vote;
 use journal::Position;
 
-/// Something to be done, in the order in which [`crate::Driver::next_action`] gives it, each before the next is asked for.
+/// An action for the node. Perform actions in the order of [`crate::Driver::next_action`], and finish each before you
+/// ask for the next.
 #[derive(Clone, Debug)]
 pub enum Action {
-    /// Write [`Vote::encode`] to [`crate::VOTE_PATH`], whole and synced ([`env::write_whole`]), before anything after it: a vote
-    /// that is forgotten can be given twice.
+    /// Write [`Vote::encode`] to [`crate::VOTE_PATH`] atomically and durably ([`env::write_whole`]) before any later
+    /// action. A member that forgets its vote can vote twice in one term.
     ///
     /// [`env::write_whole`]: https://docs.rs/env
     SaveVote(Vote),
-    /// Write [`Members::encode`] to [`crate::MEMBERS_PATH`], whole and synced. These are the members from now on.
+    /// Write [`Members::encode`] to [`crate::MEMBERS_PATH`] atomically and durably. This is the configuration from now
+    /// on.
     SaveMembers(Members),
     /// The cluster has enabled these features. Add them to [`crate::FEATURES_PATH`], whole and synced. After a restart, this
     /// may be repeated.
     EnableFeatures(u16),
-    /// Append to the journal: [`Append::write`]. Give its result to [`crate::Driver::appended`] at once.
+    /// Append to the journal with [`Append::write`], and pass the result to [`crate::Driver::appended`] at once.
     Append(Append),
-    /// Have the journal synced up to here soon, whatever the sync mode. [`crate::Event::Synced`] reports it. Do not wait.
+    /// Start a sync of the journal, whatever the sync mode, and do not wait for it. Report its completion with
+    /// [`crate::Event::Synced`].
     Sync {
-        /// At least everything before this.
+        /// The sync must cover everything before this position.
         end: Position,
     },
-    /// Send a frame: [`Frame::write`] adds the batches from the journal. Frames may be lost, late, doubled and reordered.
-    /// Those with [`Frame::is_urgent`] should not wait behind others. The others should stay in order, or entries are
-    /// sent more than once.
+    /// Send a frame; [`Frame::write`] adds the batches from the journal. Frames may be lost, delayed, duplicated and
+    /// reordered. An urgent frame ([`Frame::is_urgent`]) should not wait behind others. The others should stay in
+    /// order, or the leader sends entries more than once.
     Send(Frame),
-    /// This node leads and may serve. In this order: [`journal::Journal::set_term`]; raise the version of every partition in
-    /// one record (a `MultiBatch` of batches without effects); let commands write.
+    /// This node is the leader and may serve. First call [`journal::Journal::set_term`]. Then raise the version of
+    /// every partition in one record (a `MultiBatch` of batches without effects). Then let commands write.
     StartServing {
         /// The term for new batches.
         term: u64,
-        /// By how much versions are raised, so that none names what another leader wrote and lost. 0 after a transfer that
-        /// nobody took up: there is nothing to raise then.
+        /// The amount to add to each version, so that no version of an earlier leader's uncommitted writes is reused. 0
+        /// after an aborted transfer, when there is nothing to raise.
         raise: u64,
     },
-    /// Leadership is about to be handed over: let no further command write, and do not refuse it yet; lock every partition
-    /// once, so that those under way have ended; give [`journal::Journal::effects_end`] to [`crate::Driver::stopped`].
-    /// Replies that are held still pass the gate. [`Action::StopServing`] follows, or [`Action::StartServing`] if nobody took over.
-    /// If a command does not end soon, let commands write on and call [`crate::Driver::pause_failed`] instead: heartbeats must not
-    /// wait for it.
+    /// A leadership transfer begins. Make new writes wait, but do not refuse them yet. Lock every partition once, so
+    /// that running commands have finished. Then pass [`journal::Journal::effects_end`] to [`crate::Driver::stopped`].
+    /// Waiting replies still pass the gate. [`Action::StopServing`] follows, or [`Action::StartServing`] if the
+    /// transfer is aborted.
+    ///
+    /// If a command does not finish soon, let writes continue and call [`crate::Driver::pause_failed`] instead, because
+    /// heartbeats must not wait for the command.
     PauseWrites,
-    /// Leadership is lost: as [`Action::PauseWrites`], but replies that are held no longer pass the gate. Each is settled by
-    /// [`crate::Driver::entry_of`] and [`crate::Driver::outcome`], or given up as *unknown*, never by position: positions grow
-    /// on followers, too.
+    /// This node is no longer the leader. Proceed as for [`Action::PauseWrites`], but waiting replies no longer pass
+    /// the gate. Resolve each with [`crate::Driver::entry_of`] and [`crate::Driver::outcome`], or report its outcome as
+    /// *unknown*. Never resolve it by journal position, because positions also grow on a follower.
     StopServing,
-    /// Who leads now. `None` during an election.
+    /// The leader has changed.
     LeaderChanged {
-        /// The leader, perhaps this node.
+        /// The leader, which may be this node. `None` during an election.
         leader: Option<MemberId>,
     },
-    /// Reset the live state, load the checkpoints, and apply these entries, from where the checkpoints begin. All are
-    /// committed. Off this thread; in order with [`Action::Apply`]. Drafts of a checkpoint are void.
+    /// Reset the live state, load the checkpoints, and apply these committed entries from where the checkpoints begin.
+    /// Do this on another thread, in order with [`Action::Apply`]. Discard any checkpoint that is not installed yet.
     Load {
-        /// For [`crate::Event::Applied`].
+        /// The ID to report in [`crate::Event::Applied`].
         job: u64,
-        /// Without gaps.
+        /// Consecutive entries.
         entries: Vec<Entry>,
     },
-    /// Apply committed entries to the live state ([`Entry::each_record`]). Off this thread; in order.
+    /// Apply committed entries to the live state ([`Entry::each_record`]). Do this on another thread, in order.
     Apply {
-        /// For [`crate::Event::Applied`].
+        /// The ID to report in [`crate::Event::Applied`].
         job: u64,
-        /// Without gaps, following those before.
+        /// Consecutive entries that follow those of the previous job.
         entries: Vec<Entry>,
     },
-    /// The gate's frontier: replies that reveal nothing behind `end` may leave. Only while this node serves.
+    /// The commit index has advanced. The gate may release replies that reveal nothing after `end`. Issued only while
+    /// this node serves, or has paused writes for a transfer.
     Committed {
-        /// Grows from the first [`Action::StartServing`] to [`Action::StopServing`].
+        /// The journal position of the commit index. It grows from the first [`Action::StartServing`] to
+        /// [`Action::StopServing`].
         end: Position,
     },
-    /// This node led when the read was asked about: its reply may leave.
+    /// A majority has confirmed that this node was still the leader at [`crate::Event::ReadIndex`]. The read's reply
+    /// may be sent.
     ReadConfirmed {
         /// As in [`crate::Event::ReadIndex`].
         read: u64,
     },
-    /// The log no longer reaches back to where this member is: offer it a copy of the directory. Also from a leader that
-    /// does not serve yet: it may need that member for a majority. Asked for again while it lasts.
+    /// A member needs entries that were compacted away: offer it a snapshot. A leader that does not serve yet also does
+    /// this, because it may need that member for a majority. The action repeats while the member is behind.
     OfferSnapshot {
-        /// Who lacks entries.
+        /// The member that needs the snapshot.
         to: MemberId,
     },
-    /// The drafts of [`crate::Event::CheckpointWritten`] may take effect: rename them. [`crate::Event::CheckpointInstalled`] reports it.
+    /// Install the checkpoint of [`crate::Event::CheckpointWritten`] by renaming its temporary files. Then report
+    /// [`crate::Event::CheckpointInstalled`].
     InstallCheckpoint,
-    /// The log needs no segment that ends before this. Values and checkpoints may.
+    /// The log was compacted, and needs no segment that ends before `start`. Values and checkpoints may still need
+    /// them.
     LogCompacted {
-        /// The earliest place that is needed.
+        /// The earliest position that the log needs.
         start: Position,
     },
-    /// The others removed this node. It takes no further part; its number is never used again.
+    /// A configuration change has removed this node. It takes no further part, and its ID is never reused.
     Removed,
     /// This member's log lacks or contradicts entries that it has acknowledged. The driver ignores all further events. Record
-    /// durably that the directory must never be opened under this number again, and have the member replaced.
+    /// durably that the directory must never be opened under this ID again, and have the member replaced.
     Retire(LogFault),
     /// This member has become a storage member. The driver ignores all further events. Atomically replace the journal and the
     /// checkpoints with empty ones and [`crate::MEMBERS_PATH`] with this list, keep [`crate::VOTE_PATH`], and open again.

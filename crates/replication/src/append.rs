@@ -1,10 +1,12 @@
-//! Writing an entry into a journal: the batches of one that came from elsewhere, then the record that makes them one.
+//! Writes a log entry to the journal: first its batches, if they came from the leader, then the `Entry` record that
+//! defines it.
 //!
 //! ```text
 //! record of kind Entry: version = index, term = term
-//! body: start:u64 end:u64 commit:u64 previous_term:u64 kind:u8 [change of members]
+//! body: start:u64 end:u64 commit:u64 previous_term:u64 kind:u8 [configuration change]
 //! ```
-//! Little-endian; positions are `segment << 32 | offset`. What an entry supersedes stays where it is, and belongs to none.
+//! Little-endian; positions are `segment << 32 | offset`. The records of a superseded entry stay in the journal, and
+//! belong to no entry.
 
 use crate::entries::Entry;
 use crate::payload;
@@ -15,18 +17,19 @@ use journal::{Journal, Position, RecordHead, RecordKind, Reserve};
 const KIND_BATCHES: u8 = 0;
 const KIND_CHANGE: u8 = 1;
 
-/// Something to be appended to the journal: see [`crate::Action::Append`].
+/// The records that an [`crate::Action::Append`] adds to the journal.
 #[derive(Clone, Debug)]
 pub struct Append(pub(crate) AppendKind);
 
 #[derive(Clone, Debug)]
 pub(crate) enum AppendKind {
     Entry(NewEntry),
-    /// States that the entry is committed, for a checkpoint that begins behind the record that made it one.
+    /// Records that an entry is committed. A checkpoint needs this, because it may begin after that entry's `Entry`
+    /// record.
     Settled {
         index: u64,
         term: u64,
-        /// Term of the last entry with batches up to it.
+        /// The term of the last entry with batches, up to `index`.
         batches_term: u64,
     },
 }
@@ -43,16 +46,17 @@ pub(crate) struct NewEntry {
 
 #[derive(Clone, Debug)]
 pub(crate) enum Batches {
-    /// None, or they are in the journal already.
+    /// The batches are in the journal already. The range is empty if there are none.
     Here { start: Position, end: Position },
-    /// To be appended, as `payload` has them. Without any, the entry lies `at`.
+    /// The batches are still to be appended, and are encoded as in `payload`. If there are none, the entry is located
+    /// at `at`.
     Received { bytes: Bytes, at: Position },
 }
 
-/// Where something was appended. For [`crate::Driver::appended`].
+/// The result of [`Append::write`], to be passed to [`crate::Driver::appended`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Appended {
-    /// Where the batches of an entry are.
+    /// The start of the entry's batches.
     pub(crate) start: Position,
     pub(crate) batches_end: Position,
     /// The end of all that was appended.
@@ -60,21 +64,22 @@ pub struct Appended {
 }
 
 impl Append {
-    /// The beginning of a new cluster's log, for its first node, whose directory may hold data: everything before it is in
-    /// the checkpoints, and members that join get it as files.
+    /// The first record of a new cluster's log. The first node may already have data. That data is in its checkpoints,
+    /// and members that join get it in a snapshot.
     ///
-    /// In this order: let no command write; take a checkpoint that begins at the journal's end; append this and sync it; write
-    /// [`crate::MEMBERS_PATH`] and [`crate::VOTE_PATH`]; note the cluster in the directory's manifest.
+    /// To bootstrap a cluster: stop all writes; write a checkpoint that begins at the journal's end; append and sync
+    /// this record; write [`crate::MEMBERS_PATH`] and [`crate::VOTE_PATH`]; then mark the directory as a member's in
+    /// its manifest.
     pub fn bootstrap() -> Append {
         Append(AppendKind::Settled { index: 1, term: 1, batches_term: 0 })
     }
 
-    /// Appends it. `now` is the wall clock's time.
+    /// Appends the records. `now` is the wall-clock time.
     ///
     /// # Durability
     /// None yet: [`crate::Action::Sync`] follows.
     /// # Errors
-    /// Only those that stop the journal: on a full device, records wait in memory and are not acknowledged.
+    /// Only errors that stop the journal. If the disk is full, the records wait in memory and are not acknowledged.
     pub fn write(&self, journal: &Journal, now: TimeMs) -> Result<Appended, journal::Error> {
         match &self.0 {
             AppendKind::Entry(entry) => entry.write(journal, now),

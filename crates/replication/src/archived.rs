@@ -1,6 +1,6 @@
-//! What archiving and recovery need from the log: entries as the journal states them, without a driver.
+//! Reads and writes log entries without a driver, for archiving and point-in-time recovery.
 
-use crate::append::{Append, Batches, EntryBody, NewEntry, AppendKind};
+use crate::append::{Append, AppendKind, Batches, EntryBody, NewEntry};
 use crate::entries::{Entries, Entry, LogEnd};
 use journal::{Position, Record, RecordKind};
 use std::ops::Range;
@@ -33,7 +33,8 @@ impl Entries {
 }
 
 impl Append {
-    /// The entry after the committed end of a log. Its `batches` are in the journal already, and carry the same term.
+    /// An entry that follows the committed end of a log. Its `batches` are in the journal already, and carry the term
+    /// of `after`.
     pub fn recovered(after: LogEnd, batches: Range<Position>) -> Append {
         Append(AppendKind::Entry(NewEntry {
             index: after.index + 1,

@@ -1,24 +1,27 @@
-//! When a checkpoint takes effect, which entries may leave the log, and who needs files for want of them.
+//! When a checkpoint may be installed, which entries log compaction removes, and which members then need a snapshot.
 //!
 //! ```text
-//! Drafted ─► all it shows is committed ─► a record `Settled` says so ─► synced ─► TakeCheckpoint
-//! CheckpointTaken ─► entries that neither this node nor another one needs are forgotten ─► ForgetBefore
+//! CheckpointWritten ─► its contents are committed ─► a `Settled` record is appended ─► synced ─► InstallCheckpoint
+//! CheckpointInstalled ─► entries that no member needs are forgotten ─► LogCompacted
 //! ```
 //!
 //! # Invariants
-//! - A checkpoint shows nothing that can be superseded.
-//! - It waits for entries without records, too: else a start behind them would forget what this node acknowledged.
-//! - `Settled` is on the device before the checkpoint takes effect: it may begin behind the last record of kind `Entry`.
+//! - An installed checkpoint contains only committed writes.
+//! - It also waits until the entries without batches are committed. Otherwise a restart, which reads the journal from
+//!   the start of the checkpoint, would forget entries that this node has acknowledged.
+//! - The `Settled` record is durable before the checkpoint is installed, because the checkpoint may begin after the
+//!   last `Entry` record.
 
 use crate::action::Action;
 use crate::append::{Append, AppendKind};
 use crate::driver::Driver;
 use journal::Position;
 
-/// Files that a checkpoint consists of are written, and wait.
+/// A checkpoint whose temporary files are written, but not installed yet.
 pub(crate) struct Draft {
+    /// The checkpoint contains no write after this position.
     shown: Position,
-    /// The end of the log when they were complete.
+    /// The last log index when the files were complete.
     index: u64,
     state: State,
 }
@@ -33,13 +36,13 @@ enum State {
 
 impl Driver {
     pub(crate) fn checkpoint_written(&mut self, shown: Position) {
-        // An interrupted one is void: what was loaded anew may lack what it shows.
+        // A reload aborts the checkpoint, which may contain writes that the reloaded state lacks.
         if !self.must_load {
             self.draft = Some(Draft { shown, index: self.entries().last(), state: State::Written });
         }
     }
 
-    /// Moves a draft on.
+    /// Advances the pending checkpoint to its next state, if it can.
     pub(crate) fn check_draft(&mut self) {
         let committed = self.raw.raft.raft_log.committed;
         let log_end = self.entries().last();
@@ -74,7 +77,7 @@ impl Driver {
         self.queue.push_back(Action::Sync { end });
     }
 
-    /// The last entry that every member has.
+    /// The lowest match index: the last entry that every member has.
     pub(crate) fn matched_min(&self) -> u64 {
         self.raw.raft.prs().iter().map(|(_, progress)| progress.matched).min().unwrap_or(0)
     }
@@ -82,12 +85,13 @@ impl Driver {
     pub(crate) fn checkpoint_installed(&mut self, start: Position, keep: Position) {
         let matched_min = if self.leads() { self.matched_min() } else { self.matched_min };
         let entries = self.entries();
-        // The checkpoints may begin in the middle of an entry: the rest of it is needed here, and of no use to others.
+        // The checkpoints may begin in the middle of an entry. This node needs the rest of that entry, but cannot send
+        // it to others.
         let needed = entries.first_where(|entry| start < entry.end);
         let whole = entries.first_where(|entry| start <= entry.start);
         let kept = entries.first_where(|entry| keep <= entry.start).max(matched_min + 1).min(self.applied);
         let (needed, whole) = (needed.min(kept), whole.min(kept));
-        // Of the log, its last entry stays: it tells the term.
+        // The last entry is always kept, because it gives the log's last term.
         let last = entries.last();
         self.raw.raft.mut_store().entries.compact(needed.min(last), whole.min(last));
         let entries = self.entries();
@@ -95,10 +99,11 @@ impl Driver {
         self.queue.push_back(Action::LogCompacted { start: first.min(start) });
     }
 
-    /// Offers files to members that lack what is no longer here, once in an election timeout.
+    /// Offers a snapshot to members that need entries which were compacted away, at most once per election timeout.
     pub(crate) fn offer_snapshot(&mut self) {
         for to in self.raw.raft.mut_store().take_behind() {
-            // Raft marks a member that has just got files, too: it does not know yet where they end.
+            // Raft also asks for a snapshot for a member that has just installed one, before it knows where that
+            // member's log ends.
             let first_sendable = self.entries().first_sendable();
             if self.raw.raft.prs().get(to).is_none_or(|progress| first_sendable <= progress.next_idx) {
                 continue;

@@ -1,44 +1,46 @@
-//! When this node's own device is full or hangs: what a leader does about it.
+//! What a member does when its own disk is full or hangs.
 //!
-//! | device | noticed by | a leader |
+//! | disk | detected by | the leader |
 //! |---|---|---|
-//! | full | [`crate::Event::DiskSpace`] | sends this to the other members and learns it from them; a full leader hands over to a voter that has room |
-//! | hangs | nothing is synced and nothing committed for [`STALL_TIMEOUTS`] | resigns, if the others can elect another leader |
+//! | full | [`crate::Event::DiskSpace`] | learns it from every member's frames; if its own disk is full, the node transfers leadership to a voter with free space |
+//! | hangs | nothing is synced and nothing committed for [`STALL_TIMEOUTS`] | steps down, if the others can elect another leader |
 //!
-//! Heartbeats need no device. So without this, a leader whose device hangs would lead on, and nothing could be written.
+//! Heartbeats need no disk. So without this check, a leader whose disk hangs would remain the leader, and no write
+//! could succeed.
 //!
 //! # Invariants
-//! - A device that is only slow to sync changes nothing: the others store the entries, and these are committed.
-//! - While its device hangs, a member does not try to lead: it could not store its own vote.
+//! - A leader whose disk is merely slow does not step down: the other members store the entries, so they are committed.
+//! - A member whose disk hangs does not start an election, because it could not store its own vote.
 
 use crate::driver::Driver;
 use crate::frame::Metadata;
 use crate::members::Role;
 use std::collections::BTreeSet;
 
-/// Election timeouts without progress after which a device counts as hanging. The largest values take some seconds on slow
-/// disks, and a leader that resigned for one of them would do so again and again.
+/// Election timeouts without progress after which a disk counts as hanging. The largest values take several seconds to
+/// write on a slow disk, and a shorter limit would make the leader step down for each of them.
 const STALL_TIMEOUTS: u64 = 10;
 
-/// See the module's text.
+/// The state of this member's disk, and what the other members report about theirs.
 #[derive(Debug, Default)]
 pub(crate) struct Device {
     pub(crate) is_full: bool,
-    /// Members that have no room, as they said last.
+    /// The members whose last frame reported a full disk.
     pub(crate) full_peers: BTreeSet<u64>,
-    /// Files of blobs are still to be fetched.
+    /// Whether this member still has blob files to fetch.
     pub(crate) lacks_blob_files: bool,
-    /// Members that lack files of blobs, as they said last.
+    /// The members whose last frame reported missing blob files.
     pub(crate) lacking_peers: BTreeSet<u64>,
-    /// When something was last synced or committed, or began to wait for it.
+    /// The time of the last sync or commit, or when the wait for a sync began.
     progress_ns: u64,
     committed: u64,
 }
 
 impl Device {
-    /// Another member says how its device is.
+    /// Records what a frame reports about its sender's disk.
     pub(crate) fn update_peer(&mut self, from: u64, metadata: Metadata) {
-        for (is_set, peers) in [(metadata.is_full, &mut self.full_peers), (metadata.lacks_blob_files, &mut self.lacking_peers)]
+        for (is_set, peers) in
+            [(metadata.is_full, &mut self.full_peers), (metadata.lacks_blob_files, &mut self.lacking_peers)]
         {
             if is_set {
                 peers.insert(from)
@@ -50,17 +52,17 @@ impl Device {
 }
 
 impl Driver {
-    /// Something was synced, or nothing was to be synced until now.
+    /// Restarts the stall timer: something was synced or committed, or no sync was pending until now.
     pub(crate) fn record_progress(&mut self) {
         self.device.progress_ns = self.now_ns;
     }
 
-    /// Whether a sync has been waited for in vain.
+    /// Whether a sync is pending, and nothing has progressed for [`STALL_TIMEOUTS`].
     pub(crate) fn is_stalled(&self) -> bool {
         self.durable < self.sync_requested && self.device.progress_ns + STALL_TIMEOUTS * self.election_ns <= self.now_ns
     }
 
-    /// Resigns if this node's device hangs and the others do not need it to go on.
+    /// Steps down if this leader's disk hangs and the other reachable voters form a majority.
     pub(crate) fn step_down_if_stalled(&mut self) {
         let committed = self.raw.raft.raft_log.committed;
         if self.device.committed != committed {

@@ -1,24 +1,26 @@
-//! The state machine of one member: what happens when something happened.
+//! The state machine of one member: its state, and how it handles each event.
 //!
-//! Deliberately not here: what follows from Raft's decisions (`turn`), and what only a leader does (`leading`).
+//! Deliberately not here: turning the `raft` crate's output into actions (`turn`), and what only a leader does
+//! (`leading`).
 //!
 //! # Invariants
-//! - Same events, same actions: time and the seed of randomness are arguments.
-//! - Live state shows the entries up to `shown`, whether or not they are committed, and, while this node serves, what was
-//!   journaled since. When an entry that it shows is superseded, or journaled batches never became an entry, it is
-//!   loaded anew before it is shown to anybody.
-//! - A node that answered a heartbeat votes for nobody else for one election timeout by its own clock; after a restart it
-//!   behaves as if it had answered one. Leases rest on this. A vote asked for by a transfer is exempt.
-//! - An offer to lead that was sent before the latest heartbeat heard was given up since, and is ignored.
+//! - The same events give the same actions: the time and the random seed are arguments.
+//! - The live state contains the entries up to `visible`, committed or not. While this node serves, it also contains
+//!   everything journaled since. If one of these entries is superseded, or journaled batches never become an entry, the
+//!   live state is reloaded before any client reads it.
+//! - After a heartbeat, and after a restart, a member ignores vote requests for one election timeout on its own clock.
+//!   The leader lease depends on this (see `lease`). Vote requests of a leadership transfer are exempt.
+//! - A member ignores a `TimeoutNow` that was sent before the last heartbeat it has received, because the leader may
+//!   have aborted that transfer.
 
 use crate::action::Action;
 use crate::append::NewEntry;
 use crate::checkpoints::Draft;
 use crate::device::Device;
-use crate::entries::{InconsistentLog, Entries, Entry, LogEnd};
+use crate::entries::{Entries, Entry, InconsistentLog, LogEnd};
 use crate::event::{Event, Refused};
 use crate::frame::{self, FrameError, MEMBER_LIST, MEMBER_LIST_RESPONSE, Metadata};
-use crate::leading::{WriteState, Transfer};
+use crate::leading::{Transfer, WriteState};
 use crate::lease::{self, Lease};
 use crate::members::{ADDRESS_BYTES_MAX, Change, Member, MemberId, Members, Role};
 use crate::storage::Store;
@@ -31,55 +33,56 @@ use raft::prelude::{ConfChange, ConfChangeType, HardState, Message, MessageType}
 use raft::{Config, RawNode, StateRole};
 use std::collections::{BTreeMap, VecDeque};
 
-/// Ticks of an election timeout. Raft gets one more, as the first may be cut short.
+/// Ticks in an election timeout. The `raft` crate is configured with one more, because the first tick may be partial.
 const ELECTION_TICKS: u64 = 10;
 pub(crate) const HEARTBEAT_TICKS: usize = 2;
-/// Ticks made up for at once. After a longer sleep this node must not believe that the others were silent.
+/// Most ticks that one event catches up on. After a longer pause, this node must not conclude that the others were
+/// silent.
 const TICKS_AT_ONCE_MAX: u64 = 2;
-/// Messages with entries on their way to one member.
+/// Most messages with entries in flight to one member.
 const INFLIGHT_COUNT_MAX: usize = 64;
-/// What the `raft` crate calls a vote that is asked for by a transfer.
+/// The context with which the `raft` crate marks the vote requests of a leadership transfer.
 const CAMPAIGN_TRANSFER: &[u8] = b"CampaignTransfer";
 
-/// What a driver is opened with. Deliberately not `Default`.
+/// The parameters of a driver. Deliberately not `Default`.
 #[derive(Clone, Copy, Debug)]
 pub struct Settings {
-    /// How long a member waits for a leader's heartbeat before it tries to lead, at least; at most twice as long. The same
-    /// for all members.
+    /// The election timeout. A follower that hears from no leader starts an election after a random time between one
+    /// and two timeouts. It must be the same on all members.
     pub election_ns: u64,
-    /// Random, so that two members seldom try at once.
+    /// Seeds the randomized election timeouts, which make split votes rare.
     pub seed: u64,
 }
 
-/// What became of an entry.
+/// The outcome of a proposed entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Outcome {
-    /// It is committed: its writes happened.
+    /// The entry is committed: its writes took effect.
     Committed,
-    /// Another entry took its place: its writes certainly did not happen.
+    /// Another entry was committed at its index: its writes certainly did not take effect.
     Superseded,
-    /// Not decided yet.
+    /// The commit index has not reached its index yet.
     Pending,
-    /// It is no longer in the log.
+    /// Its index was compacted away.
     Unknown,
 }
 
-/// What is known of one member.
+/// The state of one member, as this node knows it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MemberStatus {
-    /// Its number, role and address.
+    /// Its ID, role and address.
     pub member: Member,
-    /// The last entry it is known to have on its device. At the leader only; 0 elsewhere.
+    /// The last entry that it is known to have on disk (Raft's match index). 0 unless this node is the leader.
     pub stored: u64,
-    /// How long it has been silent. `None`: not heard since this node started.
+    /// The time since its last frame. `None` if none has arrived since this node started.
     pub silent_ns: Option<u64>,
-    /// Its device has no room for more journal, as it said last.
+    /// Whether its disk is full, according to its last frame.
     pub is_full: bool,
-    /// It lacks files of blobs that others have, as it said last.
+    /// Whether it lacks blob files that other members have, according to its last frame.
     pub lacks_blob_files: bool,
 }
 
-/// See the crate's text.
+/// The Raft state machine of one member: it takes [`Event`]s and returns [`Action`]s, and does no I/O.
 pub struct Driver {
     pub(crate) raw: RawNode<Store>,
     pub(crate) me: MemberId,
@@ -90,12 +93,13 @@ pub struct Driver {
     ticked_ns: u64,
     random_state: u64,
     pub(crate) lease: lease::LeaseTracker,
-    /// No vote before this time.
+    /// Vote requests are ignored until this time, because the leader's lease may rely on this member.
     no_vote_before_ns: u64,
-    /// The latest heartbeat heard: from whom, and its `sent_ns`.
+    /// The sender and the `sent_ns` of the last heartbeat received.
     pub(crate) heartbeat: (u64, u64),
+    /// When the last frame from each member arrived.
     pub(crate) last_heard_ns: BTreeMap<u64, u64>,
-    /// The last entry that all members have, as the leader says.
+    /// The last entry that all members have, according to the leader's last heartbeat.
     pub(crate) matched_min: u64,
 
     pub(crate) queue: VecDeque<Action>,
@@ -103,24 +107,30 @@ pub struct Driver {
     pub(crate) pending_ready: Option<PendingReady>,
     pub(crate) unsynced: VecDeque<Unsynced>,
     pub(crate) durable: Position,
+    /// The end of the last [`Action::Sync`].
     pub(crate) sync_requested: Position,
     /// End of the last record that the driver had appended.
     pub(crate) appended_end: Position,
 
-    /// The last committed entry that was dealt with.
+    /// The last committed entry that is in the live state, or that the node was asked to load or apply.
     pub(crate) applied: u64,
+    /// As `applied`, but also counts this node's own proposals, whose commands ran before they were committed.
     pub(crate) visible: u64,
+    /// Whether the live state must be rebuilt from the checkpoints and the committed entries.
     pub(crate) must_load: bool,
+    /// The ID of the last [`Action::Load`] or [`Action::Apply`]. `job_done` is that of the last finished one.
     pub(crate) job: u64,
     pub(crate) job_done: u64,
 
     pub(crate) write_state: WriteState,
+    /// The leader of the last [`Action::LeaderChanged`]; 0 for none.
     pub(crate) leader: u64,
-    /// The last committed entry that a heartbeat was sent for.
+    /// The last commit index that was broadcast in a heartbeat of its own.
     pub(crate) commit_broadcast: u64,
-    /// Batches up to here are in entries.
+    /// Batches before this position have been proposed.
     pub(crate) proposed: Position,
     pub(crate) effects_end: Position,
+    /// The end of the last [`Action::Committed`].
     pub(crate) announced: Position,
     pub(crate) transfer: Option<Transfer>,
     pub(crate) snapshot_offered_ns: BTreeMap<u64, u64>,
@@ -133,7 +143,7 @@ pub struct Driver {
     is_withdrawn: bool,
 }
 
-/// The answer without which there is no next action.
+/// The reply that the node owes the driver before it may ask for the next action.
 #[derive(Clone, Debug)]
 pub(crate) enum Awaited {
     Nothing,
@@ -143,11 +153,11 @@ pub(crate) enum Awaited {
 }
 
 impl Driver {
-    /// Opens the log of one member. `entries` took note of every record of the journal, which ends at `tail` and is on the
-    /// device. Take the first actions at once: they load the live state.
+    /// Opens the log of one member. `entries` has seen every record of the journal, which is durable and ends at
+    /// `tail`. Perform the first actions at once: they load the live state.
     ///
     /// # Errors
-    /// The files do not belong together.
+    /// `VOTE` and `MEMBERS` are from different clusters.
     pub fn open(
         settings: Settings,
         vote: Vote,
@@ -157,16 +167,16 @@ impl Driver {
         now_ns: u64,
     ) -> Result<Driver, InconsistentLog> {
         let end = entries.end();
-        // Only a change that is committed, and is on this device, gets into MEMBERS. Who has heard of a removal must still know it
-        // after a power cut: the others rely on that.
+        // `MEMBERS` contains only configuration changes that are committed and on this disk. A member that has applied
+        // a removal must still know it after a power failure, because the others rely on that.
         let commit = entries.commit().max(members.index.min(end.index));
         if vote.cluster != members.cluster {
             return Err(InconsistentLog { index: end.index, what: "VOTE and MEMBERS are of different clusters" });
         }
-        // Files may come from a later term than this node has heard of. It has not voted in that one.
+        // A snapshot may come from a later term than `VOTE` has. This node has not voted in that term.
         let (term, voted_for) = if vote.term < end.term { (end.term, 0) } else { (vote.term, vote.voted_for) };
         let hard_state = HardState { term, vote: voted_for, commit, ..HardState::default() };
-        // Changes that the file does not know are given out again.
+        // Raft delivers the configuration changes after those in `MEMBERS` again.
         let applied = members.index.min(commit).max(entries.first_sendable() - 1);
         let has_log = 0 < end.index || members.role(vote.member) != Some(Role::Storage);
         let store = Store::new(entries, hard_state, members.ids(Role::Voter), members.ids(Role::Learner));
@@ -215,7 +225,7 @@ impl Driver {
         };
         driver.randomize_timeout();
         if driver.members.ids(Role::Voter) == [driver.me.0] {
-            // Nobody else can lead: there is nothing to wait for.
+            // The only voter need not wait for an election timeout.
             let _ = driver.raw.campaign();
         }
         Ok(driver)
@@ -226,12 +236,13 @@ impl Driver {
         self.election_ns / ELECTION_TICKS
     }
 
-    /// Says that something happened. `now_ns` is a monotonic clock's time. Then take every action ([`Driver::next_action`]).
+    /// Handles one event. `now_ns` comes from a monotonic clock. Afterwards, perform all actions
+    /// ([`Driver::next_action`]).
     ///
     /// # Errors
-    /// The event was refused, and nothing changed but the time. Actions may follow all the same.
+    /// The event was refused, and only the time has advanced. Actions may still follow.
     /// # Panics
-    /// When actions were left.
+    /// If actions of the previous event are outstanding.
     pub fn step(&mut self, now_ns: u64, event: Event) -> Result<(), Refused> {
         assert!(self.queue.is_empty() && self.pending_ready.is_none(), "every action is taken before the next event");
         assert!(matches!(self.awaited, Awaited::Nothing), "the last action was not answered");
@@ -278,7 +289,8 @@ impl Driver {
         self.now_ns = self.now_ns.max(now_ns);
         let ticks = (self.now_ns - self.ticked_ns) / self.tick_ns();
         self.ticked_ns = if ticks <= TICKS_AT_ONCE_MAX { self.ticked_ns + ticks * self.tick_ns() } else { self.now_ns };
-        // Only a leader needs its ticks while its device hangs: others would try to lead.
+        // A member whose disk hangs must not start an election, so it gets no ticks. A leader still needs them for its
+        // heartbeats.
         let ticks = if self.leads() || !self.is_stalled() { ticks } else { 0 };
         for _ in 0..ticks.min(TICKS_AT_ONCE_MAX) {
             self.raw.tick();
@@ -293,14 +305,15 @@ impl Driver {
         self.renew_lease();
     }
 
-    /// The `raft` crate draws election timeouts from the thread's randomness: ours take their place, so that the same seed
-    /// gives the same run.
+    /// Sets the randomized election timeout. The `raft` crate would use the thread's random generator; with this one,
+    /// the same seed gives the same run.
     fn randomize_timeout(&mut self) {
         if self.raw.raft.election_elapsed == 0 {
             self.random_state = self.random_state.wrapping_add(0x9e37_79b9_7f4a_7c15);
             let mixed = (self.random_state ^ (self.random_state >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
             let drawn = election_ticks() + (mixed >> 33) as usize % ELECTION_TICKS as usize;
-            // A leader serves only once everything is applied. So a member that still loads its state stands last.
+            // A leader serves only after it has applied its whole log. So a member that is still loading gets the
+            // longest timeout.
             let is_loading = self.job_done < self.job;
             let ticks = if is_loading { election_ticks() + ELECTION_TICKS as usize } else { drawn };
             self.raw.raft.set_randomized_election_timeout(ticks);
@@ -319,7 +332,7 @@ impl Driver {
         if self.leads() { Ok(()) } else { Err(Refused::NotLeader { leader: self.leader() }) }
     }
 
-    /// Who leads, as far as this node knows.
+    /// The leader, as far as this node knows.
     pub fn leader(&self) -> Option<MemberId> {
         Some(MemberId(self.raw.raft.leader_id)).filter(|id| id.0 != 0)
     }
@@ -329,12 +342,12 @@ impl Driver {
         &self.members
     }
 
-    /// The end of this node's log. Take files only from a node whose end is at least that.
+    /// The end of this node's log. Accept a snapshot only from a node whose log is at least as up to date.
     pub fn last(&self) -> LogEnd {
         self.entries().end()
     }
 
-    /// The last entry that the live state certainly shows; 0 while entries are being loaded or applied.
+    /// The last entry that is certainly in the live state; 0 while entries are being loaded or applied.
     pub fn applied(&self) -> u64 {
         if self.job_done == self.job && !self.must_load { self.applied } else { 0 }
     }
@@ -344,7 +357,7 @@ impl Driver {
         self.lease.handle()
     }
 
-    /// Every member and what is known of it.
+    /// The state of every member, as this node knows it.
     pub fn status(&self) -> Vec<MemberStatus> {
         let status = |member: &Member| {
             let progress = self.raw.raft.prs().get(member.id.0).filter(|_| self.leads());
@@ -363,8 +376,8 @@ impl Driver {
         self.members.list().iter().map(status).collect()
     }
 
-    /// How many voters have everything up to `end` on their devices, this node included, as WAITAOF counts. At the leader, for
-    /// the end of a batch.
+    /// The number of voters, this node included, that have everything up to `end` on disk, as WAITAOF counts them.
+    /// Leader only; `end` is the end of a batch.
     pub fn copies_of(&self, end: Position) -> usize {
         let Some(entry) = self.entry_of(end) else { return 0 };
         let stored =
@@ -372,7 +385,8 @@ impl Driver {
         self.members.ids(Role::Voter).iter().filter(|voter| stored(voter)).count()
     }
 
-    /// The last entry that a member must have to have all batches before `end`. `None`: the last of them is in no entry yet.
+    /// The index up to which a member needs the log to have all batches before `end`. `None` if the last of these
+    /// batches has not been proposed yet.
     pub fn covering(&self, end: Position) -> Option<u64> {
         let entries = self.entries();
         let first = entries.first_where(|entry| end <= entry.end);
@@ -383,16 +397,16 @@ impl Driver {
         }
     }
 
-    /// The entry that a batch which ends at `end` belongs to. Ask it when performing [`Action::StopServing`], for each reply
-    /// that is held. `None`: the batch never left this node and certainly did not happen.
+    /// The entry that contains the batch that ends at `end`. Call this for each waiting reply while performing
+    /// [`Action::StopServing`]. `None` if the batch was never proposed, so that it certainly did not take effect.
     pub fn entry_of(&self, end: Position) -> Option<Entry> {
         let entries = self.entries();
         entries.get(entries.first_where(|entry| end <= entry.end)).filter(|entry| entry.start < end)
     }
 
-    /// What became of an entry, which had this term.
+    /// The outcome of the entry that was proposed with this index and term.
     pub fn outcome(&self, index: u64, term: u64) -> Outcome {
-        // What took its place may give way to it again, until that is committed.
+        // Until this index is committed, a later leader may restore an entry that was superseded here.
         if self.raw.raft.raft_log.committed < index {
             return Outcome::Pending;
         }
@@ -403,7 +417,8 @@ impl Driver {
         }
     }
 
-    /// Lets a leader lead on that hears from nobody. Only to see that tests notice it.
+    /// Disables the quorum check, so that an isolated leader never steps down. Tests use this to prove that they detect
+    /// the bug.
     #[doc(hidden)]
     pub fn plant_deaf_leader(&mut self) {
         self.raw.raft.set_check_quorum(false);
@@ -413,7 +428,8 @@ impl Driver {
         let (message, metadata) = frame::decode(bytes, self.members.cluster, self.me)?;
         let (from, kind, term) = (message.from, message.get_msg_type(), message.term);
         let asks_vote = matches!(kind, MessageType::MsgRequestVote | MessageType::MsgRequestPreVote);
-        // A member that asks a leader for its vote does not hear that leader, so it is of no use to the cluster.
+        // A member that asks the leader for its vote does not receive that leader's messages, so it does not count as
+        // reachable.
         if !(asks_vote && self.leads()) {
             self.last_heard_ns.insert(from, self.now_ns);
         }
@@ -434,6 +450,7 @@ impl Driver {
         if self.is_impossible(&message) {
             return Err(FrameError::Damaged.into());
         }
+        // The leader's lease depends on these two checks; see `lease`.
         if asks_vote && self.now_ns < self.no_vote_before_ns && message.context != CAMPAIGN_TRANSFER {
             return Ok(());
         }
@@ -457,14 +474,14 @@ impl Driver {
         Ok(())
     }
 
-    /// Ignores all further events, after a last action.
+    /// Steps down, issues `last`, and ignores all further events.
     pub(crate) fn withdraw(&mut self, last: Action) {
         self.is_withdrawn = true;
         self.step_down();
         self.queue.push_back(last);
     }
 
-    /// Whether a member acknowledges an entry that this leader does not have. Raft would stop the process for that.
+    /// Whether a member acknowledges an entry that this leader does not have. The `raft` crate would panic on that.
     fn is_impossible(&self, message: &Message) -> bool {
         let is_acknowledgement = message.get_msg_type() == MessageType::MsgAppendResponse && !message.reject;
         let is_for_this_leader = self.leads() && self.raw.raft.term <= message.term;
@@ -474,7 +491,8 @@ impl Driver {
     fn heartbeat_acknowledged(&mut self, from: u64, Metadata { last, sent_ns, .. }: Metadata) {
         self.lease.acknowledge(from, sent_ns);
         self.renew_lease();
-        // A member that was given files goes on where they end. It is a hint: the next message proves it or not.
+        // After a member has installed a snapshot, replication resumes at the end of its log. That end is only a hint,
+        // which the next probe verifies.
         let (first_sendable, own_last) = (self.entries().first_sendable(), self.entries().last());
         let next = last.min(own_last) + 1;
         if let Some(progress) = self.raw.raft.mut_prs().get_mut(from)
@@ -486,6 +504,7 @@ impl Driver {
         }
     }
 
+    /// Renews the lease, but only while this node serves: before that, its live state may lack committed writes.
     pub(crate) fn renew_lease(&mut self) {
         if self.write_state == WriteState::Open && self.leads() {
             self.lease.renew(&self.members.ids(Role::Voter), self.me.0, self.now_ns);
@@ -527,7 +546,7 @@ const _: () = {
     moves_between_threads::<Driver>();
 };
 
-/// The change as the `raft` crate names it.
+/// Converts a configuration change to the `raft` crate's type.
 pub(crate) fn conf_change(change: &Change) -> ConfChange {
     let (kind, node_id) = match change {
         Change::Set(Member { role: Role::Voter, id, .. }) => (ConfChangeType::AddNode, id.0),
@@ -556,7 +575,7 @@ fn config(me: MemberId, applied: u64) -> Config {
         check_quorum: true,
         pre_vote: true,
         batch_append: false,
-        // Followers learn of a commit with the next entry: see `tell_commit`.
+        // Followers learn of a commit with the next entry: see `broadcast_commit`.
         skip_bcast_commit: true,
         ..Config::default()
     }

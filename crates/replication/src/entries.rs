@@ -2,16 +2,16 @@
 //!
 //! ```text
 //! index     … 40 │ 41 42 43 44 45 46 … last
-//!    first ──────┘        └ served: from here on every record is there for other members
+//!    first ──────┘        └ first_sendable: from here on, entries are complete and can be sent
 //! ```
-//! Entries before `first` are in the checkpoints. Of those between `first` and `served` only what follows the checkpoints'
-//! start may be left: enough for this node, not for others.
+//! Entries before `first` are in the checkpoints. An entry between `first` and `first_sendable` may have lost its
+//! records before the start of the checkpoints. The rest is enough for this node, but not for other members.
 //!
 //! # Invariants
-//! - Indexes have no gaps. Places ascend: an entry without records is where the one before it ends.
-//! - An entry owns the records in its span that carry its term. What a leader journaled that never became an entry, or
-//!   was superseded, lies between and belongs to none.
-//! - That an entry is committed is only ever read from a record that states it, never from where it lies.
+//! - Indexes have no gaps, and positions ascend. An entry without batches is located at the end of the previous entry.
+//! - An entry owns the records in its range that carry its term. Batches that were never proposed, or were superseded,
+//!   stay in the journal and belong to no entry.
+//! - The commit index is read only from records that state it. It is never inferred from an entry's position.
 
 use crate::append::EntryBody;
 use bytes::Bytes;
@@ -19,7 +19,8 @@ use journal::{BoxError, Journal, Position, Record, RecordKind};
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
 
-/// The end of a log. The greater one, by term and then by index, has every committed entry that the other one has.
+/// The term and index of a log's last entry. The greater `LogEnd` is more up to date (Raft §5.4.1): that log has every
+/// committed entry of the other.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct LogEnd {
     /// Term of the last entry.
@@ -31,9 +32,9 @@ pub struct LogEnd {
 /// Where one entry is in this node's journal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Entry {
-    /// Its place in the log, the same on every node.
+    /// Its log index, the same on every node.
     pub index: u64,
-    /// The term of the leader that made it.
+    /// The term of the leader that proposed it.
     pub term: u64,
     /// Its records start here or later.
     pub start: Position,
@@ -42,7 +43,7 @@ pub struct Entry {
 }
 
 impl Entry {
-    /// Visits the entry's batches from `from` on: where the checkpoints begin, or [`Position::ZERO`].
+    /// Visits the entry's batches from `from` on. `from` is the start of the checkpoints, or [`Position::ZERO`].
     ///
     /// # Errors
     /// As [`Journal::scan_range`].
@@ -59,7 +60,7 @@ impl Entry {
     }
 }
 
-/// A record of the journal that cannot follow those before it.
+/// The log in the journal is inconsistent, for example because an entry is missing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct InconsistentLog {
     /// The index that the record names.
@@ -83,7 +84,7 @@ struct Location {
     end: Position,
 }
 
-/// See the module's text.
+/// The log's index: the term and the journal range of each entry, and the commit index that the journal records.
 #[derive(Clone, Debug)]
 pub struct Entries {
     first: u64,
@@ -93,7 +94,7 @@ pub struct Entries {
     locations: VecDeque<Location>,
     /// Term of the last entry with batches before `first`.
     batches_term: u64,
-    /// Changes of members, by index: few.
+    /// The configuration changes, by index. There are few.
     changes: BTreeMap<u64, Bytes>,
     /// The greatest index that a record states as committed.
     commit: u64,
@@ -112,25 +113,28 @@ impl Entries {
         Entries { first: 1, previous_term: 0, first_sendable: 1, locations, batches_term: 0, changes, commit: 0 }
     }
 
-    /// Takes note of a record while the journal is opened. Every record from the checkpoints' start on must come, in order.
+    /// Adds a record to the index while the journal is opened. Pass every record from the start of the checkpoints, in
+    /// order.
     ///
     /// # Errors
-    /// The record's checksums hold, but it cannot follow those before: the journal is damaged.
+    /// The record has valid checksums, but is malformed or contradicts earlier records: the journal is damaged.
     pub fn add_record(&mut self, record: &Record<'_>) -> Result<(), InconsistentLog> {
         let (index, term) = (record.head.version.0, record.head.term);
         match record.head.kind {
             RecordKind::Settled => {
-                // The entries up to here may be in the checkpoints, with the records that made them entries.
+                // The checkpoints may begin after the `Entry` records up to this index.
                 if self.locations.is_empty() {
                     self.begin(index + 1, term);
                 }
                 self.commit = self.commit.max(index);
-                let term = record.body.try_into().map_err(|_| InconsistentLog { index, what: "its body does not parse" })?;
+                let term =
+                    record.body.try_into().map_err(|_| InconsistentLog { index, what: "its body does not parse" })?;
                 self.batches_term = u64::from_le_bytes(term);
                 Ok(())
             }
             RecordKind::Entry => {
-                let body = EntryBody::decode(record.body).ok_or(InconsistentLog { index, what: "its body does not parse" })?;
+                let body =
+                    EntryBody::decode(record.body).ok_or(InconsistentLog { index, what: "its body does not parse" })?;
                 self.add_entry(index, term, body)
             }
             _ => Ok(()),
@@ -157,14 +161,14 @@ impl Entries {
         (self.first, self.previous_term, self.first_sendable) = (first, previous_term, first);
     }
 
-    /// Ends the opening. `start` is where the checkpoints begin, if there are any.
+    /// Completes the index after the last record. `start` is where the checkpoints begin, if there are any.
     ///
     /// # Errors
-    /// What is stated as committed is missing.
+    /// An entry that is recorded as committed is missing.
     pub fn finish(&mut self, start: Option<Position>) -> Result<(), InconsistentLog> {
         let start = start.unwrap_or(Position::ZERO);
-        // Of a committed entry that begins before the checkpoints do, records may be missing. Of others none is: the
-        // checkpoints show nothing uncommitted.
+        // A committed entry that begins before the checkpoints may have lost records. An uncommitted one has not,
+        // because the checkpoints contain nothing uncommitted.
         let (first, commit) = (self.first, self.commit);
         let is_part = |(index, location): &(u64, &Location)| location.start < start && *index <= commit;
         let parts = (first..).zip(&self.locations).take_while(is_part).count() as u64;
@@ -190,7 +194,7 @@ impl Entries {
         self.first
     }
 
-    /// The first entry that other members can get from here.
+    /// The first entry that can be sent to other members.
     pub(crate) fn first_sendable(&self) -> u64 {
         self.first_sendable
     }
@@ -204,7 +208,7 @@ impl Entries {
         Some(Entry { index, term, start, end })
     }
 
-    /// The change of members that this entry makes.
+    /// The configuration change in this entry, if it has one.
     pub(crate) fn change(&self, index: u64) -> Option<&Bytes> {
         self.changes.get(&index)
     }
@@ -218,10 +222,13 @@ impl Entries {
     pub(crate) fn batches_term(&self, index: u64) -> u64 {
         let count = (index + 1).saturating_sub(self.first) as usize;
         let locations = self.locations.iter().take(count).rev();
-        locations.clone().find(|location| location.start < location.end).map_or(self.batches_term, |location| location.term)
+        locations
+            .clone()
+            .find(|location| location.start < location.end)
+            .map_or(self.batches_term, |location| location.term)
     }
 
-    /// Drops the entry `index` and all behind it: another one takes its place.
+    /// Removes the entry `index` and all later ones from the log, because a conflicting entry supersedes them.
     pub(crate) fn truncate(&mut self, index: u64) {
         assert!(self.first <= index, "what a checkpoint has is never superseded");
         self.locations.truncate((index - self.first) as usize);
@@ -237,13 +244,15 @@ impl Entries {
         }
     }
 
-    /// Index of the first entry that `is_late` holds for, which must hold for all behind it, too.
+    /// The index of the first entry for which `is_late` is true. It must also be true for all later entries.
     pub(crate) fn first_where(&self, is_late: impl Fn(&Entry) -> bool) -> u64 {
-        let entry = |location: &Location| Entry { index: 0, term: location.term, start: location.start, end: location.end };
+        let entry =
+            |location: &Location| Entry { index: 0, term: location.term, start: location.start, end: location.end };
         self.first + self.locations.partition_point(|location| !is_late(&entry(location))) as u64
     }
 
-    /// Forgets entries before `first`, of which one must be left, and serves others from `served` on.
+    /// Compacts the log: forgets the entries before `first`, and sends none before `first_sendable` any more. The
+    /// caller keeps at least one entry.
     pub(crate) fn compact(&mut self, first: u64, first_sendable: u64) {
         assert!(first <= self.last() + 1, "what comes after the end is not there to be forgotten");
         if self.first < first {

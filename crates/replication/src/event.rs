@@ -1,4 +1,4 @@
-//! What the driver is told.
+//! The driver's inputs, and the reasons for which it refuses one.
 
 use crate::frame::FrameError;
 use crate::members::{ADDRESS_BYTES_MAX, Change, MemberId};
@@ -6,23 +6,25 @@ use bytes::Bytes;
 use journal::Position;
 use std::fmt;
 
-/// Something happened. See [`crate::Driver::step`].
+/// An input to [`crate::Driver::step`].
 #[derive(Clone, Debug)]
 pub enum Event {
-    /// Time passed. Needed at least every [`crate::Driver::tick_ns`]; every other event counts as one, too.
+    /// Time has passed. The driver needs an event at least every [`crate::Driver::tick_ns`]; any other event serves as
+    /// well.
     Time,
-    /// The journal has effects up to here: [`journal::Journal::effects_end`]. From the leader only; others ignore it.
-    /// One event may stand for any number of transactions.
+    /// Commands have journaled effects up to `end` ([`journal::Journal::effects_end`]). Only a leader acts on this. One
+    /// event may cover any number of transactions.
     Journaled {
         /// End of the last record with effects.
         end: Position,
     },
-    /// The journal is on the device up to here: [`journal::Journal::durable`].
+    /// The journal is durable up to `end` ([`journal::Journal::durable`]).
     Synced {
-        /// Everything before this is.
+        /// Everything before this position is durable.
         end: Position,
     },
-    /// Bytes from another node, as [`crate::Frame::write`] made them. Foreign: refused when they are not what they should be.
+    /// A frame from another member, as [`crate::Frame::write`] encoded it. The driver validates it, and refuses a
+    /// malformed one.
     Frame(Bytes),
     /// The connection for entries to a member has failed, and the frames on it are lost. A leader sends this member no further
     /// batches until it has answered a probe.
@@ -30,46 +32,52 @@ pub enum Event {
         /// The receiver of the lost frames.
         member: MemberId,
     },
-    /// Add, promote or remove a member. Leader only. Its [`crate::Action::SaveMembers`] tells that it is done.
+    /// Propose a configuration change: add, promote or remove a member. Leader only. [`crate::Action::SaveMembers`]
+    /// follows when the change is committed.
     Change(Change),
-    /// Give leadership to this voter, without losing a write: stops serving, waits until everything is committed, then
-    /// hands over. When that fails the driver serves again.
+    /// Transfer leadership to a voter, without losing a write. The leader pauses writes, waits until its whole log is
+    /// committed, and then tells the target to start an election. If the transfer is aborted, it serves again.
     Transfer {
-        /// The next leader.
+        /// The target of the transfer.
         to: MemberId,
     },
-    /// Ask a majority whether this node still leads, for a read that has run. Leader only.
-    /// [`crate::Action::ReadConfirmed`] answers; no answer comes when leadership ends.
+    /// Ask a majority whether this node is still the leader, for a read that has already run. Leader only.
+    /// [`crate::Action::ReadConfirmed`] follows, unless this node steps down first.
     ReadIndex {
-        /// Names the read.
+        /// Identifies the read.
         read: u64,
     },
     /// An [`crate::Action::Load`] or [`crate::Action::Apply`] is finished.
     Applied {
-        /// Its number.
+        /// The ID of the job.
         job: u64,
     },
-    /// The device has no room for more journal, or has it again. The others learn of it ([`crate::MemberStatus::is_full`]).
+    /// The disk has become full, or has space again. Frames report this to the other members
+    /// ([`crate::MemberStatus::is_full`]).
     DiskSpace {
-        /// Whether there is none.
+        /// Whether the journal has no space to grow.
         is_full: bool,
     },
-    /// Whether this node lacks files of blobs. The others learn of it ([`crate::MemberStatus::lacks_blob_files`]).
+    /// This node has begun or ceased to lack blob files. Frames report this to the other members
+    /// ([`crate::MemberStatus::lacks_blob_files`]).
     BlobFiles {
-        /// Some are still to be fetched.
+        /// Whether any blob file is still to be fetched.
         lacks: bool,
     },
-    /// The drafts of a checkpoint of all partitions are complete and synced. [`crate::Action::InstallCheckpoint`] answers when they
-    /// may take effect. Drafts that an [`crate::Action::Load`] interrupts are void: begin anew.
+    /// The temporary files of a checkpoint of all partitions are complete and synced.
+    /// [`crate::Action::InstallCheckpoint`] follows when they may be installed. If an [`crate::Action::Load`] comes
+    /// first, discard them and start again.
     CheckpointWritten {
-        /// The latest `revealed` of any partition after its part was written: they show nothing behind it.
+        /// The checkpoint contains no write after this position. It is the greatest `revealed` of any partition after
+        /// its file was written.
         shown: Position,
     },
-    /// A checkpoint took effect. [`crate::Action::LogCompacted`] answers.
+    /// A checkpoint was installed. [`crate::Action::LogCompacted`] follows.
     CheckpointInstalled {
         /// The earliest start of any partition's checkpoint.
         start: Position,
-        /// Entries from here on are kept for members that lack them; earlier ones are not: those members get files.
+        /// Entries from this position on are kept for members that lack them. A member that needs earlier ones gets a
+        /// snapshot.
         keep: Position,
     },
 }
@@ -77,24 +85,26 @@ pub enum Event {
 /// Why an event was refused. Nothing changed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Refused {
-    /// The bytes are no frame for this node.
+    /// The bytes are not a valid frame for this node.
     Frame(FrameError),
-    /// This node does not lead. `leader` does, as far as it knows.
+    /// This node is not the leader.
     NotLeader {
-        /// Ask this member.
+        /// The leader, if this node knows it.
         leader: Option<MemberId>,
     },
-    /// Another change of members is not finished.
+    /// A configuration change or a leadership transfer is in progress, or the member has not acknowledged the last
+    /// change yet.
     ChangePending,
-    /// No member has this number.
+    /// No member has this ID.
     NotMember(MemberId),
     /// Only a voter can lead.
     NotVoter(MemberId),
-    /// The number was another member's, and is never used again.
+    /// The ID belonged to a removed member, and is never reused.
     NumberUsed(MemberId),
     /// The last voter cannot be removed.
     LastVoter,
-    /// A script or another slow command runs. The driver does not see commands, so the node says this.
+    /// A script or another slow command is running. The node reports this itself, because the driver does not see
+    /// commands.
     Busy,
     /// The address of a member is longer than [`crate::ADDRESS_BYTES_MAX`].
     AddressTooLong,

@@ -29,7 +29,7 @@ impl Driver {
             // In this state, Raft neither widens the window nor sends entries.
             self.set_progress_state(from, ProgressState::Snapshot);
         }
-        // What Raft refuses is a message that came too late.
+        // Raft refuses only stale messages.
         let _ = self.raw.step(message);
         if let Some(check) = check {
             self.set_progress_state(from, ProgressState::Replicate);
@@ -40,8 +40,8 @@ impl Driver {
         }
     }
 
-    /// Ends a probe before its first entry with batches. A new leader's first entry has none, so an election takes no
-    /// additional round trip, and a member whose log has diverged sees the conflict.
+    /// Truncates a probe before its first entry with batches. A new leader's first entry has none, so an election takes
+    /// no additional round trip, and a member whose log has diverged sees the conflict.
     pub(crate) fn strip_probe(&self, message: &mut Message) {
         let Some(progress) = self.raw.raft.prs().get(message.to) else { return };
         // The answer to an empty probe before `matched` would not advance the member's progress.

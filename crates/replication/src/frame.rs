@@ -1,4 +1,4 @@
-//! Messages between nodes as bytes.
+//! The wire format of the messages between members.
 //!
 //! ```text
 //!   0  version:u8=1 kind:u8 shard:u16 rejects:u8 is_full:u8 lacks_blob_files:u8 zero:u8
@@ -6,14 +6,14 @@
 //!  40  term:u64 log_term:u64 index:u64 commit:u64 commit_term:u64 reject_hint:u64
 //!  88  last:u64 sent_ns:u64 context_bytes:u32 entry_count:u32
 //! 112  context
-//!      (term:u64 kind:u8 bytes:u64 content)*      kind 0 nothing, 1 batches, 2 a change of members
+//!      (term:u64 kind:u8 bytes:u64 content)*      kind 0 nothing, 1 batches, 2 configuration change
 //!      crc:u32                                    CRC-32C of all before
 //! ```
-//! Little-endian; entries follow `index`. `last` is, from a leader, the index that all members have, and from others the end
-//! of their log. `sent_ns` is the leader's clock in a heartbeat and in an offer to lead; the answer to a heartbeat
-//! repeats it: leases count from it.
+//! Little-endian. The first entry has the index `index + 1`. From a leader, `last` is the last index that all members
+//! have; from other members, it is their last log index. In a heartbeat and in `TimeoutNow`, `sent_ns` is the leader's
+//! monotonic time. A heartbeat response repeats it, because the lease counts from that time.
 //!
-//! Deliberately not here: the length of a frame and the secret of the cluster, which belong to the connection.
+//! Deliberately not here: a frame's length prefix and the cluster secret, which belong to the connection.
 //!
 //! Invariant: a frame of another cluster, shard or version, for another member, or with a bad checksum is refused, whatever
 //! is in it.
@@ -34,14 +34,14 @@ const HEAD_BYTES: usize = 112;
 const CRC_BYTES: usize = 4;
 /// See [`Frame::is_short`].
 const SHORT_BYTES_MAX: u64 = 64 << 10;
-/// Longest context other than a member list: that of a vote in a transfer.
+/// The longest context other than a member list. It must hold that of a vote request in a leadership transfer.
 const CONTEXT_BYTES_MAX: usize = 64;
 
 const NOTHING: u8 = 0;
 const BATCHES: u8 = 1;
 const CHANGE: u8 = 2;
 
-/// Numbers of the kinds that travel. Never used again.
+/// The wire code of each message type. Codes are never reused.
 const KINDS: [(u8, MessageType); 11] = [
     (1, MessageType::MsgAppend),
     (2, MessageType::MsgAppendResponse),
@@ -62,18 +62,18 @@ const KINDS: [(u8, MessageType); 11] = [
 pub(crate) const MEMBER_LIST: MessageType = MessageType::MsgSnapshot;
 pub(crate) const MEMBER_LIST_RESPONSE: MessageType = MessageType::MsgSnapStatus;
 
-/// Why bytes are no frame for this node.
+/// Why a frame is refused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FrameError {
-    /// They are not as they were sent.
+    /// The frame is corrupt or malformed.
     Damaged,
-    /// A node of another release sent them, with this version of frames.
+    /// The sender runs another release, with this frame version.
     Version(u8),
-    /// They are for a shard that this node does not have.
+    /// The frame is for a shard that this node does not have.
     Shard(u16),
     /// The sender belongs to another cluster.
     Cluster(ClusterId),
-    /// They are for another member.
+    /// The frame is for another member.
     NotForMe(MemberId),
 }
 
@@ -93,10 +93,10 @@ impl fmt::Display for FrameError {
 
 impl std::error::Error for FrameError {}
 
-/// A message on its way to another member. Its batches are still in the journal.
+/// An outgoing message. Its batches stay in the journal until [`Frame::write`] copies them.
 #[derive(Clone, Debug)]
 pub struct Frame {
-    /// Whom it is for.
+    /// The receiver.
     pub to: MemberId,
     is_urgent: bool,
     head: Vec<u8>,
@@ -110,14 +110,14 @@ enum Outgoing {
     Change(Bytes),
 }
 
-/// What a frame says besides Raft's message.
+/// The fields of a frame that are not part of the Raft message.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Metadata {
     pub(crate) last: u64,
     pub(crate) sent_ns: u64,
-    /// The sender's device has no room.
+    /// The sender's disk is full.
     pub(crate) is_full: bool,
-    /// The sender lacks files of blobs.
+    /// The sender lacks blob files.
     pub(crate) lacks_blob_files: bool,
 }
 
@@ -144,7 +144,8 @@ impl Frame {
         Frame { to: MemberId(message.to), is_urgent, head, entries }
     }
 
-    /// Whether it is short and others wait for it: a heartbeat, a vote, an acknowledgement. Such a frame may overtake others.
+    /// Whether the frame is small and latency matters: a heartbeat, a vote or an acknowledgement. Such a frame may
+    /// overtake others.
     pub fn is_urgent(&self) -> bool {
         self.is_urgent
     }
@@ -154,7 +155,7 @@ impl Frame {
         !self.entries.is_empty()
     }
 
-    /// Whether its entries are few. They are nearly always the last of the log, so they are still in memory.
+    /// Whether its batches are small. Such batches are nearly always the last in the log, so they are still in memory.
     pub fn is_short(&self) -> bool {
         let bytes = |entry: &Outgoing| match *entry {
             Outgoing::Batches { start, end } if start.segment == end.segment => u64::from(end.offset - start.offset),
@@ -167,8 +168,8 @@ impl Frame {
     /// Appends the frame to `out`, with its batches from the journal.
     ///
     /// # Errors
-    /// `SegmentUnknown` when a merge has removed the batches meanwhile: drop the frame, as if it were lost. Others are the
-    /// journal's. `out` is then as before.
+    /// `SegmentUnknown` if a merge has removed the batches meanwhile: drop the frame, as if it were lost. Other errors
+    /// come from reading the journal. After an error, `out` is unchanged.
     pub fn write(&self, journal: &Journal, out: &mut Vec<u8>) -> Result<(), journal::Error> {
         let start = out.len();
         out.extend_from_slice(&self.head);
@@ -223,7 +224,7 @@ impl Outgoing {
     }
 }
 
-/// Reads a frame for member `me` of `cluster`.
+/// Decodes and validates a frame for the member `me` of `cluster`.
 pub(crate) fn decode(bytes: &Bytes, cluster: ClusterId, me: MemberId) -> Result<(Message, Metadata), FrameError> {
     let covered_bytes = bytes.len().checked_sub(CRC_BYTES).filter(|count| HEAD_BYTES <= *count);
     let (covered, crc) = bytes.split_at(covered_bytes.ok_or(FrameError::Damaged)?);

@@ -1,13 +1,17 @@
-//! What only a leader does: serve, propose what was journaled, hand over, and stop.
+//! What only a leader does: it serves, proposes what was journaled, transfers leadership, and steps down.
+//!
+//! The states of [`WriteState`], and the actions that announce them:
 //!
 //! ```text
-//! Closed ──Serve──► Open ──transfer: Hold──► Held ──► another one leads: Closed
-//!    ▲                │                       └─────► the transfer failed: Serve
-//!    └──────Stop──────┘ leadership was lost
+//! Closed ──StartServing──► Open ──PauseWrites──► Paused     a leadership transfer begins
+//!                          Open ◄─StartServing── Paused     the transfer was aborted
+//! Closed ◄──StopServing─── Open or Paused                   this node is no longer the leader
 //! ```
 //!
-//! Invariants: commands write only while the doors are open. The gate's frontier moves only while this node leads. It does
-//! not serve before everything in its log is committed and applied.
+//! # Invariants
+//! - Commands write only in the state `Open`.
+//! - [`Action::Committed`] is issued only while this node is the leader.
+//! - A leader does not serve until its whole log is committed and applied.
 
 use crate::action::Action;
 use crate::driver::{Awaited, Driver};
@@ -16,27 +20,31 @@ use crate::members::{MemberId, Role};
 use crate::storage::Content;
 use journal::Position;
 
-/// Election timeouts after which a transfer that nobody took up is given up.
+/// Election timeouts after which an unfinished leadership transfer is aborted.
 const TRANSFER_TIMEOUTS: u64 = 3;
-/// Versions that each term has for itself: more than a leader may give to batches of one partition that are then lost. So no
-/// version ever names two contents. By the number of terms that passed, not by one gap: of two leaders whose batches
-/// are lost, the second does not know how far the first one went.
+/// The number of versions reserved for each term. It exceeds the number of uncommitted batches that a leader can write
+/// to one partition, so a version never identifies two different contents. A new leader skips one gap for each term
+/// since the last entry with batches. A single gap would not do: if two leaders in a row lose their batches, the second
+/// does not know which versions the first one used.
 pub const VERSION_GAP: u64 = 1 << 24;
 
 /// Whether commands may write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum WriteState {
-    /// This node does not lead, or not yet with a state that it may show.
+    /// This node is not the leader, or has not committed and applied its whole log yet.
     Closed,
+    /// This node is the leader and serves.
     Open,
-    /// It leads and is handing over: nothing new is written, and what was is being committed.
+    /// A leadership transfer is in progress: new writes wait, and earlier ones are still being committed.
     Paused,
 }
 
+/// A leadership transfer in progress.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Transfer {
     to: u64,
     until_ns: u64,
+    /// Whether the `raft` crate was asked to transfer, so that it may have sent `TimeoutNow`.
     is_started: bool,
 }
 
@@ -47,7 +55,8 @@ impl Driver {
         }
     }
 
-    /// Nothing runs on live state from the moment on at which this node does not lead.
+    /// If this node is not the leader, revokes the lease, forgets any transfer, and stops commands from using the live
+    /// state.
     pub(crate) fn fence(&mut self) {
         if self.leads() {
             return;
@@ -60,24 +69,25 @@ impl Driver {
         }
     }
 
-    /// Answers [`Action::StopServing`] and [`Action::PauseWrites`]: no command writes any more, and the journal has effects up to `effects_end`.
+    /// Replies to [`Action::StopServing`] and [`Action::PauseWrites`]: no command writes any more, and the journal has
+    /// effects up to `effects_end`.
     ///
     /// # Panics
-    /// When nobody asked.
+    /// If the driver does not expect this reply.
     pub fn stopped(&mut self, effects_end: Position) {
         assert!(matches!(self.awaited, Awaited::Stopped), "a node stops when it is asked to");
         self.awaited = Awaited::Nothing;
         self.effects_end = self.effects_end.max(effects_end);
         if !self.leads() && self.proposed < self.effects_end {
-            // These batches are in no entry, and the live state shows them.
+            // The live state contains batches that were never proposed.
             self.must_load = true;
         }
     }
 
-    /// Answers [`Action::PauseWrites`] if a command does not end soon: commands write on, and leadership stays here.
+    /// Replies to [`Action::PauseWrites`] if a command does not finish soon. Aborts the transfer, and writes continue.
     ///
     /// # Panics
-    /// When nobody asked.
+    /// If the driver does not expect this reply.
     pub fn pause_failed(&mut self) {
         let is_asked = matches!(self.awaited, Awaited::Stopped) && self.write_state == WriteState::Paused;
         assert!(is_asked, "only a transfer can be given up for a command");
@@ -87,7 +97,7 @@ impl Driver {
         self.renew_lease();
     }
 
-    /// One step of a leader's work. Returns whether there was any.
+    /// Does one step of a leader's work. Returns whether there was any.
     pub(crate) fn lead(&mut self) -> bool {
         if !self.leads() {
             return false;
@@ -99,7 +109,8 @@ impl Driver {
         self.advance_transfer() || self.serve()
     }
 
-    /// Makes an entry of what was journaled, of one segment at most: then it fits into a frame, however much that was.
+    /// Proposes the newly journaled batches as one entry. An entry covers at most one segment, so that it always fits
+    /// into a frame.
     fn propose(&mut self) {
         let next_segment = Position { segment: self.proposed.segment.next(), offset: journal::HEADER_BYTES };
         let end = self.effects_end.min(next_segment);
@@ -107,13 +118,14 @@ impl Driver {
         if self.raw.propose(Vec::new(), entry).is_ok() {
             self.proposed = end;
         } else {
-            // It leads a group that it does not belong to any more.
+            // This leader has been removed from the configuration.
             self.step_down();
         }
     }
 
-    /// Followers learn of a commit with the next entry. A message of its own for each commit would cost a third of a single
-    /// client's CPU per write. If no entry follows, a heartbeat tells them at the next tick.
+    /// Broadcasts the commit index in a heartbeat, at the first tick after the whole log is committed. Normally
+    /// followers learn it from the next entry. A separate message for each commit would cost a third of the CPU time of
+    /// a single client's write.
     pub(crate) fn broadcast_commit(&mut self) {
         let log = &self.raw.raft.raft_log;
         let committed = log.committed;
@@ -123,18 +135,21 @@ impl Driver {
         }
     }
 
+    /// Becomes a follower in the current term.
     pub(crate) fn step_down(&mut self) {
         let term = self.raw.raft.term;
         self.raw.raft.become_follower(term, 0);
         self.fence();
     }
 
-    /// Whether everything in the log is committed and, as soon as the node reports it, applied.
+    /// Whether the whole log is committed, and the node has reported it as applied.
     fn is_caught_up(&self) -> bool {
         let last = self.raw.raft.raft_log.last_index();
         self.applied == last && self.visible == last && !self.must_load && self.job_done == self.job
     }
 
+    /// Starts serving once this leader has committed an entry of its own term and is caught up. Returns whether it
+    /// started.
     fn serve(&mut self) -> bool {
         let is_ready = self.write_state != WriteState::Open
             && self.transfer.is_none()
@@ -151,6 +166,7 @@ impl Driver {
         is_ready
     }
 
+    /// Begins a leadership transfer: revokes the lease, and pauses writes.
     pub(crate) fn begin_transfer(&mut self, to: MemberId) -> Result<(), Refused> {
         self.leads_or_refuse()?;
         match self.members.get(to) {
@@ -169,6 +185,8 @@ impl Driver {
         Ok(())
     }
 
+    /// Lets the `raft` crate transfer leadership once the whole log is committed, or aborts a transfer that has timed
+    /// out. Returns whether it did either.
     fn advance_transfer(&mut self) -> bool {
         let Some(transfer) = &mut self.transfer else { return false };
         let is_aborted = transfer.is_started && self.raw.raft.lead_transferee.is_none();
@@ -188,7 +206,7 @@ impl Driver {
         true
     }
 
-    /// Tells the gate how far replies may go.
+    /// Reports the journal position of the commit index to the gate, if it has advanced.
     pub(crate) fn announce(&mut self) {
         if self.write_state == WriteState::Closed {
             return;

@@ -1,53 +1,94 @@
-//! Until when a leader may answer reads without asking the others.
+//! The leader lease: the time during which a leader may answer reads without contacting the other members.
+//!
+//! A leader that is cut off from the others does not notice at once that they have elected a new one. If it kept
+//! answering reads, it would miss the new leader's writes. A lease is a period in which no other leader can be elected.
+//! While the lease is valid, the leader's own state therefore has every committed write. Without a valid lease, a read
+//! waits for a heartbeat round trip to a majority (Raft's read index, [`crate::Event::ReadIndex`]). Writes never rely
+//! on the lease: they wait until they are committed.
+//!
+//! # Why a lease read is safe
+//! `T` is the election timeout ([`crate::Settings::election_ns`]), which is the same on all members.
 //!
 //! ```text
-//! leader    heartbeat sent at t ─────────────► lease ends at t + 3/4 timeout
-//! majority           heard at t' ≥ t, votes for nobody else before t' + timeout, by its own clock
+//! leader     sends a heartbeat at t ├───── lease: 3/4 T ─────┤
+//! follower     receives it at t' ≥ t   ├──────── grants no vote: T ────────┤
 //! ```
-//! So no other leader can exist while the lease holds, as long as no clock runs a third faster than another (Gray and
-//! Cheriton, SOSP '89; Raft thesis, section 6.4.1).
+//! 1. A follower that receives a heartbeat ignores vote requests for the next `T`, and starts no election itself
+//!    (`Driver::receive`). Its response repeats `t`, the time of sending on the leader's clock.
+//! 2. When a majority of the voters, the leader included, has acknowledged heartbeats sent at `t` or later, the lease
+//!    extends to `t + 3/4 T`. It counts from the *sending*, so a delayed message can only shorten it.
+//! 3. A candidate needs the votes of a majority, and any two majorities overlap. So no candidate wins before `t + T`,
+//!    unless the leader itself votes. The leader revokes its lease when it steps down, before it can vote.
+//! 4. A new leader has no lease until it has committed an entry of its own term and applied its whole log
+//!    (`Driver::serve`). So its state has the writes of all earlier leaders.
+//! 5. The node checks the lease *after* the command has run. If it checked before, the process could be paused between
+//!    the check and the read until another member leads.
 //!
-//! # Invariants
-//! - It counts from the *sending* of the heartbeat that a majority answered.
-//! - It ends before leadership is offered to another member. A vote asked for by an offer is always granted, and the offer may
-//!   still be on its way when it is given up. So the lease comes back only when that member has answered a heartbeat
-//!   that was sent later: from then on it ignores the offer (see `driver`).
-//! - A node that restarted votes for nobody for one timeout: it has forgotten whom it promised (see `driver`).
+//! # Clock assumptions
+//! Each member measures durations on its own monotonic clock. Clocks need not be synchronized, and setting the system
+//! clock has no effect. Only their *rates* matter: while the leader's clock advances by `3/4 T`, no follower's clock
+//! may advance by more than `T`. That is, no clock runs more than a third faster than another. A leader whose clock
+//! stops while the others run breaks this assumption and can serve stale reads. That is why the node uses a clock that
+//! counts the time in suspend.
+//!
+//! # Leadership transfer
+//! In a transfer, the leader sends `TimeoutNow` to the target, which starts an election at once. Voters answer that
+//! candidate in spite of rule 1. So the leader revokes its lease when the transfer begins, before it sends
+//! `TimeoutNow`, and does not renew it during the transfer.
+//!
+//! If the transfer is aborted, `TimeoutNow` may still be in flight. So the leader renews its lease only after the
+//! target has acknowledged a heartbeat that was sent after the abort. The target then ignores the delayed `TimeoutNow`,
+//! because it was sent before the last heartbeat that the target has received. If the transfer was aborted before
+//! `TimeoutNow` could be sent, the leader renews its lease at once.
+//!
+//! # Restart
+//! Nothing about a lease is stored on disk. A member that restarts is a follower and has no lease. But it may have
+//! acknowledged a heartbeat just before it stopped, and the leader's lease may rely on that. So it ignores vote
+//! requests for `T` after it starts, as if it had just received a heartbeat (`Driver::open`).
+//!
+//! # Known limits
+//! In two cases, the target can still act on the `TimeoutNow` of an aborted transfer while the lease is valid:
+//! - A second transfer begins before the first target has acknowledged a heartbeat. Only the last target is tracked.
+//! - A delayed heartbeat from before the transfer reaches the target after a newer one, and `TimeoutNow` follows it.
+//!
+//! Sources: Gray and Cheriton, "Leases", SOSP '89; Ongaro's Raft thesis, sections 3.10 and 6.4.1.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// Shared with the threads that serve clients. See the module's text.
+/// The expiry time of the leader lease, shared with the threads that serve clients.
 #[derive(Clone, Debug, Default)]
 pub struct Lease {
     until_ns: Arc<AtomicU64>,
 }
 
 impl Lease {
-    /// Whether this node certainly led at `now_ns`, a time of the same monotonic clock that the driver is given. Take it
-    /// *after* the command ran: a process may sleep between any two instructions.
+    /// Whether the lease is valid at `now_ns`, so that no other member can be the leader then. `now_ns` comes from the
+    /// monotonic clock that the driver is given. Read that clock *after* the command has run, because a process can be
+    /// paused between any two instructions.
     pub fn is_valid(&self, now_ns: u64) -> bool {
         now_ns < self.until_ns.load(Ordering::Acquire)
     }
 }
 
-/// What the driver knows of it.
+/// Extends and revokes the [`Lease`]. The driver reports heartbeat responses and leadership transfers to it.
 #[derive(Debug)]
 pub(crate) struct LeaseTracker {
     lease: Lease,
+    /// Three quarters of the election timeout. The last quarter is the margin for clock drift.
     length_ns: u64,
-    /// By voter: when the latest heartbeat was sent that it answered in this term.
+    /// For each member, the send time of the latest heartbeat that it has acknowledged in this term.
     acknowledged: BTreeMap<u64, u64>,
     transfer: TransferState,
 }
 
-/// Whether another member may be about to lead at this one's wish.
+/// Whether a leadership transfer is in progress. The lease is renewed only in the state `None`.
 #[derive(Debug, PartialEq)]
 enum TransferState {
     None,
     InProgress,
-    /// Given up at this time, but `to` may still get it.
+    /// The transfer was aborted at `at_ns`, but its target `to` may still receive `TimeoutNow`.
     Aborted {
         to: u64,
         at_ns: u64,
@@ -57,14 +98,22 @@ enum TransferState {
 impl LeaseTracker {
     pub(crate) fn new(election_ns: u64) -> LeaseTracker {
         let length_ns = election_ns - election_ns / 4;
-        LeaseTracker { lease: Lease::default(), length_ns, acknowledged: BTreeMap::new(), transfer: TransferState::None }
+        LeaseTracker {
+            lease: Lease::default(),
+            length_ns,
+            acknowledged: BTreeMap::new(),
+            transfer: TransferState::None,
+        }
     }
 
+    /// Returns a [`Lease`] that follows this tracker.
     pub(crate) fn handle(&self) -> Lease {
         self.lease.clone()
     }
 
-    /// `voter` answered the heartbeat sent at `sent_ns`.
+    /// Records that `voter` has acknowledged the heartbeat sent at `sent_ns`. If `voter` is the target of a transfer
+    /// that was aborted before `sent_ns`, it now ignores that transfer's `TimeoutNow`, so the lease may be renewed
+    /// again.
     pub(crate) fn acknowledge(&mut self, voter: u64, sent_ns: u64) {
         let latest = self.acknowledged.entry(voter).or_default();
         *latest = sent_ns.max(*latest);
@@ -73,32 +122,35 @@ impl LeaseTracker {
         }
     }
 
-    /// Extends the lease by what `voters` answered. `me` is one of them and answers itself `now_ns`.
+    /// Extends the lease, counting from the latest send time that a majority of `voters` has acknowledged. The leader,
+    /// `me`, counts as having acknowledged `now_ns`. Never shortens the lease.
     pub(crate) fn renew(&mut self, voters: &[u64], me: u64, now_ns: u64) {
         if self.transfer != TransferState::None || !voters.contains(&me) {
             return;
         }
-        let sent_time = |voter: &u64| if *voter == me { now_ns } else { self.acknowledged.get(voter).copied().unwrap_or(0) };
+        let sent_time =
+            |voter: &u64| if *voter == me { now_ns } else { self.acknowledged.get(voter).copied().unwrap_or(0) };
         let mut sent_times: Vec<u64> = voters.iter().map(sent_time).collect();
         sent_times.sort_unstable_by(|one, other| other.cmp(one));
+        // In descending order, a majority has at least this time. 0 means that no majority has responded yet.
         let sent_ns = sent_times[voters.len() / 2];
         if 0 < sent_ns {
             self.lease.until_ns.fetch_max(sent_ns + self.length_ns, Ordering::AcqRel);
         }
     }
 
-    /// Ends it: leadership is about to be offered to another member.
+    /// Revokes the lease, because a leadership transfer begins.
     pub(crate) fn begin_transfer(&mut self) {
         self.transfer = TransferState::InProgress;
         self.lease.until_ns.store(0, Ordering::Release);
     }
 
-    /// The offer was given up. `sent_to`: who may still get it.
+    /// Records that the transfer was aborted. `sent_to` is its target if `TimeoutNow` may have been sent.
     pub(crate) fn abort_transfer(&mut self, sent_to: Option<u64>, now_ns: u64) {
         self.transfer = sent_to.map_or(TransferState::None, |to| TransferState::Aborted { to, at_ns: now_ns });
     }
 
-    /// Ends it with the term.
+    /// Revokes the lease and forgets all acknowledgements, because this node is not the leader.
     pub(crate) fn end(&mut self) {
         self.lease.until_ns.store(0, Ordering::Release);
         self.acknowledged.clear();

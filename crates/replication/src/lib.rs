@@ -1,4 +1,4 @@
-//! Replication: several nodes agree on one journal (Raft; Ongaro and Ousterhout, ATC '14).
+//! Replication: several nodes agree on one journal by Raft (Ongaro and Ousterhout, ATC '14).
 //!
 //! ```text
 //!                    events                                  actions
@@ -11,13 +11,16 @@
 //! actions on real files; tests perform them on simulated ones.
 //!
 //! # The journal is the Raft log
-//! The leader runs commands and journals them as a node alone does. Only then does the driver propose *what was journaled
-//! since its last turn* as one **entry**, and writes a small record that says so. Nothing is ever cut out of the journal:
-//! a later record with the same index takes the earlier one's place. Positions differ between nodes, so an entry is named
-//! by index and term, never by position.
+//! The leader runs commands and journals their batches as a single node does. Afterwards the driver proposes
+//! *everything journaled since its last proposal* as one **log entry**, and appends a small `Entry` record with its
+//! index, term and range. The journal is never truncated: a later `Entry` record with the same index supersedes the
+//! earlier one. Journal positions differ between nodes, so an entry is identified by index and term, never by position.
+//!
+//! A **snapshot** is a copy of the checkpoints and the journal. The **live state** is Raft's state machine: the keys in
+//! memory. A leader **serves** while it lets commands write.
 //!
 //! # How to use the driver
-//! One thread owns it:
+//! Only one thread may use it at a time:
 //!
 //! ```text
 //! loop {
@@ -25,52 +28,58 @@
 //!     driver.step(now_ns, next_event())?;
 //! }
 //! ```
-//! [`Driver::next_action`] gives one action at a time, and each must be finished before the next is asked for. Some need an
-//! answer at once: [`Action::Append`] ([`Driver::appended`]), [`Action::PauseWrites`] and [`Action::StopServing`] ([`Driver::stopped`]). Three are
-//! only handed on and reported later by an event: [`Action::Sync`], [`Action::Load`] and [`Action::Apply`].
+//! [`Driver::next_action`] returns one action at a time. Finish each before you ask for the next. Three actions need an
+//! immediate reply: [`Action::Append`] ([`Driver::appended`]), and [`Action::PauseWrites`] and [`Action::StopServing`]
+//! ([`Driver::stopped`]). Three run in the background, and an event reports their completion: [`Action::Sync`],
+//! [`Action::Load`] and [`Action::Apply`].
 //!
-//! To open a directory: hand every record of [`journal::Journal::open`] to [`Entries::add_record`], then [`Entries::finish`], then
-//! [`Driver::open`], whose first action loads the live state. A new cluster begins with [`Append::bootstrap`]. A node joins when its
-//! number is committed as a learner's, with files of a member and a new [`Vote`].
+//! To open a directory, pass every record of [`journal::Journal::open`] to [`Entries::add_record`]. Then call
+//! [`Entries::finish`] and [`Driver::open`], whose first action loads the live state. A new cluster begins with
+//! [`Append::bootstrap`]. A node joins with a snapshot from a member and a new [`Vote`], once the configuration change
+//! that adds it as a learner is committed.
 //!
 //! `tests/cluster/node.rs` is a whole node in one thread: the shortest example of everything here.
 //!
-//! | file | what it holds |
+//! | file | contents |
 //! |---|---|
-//! | `event`, `action` | the interface: what the driver is told, and what it asks for |
-//! | `driver` | the state machine: events |
-//! | `turn` | the state machine: from Raft's decisions to actions |
-//! | `leading` | when a leader serves, proposes, hands over and stops |
+//! | `event`, `action` | the interface: the driver's inputs and outputs |
+//! | `driver` | the state machine: handles events |
+//! | `turn` | the state machine: turns the `raft` crate's `Ready` into actions |
+//! | `leading` | when a leader serves, proposes, transfers leadership and steps down |
 //! | `flow` | flow control: each entry is sent to each member once |
-//! | `checkpoints` | when a checkpoint takes effect, and which entries may go |
+//! | `checkpoints` | when a checkpoint is installed; log compaction |
 //! | `device` | what a leader does when its device is full or hangs |
 //! | `entries` | the log's index: where each entry is in this node's journal |
-//! | `storage` | the same for the `raft` crate |
-//! | `append`, `payload` | writing an entry into a journal; its batches as followers get them |
+//! | `storage` | that index as the `raft` crate's `Storage` |
+//! | `append`, `payload` | writes an entry to the journal; encodes its batches for followers |
 //! | `archived` | reads and writes entries without a driver, for archives |
-//! | `frame` | messages between nodes as bytes |
+//! | `frame` | the wire format of messages between members |
 //! | `members`, `vote` | the files `MEMBERS` and `VOTE` |
 //! | `storage_members` | members without a log, and how they get or delete one |
-//! | `lease` | until when a leader may answer reads without asking the others |
+//! | `lease` | the leader lease, which lets a leader answer reads without a round trip |
 //! | `log_fault` | detects that this member has lost entries, or has diverged |
 //! | `logger` | passes the `raft` crate's warnings to the log |
 //!
 //! # Duties of the node
-//! 1. A reply, message or invalidation leaves when what it reveals is before the end of the last [`Action::Committed`], and,
-//!    for a read, [`Lease::is_valid`] *after* the command ran. If the lease does not hold: [`Event::ReadIndex`].
-//! 2. Commands that write run only between [`Action::StartServing`] and [`Action::StopServing`].
-//! 3. A checkpoint of a node that serves begins at the journal's end, as on a node alone. On any other node it begins at
-//!    the end of the last entry that was applied or, until then, at the end of the journal's effects when it last stopped
-//!    serving ([`Action::PauseWrites`], [`Action::StopServing`]). It takes effect at [`Action::InstallCheckpoint`], never earlier.
-//! 4. Files are given away without `VOTE` and `MANIFEST`, and taken only from a node whose [`Driver::last`] is at least
-//!    one's own, and without a log only if [`Members::accepts_snapshot`].
-//! 5. An empty, rolled-back or damaged disk is a new member with a new number ([`Members::next_id`]).
+//! 1. Send a reply, message or invalidation only when everything that it reveals is before the end of the last
+//!    [`Action::Committed`]. For a read, [`Lease::is_valid`] must also be true *after* the command has run. If it is
+//!    false, use [`Event::ReadIndex`].
+//! 2. Run commands that write only between [`Action::StartServing`] and [`Action::StopServing`].
+//! 3. While the node serves, begin a checkpoint at the journal's end, as a single node does. Otherwise begin it at the
+//!    end of the last applied entry. If no entry was applied since the node stopped serving ([`Action::PauseWrites`],
+//!    [`Action::StopServing`]), begin it where the journal's effects ended then. Install it at
+//!    [`Action::InstallCheckpoint`], never earlier.
+//! 4. Leave `VOTE` and `MANIFEST` out of a snapshot. Accept a snapshot only from a node whose [`Driver::last`] is at
+//!    least this node's. A member without a log also checks [`Members::accepts_snapshot`].
+//! 5. If the disk is empty, rolled back or damaged, join as a new member with a new ID ([`Members::next_id`]).
 //!
 //! # Not done, and why
-//! - No joint consensus: members change one at a time, which needs no second majority.
-//! - No snapshots as messages: a member that is too far behind gets files ([`Action::OfferSnapshot`]).
-//! - Members trust each other: a frame that is sound and lies can stop a node. Who may send frames is for the connection.
-//! - An entry is sent as a whole, so a frame has at least the size of the largest transaction.
+//! - No joint consensus: a configuration change affects one member, so the old and the new majority always overlap.
+//! - No `InstallSnapshot` message: a member that is too far behind gets its snapshot outside of Raft
+//!   ([`Action::OfferSnapshot`]).
+//! - Members trust each other: a well-formed frame with false contents can stop a node. The connection authenticates
+//!   the sender.
+//! - An entry is never split across frames, so a frame can be as large as the largest transaction.
 
 mod action;
 mod append;
@@ -98,7 +107,7 @@ pub use action::Action;
 pub use append::{Append, Appended};
 pub use archived::EntryRecord;
 pub use driver::{Driver, MemberStatus, Outcome, Settings};
-pub use entries::{InconsistentLog, Entries, Entry, LogEnd};
+pub use entries::{Entries, Entry, InconsistentLog, LogEnd};
 pub use event::{Event, Refused};
 pub use features::{FEATURES_PATH, decode_features, encode_features};
 pub use frame::{Frame, FrameError};

@@ -1,7 +1,8 @@
 //! Detects from a leader's messages that this member's log has been rolled back, or has diverged.
 //!
 //! Raft assumes that a member never forgets an entry or a vote. A directory that was restored from an older copy breaks
-//! this: its vote can elect a leader that lacks committed entries. So a member that finds out stops taking part.
+//! this: its vote can elect a leader that lacks committed entries. So a member that detects a rollback stops taking
+//! part.
 //!
 //! Not detected: a rollback that no leader has witnessed. A new leader does not know what a member has acknowledged before.
 
@@ -24,7 +25,7 @@ pub enum LogFault {
         /// The entry.
         index: u64,
     },
-    /// The member votes, but its directory is from a time when it was a storage member.
+    /// The member is a voter, but its directory dates from when it was a storage member.
     Missing,
 }
 
@@ -61,7 +62,7 @@ impl Driver {
             }
             MessageType::MsgAppend => {
                 let committed_term = self.entries().term(log.committed)?;
-                // Terms ascend, so this also covers entries that have left the log.
+                // Terms ascend, so this also covers entries that were compacted away.
                 let differs = |index, term| self.entries().term(index).map_or(committed_term < term, |own| own != term);
                 let previous = (message.log_term != 0).then_some((message.index, message.log_term));
                 let mut named =

@@ -1,14 +1,14 @@
-//! Who belongs to the cluster: the file `MEMBERS`, and how it changes.
+//! The cluster configuration: the file `MEMBERS`, and configuration changes.
 //!
 //! ```text
 //! magic:8 format:u32=1 shard:u16 zero:u16 cluster:16 hash_seed:u64 index:u64 last_id:u64
 //! count:varint (id:u64 role:u8 address_bytes:varint address)* crc:u32
 //! ```
-//! Little-endian; crc is CRC-32C of what precedes it. Rewritten whenever a change is applied, before the entry that made it
-//! can leave the log. A change in an entry is `1:u8 id:u64 role:u8 address_bytes:varint address`, `2:u8 id:u64` or
+//! Little-endian; crc is CRC-32C of what precedes it. The file is rewritten whenever a change is applied, before its entry
+//! is compacted away. A change in an entry is `1:u8 id:u64 role:u8 address_bytes:varint address`, `2:u8 id:u64` or
 //! `4:u8 features:u16 next_id:u64`. Number 3 is reserved.
 //!
-//! Invariants: ids ascend, and none is ever used again: `last_id` remembers the largest there was.
+//! Invariant: member IDs ascend and are never reused. `last_id` is the largest ID ever assigned.
 
 use base::Reader;
 use base::checksum::crc32c;
@@ -17,7 +17,7 @@ use std::fmt;
 
 /// The file's name in the data directory.
 pub const MEMBERS_PATH: &str = "MEMBERS";
-/// The only shard there is so far. Its number is in every frame and file, so that more can follow.
+/// The shard field of every frame and file. It is always 0.
 pub(crate) const SHARD: u16 = 0;
 /// Longest address.
 pub const ADDRESS_BYTES_MAX: usize = 1024;
@@ -28,7 +28,7 @@ const CHANGE_SET: u8 = 1;
 const CHANGE_REMOVE: u8 = 2;
 const CHANGE_ENABLE: u8 = 4;
 
-/// The number of a member: from 1, given once and never again.
+/// The ID of a member. IDs start at 1 and are never reused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct MemberId(pub u64);
 
@@ -38,7 +38,7 @@ impl fmt::Display for MemberId {
     }
 }
 
-/// Tells one cluster from another: random, made when the cluster is.
+/// Identifies a cluster. It is chosen at random when the cluster is formed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ClusterId(pub [u8; 16]);
 
@@ -46,9 +46,9 @@ pub struct ClusterId(pub [u8; 16]);
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 pub enum Role {
-    /// It votes, and a write on a majority of voters is committed.
+    /// It votes. An entry is committed when a majority of the voters has stored it.
     Voter = 1,
-    /// It gets everything and does not count: it is catching up.
+    /// It receives the log while it catches up, but does not vote or count for majorities.
     Learner = 2,
     /// It has no log and does not count: it only stores blob files and forwards clients.
     Storage = 3,
@@ -57,20 +57,20 @@ pub enum Role {
 /// One node of the cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Member {
-    /// Its number.
+    /// Its ID.
     pub id: MemberId,
     /// Whether it votes.
     pub role: Role,
-    /// Where the others reach it. Opaque here; at most 1 KiB.
+    /// The address at which the other members reach it. Opaque here; at most 1 KiB.
     pub address: String,
 }
 
-/// One change of members.
+/// A configuration change.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Change {
-    /// Add a member (first as a learner, once it has files), promote it, or change its address.
+    /// Add a member (first as a learner, once it has a snapshot), change its role, or change its address.
     Set(Member),
-    /// Remove a member for good.
+    /// Remove a member permanently.
     Remove(MemberId),
     /// Enable features that every member has accepted. The members stay the same.
     Enable {
@@ -81,7 +81,7 @@ pub enum Change {
     },
 }
 
-/// A file or a change that is not as it was written.
+/// A file or a configuration change is corrupt.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Damaged(pub &'static str);
 
@@ -93,26 +93,27 @@ impl fmt::Display for Damaged {
 
 impl std::error::Error for Damaged {}
 
-/// All members. See the module's text.
+/// The cluster configuration, as stored in `MEMBERS`: the ID, role and address of every member.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Members {
-    /// Which cluster.
+    /// The cluster's ID.
     pub cluster: ClusterId,
-    /// The seed of all members' hashes of keys ([`keyspace::hasher::seed`]): a SCAN cursor outlives a failover by it.
+    /// The seed with which all members hash keys ([`keyspace::hasher::seed`]), so that a SCAN cursor stays valid after
+    /// a failover.
     ///
     /// [`keyspace::hasher::seed`]: https://docs.rs/keyspace
     pub hash_seed: u64,
-    /// The entry of the last change.
+    /// The log index of the last configuration change.
     pub(crate) index: u64,
     last_id: u64,
     list: Vec<Member>,
 }
 
 impl Members {
-    /// The members of a new cluster, each with a number of its own, in any order.
+    /// The configuration of a new cluster. `list` may be in any order.
     ///
     /// # Panics
-    /// When two have one number, or none votes.
+    /// If two members have the same ID, or none is a voter.
     pub fn new(cluster: ClusterId, hash_seed: u64, mut list: Vec<Member>) -> Members {
         list.sort_by_key(|member| member.id);
         assert!(list.windows(2).all(|pair| pair[0].id < pair[1].id), "every member has a number of its own");
@@ -121,35 +122,36 @@ impl Members {
         Members { cluster, hash_seed, index: 0, last_id, list }
     }
 
-    /// The only member that is left, as a cluster of its own, after a majority was lost for good. `cluster` is new, so that the
-    /// others can come back only with its files. Of several survivors take the one with the greatest [`crate::Driver::last`], and
-    /// only one. Committed writes that it lacks are lost.
+    /// The configuration of a new cluster that consists of `survivor` alone, after a majority was lost permanently.
+    /// `cluster` is a new ID, so that the other members can rejoin only with a snapshot of the survivor. If there are
+    /// several survivors, rescue only the one with the greatest [`crate::Driver::last`]. Committed writes that it lacks
+    /// are lost.
     ///
     /// # Errors
-    /// The survivor is no member.
+    /// The survivor is not a member.
     pub fn rescue(&self, survivor: MemberId, cluster: ClusterId) -> Result<Members, Damaged> {
         let member = self.get(survivor).ok_or(Damaged("the survivor is not among the members"))?;
         let list = vec![Member { role: Role::Voter, ..member.clone() }];
         Ok(Members { cluster, list, ..self.clone() })
     }
 
-    /// As [`Members::rescue`], for a survivor that continues as `only`, under a new number.
+    /// As [`Members::rescue`], for a survivor that continues as `only`, under a new ID.
     #[must_use]
     pub fn replace_all(&self, only: Member, cluster: ClusterId) -> Members {
         Members { cluster, last_id: self.last_id.max(only.id.0), list: vec![only], ..self.clone() }
     }
 
-    /// Everybody, ascending by number.
+    /// All members, ordered by ID.
     pub fn list(&self) -> &[Member] {
         &self.list
     }
 
-    /// The member with this number.
+    /// The member with this ID.
     pub fn get(&self, id: MemberId) -> Option<&Member> {
         self.list.iter().find(|member| member.id == id)
     }
 
-    /// The role of the member with this number.
+    /// The role of the member with this ID.
     pub fn role(&self, id: MemberId) -> Option<Role> {
         self.get(id).map(|member| member.role)
     }
@@ -159,7 +161,7 @@ impl Members {
         self.list.iter().filter(|member| member.role != Role::Storage)
     }
 
-    /// Whether the member `me`, which has no log and this list, may take files with the list `theirs`.
+    /// Whether the member `me`, which has this list and no log, may install a snapshot whose list is `theirs`.
     pub fn accepts_snapshot(&self, me: MemberId, theirs: &Members) -> bool {
         self.cluster == theirs.cluster && self.index <= theirs.index && theirs.role(me) == Some(Role::Learner)
     }
@@ -171,12 +173,12 @@ impl Members {
         self
     }
 
-    /// The number for the next new member: larger than any there ever was.
+    /// The ID for the next new member, larger than any assigned so far.
     pub fn next_id(&self) -> MemberId {
         MemberId(self.last_id + 1)
     }
 
-    /// Whether this number belonged to a member that was removed.
+    /// Whether this ID belonged to a member that was removed.
     pub fn was_removed(&self, id: MemberId) -> bool {
         id.0 <= self.last_id && self.get(id).is_none()
     }
@@ -185,7 +187,7 @@ impl Members {
         self.list.iter().filter(|member| member.role == role).map(|member| member.id.0).collect()
     }
 
-    /// Takes in the change that the entry `index` makes.
+    /// Applies the configuration change of the entry `index`.
     pub(crate) fn apply(&mut self, change: &Change, index: u64) {
         assert!(self.index < index, "changes are applied once, in order");
         self.index = index;
@@ -198,7 +200,7 @@ impl Members {
         }
     }
 
-    /// The file's bytes.
+    /// Encodes the file.
     pub fn encode(&self) -> Vec<u8> {
         let mut out = Vec::new();
         out.extend_from_slice(&MAGIC);
@@ -215,17 +217,17 @@ impl Members {
         out
     }
 
-    /// Reads the file's bytes.
+    /// Decodes the file.
     ///
     /// # Errors
-    /// Any byte that differs from what `encode` wrote.
+    /// The bytes differ from what `encode` wrote.
     pub fn decode(bytes: &[u8]) -> Result<Members, Damaged> {
         let covered = covered(bytes, MAGIC, FORMAT)?;
         read_members(&mut Reader::new(covered)).ok_or(Damaged("the list of members is not as it was written"))
     }
 }
 
-/// What the checksum at the end covers, behind magic, format and shard, which are checked.
+/// Verifies a file's checksum, magic, format and shard. Returns the bytes between these header fields and the checksum.
 pub(crate) fn covered(bytes: &[u8], magic: [u8; 8], format: u32) -> Result<&[u8], Damaged> {
     let covered_bytes = bytes.len().checked_sub(CRC_BYTES).ok_or(Damaged("the file is too short"))?;
     let (covered, crc) = bytes.split_at(covered_bytes);

@@ -1,9 +1,10 @@
-//! The batches of an entry as one node sends them to another.
+//! The wire format of an entry's batches.
 //!
 //! ```text
 //! (version:u64 time:i64 body_bytes:u32 partition:u16 kind:u8 zero:u8 body)*
 //! ```
-//! Little-endian. Their term is the entry's. Only records with effects are sent: images, marks and seals are a node's own.
+//! Little-endian. The batches have the term of their entry. Only records with effects are sent: images, marks and seals
+//! are local to a node.
 
 use base::{PartitionId, Reader, TimeMs, Truncated, Version};
 use journal::{Record, RecordHead, RecordKind};
@@ -20,7 +21,7 @@ pub(crate) fn put(out: &mut Vec<u8>, record: &Record<'_>) {
     out.extend_from_slice(record.body);
 }
 
-/// The next record, which belongs to an entry of `term`.
+/// Decodes the next record, which belongs to an entry of `term`.
 ///
 /// # Errors
 /// The bytes are not as [`put`] wrote them.
@@ -34,7 +35,7 @@ pub(crate) fn next<'a>(reader: &mut Reader<'a>, term: u64) -> Result<(RecordHead
     Ok((RecordHead { kind, partition, version, time, term }, reader.take(body_bytes as usize)?))
 }
 
-/// Whether all of `bytes` are records.
+/// Whether `bytes` is a sequence of complete, valid records.
 pub(crate) fn is_well_formed(bytes: &[u8]) -> bool {
     let mut reader = Reader::new(bytes);
     while !reader.is_empty() {

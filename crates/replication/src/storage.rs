@@ -1,7 +1,8 @@
-//! The log's index as the `raft` crate wants it.
+//! The log's index as the `raft` crate's `Storage`.
 //!
-//! What that crate holds of an entry is not the entry but what this node needs to find it: [`Content`], 16 bytes for one
-//! with batches. Snapshots are directories and travel outside of Raft: asked for one, the storage notes who needs it.
+//! That crate does not hold an entry's batches, only their range in the journal: [`Content`], 16 bytes. Snapshots are
+//! directories and are sent outside of Raft. When the crate asks for one, the storage only records which member needs
+//! it.
 
 use crate::entries::Entries;
 use bytes::Bytes;
@@ -11,18 +12,18 @@ use raft::{Error, GetEntriesContext, RaftState, StorageError};
 use std::cell::RefCell;
 use std::collections::BTreeSet;
 
-/// Entries and bytes of batches after which a message ends; one entry may be longer.
+/// Most entries and bytes of batches in one message. A single entry may exceed the byte limit.
 const MESSAGE_COUNT_MAX: usize = 1024;
 const MESSAGE_BYTES_MAX: u64 = 1 << 20;
 
-/// The context of an entry whose data are batches that came in a frame.
+/// Marks an entry whose data are batches that were received in a frame.
 const RECEIVED: &[u8] = b"received";
 
-/// What an entry of the `raft` crate carries. Changes of members are in its `context`: the crate writes data of its own for
-/// them.
+/// The content of an entry of the `raft` crate. A configuration change is in the entry's `context` instead, because the
+/// crate writes its own `data` for it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Content {
-    /// A new leader's first entry.
+    /// The no-op entry with which a leader begins its term.
     Nothing,
     /// Batches in this node's journal.
     Here { start: Position, end: Position },
@@ -57,7 +58,7 @@ impl Content {
 pub(crate) struct Store {
     pub(crate) entries: Entries,
     state: RaftState,
-    /// Members that lack what is no longer here.
+    /// Members that need entries which were compacted away.
     behind: RefCell<BTreeSet<u64>>,
 }
 
@@ -84,7 +85,7 @@ impl Store {
     }
 }
 
-/// About how many bytes lie between two places. Over a segment's end it is taken for many.
+/// Estimates the bytes between two positions. A range that crosses a segment boundary counts as a full message.
 fn bytes_between(start: Position, end: Position) -> u64 {
     if start.segment == end.segment { u64::from(end.offset - start.offset) } else { MESSAGE_BYTES_MAX }
 }
@@ -104,7 +105,7 @@ impl raft::Storage for Store {
         if low < self.entries.first_sendable() {
             return Err(Error::Store(StorageError::Compacted));
         }
-        // Only messages are limited. Looking for changes of members that are not applied yet needs every entry.
+        // Only messages are limited. The search for unapplied configuration changes needs every entry.
         let is_message = context.can_async();
         let (mut found, mut bytes) = (Vec::new(), 0);
         for index in low..high {

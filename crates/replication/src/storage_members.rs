@@ -4,19 +4,21 @@
 //! leader ── term, applied entry, features, the member list unless confirmed ─► storage member
 //!        ◄─ the index of its member list ──────────────────────────────────────
 //!
-//! storage ─► learner: it keeps answering as above, so it is given files
+//! storage ─► learner: it keeps answering as above, so it is offered a snapshot
 //! voter ─► learner ─► storage: the next member list makes it delete its log
 //! ```
-//! A member keeps its number and its `VOTE` through these changes, although it forgets its log. The invariants make that safe.
+//! A member keeps its ID and its `VOTE` through these changes, although it deletes its log. The invariants make that
+//! safe.
 //!
 //! # Invariants
-//! - A voter becomes a learner first. The second change is stored with the commit index of the first, so once it is committed, a
-//!   majority knows durably that it does not need this member's vote.
-//! - A member deletes its log only if a leader that has applied all of it lists the member as a storage member.
+//! - A voter becomes a learner before it becomes a storage member. The second change is stored with the commit index of
+//!   the first. So once the second is committed, a majority knows durably that it does not need this member's vote.
+//! - A member deletes its log only if a leader lists it as a storage member, and has applied at least as much as that
+//!   log contains.
 //! - It becomes a learner again only after it has reported that it has no log, and a voter only after it has stored that change.
 //! - Without a log, a member neither votes nor acknowledges entries. Its own `MEMBERS` lists it as a storage member.
-//! - It takes files only if their member list has it as a learner, and is not older than its own. Their log then has every
-//!   committed entry that it has ever acknowledged.
+//! - It accepts a snapshot only if the snapshot's member list has it as a learner, and is not older than its own list.
+//!   The snapshot then contains every committed entry that the member has ever acknowledged.
 
 use crate::action::Action;
 use crate::driver::{Driver, HEARTBEAT_TICKS};
@@ -34,7 +36,7 @@ const LEADER_TIMEOUTS: u64 = 2;
 /// What a leader knows about the members without a log.
 #[derive(Debug, Default)]
 pub(crate) struct MemberLists {
-    /// When they are next sent a frame.
+    /// When their next heartbeat is due.
     pub(crate) due_ns: u64,
     /// The index of the list that each has reported.
     confirmed: BTreeMap<u64, u64>,
@@ -51,7 +53,7 @@ impl Driver {
         self.features = features;
     }
 
-    /// Whether this node leads, and has applied every change of the members that earlier leaders have committed.
+    /// Whether this node is the leader, and has applied every configuration change that earlier leaders have committed.
     fn knows_members(&self) -> bool {
         self.leads() && self.entries().term(self.applied) == Some(self.raw.raft.term)
     }
@@ -69,12 +71,13 @@ impl Driver {
         }
     }
 
-    /// Whether a member has reported that it has no log, and knows the present members.
+    /// Whether a member has reported that it has no log, and has the current member list.
     pub(crate) fn has_confirmed_list(&self, member: u64) -> bool {
         self.lists.confirmed.get(&member) == Some(&self.members.index)
     }
 
-    /// Whether a learner has acknowledged the last change of the members. Earlier acknowledgements may be of a deleted log.
+    /// Whether a learner has acknowledged the last configuration change. Earlier acknowledgements may refer to a log
+    /// that it has deleted.
     pub(crate) fn has_stored_list(&self, member: u64) -> bool {
         self.raw.raft.prs().get(member).is_some_and(|progress| self.members.index <= progress.matched)
     }
@@ -178,10 +181,14 @@ impl Driver {
         Ok(Some(Members::decode(&message.context).ok().filter(is_ours).ok_or(FrameError::Damaged)?))
     }
 
-    /// A member without a log starts no election, which is how the others forget a silent leader.
+    /// Forgets a leader that has been silent for too long. Voters do so by starting an election, which a member without
+    /// a log never does.
     pub(crate) fn forget_silent_leader(&mut self) {
         let (term, leader) = (self.raw.raft.term, self.raw.raft.leader_id);
-        if self.last_heard_ns.get(&leader).is_some_and(|heard_ns| heard_ns + LEADER_TIMEOUTS * self.election_ns <= self.now_ns)
+        if self
+            .last_heard_ns
+            .get(&leader)
+            .is_some_and(|heard_ns| heard_ns + LEADER_TIMEOUTS * self.election_ns <= self.now_ns)
         {
             self.raw.raft.become_follower(term, 0);
         }

@@ -1,4 +1,4 @@
-//! From Raft's decisions to actions, one at a time.
+//! Turns the output of the `raft` crate, a `Ready`, into actions, one at a time.
 //!
 //! ```text
 //! ready ─► SaveVote ─► a leader's messages ─► Append, entry by entry ─► Sync ─► Apply what is committed
@@ -6,13 +6,13 @@
 //! ```
 //!
 //! # Invariants
-//! - A follower acknowledges an entry when it is on the device, whatever the node's sync mode: a node that forgets what it
-//!   acknowledged can undo committed writes although only one machine lost power.
-//! - Answers to heartbeats and votes for others rest on `VOTE` alone, and wait for no other sync.
-//! - A change of members is in the file `MEMBERS` before its entry can leave the log.
+//! - A follower acknowledges an entry only when it is durable, whatever the node's sync mode. If a member forgot an
+//!   acknowledged entry, a power failure of that one machine could undo committed writes.
+//! - Heartbeat responses and vote responses depend only on `VOTE`, so they do not wait for a sync of the journal.
+//! - A configuration change is saved in `MEMBERS` before its entry can be compacted away.
 
 use crate::action::Action;
-use crate::append::{Append, Appended, Batches, NewEntry, AppendKind};
+use crate::append::{Append, AppendKind, Appended, Batches, NewEntry};
 use crate::device::Device;
 use crate::driver::{Awaited, Driver, conf_change};
 use crate::entries::Entry;
@@ -25,13 +25,13 @@ use raft::Ready;
 use raft::prelude::{Entry as RaftEntry, EntryType, Message, MessageType};
 use std::collections::VecDeque;
 
-/// What Raft decided, while its entries are being appended.
+/// A `Ready` whose entries are being appended.
 pub(crate) struct PendingReady {
     ready: Ready,
     entries: VecDeque<RaftEntry>,
 }
 
-/// Messages that promise what is not on the device yet.
+/// The messages of one `Ready`, which must not be sent until the journal is durable up to `end`.
 pub(crate) struct Unsynced {
     number: u64,
     end: Position,
@@ -39,10 +39,12 @@ pub(crate) struct Unsynced {
 }
 
 impl Driver {
-    /// The next thing to do, which must be finished before the next call. `None`: wait for an event.
+    /// Returns the next action, which must be finished before the next call. `None` means that the driver waits for an
+    /// event.
     ///
     /// # Panics
-    /// When the action before needed an answer and has none: see [`Action::Append`], [`Action::PauseWrites`] and [`Action::StopServing`].
+    /// If the previous action has not received its reply: see [`Action::Append`], [`Action::PauseWrites`] and
+    /// [`Action::StopServing`].
     pub fn next_action(&mut self) -> Option<Action> {
         assert!(matches!(self.awaited, Awaited::Nothing), "the last action was not answered");
         while self.queue.is_empty() {
@@ -60,7 +62,7 @@ impl Driver {
         action
     }
 
-    /// One step. Returns whether there was anything to do.
+    /// Does one step of work. Returns whether there was any.
     fn advance(&mut self) -> bool {
         if let Some(pending_ready) = &mut self.pending_ready {
             match pending_ready.entries.pop_front() {
@@ -108,12 +110,12 @@ impl Driver {
         self.pending_ready = Some(PendingReady { ready, entries });
     }
 
-    /// Has one entry appended.
+    /// Issues the action that appends one entry.
     fn append(&mut self, entry: &RaftEntry) {
         let (index, term) = (entry.index, entry.term);
         let previous = self.entries().get(index - 1);
         let previous_term = self.entries().term(index - 1).expect("the entry before is known");
-        // Places ascend with indexes: without records, an entry is where the one before it ends.
+        // Positions must ascend with indexes, so an entry without batches is located at the end of the previous entry.
         let at = previous.map_or(self.appended_end, |previous| previous.end);
         let is_change = entry.get_entry_type() == EntryType::EntryConfChange;
         let batches = match Content::of(entry) {
@@ -128,10 +130,10 @@ impl Driver {
         self.queue.push_back(Action::Append(Append(AppendKind::Entry(entry))));
     }
 
-    /// Answers [`Action::Append`].
+    /// Replies to [`Action::Append`].
     ///
     /// # Panics
-    /// When nothing was to be appended.
+    /// If the previous action was not [`Action::Append`].
     pub fn appended(&mut self, appended: Appended) {
         self.appended_end = self.appended_end.max(appended.end);
         match std::mem::replace(&mut self.awaited, Awaited::Nothing) {
@@ -144,7 +146,7 @@ impl Driver {
     fn entry_appended(&mut self, entry: &NewEntry, appended: &Appended) {
         if entry.index <= self.entries().last() {
             self.raw.raft.mut_store().entries.truncate(entry.index);
-            // The live state shows what is no longer in the log.
+            // If the live state contains a truncated entry, it must be reloaded.
             self.must_load |= entry.index <= self.visible;
         }
         self.raw.raft.mut_store().entries.push(entry.located(appended), entry.change.clone());
@@ -153,7 +155,8 @@ impl Driver {
         }
     }
 
-    /// Everything of Raft's decision is appended.
+    /// Completes a `Ready` whose entries are all appended: sends or holds its messages, requests a sync, and applies
+    /// its committed entries.
     fn finish_ready(&mut self) {
         let PendingReady { mut ready, .. } = self.pending_ready.take().expect("there is one to finish");
         let needs_no_sync = |message: &Message| {
@@ -191,7 +194,7 @@ impl Driver {
         self.release();
     }
 
-    /// Sends what promised more than was on the device, and is kept by now.
+    /// Sends the held messages whose entries are durable now.
     fn release(&mut self) {
         while self.unsynced.front().is_some_and(|front| front.end <= self.durable) {
             let Some(Unsynced { number, messages, .. }) = self.unsynced.pop_front() else { return };
@@ -241,7 +244,7 @@ impl Driver {
         }
     }
 
-    /// Live state anew: the checkpoints, and what is committed behind them.
+    /// Issues the action that rebuilds the live state from the checkpoints and the committed entries after them.
     fn load(&mut self) {
         let entries: Vec<Entry> =
             (self.entries().first()..=self.applied).filter_map(|index| self.entries().get(index)).collect();
@@ -264,7 +267,7 @@ impl Driver {
         self.lists.due_ns = 0;
         self.queue.push_back(Action::SaveMembers(self.members.clone()));
         if was_member && self.members.get(self.me).is_none() {
-            // The `raft` crate would let a leader lead on.
+            // The `raft` crate would let a removed leader continue.
             self.step_down();
             self.queue.push_back(Action::Removed);
         } else if self.leads() && self.members.role(self.me) != Some(Role::Voter) {

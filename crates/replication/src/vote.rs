@@ -1,9 +1,10 @@
-//! The file `VOTE`: which member this directory is, and whom it voted for.
+//! The file `VOTE`: this member's ID, and Raft's persistent state, the current term and the vote in it.
 //!
 //! ```text
 //! magic:8 format:u32=1 shard:u16 zero:u16 cluster:16 member:u64 term:u64 voted_for:u64 crc:u32     60 bytes
 //! ```
-//! Little-endian; crc is CRC-32C of what precedes it. Never copied to another node: a copy could vote a second time.
+//! Little-endian; crc is CRC-32C of what precedes it. The file is never copied to another node, because the copy could
+//! vote a second time in one term.
 
 use crate::members::{ClusterId, Damaged, MemberId, SHARD, covered};
 use base::checksum::crc32c;
@@ -14,16 +15,16 @@ pub const VOTE_PATH: &str = "VOTE";
 const MAGIC: [u8; 8] = *b"LARDERVT";
 const FORMAT: u32 = 1;
 
-/// See the module's text.
+/// The contents of `VOTE`: the identity of this member, its current term, and its vote in that term.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Vote {
-    /// Which cluster.
+    /// The cluster's ID.
     pub cluster: ClusterId,
-    /// Which member this node is.
+    /// This member's ID.
     pub member: MemberId,
-    /// The latest term it has heard of.
+    /// The latest term that this member has seen.
     pub(crate) term: u64,
-    /// The member it voted for in that term; 0 for none.
+    /// The candidate that it voted for in that term; 0 for none.
     pub(crate) voted_for: u64,
 }
 
@@ -31,19 +32,19 @@ impl Vote {
     /// The file of a member that has not voted yet.
     ///
     /// # Panics
-    /// When the number is 0, which stands for nobody.
+    /// If the ID is 0, which means "no member".
     pub fn new(cluster: ClusterId, member: MemberId) -> Vote {
         assert!(member.0 != 0, "members are numbered from 1");
         Vote { cluster, member, term: 0, voted_for: 0 }
     }
 
-    /// The file of the only member that is left, in its new cluster: see [`crate::Members::rescue`].
+    /// The file of a rescued survivor in its new cluster: see [`crate::Members::rescue`].
     #[must_use]
     pub fn rescue(self, cluster: ClusterId) -> Vote {
         Vote { cluster, voted_for: 0, ..self }
     }
 
-    /// The file's bytes.
+    /// Encodes the file.
     pub fn encode(&self) -> Vec<u8> {
         let mut out = Vec::new();
         out.extend_from_slice(&MAGIC);
@@ -58,10 +59,10 @@ impl Vote {
         out
     }
 
-    /// Reads the file's bytes.
+    /// Decodes the file.
     ///
     /// # Errors
-    /// Any byte that differs from what `encode` wrote.
+    /// The bytes differ from what `encode` wrote.
     pub fn decode(bytes: &[u8]) -> Result<Vote, Damaged> {
         let mut reader = Reader::new(covered(bytes, MAGIC, FORMAT)?);
         let read = |reader: &mut Reader<'_>| -> Result<Vote, Truncated> {

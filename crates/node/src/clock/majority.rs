@@ -22,8 +22,8 @@ pub fn agreed_time(own: &Report, voters: &[Report], voter_count: usize) -> Optio
     voters.iter().filter_map(|voter| voter.trusted).min().filter(|_| own.trusted.is_none())
 }
 
-/// The time for a member that has just started, if enough voters for an election have answered but [`agreed_time`]
-/// finds none. It is the earliest clock that is not behind the journal, because a time that is too late is irreversible.
+/// The time for a member that has just started, if a majority has answered but [`agreed_time`] finds no time. It is the
+/// earliest clock that is not behind the journal, because the server time can never be set back.
 pub fn initial_time(own: &Report, voters: &[Report], voter_count: usize) -> Option<TimeMs> {
     if own.trusted.is_some() || voters.len() <= voter_count / 2 {
         return None;

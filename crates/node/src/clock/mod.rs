@@ -1,8 +1,9 @@
 //! The server time, which commands, expiry and the journal use in place of the system clock.
 //!
-//! It advances with a monotonic clock that counts suspend, and follows small corrections of the system clock. A large step
-//! is adopted if a majority of the voters shares it, or after a minute on a node that cannot ask others. A member that
-//! starts counts on from its journal until it has compared clocks, so a wrong clock never reaches its journal.
+//! It advances with a monotonic clock that counts suspend, and follows small corrections of the system clock. A large
+//! step is adopted if a majority of the voters shares it, or after a minute on a node that cannot ask others. After a
+//! start, a member continues from the latest time in its journal until it has compared clocks, so a wrong clock never
+//! reaches its journal.
 //!
 //! | file | contents |
 //! |---|---|
@@ -41,14 +42,15 @@ const COMPARISON_TIME_MAX: Duration = Duration::from_millis(400);
 pub struct Report {
     /// The system clock.
     pub system: TimeMs,
-    /// What the node takes to be the correct time. `None` until a member has compared clocks.
+    /// The time that the node considers correct. `None` until a member has compared clocks.
     pub trusted: Option<TimeMs>,
     /// The server time. It is after `trusted` if the journal is, or if a backward step was adopted.
     pub time: TimeMs,
 }
 
 impl Report {
-    /// The server time. Until a member has compared clocks, that is only a lower bound, so this is its system clock.
+    /// The best estimate of the current time: the server time. Until a member has compared clocks, the server time is
+    /// only a lower bound, so the system clock is used if it is later.
     pub fn estimate(&self) -> TimeMs {
         if self.trusted.is_some() { self.time } else { self.system.max(self.time) }
     }
@@ -71,8 +73,9 @@ pub struct ServerClock {
 }
 
 impl Clock for ServerClock {
-    /// Reads only the system clock, except once per millisecond. Any change of that clock fails the comparison, and so does
-    /// a pair of values from different updates, unless it gives the last time anyway.
+    /// The fast path reads only the system clock: if the corrected reading equals the last computed time, that time is
+    /// returned. Otherwise the time is recomputed, normally once per millisecond. A jump of the system clock fails the
+    /// comparison. So does reading the two atomics from different updates, unless the result is the last time anyway.
     #[inline]
     fn wall_ms(&self) -> TimeMs {
         let time_ms = self.system.wall_ms().0.wrapping_add(self.correction_ms.load(Ordering::Relaxed));
@@ -119,7 +122,7 @@ impl ServerClock {
     }
 
     /// The time for a command. Until a member has compared clocks, it serves only local reads. These use
-    /// [`Report::estimate`], or keys that expired while it was down would be back.
+    /// [`Report::estimate`]; otherwise keys that expired while the member was down would reappear.
     #[inline]
     pub(crate) fn command_time(&self) -> TimeMs {
         if self.is_trusted.load(Ordering::Relaxed) { self.wall_ms() } else { self.report().estimate() }
@@ -168,7 +171,8 @@ impl ServerClock {
         }
     }
 
-    /// Call this before a member serves as the leader. Without a comparison of clocks in time, it trusts its own.
+    /// Call this before a member serves as the leader. If no comparison of clocks finishes in time, it trusts its own
+    /// clock.
     pub(crate) fn begin_leading(&self) {
         let begun = Instant::now();
         while self.report().trusted.is_none() && begun.elapsed() < COMPARISON_TIME_MAX {

@@ -11,9 +11,9 @@
 use base::TimeMs;
 use std::time::Duration;
 
-/// Clocks that differ by at most this much agree. A change of the system clock by more is a step.
+/// Two clocks agree if they differ by at most this much. A larger change of the system clock is a *step*.
 pub const TOLERANCE_MS: u64 = 1_000;
-/// While the server time is ahead of the trusted time, it runs slower by one part in this many.
+/// While the server time is ahead of the trusted time, it runs slower by `1 / SLEW_PART`.
 const SLEW_PART: i64 = 10;
 
 /// Both clocks at one moment.
@@ -43,7 +43,8 @@ pub(super) struct Timeline {
     /// The monotonic clock at the last reading.
     monotonic_us: i64,
     time_us: i64,
-    /// `None` until a clock is trusted. Until then, the time only counts on from the latest known time.
+    /// `None` until a clock is trusted. Until then, the time advances with the monotonic clock from the latest known
+    /// time.
     trusted_offset_us: Option<i64>,
     step: Option<Step>,
 }
@@ -103,7 +104,7 @@ impl Timeline {
         self.step.map(|step| Duration::from_micros(self.monotonic_us.abs_diff(step.since_us)))
     }
 
-    /// Counts the age of the step from the last reading.
+    /// Restarts the step's age at the last reading.
     pub(super) fn reset_step_age(&mut self) {
         if let Some(step) = &mut self.step {
             step.since_us = self.monotonic_us;

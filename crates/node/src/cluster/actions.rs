@@ -16,12 +16,13 @@ use std::cell::Cell;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-/// Between the begin of a transfer and the last command that ran here: less than what is left of a lease that is relied on.
+/// A transfer revokes the lease. If the lease would have lasted this much longer, and all commands finish within this
+/// time, their replies need no read index: no other leader can exist until the transfer proceeds.
 const TRANSFER_LEASE_NS: u64 = 100_000_000;
-/// So long a transfer waits for the commands that run. The other members hear nothing from this node meanwhile.
+/// How long a transfer waits for running commands. This node sends no heartbeats meanwhile.
 const COMMANDS_TIME_MAX: Duration = Duration::from_nanos(TRANSFER_LEASE_NS / 2);
 
-/// The journal has stopped, and the process with it.
+/// The journal has stopped after a fatal error, or the node is stopping.
 pub(super) struct Stopped;
 
 impl From<journal::Error> for Stopped {
@@ -34,7 +35,7 @@ impl From<journal::Error> for Stopped {
 pub(super) struct Performer<'n> {
     node: &'n Node,
     cluster: &'n Cluster,
-    /// A transfer was given up because a command did not end soon.
+    /// Whether a transfer was aborted because a command did not finish in time.
     pub(super) is_transfer_blocked: Cell<bool>,
 }
 
@@ -122,7 +123,8 @@ impl<'n> Performer<'n> {
         cluster.hooks().end_scripts(true);
         self.set_closed(true);
         cluster.hooks().end_scripts(false);
-        // What is not committed yet may never be. An entry behind it decides it, or the state is loaded.
+        // Uncommitted writes may never be committed. They are resolved when a later entry is applied, or the live state
+        // is reloaded.
         cluster.uncommitted_tail.begin(cluster.gate.committed(), node.journal.effects_end());
         node.blobs.store.end_era();
         cluster.gate.end_epoch();
@@ -130,7 +132,8 @@ impl<'n> Performer<'n> {
         tracing::info!("this node is no longer the leader");
     }
 
-    /// Notes whether the lease will hold for as long as commands may run after a transfer has begun, which ends it.
+    /// Before a transfer revokes the lease, records whether the lease would have lasted for another
+    /// [`TRANSFER_LEASE_NS`].
     pub(super) fn record_transfer(&self, event: &Event) {
         if matches!(event, Event::Transfer { .. }) {
             let now_ns = env::monotonic_ns();
@@ -139,8 +142,8 @@ impl<'n> Performer<'n> {
         }
     }
 
-    /// Writes a file that later actions rest on. Without room on the device, or without file descriptors, it waits:
-    /// until then this member takes no part.
+    /// Durably writes a file that later actions depend on. If the disk is full or the process is out of file
+    /// descriptors, it retries. The member neither votes nor replicates meanwhile.
     fn save(&self, path: &str, bytes: &[u8]) -> Result<(), Stopped> {
         self.save_with(path, || env::write_whole(&*self.node.disk, path, bytes))
     }
@@ -164,8 +167,8 @@ impl<'n> Performer<'n> {
         }
     }
 
-    /// Closes all partitions at one moment, in which no command runs. Returns false if that does not come soon: then nothing has
-    /// changed.
+    /// Locks all partitions at once, so that no command is running, and closes them. Returns false, and changes
+    /// nothing, if it does not get the locks in time.
     fn try_close(&self) -> bool {
         let (node, cluster, begun) = (self.node, self.cluster, Instant::now());
         let lock = |id| node.keyspace.lock_within(id, COMMANDS_TIME_MAX.saturating_sub(begun.elapsed()));
@@ -179,16 +182,18 @@ impl<'n> Performer<'n> {
         true
     }
 
-    /// Opens or closes every partition, each under its lock: what ran there is over then.
+    /// Opens or closes the partitions one by one. Taking a partition's lock waits for the command that is running
+    /// there.
     fn set_closed(&self, is_closed: bool) {
         let (node, cluster) = (self.node, self.cluster);
         let note_end = || {
             if is_closed {
-                // What the live state shows lies before this, until something else is applied or loaded.
+                // The live state contains nothing after this position, until an entry is applied or loaded.
                 cluster.applied_end.fetch_max(node.journal.effects_end().to_raw(), Ordering::AcqRel);
             }
         };
-        // Once the partitions are closed, checkpoints begin there. Segments before may be gone, so this cannot wait for a slow script.
+        // Once this node does not serve, checkpoints begin at `applied_end`. Its old value may be in a removed segment,
+        // so update it now, and not only after a slow script has released its locks.
         note_end();
         cluster.is_open.store(false, Ordering::Release);
         for id in node.keyspace.ids() {
@@ -222,7 +227,8 @@ impl<'n> Performer<'n> {
         Ok(())
     }
 
-    /// So that no version ever names two contents: a leader before may have given some to batches that were lost.
+    /// Raises the version of every partition, so that no version is reused. An earlier leader may have assigned the
+    /// next versions to batches that were never committed.
     fn raise_versions(&self, term: u64, raise: u64) -> Result<(), Stopped> {
         let node = self.node;
         let raised = |partition| {

@@ -1,10 +1,10 @@
-//! The applier's thread: committed entries become live state.
+//! The applier thread: applies committed entries to the live state.
 //!
 //! ```text
 //! Load   partitions emptied ─► checkpoints ─► entries from where they begin
 //! Apply  the entries that were committed since
 //! ```
-//! Invariant: a follower shows nothing that is not committed.
+//! Invariant: the live state that a follower serves contains only committed writes.
 
 use super::Cluster;
 use crate::node::Node;
@@ -34,7 +34,7 @@ pub(super) fn run(node: &Arc<Node>, jobs: &mpsc::Receiver<Job>) {
     let mut applier = Applier { node, cluster, start: Position::ZERO, is_fresh: true, garbage: Vec::new() };
     let mut next = jobs.recv().ok();
     while let Some(job) = next {
-        // Everything before what was just applied is committed, too.
+        // Everything before the applied entries is committed, too. After a load, the whole live state is.
         let (done, entries, certain, result) = match &job {
             Job::Load { job, entries } => (*job, entries, Position::from_raw(u64::MAX), applier.load(entries)),
             Job::Apply { job, entries } => {
@@ -44,7 +44,7 @@ pub(super) fn run(node: &Arc<Node>, jobs: &mpsc::Receiver<Job>) {
         };
         cluster.uncommitted_tail.resolve(certain);
         if let Err(error) = result {
-            // A member that skips an entry has left the cluster without saying so.
+            // A member that skipped an entry would silently diverge from the others.
             node.journal.stop(error);
             return;
         }
@@ -60,9 +60,9 @@ pub(super) fn run(node: &Arc<Node>, jobs: &mpsc::Receiver<Job>) {
 struct Applier<'n> {
     node: &'n Arc<Node>,
     cluster: &'n Cluster,
-    /// Where the checkpoints begin that were loaded last: what lies before is in them.
+    /// The start of the checkpoints that were loaded last. They contain all earlier records.
     start: Position,
-    /// The checkpoints were loaded when the directory was opened.
+    /// Whether the live state is still as opening the directory left it, so that the checkpoints need no reload.
     is_fresh: bool,
     garbage: Vec<Garbage>,
 }
@@ -118,7 +118,7 @@ impl Applier<'_> {
             Ok(read.expect("a read that waits does not give up"))
         };
         replay_record(&node.keyspace, at, record, Order::Replicated, &mut fetch, &mut self.garbage)?;
-        // When this node leads, its time must not run behind what the journal has seen.
+        // If this node becomes the leader, its time must not be behind the journal's.
         node.clock.raise(record.head.time);
         if !self.garbage.is_empty() {
             node.discard(std::mem::take(&mut self.garbage));
@@ -127,7 +127,8 @@ impl Applier<'_> {
     }
 }
 
-/// Tries again while file descriptors are missing. A member that stopped for that could take the majority with it.
+/// Retries `work` while the process is out of file descriptors. If members stopped for that, the cluster could lose its
+/// majority.
 pub(super) fn retry_without_descriptors<T, E>(
     node: &Node,
     is_out_of_descriptors: impl Fn(&E) -> bool,
@@ -143,7 +144,7 @@ pub(super) fn retry_without_descriptors<T, E>(
     }
 }
 
-/// What opening the directory anew has met, as the journal names it.
+/// Converts an error from reloading the checkpoints into a journal error.
 fn unloadable(error: OpenError) -> journal::Error {
     match error {
         OpenError::Journal(error) => error,

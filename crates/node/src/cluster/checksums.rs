@@ -26,7 +26,7 @@ pub struct RangeChecksums {
     pub listed_at: Version,
     /// The partition's version after the last value was read.
     pub finished_at: Version,
-    /// All of this is committed once the journal is committed up to here.
+    /// The checksums reflect only committed writes once the journal is committed up to this position.
     pub revealed: Position,
 }
 
@@ -56,7 +56,7 @@ impl Node {
 
     /// Whether a key still has this version and checksum. Blocks.
     ///
-    /// The version alone does not tell: a queue keeps its version when the bodies of its jobs move.
+    /// The version alone is not enough: a queue keeps its version when the bodies of its jobs move.
     ///
     /// # Errors
     /// A spilled value cannot be read.
@@ -111,8 +111,8 @@ impl Node {
 }
 
 impl Cluster {
-    /// Returns `Some` while this node follows and its live state is loaded and committed. If two calls return the same number,
-    /// the state was not reloaded in between.
+    /// Returns `Some` while this node is a follower whose live state is loaded and committed. If two calls return the
+    /// same number, the state was not reloaded in between.
     pub fn follower_generation(&self) -> Option<u64> {
         let loads = self.loads_wanted.load(Ordering::Acquire);
         // In this order: the uncommitted tail is recorded before the epoch ends.

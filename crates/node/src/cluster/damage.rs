@@ -36,7 +36,7 @@ impl Node {
 
     fn segment_damage(&self, id: SegmentId) -> Option<String> {
         let error = self.journal.scan_segment(id, &mut |_, _| Ok(())).err()?;
-        // This scan has made the segment a suspect again.
+        // The scan has marked the segment as suspect again. Clear the mark.
         self.journal.take_suspect_segment();
         matches!(error, journal::Error::Corrupt { .. }).then(|| error.to_string())
     }

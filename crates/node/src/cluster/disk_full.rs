@@ -10,9 +10,10 @@ use replication::{Event, MemberId, MemberStatus, Role};
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-/// Attempts to hand over that follow each other at once. On a busy machine, a slow command or successor can defeat one.
+/// The number of transfer attempts that follow each other without a pause. On a busy machine, a slow command or a slow
+/// target can make one fail.
 const PROMPT_ATTEMPTS_MAX: u32 = 3;
-/// Pause between later attempts. During each, clients wait.
+/// The pause between later attempts, because clients wait during each attempt.
 const RETRY_INTERVAL: Duration = Duration::from_secs(10);
 /// After this long without an attempt, the next one counts as the first.
 const FORGET_AFTER: Duration = Duration::from_mins(1);
@@ -24,7 +25,7 @@ pub(super) struct DiskFullWatch {
     attempts: Attempts,
 }
 
-/// The recent attempts to hand over.
+/// The recent attempts to transfer leadership.
 #[derive(Default)]
 struct Attempts {
     count: u32,
@@ -49,7 +50,7 @@ impl Attempts {
 }
 
 impl DiskFullWatch {
-    /// The event that the driver is to hear of, if any. Call it at every tick; `view` is only made when it is needed.
+    /// Returns the next event for the driver, if any. Call it at every tick. `view` is called only if it is needed.
     pub(super) fn poll(&mut self, node: &Node, view: impl FnOnce() -> View) -> Option<Event> {
         let is_full = node.journal.is_full();
         if is_full != self.is_full {
@@ -75,14 +76,14 @@ impl DiskFullWatch {
 }
 
 impl View {
-    /// The best successor of `me`: a voter heard of lately, with room and all blob files if there is one, and
-    /// with the most entries.
+    /// The best target for a transfer from `me`. Among the reachable voters, it prefers one with free disk space, then
+    /// one with all blob files, then the one with the most entries.
     pub(super) fn successor(&self, me: MemberId) -> Option<&MemberStatus> {
         self.reachable_voters(me).max_by_key(|one| (!one.is_full, !one.lacks_blob_files, one.stored))
     }
 
-    /// The successor of `me`, whose disk is full. `None` if writes would not go on then either: they need room on a
-    /// majority.
+    /// The target for a transfer from `me`, whose disk is full. `None` if a transfer would not help, because writes
+    /// need free space on a majority.
     fn successor_with_space(&self, me: MemberId) -> Option<MemberId> {
         let voter_count = self.members.iter().filter(|one| one.member.role == Role::Voter).count();
         let is_enough = voter_count / 2 < self.reachable_voters(me).filter(|one| !one.is_full).count();

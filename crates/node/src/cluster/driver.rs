@@ -1,7 +1,7 @@
 //! Passes events to the replication driver, which is behind a lock (ADR 0046).
 //!
-//! The thread on which an event occurs handles it, or else the one that has the lock. So a write wakes no thread for that. The
-//! *driver thread* handles the rest: timers, requests, and whatever may have to wait.
+//! The thread that reports an event handles it itself, unless another thread has the lock and handles it instead. So a
+//! write needs no thread switch. The *driver thread* handles the rest: timers, requests, and anything that may block.
 //!
 //! # Invariants
 //! - Only the driver thread waits for the lock.
@@ -22,11 +22,11 @@ use std::time::Duration;
 
 /// Longer frames are left to the driver thread, because other connections would wait while they are checked and appended.
 const QUICK_FRAME_BYTES_MAX: usize = 64 << 10;
-/// The records of a frame take at most this many times its length in the journal.
+/// In the journal, the records of a frame take at most this many times the frame's length.
 const RECORD_BYTES_FACTOR: usize = 5;
-/// Any event can append the record of an entry, which is shorter than this.
+/// Any event may append an `Entry` record, which is shorter than this.
 const ENTRY_RECORD_BYTES: u32 = 256;
-/// After this many events, another thread returns to its own work.
+/// After this many events, a thread other than the driver thread returns to its own work.
 const QUICK_INPUTS_MAX: usize = 16;
 
 /// A message to the driver thread.
@@ -40,31 +40,31 @@ pub(super) enum Message {
     View(mpsc::SyncSender<View>),
     /// A client waits until other members have a write.
     AwaitCopies(CopiesRequest),
-    /// This node takes no further part until it is opened again. The answer is the end of its log.
+    /// Withdraws this member until it is opened again. The reply is the end of its log.
     Withdraw(mpsc::SyncSender<LogEnd>),
     /// As `Withdraw`, and commands no longer run here.
     Close(mpsc::SyncSender<LogEnd>),
     Stop,
 }
 
-/// The replication driver of a member that takes part.
+/// The replication driver and the state that its lock protects, while the member takes part.
 pub(super) struct Active {
     node: Arc<Node>,
     driver: Driver,
     publisher: StatusPublisher,
-    /// What another thread has left to the driver thread: the next action, or the end.
+    /// What another thread has left for the driver thread: an action that may block, or a fatal error.
     left: Option<Result<Action, Stopped>>,
 }
 
 /// An event that waits for the lock.
 pub(super) enum Input {
     Event(Event),
-    /// The journal has grown, and somebody waits for it to be committed.
+    /// Commands have journaled batches, and a client waits for their commit.
     Proposal,
 }
 
 impl Input {
-    /// Whether it is handled in little time, and without waiting for the disk.
+    /// Whether the input can be handled quickly, without waiting for the disk.
     fn is_quick(&self, journal: &Journal) -> bool {
         let Input::Event(Event::Frame(frame)) = self else { return journal.can_buffer(ENTRY_RECORD_BYTES) };
         frame.len() <= QUICK_FRAME_BYTES_MAX && journal.can_buffer((RECORD_BYTES_FACTOR * frame.len()) as u32)
@@ -78,7 +78,7 @@ impl Cluster {
         self.handle_inputs();
     }
 
-    /// Proposes what has been journaled; as [`Cluster::notify`].
+    /// Proposes the journaled batches. As for [`Cluster::notify`], the caller must not have locked a partition.
     pub(super) fn propose(&self) {
         self.push(Input::Proposal);
         self.handle_inputs();
@@ -160,7 +160,7 @@ impl Active {
 pub(super) fn run(node: &Arc<Node>, mut driver: Driver, messages: &mpsc::Receiver<Message>) {
     let cluster = node.cluster.as_ref().expect("only members have a driver");
     let (tick_ns, now_ns) = (driver.tick_ns(), env::monotonic_ns());
-    // Before the others hear from this node.
+    // Set this before the first frame is sent, because every frame reports it.
     let lacks_blob_files = node.blobs.store.wanted_count() != Some(0);
     drop(driver.step(now_ns, Event::BlobFiles { lacks: lacks_blob_files }));
     let mut thread = DriverThread {
@@ -246,7 +246,7 @@ impl DriverThread<'_> {
             Some(Message::View(reply)) => drop(reply.send(view(cluster, &active.driver))),
             Some(Message::AwaitCopies(request)) => active.publisher.add_request(request),
             Some(Message::Withdraw(reply)) => {
-                // What was synced since is not acknowledged any more.
+                // Entries that become durable from now on are not acknowledged.
                 let _ = reply.send(active.driver.last()); // The requester waits for it.
                 return Ok(ControlFlow::Break(()));
             }
@@ -266,12 +266,13 @@ impl DriverThread<'_> {
     }
 
     fn tick(&mut self, active: &mut Active) -> Result<(), Stopped> {
-        // Writers that nobody waits for (CLIENT REPLY OFF) are replicated at the next tick, whatever else happens.
+        // Writes that no client waits for (CLIENT REPLY OFF) are proposed at the next tick at the latest.
         if self.cluster.serves() {
             self.cluster.push(Input::Proposal);
         }
         let lacks = self.node.blobs.store.wanted_count() != Some(0);
-        let changed = (std::mem::replace(&mut self.lacks_blob_files, lacks) != lacks).then_some(Event::BlobFiles { lacks });
+        let changed =
+            (std::mem::replace(&mut self.lacks_blob_files, lacks) != lacks).then_some(Event::BlobFiles { lacks });
         let event = changed.or_else(|| self.disk_full.poll(self.node, || view(self.cluster, &active.driver)));
         let event = event.unwrap_or(Event::Time);
         self.performer.record_transfer(&event);

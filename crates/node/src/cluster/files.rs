@@ -1,9 +1,9 @@
 //! The data directories of a cluster: forming a cluster from a single node, snapshots for other members, and the rescue of
 //! the last surviving member.
 //!
-//! A snapshot is what a crash would leave: the checkpoints, and the journal as far as it is written. The receiver opens it
-//! with crash recovery. Sealed segments never change, and open files stay readable after they are unlinked, so sending a
-//! snapshot blocks nothing.
+//! A snapshot is what a crash would leave: the checkpoints, and the journal as far as it is written. The receiver opens
+//! it with crash recovery. Sealed segments never change, and open files stay readable after they are unlinked, so
+//! sending a snapshot blocks nothing.
 //!
 //! Deliberately not here: sending it.
 
@@ -25,30 +25,30 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// How long a backup waits for blob files that this member lacks, and how often it looks.
+/// How often, and how many times, a backup checks for the blob files that this member lacks.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 const POLLS_MAX: u32 = 1_500;
 
-/// One file of a copy.
+/// One file of a snapshot.
 pub struct CopiedFile {
-    /// Its name in the directory.
+    /// Its path in the data directory.
     pub path: String,
-    /// How much of it belongs to the copy.
+    /// The number of its bytes that belong to the snapshot.
     pub bytes: u64,
-    /// The file, open.
+    /// The open file.
     pub file: Arc<dyn File>,
 }
 
 impl Node {
-    /// The files that make a copy of this directory as it is now, without [`VOTE_PATH`] and [`MANIFEST_PATH`], which are each
-    /// node's own.
+    /// The files of a snapshot of this directory. [`VOTE_PATH`] and [`MANIFEST_PATH`] are left out, because each node
+    /// has its own.
     ///
     /// # Cost
-    /// Opens every file; what is behind the journal's buffer is written first.
+    /// Writes the journal's buffer, and opens every file.
     /// # Errors
     /// A file cannot be opened, or the journal cannot be written.
     pub fn copy_files(&self) -> io::Result<Vec<CopiedFile>> {
-        // No checkpoint takes effect and no segment is removed meanwhile.
+        // No checkpoint is installed and no segment is removed meanwhile.
         let _files = self.files_lock.lock();
         self.snapshot_files()
     }
@@ -56,7 +56,7 @@ impl Node {
     /// As [`Node::copy_files`], and the blob files of the same moment. A member of a cluster waits for those that it lacks.
     ///
     /// # Errors
-    /// As [`Node::copy_files`]. Also if the missing files do not come in time.
+    /// As [`Node::copy_files`], or the missing files do not arrive in time.
     pub fn copy_with_blobs(&self) -> io::Result<(Vec<CopiedFile>, Held)> {
         let pinned = self.pin_with_blobs()?;
         self.await_pinned_blobs().map(|()| pinned)
@@ -75,9 +75,10 @@ impl Node {
     /// The second half of [`Node::copy_with_blobs`].
     ///
     /// # Errors
-    /// The missing files do not come in time.
+    /// The missing files do not arrive in time.
     pub fn await_pinned_blobs(&self) -> io::Result<()> {
-        // Files whose name is in the copied journal only are at home then, where `held` finds them.
+        // After the sync, files that only the copied journal names can be moved to their final paths, where `Held`
+        // finds them.
         self.journal.sync().map_err(io::Error::other)?;
         if let Some(cluster) = &self.cluster {
             self.await_blobs(cluster)?;
@@ -85,17 +86,17 @@ impl Node {
         self.settle_blobs()
     }
 
-    /// Waits until this member has all files that its journal names.
+    /// Waits until this member has all blob files that its journal refers to.
     fn await_blobs(&self, cluster: &Cluster) -> io::Result<()> {
         let view = || cluster.view().ok_or_else(|| io::Error::other("the node is stopping"));
         let last = view()?.last.index;
         let mut wanted = None;
         for _ in 0..POLLS_MAX {
-            // What is not applied may name further files.
+            // Unapplied entries may refer to further files.
             if last <= view()?.applied {
                 self.settle_blobs()?;
                 if let Some(lacked) = self.blobs.store.lacked() {
-                    // Others may be named all the time.
+                    // Waits only for the files that were missing first, because new blobs may keep arriving.
                     let wanted: &BTreeSet<PieceId> = wanted.get_or_insert_with(|| lacked.iter().copied().collect());
                     if lacked.iter().all(|id| !wanted.contains(id)) {
                         return Ok(());
@@ -123,7 +124,7 @@ impl Node {
         for segment in self.journal.segments() {
             let is_active = segment.id == written.segment;
             if segment.id <= written.segment {
-                // A complete one may still have more space than it needs, until it is cut to its length.
+                // A sealed segment's file may still have preallocated space after its records, until it is truncated.
                 let bytes = if is_active { u64::from(written.offset) } else { segment.bytes };
                 files.extend(self.copied(journal::segment_path(segment.id), Some(bytes))?);
             }
@@ -131,7 +132,7 @@ impl Node {
         Ok(files)
     }
 
-    /// `None` when there is no such file. `bytes` are those of the whole file unless given.
+    /// Opens one file of a snapshot; `None` if it does not exist. `bytes` defaults to the size of the file.
     fn copied(&self, path: String, bytes: Option<u64>) -> io::Result<Option<CopiedFile>> {
         match self.disk.open(&path) {
             Ok(file) => Ok(Some(CopiedFile { bytes: bytes.map_or_else(|| file.size_bytes(), Ok)?, path, file })),
@@ -140,11 +141,11 @@ impl Node {
         }
     }
 
-    /// Makes this node, which was alone, the first member of a new cluster. `address` is where the others will reach it.
-    /// Takes effect when the directory is opened again, and nothing may run until then.
+    /// Makes this single node the first member of a new cluster. `address` is where the others will reach it. The
+    /// change takes effect when the directory is opened again, and no command may run until then.
     ///
     /// # Errors
-    /// As [`Node::checkpoint_all`]. The node is still alone then.
+    /// As [`Node::checkpoint_all`]. The node then remains a single node.
     pub fn form_cluster(&self, address: &str, entropy: &dyn Entropy) -> Result<(), CheckpointError> {
         let mut cluster = [0; 16];
         entropy.fill(&mut cluster)?;
@@ -157,7 +158,7 @@ impl Node {
     /// # Errors
     /// As [`Node::form_cluster`].
     pub fn become_first_member(&self, members: &Members, me: MemberId) -> Result<(), CheckpointError> {
-        // What was journaled so far is in no entry: the checkpoints must have all of it.
+        // The existing records are in no log entry, so the checkpoints must contain all of them.
         if members.role(me) != Some(Role::Storage) {
             self.checkpoint_all(true)?;
             Append::bootstrap().write(&self.journal, self.clock.wall_ms())?;
@@ -168,7 +169,7 @@ impl Node {
         // A new cluster starts upgraded.
         self.accept_features(Features::NEGOTIATED)?;
         env::write_whole(&*self.disk, FEATURES_PATH, &replication::encode_features(Features::NEGOTIATED.bits()))?;
-        // From here on it is a member's directory.
+        // Writing the manifest makes this a member's directory.
         let manifest = self.manifest_now();
         let manifest = Manifest { features: manifest.features.with(Features::CLUSTER), ..manifest };
         env::write_whole(&*self.disk, MANIFEST_PATH, &manifest.encode())?;
@@ -177,12 +178,12 @@ impl Node {
     }
 }
 
-/// Makes a stopped member the only one of a new cluster, after a majority was lost for good: see [`Members::rescue`]. Returns its
-/// number and who were the members until now; `None` when the directory is a node's alone.
+/// Makes a stopped member the only member of a new cluster, after a majority was lost permanently: see
+/// [`Members::rescue`]. Returns its ID and the previous configuration; `None` if the directory is a single node's.
 ///
 /// # Errors
-/// The directory is in use, holds no data, cannot be read or written, or is damaged. A crash in the middle is made up for by
-/// another call.
+/// The directory is in use, has no data, cannot be read or written, or is damaged. After a crash in the middle, call
+/// this again.
 pub fn rescue(disk: &Arc<dyn Disk>, entropy: &dyn Entropy) -> Result<Option<(MemberId, Members)>, OpenError> {
     let _lock = inspect::lock(disk)?;
     if read_file(&**disk, MEMBERS_PATH)?.is_none() {
@@ -203,7 +204,7 @@ pub fn rescue(disk: &Arc<dyn Disk>, entropy: &dyn Entropy) -> Result<Option<(Mem
     Ok(Some((vote.member, members)))
 }
 
-/// Writes what a new member begins with into `dir` of a disk that has received a copy there: who it is.
+/// Writes a new member's `VOTE` and `MANIFEST` into `dir`, which contains the snapshot that it has received.
 ///
 /// # Errors
 /// A file cannot be written.
@@ -224,5 +225,5 @@ pub fn write_member_identity(
     env::write_whole(disk, &format!("{dir}/{MANIFEST_PATH}"), &manifest.encode())
 }
 
-/// The directories that a copy is made of.
+/// The directories in a snapshot.
 pub const COPIED_DIRS: [&str; 2] = [CHECKPOINT_DIR, journal::JOURNAL_DIR];

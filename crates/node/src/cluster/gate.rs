@@ -8,8 +8,9 @@
 //!
 //! # Invariants
 //! - A leader's epoch begins before the partitions open, and ends after they are closed.
-//! - A follower shows only committed data, so its replies need not wait.
-//! - A leader answers a read only if it was still the leader *after* the command ran. Its lease or a majority confirms that.
+//! - A follower serves only committed data, so its replies need not wait.
+//! - A leader answers a read only if it was still the leader *after* the command ran. Its lease confirms that, or else
+//!   a read index, which is a heartbeat round trip to a majority.
 
 use super::group_commit::{Decision, GroupCommit};
 use super::{Cluster, Message};
@@ -32,14 +33,14 @@ impl LeaderEpoch {
         LeaderEpoch(change_count)
     }
 
-    /// Whether this node leads.
+    /// Whether this node is the leader in this epoch.
     #[inline]
     pub fn leads(self) -> bool {
         self.0 % 2 == 1
     }
 }
 
-/// A reply that must not leave: this node stopped leading, and what became of its writes is not known here.
+/// A reply must not be sent: this node is no longer the leader, and does not know the outcome of its writes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LeadershipLost;
 
@@ -55,11 +56,12 @@ impl std::error::Error for LeadershipLost {}
 #[derive(Default)]
 pub(crate) struct Gate {
     epoch: AtomicU64,
-    /// Of this epoch, or else of the last one.
+    /// The commit position of the current leader epoch, or else of the last one.
     committed: AtomicU64,
-    /// An epoch whose reads need no lease any more: it was handed over while the lease held.
+    /// An epoch whose replies need no lease any more, because a transfer paused its commands while the lease would
+    /// still have been valid.
     lease_held_epoch: AtomicU64,
-    /// Until when the lease would have held that a transfer has ended; 0 when it did not hold.
+    /// A time until which the lease would have been valid, had a transfer not revoked it; 0 if there is none.
     transfer_ns: AtomicU64,
     /// Replies that reveal this position or a later one wait for a backup; 0 if none does.
     held_from: AtomicU64,
@@ -68,9 +70,9 @@ pub(crate) struct Gate {
 
 #[derive(Default)]
 struct Waiting {
-    /// By position and by the waker's identity.
+    /// Replies that wait for a commit, keyed by position and by the waker's address.
     commits: BTreeMap<(u64, usize), Waker>,
-    /// Reads that a majority is being asked about.
+    /// Reads that wait for a read index.
     reads: BTreeMap<u64, Waker>,
     confirmed: BTreeSet<u64>,
     last_read: u64,
@@ -93,37 +95,37 @@ impl Gate {
         LeaderEpoch(self.epoch.load(Ordering::Acquire))
     }
 
-    /// This node leads from now on.
+    /// Begins an epoch in which this node is the leader.
     pub(super) fn begin_epoch(&self) {
         assert!(!self.leader_epoch().leads(), "only a follower becomes the leader");
         self.waiting.lock().group = GroupCommit::default();
         self.epoch.fetch_add(1, Ordering::AcqRel);
     }
 
-    /// This node no longer leads. The partitions are closed.
+    /// Ends the leader's epoch. The partitions must be closed.
     pub(super) fn end_epoch(&self) {
         assert!(self.leader_epoch().leads(), "only a leader steps down");
         self.epoch.fetch_add(1, Ordering::AcqRel);
         self.wake_all();
     }
 
-    /// A transfer begins, before which the lease held until `leased_ns`, or not (0).
+    /// Records that a transfer revokes the lease, which would have been valid at least until `leased_ns`; 0 if not.
     pub(super) fn record_transfer(&self, leased_ns: u64) {
         self.transfer_ns.store(leased_ns, Ordering::Release);
     }
 
-    /// Whether all that has run until now did so while the lease held, or would have without the transfer.
+    /// Whether the lease would still be valid at `now_ns`, had the transfer not revoked it.
     pub(super) fn is_transfer_leased(&self, now_ns: u64) -> bool {
         now_ns < self.transfer_ns.load(Ordering::Acquire)
     }
 
-    /// No command runs any more, and all that ran did so while the lease held.
+    /// Records that commands are paused, and that all of them ran while the lease was valid, or would have been.
     pub(super) fn mark_lease_held(&self) {
         self.lease_held_epoch.store(self.leader_epoch().0, Ordering::Release);
         self.wake_all();
     }
 
-    /// Commands may run again in the same epoch: nobody took over. The lease counts again.
+    /// Records that commands run again, as after an aborted transfer. Replies need the lease again.
     pub(super) fn resume(&self) {
         self.lease_held_epoch.store(0, Ordering::Release);
     }
@@ -168,7 +170,7 @@ impl Gate {
         Position::from_raw(self.committed.load(Ordering::Acquire))
     }
 
-    /// This node led when it was asked about `read`.
+    /// Records that a majority has confirmed this node's leadership for `read`.
     pub(super) fn confirm(&self, read: u64) {
         let mut waiting = self.waiting.lock();
         if let Some(waker) = waiting.reads.remove(&read) {
@@ -183,7 +185,8 @@ impl Gate {
         let lease_was_held = || self.lease_held_epoch.load(Ordering::Acquire) == since.0;
         match now.0 - since.0 {
             0 if !now.leads() => Verdict::Passes,
-            // It began to lead while the commands ran: some may have run since.
+            // This node became the leader after the epoch was recorded, so some of the commands may have run on the
+            // leader.
             1 if now.leads() => self.check_commit(revealed, is_leased),
             0 => self.check_commit(revealed, || lease_was_held() || is_leased()),
             1 if lease_was_held() && revealed <= self.committed() => Verdict::Passes,
@@ -223,7 +226,7 @@ impl Cluster {
         self.gate.change_holds(|holds| holds.push(end.to_raw() + 1));
     }
 
-    /// Ends one hold.
+    /// Undoes one call of [`Cluster::hold_replies`].
     pub fn release_replies(&self, end: Position) {
         self.gate.change_holds(|holds| {
             if let Some(index) = holds.iter().position(|from| *from == end.to_raw() + 1) {
@@ -241,7 +244,7 @@ impl Cluster {
         matches!(self.check(since, revealed), Verdict::Passes)
     }
 
-    /// Waits until a reply may leave that reveals everything before `revealed` and whose commands began in the epoch
+    /// Waits until a reply that reveals everything before `revealed` may be sent. Its commands began in the epoch
     /// `since`.
     ///
     /// # Errors
@@ -261,12 +264,13 @@ impl Cluster {
         }
     }
 
-    /// Returns when something before `revealed` may have been committed, or leadership has ended.
+    /// Waits until everything before `revealed` is committed and not held back, or leadership has ended.
     async fn committed(&self, since: LeaderEpoch, revealed: Position) {
         let mut has_joined = false;
         poll_fn(|ctx| {
             let mut waiting = self.gate.waiting.lock();
-            // Under the lock that `commit` takes after the frontier has moved, so that no call is missed.
+            // Checked under the lock that `commit` takes after it has advanced the position, so that no wakeup is
+            // missed.
             if !matches!(self.check(since, revealed), Verdict::NotCommitted) {
                 return Poll::Ready(());
             }
@@ -285,7 +289,7 @@ impl Cluster {
         .await;
     }
 
-    /// Asks a majority whether this node still leads, although the lease may hold.
+    /// Confirms this node's leadership with a read index, even if the lease is valid.
     ///
     /// # Errors
     /// Leadership ended first.
@@ -295,7 +299,7 @@ impl Cluster {
         if leads { Ok(()) } else { Err(LeadershipLost) }
     }
 
-    /// Asks a majority whether this node still leads. Returns false if the question is no longer `open`.
+    /// Confirms this node's leadership with a read index. Returns false if `is_open` becomes false first.
     async fn confirmed(&self, is_open: impl Fn() -> bool) -> bool {
         let read = {
             let mut waiting = self.gate.waiting.lock();

@@ -1,7 +1,8 @@
 //! Decides when a leader proposes the writes that clients wait for (ADR 0046).
 //!
-//! Each entry costs a sync on every member, however few writes it has. So a write waits for others while an entry is being
-//! replicated, and while clients whose last write was just committed have not sent their next one.
+//! Each log entry costs a sync on every member, however few writes it has. So a write waits for others in two cases:
+//! while an entry is being replicated, and while clients whose last write was just committed have not sent their next
+//! one.
 //!
 //! # Invariants
 //! - A write waits at most as long as the last entry took to commit, and at most [`DELAY_NS_MAX`].
@@ -28,7 +29,7 @@ pub(super) struct GroupCommit {
     /// The end of the last proposal and its time, until it is committed.
     in_flight: Option<(Position, u64)>,
     delay_ns: u64,
-    /// Clients that got their replies and are expected back, and until when.
+    /// The number of clients that got their replies and are expected to write again, and until when they are expected.
     expected_count: usize,
     expected_until_ns: u64,
     deadline_ns: Option<u64>,
@@ -62,7 +63,7 @@ impl GroupCommit {
         }
     }
 
-    /// Everything before `end` is committed, and so many clients get their replies.
+    /// Records that everything before `end` is committed, which releases the replies of `client_count` clients.
     pub(super) fn commit(&mut self, end: Position, client_count: usize, now_ns: u64) {
         if let Some((_, proposed_ns)) = self.in_flight.take_if(|(proposed, _)| *proposed <= end) {
             self.delay_ns = now_ns.saturating_sub(proposed_ns).min(DELAY_NS_MAX);

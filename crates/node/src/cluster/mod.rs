@@ -3,7 +3,7 @@
 //! ```text
 //! peers' frames ──► driver ──► applier   loads the live state and applies committed entries
 //! clients' writes ─►   │  └───► syncer    syncs the journal before entries are acknowledged
-//! housekeeper ◄────────┘                  checkpoints take effect when the driver allows it
+//! housekeeper ◄────────┘                  installs checkpoints when the driver allows it
 //! ```
 //! A single node has none of this: [`Node::cluster`](crate::Node::cluster) is `None`.
 //!
@@ -65,39 +65,40 @@ use uncommitted_tail::UncommittedTail;
 
 pub use gate::{LeaderEpoch, LeadershipLost};
 
-/// How long a member waits for a leader's heartbeat before it tries to lead: long enough for a machine of two busy cores.
+/// The election timeout. It is long enough for a machine with two busy cores.
 pub const ELECTION: Duration = Duration::from_secs(1);
-/// Journal kept for members that are behind, before they get files instead.
+/// Bytes of journal kept for members that are behind. A member that is further behind gets a snapshot.
 const LOG_KEEP_BYTES: u64 = 1 << 30;
 
-/// What a member needs from the process around it. Called on the node's own threads, and `send` on any; must
-/// not wait for long.
+/// The callbacks from a member to the process around it. They are called on the node's own threads, except `send`,
+/// which may be called on any thread. They must not block for long.
 pub trait ClusterHooks: Send + Sync {
     /// Sends a frame to another member. It may be lost.
     fn send(&self, frame: Frame);
-    /// These are the members from now on.
+    /// The configuration has changed.
     fn members_changed(&self, members: &Members);
-    /// The log no longer reaches back to where this member is: it needs a copy of the directory.
+    /// The member `to` needs entries that were compacted away, and so needs a snapshot.
     fn offer_snapshot(&self, to: MemberId);
-    /// This node leads: commands run as soon as this returns.
+    /// This node has become the leader. Commands run as soon as this returns.
     fn begin_serving(&self);
-    /// Whether a script holds partitions and has done so for a while. Leadership is not handed over then: this node would have to
-    /// wait for it, and the others would not hear from it.
+    /// Whether a script has held partition locks for a while. No leadership transfer begins then: the driver would have
+    /// to wait for the script, and would send no heartbeats meanwhile.
     fn has_long_script(&self) -> bool;
-    /// This node no longer leads. Until this is called with `false`, scripts must end, even if they have written: what they wrote is
-    /// in no entry, and the live state is loaded anew.
+    /// This node is no longer the leader. Until this is called with `false`, scripts must abort, even if they have
+    /// written. Their writes are in no log entry, and the live state is reloaded.
     fn end_scripts(&self, must_end: bool);
-    /// This node no longer leads. Clients that wait here for something that happens elsewhere now must go.
+    /// This node is no longer the leader. Disconnect blocked clients, because what they wait for now happens on the new
+    /// leader.
     fn end_serving(&self);
-    /// The others removed this node.
+    /// A configuration change has removed this node.
     fn removed(&self);
-    /// This member's log cannot be trusted, and it no longer takes part. It must not start under its number again.
+    /// This member's log cannot be trusted, and it no longer takes part. It must not start under its ID again.
     fn retired(&self, fault: LogFault);
     /// This member has become a storage member, and no longer takes part. It must start again with these members and no keys.
     fn delete_log(&self, members: Members);
 }
 
-/// What is known of the cluster.
+/// The state of the cluster, as this node knows it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct View {
     /// The leader.
@@ -106,7 +107,7 @@ pub struct View {
     pub members: Vec<MemberStatus>,
     /// The end of this node's log.
     pub last: LogEnd,
-    /// The last entry that this node's live state certainly shows; 0 while it is being loaded.
+    /// The last entry that is certainly in this node's live state; 0 while that is being loaded.
     pub applied: u64,
 }
 
@@ -123,23 +124,23 @@ pub struct Cluster {
     inputs: Mutex<Option<VecDeque<Input>>>,
     syncer: Syncer,
     jobs: mpsc::Sender<Job>,
-    /// Until the threads start.
+    /// `None` once the threads have started.
     start: Mutex<Option<Start>>,
     threads: Mutex<Vec<JoinHandle<()>>>,
     hooks: OnceLock<Arc<dyn ClusterHooks>>,
     members: Mutex<Members>,
     leader: watch::Sender<Option<MemberId>>,
     cached_view: Mutex<Arc<View>>,
-    /// Commands may run here.
+    /// Whether this node serves as the leader, so that commands may run.
     is_open: AtomicBool,
-    /// How often the live state was to be loaded, and how often it was.
+    /// The number of requested loads of the live state, and of finished ones.
     loads_wanted: AtomicU64,
     loads_done: AtomicU64,
-    /// This node stopped leading, and what its state shows may not be committed.
+    /// The writes in a former leader's live state that may not be committed.
     uncommitted_tail: UncommittedTail,
-    /// The device is full, and no other member can lead instead.
+    /// Whether the disk is full and a leadership transfer would not help.
     refuses_growth: AtomicBool,
-    /// Where a checkpoint begins unless this node serves.
+    /// The journal position up to which the live state is applied. A checkpoint begins there, unless this node serves.
     applied_end: AtomicU64,
     /// The last entry that the applier has finished.
     applied_index: AtomicU64,
@@ -147,7 +148,7 @@ pub struct Cluster {
     maintenance: Mutex<()>,
     drafts: Mutex<Drafts>,
     drafts_changed: Condvar,
-    /// Segments that the log needs begin here.
+    /// The earliest journal position that the log needs.
     log_start: AtomicU64,
 }
 
@@ -158,10 +159,10 @@ struct Start {
     jobs: mpsc::Receiver<Job>,
 }
 
-/// How far a checkpoint has got that waits for the driver.
+/// The progress of a checkpoint that waits for the driver.
 #[derive(Debug, Default)]
 struct Drafts {
-    /// How often the live state was loaded: a draft that was begun before is void.
+    /// The number of loads of the live state. A load aborts any checkpoint that began before it.
     loads: u64,
     may_install: bool,
     is_log_compacted: bool,
@@ -202,7 +203,7 @@ impl Cluster {
         }
     }
 
-    /// This member's number.
+    /// This member's ID.
     pub fn me(&self) -> MemberId {
         self.me
     }
@@ -217,20 +218,20 @@ impl Cluster {
         self.members.lock().clone()
     }
 
-    /// Whether this node leads and runs commands.
+    /// Whether this node is the leader and runs commands.
     #[inline]
     pub fn serves(&self) -> bool {
         self.is_open.load(Ordering::Acquire)
     }
 
-    /// Whether this node, which follows, has a state that may be read (READONLY): everything in it is committed.
+    /// Whether this follower's live state may be read (READONLY): it is loaded, and everything in it is committed.
     pub fn is_readable(&self) -> bool {
         let is_loaded = self.loads_wanted.load(Ordering::Acquire) == self.loads_done.load(Ordering::Acquire);
         is_loaded && 0 < self.loads_done.load(Ordering::Acquire) && !self.uncommitted_tail.exists()
     }
 
-    /// Changes of names of blobs before this are committed. Those that this node made while it led are known by their place; once
-    /// it is a follower without an uncommitted tail, its whole live state is committed.
+    /// The position before which blob file changes are committed. For a leader, or a former one with an uncommitted
+    /// tail, that is the commit position. Any other follower has applied only committed changes, so there is no limit.
     pub(crate) fn settled_end(&self) -> Position {
         // In this order: the uncommitted tail is recorded before the epoch ends.
         let shows_committed = !self.gate.leader_epoch().leads() && !self.uncommitted_tail.exists();
@@ -242,7 +243,7 @@ impl Cluster {
         self.leader_where(|id| id != self.me || self.serves()).await
     }
 
-    /// Waits until another member than `former` leads.
+    /// Waits until a member other than `former` is the leader.
     pub async fn await_new_leader(&self, former: MemberId) -> MemberId {
         self.leader_where(|id| id != former).await
     }
@@ -254,18 +255,18 @@ impl Cluster {
     }
 
     fn follow(&self, leader: Option<MemberId>) {
-        // Also when it is the same one: it may serve now.
+        // Notifies the waiters even if the leader is unchanged, because it may have begun to serve.
         self.leader.send_replace(leader);
     }
 
-    /// What is known of the cluster now. `None` when the node is stopping.
+    /// The current state of the cluster. `None` when the node is stopping.
     pub fn view(&self) -> Option<View> {
         let (sender, reply) = mpsc::sync_channel(1);
         self.send(Message::View(sender));
         reply.recv().ok()
     }
 
-    /// Bytes that another member sent, as [`Frame::write`] made them.
+    /// Passes a frame from another member, as [`Frame::write`] encoded it, to the driver.
     pub fn receive(&self, frame: Bytes) {
         self.notify(Event::Frame(frame));
     }
@@ -275,7 +276,8 @@ impl Cluster {
         self.notify(Event::Unreachable { member });
     }
 
-    /// Adds, promotes or removes a member. On the leader only. Returns when the change has begun, not when it is done.
+    /// Proposes a configuration change: adds, promotes or removes a member. Leader only. Returns before the change is
+    /// committed.
     ///
     /// # Errors
     /// See [`Refused`]; `None` when the node is stopping.
@@ -283,8 +285,8 @@ impl Cluster {
         self.request(Event::Change(change))
     }
 
-    /// Gives leadership to another voter without losing a write: to `to`, or to the one that is best suited, if there is any.
-    /// Returns when another member leads or `timeout` is over.
+    /// Transfers leadership without losing a write: to `to`, or else to the most suitable voter, if there is one.
+    /// Returns when another member is the leader or `timeout` has passed.
     ///
     /// # Errors
     /// As [`Cluster::change`]. While a script or another slow command runs, this waits for its end.
@@ -309,11 +311,11 @@ impl Cluster {
                 }
             }
         }
-        Ok(()) // This node does not lead. Without a majority, a wait for another leader would be in vain.
+        Ok(()) // This node is not the leader. It does not wait for one, because there may be no majority.
     }
 
-    /// Waits until this member knows that its whole log is committed, for up to `timeout`. Only a leader can say so: without one,
-    /// this returns at once.
+    /// Waits up to `timeout` until this follower knows that its whole log is committed. Only a leader can report that,
+    /// so this returns at once if there is none.
     pub async fn await_commits(&self, timeout: Duration) {
         const POLL_INTERVAL: Duration = Duration::from_millis(1);
         let begun = tokio::time::Instant::now();
@@ -324,8 +326,8 @@ impl Cluster {
         }
     }
 
-    /// Ends this member's part in the cluster until the node is opened again: from now on it acknowledges nothing and votes for
-    /// nobody. Returns the end of its log, which is everything that others may rely on. `None` when the node is stopping.
+    /// Withdraws this member until the node is opened again: it acknowledges no more entries and grants no more votes.
+    /// Returns the end of its log, which covers everything that it has acknowledged. `None` when the node is stopping.
     pub fn withdraw(&self) -> Option<LogEnd> {
         let (sender, reply) = mpsc::sync_channel(1);
         self.send(Message::Withdraw(sender));
@@ -346,7 +348,7 @@ impl Cluster {
     }
 
     fn send(&self, message: Message) {
-        // Nobody listens once the node is stopping.
+        // The driver thread has exited if the node is stopping.
         drop(self.messages.send(message));
     }
 
@@ -354,12 +356,13 @@ impl Cluster {
         &**self.hooks.get().expect("the hooks are set before the threads start")
     }
 
-    /// Keeps the live state from being loaded anew while the guard lives.
+    /// Prevents a reload of the live state until the guard is dropped.
     pub(crate) fn lock_state(&self) -> MutexGuard<'_, ()> {
         self.maintenance.lock()
     }
 
-    /// Whether commands that need room are refused while the device is full. Until that is decided, they use what room there is.
+    /// Whether commands that add data are refused while the disk is full. While a leadership transfer may still help,
+    /// they use the remaining space.
     pub(crate) fn refuses_growth(&self) -> bool {
         self.refuses_growth.load(Ordering::Relaxed)
     }
@@ -368,7 +371,8 @@ impl Cluster {
         Position::from_raw(self.applied_end.load(Ordering::Acquire))
     }
 
-    /// See [`View::applied`]. Under load the applier always has work, and then the driver does not know.
+    /// The value of [`View::applied`]. Under load the applier is never idle, so the driver reports 0, and the applier's
+    /// own index is used.
     fn applied_index(&self, driver: &Driver) -> u64 {
         match driver.applied() {
             0 if self.is_readable() => self.applied_index.load(Ordering::Acquire),
@@ -376,13 +380,13 @@ impl Cluster {
         }
     }
 
-    /// How often the live state was loaded.
+    /// The number of loads of the live state.
     pub(crate) fn loads(&self) -> u64 {
         self.drafts.lock().loads
     }
 
-    /// Waits until the drafts of a checkpoint, begun after `loads`, may take effect. Returns false when they are void, or
-    /// `is_stopping` and no majority answers.
+    /// Waits until a written checkpoint may be installed. `loads` is the value of [`Cluster::loads`] when it began.
+    /// Returns false if the live state was reloaded since, or if the node is stopping and no majority answers.
     pub(crate) fn await_checkpoint(&self, loads: u64, shown: Position, is_stopping: impl Fn() -> bool) -> bool {
         const QUIET_WAIT: Duration = Duration::from_millis(200);
         const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(2);
@@ -402,19 +406,19 @@ impl Cluster {
         drafts.loads == loads
     }
 
-    /// A checkpoint took effect. Waits until the log has forgotten what it does not need any more.
+    /// Reports that a checkpoint was installed, and waits until the driver has compacted the log.
     pub(crate) fn checkpoint_installed(&self, start: Position, keep: Position) {
         self.drafts.lock().is_log_compacted = false;
         self.notify(Event::CheckpointInstalled { start, keep });
         let mut drafts = self.drafts.lock();
         while !drafts.is_log_compacted {
             if self.drafts_changed.wait_for(&mut drafts, ELECTION).timed_out() {
-                return; // The log keeps more for now.
+                return; // The log keeps its segments until a later checkpoint.
             }
         }
     }
 
-    /// Segments that end before this are of no use to the log.
+    /// The log does not need segments that end before this position.
     pub(crate) fn log_start(&self) -> Position {
         Position::from_raw(self.log_start.load(Ordering::Acquire))
     }
@@ -444,7 +448,7 @@ impl Node {
     /// Begins to take part in the cluster, if this node belongs to one.
     ///
     /// # Panics
-    /// When called twice, or when the system gives no threads.
+    /// When called twice, or when the system cannot start a thread.
     pub fn start_cluster(self: &Arc<Self>, hooks: Arc<dyn ClusterHooks>) {
         let Some(cluster) = &self.cluster else { return };
         let Start { driver, messages, jobs } = cluster.start.lock().take().expect("a member begins once");
@@ -458,7 +462,7 @@ impl Node {
         ]);
     }
 
-    /// Where the log is cut for members that are behind: [`LOG_KEEP_BYTES`] before the end.
+    /// The position from which the log is kept for members that are behind: about [`LOG_KEEP_BYTES`] before the end.
     pub(crate) fn log_keep(&self) -> Position {
         let (mut bytes, mut keep) = (0, Position::ZERO);
         for segment in self.journal.segments().into_iter().rev() {
@@ -472,7 +476,8 @@ impl Node {
     }
 }
 
-/// What a member begins with. No command runs before it leads. `seed` is random.
+/// Opens the driver of a member, and closes the partitions, so that no command runs until it is the leader. `seed` is
+/// random.
 pub(crate) fn open(member: OpenedMember, seed: u64, tail: Position, keyspace: &Keyspace) -> Result<Cluster, OpenError> {
     let OpenedMember { vote, members, entries, features } = member;
     keyspace.ids().for_each(|id| keyspace.lock(id).is_closed = true);

@@ -80,7 +80,7 @@ impl StatusPublisher {
     }
 }
 
-/// Voters besides this node that have the log up to the entry `index`.
+/// The number of other voters that have the log up to the entry `index`.
 fn copies(members: &[MemberStatus], me: MemberId, index: Option<u64>) -> usize {
     let Some(index) = index else { return 0 };
     let has_it = |one: &&MemberStatus| {
@@ -90,8 +90,8 @@ fn copies(members: &[MemberStatus], me: MemberId, index: Option<u64>) -> usize {
 }
 
 impl Cluster {
-    /// The state of the cluster at the driver's last turn. Does not wait. `silent_ns` is `None` for members that this node
-    /// does not hear from.
+    /// The state of the cluster as last published, at most about one tick ago. Does not wait. `silent_ns` is `None` for
+    /// members that this node does not hear from.
     pub fn cached_view(&self) -> Arc<View> {
         Arc::clone(&self.cached_view.lock())
     }
@@ -101,8 +101,8 @@ impl Cluster {
         self.gate.committed()
     }
 
-    /// Waits until `wanted` other voters have everything before `end` on disk. Returns how many have. On a node that does
-    /// not lead, it waits forever.
+    /// Waits until `wanted` other voters have everything before `end` on disk. Returns how many have it. On a node that
+    /// is not the leader, it waits forever.
     pub async fn copies(&self, end: Position, wanted: usize) -> usize {
         let (reply, counted) = oneshot::channel();
         self.propose();

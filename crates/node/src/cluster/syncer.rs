@@ -1,4 +1,4 @@
-//! The syncer's thread: syncs the journal before entries are acknowledged, whatever the sync mode.
+//! The syncer thread: syncs the journal before entries are acknowledged, whatever the sync mode.
 
 use crate::node::Node;
 use journal::Position;
@@ -6,7 +6,7 @@ use parking_lot::{Condvar, Mutex};
 use replication::Event;
 use std::time::Duration;
 
-/// What the syncer is asked for.
+/// The pending request to the syncer thread.
 #[derive(Default)]
 pub(super) struct Syncer {
     state: Mutex<State>,
@@ -51,7 +51,7 @@ pub(super) fn run(node: &Node) {
                 if node.is_stopping() {
                     return;
                 }
-                // The device has no room. What waits in memory is not acknowledged until there is some.
+                // The disk is full. The records wait in memory, and are not acknowledged until there is space.
                 std::thread::sleep(Duration::from_millis(journal::RETRY_MS));
             }
         }

@@ -15,12 +15,13 @@ pub(super) struct UncommittedTail {
 }
 
 impl UncommittedTail {
-    /// Leadership has ended: writes up to `end` are shown, and those up to `committed` are certain.
+    /// Records that leadership has ended. The live state contains the writes up to `end`, and those up to `committed`
+    /// are committed.
     pub(super) fn begin(&self, committed: Position, end: Position) {
         self.end.store(if committed < end { end.to_raw() } else { 0 }, Ordering::Release);
     }
 
-    /// What is shown up to `certain` is committed.
+    /// Records that the live state is committed up to `certain`.
     pub(super) fn resolve(&self, certain: Position) {
         let is_over = |end: u64| (end <= certain.to_raw()).then_some(0);
         // If this fails, the tail remains.

@@ -408,7 +408,7 @@ impl Node {
             }
             Action::StartServing { term, raise } => self.serve(term, raise),
             Action::PauseWrites if self.is_busy => self.driver.pause_failed(),
-            Action::PauseWrites => self.close_doors(),
+            Action::PauseWrites => self.close_partitions(),
             Action::StopServing => self.stop(),
             Action::Load { job, entries } => {
                 (self.is_loaded, self.draft, self.drafted) = (false, Draft::default(), None);
@@ -479,11 +479,11 @@ impl Node {
         self.unsettled.doubt_end = Some(effects_end).filter(|end| self.unsettled.committed < *end);
         self.unsettled.reigns = false;
         self.store.end_era();
-        self.close_doors();
+        self.close_partitions();
         self.epoch.fetch_add(1, Ordering::Relaxed);
     }
 
-    fn close_doors(&mut self) {
+    fn close_partitions(&mut self) {
         self.set_serving(false);
         let end = self.journal.effects_end();
         self.applied_end = self.applied_end.max(end);

@@ -325,7 +325,8 @@ pub(super) async fn receive_snapshot(coordinator: &Coordinator, mut stream: Stre
     let own = tokio::task::block_in_place(|| cluster.withdraw()).ok_or(io::ErrorKind::Interrupted)?;
     let marked = received_members(&coordinator.data_dir).and_then(|members| {
         // A storage member may have had a log. Its member list shows how far that went.
-        if own <= theirs && (coordinator.node.has_keys() || cluster.members().accepts_snapshot(cluster.me(), &members)) {
+        if own <= theirs && (coordinator.node.has_keys() || cluster.members().accepts_snapshot(cluster.me(), &members))
+        {
             mark_complete(&coordinator.data_dir)
         } else {
             Err(io::Error::other("this node's log is ahead of the snapshot"))

@@ -15,7 +15,7 @@ use journal::{HEADER_BYTES, Journal, Position, Record, SegmentId, record_bytes, 
 use node::cluster::Cluster;
 use node::manifest::Features;
 use node::{Node, blob_files};
-use replication::{Entry, LogEnd, EntryRecord};
+use replication::{Entry, EntryRecord, LogEnd};
 use std::collections::VecDeque;
 use std::fs::File;
 use std::io;
