@@ -4,15 +4,17 @@
 
 use crate::Plant;
 use crate::cluster::node::Node;
-use crate::controller::{Message, Pending, Step};
+use crate::control::Message;
 use crate::host::Host;
-use crate::world::{Ticket, VOTER_COUNT, World, group_id, member};
+use crate::world::{Ticket, VOTER_COUNT, World, group_id, member, node_at};
 use journal::Position;
 use keyspace::share::SPLIT_ROW;
 use keyspace::{Begin, CATALOG_PARTITION, Share, Tx};
 use node::cluster::LeaderEpoch;
 use node::split::{Split, SplitHost, activate, conclude};
 use replication::{MemberId, Members, Role};
+use sharding::steps::{Progress, Step};
+use sharding::{PendingShard, member_on};
 use std::io;
 use std::sync::Arc;
 
@@ -29,7 +31,7 @@ pub struct Attempt {
 
 struct Task {
     child: u32,
-    pending: Pending,
+    pending: PendingShard,
     split: Split<Host>,
     parent: Arc<Host>,
     /// The child's first replica, and its epoch once it leads.
@@ -62,6 +64,10 @@ pub struct Request {
     is_done: bool,
 }
 
+fn outcome_of(is_done: bool) -> Progress {
+    if is_done { Progress::Done } else { Progress::Canceled(String::new()) }
+}
+
 fn voter_count(node: &Node) -> usize {
     node.driver.members().list().iter().filter(|member| member.role == Role::Voter).count()
 }
@@ -92,22 +98,26 @@ impl Task {
 impl World {
     /// Takes the steps that have arrived, and answers those whose outcome is committed.
     pub fn answer_requests(&mut self, place: usize) {
-        for message in self.controller.receive(self.now, place) {
-            let shard = message.shard();
+        for message in self.control.receive(self.now, place) {
+            let shard = message.shard;
             let Some(host) = self.replica(place, shard).filter(|node| node.serves()).map(|node| Host::of(node)) else {
                 continue;
             };
             let outcome = match message.step {
-                Step::Split { is_wanted } => self.ask(place, &host, &message, is_wanted),
-                Step::Activate => {
-                    if host.keyspace().share() != message.pending.share {
+                Step::Change(action, ref expected) => {
+                    self.begin_change(place, message.clone(), action, expected);
+                    None
+                }
+                Step::Split { child, pending, is_wanted } => self.ask(place, &host, child, pending, is_wanted),
+                Step::Activate(share) => {
+                    if host.keyspace().share() != share {
                         self.count("activations by the controller");
                     }
-                    activate_with(self.plant, &host, message.pending.share).ok().map(|end| (true, end))
+                    activate_with(self.plant, &host, share).ok().map(|end| (true, end))
                 }
             };
             match outcome {
-                Some((false, _)) if self.plant == Plant::UncommittedCancel => self.answer(message, false),
+                Some((false, _)) if self.plant == Plant::UncommittedCancel => self.answer(message, outcome_of(false)),
                 Some((is_done, end)) => {
                     let ticket = self.settle(place, shard, end);
                     self.machines[place].requests.push(Request { message, ticket, is_done });
@@ -117,7 +127,7 @@ impl World {
         }
         for request in std::mem::take(&mut self.machines[place].requests) {
             if self.has_passed(request.ticket) {
-                self.answer(request.message, request.is_done);
+                self.answer(request.message, outcome_of(request.is_done));
             } else if self.now < request.message.due + WAIT_STEPS_MAX {
                 self.machines[place].requests.push(request);
             }
@@ -125,8 +135,14 @@ impl World {
     }
 
     /// Begins a split if it is new. Unless it runs and is wanted, returns whether it is done, and the position to commit.
-    fn ask(&mut self, place: usize, host: &Host, message: &Message, is_wanted: bool) -> Option<(bool, Position)> {
-        let Message { child, pending, .. } = *message;
+    fn ask(
+        &mut self,
+        place: usize,
+        host: &Host,
+        child: u32,
+        pending: PendingShard,
+        is_wanted: bool,
+    ) -> Option<(bool, Position)> {
         let last = self.machines[place].attempts.get(&pending.parent).map(|last| (last.child, last.task.is_some()));
         if last.is_some_and(|(last, runs)| runs && last < child) {
             return None;
@@ -146,7 +162,7 @@ impl World {
         conclude(host, child).ok()
     }
 
-    fn begin(&mut self, place: usize, child: u32, pending: Pending) -> Option<Task> {
+    fn begin(&mut self, place: usize, child: u32, pending: PendingShard) -> Option<Task> {
         let mut parent = Host::of(self.replica(place, pending.parent)?);
         if self.plant == Plant::LaterParentTerm {
             parent.freeze_epoch();
@@ -189,7 +205,7 @@ impl World {
 
     /// Returns the next phase, or `None` if the task ends.
     fn advance(&mut self, place: usize, task: &mut Task) -> Option<Phase> {
-        let (plant, waited, Pending { parent, share, .. }) = (self.plant, self.now - task.since, task.pending);
+        let (plant, waited, PendingShard { parent, share, .. }) = (self.plant, self.now - task.since, task.pending);
         let wait = (waited < WAIT_STEPS_MAX).then_some(task.phase);
         if plant == Plant::LaterChildTerm && self.child_of(place, task).is_some_and(|child| !child.serves()) {
             return match task.phase {
@@ -209,7 +225,11 @@ impl World {
                     return wait;
                 }
                 task.split.begin_copying();
-                let members = Members::new(group_id(task.child), 0, vec![member(MemberId(1), Role::Voter, place)]);
+                let members = Members::new(
+                    group_id(task.child),
+                    0,
+                    vec![member(member_on(node_at(place), MemberId(0)), Role::Voter)],
+                );
                 let child = node.fork(task.split.selection(), &members, seed);
                 task.replica = Some((Host::of(&child), LeaderEpoch::default()));
                 self.machines[place].replicas.insert(task.child, child);

@@ -29,7 +29,7 @@ impl World {
     pub fn heal(&mut self) {
         self.is_healthy = true;
         self.faults = Faults::default();
-        (self.controller.absent_until, self.controller.withdrawn_until) = (0, 0);
+        (self.control.absent_until, self.control.withdrawn_until) = (0, 0);
         for machine in &mut self.machines {
             (machine.paused_until, machine.stalled_until) = (0, 0);
             machine.down_until = machine.down_until.map(|_| 0);
@@ -73,7 +73,7 @@ impl World {
 
     /// Sometimes pauses a leader for long, before it hears of a split that is planned.
     pub fn aim_pause(&mut self, place: usize) {
-        if !self.is_healthy && self.machines[place].runs(self.now) && self.dice.chance(60) {
+        if !self.is_healthy && self.machines[place].runs(self.now) && self.dice.chance(120) {
             self.machines[place].paused_until = self.now + 300;
             self.count("pauses");
         }
@@ -81,7 +81,7 @@ impl World {
 
     /// Sometimes isolates a child's leader before it gets the last batches. It leads again later, without them.
     pub fn aim_isolation(&mut self, place: usize, child: u32) {
-        if !self.is_healthy && self.dice.chance(80) {
+        if !self.is_healthy && self.dice.chance(120) {
             self.faults.isolated = (self.now + 10 + self.dice.below(70), place, child);
             self.faults.returns.push((self.now + 80, place, child));
         }
@@ -120,12 +120,12 @@ impl World {
             2 | 5 => self.partition(is_aimed.then_some(place), until),
             6 if is_aimed && !self.faults.has_lost_machine => {
                 self.machines[place] = Machine::default();
-                (self.faults.has_lost_machine, self.controller.lost_at) = (true, self.now);
+                (self.faults.has_lost_machine, self.lost_at) = (true, self.now);
                 self.count("lost machines");
             }
             6 | 7 => {
                 // The split is slow enough for the cancellation to overtake it.
-                (self.controller.withdrawn_until, self.machines[place].stalled_until) = (until, self.now + 15);
+                (self.control.withdrawn_until, self.machines[place].stalled_until) = (until, self.now + 15);
                 self.count("withdrawn goals");
             }
             8 => {
@@ -146,7 +146,7 @@ impl World {
         }
         self.faults.returns.push((self.now + 70, place, shard));
         self.machines[place].stalled_until = self.now + 110 * self.dice.below(2);
-        self.controller.absent_until = self.now + 150;
+        self.control.absent_until = self.now + 150;
     }
 
     /// Asks the leader of a shard to hand over to a machine. Returns whether that machine leads already.
@@ -186,9 +186,9 @@ impl World {
     fn crash(&mut self, place: usize, loss: Option<u64>, until: u64) {
         let machine = &mut self.machines[place];
         machine.replicas.values_mut().for_each(|node| node.crash(loss));
-        machine.attempts.clear();
-        machine.requests.clear();
-        (machine.down_until, machine.paused_until) = (Some(until), 0);
+        let (replicas, map) = (std::mem::take(&mut machine.replicas), std::mem::take(&mut machine.map));
+        let stalled_until = machine.stalled_until;
+        *machine = Machine { replicas, map, down_until: Some(until), stalled_until, ..Machine::default() };
         self.count(if loss.is_some() { "power cuts" } else { "kills" });
     }
 }

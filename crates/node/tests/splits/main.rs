@@ -2,14 +2,17 @@
 //!
 //! Database 0 leaves shard 0 and is halved until it has four shards. Database 1 stays. Each replica is the node of the
 //! simulation in `replication/tests`: the real driver, journal and keyspace on a simulated disk. The steps of a split are the
-//! real `node::split`. The tasks of `service::cluster::shards` that call them are models.
+//! real `node::split`. The controller, the map and the reports are those of `sharding`. The asynchronous tasks around them are
+//! models.
 //!
 //! | file | contents |
 //! |---|---|
 //! | `world` | machines, replicas and clients |
 //! | `faults` | kills, power cuts, pauses, partitions, transfers of leadership, and the loss of a machine |
 //! | `attempt` | a model of `shards/split.rs`: the task of the parent's leader |
-//! | `controller` | a model of the controller, the map and the supervisor |
+//! | `control` | runs the controller, and carries out its tasks over a faulty network |
+//! | `supervisor` | a model of `shards/supervisor.rs`: reports, snapshots and deletions |
+//! | `members` | carries out changes of members |
 //! | `host` | lets `node::split` work on a simulated replica |
 //! | `verdict` | the checks |
 //!
@@ -19,9 +22,11 @@ mod attempt;
 #[path = "../../../replication/tests/cluster/mod.rs"]
 #[expect(dead_code, reason = "the tests of `replication` use the rest of it")]
 mod cluster;
-mod controller;
+mod control;
 mod faults;
 mod host;
+mod members;
+mod supervisor;
 mod verdict;
 mod world;
 
@@ -58,21 +63,21 @@ enum Plant {
 
 /// Each planted bug, and a seed that finds it.
 const FOUND: [(Plant, u64); 11] = [
-    (Plant::NoHold, 0),
-    (Plant::DecideEarly, 9),
-    (Plant::DecideUnreplicated, 5),
-    (Plant::LaterParentTerm, 4),
-    (Plant::LaterChildTerm, 8),
-    (Plant::ServeBeforeDecision, 3),
-    (Plant::ServeBeforeCommit, 8),
-    (Plant::UncommittedCancel, 28),
-    (Plant::UnstoredCancel, 20),
-    (Plant::RaiseInChild, 1),
-    (Plant::NoRaiseAtActivation, 4),
+    (Plant::NoHold, 1),
+    (Plant::DecideEarly, 5),
+    (Plant::DecideUnreplicated, 15),
+    (Plant::LaterParentTerm, 0),
+    (Plant::LaterChildTerm, 9),
+    (Plant::ServeBeforeDecision, 0),
+    (Plant::ServeBeforeCommit, 10),
+    (Plant::UncommittedCancel, 17),
+    (Plant::UnstoredCancel, 6),
+    (Plant::RaiseInChild, 0),
+    (Plant::NoRaiseAtActivation, 8),
 ];
 
 /// What the seeds must cover together.
-const EVENTS: [&str; 14] = [
+const EVENTS: [&str; 20] = [
     "acknowledged writes",
     "answered reads",
     "splits",
@@ -87,6 +92,12 @@ const EVENTS: [&str; 14] = [
     "partitions",
     "transfers",
     "lost machines",
+    "lost voters",
+    "moved replicas",
+    "lost reports",
+    "late reports",
+    "repeated reports",
+    "splits that another controller continues",
 ];
 
 /// Runs every other seed from `first` on.

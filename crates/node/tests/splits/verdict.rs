@@ -19,34 +19,39 @@ impl World {
         Ok(())
     }
 
-    /// Checks that all splits are done, and that each shard has the share in the map and three equal voters.
+    /// Checks that all splits are done, that each shard has the share in the map and three equal voters, and that the
+    /// controller is at rest.
     pub fn check_converged(&self) -> Result<(), String> {
-        let map = &self.controller.map;
-        if !map.is_complete() {
+        let map = &self.control.map;
+        if !self.control.is_complete() {
             return Err(format!("the splits do not finish: {map:?}"));
         }
-        for (shard, share) in &map.active {
-            let [place] = self.leaders(*shard)[..] else { return Err(format!("shard {shard} has no leader")) };
-            let leader = &self.machines[place].replicas[shard];
-            if leader.keyspace.share() != *share {
+        for (shard, share) in map.active() {
+            let [place] = self.leaders(shard)[..] else { return Err(format!("shard {shard} has no leader")) };
+            let leader = &self.machines[place].replicas[&shard];
+            if leader.keyspace.share() != share {
                 return Err(format!("shard {shard} has {:?} instead of {share:?}", leader.keyspace.share()));
             }
             let voters = leader.driver.members().list().iter().filter(|member| member.role == Role::Voter);
-            let places = voters.filter_map(|voter| self.place_of(*shard, voter.id));
-            let dumps: Vec<String> = places.map(|place| self.machines[place].replicas[shard].dump()).collect();
+            let places = voters.filter_map(|voter| self.place_of(shard, voter.id));
+            let dumps: Vec<String> = places.map(|place| self.machines[place].replicas[&shard].dump()).collect();
             if dumps.len() != VOTER_COUNT || dumps.iter().any(|dump| *dump != dumps[0]) {
                 return Err(format!("the {} voters of shard {shard} are too few, or differ", dumps.len()));
             }
         }
+        let plan = &self.machines[self.leaders(0)[0]].plan;
+        if !plan.as_ref().is_some_and(|plan| plan.is_settled) {
+            return Err(format!("the controller does not come to rest: {plan:?}"));
+        }
         let mut shards = self.machines.iter().flat_map(|machine| machine.replicas.keys());
-        let left = shards.find(|shard| !map.active.contains_key(shard));
+        let left = shards.find(|shard| map.share_of(**shard).is_none());
         left.map_or(Ok(()), |shard| Err(format!("a replica of the canceled shard {shard} is left")))
     }
 
     /// Checks that only its owner has each key, and that all replies to clients were linearizable.
     pub fn check_history(&mut self) -> Result<(), String> {
         let mut finals = vec![Vec::new(); KEYS.len()];
-        for (shard, share) in self.controller.map.active.clone() {
+        for (shard, share) in self.control.map.clone().active() {
             let leader = self.replica(self.leaders(shard)[0], shard).expect("it leads");
             for (key, (db, name)) in KEYS.into_iter().enumerate() {
                 leader.db = db;

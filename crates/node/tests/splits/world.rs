@@ -9,18 +9,26 @@ use crate::cluster::judge::{Call, Op};
 use crate::cluster::net::Net;
 use crate::cluster::node::Node;
 use crate::cluster::plant;
-use crate::controller::{Controller, Map};
+use crate::control::{Control, Running};
 use crate::faults::Faults;
+use crate::members::Changing;
 use base::DbId;
 use base::slot::slot_of;
 use bytes::Bytes;
 use journal::Position;
 use keyspace::{CATALOG_PARTITION, Share};
+use placement::{Layout, NodeId, Ring, RingNode};
 use replication::{ClusterId, Event, Member, MemberId, Members, Role, Vote};
+use sharding::controller::Controller;
+use sharding::reports::{Plan, Reports};
+use sharding::{ShardMap, node_of};
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 pub const MACHINE_COUNT: usize = 4;
 pub const VOTER_COUNT: usize = 3;
+/// Database 0 is to have so many shards.
+pub const SHARD_COUNT: u16 = 4;
 /// Database 0 has a key in each quarter of the slots.
 pub const KEYS: [(DbId, &[u8]); 6] =
     [(DbId(0), b"b"), (DbId(0), b"c"), (DbId(0), b"d"), (DbId(0), b"a"), (DbId(1), b"e"), (DbId(1), b"f")];
@@ -43,8 +51,14 @@ pub struct Machine {
     /// The last split of each parent that this process has begun.
     pub attempts: BTreeMap<u32, Attempt>,
     pub requests: Vec<Request>,
+    pub changes: Vec<Changing>,
     /// Its copy of the map, which lags.
-    pub map: Map,
+    pub map: ShardMap,
+    pub reports: Reports,
+    /// It has turns only while this machine leads shard 0.
+    pub controller: Controller,
+    pub tasks: Vec<Running>,
+    pub plan: Option<Plan>,
     /// The step at which its process starts again, if it was killed.
     pub down_until: Option<u64>,
     pub paused_until: u64,
@@ -62,8 +76,14 @@ pub struct World {
     pub dice: Dice,
     pub net: Net,
     pub machines: Vec<Machine>,
-    pub controller: Controller,
+    pub control: Control,
+    /// The ring and the settings, without the states of the nodes.
+    pub layout: Layout,
+    /// The reports on their way: when and where each arrives.
+    pub reports: Vec<(u64, usize, Vec<u8>)>,
     pub faults: Faults,
+    /// The step at which a machine was lost.
+    pub lost_at: u64,
     pub is_healthy: bool,
     pub calls: Vec<Call>,
     /// The last element of each version of a key that any leader has written, committed or not.
@@ -84,7 +104,7 @@ pub fn run(seed: u64, plant: Plant, counts: &mut Counts) -> Result<u64, String> 
     let mut faults_end = FAULTY_STEPS_MAX;
     while world.now < faults_end {
         world.step()?;
-        if world.controller.map.is_complete() {
+        if world.control.is_complete() {
             faults_end = faults_end.min(world.now + AFTERMATH_STEPS);
         }
     }
@@ -103,13 +123,20 @@ pub fn run(seed: u64, plant: Plant, counts: &mut Counts) -> Result<u64, String> 
     Ok(world.trace)
 }
 
-/// A member whose address is the number of its machine.
-pub fn member(id: MemberId, role: Role, machine: usize) -> Member {
-    Member { id, role, address: machine.to_string() }
+pub fn node_at(place: usize) -> NodeId {
+    place as u64 + 1
+}
+
+pub fn place_of_node(node: NodeId) -> usize {
+    node as usize - 1
+}
+
+pub fn member(id: MemberId, role: Role) -> Member {
+    Member { id, role, address: format!("node {}", node_of(id)) }
 }
 
 pub fn machine_of(member: &Member) -> usize {
-    member.address.parse().expect("a number")
+    place_of_node(node_of(member.id))
 }
 
 pub fn group_id(shard: u32) -> ClusterId {
@@ -129,20 +156,26 @@ impl Machine {
 impl World {
     fn new(seed: u64, plant: Plant) -> World {
         let mut dice = Dice(seed);
-        let voters = (0..VOTER_COUNT).map(|place| member(MemberId(place as u64 + 1), Role::Voter, place));
+        let voters = (0..VOTER_COUNT).map(|place| member(MemberId(node_at(place)), Role::Voter));
         let members = Members::new(group_id(0), 0, voters.collect());
         let mut machines: Vec<Machine> = (0..MACHINE_COUNT).map(|_| Machine::default()).collect();
         for voter in members.list() {
             let node = Node::create(Vote::new(members.cluster, voter.id), &members, dice.roll(), plant::Plant::Nothing);
             machines[machine_of(voter)].replicas.insert(0, node);
         }
+        let on_ring = |place| RingNode { id: node_at(place), seed: dice.roll(), weight: 1, zone: String::new() };
+        let ring = Arc::new(Ring::new((0..MACHINE_COUNT).map(on_ring).collect()));
+        let layout = Layout { ring, states: BTreeMap::new(), copies: VOTER_COUNT, balances: dice.chance(500) };
         World {
             plant,
             now: 0,
             dice,
             net: Net::default(),
             machines,
-            controller: Controller::default(),
+            control: Control::default(),
+            layout,
+            reports: Vec::new(),
+            lost_at: 0,
             faults: Faults::default(),
             is_healthy: false,
             calls: Vec::new(),
@@ -193,7 +226,8 @@ impl World {
 
     fn step(&mut self) -> Result<(), String> {
         self.inject_faults();
-        self.control();
+        self.set_goal();
+        self.repair_main();
         for place in 0..MACHINE_COUNT {
             self.machines[place].replicas.values().for_each(|node| node.pass_ms(STEP_MS));
             if self.machines[place].runs(self.now) {
@@ -226,6 +260,7 @@ impl World {
             self.run_threads(place, shard)?;
         }
         self.supervise(place);
+        self.run_controller(place);
         self.strike(place);
         Ok(())
     }
@@ -236,6 +271,7 @@ impl World {
 
     fn serve(&mut self, place: usize) -> Result<(), String> {
         self.answer_requests(place);
+        self.advance_changes(place);
         self.advance_splits(place);
         for shard in self.shards_on(place) {
             // In some periods a shard has no writes, so that no commit delays its reads or its split.
