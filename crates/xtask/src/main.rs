@@ -3,6 +3,7 @@
 //! Deliberately not here: anything a user of Larder needs. The tests under `tests/` also run directly with pytest;
 //! see `docs/testing.md`.
 
+mod areas;
 mod cycles;
 mod dist;
 mod edges;
@@ -22,7 +23,8 @@ use step::{Failure, cargo, step};
 const HELP: &str = "\
 usage: cargo xtask <chore>
 
-  test    the tests of all crates, then real clients against the server; says what it skipped
+  test    the tests of all crates, then real clients against the server; says what it skipped;
+          `test AREA` runs the Rust and Python tests of one area, and an unknown area lists them
   ci      what CI runs after `test`: format, lints, tidiness, documentation, licences, a check of fuzz/, and
           all other tests under tests/ that are not marked `slow`
   dist    builds a release and writes what people install to target/dist: an archive, a Debian package and their
@@ -55,7 +57,7 @@ This takes three steps. On two cores they need about fifteen minutes the first t
 fn main() -> ExitCode {
     let chore = std::env::args().nth(1).unwrap_or_default();
     let done = match chore.as_str() {
-        "test" => test(),
+        "test" => std::env::args().nth(2).map_or_else(test, |area| areas::test(&area)),
         "ci" => ci(),
         "tidy" => tidy_step(),
         "cycles" => print_cycles(std::env::args().nth(2).as_deref()),

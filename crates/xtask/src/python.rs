@@ -93,6 +93,12 @@ pub fn client_tests() -> Result<(), Failure> {
     step("real clients", pytest(&program_under_test()?, "not slow").args(["tests/resp", "--override-ini", &files]))
 }
 
+/// Runs the tests in some folders of `tests/`, one at a time, except the slow ones.
+pub fn folder_tests(folders: &[&str]) -> Result<(), Failure> {
+    let paths: Vec<String> = folders.iter().map(|folder| format!("tests/{folder}")).collect();
+    step(&paths.join(", "), pytest(&program_under_test()?, "not slow").args(&paths))
+}
+
 /// Runs all tests except those of [`client_tests`] and the slow ones, which it lists. pytest lists skipped tests.
 pub fn ci_tests() -> Result<(), Failure> {
     let larder = program_under_test()?;

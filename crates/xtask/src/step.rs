@@ -29,6 +29,13 @@ pub enum Failure {
         /// What was wrong with it.
         what: String,
     },
+    /// The command line names an area of tests that does not exist.
+    UnknownArea {
+        /// The name.
+        name: String,
+        /// A description of each area that exists.
+        areas: Vec<String>,
+    },
     /// The repository breaks some of its own rules. Each one was printed.
     Untidy {
         /// How many.
@@ -42,6 +49,9 @@ impl fmt::Display for Failure {
             Failure::Io { what, source } => write!(f, "{what}: {source}"),
             Failure::Step { name, status } => write!(f, "{name} failed with {status}"),
             Failure::Metadata { what } => write!(f, "cargo metadata is not understood: {what}"),
+            Failure::UnknownArea { name, areas } => {
+                write!(f, "there is no area `{name}`. The areas are:\n{}", areas.join("\n"))
+            }
             Failure::Untidy { count } => write!(f, "{count} untidy places"),
         }
     }
