@@ -21,7 +21,7 @@
 //! - A file `new/<id>` is whole and synced, or this process is writing it. A received one has the sender's checksum.
 //! - A committed name has a piece here, or a file in `wanted`, before a checkpoint takes effect that shows it.
 
-use crate::piece::ReadError;
+use crate::blob_file::ReadError;
 use crate::store::{GONE_DIR, NEW_DIR, Store, found, gone_path, home_dir, home_path, new_path};
 use crate::writer::Writer;
 use base::PieceId;

@@ -14,7 +14,7 @@
 //!
 //! Invariant: a member that has become placed stays so.
 
-use crate::piece::{Piece, ReadError};
+use crate::blob_file::{Piece, ReadError};
 use crate::store::{NEW_DIR, Store, Unnamed, found, home_path, new_path};
 use base::PieceId;
 use base::checksum::Crc64;

@@ -7,7 +7,7 @@
 //!
 //! Invariant: a retained piece never counts as a copy. Only [`Store::open_retained`] finds it.
 
-use crate::piece::{Piece, ReadError};
+use crate::blob_file::{Piece, ReadError};
 use crate::store::{Store, found};
 use base::PieceId;
 use std::io;

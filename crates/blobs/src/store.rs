@@ -2,7 +2,7 @@
 
 use crate::held::Holds;
 use crate::members::{Spread, Wanted};
-use crate::piece::{Piece, ReadError};
+use crate::blob_file::{Piece, ReadError};
 use crate::placed::Placed;
 use crate::space::{Promise, Space};
 use crate::writer::Writer;

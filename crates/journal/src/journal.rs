@@ -25,7 +25,7 @@ use base::Wait;
 use env::{Clock, Disk};
 use parking_lot::{Condvar, Mutex, MutexGuard};
 
-use crate::catalog::{Catalog, SegmentInfo};
+use crate::segment_table::{Catalog, SegmentInfo};
 use crate::error::Error;
 use crate::flush::Pace;
 use crate::position::{Position, SEGMENT_BYTES_MAX, SEGMENT_BYTES_MIN, SegmentId};

@@ -28,7 +28,7 @@
 //! - No direct I/O: the page cache is what lets an acknowledged write survive `kill -9`.
 
 mod beyond;
-mod catalog;
+mod segment_table;
 mod error;
 mod flush;
 mod journal;
@@ -49,7 +49,7 @@ mod window;
 #[cfg(test)]
 mod tests;
 
-pub use catalog::{SEGMENTS_OPEN_MAX, SegmentInfo};
+pub use segment_table::{SEGMENTS_OPEN_MAX, SegmentInfo};
 pub use env::ReadMode;
 pub use error::{BoxError, Error, is_space};
 pub use flush::{MARK_MS, RETRY_MS, SYNC_INTERVAL_MS};

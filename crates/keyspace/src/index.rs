@@ -14,7 +14,7 @@
 
 use crate::entry::{Entry, EntryMut, EntryRef, Meta, Payload, Slot, Stored};
 use crate::hasher::hash_bytes;
-use crate::patience;
+use crate::yielding;
 use crate::slab::{self, Slabs};
 use crate::table::{Place, Table, point_of};
 use crate::value::{Kind, Value};
@@ -468,7 +468,7 @@ impl Drop for Index {
         }
         let table = std::mem::take(&mut self.table);
         table.each(|slot| {
-            patience::before_each();
+            yielding::before_each();
             // SAFETY: each slot is freed once, and the table is not used again.
             drop(unsafe { self.free(Slot(slot).into_entry()) });
         });

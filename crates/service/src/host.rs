@@ -31,7 +31,7 @@ use commands::messages::tracking::Tracking;
 use commands::{Scripts, Surroundings};
 use config::{SettingId, Settings, replace_file};
 use env::{Entropy, RealEntropy};
-use keyspace::figures::Figures;
+use keyspace::stats::Figures;
 use node::Node;
 use parking_lot::Mutex;
 use std::sync::Arc;

@@ -15,7 +15,7 @@ use crate::messages::tracking::{Tracking, TrackingView};
 use crate::scripts::cache::Scripts;
 use base::Waits;
 use base::{DbId, PieceId, TimeMs};
-use keyspace::figures::Figures;
+use keyspace::stats::Figures;
 use std::sync::Arc;
 use wire::reply::Protocol;
 

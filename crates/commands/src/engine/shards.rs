@@ -4,7 +4,7 @@
 
 use base::DbId;
 use keyspace::Share;
-use keyspace::figures::Figures;
+use keyspace::stats::Figures;
 
 /// One replica of a shard.
 #[derive(Clone, Debug, PartialEq, Eq)]

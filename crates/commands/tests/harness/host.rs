@@ -21,7 +21,7 @@ use commands::groups::table;
 use commands::messages::channels::{Channels, Receiver, SubscriptionCounts};
 use commands::messages::tracking::Tracking;
 use env::Clock;
-use keyspace::figures::Figures;
+use keyspace::stats::Figures;
 use sim::SimClock;
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};

@@ -13,7 +13,7 @@
 use super::Field;
 use super::block::Block;
 use crate::hasher::hash_bytes;
-use crate::patience;
+use crate::yielding;
 use crate::table::{Place, Slots, Table, TableBytes};
 use base::TimeMs;
 use smallvec::SmallVec;
@@ -182,7 +182,7 @@ impl Large {
 impl Drop for Large {
     fn drop(&mut self) {
         self.table.each(|slot| {
-            patience::before_each();
+            yielding::before_each();
             // SAFETY: each slot in the table is a live block, is there once, and nobody can look it up any more.
             drop(unsafe { Block::from_slot(slot) });
         });

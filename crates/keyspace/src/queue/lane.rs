@@ -18,7 +18,7 @@
 //! first such job in it. `heavy` has the blocks whose bodies are here and would be worth moving. Blocks whose bodies are in
 //! the same string are neighbours.
 
-use super::terms::Terms;
+use super::options::Terms;
 use super::{Body, JobNumber, NewJob};
 use base::{Reader, TimeMs};
 use std::collections::{BTreeMap, BTreeSet};

@@ -33,7 +33,7 @@ mod id;
 mod lane;
 mod overdue;
 mod repeat;
-mod terms;
+mod options;
 #[cfg(test)]
 mod tests;
 
@@ -42,7 +42,7 @@ pub(crate) use bodies::{encode_bodies, find_body};
 pub(crate) use cursor::QueueCursor;
 pub use id::parse_id;
 pub use repeat::{Repeat, next_run};
-pub use terms::{Counters, Settings, SharedBodyId, Terms};
+pub use options::{Counters, Settings, SharedBodyId, Terms};
 
 use self::lane::{Lane, Packed};
 use base::{TimeMs, Version};

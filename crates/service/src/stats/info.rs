@@ -19,7 +19,7 @@ use commands::engine::role::Role;
 use commands::groups::table;
 use commands::messages::channels::ChannelKind;
 use commands::scripts::libraries::Catalog;
-use keyspace::figures::{DbFigures, Figures};
+use keyspace::stats::{DbFigures, Figures};
 use parking_lot::Mutex;
 use std::fmt::Write;
 use std::time::{Duration, Instant};

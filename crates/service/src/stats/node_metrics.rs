@@ -21,7 +21,7 @@ use commands::groups::table;
 use config::Settings;
 use journal::{SYNC_OCTAVES, SyncTimes};
 use keyspace::Partition;
-use keyspace::figures::DbFigures;
+use keyspace::stats::DbFigures;
 use node::Node;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};

@@ -6,7 +6,7 @@
 use super::Shards;
 use super::reports::Sizes;
 use base::{DB_COUNT, DbId};
-use keyspace::figures::{DbFigures, Figures};
+use keyspace::stats::{DbFigures, Figures};
 use node::Node;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
